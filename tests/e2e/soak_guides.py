@@ -112,7 +112,7 @@ def test_machines_join_without_root_or_systemd_in_any_order(tmp_path: Path, pack
 
 
 def _as(user: str) -> str:
-    return f"setpriv --reuid {user} --regid $(id -g {user}) --clear-groups"
+    return f"setpriv --reuid {user} --regid $(id -g {user}) --init-groups"
 
 
 def _run_printed(machine: Machine, user: str, printed: str) -> None:

@@ -290,7 +290,11 @@ def test_the_security_model_is_right_about_a_gateways_machine(machines: list[Mac
     machine = machines[0]
     _set_up(machine, "-role server -role gateway")
     token = machine.types("cat /etc/proconsul/tokens/gateway")
-    assert token not in machine.types("curl -s localhost:19443/config_dump")
+    dump = machine.types(
+        "curl -s --unix-socket /run/proconsul-gateway/admin.sock localhost/config_dump"
+    )
+    assert "x-consul-token" in dump
+    assert token not in dump
     machine.types("proconsul snapshot save all.snap")
     for secret in (token, "$CONSUL_HTTP_TOKEN", "PRIVATE KEY"):
         machine.types(f'tar xzOf all.snap state.bin | grep -ac "{secret}"')

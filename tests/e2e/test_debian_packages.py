@@ -92,7 +92,9 @@ def _return_to_the_shared_group(machine: Machine) -> None:
 
 def _check_the_gateway_reads_no_secret(machine: Machine) -> None:
     """Ownership alone must protect them, also after an editor has left a copy that all may read."""
-    until_seen(machine, "curl -s localhost:19443/ready", "LIVE")
+    until_seen(
+        machine, "curl -s --unix-socket /run/proconsul-gateway/admin.sock localhost/ready", "LIVE"
+    )
     secrets = "/etc/proconsul/secrets.hcl"
     machine.types(f"sed -i~ s/x/x/ {secrets} && chmod 644 {secrets}~")
     owner = machine.types(f"stat -c %U:%G /proc/$({ENVOY_PID})")

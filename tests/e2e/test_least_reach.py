@@ -16,7 +16,12 @@ from tests.support.audit_support import find_events
 
 pytestmark = [pytest.mark.netns, pytest.mark.peer, pytest.mark.timeout(300)]
 
-AUDIT = {"audit": {"enabled": True, "sink": {"file": {"path": "audit.json"}}}}
+SETTINGS = {
+    "audit": {"enabled": True, "sink": {"file": {"path": "audit.json"}}},
+    "http_config": {"allow_write_http_from": ["127.0.0.0/8"]},
+}
+ADMIN_SOCKET = "data/sockets/proconsul-admin-mesh-gateway.sock"
+BY_SOCKET = f"curl -s --unix-socket {ADMIN_SOCKET} localhost"
 REFUSED = "admin interface, of which only"
 APPLICATION = """
 import http.server as h
@@ -35,15 +40,14 @@ def curl(path: str, body: Any = None, token: str = "$ROOT") -> str:
     return f"curl -s --fail-with-body -H X-Consul-Token:{token} {data} 'localhost:8500/v1/{path}'"
 
 
-def set_up(machine: Machine, options: str = "") -> None:
+def set_up(machine: Machine, options: str = "", envoy_options: str = "") -> None:
     printed = machine.types(
         f"proconsul setup -dir . -node s1 -role server,gateway -address {machine.address} {options}"
     )
-    (machine.directory / "config/audit.json").write_text(json.dumps(AUDIT))
+    (machine.directory / "config/local.json").write_text(json.dumps(SETTINGS))
     agent, gateway = re.findall(r"(?m)^ +(\S+ (?:agent|connect envoy) .*)", printed)
     machine.types(f"{agent} > agent.log 2>&1 &")
-    machine.types(f"{gateway} -- --concurrency 1 > gateway.log 2>&1 &")
-    until_seen(machine, "curl -s localhost:19443/ready", "LIVE")
+    machine.types(f"{gateway} {envoy_options} -- --concurrency 1 > gateway.log 2>&1 &")
 
 
 def start_envoy(machine: Machine, admin_port: int, options: str) -> None:
@@ -58,16 +62,27 @@ def start_envoy(machine: Machine, admin_port: int, options: str) -> None:
 def machines(tmp_path_factory: pytest.TempPathFactory) -> Iterator[list[Machine]]:
     """dc1 and dc2 have one machine each, both named s1. `$WEB` is the token of a service in dc1."""
     peers.namespaces()
-    with some_machines(tmp_path_factory.mktemp("reach"), (1, 2)) as (first, second):
-        set_up(first)
+    directory = tmp_path_factory.mktemp("longer-than-the-address-of-a-socket" * 3)
+    with some_machines(directory, (1, 2)) as (first, second):
+        # The attacks need an admin port, like that of an Envoy that was started by hand.
+        set_up(first, envoy_options="-admin-bind localhost:19443")
+        until_seen(first, "curl -s localhost:19443/ready", "LIVE")
         first.types("ROOT=$(cat config/tokens/management)")
         invited = until_seen(first, "proconsul federation invite -token $ROOT dc2", "proconsul1_")
         set_up(second, "-join - <<< " + re.findall(r"proconsul1_\S+", invited)[0])
+        until_seen(second, f"{BY_SOCKET}/ready", "LIVE")
         token = first.types(curl("acl/token", {"ServiceIdentities": [{"ServiceName": "web"}]}))
         first.types(f"WEB={json.loads(token)['SecretID']}")
         first.types(f"python -c {shlex.quote(APPLICATION)} > application.log 2>&1 &")
         until_seen(first, "curl -s localhost:19999", "host=")
         yield [first, second]
+
+
+def test_the_printed_gateway_has_no_port_but_its_public_one(machines: list[Machine]) -> None:
+    second = machines[1]
+    assert set(re.findall(r":(\d+) ", second.types("ss -Hltnp | grep envoy"))) == {"8443"}
+    assert "/proconsul-grpc.sock::cx_active::1" in second.types(f"{BY_SOCKET}/clusters")
+    assert second.types(f"stat -c %a data/sockets {ADMIN_SOCKET}").split() == ["700", "600"]
 
 
 def test_the_gateway_token_of_dc2_changes_nothing_in_dc1(machines: list[Machine]) -> None:

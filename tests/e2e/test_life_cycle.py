@@ -24,7 +24,7 @@ from tests.e2e.bare_machines import (
     steps_of,
 )
 from tests.e2e.typed_machines import Machine, only_gateways, some_machines, until_seen
-from tests.support.previous_build import extract_previous
+from tests.support.previous_build import BEFORE_SOCKETS, extract_previous
 
 __all__ = ["packages"]
 
@@ -36,6 +36,9 @@ FOUND, JOIN, ADD_API, ADD_WEB, CALL = (
 )
 STEPS = steps_of("how-to/changing-machines.md") | steps_of("tutorials/install.md")
 HEAL_S = 120.0
+ENVOYS = ("proconsul-gateway", "proconsul-sidecar@web")
+AGENT_SOCKETS = "/var/lib/proconsul-sockets/agent"
+AS_NOBODY = "setpriv --reuid nobody --regid nogroup --clear-groups"
 APPLICATION = """mkdir -p /srv/www && echo {text} > /srv/www/health
 cat > /etc/systemd/system/application.service <<END
 [Service]
@@ -104,6 +107,7 @@ def test_the_call_of_the_readme_works_after_each_change(machines: list[Machine])
     first, second, third, fourth = machines
     assert second.tries("test -e /etc/proconsul/tokens/management")[1] == 1
     _check_sidecars(first)
+    _check_no_local_user_takes_over_an_envoy(first)
     reboot(first)
     _until_works(first, second)
     _boot_with_new_address(second)
@@ -150,6 +154,47 @@ def _check_sidecars(machine: Machine) -> None:
     assert name not in machine.types("systemctl --all; proconsul acl token list")
 
 
+def _check_no_local_user_takes_over_an_envoy(machine: Machine) -> None:
+    sockets = {
+        "/run/proconsul-gateway/admin.sock": {"root", "proconsul-gateway"},
+        "/run/proconsul-sidecar-web/admin.sock": {"root", "proconsul-sidecar@web"},
+        f"{AGENT_SOCKETS}/proconsul-http.sock": {"root", "proconsul", *ENVOYS},
+    }
+    users = {"root": "", "nobody": AS_NOBODY}
+    users |= {unit: _as_user_of(machine, unit) for unit in ("proconsul", *ENVOYS)}
+
+    def allowed(command: str) -> set[str]:
+        return {name for name, user in users.items() if not machine.tries(f"{user} {command}")[1]}
+
+    for path, wanted in sockets.items():
+        assert allowed(f"curl -s --unix-socket {path} localhost/ready") == wanted
+    assert allowed(f"test -w {AGENT_SOCKETS}") == {"root", "proconsul"}
+    ports = re.findall(r":(\d+) ", machine.types("ss -Hltnp | grep envoy"))
+    assert set(ports) == {"8443", "20000", "21000"}
+
+    machine.types("systemctl stop proconsul")
+    machine.types(f"{AS_NOBODY} python3 -um http.server -b 127.0.0.1 8502 &> squatted &")
+    until_seen(machine, "curl -s localhost:8502/control; cat squatted", "GET /control")
+    seen = machine.types("cat squatted")
+    machine.types(f"systemctl start proconsul && systemctl restart {ENVOYS[1]}")
+    until_seen(machine, f"{CALL} -m 3", "^m2$", HEAL_S)
+    assert re.search(
+        "! +Port 8502 +is held by the user 65534", machine.tries("proconsul status")[0]
+    )
+    assert machine.types("cat squatted") == seen
+    assert "HTTP/2" not in seen
+    machine.types("kill $!; wait")
+
+
+def _as_user_of(machine: Machine, unit: str) -> str:
+    status = machine.types(f"cat /proc/$(systemctl show -P MainPID {unit})/status")
+    rows = dict(re.findall(r"(?m)^(\w+):(.*)", status))
+    uid, gid = rows["Uid"].split()[0], rows["Gid"].split()[0]
+    return (
+        f"setpriv --reuid {uid} --regid {gid} --groups {','.join([gid, *rows['Groups'].split()])}"
+    )
+
+
 def _check_systemd(machine: Machine) -> None:
     """Covers reloads, the journal, a dead address to join, stopped agents, and the host's DNS."""
     machine.types("echo 'ports {' > /etc/proconsul/local.hcl")
@@ -178,9 +223,10 @@ def _check_no_token_goes_to_an_impostor(machine: Machine) -> None:
     listen = (
         "import socket; print(socket.create_server(('127.0.0.1', 8500)).accept()[0].recv(9999))"
     )
-    machine.types("systemctl stop proconsul-gateway proconsul-sidecar@web")
     machine.types(f'setpriv --reuid nobody python3 -c "{listen}" > stolen &')
     until_seen(machine, "ss -Hltn src :8500", "LISTEN")
+    machine.types(f"systemctl restart {' '.join(ENVOYS)}")
+    assert "no token was sent" in machine.tries("CONSUL_HTTP_TOKEN=own proconsul members")[0]
     stolen = machine.types("proconsul status; proconsul members; wait; cat stolen")
     assert "GET /v1/agent/members" in stolen
     assert "X-Consul-Token" not in stolen
@@ -266,4 +312,38 @@ def test_machines_of_the_previous_package_get_the_application_once_all_servers_a
         _until_works(first, second)
         _boot_with_new_address(second)
         reboot(first)
+        _until_works(first, second)
+
+
+@pytest.mark.soak
+def test_envoys_move_to_sockets_with_an_upgrade_and_back_with_a_downgrade(
+    tmp_path: Path, packages: Path
+) -> None:
+    (tmp_path / "previous").mkdir()
+    source = extract_previous(tmp_path / "previous", ".", BEFORE_SOCKETS)
+    run("make", "dist", "-C", source, f"PYTHON={sys.executable}")
+    old = "dpkg -i /mnt/machines/previous/dist/proconsul_*.deb"
+    pids = f"systemctl show -P MainPID {' '.join(ENVOYS)}"
+    with some_machines(tmp_path, (1, 2), only_gateways((1,), (2,))) as (first, second):
+        install([first, second], packages)
+        first.types(old, SLOW_S)
+        _start_applications([first, second])
+        _join(second, JOIN, first.types(FOUND, SLOW_S))
+        second.types(ADD_API, SLOW_S)
+        first.types(ADD_WEB, SLOW_S)
+        for finish in (f"systemctl try-restart {' '.join(ENVOYS)}", "proconsul setup"):
+            _until_works(first, second)
+            assert first.types("curl -s localhost:19443/ready") == "LIVE"
+            before = first.types(pids)
+            assert "until you restart them" in first.types(STEPS["upgrade"], SLOW_S)
+            exposed = f"version {NEW}(.*does not use its Unix sockets yet){{2}}"
+            until_seen(first, "proconsul status", exposed, HEAL_S)
+            assert first.types(pids) == before
+            first.types(finish, SLOW_S)
+            _until_works(first, second)
+            _check_no_local_user_takes_over_an_envoy(first)
+            before = first.types(pids)
+            first.types("proconsul setup", SLOW_S)
+            assert first.types(pids) == before
+            first.types(old, SLOW_S)
         _until_works(first, second)

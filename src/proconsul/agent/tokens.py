@@ -16,7 +16,7 @@ from enum import Enum
 from pathlib import Path
 from typing import NamedTuple
 
-from proconsul.runtime import atomic_file
+from proconsul.runtime import atomic_file, regular_file
 from proconsul.util.errors import ProconsulError
 
 log = logging.getLogger("proconsul.agent")
@@ -151,8 +151,7 @@ class AgentTokens:
         if self._path is None:
             return {}
         try:
-            with self._path.open("rb") as file:
-                value = json.loads(file.read(_FILE_BYTES_MAX))
+            value = json.loads(regular_file.read(self._path, _FILE_BYTES_MAX))
             # Consul has written this name since 1.11, and reads both.
             if recovery := value.get("agent_recovery"):
                 value[AgentTokenKind.AGENT_MASTER.value] = recovery
@@ -161,7 +160,7 @@ class AgentTokens:
             }
         except FileNotFoundError:
             return {}
-        except (OSError, ValueError, AttributeError) as error:
+        except (OSError, ValueError, AttributeError, RecursionError) as error:
             log.warning("unable to load persisted tokens: path=%s error=%s", self._path, error)
             return {}
 

@@ -258,7 +258,8 @@ class _Process:
         await self._until_end(agent, ready)
         if self._ended.is_set():
             return False
-        if config.addresses.grpc or config.addresses.grpc_tls or config.peering_port:
+        has_ports = config.addresses.grpc or config.addresses.grpc_tls or config.peering_port
+        if has_ports or config.unix_sockets.directory:
             await GrpcInterface(
                 agent, config, self._secure, self._dns, self._audit, self._scope
             ).start()

@@ -15,12 +15,15 @@ from typing import TYPE_CHECKING, cast
 
 from proconsul.agent.agent import Agent
 from proconsul.app.secure_ports import SecurePorts
+from proconsul.app.socket_directory import SOCKET_MODE, prepare_socket
 from proconsul.config.tls import serves_dataplanes
 from proconsul.net.stream import PushStream
 from proconsul.rpc.grpc.ports import GrpcPorts, format_address
 from proconsul.runtime.scope import TaskScope
 from proconsul.runtime.workers import load
 from proconsul.settings.agent import AgentConfig
+from proconsul.settings.http import UnixSockets
+from proconsul.util import socket_paths
 from proconsul.util.errors import ConfigError
 
 if TYPE_CHECKING:
@@ -61,9 +64,18 @@ class GrpcInterface:
     async def start(self) -> None:
         """Returns when the ports are open. A port that is taken is logged, and tried again."""
         _ = self._scope.supervise("grpc", self._listen)
-        if self._config.addresses.grpc or self._config.addresses.grpc_tls:
+        if directory := self._config.unix_sockets.directory:
+            path = prepare_socket(directory, socket_paths.GRPC)
+            _ = self._scope.supervise("grpc-socket", lambda: self._listen_at_socket(path))
+        if directory or self._config.addresses.grpc or self._config.addresses.grpc_tls:
             _ = self._scope.supervise("xds", self._start_xds)
         await self._has_tried.wait()
+
+    async def _listen_at_socket(self, path: str) -> None:
+        """It shares nothing with the ports, which any local user can occupy or fill with connections."""
+        async with aclosing(GrpcPorts(self._serve, UnixSockets(mode=SOCKET_MODE))) as ports:
+            await ports.listen(path)
+            await asyncio.Event().wait()
 
     async def _listen(self) -> None:
         config = self._config

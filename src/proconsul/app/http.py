@@ -10,6 +10,7 @@ from typing import TYPE_CHECKING
 
 from proconsul.agent.agent import Agent
 from proconsul.app.secure_ports import SecurePorts
+from proconsul.app.socket_directory import SOCKET_MODE, prepare_socket
 from proconsul.config.reload import with_reloaded
 from proconsul.config.runtime import RuntimeConfig
 from proconsul.interfaces.http.api import HandlerResult, Route
@@ -22,6 +23,7 @@ from proconsul.runtime.shield import WriteShield
 from proconsul.settings.agent import AgentConfig
 from proconsul.settings.http import Http
 from proconsul.settings.network import ListenAddress
+from proconsul.util import socket_paths
 from proconsul.util.address import host_port
 from proconsul.util.errors import ConfigError
 
@@ -73,6 +75,15 @@ class HttpInterface:
     async def start(self) -> None:
         """Listen on all addresses of the configuration. Raises `ConfigError`."""
         addresses = self._config.addresses
+        if directory := self._config.unix_sockets.directory:
+            path = prepare_socket(directory, socket_paths.HTTP)
+            try:
+                await self._server.listen_unix(path, mode=int(SOCKET_MODE, 8))
+            except OSError as error:
+                raise ConfigError(
+                    f"unix_sockets.directory: cannot listen in {directory}: {error.strerror}. Let the"
+                    " agent write there, or run `proconsul setup` again"
+                ) from error
         for address in addresses.http:
             await self._listen(address, None, "http")
         if self._secure is not None:

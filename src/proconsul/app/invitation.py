@@ -17,7 +17,7 @@ from proconsul.domain.enrolment.machines import (
     Enrolment,
     token_kinds,
 )
-from proconsul.domain.errors import EnrolmentRefusedError
+from proconsul.domain.errors import DomainError
 from proconsul.enrolment.client import enrol
 from proconsul.enrolment.token_recovery import token_file
 from proconsul.pki import agent_ca
@@ -68,7 +68,7 @@ def _redeem(line: InvitationLine, applicant: Applicant) -> Enrolment:
     while True:
         try:
             enrolment = asyncio.run(enrol(line, applicant))
-        except EnrolmentRefusedError as error:
+        except DomainError as error:
             raise ConfigError(f"{error}. On Kubernetes, see docs/how-to/kubernetes.md") from None
         except ProconsulError as error:
             # The last line has advice for `setup`.

@@ -19,6 +19,7 @@ from urllib.parse import quote, urlencode
 
 from proconsul.cli.errors import CommandError, error_prefix, os_reason
 from proconsul.config.goflags import Parsed, parse_bool
+from proconsul.util import socket_paths
 from proconsul.util.defaults import CONFIG_DIRECTORY, HTTP_PORT, MANAGEMENT_TOKEN_FILE
 from proconsul.util.errors import ConfigError
 from proconsul.util.gourl import parse_url, proxy_for
@@ -73,12 +74,14 @@ class ConnectionSettings(NamedTuple):
     listening_user: str = ""
     """The only local user who may get the token. Anybody can listen at the port while the agent is down."""
 
-    def has_expected_listener(self) -> bool:
-        """Returns False unless `listening_user` owns the TCP port, or is not set."""
-        if not self.listening_user or self.scheme == "unix":
+    def has_expected_listener(self, connected: socket.socket | None = None) -> bool:
+        """Returns False if `listening_user` is set, and does not own the port or the connected socket."""
+        if not self.listening_user:
             return True
-        from proconsul.runtime.listeners import is_port_of
+        from proconsul.runtime.listeners import is_port_of, is_socket_of
 
+        if self.scheme == "unix":
+            return connected is None or is_socket_of(self.listening_user, connected)
         return is_port_of(self.listening_user, int(self.address.rpartition(":")[2]))
 
     # typing_extensions, for `override`, would take longer to load than the rest of a command.
@@ -256,13 +259,21 @@ class Client:
                     connection.set_tunnel(url.host, url.port, credentials)
                 else:
                     headers, target = headers | credentials, url.absolute
-            if not self.settings.has_expected_listener():
-                raise AgentAbsentError(f"the agent does not listen at {self.settings.address}")
+            self._check_listener()
             self._connect(connection, url.host)
+            self._check_listener(connection.sock)  # the agent may have stopped in between
             # An agent may refuse a body before it is complete. The reason is in the response.
             with suppress(BrokenPipeError, ConnectionResetError):
                 connection.request(method, target, body=body, headers=headers)
             yield _checked(connection.getresponse(), has_token=bool(self.settings.token))
+
+    def _check_listener(self, connected: socket.socket | None = None) -> None:
+        settings = self.settings
+        if not settings.has_expected_listener(connected):
+            raise AgentAbsentError(
+                f"the agent does not listen at {settings.address} as the user"
+                f" {settings.listening_user}, so no token was sent. See `proconsul status`"
+            )
 
     def _connect(self, connection: http.client.HTTPConnection, host: str) -> None:
         """Opens the socket. `http.client` cannot verify another name than the one that it dials."""
@@ -270,7 +281,7 @@ class Client:
         if s.scheme == "unix":
             connection.sock = socket.socket(socket.AF_UNIX, socket.SOCK_STREAM)
             connection.sock.settimeout(s.timeout_s)
-            connection.sock.connect(s.address)
+            connection.sock.connect(socket_paths.shorten(s.address))
             return
         with error_prefix("Error connecting to Consul agent", ConfigError):
             context = self._tls_context() if s.scheme == "https" else None
@@ -292,6 +303,8 @@ class Client:
 
     def _headers(self) -> dict[str, str]:
         headers = {"Accept-Encoding": "identity"}
+        if re.search(r"[^\t -~\x80-\xff]", self.settings.token):
+            raise ApiError("The token has a character that HTTP does not allow: check its source")
         if self.settings.token:
             headers["X-Consul-Token"] = self.settings.token
         if self.settings.basic_auth:

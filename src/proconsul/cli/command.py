@@ -13,27 +13,31 @@ from typing import TYPE_CHECKING, NamedTuple
 
 from proconsul.cli.errors import CommandError, file_errors
 from proconsul.config.goflags import Flag, Parsed, bool_flag, string_flag
+from proconsul.util.printable import escape_controls
 
 if TYPE_CHECKING:
     from proconsul.cli.client import Client
 
 
 def out(text: str = "") -> None:
-    """Prints a line on standard output."""
-    sys.stdout.write(text + "\n")
+    """Prints a line on standard output. Control characters are escaped, since servers choose much of it."""
+    sys.stdout.write(escape_controls(text + "\n"))
     sys.stdout.flush()
 
 
 def out_bytes(data: bytes) -> None:
-    """Prints a line of raw bytes on standard output, since values need not be text."""
+    """Prints a line of raw bytes on standard output. Only a terminal gets control characters escaped."""
+    if sys.stdout.isatty():
+        out(data.decode(errors="backslashreplace"))
+        return
     sys.stdout.flush()
     sys.stdout.buffer.write(data + b"\n")
     sys.stdout.buffer.flush()
 
 
 def err(text: str = "") -> None:
-    """Prints a line on standard error."""
-    sys.stderr.write(text + "\n")
+    """Prints a line on standard error, with control characters escaped."""
+    sys.stderr.write(escape_controls(text + "\n"))
 
 
 class Command(NamedTuple):
@@ -134,12 +138,12 @@ def connect(parsed: Parsed, *, as_root: bool = True) -> Client:
     agent store it must turn `as_root` off.
     """
     from proconsul.cli.client import Client, settings_from
-    from proconsul.cli.tokens import with_root_token
+    from proconsul.cli.tokens import with_guarded_token, with_root_token
 
     settings = settings_from(parsed)
     if as_root and not (settings.token or parsed.given.keys() & {"token", "token-file"}):
         settings = with_root_token(settings)
-    return Client(settings)
+    return Client(settings if "http-addr" in parsed.given else with_guarded_token(settings))
 
 
 def columnize(rows: Sequence[Sequence[str]]) -> str:

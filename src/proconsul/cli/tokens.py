@@ -5,7 +5,8 @@ from __future__ import annotations
 import os
 
 from proconsul.cli.client import ApiError, Client, ConnectionSettings
-from proconsul.util.defaults import AGENT_USER, CONFIG_DIRECTORY, MANAGEMENT_TOKEN_FILE
+from proconsul.util import socket_paths
+from proconsul.util.defaults import AGENT_USER, CONFIG_DIRECTORY, HTTP_PORT, MANAGEMENT_TOKEN_FILE
 
 ROOT_TOKEN_FILE = f"{CONFIG_DIRECTORY}/{MANAGEMENT_TOKEN_FILE}"
 
@@ -16,11 +17,22 @@ def with_root_token(settings: ConnectionSettings) -> ConnectionSettings:
     if os.geteuid() or host not in ("127.0.0.1", "localhost") or not port.isdecimal():
         return settings
     try:
+        # Another owner could link the file to any secret of root's, which the agent would then get.
+        if os.stat(CONFIG_DIRECTORY).st_uid or os.lstat(os.path.dirname(ROOT_TOKEN_FILE)).st_uid:
+            return settings
         with open(ROOT_TOKEN_FILE, encoding="utf-8") as file:
             guarded = settings._replace(token=file.read().strip(), listening_user=AGENT_USER)
     except (OSError, ValueError):
         return settings
     return guarded if guarded.has_expected_listener() else settings
+
+
+def with_guarded_token(settings: ConnectionSettings) -> ConnectionSettings:
+    """On a machine that `setup` has made, lets only the agent's user get a token at the usual port."""
+    is_usual = settings.address in (f"127.0.0.1:{HTTP_PORT}", f"localhost:{HTTP_PORT}")
+    if settings.token and is_usual and os.path.isdir(socket_paths.SYSTEM_DIRECTORY):
+        return settings._replace(listening_user=AGENT_USER)
+    return settings
 
 
 def lacks_token(client: Client) -> bool:

@@ -12,7 +12,7 @@ import msgspec
 
 from proconsul.domain.errors import DomainError
 from proconsul.domain.federation.membership import Membership
-from proconsul.runtime import atomic_file
+from proconsul.runtime import atomic_file, regular_file
 
 log = logging.getLogger("proconsul.federation")
 
@@ -22,7 +22,7 @@ NAME = "membership.json"
 def read(data_dir: Path) -> Membership:
     """Returns the saved copy. It is empty if the file is missing or damaged, and Raft then supplies it."""
     try:
-        rows = msgspec.json.decode((data_dir / NAME).read_bytes(), type=dict[str, msgspec.Raw])
+        rows = msgspec.json.decode(regular_file.read(data_dir / NAME), type=dict[str, msgspec.Raw])
         return Membership.decode({key: bytes(row).decode() for key, row in rows.items()})
     except FileNotFoundError:
         return Membership()

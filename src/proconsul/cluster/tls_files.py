@@ -27,7 +27,7 @@ from proconsul.pki import agent_ca
 from proconsul.pki.agent_listings import sign_listing
 from proconsul.pki.agent_proofs import claims_of
 from proconsul.pki.certificates import CertificateError, load_certificate, load_key
-from proconsul.runtime import atomic_file
+from proconsul.runtime import atomic_file, regular_file
 from proconsul.settings.enrolment import AgentCaSection
 from proconsul.util import defaults
 
@@ -123,7 +123,7 @@ def read_first_ca(data_dir: Path) -> Signer | None:
 
 def _read(path: Path, kind: type[T]) -> T | None:
     try:
-        return msgspec.json.decode(path.read_bytes(), type=prepared(kind))
+        return msgspec.json.decode(regular_file.read(path), type=prepared(kind))
     except FileNotFoundError:
         return None
     except (OSError, msgspec.DecodeError) as error:

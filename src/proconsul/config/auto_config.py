@@ -15,6 +15,7 @@ from proconsul.config.merge import Merged
 from proconsul.config.sources import ConfigSource, parse_text
 from proconsul.domain.acl.claims import JwtConfig, MappedClaims
 from proconsul.domain.enrolment.auto_config import IntroRules
+from proconsul.runtime import regular_file
 from proconsul.settings.agent import AgentConfig
 from proconsul.settings.enrolment import AutoConfigSection
 from proconsul.util.errors import ConfigError, ProconsulError
@@ -48,8 +49,8 @@ def received(data_dir: str) -> ConfigSource:
     try:
         if not os.path.exists(path):
             path = Path(data_dir, _CONSUL_FILE)
-            return parse_text(_from_consul(path.read_bytes()), "json", str(path))
-        return parse_text(path.read_text(encoding="utf-8"), "json", str(path))
+            return parse_text(_from_consul(regular_file.read(path)), "json", str(path))
+        return parse_text(regular_file.read(path).decode(), "json", str(path))
     except FileNotFoundError:
         return ConfigSource(str(path), {})
     except (OSError, ValueError, AttributeError) as error:

@@ -6,7 +6,7 @@ import uuid
 from pathlib import Path
 
 from proconsul.config.errors import SettingError
-from proconsul.runtime import atomic_file
+from proconsul.runtime import atomic_file, regular_file
 from proconsul.settings.agent import AgentConfig
 
 
@@ -34,7 +34,7 @@ def _resolve(config: AgentConfig, path: Path) -> str:
         atomic_file.write(path, config.node_id)
         return config.node_id
     try:
-        text = path.read_text(encoding="ascii", errors="replace").strip().lower()
+        text = regular_file.read_text(path).strip().lower()
     except FileNotFoundError:
         fresh = str(uuid.uuid4())
         atomic_file.write(path, fresh)

@@ -18,6 +18,7 @@ from proconsul.domain.enrolment.invitations import InvitationLine, RedeemRequest
 from proconsul.domain.enrolment.machines import Applicant, Enrolment
 from proconsul.domain.errors import EnrolmentRefusedError
 from proconsul.domain.federation.server_names import server_name
+from proconsul.enrolment.validation import check_enrolment
 from proconsul.net.tcp import connect
 from proconsul.net.tls import client_handshake
 from proconsul.net.tls_config import TlsConfig, TlsContexts
@@ -72,7 +73,8 @@ async def enrol(
     """Redeems an invitation. Repeating the call with the same key costs no further use.
 
     `via` has further addresses of servers or gateways. Failures that may pass are retried for `timeout_s`.
-    Raises `EnrolmentRefusedError`, or `ProconsulError` with the last failure at each address.
+    Raises `EnrolmentRefusedError`, or `ProconsulError` with the last failure at each address, or
+    `DomainError` for an invalid response.
     """
     applicant.validate()
     request = RedeemRequest(line.secret, applicant)
@@ -111,7 +113,9 @@ async def enrol(
         for position, contact in enumerate(failures):
             _ = scope.spawn("contact", keep_trying(contact, position * STAGGER_S))
         with suppress(TimeoutError):
-            return await asyncio.wait_for(outcome, timeout_s)
+            enrolment = await asyncio.wait_for(outcome, timeout_s)
+            check_enrolment(enrolment, line, applicant)
+            return enrolment
     if refusals:
         raise ProconsulError(str(refusals[0]))
     lines = [f"  {host_port(to.address)} ({to.name}): {why}\n" for to, why in failures.items()]

@@ -9,6 +9,7 @@ from proconsul.cluster.server_members import server_of
 from proconsul.domain.catalog.types import CRITICAL, SERF_CHECK_ID
 from proconsul.domain.enrolment.agent_ca import AGENTS
 from proconsul.domain.enrolment.machines import NameHolder, Site, SiteRequest
+from proconsul.domain.enrolment.syntax import is_address
 from proconsul.domain.federation import states
 from proconsul.domain.federation.recovery import RECOVERY
 from proconsul.domain.federation.topology import Topology
@@ -40,7 +41,8 @@ def primary_gateways(
     ):
         state = context.store.federation.get(name).value
         found += states.addresses(states.exposed((state and state.mesh_gateways) or ()), wan=True)
-    return tuple(found)
+    # A gateway's token chooses its address, and machines refuse an invitation with an invalid one.
+    return tuple(filter(is_address, found))
 
 
 class Sites:

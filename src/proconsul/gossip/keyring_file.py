@@ -20,6 +20,7 @@ from binascii import Error as Base64Error
 from collections.abc import Sequence
 from pathlib import Path
 
+from proconsul.runtime import regular_file
 from proconsul.runtime.atomic_file import sync_directory
 from proconsul.util.errors import ConfigError, ProconsulError
 from proconsul.wire.memberlist_crypto import Keyring
@@ -77,8 +78,7 @@ def _digest(key: bytes) -> str:
 
 def _read(path: Path) -> Keyring:
     try:
-        with path.open("rb") as file:
-            data = file.read(FILE_BYTES_MAX + 1)
+        data = regular_file.read(path)
     except OSError as error:
         raise ConfigError(
             f"Failed to configure keyring: open {path}: {error.strerror}; make it readable, or set "

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import ipaddress
 import pwd
+import socket
 import struct
 from contextlib import suppress
 from itertools import islice, takewhile
@@ -32,10 +33,30 @@ def listeners(port: int) -> list[Listener]:
     return found
 
 
+def users_at(address: tuple[str, int]) -> set[int]:
+    """Returns the IDs of the users whose sockets overlap with one at this IP address and port."""
+    host = ipaddress.ip_address(address[0])
+    return {
+        row.uid
+        for row in listeners(address[1])
+        if row.address == host or row.address.is_unspecified or host.is_unspecified
+    }
+
+
 def is_port_of(user: str, port: int) -> bool:
     """Returns True if this user listens at a port, and no other one does."""
     try:
         return {row.uid for row in listeners(port)} == {pwd.getpwnam(user).pw_uid}
+    except KeyError:
+        return False
+
+
+def is_socket_of(user: str, connected: socket.socket) -> bool:
+    """Returns True if this user listens at the other end of a Unix socket (SO_PEERCRED in unix(7))."""
+    credentials = connected.getsockopt(socket.SOL_SOCKET, socket.SO_PEERCRED, 12)
+    _pid, uid, _gid = struct.unpack("iII", credentials)
+    try:
+        return bool(uid == pwd.getpwnam(user).pw_uid)
     except KeyError:
         return False
 

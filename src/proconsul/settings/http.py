@@ -44,6 +44,9 @@ class UnixSockets(SettingGroup, frozen=True):
     """Their group."""
     mode: str = ""
     """Their permissions, in octal. Default: 755 for HTTP, and by the umask for gRPC."""
+    directory: Annotated[str, Setting(debug="")] = ""
+    """Also serves HTTP and gRPC at `proconsul-http.sock` and `proconsul-grpc.sock` in this directory, to all
+    users who can enter it. Only the agent's user may have write access. `setup` sets it for Envoys."""
 
 
 class Ui(SettingGroup, frozen=True):

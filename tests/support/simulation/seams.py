@@ -214,6 +214,10 @@ def _sockets(patch: pytest.MonkeyPatch) -> None:
     _replace(patch, socket, "create_connection", lambda _, *args: BlockingSocket(*args))
     _replace(patch, socket, "getaddrinfo", lambda process, *a, **_: process.host.resolve(*a))
     patch.setattr("proconsul.cli.setup.host.check_port", _nothing)
+    # A simulated machine has neither Unix sockets nor other users, so its commands use the ports.
+    patch.setattr("proconsul.cli.setup.sockets.write_setting", _nothing)
+    patch.setattr("proconsul.cli.setup.installed.Installed.lacks_sockets", _nothing)
+    patch.setattr("proconsul.cli.machine.inspection.users_at", lambda _: set())
     patch.setattr("proconsul.net.dns_server._Datagrams", lambda *_: SimpleNamespace(close=_nothing))
 
 

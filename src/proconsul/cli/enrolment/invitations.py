@@ -5,6 +5,8 @@ from __future__ import annotations
 import json
 import re
 
+from msgspec.structs import replace
+
 from proconsul.cli.command import CLIENT_FLAGS, command, connect, err, out
 from proconsul.cli.enrolment import kubernetes
 from proconsul.cli.errors import UsageError, error_prefix
@@ -16,7 +18,12 @@ from proconsul.config.goflags import (
     strings_flag,
     uint_flag,
 )
-from proconsul.domain.enrolment.invitations import CreatedInvitation, InvitationSummary
+from proconsul.domain.enrolment.invitations import (
+    CreatedInvitation,
+    InvitationLine,
+    InvitationSummary,
+)
+from proconsul.domain.errors import DomainError
 
 _PATH = "/v1/operator/federation/invitation"
 
@@ -72,6 +79,10 @@ def invite(parsed: Parsed) -> None:
     with error_prefix("Error creating the invitation"):
         document = json.loads(connect(parsed).put_json(_PATH, body))
         created = decode_report(document, CreatedInvitation)
+    # Operators paste the line into a shell, or run the script that contains it.
+    with error_prefix("Error creating the invitation", DomainError):
+        line = InvitationLine.parse(created.line)
+    created = replace(created, line=line.encode(), datacenter=line.datacenter)
     if is_cluster:
         _print_for_cluster(parsed, created, namespace)
     else:

@@ -67,7 +67,7 @@ def _query(client: Client, key: str, parsed: Parsed) -> bool:
         separator = "" if parsed["recurse"] else parsed["separator"]
         query = {"separator": separator} if separator else {}
         for found in client.get_or_none(path, {"keys": "", **query}) or ():
-            out(found)
+            out_bytes(found.encode(errors="surrogateescape"))
         return True
     if parsed["recurse"]:
         pairs = client.get_or_none(path, {"recurse": ""}) or []

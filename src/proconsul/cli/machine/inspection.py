@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 import time
 from collections.abc import Callable, Iterator
 from contextlib import suppress
@@ -16,7 +17,7 @@ from proconsul.cli.machine import definition, service_tokens, sidecar
 from proconsul.cli.machine.definition import LOOPBACK, Definition, Upstream
 from proconsul.cli.mesh.envoy.gateway_addresses import can_bind
 from proconsul.cli.reports import decode_report
-from proconsul.cli.setup import host, texts, units
+from proconsul.cli.setup import host, sockets, texts, units
 from proconsul.cli.setup.installed import Installed
 from proconsul.config.tls import tls_config
 from proconsul.domain.catalog.types import PASSING, SIDECAR_SUFFIX
@@ -27,6 +28,8 @@ from proconsul.federation.status.overview.server_rows import Overview
 from proconsul.federation.status.status_report import FederationStatus
 from proconsul.peering.status.report import DEGRADED, PeerRow
 from proconsul.pki.certificates import facts_of
+from proconsul.runtime import regular_file
+from proconsul.runtime.listeners import users_at
 from proconsul.util.errors import ProconsulError
 from proconsul.util.goduration import format_duration
 
@@ -60,6 +63,7 @@ class Inspection:
         """Yields the rows, causes before their consequences."""
         parts: list[tuple[str, Callable[[], Iterator[Finding]]]] = [
             ("Machine", self._identity),
+            ("Ports", self._ports),
             ("Agent", self._agent),
             ("Leader", self._leader),
             ("Certificate", self._certificate),
@@ -105,6 +109,20 @@ class Inspection:
         )
         remedy = f"it no longer has the address {address}: run {self._machine.command('setup')}"
         yield Finding("Machine", state, "" if can_bind(address) else remedy)
+
+    def _ports(self) -> Iterator[Finding]:
+        machine, addresses = self._machine, self._config.addresses
+        if machine.lacks_sockets() and (self._services or GATEWAY in self._roles):
+            remedy = f"run {machine.command('setup')}"
+            yield Finding("Envoys", "use TCP ports, where local users can take them over", remedy)
+        trusted = {0, os.geteuid() if machine.directory else host.agent_user().pw_uid}
+        for address in (*addresses.http, *addresses.grpc, *addresses.dns):
+            if not isinstance(address, str) and (others := users_at(address) - trusted):
+                yield Finding(
+                    f"Port {address[1]}",
+                    f"is held by the user {min(others)}, and not by the agent",
+                    "stop that program, which `ss -ltnp` shows, and replace tokens that were sent there",
+                )
 
     def _agent(self) -> Iterator[Finding]:
         try:
@@ -156,7 +174,7 @@ class Inspection:
         )
         try:
             with host.as_owner(self._machine.directory):
-                validity = facts_of(Path(path).read_text(encoding="ascii")).validity
+                validity = facts_of(regular_file.read_text(Path(path))).validity
         except (OSError, ValueError, ProconsulError):
             yield Finding("Certificate", f"{path} cannot be read", remedy)
             return
@@ -177,10 +195,19 @@ class Inspection:
         wanted |= {"Gateway": texts.GATEWAY_UNIT} if GATEWAY in self._roles else {}
         wanted |= {f"Sidecar {row.name}": sidecar.unit_of(row.name) for row in self._services}
         for subject, unit in wanted.items():
-            state = units.state(unit)
-            yield Finding(
-                subject, f"{unit} is {state}", "" if state == "active" else self._restart(unit)
-            )
+            yield self._unit(subject, unit)
+
+    def _unit(self, subject: str, unit: str) -> Finding:
+        if (state := units.state(unit)) != "active":
+            return Finding(subject, f"{unit} is {state}", self._restart(unit))
+        try:
+            if unit == texts.DNS_UNIT or sockets.is_protected(unit):
+                return Finding(subject, f"{unit} is active")
+            problem = "does not use its Unix sockets yet"
+        except ApiError:
+            problem = "its admin interface does not respond"
+        remedy = self._blocker or self._restart(unit)
+        return Finding(subject, f"{unit} is active, but {problem}", remedy)
 
     def _failure(self, service_id: str) -> str:
         """Returns the output of a local check of the service that does not pass, or ""."""

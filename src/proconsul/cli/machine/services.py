@@ -21,7 +21,7 @@ from proconsul.cli.machine.definition import LOOPBACK, Definition, Upstream
 from proconsul.cli.machine.support import DIR_FLAG, directory_of, machine_errors
 from proconsul.cli.mesh.envoy.bootstrap import find_envoy
 from proconsul.cli.reports import only_argument
-from proconsul.cli.setup import host, units
+from proconsul.cli.setup import host, texts, units
 from proconsul.cli.setup.installed import Installed
 from proconsul.config.goflags import (
     Parsed,
@@ -69,6 +69,10 @@ def add(parsed: Parsed) -> None:
     name = _name(parsed)
     with machine_errors(f"Error adding {name}"):
         machine = _enrolled(parsed)
+        if machine.lacks_sockets():
+            raise CommandError(
+                f"The agent has no Unix sockets for sidecars yet: first run {machine.command('setup')}"
+            )
         with host.locked(machine.folder):
             service = _plan(machine, name, parsed)
             if parsed["dry-run"]:
@@ -202,7 +206,7 @@ def _preview(machine: Installed, service: Definition) -> dict[Path, str]:
         sidecar.token_path(machine, name): secret + "\n",
     }
     if machine.has_units:
-        files[units.drop_in(sidecar.unit_of(name))] = sidecar.drop_in(machine, name)
+        files[units.drop_in(sidecar.unit_of(name))] = texts.sidecar_drop_in(name)
     return files
 
 
@@ -222,7 +226,7 @@ def _install(machine: Installed, service: Definition) -> None:
         raise ApiError(f"{machine.config.datacenter} has not copied the token from the primary")
     _register(machine, replace(service, token=token))
     if machine.has_units:
-        units.install(unit, sidecar.drop_in(machine, name))
+        units.install(unit, texts.sidecar_drop_in(name))
         units.start(unit)
 
 

@@ -12,7 +12,7 @@ from proconsul.cli.machine.inspection import Finding, Inspection
 from proconsul.cli.machine.support import DIR_FLAG, directory_of, machine_errors
 from proconsul.cli.reports import LINE_CHARS
 from proconsul.cli.setup.installed import Installed
-from proconsul.cli.setup.texts import AGENT_FILE, SECRETS_FILE
+from proconsul.cli.setup.texts import AGENT_FILE, SECRETS_FILE, SOCKETS_FILE
 from proconsul.config.goflags import Parsed
 from proconsul.util.errors import ConfigError
 from proconsul.util.printable import printable
@@ -37,7 +37,7 @@ def show(parsed: Parsed) -> int:
             with error_prefix(
                 "The agent cannot start. If its address is gone, run `proconsul setup`", ConfigError
             ):
-                machine = Installed.load(directory, AGENT_FILE, SECRETS_FILE)
+                machine = Installed.load(directory, AGENT_FILE, SECRETS_FILE, SOCKETS_FILE)
             findings.append(
                 Finding(
                     "Configuration", "invalid", f"correct it, or the agent will not start: {error}"

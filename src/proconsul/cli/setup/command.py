@@ -35,7 +35,8 @@ _FOR_OTHER_MACHINES = {"server", "client", "output"}
     ),
     bool_flag(
         "host-dns",
-        "Let systemd-resolved ask the agent for its domain. -host-dns=false declines.",
+        "Let systemd-resolved ask the agent for its domain. -host-dns=false declines. If an invitation"
+        " has another domain than consul, you have to give this option.",
         True,
     ),
     bool_flag("snapshots", "Let a server save hourly snapshots. -snapshots=false declines.", True),
@@ -62,8 +63,8 @@ _FOR_OTHER_MACHINES = {"server", "client", "output"}
     ),
     bool_flag(
         "upgrade",
-        "Only correct the users and permissions that an earlier version has set up. This may"
-        " restart the gateway.",
+        "Only correct the users, permissions and sockets that an earlier version has set up. This may"
+        " restart the agent and the gateway.",
     ),
     bool_flag("no-start", "Print the commands to run, and start no unit."),
     duration_flag("wait", "How long to wait until the machine works. 0 does not wait.", 120.0),

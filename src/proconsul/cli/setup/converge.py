@@ -26,6 +26,7 @@ from proconsul.cli.setup.texts import AGENT_FILE, AGENT_UNIT, Datacenter
 from proconsul.config.sources import read_paths
 from proconsul.domain.enrolment.invitations import InvitationLine
 from proconsul.domain.enrolment.machines import GATEWAY, GATEWAY_SERVICE, SERVER
+from proconsul.domain.enrolment.syntax import require_valid
 from proconsul.settings.agent import AgentConfig
 from proconsul.util import defaults
 from proconsul.util.address import host_port
@@ -52,7 +53,6 @@ def converge(plan: Plan) -> None:
             f"Your changes of {', '.join(edits)} in {plan.config / AGENT_FILE} would be lost: move them"
             " to local.hcl beside it, and repeat the command"
         )
-    host.check_private(plan.config)
     files.check_can_run(plan, preview, running=saved.roles)
     if plan.directory is None:
         host.create_users(has_gateway=GATEWAY in plan.roles)
@@ -104,6 +104,9 @@ def _leaves(tree: Mapping[str, Any], prefix: str = "") -> Iterator[tuple[str, An
 
 def _change_roles(plan: Plan, saved: Stamp, preview: AgentConfig) -> Datacenter:
     invitation = plan.invitation or _invite(plan, saved)
+    if not plan.invitation:
+        domains = (preview.domain, _written_datacenter(plan).domain)
+        require_valid("the invitation", {"domain": invitation.domain in domains})
     obtained = credentials.change_roles(plan, invitation, preview.ports.serf_lan)
     if plan.directory is None:
         units.stop(texts.GATEWAY_UNIT)

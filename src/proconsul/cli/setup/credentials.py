@@ -28,13 +28,14 @@ from proconsul.domain.enrolment.machines import (
     Enrolment,
     token_kinds,
 )
+from proconsul.domain.enrolment.syntax import require_valid
 from proconsul.domain.errors import EnrolmentRefusedError
 from proconsul.domain.federation.membership import Membership
 from proconsul.enrolment.client import NoServerReachedError, enrol
 from proconsul.pki import agent_ca
 from proconsul.pki.certificates import facts_of, key_pem_of, load_key
 from proconsul.pki.token_claims import sign_claim
-from proconsul.runtime import atomic_file
+from proconsul.runtime import atomic_file, regular_file
 from proconsul.util import defaults
 from proconsul.util.errors import ProconsulError
 
@@ -99,7 +100,7 @@ def redeem(plan: Plan, invitation: InvitationLine, gossip_port: int) -> Credenti
             f"==> Warning: the primary knows no address in {enrolment.datacenter}, so this agent will find"
             " nobody. Run `proconsul setup -via ADDRESS` with the address of a server"
         )
-    return _enrolled(key, enrolment, is_new_machine=True)
+    return _enrolled(plan, key, enrolment, is_new_machine=True)
 
 
 def change_roles(plan: Plan, invitation: InvitationLine, gossip_port: int) -> Credentials:
@@ -116,6 +117,7 @@ def change_roles(plan: Plan, invitation: InvitationLine, gossip_port: int) -> Cr
     )
     record = known.merged(Membership.decode(enrolment.membership or {}))
     return _enrolled(
+        plan,
         key,
         replace(enrolment, membership=record.encode(), bootstrap_expect=founders),
         is_new_machine=False,
@@ -124,7 +126,7 @@ def change_roles(plan: Plan, invitation: InvitationLine, gossip_port: int) -> Cr
 
 def read_identity(data_dir: Path) -> tuple[str, str]:
     """Returns the machine's certificate chain and its key, in PEM. Raises `ProconsulError`, `OSError`."""
-    both = (data_dir / defaults.AGENT_CERT_FILE).read_text(encoding="ascii", errors="replace")
+    both = regular_file.read_text(data_dir / defaults.AGENT_CERT_FILE)
     chain = re.findall(r"(?s)-----BEGIN CERTIFICATE-----.*?-----END CERTIFICATE-----\n", both)
     return "".join(chain), key_pem_of(load_key(both))
 
@@ -147,7 +149,12 @@ def _applicant(plan: Plan, key: str, gossip_port: int) -> Applicant:
     )
 
 
-def _enrolled(key: str, enrolment: Enrolment, *, is_new_machine: bool) -> Credentials:
+def _enrolled(plan: Plan, key: str, enrolment: Enrolment, *, is_new_machine: bool) -> Credentials:
+    fields = {
+        "Datacenter": enrolment.datacenter == plan.datacenter,
+        "GossipKeys": bool(enrolment.gossip_keys),
+    }
+    require_valid("the enrolment", fields)
     is_first = enrolment.bootstrap_expect == 1
     datacenter = Datacenter(
         enrolment.datacenter,
@@ -162,7 +169,7 @@ def _enrolled(key: str, enrolment: Enrolment, *, is_new_machine: bool) -> Creden
         datacenter,
         is_first,
         enrolment.gossip_keys,
-        enrolment.tokens,
+        {kind: enrolment.tokens[kind] for kind in token_kinds(plan.roles)},
         install,
         is_new_machine=is_new_machine,
     )

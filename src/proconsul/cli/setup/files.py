@@ -30,7 +30,8 @@ RECOVERY_TOKEN_FILE = "tokens/recovery"
 
 def knows_the_ca(plan: Plan) -> bool:
     """Returns True if the machine trusts a root of its invitation."""
-    bundle = host.read(plan.data / defaults.AGENT_CA_FILE)
+    with host.as_owner(plan.directory):
+        bundle = host.read(plan.data / defaults.AGENT_CA_FILE)
     return bool(plan.invitation and pinned_roots(bundle, plan.invitation.pins))
 
 
@@ -62,12 +63,6 @@ def check_can_run(plan: Plan, config: AgentConfig, running: Collection[str] = ()
         raise CommandError(
             f"A file in {plan.config} disables ports.http or ports.grpc: remove that setting"
         )
-    for name, addresses in (("http", config.addresses.http), ("grpc", config.addresses.grpc)):
-        has_only_sockets = all(isinstance(address, str) for address in addresses)
-        if has_only_sockets and plan.wan_address and plan.directory is None:
-            raise CommandError(
-                f"The gateway's user cannot open the agent's Unix sockets: add 127.0.0.1 to addresses.{name}"
-            )
     ports = [] if running else [config.ports.serf_lan]
     if config.server and SERVER not in running:
         ports += [config.ports.server, config.ports.serf_wan]

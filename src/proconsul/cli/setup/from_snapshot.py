@@ -28,12 +28,14 @@ from proconsul.config.goflags import Parsed
 from proconsul.config.merge import merge
 from proconsul.config.node_id import resolve_node_id
 from proconsul.config.sources import read_paths
+from proconsul.domain.enrolment import syntax
 from proconsul.domain.enrolment.agent_ca import AgentCaState
 from proconsul.domain.enrolment.machines import GATEWAY, token_kinds
 from proconsul.domain.federation.membership import Membership
 from proconsul.domain.federation.promotion import RolesResponse
 from proconsul.domain.federation.recovery import GOSSIP_KEYS, RECOVERY, GossipKeys, Recovery
 from proconsul.enrolment.token_recovery import token_file
+from proconsul.enrolment.validation import is_gossip_key
 from proconsul.federation.membership import restore
 from proconsul.federation.membership.protocol import Hello
 from proconsul.gossip import keyring_file
@@ -94,6 +96,11 @@ class Rebuild:
     ) -> Credentials:
         name, saved = self._plan.datacenter, self._saved
         primary = saved.primary(identity.record)
+        fields = {
+            "primary datacenter": syntax.is_datacenter(primary),
+            "gossip key": all(map(is_gossip_key, keys.keys)),
+        }
+        syntax.require_valid("the state from the snapshot and the surviving servers", fields)
         gateways = tuple(map(host_port, self._gateways_to(primary, identity.record)))
         datacenter = Datacenter(name, primary, primary_gateways=gateways, domain=self._domain)
         if enrolled:
@@ -164,7 +171,8 @@ class Rebuild:
         """Returns its gateways and those of relays. A spoke of the snapshot's time may have links now."""
         hops = record.roles.topology.next_hops(self._plan.datacenter, datacenter)
         names = dict.fromkeys((datacenter, *hops))
-        return [at for name in names for at in self._saved.gateways(record, name, wan=True)]
+        found = (at for name in names for at in self._saved.gateways(record, name, wan=True))
+        return list(filter(syntax.is_address, found))
 
     def _check(
         self, identity: ServerIdentity, survivors: Sequence[Survivor], *, is_enrolled: bool
@@ -244,7 +252,10 @@ class Rebuild:
         return GossipKeys(stored.keys or (new_gossip_key(),), stored.since_ns)
 
     def _own_gossip_keys(self) -> tuple[str, ...]:
-        keyring = keyring_file.load(self._plan.data / keyring_file.LAN_FILE, None, "LAN")
+        if not (path := self._plan.data / keyring_file.LAN_FILE).exists():
+            return ()
+        with host.as_owner(self._plan.directory):
+            keyring = keyring_file.load(path, None, "LAN")
         return tuple(b64encode(key).decode() for key in keyring.keys) if keyring else ()
 
     def _tokens(self) -> dict[str, str]:
@@ -257,7 +268,8 @@ class Rebuild:
         if self._has_key and (file := Path(config, GATEWAY_TOKEN_FILE)).exists():
             kept[GATEWAY] = file.read_text(encoding="utf-8").strip()
         if self._has_key:
-            kept |= token_file.read(self._plan.data).secrets
+            with host.as_owner(self._plan.directory):
+                kept |= token_file.read(self._plan.data).secrets
         return {kind: kept.get(kind) or new_token() for kind in kinds}
 
     def _amend(self, record: Membership, keys: GossipKeys, awaited: Sequence[str]) -> None:

@@ -16,6 +16,7 @@ from contextlib import AbstractContextManager, contextmanager, nullcontext, supp
 from pathlib import Path
 
 from proconsul.cli.errors import CommandError, os_reason
+from proconsul.cli.privileges import as_user
 from proconsul.cli.setup.texts import (
     CONFIG_DIRECTORY,
     DATA_DIRECTORY,
@@ -24,6 +25,7 @@ from proconsul.cli.setup.texts import (
     USER,
 )
 from proconsul.config import sockaddr
+from proconsul.runtime import regular_file
 from proconsul.util.address import Address, host_port
 from proconsul.util.defaults import BACKUP_DIRECTORY
 
@@ -77,7 +79,7 @@ def following_template(address: str, interfaces: list[sockaddr.Interface]) -> st
 
 def read(path: Path) -> str:
     """Returns the content of a file, or "" if it is missing."""
-    return path.read_text(encoding="utf-8", errors="replace") if path.exists() else ""
+    return regular_file.read_text(path) if path.exists() else ""
 
 
 def program() -> str:
@@ -148,11 +150,22 @@ def locked(directory: Path) -> Iterator[None]:
 def check_private(directory: Path) -> None:
     """Raises `CommandError` if another user could plant a key, a setting or a link in the directory."""
     found = directory.stat()
-    if {found.st_uid, directory.lstat().st_uid} != {os.geteuid()} or found.st_mode & stat.S_IWOTH:
-        raise CommandError(
-            f"Another user can change {directory}. Check its content, and make it yours with chown and"
-            " chmod o-w"
-        )
+    others_write = (
+        stat.S_IWOTH if found.st_gid in (0, os.getegid()) else stat.S_IWOTH | stat.S_IWGRP
+    )
+    if {found.st_uid, directory.lstat().st_uid} - {0, os.geteuid()} or found.st_mode & others_write:
+        remedy = "run the command as its owner, or make it yours with chown and chmod go-w"
+        if directory.is_relative_to(CONFIG_DIRECTORY):
+            remedy = f"run `chown -R root {directory} && chmod -R g+rX,go-w {directory}`"
+        raise CommandError(f"Another user can change {directory}. Check its content, and {remedy}")
+
+
+def check_directories(config: Path, directory: Path | None) -> None:
+    """Raises `CommandError` if another user controls the configuration, or a part of `-dir`."""
+    of_option = (directory, directory / "data") if directory else ()
+    for path in (*of_option, config, config / "tokens"):
+        if os.path.lexists(path):
+            check_private(path)
 
 
 def _add_user(name: str, *options: str) -> None:
@@ -181,22 +194,22 @@ def share_gateway_token() -> None:
     shutil.chown(CONFIG_DIRECTORY / GATEWAY_TOKEN_FILE, group=GATEWAY_USER)
 
 
-@contextmanager
-def as_service_user() -> Iterator[None]:
-    """Drops root's permissions, so that a link in the data directory cannot redirect a write of root."""
-    user, group = pwd.getpwnam(USER), os.getegid()
-    os.setegid(user.pw_gid)
-    os.seteuid(user.pw_uid)
+def agent_user() -> pwd.struct_passwd:
+    """Returns the user of the system's agent. Raises `CommandError`."""
     try:
-        yield
-    finally:
-        os.seteuid(0)
-        os.setegid(group)
+        return pwd.getpwnam(USER)
+    except KeyError:
+        raise CommandError(
+            f"There is no user {USER}: create it, and make it the owner of {DATA_DIRECTORY}"
+        ) from None
 
 
 def as_owner(directory: Path | None) -> AbstractContextManager[None]:
     """Acts as the owner of the data directory: the service's user, unless `-dir` names a directory."""
-    return nullcontext() if directory else as_service_user()
+    if directory:
+        return nullcontext()
+    user = agent_user()
+    return as_user(user.pw_uid, user.pw_gid)
 
 
 def run(*command: str) -> str:

@@ -9,9 +9,8 @@ from pathlib import Path
 from proconsul.agent.tokens import AgentTokenKind, AgentTokens
 from proconsul.cli.client import AgentAbsentError, Client, ConnectionSettings, settings_from
 from proconsul.cli.errors import CommandError
-from proconsul.cli.setup import host, texts
+from proconsul.cli.setup import host, sockets, texts
 from proconsul.cli.setup.plan import config_directory
-from proconsul.cli.setup.services import url_of
 from proconsul.cli.setup.stamp import Stamp
 from proconsul.config.goflags import Parsed
 from proconsul.config.load import load_config
@@ -41,7 +40,10 @@ class Installed:
             raise CommandError(
                 f"{folder} has no agent: first run `proconsul setup`, or pass the same -dir"
             )
-        flags = [f"-config-file={folder / name}" for name in names] or [f"-config-dir={folder}"]
+        host.check_directories(folder, directory)
+        flags = [f"-config-file={folder / name}" for name in names if (folder / name).exists()] or [
+            f"-config-dir={folder}"
+        ]
         return cls(directory, load_config(flags, to_run_here=False).config, Stamp.read(folder))
 
     @property
@@ -56,6 +58,10 @@ class Installed:
     @property
     def has_units(self) -> bool:
         return self.directory is None and host.runs_systemd()
+
+    def lacks_sockets(self) -> bool:
+        """Returns True if the files are from a version whose Envoys reached the agent by TCP."""
+        return not self.config.unix_sockets.directory
 
     def command(self, arguments: str) -> str:
         """Returns a command for this machine, as messages quote it."""
@@ -78,9 +84,9 @@ class Installed:
 
     def client(self, token: str, timeout_s: float = TIMEOUT_S) -> Client:
         """Returns a client that gives the token to no other user's program. Raises `AgentAbsentError`."""
-        if not self.config.addresses.http:
+        if not (self.config.addresses.http or self.config.unix_sockets.directory):
             raise AgentAbsentError("this command needs ports.http, which is disabled")
-        scheme, _, address = url_of(self.config.addresses.http).partition("://")
+        scheme, _, address = sockets.http_url(self.config).partition("://")
         user = texts.USER if self.has_units else ""
         return Client(
             ConnectionSettings(address, scheme, token, timeout_s=timeout_s, listening_user=user)

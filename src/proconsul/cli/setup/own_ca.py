@@ -81,6 +81,7 @@ def write_files(parsed: Parsed) -> None:
     if problem := host.program_problem(program):
         err(f"==> {problem}, or correct ExecStart in proconsul.service.")
     directory.mkdir(mode=0o700, parents=True, exist_ok=True)
+    host.check_private(directory)
     _write_authority(files, directory, machines)
     for machine in machines:
         _write_machine(files, directory, machine, machines, datacenter, program)

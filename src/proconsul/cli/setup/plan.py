@@ -27,7 +27,7 @@ from proconsul.domain.enrolment.invitations import (
 )
 from proconsul.domain.enrolment.machines import CLIENT, GATEWAY, NODE_NAME, ROLES, SERVER
 from proconsul.util.address import Address, host_port
-from proconsul.util.defaults import BACKUP_DIRECTORY
+from proconsul.util.defaults import BACKUP_DIRECTORY, DOMAIN
 
 GATEWAY_PORT = 8443
 HOST_DNS, SNAPSHOTS = "host-dns", "snapshots"
@@ -103,6 +103,7 @@ def written_settings(config: Path) -> Merged:
 def make_plan(parsed: Parsed) -> Plan:
     """Reads the invitation and fills in the defaults. Raises `CommandError`, `ProconsulError`."""
     directory = Path(parsed["dir"]).absolute() if parsed["dir"] else None
+    host.check_directories(config_directory(directory), directory)
     saved = Stamp.read(config_directory(directory))
     name = parsed["node"] or (saved.node if saved else host.default_name())
     if not NODE_NAME.fullmatch(name) or name == "localhost":
@@ -127,6 +128,10 @@ def make_plan(parsed: Parsed) -> Plan:
         "-wan-address", parsed["wan-address"] or _public_address(saved, directory) or address
     )
     declined = saved.declined if saved else ()
+    if invitation and not directory:
+        known = written_settings(texts.CONFIG_DIRECTORY).get("domain") if saved else DOMAIN
+        if invitation.domain not in (DOMAIN, known):
+            declined += (HOST_DNS,)  # With "com", a server would receive the host's other lookups.
     return Plan(
         texts.Machine(name, address, SERVER in roles),
         datacenter,

@@ -28,6 +28,7 @@ from proconsul.net.tls_config import TlsConfig, TlsContexts
 from proconsul.pki import agent_ca
 from proconsul.pki.agent_proofs import claims_of
 from proconsul.pki.certificates import facts_of
+from proconsul.runtime import regular_file
 from proconsul.settings.enrolment import AgentCaSection
 from proconsul.util import defaults
 from proconsul.util.validity import Validity
@@ -46,7 +47,7 @@ class ServerIdentity:
     @classmethod
     def read(cls, data_dir: Path) -> ServerIdentity:
         """Raises `OSError`, `ProconsulError`."""
-        bundle = (data_dir / defaults.AGENT_CA_FILE).read_text(encoding="ascii", errors="replace")
+        bundle = regular_file.read_text(data_dir / defaults.AGENT_CA_FILE)
         (chain, key), row = read_identity(data_dir), tls_files.read_listing(data_dir)
         record = membership_file.read(data_dir).merged(Membership.of(*filter(None, [row])))
         return cls(key, Issued(chain, bundle), row, record)

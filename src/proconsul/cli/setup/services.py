@@ -4,74 +4,59 @@ from __future__ import annotations
 
 import shlex
 import time
-from collections.abc import Sequence
+from contextlib import suppress
+from pathlib import Path
 
 from proconsul.cli.client import ApiError, Client, ConnectionSettings
 from proconsul.cli.command import out
 from proconsul.cli.errors import CommandError
-from proconsul.cli.setup import host, texts, units
+from proconsul.cli.setup import host, sockets, texts, units
 from proconsul.cli.setup.plan import GATEWAY_PORT, HOST_DNS, Plan
 from proconsul.domain.catalog.types import PASSING, SERF_CHECK_ID
 from proconsul.domain.enrolment.machines import GATEWAY_SERVICE
 from proconsul.settings.agent import AgentConfig
-from proconsul.settings.network import ListenAddress
 from proconsul.util.address import host_port, reachable_host
 
-GATEWAY_ADMIN_PORT = 19443
-"""Leaves Envoy's usual port, 19000, to a sidecar on the same machine."""
 POLL_S = 0.2
 
 
-def _commands(plan: Plan, config: AgentConfig) -> dict[str, list[str]]:
-    """Returns the command lines by the names of their units."""
+def _commands(plan: Plan) -> dict[str, list[str]]:
+    """Returns the command lines by the names of their units, without the addresses of sockets."""
     program = host.program()
     commands = {texts.AGENT_UNIT: [program, "agent", "-config-dir", str(plan.config)]}
     if plan.wan_address:
         address = plan.machine.address
         lan = host_port((plan.address_template(), GATEWAY_PORT))
         wan = lan if plan.wan_address == (address, GATEWAY_PORT) else host_port(plan.wan_address)
-        # Several gateways on one machine differ in their loopback addresses.
-        admin = address if address.startswith("127.") else "127.0.0.1"
         commands[texts.GATEWAY_UNIT] = [
             program, "connect", "envoy", "-gateway=mesh", "-register", "-expose-servers",
             "-address", lan,
             "-wan-address", wan,
             "-token-file", str(plan.config / texts.GATEWAY_TOKEN_FILE),
-            "-http-addr", url_of(config.addresses.http),
-            "-grpc-addr", url_of(config.addresses.grpc),
-            "-admin-bind", host_port((admin, GATEWAY_ADMIN_PORT)),
         ]  # fmt: skip
     return commands
 
 
-def url_of(addresses: Sequence[ListenAddress]) -> str:
-    """Returns the URL of a listener. It prefers TCP, because an Envoy's user cannot open Unix sockets."""
-    first = min(addresses, key=lambda address: isinstance(address, str))
-    return (
-        f"unix://{first}"
-        if isinstance(first, str)
-        else f"http://{host_port((reachable_host(first[0]), first[1]))}"
-    )
-
-
 def write_units(plan: Plan, config: AgentConfig) -> None:
     """Installs the units that the machine needs, and removes the others."""
-    units.install(texts.AGENT_UNIT)
-    if command := _commands(plan, config).get(texts.GATEWAY_UNIT):
-        units.install(texts.GATEWAY_UNIT, texts.command_drop_in(command))
+    units.install(texts.AGENT_UNIT, texts.AGENT_DROP_IN)
+    for name in added_services(plan.config):
+        units.install(texts.SIDECAR_UNIT + name, texts.sidecar_drop_in(name))
+    if command := _commands(plan).get(texts.GATEWAY_UNIT):
+        units.install(texts.GATEWAY_UNIT, texts.gateway_drop_in(command))
     else:
         units.remove(texts.GATEWAY_UNIT)
     if HOST_DNS in plan.declined or not config.addresses.dns:
         units.remove(texts.DNS_UNIT)
     elif units.state("systemd-resolved") == "active":
         address, port = config.addresses.dns[0]
-        server, domain = host_port((reachable_host(address), port)), config.domain.rstrip(".")
-        units.install(texts.DNS_UNIT, f"[Service]\nEnvironment=SERVER={server} DOMAIN={domain}\n")
+        server = host_port((reachable_host(address), port))
+        units.install(texts.DNS_UNIT, texts.dns_drop_in(server, config.domain))
 
 
-def added_services(plan: Plan) -> list[str]:
+def added_services(config: Path) -> list[str]:
     """Returns the names of the services whose sidecar has a unit."""
-    files = sorted(plan.config.glob(f"{texts.SERVICE_TOKEN_PREFIX}*"))
+    files = sorted(config.glob(f"{texts.SERVICE_TOKEN_PREFIX}*"))
     names = (path.name.partition("-")[2] for path in files)
     return [name for name in names if units.drop_in(texts.SIDECAR_UNIT + name).exists()]
 
@@ -95,7 +80,9 @@ def print_commands(plan: Plan, config: AgentConfig) -> None:
     """Prints what a service manager has to run."""
     user = "" if plan.directory else f" as the user {texts.USER}"
     out(f"==> Nothing was started. Run this{user}, and keep it running:\n")
-    for name, command in _commands(plan, config).items():
+    for name, command in _commands(plan).items():
+        if name == texts.GATEWAY_UNIT:
+            command.extend(sockets.envoy_flags(config, plan.directory, GATEWAY_SERVICE))
         if name == texts.GATEWAY_UNIT and plan.directory is None:
             at = command.index("-token-file")
             del command[at : at + 2]
@@ -105,8 +92,13 @@ def print_commands(plan: Plan, config: AgentConfig) -> None:
 
 def start(plan: Plan, config: AgentConfig, wait_s: float) -> bool:
     """Starts the units. Returns True if they work, and False if it did not wait. Raises `CommandError`."""
-    names = list(_commands(plan, config))
-    units.start(*names, *(texts.SIDECAR_UNIT + name for name in added_services(plan)))
+    names = list(_commands(plan))
+    sidecars = [texts.SIDECAR_UNIT + name for name in added_services(plan.config)]
+    for unit in (texts.GATEWAY_UNIT, *sidecars) if plan.wan_address else sidecars:
+        with suppress(ApiError):  # `status` reports an Envoy that does not respond
+            if not sockets.is_protected(unit):
+                units.stop(unit)
+    units.start(*names, *sidecars)
     out(f"==> Started {' and '.join(names)}")
     if units.drop_in(texts.DNS_UNIT).exists():
         _start_host_dns(config)
@@ -132,7 +124,7 @@ def start(plan: Plan, config: AgentConfig, wait_s: float) -> bool:
 
 def _problem(plan: Plan, config: AgentConfig) -> str:
     """Returns "" if the leader accepts the machine's token, and lists it and its gateway as healthy."""
-    scheme, _, address = url_of(config.addresses.http).partition("://")
+    scheme, _, address = sockets.http_url(config).partition("://")
     agent = Client(
         ConnectionSettings(address, scheme, config.acl.tokens.dns, listening_user=texts.USER)
     )

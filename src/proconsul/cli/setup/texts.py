@@ -2,14 +2,16 @@
 
 from __future__ import annotations
 
+import hashlib
 import json
 import os
-import shlex
+import re
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from pathlib import Path
 
-from proconsul.util import defaults
+from proconsul.cli.errors import CommandError
+from proconsul.util import defaults, socket_paths
 
 CONFIG_DIRECTORY = Path(defaults.CONFIG_DIRECTORY)
 DATA_DIRECTORY = Path("/var/lib/proconsul")
@@ -19,9 +21,22 @@ GATEWAY_TOKEN_FILE = "tokens/gateway"
 AGENT_UNIT, GATEWAY_UNIT = "proconsul", "proconsul-gateway"
 SIDECAR_UNIT, DNS_UNIT = "proconsul-sidecar@", "proconsul-dns"
 SERVICE_TOKEN_PREFIX = "tokens/service-"
+SOCKETS_FILE = "sockets.hcl"
+"""It is separate, because a downgrade has to delete it."""
+AGENT_SOCKETS = Path(socket_paths.SYSTEM_DIRECTORY, "agent")
+USER_CHARS_MAX = 31
+ENVOY_GROUP = "proconsul-envoy"
+
+AGENT_DROP_IN = f"[Service]\nReadWritePaths=-{AGENT_SOCKETS}\n"
+ENVOY_SOCKETS = f"""\
+SupplementaryGroups={ENVOY_GROUP}
+Environment=CONSUL_HTTP_ADDR=unix://{AGENT_SOCKETS}/{socket_paths.HTTP}
+Environment=CONSUL_GRPC_ADDR=unix://{AGENT_SOCKETS}/{socket_paths.GRPC}
+"""
+GATEWAY_RUNTIME = f"RuntimeDirectory={GATEWAY_UNIT}\nRuntimeDirectoryMode=0700\n"
 
 GATEWAY_BY_HAND = (
-    f"Run the gateway as the user {GATEWAY_USER}, with the content of"
+    f"Run the gateway as the user {GATEWAY_USER} with its groups, and with the content of"
     f" {CONFIG_DIRECTORY}/{GATEWAY_TOKEN_FILE} in CONSUL_HTTP_TOKEN"
 )
 GATEWAY_ISOLATION = f"""\
@@ -139,6 +154,14 @@ snapshot_agent {{{storage}}}
 """
 
 
+def sockets_config(directory: Path) -> str:
+    """Returns the setting by which the agent serves its Envoys."""
+    return f"""\
+# Envoys reach the agent here. Any user could listen at its ports while it is stopped.
+unix_sockets {{ directory = {_hcl(str(directory))} }}
+"""
+
+
 def _server_config(datacenter: Datacenter) -> str:
     text = "\nserver = true\n"
     if datacenter.bootstrap_expect:
@@ -187,12 +210,31 @@ acl {{
 
 
 def _block(name: str, values: Mapping[str, str]) -> str:
-    lines = "".join(f"    {key} = {_hcl(value)}\n" for key, value in values.items())
+    lines = "".join(f"    {_hcl_key(key)} = {_hcl(value)}\n" for key, value in values.items())
     return f"  {name} {{\n{lines}  }}\n"
 
 
 def _hcl(value: bool | Sequence[str]) -> str:
-    return json.dumps(value, ensure_ascii=False)
+    """After `${`, HCL would read on past the closing quote."""
+    return json.dumps(value, ensure_ascii=False).replace("${", r"\u0024{")
+
+
+def _hcl_key(key: str) -> str:
+    return key if re.fullmatch("[a-z_]+", key) else _hcl(key)
+
+
+def _unit_word(text: str) -> str:
+    """Quotes one word of a unit (systemd.syntax(7)). Raises `CommandError` for control characters."""
+    if not text.isprintable():
+        raise CommandError(f"{text!r} cannot be written into a unit: remove its control characters")
+    if re.fullmatch(r"[\w@+=:,./-]+", text, re.ASCII):
+        return text
+    return "'" + text.replace("\\", r"\\").replace("'", r"\'").replace("%", "%%") + "'"
+
+
+def admin_socket(unit: str) -> str:
+    """Returns the path of the admin interface of a gateway's or a sidecar's unit."""
+    return f"/run/{unit.replace('@', '-')}/admin.sock"
 
 
 def agent_unit(program: str) -> str:
@@ -207,8 +249,8 @@ After=network-online.target
 # The unit is active once the agent serves requests. A large state may take long to load
 Type=notify
 TimeoutStartSec=infinity
-ExecStart={shlex.quote(program)} agent -config-dir {CONFIG_DIRECTORY}
-ExecReload={shlex.quote(program)} validate -quiet {CONFIG_DIRECTORY}
+ExecStart={_unit_word(program)} agent -config-dir {CONFIG_DIRECTORY}
+ExecReload={_unit_word(program)} validate -quiet {CONFIG_DIRECTORY}
 # A minimal system has no /bin/kill
 ExecReload=/bin/sh -c 'kill -HUP $$MAINPID'
 Restart=on-failure
@@ -234,9 +276,25 @@ Group={USER}
 {_SANDBOX}"""
 
 
-def command_drop_in(command: Sequence[str]) -> str:
-    """Returns the settings that replace the command of a unit."""
-    return f"[Service]\nExecStart=\nExecStart={shlex.join(command).replace('$', '$$')}\n"
+def gateway_drop_in(command: Sequence[str]) -> str:
+    """Returns the settings that replace the gateway's command, and give it its sockets."""
+    words = (*command, "-admin-bind", f"unix://{admin_socket(GATEWAY_UNIT)}")
+    line = " ".join(map(_unit_word, words)).replace("$", "$$")
+    return f"[Service]\n{GATEWAY_RUNTIME}{ENVOY_SOCKETS}ExecStart=\nExecStart={line}\n"
+
+
+def sidecar_drop_in(service: str) -> str:
+    """Returns the settings that give a sidecar the agent's sockets, and a user name that is short enough."""
+    text = f"[Service]\n{ENVOY_SOCKETS}"
+    if len(f"sidecar-{service}") > USER_CHARS_MAX:
+        text += f"User=sidecar_{hashlib.sha256(service.encode()).hexdigest()[:20]}\n"
+    return text
+
+
+def dns_drop_in(server: str, domain: str) -> str:
+    """Returns the settings by which systemd-resolved sends a domain to `server`, a host and port."""
+    words = map(_unit_word, (f"SERVER={server}", f"DOMAIN={domain}"))
+    return f"[Service]\nEnvironment={' '.join(words)}\n"
 
 
 def units(program: str) -> dict[str, str]:
@@ -256,9 +314,10 @@ Description=proconsul mesh gateway
 {_ENVOY_ORDER}
 [Service]
 # `proconsul setup` replaces this in a drop-in, with the addresses of the machine.
-ExecStart={shlex.quote(program)} connect envoy -gateway=mesh -register -expose-servers \\
-  -address '{{{{ GetPrivateIP }}}}:8443' -token-file {CONFIG_DIRECTORY}/{GATEWAY_TOKEN_FILE}
-Restart=always
+ExecStart={_unit_word(program)} connect envoy -gateway=mesh -register -expose-servers \\
+  -address '{{{{ GetPrivateIP }}}}:8443' -token-file {CONFIG_DIRECTORY}/{GATEWAY_TOKEN_FILE} \\
+  -admin-bind unix://{admin_socket(GATEWAY_UNIT)}
+{GATEWAY_RUNTIME}Restart=always
 RestartSec=2
 
 # The WAN address may have a port such as 443.
@@ -279,7 +338,7 @@ Description=proconsul sidecar of %i
 {_ENVOY_ORDER}
 [Service]
 # `proconsul services add` gives the agent's addresses in a drop-in.
-ExecStart={shlex.quote(program)} connect envoy -sidecar-for %i \\
+ExecStart={_unit_word(program)} connect envoy -sidecar-for %i \\
   -token-file - -admin-bind unix://${{RUNTIME_DIRECTORY}}/admin.sock
 Restart=always
 RestartSec=2

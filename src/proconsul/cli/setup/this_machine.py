@@ -10,11 +10,11 @@ import shlex
 
 from proconsul.cli.command import out
 from proconsul.cli.errors import CommandError
-from proconsul.cli.setup import converge, credentials, files, host, services, texts, units
+from proconsul.cli.setup import converge, credentials, files, host, services, sockets, texts, units
 from proconsul.cli.setup.credentials import PENDING_KEY_FILE, has_raft_state
-from proconsul.cli.setup.plan import Plan, make_plan
+from proconsul.cli.setup.plan import HOST_DNS, Plan, make_plan
 from proconsul.cli.setup.texts import AGENT_FILE, FIRST_START_FILE
-from proconsul.cli.setup.upgrade import upgrade
+from proconsul.cli.setup.upgrade import separate_users
 from proconsul.config.goflags import Parsed
 from proconsul.config.load import load_config
 from proconsul.domain.enrolment.machines import GATEWAY
@@ -29,14 +29,17 @@ def set_up(parsed: Parsed) -> None:
         host.check_system(needs_systemd=starts)
     plan = make_plan(parsed)
     with host.locked(plan.config):
+        # Another user may have created them since the plan was made.
+        host.check_directories(plan.config, plan.directory)
         if plan.directory is None:
-            upgrade()
+            separate_users()
         if _is_enrolled(plan):
             converge.converge(plan)
         else:
             _check_former_agent(plan, force=parsed["force"])
             _install(plan, parsed)
         (plan.config / PENDING_KEY_FILE).unlink(missing_ok=True)
+        _add_sockets(plan)
         config = load_config(["-config-dir", str(plan.config)]).config
         if plan.directory is None:
             services.write_units(plan, config)
@@ -47,7 +50,23 @@ def set_up(parsed: Parsed) -> None:
     _print_next_steps(plan)
 
 
+def _add_sockets(plan: Plan) -> None:
+    if plan.directory is None:
+        sockets.create_directories(has_gateway=GATEWAY in plan.roles)
+    if not (sockets.write_setting(plan.config, plan.directory) and plan.saved):
+        return
+    if plan.directory is None and host.runs_systemd():
+        units.stop(texts.AGENT_UNIT)
+    else:
+        out(
+            "==> Envoys now use Unix sockets. Restart the agent, and then each Envoy with its new"
+            " command. `proconsul services add NAME` prints that of a sidecar"
+        )
+
+
 def _print_next_steps(plan: Plan) -> None:
+    if plan.invitation and plan.invitation.domain != defaults.DOMAIN and HOST_DNS in plan.declined:
+        out(f"==> To let the agent resolve all of {plan.invitation.domain} here, add -host-dns")
     if plan.snapshot:
         out(
             f"\n{plan.machine.name} has the state of the snapshot. Start the other machines of"
@@ -126,9 +145,6 @@ def _check_former_agent(plan: Plan, *, force: bool) -> None:
 
 
 def _install(plan: Plan, parsed: Parsed) -> None:
-    host.check_private(plan.config)
-    if plan.directory and plan.data.exists():
-        host.check_private(plan.data)
     preview = files.preview_config(plan)
     files.check_can_run(plan, preview)
     rebuild = None
@@ -155,7 +171,7 @@ def _install(plan: Plan, parsed: Parsed) -> None:
         f"==> Set up {plan.machine.name} ({plan.machine.address}) as a {' and '.join(plan.roles)} of"
         f" {plan.datacenter}, in {plan.config} and {plan.data}"
     )
-    for name in services.added_services(plan) if obtained.is_new_machine else ():
+    for name in services.added_services(plan.config) if obtained.is_new_machine else ():
         out(
             f"==> Warning: the token of {name} has ended with the old key. Run `proconsul"
             f" services add {name}`"

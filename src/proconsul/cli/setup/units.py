@@ -66,6 +66,11 @@ def stop(unit: str) -> None:
 
 def state(unit: str) -> str:
     """Returns the unit's state, such as "active", or "" without systemd."""
+    return show(unit, "ActiveState")
+
+
+def show(unit: str, name: str) -> str:
+    """Returns a property of the unit, or "" without systemd."""
     if not host.runs_systemd():
         return ""
-    return host.run("systemctl", "show", "--value", "--property=ActiveState", unit)
+    return host.run("systemctl", "show", "--value", f"--property={name}", unit)

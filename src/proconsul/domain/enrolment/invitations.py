@@ -16,6 +16,7 @@ from typing_extensions import override
 
 from proconsul.compat.capabilities import Capability
 from proconsul.domain.base import GoStruct, prepared
+from proconsul.domain.enrolment import syntax
 from proconsul.domain.enrolment.grants import check_names
 from proconsul.domain.enrolment.machines import ROLES, Applicant, Machine
 from proconsul.domain.errors import DomainError
@@ -66,6 +67,14 @@ class InvitationLine(msgspec.Struct, frozen=True, array_like=True):
                 "the invitation is damaged or incomplete: copy the whole line that"
                 f" `proconsul federation invite` printed, which begins with {LINE_PREFIX}"
             )
+        fields = {
+            "datacenter": syntax.is_datacenter(line.datacenter),
+            "domain": syntax.is_dns_name(line.domain),
+            "role": set(line.roles) <= set(ROLES),
+            "primary datacenter": syntax.is_datacenter(line.primary_datacenter),
+            "address": all(map(syntax.is_address, (*line.gateways, *line.servers))),
+        }
+        syntax.require_valid("the invitation", fields)
         return line
 
     @override

@@ -8,7 +8,7 @@ from pathlib import Path
 import msgspec
 
 from proconsul.domain.base import prepared
-from proconsul.runtime import atomic_file
+from proconsul.runtime import atomic_file, regular_file
 
 log = logging.getLogger("proconsul.agent")
 
@@ -27,7 +27,7 @@ class OwnTokens(msgspec.Struct, frozen=True):
 def read(data_dir: Path) -> OwnTokens:
     """Returns no tokens if the file is missing, as on a machine of an older build, or is damaged."""
     try:
-        return msgspec.json.decode((data_dir / FILE).read_bytes(), type=prepared(OwnTokens))
+        return msgspec.json.decode(regular_file.read(data_dir / FILE), type=prepared(OwnTokens))
     except FileNotFoundError:
         pass
     except (OSError, msgspec.DecodeError) as error:

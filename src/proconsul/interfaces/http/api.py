@@ -449,8 +449,10 @@ class HttpApi:
         return None
 
     def _check_write_access(self, request: Request) -> None:
+        # The socket in this directory replaces the loopback port, so its callers count as local.
+        local = "127.0.0.1" if self.config.unix_sockets.directory else ""
         try:
-            address = ipaddress.ip_address(request.peer[0])
+            address = ipaddress.ip_address(request.peer[0] or local)
         except ValueError:
             raise HttpError(500, "unable to parse remote addr") from None
         if not any(address in network for network in self._write_networks):

@@ -19,6 +19,7 @@ from proconsul.mesh.proxycfg.inputs import ProxyInputs
 from proconsul.mesh.proxycfg.overrides import PREPARED_QUERY
 from proconsul.mesh.proxycfg.transparent import collect_transparent
 from proconsul.mesh.proxycfg.upstreams import Upstreams
+from proconsul.util import socket_paths
 from proconsul.util.address import is_ip
 from proconsul.util.steps import Steps
 from proconsul.util.unsupported import ENVOY_EXTENSIONS
@@ -43,6 +44,8 @@ def sidecar_snapshot(
     collector, upstreams = Upstreams(inputs, agent, trust), []
     for wanted in proxy.upstreams or ():
         bind = _bind_of(wanted, agent)
+        if _is_forbidden(bind.socket_path, agent, inputs):
+            continue
         with inputs.section(bind.listener) as upstream:
             upstream.value = collector.collect(wanted, proxy.mesh_gateway.mode)
         if upstream.value is not None:
@@ -64,6 +67,10 @@ def sidecar_snapshot(
     port = settings.number("bind_port") or sidecar.port
     ipv6_host = "::" if agent.has_ipv6 and not host else ""
     application, exposed = _local_targets(sidecar, agent, inputs)
+    application_socket = proxy.local_service_socket_path or ""
+    if _is_forbidden(application_socket, agent, inputs):
+        application_socket = ""
+        application = ClusterEndpoint(LOOPBACK, 0)
     return SidecarSnapshot(
         trust=trust,
         leaf=leaf,
@@ -78,7 +85,7 @@ def sidecar_snapshot(
         exposed=exposed,
         agent_address=agent.address,
         has_ipv6=agent.has_ipv6,
-        application_socket=proxy.local_service_socket_path or "",
+        application_socket=application_socket,
         peers=peers,
         datacenter=agent.datacenter,
         is_application_down=_is_application_down(sidecar, protocol, agent, inputs),
@@ -94,6 +101,15 @@ def _is_application_down(
     if agent.host and is_local and proxy.local_service_port and protocol not in HTTP_PROTOCOLS:
         return agent.host.has_stopped(proxy.local_service_port, inputs)
     return None
+
+
+def _is_forbidden(socket_path: str, agent: ProxyEnvironment, inputs: ProxyInputs) -> bool:
+    """Returns True, and notes it for the log, if a sidecar may neither call nor replace the socket."""
+    if agent.protected is None or not (socket_path and socket_paths.is_reserved(socket_path)):
+        return False
+    reason = "this name is reserved for agents and Envoy's admin interface, so choose another"
+    inputs.leave_out(f"the socket {socket_path}", reason)
+    return True
 
 
 def _local_targets(

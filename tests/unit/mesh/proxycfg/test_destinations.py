@@ -6,6 +6,7 @@ import asyncio
 import dataclasses
 import socket
 from collections.abc import AsyncIterator
+from typing import Any
 
 import pytest
 from envoy.config.cluster.v3.cluster_pb2 import Cluster
@@ -214,3 +215,27 @@ async def test_a_sidecar_leads_only_to_harmless_paths_of_an_admin_interface(
     for reported in ("7000", "80", "odd"):
         machine.note_envoy({ADMIN_PORT_KEY: reported})
     assert {port for _, port in await machine.reaches()} == {19001, 80}
+
+
+@pytest.mark.parametrize(
+    ("path", "is_used"),
+    [
+        ("/run/haproxy/admin.sock", True),
+        ("/run/proconsul-sidecar-web/application.sock", True),
+        ("/run/proconsul-sidecar-web/admin.sock", False),
+        ("/proc/self/root/run//proconsul-gateway/./admin.sock", False),
+        ("data/sockets/proconsul-admin-mesh-gateway.sock", False),
+        ("/var/lib/proconsul-sockets/agent/proconsul-http.sock", False),
+        ("/proc/self/fd/3/proconsul-grpc.sock", False),
+    ],
+)
+async def test_a_sidecar_neither_calls_nor_replaces_a_reserved_socket(
+    machine: Machine, path: str, is_used: bool
+) -> None:
+    upstream = c.Upstream(destination_name="db", local_bind_socket_path=path)
+    for name, value in (("local_service_socket_path", path), ("upstreams", [upstream])):
+        proxy: dict[str, Any] = {name: value}
+        machine.serve(c.CONNECT_PROXY, destination_service_name="web", **proxy)
+        await machine.reaches()
+        bodies = (row.body for rows in machine.seen[-1].by_type.values() for row in rows.values())
+        assert any(path.encode() in body for body in bodies) == is_used

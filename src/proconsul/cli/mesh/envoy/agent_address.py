@@ -6,6 +6,7 @@ import os
 import sys
 
 from proconsul.cli.client import ApiError, Client
+from proconsul.cli.command import err
 from proconsul.cli.errors import CommandError
 from proconsul.cli.mesh.envoy.bootstrap import AgentAddress, resolved
 from proconsul.config.goflags import Flag, Parsed, string_flag
@@ -76,7 +77,7 @@ def _served_address(agent: Client) -> str:
     try:
         ports = _ports(agent)
     except ApiError as error:
-        sys.stderr.write(f"==> Error connecting to Consul agent: {error}\n")
+        err(f"==> Error connecting to Consul agent: {error}")
         sys.stderr.write(f"    Defaulting to grpc port = {GRPC_PORT}\n")
         ports = {"http://": GRPC_PORT}
     if not ports:

@@ -135,7 +135,10 @@ class Bootstrap:
             },
         }
         loggers = [log, self.admin_logger] if self.admin_logger else [log]
-        return {"access_log": loggers, "address": self.admin_pipe or socket_address(*self.admin)}
+        address = self.admin_pipe or socket_address(*self.admin)
+        if self.admin_socket and not self.admin_socket.startswith("@"):  # that one has no file
+            address = {"pipe": {"path": self.admin_socket, "mode": 0o600}}
+        return {"access_log": loggers, "address": address}
 
     @property
     def admin_pipe(self) -> Mapping[str, Any] | None:

@@ -8,6 +8,7 @@ from __future__ import annotations
 import json
 import sys
 from collections.abc import Mapping
+from dataclasses import replace
 from typing import Any
 
 from proconsul.cli.client import ApiError, Client
@@ -53,7 +54,7 @@ from proconsul.cli.startup_retry import WAIT_FLAG, StartupRetry
 from proconsul.config.goflags import Flag, Parsed, bool_flag, int_flag, string_flag
 from proconsul.mesh.envoy.settings import Settings
 from proconsul.net import trust
-from proconsul.util import unsupported
+from proconsul.util import socket_paths, unsupported
 from proconsul.util.address import host_port
 from proconsul.util.errors import ProconsulError
 
@@ -328,6 +329,10 @@ class _Envoy:
             files = access.client_cert, access.client_key or access.client_cert
             certificate = trust.read_pair(*files, ("-client-cert", "-client-key"))
         admin, _, admin_socket = self._flags["admin-bind"].partition("unix://")
+        if not self._flags["bootstrap"]:
+            with error_prefix("Cannot open the directory of a socket", OSError):
+                admin_socket = socket_paths.shorten(admin_socket)
+                agent = replace(agent, socket_path=socket_paths.shorten(agent.socket_path))
         return Bootstrap(
             proxy_id=self._proxy_id,
             node_name=self._flags["node-name"],

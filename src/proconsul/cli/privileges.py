@@ -1,0 +1,22 @@
+"""Lets root work in another user's directory, where a link could lead to any file."""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Iterator
+from contextlib import ExitStack, contextmanager
+
+
+@contextmanager
+def as_user(uid: int, gid: int) -> Iterator[None]:
+    """Drops root's permissions and groups for a block. It changes nothing for other users."""
+    with ExitStack() as restore:
+        if os.geteuid() == 0 and uid != 0:
+            groups, group = os.getgroups(), os.getegid()
+            os.setgroups([])
+            restore.callback(os.setgroups, groups)
+            os.setegid(gid)
+            restore.callback(os.setegid, group)
+            os.seteuid(uid)
+            restore.callback(os.seteuid, 0)
+        yield

@@ -1,0 +1,53 @@
+"""Checks a server's response to an enrolment, before the new machine writes any of it (ADR 47)."""
+
+from __future__ import annotations
+
+import base64
+import re
+
+from proconsul.domain.catalog.kubernetes import CLUSTER
+from proconsul.domain.enrolment import syntax
+from proconsul.domain.enrolment.invitations import SERVERS_MAX, InvitationLine
+from proconsul.domain.enrolment.machines import TOKEN_KINDS, Applicant, Enrolment, token_kinds
+from proconsul.domain.errors import DomainError
+from proconsul.domain.federation.membership import Membership
+
+_CERTIFICATES = re.compile(
+    r"(?:-----BEGIN CERTIFICATE-----\n[A-Za-z0-9+/=\n]+-----END CERTIFICATE-----\n)+"
+)
+
+
+def check_enrolment(enrolment: Enrolment, line: InvitationLine, applicant: Applicant) -> None:
+    """Raises `DomainError` if a field has a value that no honest server sends."""
+    tokens = enrolment.tokens
+    has_its_kinds = set(token_kinds(applicant.roles)) <= tokens.keys() <= {*TOKEN_KINDS, CLUSTER}
+    fields = {
+        "Datacenter": syntax.is_datacenter(enrolment.datacenter),
+        "Domain": enrolment.domain == line.domain,
+        "PrimaryDatacenter": syntax.is_datacenter(enrolment.primary_datacenter),
+        "PrimaryGateways": all(map(syntax.is_host_port, enrolment.primary_gateways)),
+        "Certificate": bool(_CERTIFICATES.fullmatch(enrolment.certificate)),
+        "Roots": bool(_CERTIFICATES.fullmatch("".join(enrolment.roots))),
+        "GossipKeys": all(map(is_gossip_key, enrolment.gossip_keys)),
+        "RetryJoin": all(map(syntax.is_host_port, enrolment.retry_join)),
+        "BootstrapExpect": 0 <= enrolment.bootstrap_expect <= SERVERS_MAX,
+        "Tokens": has_its_kinds and all(map(syntax.is_secret, tokens.values())),
+        "Membership": _is_record(enrolment.membership or {}),
+    }
+    syntax.require_valid("the enrolment", fields)
+
+
+def is_gossip_key(text: str) -> bool:
+    """Returns True for an AES key in base64."""
+    try:
+        return len(base64.b64decode(text, validate=True)) in (16, 24, 32)
+    except ValueError:
+        return False
+
+
+def _is_record(rows: dict[str, str]) -> bool:
+    try:
+        Membership.decode(rows)
+    except DomainError:
+        return False
+    return True

@@ -1,0 +1,34 @@
+"""Reads small files that a less trusted user may have replaced, as root does in the data directory."""
+
+from __future__ import annotations
+
+import errno
+import os
+import stat
+from pathlib import Path
+
+BYTES_MAX = 64 << 20
+"""The largest of these files is the membership record, with about 600 bytes for each machine."""
+
+
+def read(path: Path, bytes_max: int = BYTES_MAX) -> bytes:
+    """Returns the content. Raises `OSError`, also for a FIFO, a device, or a file above the limit.
+
+    It follows links, so root first has to take the identity of the directory's owner.
+    """
+    with open(path, "rb", opener=_open_without_waiting) as file:
+        found = os.fstat(file.fileno())
+        if not stat.S_ISREG(found.st_mode):
+            raise OSError(errno.EINVAL, "Not a regular file", str(path))
+        if found.st_size > bytes_max:
+            raise OSError(errno.EFBIG, os.strerror(errno.EFBIG), str(path))
+        return file.read(found.st_size)
+
+
+def read_text(path: Path) -> str:
+    """Returns the content, in which bytes that are not UTF-8 are replaced. Raises like `read`."""
+    return read(path).decode(errors="replace")
+
+
+def _open_without_waiting(path: str, flags: int) -> int:
+    return os.open(path, flags | os.O_NONBLOCK | os.O_NOCTTY)
