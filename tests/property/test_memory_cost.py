@@ -1,4 +1,4 @@
-"""At no port can a stranger make a server hold much more memory than the stranger has sent.
+"""A stranger's input holds at most a small multiple of its size in a server's memory, at every port.
 
 The server is simulated, so the measurement does not depend on timing. Its ACLs deny by default, but it
 demands neither a gossip key nor certificates, so that the inputs reach every decoder. `tracemalloc` does not

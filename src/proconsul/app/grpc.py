@@ -72,7 +72,7 @@ class GrpcInterface:
         await self._has_tried.wait()
 
     async def _listen_at_socket(self, path: str) -> None:
-        """It shares nothing with the ports, which any local user can occupy or fill with connections."""
+        """Serves the socket apart from the ports, which any local user can occupy or flood."""
         async with aclosing(GrpcPorts(self._serve, UnixSockets(mode=SOCKET_MODE))) as ports:
             await ports.listen(path)
             await asyncio.Event().wait()

@@ -12,7 +12,8 @@ def as_user(uid: int, gid: int) -> Iterator[None]:
     """Drops root's permissions and groups for a block. It changes nothing for other users."""
     with ExitStack() as restore:
         if os.geteuid() == 0 and uid != 0:
-            groups, group = os.getgroups(), os.getegid()
+            groups = os.getgroups()
+            group = os.getegid()
             os.setgroups([])
             restore.callback(os.setgroups, groups)
             os.setegid(gid)

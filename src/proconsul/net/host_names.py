@@ -1,7 +1,7 @@
 """Matches a host against a certificate, as Go's `x509.Certificate.VerifyHostname` does.
 
 OpenSSL still verifies the chain. Its own matching is too strict for the names of services: a wildcard
-matches no label with an underscore, and is void if such a label follows it, or only one label.
+matches no label with an underscore, and needs at least two labels after it, none with an underscore.
 """
 
 from __future__ import annotations

@@ -45,7 +45,8 @@ FRAMES_AHEAD_MAX = 32
 CONNECTION_WINDOW_BYTES = 1 << 20
 FRAME_HEADER_BYTES = 9
 _PREFACE_BYTES = 24
-_SETTINGS, _CONTINUATION = 4, 9
+_SETTINGS = 4
+_CONTINUATION = 9
 _SETTING = struct.Struct(">HI")
 _KNOWN_SETTINGS = frozenset(SettingCodes)
 
@@ -218,7 +219,10 @@ class Http2Driver:
                 grew.set()
 
     def _check_expansion(self, request: events.RequestReceived) -> None:
-        """Refuses an HPACK bomb, in which each byte repeats a long header. Huffman saves under half."""
+        """Refuses an HPACK bomb, in which each byte repeats a long header.
+
+        Huffman coding saves less than half, so it cannot make honest headers exceed the limit.
+        """
         size = sum(len(name) + len(value) for name, value in request.headers)
         if size > 2 * self._unparsed + INDEXED_BYTES_MAX:
             raise WireError("the headers of a request repeat the same long field")

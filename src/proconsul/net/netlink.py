@@ -12,19 +12,30 @@ import struct
 from collections.abc import Iterator
 from ipaddress import ip_address, ip_network
 
-_ROUTE, _SOCK_DIAG = 0, 4
-_ERROR, _DONE, _GET_LINK, _DIAG_BY_FAMILY, _GET_ADDRESS, _GET_ROUTE = 2, 3, 18, 20, 22, 26
+_ROUTE = 0
+_SOCK_DIAG = 4
+_ERROR = 2
+_DONE = 3
+_GET_LINK = 18
+_DIAG_BY_FAMILY = 20
+_GET_ADDRESS = 22
+_GET_ROUTE = 26
 _DUMP_REQUEST = 0x301
-_IFLA_MASTER, _IFLA_LINKINFO, _IFLA_INFO_KIND = 10, 18, 1
+_IFLA_MASTER = 10
+_IFLA_LINKINFO = 18
+_IFLA_INFO_KIND = 1
 _IFA_ADDRESS = 1
-_RTA_OIF, _RTA_GATEWAY = 4, 5
+_RTA_OIF = 4
+_RTA_GATEWAY = 5
 _TYPE_MASK = 0x3FFF
 _TCP_LISTEN = 10
 _HEADER = struct.Struct("=IHHII")
-_LINK_BYTES, _ADDRESS_BYTES, _ROUTE_BYTES = 16, 8, 12
+_LINK_BYTES = 16
+_ADDRESS_BYTES = 8
+_ROUTE_BYTES = 12
 """The sizes of `ifinfomsg`, `ifaddrmsg` and `rtmsg`, which precede the attributes."""
 _INDEX = slice(4, 8)
-"""Where the first two of them have the index of the interface."""
+"""Where `ifinfomsg` and `ifaddrmsg` have the index of the interface."""
 
 
 def listening_ports() -> set[int]:
@@ -45,7 +56,8 @@ def container_networks() -> frozenset[str]:
 
     Such a bridge has no other ports than veth devices, and no route has a next hop behind it.
     """
-    bridges, uplinks = set[bytes](), set[bytes | None]()
+    bridges = set[bytes]()
+    uplinks = set[bytes | None]()
     for message in _dump(_ROUTE, _GET_LINK, bytes(_LINK_BYTES)):
         link = _attributes(message[_LINK_BYTES:])
         kind = _attributes(link.get(_IFLA_LINKINFO, b"")).get(_IFLA_INFO_KIND)

@@ -198,8 +198,8 @@ class Endpoint:
         self.token_last = token_last
         """True if Consul reports other errors of the request before an unknown token."""
         self.is_shielded = not (method.is_read or ends_with_commit)
-        """True if the handler runs in a task that outlives a cancelled caller. `ends_with_commit` saves a
-        frequent write that task, if its only effect is one command, which Raft applies atomically."""
+        """True if the handler runs in a task that outlives a cancelled caller. A frequent write can avoid
+        that task with `ends_with_commit` if its only effect is one command, which Raft applies atomically."""
 
 
 class EndpointTable:

@@ -44,7 +44,7 @@ class WriteShield:
         A cancelled caller ends immediately, and `write` then runs either to its end or not at all.
         Raises `OutcomeUnknownError` if `aclose` interrupts it.
         """
-        # A write that another one makes must not wait, because it may be waiting for that one.
+        # A nested write must not wait, because it could deadlock with the write that started it.
         while self._abandoned.get(owner, 0) >= ABANDONED_MAX and not _is_in_write.get():
             await self._abandoned_ended.wait(None)
         if self._scope.closed:

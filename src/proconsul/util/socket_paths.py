@@ -8,7 +8,8 @@ from functools import cache
 
 SYSTEM_DIRECTORY = "/var/lib/proconsul-sockets"
 """`setup` creates it. It is not in /run, where only systemd would create it again after a boot."""
-HTTP, GRPC = "proconsul-http.sock", "proconsul-grpc.sock"
+HTTP = "proconsul-http.sock"
+GRPC = "proconsul-grpc.sock"
 ADMIN = "proconsul-admin-{service}.sock"
 """The admin interface of an Envoy that has no unit."""
 PATH_BYTES_MAX = 107

@@ -38,7 +38,7 @@ READ_BYTES = 8192
 PART_BYTES = 256 * 1024
 """A longer body is written apart from its header, and a response in parts of this size."""
 _REPARSED_BYTES_MAX = 4096
-"""So much of an unfinished message is parsed again with its next bytes, instead of keeping an unpacker."""
+"""An unfinished message up to this size keeps no unpacker, and is parsed again when more bytes arrive."""
 _UNPACKER_BYTES = 49 * 1024
 """The memory of an unpacker with its first buffer."""
 

@@ -1,4 +1,4 @@
-"""The checks that claim an absence see a planted presence, and fail if they are made blind."""
+"""Positive controls: each check for an absence detects a planted fault, and fails if it cannot observe."""
 
 from __future__ import annotations
 

@@ -111,7 +111,8 @@ class Inspection:
         yield Finding("Machine", state, "" if can_bind(address) else remedy)
 
     def _ports(self) -> Iterator[Finding]:
-        machine, addresses = self._machine, self._config.addresses
+        machine = self._machine
+        addresses = self._config.addresses
         if machine.lacks_sockets() and (self._services or GATEWAY in self._roles):
             remedy = f"run {machine.command('setup')}"
             yield Finding("Envoys", "use TCP ports, where local users can take them over", remedy)

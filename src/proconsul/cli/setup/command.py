@@ -36,7 +36,7 @@ _FOR_OTHER_MACHINES = {"server", "client", "output"}
     bool_flag(
         "host-dns",
         "Let systemd-resolved ask the agent for its domain. -host-dns=false declines. If an invitation"
-        " has another domain than consul, you have to give this option.",
+        " has a domain other than consul, you have to give this option.",
         True,
     ),
     bool_flag("snapshots", "Let a server save hourly snapshots. -snapshots=false declines.", True),

@@ -41,9 +41,9 @@ class Installed:
                 f"{folder} has no agent: first run `proconsul setup`, or pass the same -dir"
             )
         host.check_directories(folder, directory)
-        flags = [f"-config-file={folder / name}" for name in names if (folder / name).exists()] or [
-            f"-config-dir={folder}"
-        ]
+        flags = [f"-config-file={folder / name}" for name in names if (folder / name).exists()]
+        if not flags:
+            flags = [f"-config-dir={folder}"]
         return cls(directory, load_config(flags, to_run_here=False).config, Stamp.read(folder))
 
     @property

@@ -215,7 +215,7 @@ def _block(name: str, values: Mapping[str, str]) -> str:
 
 
 def _hcl(value: bool | Sequence[str]) -> str:
-    """After `${`, HCL would read on past the closing quote."""
+    """Returns an HCL literal. `${` is escaped, or HCL would read on past the closing quote."""
     return json.dumps(value, ensure_ascii=False).replace("${", r"\u0024{")
 
 

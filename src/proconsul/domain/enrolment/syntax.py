@@ -32,7 +32,7 @@ def is_address(address: Address) -> bool:
 
 
 def is_host_port(text: str) -> bool:
-    """Returns True for `host:port`. In its place, `retry_join` would also run templates and providers."""
+    """Returns True for `host:port`. `retry_join` could run any other string as a template or provider."""
     try:
         address = parse_host_port(text)
     except ValueError:

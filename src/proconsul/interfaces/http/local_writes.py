@@ -1,6 +1,6 @@
 """Shields the requests that change this agent from cancellation.
 
-Every other write is one RPC, which the server that handles it shields. Those requests stay cancellable here,
+Every other write is one RPC, and is shielded on the server. Those requests stay cancellable here,
 so that an abandoned write does not wait for a leader and then overwrite newer ones.
 """
 

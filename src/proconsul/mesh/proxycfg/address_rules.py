@@ -54,7 +54,8 @@ class OwnAddresses(NamedTuple):
 
 def read_networks(config: object, setting: str) -> tuple[frozenset[str], list[str]]:
     """Returns the CIDR blocks in a setting of a proxy's `Config`, and its invalid items."""
-    networks, invalid = set[str](), list[str]()
+    networks = set[str]()
+    invalid = list[str]()
     for text in Settings(config).texts(setting):
         try:
             networks.add(str(ip_network(text, strict=False)))
@@ -86,7 +87,8 @@ def _canonical(host: str) -> str:
 
 def of_proxies(rows: Iterable[catalog.CheckServiceNode]) -> Addresses:
     """Returns the addresses of proxies and of their nodes."""
-    hosts, sources = set[str](), set[str]()
+    hosts = set[str]()
+    sources = set[str]()
     for row in rows:
         hosts |= sources_of((row.node.address, row.service.address))
         sources.update(_sources_of_proxy(row))

@@ -15,7 +15,7 @@ log = logging.getLogger("proconsul.proxycfg")
 PORTS_POLL_S = 0.25
 BRIDGES_POLL_S = 2.0
 RETRY_S = 60.0
-"""The pause after the kernel has refused a request, which it probably always does."""
+"""The pause after the kernel has refused a request. It is long, because the refusal is probably permanent."""
 
 
 class Host:

@@ -89,7 +89,7 @@ def configured_networks(
 def _bridges(
     gateway: catalog.NodeService, agent: ProxyEnvironment, inputs: ProxyInputs
 ) -> Iterator[str]:
-    """Yields the container networks of the machine, except those in which others are told to dial it."""
+    """Yields the container networks of the machine, except those that contain an advertised address."""
     advertised = list(
         filter(None, map(parse_ip, (agent.address, gateway.best_address(wan=True)[0])))
     )
@@ -99,7 +99,7 @@ def _bridges(
 
 
 def _proxies(inputs: ProxyInputs) -> Steps[Addresses]:
-    """Only changed shards of instances are computed again."""
+    """Returns the addresses of all our proxies. Only changed shards of instances are computed again."""
     parts = [inputs.get(_ingress_gateways) or Addresses()]
     for number, shard in (inputs.get(mesh_instances) or MeshInstances()).shards.items():
         parts.append((yield from inputs.derive(number, _of_shard, shard)))

@@ -36,7 +36,8 @@ class GatewayRules:
 
 def read_gateway_rules(store: Store) -> Steps[GatewayRules]:
     """Returns the rules that the gateways derive from the present catalog."""
-    hosts, modes = set(rules.of_machines(store.tables.nodes.values())), set[str]()
+    hosts = set(rules.of_machines(store.tables.nodes.values()))
+    modes = set[str]()
     for row in (yield from store.catalog.service_dump()).value:
         service = row.service
         if service.connect.native or service.kind not in (catalog.TYPICAL, catalog.MESH_GATEWAY):

@@ -136,7 +136,8 @@ class Bootstrap:
         }
         loggers = [log, self.admin_logger] if self.admin_logger else [log]
         address = self.admin_pipe or socket_address(*self.admin)
-        if self.admin_socket and not self.admin_socket.startswith("@"):  # that one has no file
+        # An abstract socket has no file, and so no mode.
+        if self.admin_socket and not self.admin_socket.startswith("@"):
             address = {"pipe": {"path": self.admin_socket, "mode": 0o600}}
         return {"access_log": loggers, "address": address}
 
