@@ -97,6 +97,11 @@ class Names:
 
     def has_unwritable_below(self, prefix: str) -> bool:
         """Returns True if a rule for a name that begins with `prefix` does not allow writing."""
+        if "\udc80" <= prefix[-1:] <= "\udcff":
+            # The prefix may end inside a character, and Consul's servers delete a tree by its bytes.
+            names = (name.encode(errors="surrogateescape") for name in self._unwritable)
+            start = prefix.encode(errors="surrogateescape")
+            return any(name.startswith(start) for name in names)
         first = bisect_left(self._unwritable, prefix)
         return first < len(self._unwritable) and self._unwritable[first].startswith(prefix)
 

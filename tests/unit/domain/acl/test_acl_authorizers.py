@@ -126,6 +126,9 @@ def test_the_wildcard_intention_is_read_by_any_and_written_by_all(
         ('key_prefix "" { policy = "write" } key_prefix "z" { policy = "deny" }', "a", True),
         ('key_prefix "" { policy = "read" } key_prefix "a" { policy = "write" }', "a", True),
         ('key "a" { policy = "write" }', "a", False),
+        ('key_prefix "" { policy = "write" } key "aé" { policy = "deny" }', "a\udcc3", False),
+        ('key_prefix "" { policy = "write" } key "€" { policy = "deny" }', "\udce2\udc82", False),
+        ('key_prefix "" { policy = "write" } key "aé" { policy = "deny" }', "a\udce9", True),
     ],
 )
 def test_a_tree_may_be_deleted_only_if_nothing_in_it_is_kept(
