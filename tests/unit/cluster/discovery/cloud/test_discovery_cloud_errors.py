@@ -113,8 +113,10 @@ async def test_calls_that_hang_are_counted_and_left_behind(monkeypatch: pytest.M
     monkeypatch.setattr(base, "REQUEST_S_MAX", 2 * HELD_S)
     loop_has_ended = threading.Event()
     waited_for: list[str] = []
+    arrived = threading.Semaphore(0)
 
     def respond(path: str, _query: Query, _body: Any) -> ApiResponse:
+        arrived.release()
         if not loop_has_ended.wait(HELD_S):
             waited_for.append(path)
         return as_json({})
@@ -125,9 +127,11 @@ async def test_calls_that_hang_are_counted_and_left_behind(monkeypatch: pytest.M
         import asyncio
 
         for _ in range(base.CALLS_MAX):
-            with pytest.raises(TimeoutError):
-                async with asyncio.timeout(0.02):
-                    await discovering.addrs(entry)
+            call = asyncio.create_task(discovering.addrs(entry))
+            # A call that is cancelled before its thread starts is dropped, and does not count.
+            assert await asyncio.to_thread(arrived.acquire, timeout=HELD_S)
+            call.cancel()
+            await asyncio.wait([call])
         with pytest.raises(DiscoveryError, match="8 earlier calls have not been answered"):
             await discovering.addrs(entry)
         loop_has_ended.set()
