@@ -7,7 +7,7 @@ from typing import Any
 
 import msgspec
 
-from proconsul.cli.command import NAMESPACED_FLAGS, command, connect, load_data, out
+from proconsul.cli.command import NAMESPACED_FLAGS, command, connect, load_data, out, out_bytes
 from proconsul.cli.errors import CommandError, error_prefix
 from proconsul.cli.kv.commands import key_argument
 from proconsul.config.goflags import Parsed, string_flag
@@ -50,7 +50,7 @@ def export(parsed: Parsed) -> None:
     ]
     # Consul indents with tabs, and msgspec cannot. Line breaks occur only between JSON tokens.
     text = msgspec.json.format(to_json([msgspec.to_builtins(e) for e in entries]), indent=1)
-    out(re.sub(r"(?m)^ +", lambda indent: "\t" * len(indent[0]), text.decode()))
+    out_bytes(re.sub(rb"(?m)^ +", lambda indent: b"\t" * len(indent[0]), text))
 
 
 def _data(parsed: Parsed) -> bytes:

@@ -6,6 +6,7 @@ import fcntl
 import os
 import pwd
 import re
+import shlex
 import shutil
 import socket
 import stat
@@ -27,7 +28,7 @@ from proconsul.cli.setup.texts import (
 from proconsul.config import sockaddr
 from proconsul.runtime import regular_file
 from proconsul.util.address import Address, host_port
-from proconsul.util.defaults import BACKUP_DIRECTORY
+from proconsul.util.defaults import BACKUP_DIRECTORY, MANAGEMENT_TOKEN_FILE
 
 UNIT_DIRECTORY = Path("/etc/systemd/system")
 PACKAGED_UNIT_DIRECTORY = Path("/usr/lib/systemd/system")
@@ -147,25 +148,40 @@ def locked(directory: Path) -> Iterator[None]:
         os.close(descriptor)
 
 
-def check_private(directory: Path) -> None:
-    """Raises `CommandError` if another user could plant a key, a setting or a link in the directory."""
-    found = directory.stat()
+def check_private(path: Path) -> None:
+    """Raises `CommandError` if another user can change the file, or plant one in the directory."""
+    found = path.stat()
     others_write = (
         stat.S_IWOTH if found.st_gid in (0, os.getegid()) else stat.S_IWOTH | stat.S_IWGRP
     )
-    if {found.st_uid, directory.lstat().st_uid} - {0, os.geteuid()} or found.st_mode & others_write:
-        remedy = "run the command as its owner, or make it yours with chown and chmod go-w"
-        if directory.is_relative_to(CONFIG_DIRECTORY):
-            remedy = f"run `chown -R root {directory} && chmod -R g+rX,go-w {directory}`"
-        raise CommandError(f"Another user can change {directory}. Check its content, and {remedy}")
+    if {found.st_uid, path.lstat().st_uid} - {0, os.geteuid()} or found.st_mode & others_write:
+        raise CommandError(
+            f"Another user can change {path}. Check its content, and {_make_private_advice(path)}"
+        )
+
+
+def _make_private_advice(path: Path) -> str:
+    """The agent must still read its settings afterwards, but not the management token."""
+    if not path.is_relative_to(CONFIG_DIRECTORY):
+        return "run the command as its owner, or make it yours with chown and chmod go-w"
+    quoted = shlex.quote(str(path))
+    if not path.is_dir():
+        return f"run `chown root:{USER} {quoted} && chmod 640 {quoted}`"
+    command = f"chown -R root {quoted} && chmod -R g+rX,go-w {quoted}"
+    if (token := CONFIG_DIRECTORY / MANAGEMENT_TOKEN_FILE).exists() and not token.is_symlink():
+        command += f" && chmod 600 {token}"
+    return f"run `{command}`"
 
 
 def check_directories(config: Path, directory: Path | None) -> None:
-    """Raises `CommandError` if another user controls the configuration, or a part of `-dir`."""
+    """Raises `CommandError` if another user controls a file of settings, or a part of `-dir`."""
     of_option = (directory, directory / "data") if directory else ()
     for path in (*of_option, config, config / "tokens"):
         if os.path.lexists(path):
             check_private(path)
+    for path in sorted((*config.glob("*.hcl"), *config.glob("*.json"))):
+        if path.is_file():
+            check_private(path.resolve())
 
 
 def _add_user(name: str, *options: str) -> None:

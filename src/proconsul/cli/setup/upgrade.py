@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import pwd
 import re
+from pathlib import Path
 
 from proconsul.cli.command import err, out
 from proconsul.cli.setup import host, services, sockets, texts, units
@@ -24,7 +25,9 @@ def upgrade() -> None:
     config = texts.CONFIG_DIRECTORY
     if (config / texts.SOCKETS_FILE).exists() or not (stamp := Stamp.read(config)):
         return
-    host.check_directories(config, None)
+    # Other files of settings are not read here, so their owners must not keep Envoys on TCP.
+    for path in filter(Path.exists, (config, config / "tokens", config / texts.AGENT_FILE)):
+        host.check_private(path)
     # Another installation of the program may not know the setting.
     if f"path={host.program()} " in units.show(texts.AGENT_UNIT, "ExecStart"):
         _move_to_sockets(has_gateway=GATEWAY in stamp.roles)

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 from contextlib import closing
 from pathlib import Path
 
@@ -14,6 +15,7 @@ from proconsul.raft.store import LmdbStore
 from proconsul.wire.msgpack import pack
 from proconsul.wire.raft import Configuration, Entry, LogType, RaftPeer, Suffrage
 
+NOBODY = 65534
 COMMAND = ["operator", "raft", "skip-entry"]
 ENTRIES = [
     Entry(1, 1, LogType.COMMAND, b"\2" + pack({"Op": "set", "Rows": [{"Token": "s3cret"}]})),
@@ -63,3 +65,24 @@ def test_no_log_is_created_in_a_wrong_directory(
     assert main([*COMMAND, f"-data-dir={tmp_path}", "-index=1"]) == 1
     assert "There is no raft log" in capsys.readouterr().err
     assert not list(tmp_path.iterdir())
+
+
+@pytest.mark.skipif(os.geteuid() != 0, reason="only root can act as another user")
+@pytest.mark.parametrize("volume_owner", [0, NOBODY])
+def test_root_follows_no_link_of_the_agent_to_its_own_files(
+    raft: Path, volume_owner: int, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    for path in (raft, *raft.rglob("*")):
+        os.chown(path, NOBODY, NOBODY)
+    os.chown(raft.parent, volume_owner, volume_owner)
+    raft.parent.chmod(0o755)
+    monkeypatch.chdir(raft.parent)  # only root can enter the directories above it
+    (victim := raft.parent / "victim").write_text("intact")
+    (copy := raft / "skipped-4-term-1.msgpack").symlink_to("../victim")
+    command = [*COMMAND, "-data-dir=.", "-index=4", "-replace"]
+    assert main(command) == 1
+    assert victim.read_text() == "intact"
+
+    copy.unlink()
+    assert main(command) == 0
+    assert {path.stat().st_uid for path in (copy, *raft.rglob("*"))} == {NOBODY}

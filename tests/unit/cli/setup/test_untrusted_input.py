@@ -5,6 +5,7 @@ from __future__ import annotations
 import json
 import os
 import shlex
+import subprocess
 import sys
 from collections.abc import Iterator
 from contextlib import suppress
@@ -22,7 +23,7 @@ from proconsul.cli.command import err, out, out_bytes
 from proconsul.cli.errors import CommandError
 from proconsul.cli.main import load_command, main
 from proconsul.cli.privileges import as_user
-from proconsul.cli.setup import texts
+from proconsul.cli.setup import host, texts
 from proconsul.cli.setup.plan import HOST_DNS, make_plan
 from proconsul.cli.setup.server_identity import ServerIdentity
 from proconsul.config.goflags import parse
@@ -192,7 +193,7 @@ def test_a_device_and_a_huge_file_are_not_read(tmp_path: Path) -> None:
         regular_file.read(sparse)
 
 
-@pytest.mark.parametrize("part", [".", "config", "config/tokens", "data"])
+@pytest.mark.parametrize("part", [".", "config", "config/tokens", "config/local.hcl", "data"])
 def test_no_command_trusts_a_directory_that_others_can_change(
     part: str, tmp_path: Path, capsys: Output
 ) -> None:
@@ -227,3 +228,40 @@ def test_root_takes_no_token_from_another_users_directory(
     assert tokens.with_root_token(ConnectionSettings()).token == "secret"
     os.chown(tmp_path, NOBODY, NOBODY)
     assert not tokens.with_root_token(ConnectionSettings()).token
+
+
+@needs_root
+def test_root_refuses_a_file_of_settings_that_another_user_owns(tmp_path: Path) -> None:
+    (target := tmp_path / "target").touch()
+    (tmp_path / "local.json").symlink_to(target)
+    host.check_directories(tmp_path, None)
+    os.chown(target, NOBODY, 0)
+    with pytest.raises(CommandError, match=f"Another user can change {target}"):
+        host.check_directories(tmp_path, None)
+
+
+@needs_root
+def test_the_remedy_does_not_give_the_management_token_to_the_agent(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    assert set_up(tmp_path) == 0
+    config = tmp_path / "config"
+    monkeypatch.setattr(host, "CONFIG_DIRECTORY", config)
+    os.chown(config, NOBODY, NOBODY)
+    with pytest.raises(CommandError) as refusal:
+        host.check_directories(config, None)
+    subprocess.run(["sh", "-c", str(refusal.value).split("`")[1]], check=True)
+    host.check_directories(config, None)
+    assert (config / "secrets.hcl").stat().st_mode & 0o777 == 0o640
+    assert (config / "tokens/management").stat().st_mode & 0o777 == 0o600
+
+
+@pytest.mark.parametrize("command", ["kv export", "kv get -recurse", "kv get -detailed a"])
+def test_a_pipe_gets_the_control_characters_of_a_key(
+    command: str, capsys: Output, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    key = "a\x7f\x85"  # JSON escapes neither of them
+    numbers = dict.fromkeys(("Flags", "CreateIndex", "LockIndex", "ModifyIndex"), 0)
+    monkeypatch.setattr(Client, "get_or_none", lambda *_: [{"Key": key, "Value": "", **numbers}])
+    assert main(command.split()) == 0
+    assert key in capsys.readouterr().out

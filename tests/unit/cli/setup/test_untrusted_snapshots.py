@@ -1,0 +1,77 @@
+"""`setup -from-snapshot` gets hostile values from a real server's snapshot, and from a survivor."""
+
+from __future__ import annotations
+
+import asyncio
+import io
+import os
+from pathlib import Path
+from unittest.mock import AsyncMock
+
+import pytest
+
+from proconsul.cli.main import main
+from proconsul.cli.setup.saved_state import SavedState
+from proconsul.cli.setup.survivors import Route, Search, Survivor
+from proconsul.domain.federation.membership import Membership
+from proconsul.domain.federation.recovery import GOSSIP_KEYS, GossipKeys
+from proconsul.domain.federation.roles import Promotion, Roles
+from proconsul.federation.membership.restore import metadata_commands
+from proconsul.raft.snapshot_archive import ArchiveMeta, write_archive
+from proconsul.state.chunking import ChunkAssembler
+from proconsul.state.fsm import Fsm
+from proconsul.state.snapshot import dump
+from proconsul.wire.raft import Configuration
+from tests.support.enrolment_support import GOSSIP_KEY, Cluster, started_primary
+
+ADDRESS = f"127.251.{os.getpid() // 250 % 250}.{os.getpid() % 250 + 1}"
+INDEX = 1000
+ATTACK = "provider=k8s kubeconfig=/x"
+
+cluster = pytest.fixture(started_primary, name="cluster")
+
+
+def save(cluster: Cluster, path: Path, rows: dict[str, str]) -> None:
+    """Writes the state of the cluster, with other rows of system metadata."""
+    live, forged = cluster.first.store, Fsm()
+    forged.restore(dump(live.tables, live.index_rows(), ChunkAssembler()))
+    for command in metadata_commands(rows, forged.store):
+        forged.apply(INDEX, command)
+    state = b"".join(forged.snapshot())
+    meta = ArchiveMeta("id", INDEX, 1, Configuration(()), 1, len(state))
+    with path.open("wb") as file:
+        write_archive(file, meta, io.BytesIO(state), 0)
+
+
+@pytest.mark.parametrize("source", ["snapshot", "survivor"])
+async def test_no_hostile_primary_key_or_gateway_is_written(
+    source: str,
+    cluster: Cluster,
+    tmp_path: Path,
+    monkeypatch: pytest.MonkeyPatch,
+    capsys: pytest.CaptureFixture[str],
+) -> None:
+    await cluster.invite()  # the CA is in the state by then
+    snapshot, config = tmp_path / "last.snap", tmp_path / "new/config"
+    config.mkdir(parents=True)
+    (config / "local.hcl").write_text(f'client_addr = "{ADDRESS}"\n')
+    gateways = ((ATTACK, 443), ("gw.example", 443))
+    monkeypatch.setattr(SavedState, "gateways", lambda *_, **__: gateways)
+
+    async def rebuild(primary: str, key: str) -> str:
+        record = Membership.of(Roles((Promotion(1, 1, primary, "dc1"),)))
+        keys = GossipKeys((GOSSIP_KEY, key))
+        rows = record.encode() | {GOSSIP_KEYS.key(): GOSSIP_KEYS.encode(keys)}
+        save(cluster, snapshot, rows if source == "snapshot" else {})
+        survivor = Survivor(Route("dc2", gateways[1]), "key", record, keys)
+        ask = AsyncMock(return_value=[survivor] if source == "survivor" else [])
+        monkeypatch.setattr(Search, "ask", ask)
+        flags = [f"-dir={config.parent}", f"-from-snapshot={snapshot}", f"-address={ADDRESS}"]
+        await asyncio.to_thread(main, ["setup", "-node=new", "-force", *flags])
+        return capsys.readouterr().err
+
+    assert "invalid primary datacenter," in await rebuild(ATTACK, GOSSIP_KEY)
+    assert "invalid gossip key," in await rebuild("dc2", ATTACK)
+    assert {path.name for path in config.parent.rglob("*")} == {"config", "local.hcl"}
+    assert not await rebuild("dc2", GOSSIP_KEY)
+    assert 'primary_gateways = ["gw.example:443"]' in (config / "agent.hcl").read_text()
