@@ -160,6 +160,35 @@ def test_a_revoked_intention_cuts_the_connections_of_its_source_and_no_others(me
     assert status_on(of_api) == 200
 
 
+def test_a_later_denial_stops_another_spelling_of_its_source(mesh: Mesh) -> None:
+    mesh.api("PUT", "/v1/config", {"Kind": "service-defaults", "Name": "api", "Protocol": "http"})
+    refusals = {"db": 0, "api": 403}
+    ports = {name: {to: free_port() for to in refusals} for name in ("Shop-Api", "Shop-App")}
+    for name, own in ports.items():
+        mesh.start(
+            name, Upstreams=[{"DestinationName": to, "LocalBindPort": own[to]} for to in own]
+        )
+    for to in refusals:
+        mesh.start(to)
+
+    def statuses(name: str) -> dict[str, int]:
+        return {to: status(port) for to, port in ports[name].items()}
+
+    wait(lambda: statuses("Shop-Api") == {"db": 200, "api": 200})
+    mesh.intend("shop-api", "*", "deny")
+    wait(lambda: statuses("Shop-Api") == refusals)
+    wait(lambda: statuses("Shop-App") == {"db": 200, "api": 200})
+    assert statuses("Shop-Api") == refusals
+    for name, is_allowed in (("Shop-Api", False), ("Shop-App", True)):
+        check = mesh.api("GET", f"/v1/connect/intentions/check?source={name}&destination=db")
+        assert check["Allowed"] is is_allowed
+        uri = mesh.api("GET", f"/v1/agent/connect/ca/leaf/{name}")["ServiceURI"]
+        call = {"Target": "db", "ClientCertURI": uri}
+        assert mesh.api("POST", "/v1/agent/connect/authorize", call)["Authorized"] is is_allowed
+    mesh.intend("Shop-Api", "db", "allow")  # it has the higher precedence
+    wait(lambda: statuses("Shop-Api") == {"db": 200, "api": 403})
+
+
 def test_troubleshoot_follows_routes_and_failovers_to_the_endpoints(mesh: Mesh) -> None:
     mesh.api(
         "PUT",

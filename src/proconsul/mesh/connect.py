@@ -93,15 +93,15 @@ class AgentConnect:
         found, meta = await self._intentions(target, token)
         if refusal := await self._refusal(client, found):
             return False, refusal, meta
-        for intention in (found.matches or [])[0] or ():
-            if (allowed := ixn.decides(intention, client.namespace, client.service)) is not None:
-                layer = "L7" if intention.permissions else "L4"
-                reason = f"Matched {layer} intention: {intention.summary}"
-                if condition := intention.unsupported_condition:
-                    reason += f", which denies because {condition} is not supported"
-                elif intention.jwt:
-                    reason += ", which denies because only Envoy can verify its JWT"
-                return allowed, reason, meta
+        matching = (found.matches or [])[0] or ()
+        if intention := ixn.deciding(matching, client.namespace, client.service):
+            layer = "L7" if intention.permissions else "L4"
+            reason = f"Matched {layer} intention: {intention.summary}"
+            if condition := intention.unsupported_condition:
+                reason += f", which denies because {condition} is not supported"
+            elif intention.jwt:
+                reason += ", which denies because only Envoy can verify its JWT"
+            return intention.allows_everything, reason, meta
         if self._default_policy:
             return self._default_policy == "allow", "Default intention policy", meta
         allowed = (await self._authorizer("")).intention_default_allow()

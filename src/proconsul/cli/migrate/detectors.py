@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import re
+from collections import Counter
 from collections.abc import Callable, Iterable, Iterator
 from contextlib import suppress
 from operator import attrgetter
@@ -16,6 +17,7 @@ from proconsul.domain.catalog.types import MESH_GATEWAY, HealthCheck, NodeServic
 from proconsul.domain.filters.cache import compile_filter
 from proconsul.domain.filters.filter import FilterError
 from proconsul.domain.mesh.config_entries.kinds import ServiceResolverConfigEntry
+from proconsul.domain.mesh.intentions.types import folded
 from proconsul.mesh.config_entries.admission import OF_CHAINS, check_chain_sizes
 from proconsul.net.local_addresses import is_routable
 from proconsul.runtime.scope import TaskScope
@@ -164,6 +166,18 @@ def names_in_several_cases(findings: Findings) -> Iterator[str]:
         for service in services.values():
             spellings.setdefault(service.service.lower(), set()).add(f"service/{service.service}")
     return (name for names in spellings.values() if len(names) > 1 for name in names)
+
+
+def sources_in_another_case(findings: Findings) -> Iterator[str]:
+    """Yields the restricting intentions whose source a service or another intention spells differently."""
+    intentions = run_to_completion(findings.store.intentions.all()).value.all
+    names = {row.source_name for row in intentions}
+    for services in findings.store.tables.services.values():
+        names.update(row.proxy.destination_service_name or row.service for row in services.values())
+    spellings = Counter(map(folded, names))
+    for row in intentions:
+        if spellings[folded(row.source_name)] > 1 and not row.allows_everything:
+            yield f"intention/{row.source_name} => {row.destination_name}"
 
 
 def unusable_selectors(findings: Findings) -> Iterator[str]:

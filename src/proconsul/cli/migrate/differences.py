@@ -142,6 +142,9 @@ DIFFERENCES = (
             "service-intentions", lambda entry: any(row.permissions for row in entry.sources or ())
         ),
     ),
+    Difference(
+        "An intention that restricts a source denies its other spellings", d.sources_in_another_case
+    ),
     Difference("Calls fail over as soon as a connection fails", _PROXIES),
     Difference("A gRPC call ends at its own deadline", d.with_protocol("grpc")),
     Difference(

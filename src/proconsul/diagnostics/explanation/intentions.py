@@ -44,25 +44,27 @@ def intention_hop(facts: Facts, service: str, datacenter: str, proxies: Instance
     )
     if found.error:
         return found.unknown_hop(hop, f'intentions:read on the service "{service}"')
-    matching = [
-        intention
-        for intention in by_cluster(found.response.matches[0] or ()).get(go_lower(peer), ())
-        if intention.source_name in {source, ixn.WILDCARD}
-    ]
+    matching = by_cluster(found.response.matches[0] or ()).get(go_lower(peer), ())
+    deciding = ixn.BySource(matching).deciding(source)
     remedy = f"Allow it with `proconsul intention create -replace -allow {source} {service}`."
     if peer:
         remedy = f"Allow it: {remedy_text(remedies.allow(datacenter, source, peer, service))}."
-    if not matching:
+    if deciding is None:
         return _by_default(facts, hop, service, remedy)
-    name = f"The intention {imported_name(matching[0].source_name, peer)} => {matching[0].destination_name}"
-    if condition := matching[0].unsupported_condition:
+    name = (
+        f"The intention {imported_name(deciding.source_name, peer)} => {deciding.destination_name}"
+    )
+    if deciding.source_name not in (source, ixn.WILDCARD):
+        reason = f"{name} denies the call, because it restricts another spelling of {source}."
+        return hop.fails("denied", reason, "Spell the service and the intention's source alike.")
+    if condition := deciding.unsupported_condition:
         reason = f"{name} denies the call, because proconsul cannot evaluate its {condition}."
         return hop.fails("denied", reason, f"Remove {condition} from the service-intentions entry.")
     providers = {provider.name for provider in found.response.jwt_providers or ()}
-    if (needed := provider_names(matching[0].jwt)) and needed.isdisjoint(providers):
+    if (needed := provider_names(deciding.jwt)) and needed.isdisjoint(providers):
         reason = f"{name} denies the call, because its jwt-provider is missing in {datacenter}."
         return hop.fails("denied", reason, f"Write the jwt-provider {min(needed)}.")
-    grant = grant_of(matching[0], default_allows=facts.default_allows, providers=providers)
+    grant = grant_of(deciding, default_allows=facts.default_allows, providers=providers)
     if grant is True:
         return hop.works(f"{name} allows the call.")
     if grant is False:

@@ -83,7 +83,7 @@ class DatacenterFacts:
             else:
                 self.queries[query.id] = self.queries[go_lower(query.name) or query.id] = query
         for intention in intentions:
-            key = intention.source_name, go_lower(intention.destination_name)
+            key = ixn.folded(intention.source_name), go_lower(intention.destination_name)
             self.intentions.setdefault(key, []).append(intention)
 
     def _add(self, row: catalog.CheckServiceNode) -> None:
@@ -152,12 +152,12 @@ class Inventory:
             return "unknown", None
         matching = [
             intention
-            for caller in (source, WILDCARD)
+            for caller in (ixn.folded(source), WILDCARD)
             for destination in (go_lower(service), WILDCARD)
             for intention in datacenter.intentions.get((caller, destination), ())
-            if ixn.decides(intention, ixn.DEFAULT_NAMESPACE, source) is not None
         ]
-        deciding = max(matching, key=ixn.precedence, default=None)
+        matching.sort(key=ixn.precedence, reverse=True)
+        deciding = ixn.deciding(matching, ixn.DEFAULT_NAMESPACE, source)
         default = self.default_allows
         grant = default if deciding is None else grant_of(deciding, default_allows=default)
         if isinstance(grant, bool):

@@ -21,6 +21,7 @@ from proconsul.domain.mesh.discovery_chain.types import (
     DiscoveryTarget,
 )
 from proconsul.domain.mesh.gateways import services_behind
+from proconsul.domain.mesh.intentions.types import folded
 from proconsul.domain.mesh.rules import (
     allowed_destinations,
     failover_order,
@@ -124,10 +125,10 @@ class Routes:
         self, origin: DatacenterFacts, source: str, gateway_mode: str
     ) -> list[catalog.Upstream]:
         """Returns the services that intentions allow a transparent proxy to call, without destinations."""
-        matching = (rows for key, rows in origin.intentions.items() if key[0] in (source, WILDCARD))
-        intentions = sorted(
-            (row for rows in matching for row in rows), key=lambda row: -row.precedence
-        )
+        keys = (folded(source), WILDCARD)
+        stored = (row for key, rows in origin.intentions.items() if key[0] in keys for row in rows)
+        matching = (row for row in stored if row.source_name in (source, WILDCARD))
+        intentions = sorted(matching, key=lambda row: -row.precedence)
         services = {*origin.proxies, *origin.terminating} - {WILDCARD, go_lower(source)}
         allowed = allowed_destinations(
             intentions, services, default_allows=self._inventory.default_allows

@@ -271,10 +271,8 @@ async def _is_denied_here(
         out = await api.agent.rpc(methods.INTENTION_MATCH, request)
     except PermissionDeniedError:  # a check needs only `service:read`
         return False
-    for row in (out.matches or [None])[0] or ():
-        if (is_allowed := ixn.decides(row, source.namespace, source.name)) is not None:
-            return not is_allowed
-    return False
+    row = ixn.deciding((out.matches or [None])[0] or (), source.namespace, source.name)
+    return row is not None and not row.allows_everything
 
 
 def _match_entry(parameter: str, text: str) -> m.IntentionMatchEntry:

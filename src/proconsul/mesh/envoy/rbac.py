@@ -24,7 +24,7 @@ from proconsul.domain.mesh.config_entries.intention_permissions import (
     IntentionPermission,
 )
 from proconsul.domain.mesh.config_entries.kinds import JWTProviderConfigEntry
-from proconsul.domain.mesh.intentions.types import ALLOW, WILDCARD, Intention
+from proconsul.domain.mesh.intentions.types import ALLOW, WILDCARD, BySource, Intention, folded
 from proconsul.domain.mesh.rules import REQUIRE_JWT, Grant, by_cluster, grant_of
 from proconsul.mesh.envoy import forwarding
 from proconsul.mesh.envoy.jwt import token_condition
@@ -48,7 +48,7 @@ class ServiceAccess(Struct, frozen=True):
     """Who may call a service."""
 
     sources: Mapping[str, Grant]
-    """The services whose grant differs from `others`."""
+    """The exceptions from `others`. A grant other than True also denies all unlisted spellings."""
     others: Grant
     removed_datacenters: tuple[str, ...] = ()
     """No service of these datacenters may call."""
@@ -73,9 +73,9 @@ class ServiceAccess(Struct, frozen=True):
     def without_permissions(self) -> ServiceAccess:
         """Returns the access for connections whose requests are not seen. Permissions then deny."""
         others = self.others is True
-        exceptions = (name for name, grant in self.sources.items() if (grant is True) != others)
+        grants = {name: grant is True for name, grant in self.sources.items()}
         return ServiceAccess(
-            dict.fromkeys(exceptions, not others),
+            _exceptions(grants, others),
             others,
             self.removed_datacenters,
             origin=self.origin,
@@ -101,15 +101,22 @@ def _of_cluster(
     default_allows: bool,
     usable: Mapping[str, JWTProviderConfigEntry],
 ) -> ServiceAccess:
-    grants: dict[str, Grant] = {}
-    for intention in intentions:
-        grant = grant_of(intention, default_allows=default_allows, providers=usable)
-        grants.setdefault(intention.source_name, grant)
-        if intention.source_name == WILDCARD:
-            break
+    grants = {
+        name: grant_of(intention, default_allows=default_allows, providers=usable)
+        for name, intention in BySource(intentions).named.items()
+    }
     others = grants.pop(WILDCARD, default_allows)
-    sources = {name: grant for name, grant in grants.items() if grant != others}
-    return ServiceAccess(sources, others, providers=tuple(usable.values()))
+    return ServiceAccess(_exceptions(grants, others), others, providers=tuple(usable.values()))
+
+
+def _exceptions(grants: Mapping[str, Grant], others: Grant) -> dict[str, Grant]:
+    """Returns the grants that make a difference, for their own name or for another spelling."""
+    restricted = {folded(name) for name, grant in grants.items() if others and grant is not True}
+    return {
+        name: grant
+        for name, grant in grants.items()
+        if grant != others or folded(name) in restricted
+    }
 
 
 def rules(access: ServiceAccess) -> RBAC:
@@ -123,7 +130,7 @@ def rules(access: ServiceAccess) -> RBAC:
 def _policies(access: ServiceAccess) -> Iterator[RBAC.PoliciesEntry]:
     # Agents have certificates from the same authority, and must not pass for services.
     is_service = _principal(regex=f"{_before_name(access)}[^/?#]+")
-    yield from _by_source("", access, [is_service], lambda name: _principal(suffix=_suffix(name)))
+    yield from _by_source("", access, [is_service], _has_name)
     for peer, own in access.peers.items() if access.gateway_datacenter else ():
         yield from _forwarded(peer, own, access.gateway_datacenter)
 
@@ -135,6 +142,10 @@ def _forwarded(peer: str, access: ServiceAccess, datacenter: str) -> Iterator[RB
     def caller(name: str) -> Principal:
         return Principal(header=forwarding.describes(forwarding.RECEIVED_CERT, before_name + name))
 
+    def has_name(name: str, any_case: bool) -> Principal:
+        pattern = re.escape(_in_uri(name))
+        return caller(f"(?i:{pattern})" if any_case else pattern)
+
     named = Principal(header=header_matcher(forwarding.PEER_NAME, string_matcher(exact=peer)))
     by_consul = Principal(not_id={"header": header_matcher(forwarding.PEER_NAME, None)})
     is_service = [
@@ -142,38 +153,47 @@ def _forwarded(peer: str, access: ServiceAccess, datacenter: str) -> Iterator[RB
         Principal(or_ids={"ids": [named, by_consul]}),
         caller(forwarding.SEGMENT),
     ]
-    return _by_source(f"{peer}:", access, is_service, lambda name: caller(re.escape(_in_uri(name))))
+    return _by_source(f"{peer}:", access, is_service, has_name)
 
 
 def _by_source(
     prefix: str,
     access: ServiceAccess,
     is_service: list[Principal],
-    has_name: Callable[[str], Principal],
+    has_name: Callable[[str, bool], Principal],
 ) -> Iterator[RBAC.PoliciesEntry]:
-    """Yields a named policy for each source that may call, and one for all others."""
+    """Yields a named policy for each source that may call, and one for all others.
+
+    `has_name` takes a name, and whether to ignore its case.
+    """
     for name, grant in access.sources.items():
-        yield from _allow(prefix + _suffix(name), [has_name(name), *is_service], grant)
+        yield from _allow(prefix + _suffix(name), [has_name(name, False), *is_service], grant)
     if access.others:
-        unnamed = (Principal(not_id=has_name(name)) for name in sorted(access.sources))
+        unnamed = (
+            Principal(not_id=has_name(name, grant is not True))
+            for name, grant in sorted(access.sources.items())
+        )
         yield from _allow(f"{prefix}others", [*is_service, *unnamed], access.others)
 
 
 def allowed_identities(access: ServiceAccess) -> list[StringMatcher]:
     """Returns at least one matcher of text. The SPIFFE ID of each service that may connect fits one."""
     access = access.without_permissions()
-    names = [_in_uri(name) for name in sorted(access.sources)]
+    names = [_in_uri(name) for name in sorted(access.sources) if access.sources[name]]
     if access.others:
-        patterns = _all_except([name for name in names if len(name) <= DENIED_NAME_MAX])
+        denied = {_in_uri(name).lower() for name, grant in access.sources.items() if not grant}
+        patterns = _all_except(sorted(name for name in denied if len(name) <= DENIED_NAME_MAX))
+        patterns += (f"(?-i:{re.escape(name)})" for name in names)
     elif names and (access.removed_datacenters or access.origin):
         patterns = [re.escape(name) for name in names]
     else:
         suffixes = [StringMatcher(suffix=f"/svc/{name}") for name in names]
         return suffixes or [StringMatcher(safe_regex={"regex": _NOBODY})]
     matchers, before_name = [], _before_name(access)
+    flags = "i" if access.others and access.sources else ""
     for first in range(0, len(patterns), PATTERNS_PER_MATCHER):
         choice = "|".join(patterns[first : first + PATTERNS_PER_MATCHER])
-        matchers.append(StringMatcher(safe_regex={"regex": f"{before_name}(?:{choice})"}))
+        matchers.append(StringMatcher(safe_regex={"regex": f"{before_name}(?{flags}:{choice})"}))
     return matchers
 
 
@@ -219,8 +239,13 @@ def _in_uri(name: str) -> str:
     return SpiffeServiceId("", DEFAULT_NAMESPACE, "", name).uri.partition("/svc/")[2]
 
 
-def _principal(*, suffix: str = "", regex: str = "") -> Principal:
-    return Principal(authenticated={"principal_name": string_matcher(suffix=suffix, regex=regex)})
+def _has_name(name: str, any_case: bool) -> Principal:
+    matcher = StringMatcher(suffix=_suffix(name), ignore_case=any_case)
+    return Principal(authenticated={"principal_name": matcher})
+
+
+def _principal(*, regex: str) -> Principal:
+    return Principal(authenticated={"principal_name": string_matcher(regex=regex)})
 
 
 def _allow(name: str, conditions: list[Principal], grant: Grant) -> Iterator[RBAC.PoliciesEntry]:

@@ -319,12 +319,9 @@ class Intentions:
         call.authorizer.require("service:read", to)
         entry = m.IntentionMatchEntry(query.destination_namespace or "default", to)
         matching = self._context.store.intentions.matching(ixn.MATCH_DESTINATION, entry)
-        for intention in (await run_steps(matching)).value:
-            decision = ixn.decides(
-                intention, query.source_namespace or "default", query.source_name
-            )
-            if decision is not None:
-                return ixn.IntentionQueryCheckResponse(decision)
+        rows = (await run_steps(matching)).value
+        if intention := ixn.deciding(rows, query.source_namespace, query.source_name):
+            return ixn.IntentionQueryCheckResponse(intention.allows_everything)
         return ixn.IntentionQueryCheckResponse(self._context.config.acl.allows_calls_by_default)
 
 

@@ -24,9 +24,6 @@ from proconsul.domain.errors import (
 )
 from proconsul.domain.filters.filter import FilterError
 from proconsul.domain.log.messages import MessageType
-from proconsul.domain.mesh.intentions import types as ixn
-from proconsul.domain.mesh.requests import IntentionMatchEntry
-from proconsul.domain.mesh.rules import grant_of
 from proconsul.rpc import methods
 from proconsul.rpc.filters import load_filter
 from proconsul.rpc.table import Call, Cost, Endpoint
@@ -154,21 +151,9 @@ class Logins:
             if kind == bindings.NODE:
                 if authorizer.node_write(lower):
                     nodes.append(t.ACLNodeIdentity(name, self._context.datacenter))
-                continue
-            may_write = all(map(authorizer.service_write, (lower, f"{lower}-sidecar-proxy")))
-            if may_write and not await self._is_restricted(lower):
+            elif all(map(authorizer.service_write, (lower, f"{lower}-sidecar-proxy"))):
                 services.append(t.ACLServiceIdentity(name))
         return replace(token, service_identities=services, node_identities=nodes)
-
-    async def _is_restricted(self, name: str) -> bool:
-        """Returns True if an intention names this source and does not allow it everything.
-
-        Proxies compare names exactly, so they would apply `*` or the default to another spelling.
-        """
-        source = IntentionMatchEntry(ixn.DEFAULT_NAMESPACE, name)
-        found = await run_steps(self._context.store.intentions.matching(ixn.MATCH_SOURCE, source))
-        own = (row for row in found.value if row.source_name == name and not row.source_peer)
-        return any(grant_of(row, default_allows=False) is not True for row in own)
 
     async def _authorizer(self, token: t.ACLToken) -> Authorizer:
         """Returns the permissions of a token that is not stored yet, with the policies of all datacenters."""

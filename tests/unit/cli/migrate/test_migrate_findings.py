@@ -150,6 +150,10 @@ def test_differences_name_the_objects_that_they_affect() -> None:
         "other": c.NodeService(id="other", service="Edge"),
     }
     tables.services["m"] = {"db": c.NodeService(id="db", service="db", address="::1")}
+    tables.config_entries["service-intentions", "web"] = kinds.ServiceIntentionsConfigEntry(
+        name="web",
+        sources=[kinds.SourceIntention(name=name, action="deny") for name in ("DB", "x")],
+    )
     match = kinds.ServiceRouteMatch(http=kinds.ServiceRouteHTTPMatch(path_regex="("))
     tables.config_entries["service-router", "web"] = kinds.ServiceRouterConfigEntry(
         name="web", routes=[kinds.ServiceRoute(match=match)]
@@ -173,6 +177,7 @@ def test_differences_name_the_objects_that_they_affect() -> None:
     assert found["Registering a mesh"] == found["A host name"] == ["service/edge on n"]
     assert found["A write needs"] == ["service/Edge", "service/edge"]
     assert found["Gateways do not"] == ["service/db on m"]
+    assert found["An intention that"] == ["intention/DB => web"]
     assert found["Levels in capitals"] == ["policy/loud"]
     assert found["A route with"] == ["service-router/web"]
     assert found["The web interface"] == ["setting ui_config.enabled"]

@@ -34,7 +34,8 @@ WEB = {"Name": "web", "Permissions": [{"Action": "allow", "HTTP": {"PathPrefix":
 
 def decision(ranked: ixn.Ranked, source: str, to: str) -> bool | None:
     rows = ranked.matching(ixn.MATCH_DESTINATION, IntentionMatchEntry("default", to))
-    return next((d for row in rows if (d := ixn.decides(row, "default", source)) is not None), None)
+    row = ixn.deciding(rows, "default", source)
+    return row.allows_everything if row else None
 
 
 def listed(server: Datacenter | Fsm) -> dict[str, ixn.Intention]:
@@ -167,7 +168,8 @@ async def test_permissions_with_an_inherited_protocol_survive() -> None:
 def test_an_empty_namespace_in_a_query_is_the_default_one() -> None:
     row = ixn.completed(ixn.Intention(source_name="web", destination_name="db", action="deny"))
     assert ixn.Ranked([row]).matching(ixn.MATCH_DESTINATION, IntentionMatchEntry("", "db")) == [row]
-    assert ixn.decides(row, "", "web") is False
+    assert ixn.deciding([row], "", "web") is row
+    assert not row.allows_everything
 
 
 async def test_entries_arrive_whole_through_a_server_of_consul_that_forwards() -> None:

@@ -13,7 +13,6 @@ from proconsul.cluster.server_meta import ServerMeta
 from proconsul.domain.acl import requests as r
 from proconsul.domain.acl import types as t
 from proconsul.domain.acl.enforce import ACLAuthorizationRequest
-from proconsul.domain.mesh.intentions import types as ixn
 from proconsul.net.http import json_client
 from proconsul.rpc import methods
 from proconsul.testing.waiting import until
@@ -216,22 +215,6 @@ async def test_the_read_only_policy_is_stored_on_first_use_even_in_a_secondary(
         ):
             with pytest.raises(ProconsulError, match=r"not permitted|cannot be prefixed"):
                 await world.rpc("dc1", method, **fields)
-
-
-async def test_the_capitals_of_a_login_do_not_evade_an_intention(tmp_path: Path) -> None:
-    async with federation(tmp_path, 1) as world:
-        await set_method(world, "dc1")
-        await bind(world, "dc1")
-        for source, destination, action, is_granted in (
-            ("*", "bank", "deny", True),
-            ("shop", "cart", "allow", True),
-            ("shop", "db", "deny", False),
-        ):
-            row = ixn.Intention(source_name=source, destination_name=destination, action=action)
-            await world.rpc("dc1", methods.INTENTION_APPLY, op=ixn.CREATE, intention=row)
-            token = await login(world, "dc1", sub="Shop")
-            assert await allows(world, "dc1", token, "service", "shop", "write")
-            assert await allows(world, "dc1", token, "service", "Shop", "write") == is_granted
 
 
 async def test_a_login_may_register_its_name_with_capitals_unless_a_policy_denies_that_name(

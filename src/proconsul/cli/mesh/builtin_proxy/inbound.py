@@ -21,7 +21,7 @@ from proconsul.cli.mesh.builtin_proxy.certificates import Certificates, service_
 from proconsul.cli.mesh.builtin_proxy.config import Public
 from proconsul.cli.mesh.builtin_proxy.relay import NO_UNACKED_LIMIT, TcpRelay
 from proconsul.domain.mesh.ca.spiffe import DEFAULT_NAMESPACE, SpiffeServiceId
-from proconsul.domain.mesh.intentions.types import WILDCARD, Intention, decides
+from proconsul.domain.mesh.intentions.types import WILDCARD, BySource, Intention, of_local_sources
 from proconsul.net import tcp
 from proconsul.net.stream import PushStream, StreamError
 from proconsul.net.tls import server_handshake
@@ -43,22 +43,21 @@ class InboundListener:
     ) -> None:
         self._service, self._agent, self._certificates = service, agent, certificates
         self._relay = TcpRelay(metrics, "inbound", (("dst", service),))
-        self._allowed = {WILDCARD: False}
-        """By source. It always has the wildcard, which stands for all other sources."""
+        self._intentions = BySource()
+        self._allows_unmatched = False
         self._sources: dict[asyncio.Task[Any], str] = {}
         self.ready = asyncio.Event()
 
     async def take_intentions(self, response: Mapping[str, Any]) -> None:
         """Takes a response of `/v1/connect/intentions/match`, which is in the order of precedence."""
-        allowed: dict[str, bool] = {}
-        for row in response.get(self._service) or ():
-            intention = convert({key: row[key] for key in row.keys() - _BINARY_FIELDS}, Intention)
-            decision = decides(intention, DEFAULT_NAMESPACE, intention.source_name)
-            if WILDCARD not in allowed and decision is not None:
-                allowed.setdefault(intention.source_name, decision)
-        if WILDCARD not in allowed:
-            allowed[WILDCARD] = await self._default_allows()
-        self._allowed = allowed
+        rows = (
+            convert({key: row[key] for key in row.keys() - _BINARY_FIELDS}, Intention)
+            for row in response.get(self._service) or ()
+        )
+        intentions = BySource(of_local_sources(rows))
+        if WILDCARD not in intentions.named:
+            self._allows_unmatched = await self._default_allows()
+        self._intentions = intentions
         self.ready.set()
         for task, source in self._sources.items():
             if not self._allows(source):
@@ -93,7 +92,8 @@ class InboundListener:
             del self._sources[task]
 
     def _allows(self, source: str) -> bool:
-        return self._allowed.get(source, self._allowed[WILDCARD])
+        intention = self._intentions.deciding(source)
+        return intention.allows_everything if intention else self._allows_unmatched
 
     async def _default_allows(self) -> bool:
         """The token may not read the agent's default policy, so this asks about a made-up caller."""

@@ -7,7 +7,8 @@ matching.
 from __future__ import annotations
 
 import hashlib
-from collections.abc import Iterable
+import string
+from collections.abc import Iterable, Iterator
 from typing import Annotated
 
 from msgspec import UNSET, Raw, UnsetType, field
@@ -54,6 +55,7 @@ LATER_FIELDS = (
     "jwt",
 )
 """Fields with which later versions of Consul narrow an intention. Only config entries can set them."""
+_LOWER = str.maketrans(string.ascii_uppercase, string.ascii_lowercase)
 _ANY_SPELLING = "any spelling of the destination"
 _ZERO_TIME = raw_bytes(encode_time(ZERO_TIME_NS))
 
@@ -111,6 +113,12 @@ class Intention(GoStruct, frozen=True, gc=False):
         if self.source_sameness_group:
             return "SamenessGroup"
         return "" if self.source_type in ("", SOURCE_CONSUL) else "SourceType"
+
+    @property
+    def allows_everything(self) -> bool:
+        """True if the source may connect, whatever its requests are."""
+        has_conditions = self.permissions or self.jwt or self.unsupported_condition
+        return self.action == ALLOW and not has_conditions
 
     @property
     def created_at_ns(self) -> int:
@@ -357,13 +365,55 @@ def rank(intention: Intention) -> tuple[int, str, str, str, str, str]:
     )
 
 
-def decides(intention: Intention, namespace: str, name: str) -> bool | None:
-    """Returns whether the intention allows a source to connect; None if it does not match that source."""
-    matches_namespace = intention.source_namespace in (WILDCARD, namespace or DEFAULT_NAMESPACE)
-    if (
-        intention.is_foreign
-        or not matches_namespace
-        or intention.source_name not in (WILDCARD, name)
-    ):
-        return None
-    return intention.action == ALLOW and not (intention.jwt or intention.unsupported_condition)
+def folded(name: str) -> str:
+    """Returns what all spellings of a source share. Envoy can ignore only the case of ASCII letters."""
+    return name.lower() if name.isascii() else name.translate(_LOWER)
+
+
+class BySource:
+    """The intention that decides for each caller of one destination.
+
+    An intention allows only the spelling that it names. Unless it allows everything, it denies all other
+    spellings, since a second intention for one of them would be refused as a duplicate.
+    """
+
+    __slots__ = ("_restricting", "named")
+
+    def __init__(self, intentions: Iterable[Intention] = ()) -> None:
+        """The intentions must have sources in one cluster, and be in the order of precedence."""
+        self.named: dict[str, Intention] = {}
+        """By the exact name of the source, or `*`. Intentions that decide no call are left out."""
+        self._restricting: dict[str, Intention] = {}
+        for intention in intentions:
+            name = intention.source_name
+            other = self._restricting.get(folded(name))
+            # Consul's entries may have two spellings for one destination. Each keeps its intention.
+            is_outranked = other and other.destination_name != intention.destination_name
+            if is_outranked or name in self.named:
+                continue
+            self.named[name] = intention
+            if name == WILDCARD:
+                break
+            if not intention.allows_everything:
+                self._restricting.setdefault(folded(name), intention)
+
+    def deciding(self, name: str) -> Intention | None:
+        """Returns None if the default policy decides. Another spelling's intention becomes a plain denial."""
+        if own := self.named.get(name):
+            return own
+        if other := self._restricting.get(folded(name)):
+            return replace(other, action=DENY, permissions=UNSET, jwt=UNSET)
+        return self.named.get(WILDCARD)
+
+
+def of_local_sources(intentions: Iterable[Intention], namespace: str = "") -> Iterator[Intention]:
+    """Yields the intentions that can match a caller in this namespace of our own cluster."""
+    namespaces = (WILDCARD, namespace or DEFAULT_NAMESPACE)
+    return (row for row in intentions if row.source_namespace in namespaces and not row.is_foreign)
+
+
+def deciding(intentions: Iterable[Intention], namespace: str, name: str) -> Intention | None:
+    """Returns which of a destination's sorted intentions decides for a local caller, as `BySource` does."""
+    names = (WILDCARD, folded(name))
+    matching = (row for row in intentions if folded(row.source_name) in names)
+    return BySource(of_local_sources(matching, namespace)).deciding(name)

@@ -16,7 +16,7 @@ from proconsul.domain.mesh.intentions.types import (
     can_read,
     can_write,
     completed,
-    decides,
+    deciding,
     validate,
     with_hash,
 )
@@ -56,10 +56,10 @@ def test_order_and_matches() -> None:
 
 
 def test_decisions() -> None:
-    assert decides(ixn("a", "b"), "default", "a") is True
-    assert decides(ixn("*", "b", "deny"), "default", "a") is False
-    assert decides(ixn("x", "b"), "default", "a") is None
-    assert decides(ixn("a", "b", source_namespace="n"), "default", "a") is None
+    assert deciding([ixn("a", "b")], "default", "a").allows_everything is True
+    assert deciding([ixn("*", "b", "deny")], "default", "a").allows_everything is False
+    assert deciding([ixn("x", "b")], "default", "a") is None
+    assert deciding([ixn("a", "b", source_namespace="n")], "default", "a") is None
 
 
 @pytest.mark.parametrize(
