@@ -79,7 +79,7 @@ async def test_a_relay_leads_a_stranger_only_to_addresses_with_a_banner(tmp_path
         federate(real)
         await machine.run(gateway)
         await until("gateway ready", partial(greeting, gateway.port, REMOTE_SERVERS))
-        federate(real, (HOST, await machine.listen("inside")))
+        federate(real, (HOST, await machine.listen("220 mail gateway ESMTP")))
         for _ in range(20):
             assert await greeting(gateway.port, f"s1.{REMOTE_SERVERS}") == "gateway ready"
             await asyncio.sleep(CHECK_INTERVAL_S / 20)

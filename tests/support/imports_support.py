@@ -87,8 +87,8 @@ class Importer:
         rows = [c.CheckServiceNode(node, gateway)]
         self.servers.set(f"{dump} {c.MESH_GATEWAY}", c.ServiceDump(nodes=rows))
 
-    def run_servers(self, *hosts: str, port: int = 8503) -> None:
-        row = c.NodeService(service="consul", port=8300, meta={"grpc_tls_port": str(port)})
+    def run_servers(self, *hosts: str, port: int = 8503, **meta: str) -> None:
+        row = c.NodeService(service="consul", port=8300, meta={"grpc_tls_port": str(port), **meta})
         rows = [c.CheckServiceNode(c.Node(node=host, address=host), row) for host in hosts]
         self.servers.set("consul.dc1", c.IndexedCheckServiceNodes(nodes=rows))
 

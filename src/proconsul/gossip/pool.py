@@ -327,6 +327,10 @@ class GossipPool:
         """Replaces this node's tags. Raises `SerfError` if they are too long."""
         await self._submit(lambda serf, now: serf.set_tags(tags, now))
 
+    async def update_tags(self, tags: Mapping[str, str]) -> None:
+        """Sets some tags atomically, and keeps the others. Raises `SerfError` if they are too long."""
+        await self._submit(lambda serf, now: serf.set_tags({**serf.node.tags, **tags}, now))
+
     async def user_event(self, name: str, payload: bytes, *, coalesce: bool = False) -> None:
         """Sends an event to all nodes, including this one. Raises `SerfError` if it is too large."""
         await self._submit(lambda serf, now: serf.user_event(name, payload, now, coalesce=coalesce))

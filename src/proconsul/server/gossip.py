@@ -251,8 +251,8 @@ class ServerGossip:
                     log.info("Removing %s server: server=%s", area.upper(), member.name)
 
     async def _announce(self, build: str) -> None:
-        if (tags := self.lan.local().tags)["build"] != build:
-            await self.lan.set_tags({**tags, "build": build})
+        if self.lan.local().tags["build"] != build:
+            await self.lan.update_tags({"build": build})
 
     # -- filling the WAN pool --------------------------------------------------------------
 

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import logging
+import re
 from collections.abc import Callable
 from dataclasses import dataclass, field
 from typing import Any
@@ -43,7 +44,8 @@ class CheckedCluster:
         ):
             raise NotImplementedError("the model of Envoy has no panic mode with checks")
         self._name, _ = rules.parse_hello(bytes.fromhex(check.tcp_health_check.send.text))
-        (self._expected,) = (bytes.fromhex(part.text) for part in check.tcp_health_check.receive)
+        parts = (bytes.fromhex(part.text) for part in check.tcp_health_check.receive)
+        self._expected = re.compile(b".*".join(map(re.escape, parts)), re.DOTALL)
         self._thresholds = check.unhealthy_threshold.value, check.healthy_threshold.value
         durations = (
             check.timeout,
@@ -103,7 +105,7 @@ class CheckedCluster:
 
     def _check(self, endpoint: _Endpoint) -> None:
         response = self._ask(endpoint.address, endpoint.is_marked, self._name, self._trail)
-        passes = self._expected in (response or b"")
+        passes = bool(self._expected.search(response or b""))
         taken_s = self._timeout_s if response is None else 4 * WAN_DELAY_S
         if passes and endpoint.passes is None:  # It stands in for the warming of a new cluster.
             taken_s = 0

@@ -72,6 +72,8 @@ class Host:
     def __init__(self, network: Network, name: str, datacenter: str, address: str) -> None:
         self.network, self.name, self.datacenter, self.address = network, name, datacenter, address
         self.is_on, self.is_disk_full = True, False
+        self.source_address = ""
+        """If set, connections to other hosts come from this address, as with a second interface."""
         self.clock_offset_s = 0.0
         """How far the wall clock is ahead."""
         self.processes: list[Process] = []
@@ -117,7 +119,8 @@ class Host:
             raise os_error(errno.ETIMEDOUT)
         if (port := target.port_at("tcp", address)) is None:
             raise os_error(errno.ECONNREFUSED)
-        local = (address[0] if self.owns(address[0]) else self.address, next(self._ephemeral))
+        source = self.source_address or self.address
+        local = (address[0] if self.owns(address[0]) else source, next(self._ephemeral))
         path = self, address, target
         near = Connection(process, path, local, address)
         far = Connection(port.process, path, port.getsockname(), local)

@@ -14,6 +14,8 @@ ANY_NODE = "*"
 """The node in the row of a cluster's token, which belongs to no machine and ends with its datacenter."""
 NAMESPACE_TAG = "k8s"
 """The Serf tag of a server in a pod. It only chooses the wording of remedies, so it is not verified."""
+HOST_TAG = "host_ip"
+"""The Serf tag, and the key in the service `consul`, with the address of the node of a server's pod."""
 _NAMESPACE = "[a-z0-9][a-z0-9-]{0,62}"
 _COMPONENT_METHOD = "-k8s-component-auth-method-"
 

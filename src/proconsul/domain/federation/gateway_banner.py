@@ -13,6 +13,11 @@ from enum import StrEnum
 BANNER_NODE = "proconsul-gateway-banner"
 """Takes the place of the node in `<node>.server.<datacenter>.<domain>`."""
 BANNER_PREFIX, RELAY_PREFIX = "gateway ", "relay "
+BANNER_PATTERN = (BANNER_PREFIX, "r", "e", "d", "\n")
+"""The longest common subsequence of all `Banner`s, as lines or as headers. A new banner must contain it, too.
+
+Envoy's checks search for such parts in order, and have no alternatives. They must accept every banner,
+because a gateway goes on routing when its token fails."""
 ROUTE_NODE = f"route.{BANNER_NODE}"
 """With relays, a gateway routes it like a server's name. A relay answers it with `RELAY_PREFIX` and its
 datacenter, so the caller learns the route that Envoy has chosen. Either text may come as the `Server` header

@@ -14,6 +14,9 @@ from proconsul.domain.options import QueryMeta, QueryOptions, WriteRequest
 from proconsul.util.address import Address
 from proconsul.wire.gotime import decode_time
 
+SOURCES_TAG = "source_ips"
+"""The Serf tag, and the key in the service `consul`, with the addresses other than the advertised one from
+which a server connects to its gateways. Commas separate them."""
 FEDERATION_UPSERT = "upsert"
 FEDERATION_DELETE = "delete"
 

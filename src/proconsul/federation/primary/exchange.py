@@ -135,14 +135,14 @@ class RoleExchange:
             record = self._membership.current
             if self._context.config.agent_ca.enabled:
                 digest = digest_of(client_view(record, self._identity.datacenter))
-                if (tags := gossip.lan.local().tags).get(SERVERS_TAG) != digest:
-                    await gossip.lan.set_tags({**tags, SERVERS_TAG: digest})
+                if gossip.lan.local().tags.get(SERVERS_TAG) != digest:
+                    await gossip.lan.update_tags({SERVERS_TAG: digest})
             if advertised == self._membership.roles:
                 await self._membership.next_change(record)
                 continue
             advertised = self._membership.roles
             for pool in filter(None, (gossip.lan, gossip.wan)):
-                await pool.set_tags({**pool.local().tags, ROLES_TAG: self._digest()})
+                await pool.update_tags({ROLES_TAG: self._digest()})
             is_party = (
                 self._identity.is_primary or self._identity.datacenter == advertised.latest.previous
             )

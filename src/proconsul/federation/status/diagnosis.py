@@ -170,13 +170,15 @@ class Diagnosis:
 
     def _refused(self, failure: Failure, gateway: Gateway) -> Failure:
         setting = f"list its network in {FEDERATION_SOURCES} in the gateway's proxy configuration"
+        registration = "start and upgrade all servers, so that the leader registers the address"
         return replace(
             failure,
             cause=Cause.GATEWAY_LACKS_ROUTE,
             reason=f"the local gateway {gateway} refuses to lead {self.node} to other datacenters, because"
             " it does not know the address from which that server connects",
-            remedy=provided("it connects through NAT or a second interface", investigate(setting))
-            + provided("it does not", investigate("read the log of the local gateway's agent")),
+            remedy=provided("it connects through NAT", investigate(setting))
+            + provided("this datacenter has no leader, or an older one", investigate(registration))
+            + provided("neither applies", investigate("read the log of the local gateway's agent")),
         )
 
     def _rebuild(self, failure: Failure) -> Remedy:

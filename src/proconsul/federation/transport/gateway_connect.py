@@ -6,6 +6,8 @@ for the name, or nothing at the end of that route answered.
 
 from __future__ import annotations
 
+from collections.abc import Callable
+
 from proconsul.net.buffer import StreamError
 from proconsul.net.stream import PushStream
 from proconsul.net.tcp import ConnectError, TcpStream, connect
@@ -58,8 +60,15 @@ class GatewayTraffic:
 class GatewayConnect:
     """The `TlsConnect` of a `FederationDialer`."""
 
-    def __init__(self, tls: TlsContexts, traffic: GatewayTraffic) -> None:
+    def __init__(
+        self,
+        tls: TlsContexts,
+        traffic: GatewayTraffic,
+        on_connect: Callable[[tuple[str, int], str], None] | None = None,
+    ) -> None:
+        """`on_connect(gateway, local IP address)` is called before each handshake, in the dialling thread."""
         self._tls, self._traffic = tls, traffic
+        self._on_connect = on_connect
 
     async def __call__(
         self, gateway: tuple[str, int], server_name: str, alpn: str, deadline: float
@@ -70,6 +79,8 @@ class GatewayConnect:
         except ConnectError as error:
             raise HopError(DialStage.DIAL, "", str(error)) from error
         self._traffic.follow(raw)
+        if self._on_connect is not None and (local := raw.transport.get_extra_info("sockname")):
+            self._on_connect(gateway, local[0])
         try:
             return await client_handshake(
                 raw,

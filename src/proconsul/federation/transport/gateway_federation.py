@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import logging
+import os
 import random
 import time
 from collections.abc import Callable, Sequence
@@ -18,6 +19,7 @@ from proconsul.federation.transport.joining import Greeter, PrimaryGatewayRefres
 from proconsul.federation.transport.locator import GatewayLocator
 from proconsul.federation.transport.routed import RoutedDatacenters
 from proconsul.federation.transport.routes import RouteMonitor
+from proconsul.federation.transport.source_addresses import SourceAddresses
 from proconsul.federation.transport.wan_transport import WanTransport
 from proconsul.gossip.core.serf import MemberStatus
 from proconsul.rpc.blocking import next_change
@@ -63,12 +65,13 @@ class Federation:
         self.locator.configured_primary = context.membership.configured_primary
         self.routed = RoutedDatacenters(self.locator, self._has_host)
         self.traffic = GatewayTraffic()
+        self._sources = SourceAddresses(self.locator)
         self.dialer = FederationDialer(
             identity.datacenter,
             identity.domain,
             direct,
             self.locator,
-            GatewayConnect(tls, self.traffic),
+            GatewayConnect(tls, self.traffic, self._sources.connected),
             context.metrics,
             self.routed,
         )
@@ -110,6 +113,7 @@ class Federation:
         self.locator.on_change(lambda: self._way_changed(connections))
         _ = scope.supervise("gateway-locator", lambda: self._follow_gateways(limiter))
         _ = scope.supervise("federation-metrics", self._measure)
+        _ = scope.supervise("source-addresses", self._publish_sources)
         _ = scope.supervise("join-wan", self._join_wan)
         routes = RouteMonitor(self._context, self.locator, partial(self._retire, connections))
         _ = scope.supervise("routes", routes.run)
@@ -210,6 +214,10 @@ class Federation:
                 gateway.best_address(wan=False)[0] for gateway in local.value
             )
             await next_change((states.watch, local.watch, store.metadata.version().watch), 60.0)
+
+    async def _publish_sources(self) -> None:
+        host_ip = os.environ.get("HOST_IP", "")  # the Helm chart sets it
+        await self._sources.publish(self._gossip().lan, host_ip)
 
     async def _join_wan(self) -> None:
         wan = self._gossip().wan

@@ -76,6 +76,10 @@ class LocalServer:
     node: str
     endpoint: ClusterEndpoint
     grpc_tls_port: int = 0
+    source_ips: tuple[str, ...] = ()
+    """Further addresses from which it connects to gateways."""
+    host_ip: str = ""
+    """The address of its Kubernetes node, if it is a pod."""
 
 
 class LocalService(Struct, frozen=True):

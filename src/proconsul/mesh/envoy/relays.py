@@ -24,7 +24,7 @@ from envoy.extensions.transport_sockets.proxy_protocol.v3.upstream_proxy_protoco
 from envoy.extensions.transport_sockets.raw_buffer.v3.raw_buffer_pb2 import RawBuffer
 from envoy.extensions.upstreams.http.v3.http_protocol_options_pb2 import HttpProtocolOptions
 
-from proconsul.domain.federation.gateway_banner import BANNER_PREFIX, client_hello
+from proconsul.domain.federation.gateway_banner import BANNER_PATTERN, client_hello
 from proconsul.mesh.envoy import clusters, listeners
 from proconsul.mesh.envoy.assembly import Part
 from proconsul.mesh.envoy.clusters import duration
@@ -57,7 +57,7 @@ def check_routes(cluster: Cluster, server_name: str) -> None:
         reuse_connection={"value": False},  # a firewall may keep only established connections
         tcp_health_check={
             "send": {"text": client_hello(server_name).hex()},  # Envoy would not send "binary"
-            "receive": [{"text": BANNER_PREFIX.encode().hex()}],
+            "receive": [{"text": part.encode().hex()} for part in BANNER_PATTERN],
         },
     )
     cluster.close_connections_on_host_health_failure = True

@@ -16,7 +16,9 @@ from msgspec.structs import replace
 from proconsul.domain.acl.requests import ACLTokenGetRequest
 from proconsul.domain.acl.types import ID_SECRET
 from proconsul.domain.catalog import types as catalog
+from proconsul.domain.catalog.kubernetes import HOST_TAG
 from proconsul.domain.errors import QueryNotFoundError, UnknownKindError
+from proconsul.domain.federation.states import SOURCES_TAG
 from proconsul.domain.mesh import requests as mesh_requests
 from proconsul.domain.mesh.config_entries import kinds
 from proconsul.domain.mesh.config_entries.destination import DestinationConfig
@@ -361,6 +363,8 @@ async def servers(query: ProxyQuery) -> tuple[LocalServer, ...]:
                 node.node.node,
                 endpoint_of(node, wan=False),
                 Settings(node.service.meta).number("grpc_tls_port") or 0,
+                tuple(filter(None, (node.service.meta or {}).get(SOURCES_TAG, "").split(","))),
+                (node.service.meta or {}).get(HOST_TAG, ""),
             )
             for node in nodes
         )

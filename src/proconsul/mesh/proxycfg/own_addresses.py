@@ -7,6 +7,7 @@ address with its own. `address_rules` has the rules for single rows of the catal
 from __future__ import annotations
 
 from collections.abc import Iterator
+from enum import IntEnum, auto
 from ipaddress import ip_network
 
 from proconsul.domain.catalog import types as catalog
@@ -27,6 +28,14 @@ GRACE_S = 300.0
 """A proxy or server is deregistered before it stops, and may go on calling for this long."""
 
 
+class _UnionSlot(IntEnum):
+    """The slots in which `ProxyInputs.derive` caches the results of `_union`."""
+
+    ALL_CALLERS = auto()
+    PROXY_HOSTS = auto()
+    PROXY_SOURCES = auto()
+
+
 def own_addresses(gateway: catalog.NodeService, inputs: ProxyInputs) -> Steps[OwnAddresses]:
     """Returns the addresses to which no route to a peer may lead."""
     proxies = yield from _proxies(inputs)
@@ -44,10 +53,12 @@ def own_sources(
     proxies = yield from _proxies(inputs)
     own = rules.sources_of([gateway.address or agent.address])
     callers = [proxies.sources]
+    rows = inputs.get(fetch.servers) or ()
+    servers = rules.sources_of(ip for row in rows for ip in (row.endpoint.host, *row.source_ips))
     if own & (inputs.get(_mesh_gateways) or OwnAddresses()).hosts:
         # Pods reach a gateway on a host's network from the address of their node.
         callers.append(proxies.hosts)
-    servers = rules.sources_of(row.endpoint.host for row in inputs.get(fetch.servers) or ())
+        servers |= rules.sources_of(row.host_ip for row in rows)
     machine = own | rules.sources_of([agent.address])
     if any(machine & sources for sources in (servers, *callers)):
         # Connections within one machine are not masqueraded.
@@ -56,7 +67,7 @@ def own_sources(
         if machine & servers:
             servers |= local
     # Servers may use the routes to services, too, for the handshake of `mesh why`.
-    everyone = yield from inputs.derive(0, _union, [servers, *callers])
+    everyone = yield from inputs.derive(_UnionSlot.ALL_CALLERS, _union, [servers, *callers])
     return Sources(
         inputs.linger("callers", everyone, GRACE_S), inputs.linger("servers", servers, GRACE_S)
     )
@@ -65,15 +76,12 @@ def own_sources(
 def federation_sources(
     gateway: catalog.NodeService, agent: ProxyEnvironment, inputs: ProxyInputs
 ) -> Steps[Sources]:
-    """Returns the callers of the routes to other datacenters.
-
-    The setting cannot shut out the servers, because its correction may have to be replicated.
-    """
+    """Returns the callers of the routes to other datacenters: our own, and the configured networks."""
     configured = configured_networks(gateway, rules.FEDERATION_SOURCES, inputs)
     found = yield from own_sources(gateway, agent, inputs)
     if configured is None:
         return found
-    return Sources(configured | found.of_servers, configured | found.of_servers)
+    return Sources(configured | found.of_services, configured | found.of_servers)
 
 
 def configured_networks(
@@ -103,8 +111,10 @@ def _proxies(inputs: ProxyInputs) -> Steps[Addresses]:
     parts = [inputs.get(_ingress_gateways) or Addresses()]
     for number, shard in (inputs.get(mesh_instances) or MeshInstances()).shards.items():
         parts.append((yield from inputs.derive(number, _of_shard, shard)))
-    hosts = yield from inputs.derive(1, _union, [part.hosts for part in parts])
-    sources = yield from inputs.derive(2, _union, [part.sources for part in parts])
+    hosts = yield from inputs.derive(_UnionSlot.PROXY_HOSTS, _union, [part.hosts for part in parts])
+    sources = yield from inputs.derive(
+        _UnionSlot.PROXY_SOURCES, _union, [part.sources for part in parts]
+    )
     return Addresses(hosts, sources)
 
 

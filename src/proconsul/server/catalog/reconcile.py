@@ -11,6 +11,7 @@ from msgspec import UNSET
 
 from proconsul.cluster.server_members import server_of
 from proconsul.cluster.server_meta import ServerMeta
+from proconsul.domain.catalog.kubernetes import HOST_TAG
 from proconsul.domain.catalog.types import (
     CONSUL_SERVICE,
     CRITICAL,
@@ -26,6 +27,7 @@ from proconsul.domain.catalog.types import (
     RegisterRequest,
     Weights,
 )
+from proconsul.domain.federation.states import SOURCES_TAG
 from proconsul.gossip.core.serf import Member, MemberStatus
 from proconsul.state.store import Store
 from proconsul.util.gocase import go_lower
@@ -112,10 +114,10 @@ def consul_service(member: Member, server: ServerMeta) -> NodeService:
             "serf_protocol_min": str(member.protocol_min),
             "serf_protocol_max": str(member.protocol_max),
             "version": server.build,
-            # Peering tokens and mesh gateways find the servers' ports here.
+            # Peering tokens and mesh gateways find the servers' ports and source addresses here.
             **{
                 key: member.tags[key]
-                for key in ("grpc_port", "grpc_tls_port")
+                for key in ("grpc_port", "grpc_tls_port", SOURCES_TAG, HOST_TAG)
                 if key in member.tags
             },
         },

@@ -15,8 +15,10 @@ from proconsul.cluster.server_members import server_of
 from proconsul.cluster.server_meta import ServerMeta
 from proconsul.compat import capabilities
 from proconsul.domain.base import decode, encode
+from proconsul.domain.catalog.kubernetes import HOST_TAG
 from proconsul.domain.errors import UnknownMethodError
 from proconsul.domain.federation.server_names import server_name
+from proconsul.domain.federation.states import SOURCES_TAG
 from proconsul.domain.options import DCSpecificRequest
 from proconsul.gossip.core.serf import Member, MemberStatus
 from proconsul.net.stream import PeerInfo
@@ -29,6 +31,7 @@ from proconsul.util.address import host_port
 from proconsul.util.errors import ProconsulError
 
 LAN_TIMEOUT_S, WAN_TIMEOUT_S = 3.0, 6.0
+_NEVER_FROM_GOSSIP = ("proconsul", capabilities.TAG, SOURCES_TAG, HOST_TAG)
 
 
 class VerifiedServer(NamedTuple):
@@ -94,7 +97,7 @@ class Verifier:
             return Member(own.name, (own.host, own.port), own.tags, status), True
         if hint is None:
             raise ProconsulError("it cannot describe itself, and gossip does not know it")
-        tags = {k: v for k, v in hint.tags.items() if k not in ("proconsul", capabilities.TAG)}
+        tags = {k: v for k, v in hint.tags.items() if k not in _NEVER_FROM_GOSSIP}
         # Consul logs an error for an unknown method, so it is not tested where it is expected.
         may_be_ours = "proconsul" in hint.tags or self._has_managed_ca
         if stats.capabilities or (may_be_ours and await _is_proconsul(connection, to, deadline)):

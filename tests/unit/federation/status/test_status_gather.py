@@ -322,7 +322,9 @@ async def test_a_gateway_that_refuses_our_address_needs_a_setting(
         w.local.routes = {"server.dc1.consul": w.home_at}
         assert "federation_source_cidrs" not in (await w.row())["Remedy"]
         admitted.remove(Admission.SERVERS)
-        assert "federation_source_cidrs" in (await w.row())["Remedy"]
+        remedy = (await w.row())["Remedy"]
+        assert "federation_source_cidrs" in remedy
+        assert "has no leader, or an older one" in remedy
 
 
 async def test_local_gateway_up_but_without_any_route(authority: TestAuthority) -> None:

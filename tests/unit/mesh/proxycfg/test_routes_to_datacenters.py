@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import dataclasses
+import re
 from collections.abc import AsyncIterator
 from itertools import product
 
@@ -14,6 +15,7 @@ from envoy.config.listener.v3.listener_pb2 import Listener
 from msgspec.structs import replace
 
 from proconsul.domain.catalog import types as c
+from proconsul.domain.federation.gateway_banner import Banner
 from proconsul.mesh.envoy.resources import LISTENER, ResourceSet
 from proconsul.mesh.proxycfg.host import Host
 from proconsul.mesh.proxycfg.own_addresses import GRACE_S
@@ -107,12 +109,35 @@ async def test_callers_come_and_go_without_a_change_of_the_listener(site: Site) 
 
 
 @pytest.mark.parametrize(("setting", "added"), [(["10.9.0.0/16"], ["10.9.0.0/16"]), ("typo", [])])
-async def test_a_setting_replaces_the_proxies_but_not_the_servers(
+async def test_a_setting_adds_to_the_proxies_and_the_servers(
     site: Site, setting: object, added: list[str]
 ) -> None:
     site.change_gateway(proxy=c.ConnectProxyConfig(config={"federation_source_cidrs": setting}))
     found = await site.resources()
-    assert sources(found, SERVERS) == sources(found, f"*.{SERVICES}") == [f"{SERVER}/32", *added]
+    assert sources(found, SERVERS) == [f"{SERVER}/32", *added]
+    assert sources(found, f"*.{SERVICES}") == [f"{SERVER}/32", f"{PROXY}/32", *added]
+
+
+async def test_a_server_adds_single_addresses(site: Site) -> None:
+    site.run_servers(SERVER, port=0, source_ips="10.8.0.1,0.0.0.0/0,name")
+    assert sources(await site.resources(), SERVERS) == [f"{SERVER}/32", "10.8.0.1/32"]
+
+
+@pytest.mark.parametrize("is_on_host", [True, False])
+async def test_a_servers_node_counts_only_on_a_hosts_network(site: Site, is_on_host: bool) -> None:
+    site.run_servers(SERVER, port=0, host_ip="10.5.0.1")
+    if is_on_host:
+        site.change_gateway(address="10.0.0.8")
+    assert ("10.5.0.1/32" in sources(await site.resources(), SERVERS)) == is_on_host
+
+
+async def test_a_relays_checks_accept_every_banner(site: Site) -> None:
+    site.federate(*INSIDE, next_hops={"dc2": ("dc2",)}, is_relay=True)
+    (check,) = decoded(await site.resources(), Cluster)[SERVERS].health_checks
+    parts = (bytes.fromhex(part.text).decode() for part in check.tcp_health_check.receive)
+    pattern = re.compile(".*".join(parts), re.DOTALL)
+    assert all(map(pattern.search, Banner))
+    assert not pattern.search("220 mail gateway ESMTP\r\n")
 
 
 async def test_a_caller_on_the_gateways_machine_may_be_behind_a_bridge(site: Site) -> None:
