@@ -19,7 +19,7 @@ from proconsul.testing.datacenters.world import World
 from proconsul.testing.worlds import Worlds
 from tests.e2e.e2e_support import failing_row, measured, proven, status_shows
 
-pytestmark = [pytest.mark.netns, pytest.mark.peer]
+pytestmark = [pytest.mark.netns, pytest.mark.peer, pytest.mark.extended]
 
 MASTER = str(uuid4())
 OURS: dict[str, object] = {}

@@ -19,7 +19,7 @@ from proconsul.testing.datacenters.world import World
 from proconsul.testing.worlds import Worlds
 from tests.e2e.e2e_support import proven, settles
 
-pytestmark = [pytest.mark.netns, pytest.mark.peer]
+pytestmark = [pytest.mark.netns, pytest.mark.peer, pytest.mark.extended]
 
 ROOT = Path(__file__).resolve().parents[2]
 RULES = ROOT / "docs/monitoring/prometheus-alerts.yml"

@@ -15,7 +15,7 @@ from proconsul.testing.datacenters.world import World
 from proconsul.testing.worlds import Worlds
 from tests.e2e.e2e_support import HEALED_S, QUIET_MACHINE, proven
 
-pytestmark = [pytest.mark.netns, pytest.mark.peer]
+pytestmark = [pytest.mark.netns, pytest.mark.peer, pytest.mark.extended]
 
 STAYS_S = 12.0
 """Long enough that the lone gateway's connections are given up."""

@@ -43,6 +43,7 @@ def test_stays_up_publishes_http_and_stops_on_interrupt(tmp_path: Path) -> None:
             if "Ctrl-C" in line:
                 break
         assert url, "".join(seen)
+        assert re.search(r"router of dc1: 0 packets.*\s+router of dc2: [1-9]", "".join(seen))
         with urllib.request.urlopen(f"{url}/v1/status/leader", timeout=WAIT_TIMEOUT_S) as response:
             assert b":8300" in response.read()
         assert f"{url}/ui/" in "".join(seen)

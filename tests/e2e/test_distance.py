@@ -11,7 +11,7 @@ from proconsul.testing.datacenters.waiting import Missing, until
 from proconsul.testing.worlds import AclSpec, NetnsNetwork, WanLink, Worlds, world_spec
 from tests.e2e.e2e_support import QUIET_MACHINE, counter
 
-pytestmark = [pytest.mark.netns, pytest.mark.peer]
+pytestmark = [pytest.mark.netns, pytest.mark.peer, pytest.mark.extended]
 
 ROUND_TRIP_S = 0.16
 

@@ -9,7 +9,7 @@ import pytest
 
 from tests.e2e.setup_federation import CALL, GET, setup_federation
 
-pytestmark = [pytest.mark.netns, pytest.mark.peer, pytest.mark.timeout(400)]
+pytestmark = [pytest.mark.netns, pytest.mark.peer, pytest.mark.timeout(400), pytest.mark.extended]
 
 ATTACK = """
 import asyncio, json, re, sys

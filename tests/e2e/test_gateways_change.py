@@ -30,7 +30,7 @@ from tests.e2e.e2e_support import (
     status_row,
 )
 
-pytestmark = [pytest.mark.netns, pytest.mark.peer]
+pytestmark = [pytest.mark.netns, pytest.mark.peer, pytest.mark.extended]
 
 LATENCY_MS_MAX = 350
 ROUNDS = 9

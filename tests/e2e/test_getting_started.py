@@ -12,7 +12,7 @@ from proconsul.testing import peers
 from tests.e2e.e2e_support import settles
 from tests.e2e.typed_machines import Machine, some_machines, until_seen
 
-pytestmark = [pytest.mark.netns, pytest.mark.peer]
+pytestmark = [pytest.mark.netns, pytest.mark.peer, pytest.mark.extended]
 
 DOCS = Path(__file__).parents[2] / "docs"
 BLOCK = re.compile(r"<!-- step: (\w+) -->\n```sh\n(.*?)```\n(?:\n```\n(.*?)```)?", re.DOTALL)

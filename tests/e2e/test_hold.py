@@ -8,6 +8,8 @@ from pathlib import Path
 
 import pytest
 
+pytestmark = pytest.mark.extended
+
 ROOT = Path(__file__).parents[2]
 COMMAND = ("-m", "bench.hold", "--short", "--alone", "--scale", "0.1", "--tries", "3")
 """Tests may share their machine, so a delay counts only if it occurs three times."""

@@ -22,7 +22,7 @@ from proconsul.testing.datacenters.world import World
 from proconsul.testing.worlds import Worlds
 from tests.e2e.e2e_support import cluster_stat, counter, proven
 
-pytestmark = [pytest.mark.netns, pytest.mark.peer]
+pytestmark = [pytest.mark.netns, pytest.mark.peer, pytest.mark.extended]
 
 IDLE_S = 60.0
 PUSH_PULLS_MAX = 4

@@ -17,7 +17,7 @@ from tests.e2e.typed_machines import Machine, some_machines, until_seen
 __all__ = ["packages"]
 
 # Not marked `netns`: without the package registry it may be skipped in CI, too
-pytestmark = [pytest.mark.peer, pytest.mark.timeout(800)]
+pytestmark = [pytest.mark.peer, pytest.mark.timeout(800), pytest.mark.extended]
 
 
 def test_three_datacenters_need_one_command_for_each_machine(

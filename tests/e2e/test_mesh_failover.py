@@ -39,6 +39,7 @@ def _whole_before(services: Services) -> None:
     services.are_whole()
 
 
+@pytest.mark.extended
 def test_calls_go_on_and_fail_over_without_servers_and_agents(services: Services) -> None:
     """The proxies keep their last state. This test is the first, so that no earlier failure is part of it."""
     services.follow_the_catalog()
@@ -63,6 +64,7 @@ def test_calls_fail_over_and_go_home(
     services.are_served_by("home")
 
 
+@pytest.mark.extended
 def test_endpoints_that_change_during_a_partition_are_used_on_both_sides(
     services: Services,
 ) -> None:
@@ -75,6 +77,7 @@ def test_endpoints_that_change_during_a_partition_are_used_on_both_sides(
         services.are_served_by("new-home")
 
 
+@pytest.mark.extended
 def test_a_caller_that_starts_while_its_upstream_datacenter_is_dead_fails_over(
     services: Services,
 ) -> None:
@@ -87,6 +90,7 @@ def test_a_caller_that_starts_while_its_upstream_datacenter_is_dead_fails_over(
     services.are_served_by("home")
 
 
+@pytest.mark.extended
 @pytest.mark.parametrize("order", ["envoys clients servers", "servers envoys clients"])
 def test_programs_restart_in_any_order(services: Services, order: str) -> None:
     services.restart(order.split())

@@ -51,7 +51,12 @@ from tests.e2e.e2e_support import (
 
 KINDS = {"real primary": (THEIRS, OURS, OURS), "our primary": (OURS, THEIRS, OURS)}
 HEALTHY_S = float(os.environ.get("PROCONSUL_HEALTHY_S", "120"))
-pytestmark = [pytest.mark.netns, pytest.mark.peer, pytest.mark.timeout(500 + HEALTHY_S)]
+pytestmark = [
+    pytest.mark.netns,
+    pytest.mark.peer,
+    pytest.mark.timeout(500 + HEALTHY_S),
+    pytest.mark.extended,
+]
 
 SUSPECTED_S = 20.0
 """A member that is suspected is still listed as alive, for at most 18 s with the settings below."""

@@ -22,7 +22,7 @@ from proconsul.testing.datacenters.mesh import WAIT_TIMEOUT_S, Instance, Mesh, c
 from proconsul.testing.datacenters.waiting import Missing, until
 from proconsul.testing.worlds import AclSpec, Api, DatacenterSpec, Worlds, WorldSpec
 
-pytestmark = [pytest.mark.netns, pytest.mark.peer]
+pytestmark = [pytest.mark.netns, pytest.mark.peer, pytest.mark.extended]
 
 XFCC = "x-forwarded-client-cert"
 EJECTION = {

@@ -14,7 +14,7 @@ from proconsul.testing.datacenters.world import World
 from proconsul.testing.worlds import Worlds
 from tests.e2e.e2e_support import HEALED_S
 
-pytestmark = [pytest.mark.netns, pytest.mark.peer]
+pytestmark = [pytest.mark.netns, pytest.mark.peer, pytest.mark.extended]
 
 ABSENT_S = 5.0
 

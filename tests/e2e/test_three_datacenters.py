@@ -27,7 +27,7 @@ from tests.e2e.e2e_support import (
     status_shows,
 )
 
-pytestmark = [pytest.mark.netns, pytest.mark.peer]
+pytestmark = [pytest.mark.netns, pytest.mark.peer, pytest.mark.extended]
 
 
 @pytest.fixture(scope="module")

@@ -43,7 +43,7 @@ def quiet() -> Iterator[None]:
 
 @pytest.mark.timeout(900 + 2 * _SECONDS)
 @pytest.mark.parametrize("target", _TARGETS, ids=lambda target: target.name)
-@pytest.mark.slow
+@pytest.mark.extended
 def test_hostile_bytes(target: Target) -> None:
     tracemalloc.start()
     try:

@@ -17,7 +17,8 @@ RUNS = int(os.environ.get("PROCONSUL_SIM_RUNS", "200"))
 BASE_SEED = int(os.environ.get("PROCONSUL_SIM_SEED", "20260"))
 VIRTUAL_S = 30.0
 TESTS = min(10, RUNS)
-PARTS = [pytest.param(part, marks=pytest.mark.slow if part else ()) for part in range(TESTS)]
+MARKS = {0: (), 1: pytest.mark.slow, 2: pytest.mark.slow}
+PARTS = [pytest.param(part, marks=MARKS.get(part, pytest.mark.extended)) for part in range(TESTS)]
 
 
 @pytest.mark.timeout(300 + 10 * RUNS // TESTS)
@@ -34,6 +35,7 @@ def test_safety_under_faults(part: int) -> None:
         print(f"longest until all was well again: {max(r.healed_s for r in reports)} s")
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(BASE_SEED, BASE_SEED + 20))
 def test_restores_that_reach_only_a_minority_heal_without_an_operator(seed: int) -> None:
     assert run_seed(seed, VIRTUAL_S, ("restore", "isolate leader", "crash")).commits

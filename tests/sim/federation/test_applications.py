@@ -23,7 +23,7 @@ def granted_client(federation: Federation) -> None:
     federation["s1"].run("intention create web api")
 
 
-pytestmark = [pytest.mark.slow, starts_from(granted_client)]
+pytestmark = starts_from(granted_client)
 
 
 def deploy(federation: Federation) -> tuple[AddedService, AddedService]:
@@ -39,6 +39,7 @@ def files_of(machine: Machine) -> dict[Path, bytes]:
     return {path: path.read_bytes() for path in machine.config.rglob("*") if path.is_file()}
 
 
+@pytest.mark.slow
 def test_a_call_finds_its_service_wherever_it_runs_and_dns_stays_local(
     federation: Federation,
 ) -> None:
@@ -97,6 +98,7 @@ def test_the_token_of_a_service_changes_only_its_own_instance(federation: Federa
         )
 
 
+@pytest.mark.slow
 def test_services_outlast_a_restore_from_before_them_a_promotion_and_reboots(
     federation: Federation,
 ) -> None:
@@ -181,6 +183,7 @@ def test_a_dry_run_and_a_removal_leave_nothing_behind(federation: Federation) ->
     federation.until(lambda: traces() == before, 10)
 
 
+@pytest.mark.slow
 def test_the_status_needs_no_token_and_no_agent(federation: Federation) -> None:
     deploy(federation)
     s1, t1, app = (federation[name] for name in ("s1", "t1", "app"))

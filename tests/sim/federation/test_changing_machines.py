@@ -22,7 +22,7 @@ def app_in_secondary(federation: Federation) -> None:
     federation.add_datacenter("dc2", t1=BOTH, app=C)
 
 
-pytestmark = [pytest.mark.slow, starts_from(app_in_secondary)]
+pytestmark = starts_from(app_in_secondary)
 
 
 def until_whole(federation: Federation) -> None:
@@ -31,6 +31,7 @@ def until_whole(federation: Federation) -> None:
         federation.until(federation.server(datacenter).status)
 
 
+@pytest.mark.extended
 def test_a_machine_keeps_its_service_through_every_change_of_roles(federation: Federation) -> None:
     assert len(set(pairwise(EVERY_CHANGE))) == 4 * 3
     app, t1 = federation["app"], federation["t1"]
@@ -102,6 +103,7 @@ def test_a_spent_invitation_gives_no_role_back_and_a_revocation_closes_all(
     assert s1.run("federation invitations").count("revoked") == 3
 
 
+@pytest.mark.slow
 def test_a_gateway_that_adds_the_server_role_founds_its_datacenter(federation: Federation) -> None:
     first, join = federation.machine("dc3", "u1", G), f"-join {federation.invite('dc3')}"
     assert first.set_up(join)
@@ -109,6 +111,7 @@ def test_a_gateway_that_adds_the_server_role_founds_its_datacenter(federation: F
     federation.until(first.status)
 
 
+@pytest.mark.slow
 def test_the_primarys_leader_becomes_a_client_and_no_restore_undoes_that(
     federation: Federation,
 ) -> None:
@@ -124,6 +127,7 @@ def test_the_primarys_leader_becomes_a_client_and_no_restore_undoes_that(
     assert [row["Node"] for row in s1.get("/v1/catalog/service/consul")] == ["s2"]
 
 
+@pytest.mark.extended
 def test_machines_boot_with_new_addresses_and_need_help_only_if_all_do(
     federation: Federation,
 ) -> None:
@@ -140,6 +144,7 @@ def test_machines_boot_with_new_addresses_and_need_help_only_if_all_do(
     until_whole(federation)
 
 
+@pytest.mark.slow
 def test_a_name_is_free_as_soon_as_members_does_not_show_it_alive(federation: Federation) -> None:
     t1, app = federation["t1"], federation["app"]
     federation.sleep(5)
@@ -153,6 +158,7 @@ def test_a_name_is_free_as_soon_as_members_does_not_show_it_alive(federation: Fe
     until_whole(federation)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("has_snapshot", [True, False])
 def test_the_only_server_of_a_secondary_is_replaced_under_its_name(
     federation: Federation, has_snapshot: bool
@@ -203,6 +209,7 @@ def test_a_replaced_only_server_that_reaches_no_other_gets_no_writes_from_a_redi
     assert old.http("GET", "/v1/kv/later").status == 404
 
 
+@pytest.mark.extended
 def test_a_client_leaves_a_replaced_server_that_returns_after_a_rotation(
     federation: Federation,
 ) -> None:
@@ -237,6 +244,7 @@ def test_an_only_server_that_starts_alone_accepts_writes_after_15_s(federation: 
     t1.run("kv put later yes")
 
 
+@pytest.mark.extended
 def test_the_status_reports_a_replacement_that_a_lost_primary_has_forgotten(
     federation: Federation,
 ) -> None:
@@ -268,6 +276,7 @@ def test_no_server_starts_empty_beside_another(federation: Federation) -> None:
     assert "leave -start-empty out" in new.set_up(options).output
 
 
+@pytest.mark.slow
 def test_one_command_rotates_the_gossip_key_and_absent_machines_follow(
     federation: Federation,
 ) -> None:

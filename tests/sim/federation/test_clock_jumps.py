@@ -8,8 +8,6 @@ from tests.sim.federation.layouts import client_in_secondary, starts_from
 from tests.support.simulation.federation import Federation
 from tests.support.simulation.services import Service
 
-pytestmark = pytest.mark.slow
-
 CASES = [
     (200, "s1 t1 c2", ""),
     pytest.param(200, "s1 t1 c2", "tls ca rotate", marks=pytest.mark.soak),
@@ -24,6 +22,7 @@ CASES = [
 ]
 
 
+@pytest.mark.extended
 @pytest.mark.parametrize(("days", "machines", "meanwhile"), CASES)
 @starts_from(client_in_secondary)
 def test_calls_work_again_after_the_clocks_are_corrected(

@@ -8,7 +8,8 @@ from tests.support.histories.generator import LATER_WEIGHTS, WEIGHTS, History, g
 from tests.support.histories.runner import play
 
 SEEDS = (1, 2, 3, 4, 7, 9, 13, 18, 22, 33, 117, 234, 248, 951, 1003, 1075, 1040)
-"""They take two minutes. All but the last have found a fault."""
+"""All but the last have found a fault."""
+SEEDS_IN_CI = (2, 1003)
 SHRUNK = {
     "a datacenter's first server is enrolled while the primary's clock is ahead": (
         "0 single single; remove dc2 +1; jump a1 100 +0; invite b5 server +5"
@@ -37,7 +38,13 @@ SHRUNK_FOR_SOAK = {
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("seed", SEEDS)
+@pytest.mark.parametrize(
+    "seed",
+    [
+        seed if seed in SEEDS_IN_CI else pytest.param(seed, marks=pytest.mark.extended)
+        for seed in SEEDS
+    ],
+)
 def test_the_federation_is_whole_again_after_a_random_history(seed: int) -> None:
     outcome = play(generate(seed))
     if outcome.failure:
@@ -53,7 +60,7 @@ def test_the_text_in_a_report_repeats_the_history() -> None:
     assert History.parse(str(generate(1))) == generate(1)
 
 
-@pytest.mark.slow
+@pytest.mark.extended
 @pytest.mark.parametrize(
     "text",
     [

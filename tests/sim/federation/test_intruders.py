@@ -38,8 +38,6 @@ from tests.support.simulation.federation import Federation
 from tests.support.simulation.machine import Machine
 from tests.support.simulation.thief import Thief
 
-pytestmark = pytest.mark.slow
-
 GHOST = ListedMachine("dc2", "ghost", "00", "forged", ("server",))
 FORMER_PRIMARY = Roles((Promotion(1, 1, "dc1", "dc2"),), ("dc1", "dc2"))
 

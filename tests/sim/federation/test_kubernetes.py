@@ -18,8 +18,6 @@ from tests.support.issuer_support import Issuer
 from tests.support.simulation.federation import Federation
 from tests.support.simulation.machine import Machine
 
-pytestmark = pytest.mark.slow
-
 INVITE = "federation invite -kubernetes https://192.0.2.10:6443 -servers 1 dc2"
 METHOD = "consul-k8s-component-auth-method-dc2"
 
@@ -98,6 +96,7 @@ def test_the_secret_of_a_revoked_invitation_is_worthless(
     assert not knows(s1, release.token)
 
 
+@pytest.mark.extended
 def test_a_cluster_needs_no_new_secret_after_a_restore_and_rotations(
     federation: Federation, release: Release
 ) -> None:
@@ -158,6 +157,7 @@ def test_a_removal_ends_the_tokens_and_logins_of_the_chart_also_after_a_restore(
         assert not pod.http("GET", "/v1/catalog/nodes?dc=dc1")
 
 
+@pytest.mark.extended
 def test_a_promotion_and_the_status_know_which_servers_are_pods(
     federation: Federation, release: Release
 ) -> None:

@@ -21,7 +21,6 @@ from tests.support.simulation.federation import Federation
 from tests.support.simulation.machine import Machine
 from tests.support.simulation.services import Service
 
-pytestmark = pytest.mark.slow
 soak = pytest.mark.soak
 
 Loss = Callable[[Machine], None]
@@ -119,6 +118,7 @@ ROLES = {"primary": "dc1", "secondary": "dc2", "promoted": "dc2", "former": "dc1
 LOSSES = (Machine.lose_state, lose_all_but_certificates, lose_data, replace_machine)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "role", [role if role == "primary" else pytest.param(role, marks=soak) for role in ROLES]
 )
@@ -151,6 +151,7 @@ def test_one_procedure_recovers_any_datacenter(
     federation.server().run("tls ca rotate")
 
 
+@pytest.mark.extended
 @pytest.mark.parametrize("procedure", [Federation.recover, start_empty_and_restore])
 @starts_from(three_servers_and_client)
 def test_nobody_is_locked_out_after_a_power_failure_that_cost_all_state(
@@ -169,6 +170,7 @@ def test_nobody_is_locked_out_after_a_power_failure_that_cost_all_state(
     assert (servers[0].data / "tls/ca.pem").read_text() == roots
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "role", [role if role == "promoted" else pytest.param(role, marks=soak) for role in ROLES]
 )
@@ -229,6 +231,7 @@ def test_founders_that_lost_their_state_do_not_begin_an_empty_cluster(
     assert_whole(federation, "dc2")
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "loss",
     [None, pytest.param(Machine.lose_disk, marks=soak), pytest.param(replace_machine, marks=soak)],
@@ -250,6 +253,7 @@ def test_a_snapshot_from_before_a_datacenter_joined_costs_it_no_token(
     assert_whole(federation, "dc1")
 
 
+@pytest.mark.extended
 @starts_from(only_primary)
 def test_a_primary_founds_no_second_cluster_in_a_datacenter_that_its_snapshot_lacks(
     federation: Federation,
@@ -272,6 +276,7 @@ def test_a_primary_founds_no_second_cluster_in_a_datacenter_that_its_snapshot_la
     assert_whole(federation, "dc1")
 
 
+@pytest.mark.slow
 @starts_from(one_server)
 def test_setup_names_the_remedy_if_the_primary_knows_no_address_to_join(
     federation: Federation, monkeypatch: pytest.MonkeyPatch
@@ -289,6 +294,7 @@ def test_setup_names_the_remedy_if_the_primary_knows_no_address_to_join(
     federation.until(c1.is_ready)
 
 
+@pytest.mark.extended
 @pytest.mark.parametrize("gateway_runs", [pytest.param(True, marks=soak), False])
 def test_a_datacenter_that_was_removed_since_the_snapshot_gets_nothing(
     federation: Federation, gateway_runs: bool
@@ -360,6 +366,7 @@ def test_a_snapshot_with_a_retired_signer_is_restored_by_the_printed_remedy(
     federation.add(name, "new", "client")
 
 
+@pytest.mark.extended
 @pytest.mark.parametrize("name", ["dc1", pytest.param("dc2", marks=soak)])
 @starts_from(clients_in_both)
 def test_a_server_whose_certificate_has_expired_returns_with_a_snapshot_from_before_a_rotation(

@@ -18,8 +18,6 @@ from tests.support.simulation.federation import Federation
 from tests.support.simulation.machine import Machine
 from tests.support.simulation.services import Service
 
-pytestmark = pytest.mark.slow
-
 
 def secrets(machine: Machine) -> dict[str, str]:
     return json.loads((machine.data / "machine-tokens.json").read_text())["secrets"]
@@ -33,6 +31,7 @@ def delete(machine: Machine, secret: str) -> None:
     machine.run(f"acl token delete -id {machine.get('/v1/acl/token/self', secret)['AccessorID']}")
 
 
+@pytest.mark.extended
 @starts_from(only_primary)
 def test_dc2_keeps_working_after_a_snapshot_from_before_it_joined(federation: Federation) -> None:
     (s1,) = federation.of("dc1")
@@ -57,6 +56,7 @@ def test_dc2_keeps_working_after_a_snapshot_from_before_it_joined(federation: Fe
     federation.until(lambda: not web.calls(api), 5)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("has_file", [True, False])
 @starts_from(one_server)
 def test_a_gateway_that_was_off_during_a_restore_regains_its_tokens_and_their_policy(
@@ -77,6 +77,7 @@ def test_a_gateway_that_was_off_during_a_restore_regains_its_tokens_and_their_po
     assert gateway.dig("s1.node.consul") == [s1.address]
 
 
+@pytest.mark.slow
 @starts_from(two_datacenters)
 def test_a_machine_regains_the_tokens_that_a_forced_promotion_has_lost(
     federation: Federation,

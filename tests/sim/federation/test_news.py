@@ -24,8 +24,6 @@ from tests.support.simulation.federation import Federation
 from tests.support.simulation.machine import Machine
 from tests.support.simulation.services import Service
 
-pytestmark = pytest.mark.slow
-
 
 def small(federation: Federation, count: int) -> None:
     """Adds datacenters of one machine each."""
@@ -42,6 +40,7 @@ def primary_of(server: Machine) -> str:
     return server.agent.core.server.config.identity.primary_datacenter
 
 
+@pytest.mark.extended
 @pytest.mark.parametrize("moved", ["gw1", "gw2"])
 @pytest.mark.parametrize("is_promoted", [False, pytest.param(True, marks=pytest.mark.soak)])
 def test_a_denial_arrives_after_the_only_gateway_has_moved(
@@ -61,6 +60,7 @@ def test_a_denial_arrives_after_the_only_gateway_has_moved(
     federation.until(lambda: not web.calls(api), 15)
 
 
+@pytest.mark.slow
 @starts_from(two_small)
 def test_a_returning_primary_steps_down_although_its_successor_has_moved(
     federation: Federation,
@@ -77,6 +77,7 @@ def test_a_returning_primary_steps_down_although_its_successor_has_moved(
     federation.until(lambda: s1.status() and s2.status())
 
 
+@pytest.mark.extended
 @starts_from(two_small)
 def test_primary_gateways_joins_two_primaries_that_have_both_moved(federation: Federation) -> None:
     s1, s2 = federation.machines.values()
@@ -95,6 +96,7 @@ def test_primary_gateways_joins_two_primaries_that_have_both_moved(federation: F
     federation.until(lambda: s1.status() and s2.status())
 
 
+@pytest.mark.slow
 @starts_from(two_small)
 def test_a_promotion_crosses_a_partition_against_its_direction(federation: Federation) -> None:
     s1, s2 = federation.machines.values()
@@ -106,6 +108,7 @@ def test_a_promotion_crosses_a_partition_against_its_direction(federation: Feder
     federation.until(lambda: primary_of(s1) == "dc2", 20)
 
 
+@pytest.mark.extended
 @starts_from(three_small)
 def test_secondaries_find_each_other_again_while_the_primary_is_down(
     federation: Federation,
@@ -117,6 +120,7 @@ def test_secondaries_find_each_other_again_while_the_primary_is_down(
     federation.until(lambda: s2.http("PUT", "/v1/kv/a?dc=dc3"), 60)
 
 
+@pytest.mark.extended
 @starts_from(three_small)
 def test_a_third_datacenter_introduces_two_that_have_both_moved(federation: Federation) -> None:
     s1, s2, _ = federation.machines.values()
@@ -126,6 +130,7 @@ def test_a_third_datacenter_introduces_two_that_have_both_moved(federation: Fede
     federation.until(lambda: s1.status() and s2.status())
 
 
+@pytest.mark.slow
 @starts_from(two_small)
 def test_a_move_counts_although_the_one_before_it_had_a_later_time(federation: Federation) -> None:
     s1, s2 = federation.machines.values()
@@ -136,6 +141,7 @@ def test_a_move_counts_although_the_one_before_it_had_a_later_time(federation: F
     federation.until(s2.status)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("years", [1, 200])
 @starts_from(two_small)
 def test_a_datacenter_refutes_wrong_gateways_from_the_future(
@@ -194,6 +200,7 @@ def test_a_client_cannot_exchange_the_record(federation: Federation) -> None:
         c1.wait(greet(c1), unit="agent")
 
 
+@pytest.mark.slow
 @starts_from(three_servers)
 def test_a_server_with_a_damaged_file_gets_the_record_back(federation: Federation) -> None:
     _, s2, _ = federation.of("dc1")

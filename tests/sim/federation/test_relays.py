@@ -47,6 +47,7 @@ def _all_have(federation: Federation, relays: str, spokes: str) -> bool:
     return federation.is_connected()
 
 
+@pytest.mark.extended
 def test_the_setting_outlasts_a_restore_and_a_reboot_of_everything(federation: Federation) -> None:
     (a1,) = federation.add_datacenter("dc1", a1=BOTH)
     snapshot = federation.snapshot("dc1")
@@ -81,6 +82,7 @@ def test_a_spoke_becomes_the_primary_and_invites_through_the_relay(
     assert _all_have(federation, "dc1", "dc2 dc3 dc4")
 
 
+@pytest.mark.extended
 @starts_from(hub_and_spokes)
 def test_a_forced_promotion_says_how_to_replace_the_only_relay(
     federation: Federation, hub: list[Machine]

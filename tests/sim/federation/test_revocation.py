@@ -25,8 +25,6 @@ from tests.support.simulation.federation import Federation
 from tests.support.simulation.machine import Machine
 from tests.support.simulation.thief import Thief
 
-pytestmark = pytest.mark.slow
-
 
 def _membership(server: Machine) -> Any:
     return server.agent.core.server.context.membership

@@ -20,9 +20,8 @@ from tests.support.simulation.services import Service
 from tests.support.simulation.templates import Layout, Template
 from tests.support.simulation.thief import Thief
 
-pytestmark = pytest.mark.slow
 
-
+@pytest.mark.extended
 @starts_from(only_primary)
 def test_a_call_passes_both_gateways_only_while_an_intention_allows_it(
     federation: Federation,
@@ -41,6 +40,7 @@ def test_a_call_passes_both_gateways_only_while_an_intention_allows_it(
     federation.until(lambda: not web.calls(api), 5)
 
 
+@pytest.mark.slow
 @starts_from(three_servers)
 def test_a_write_survives_a_power_failure_of_all_servers(federation: Federation) -> None:
     servers = federation.of("dc1")
@@ -52,6 +52,7 @@ def test_a_write_survives_a_power_failure_of_all_servers(federation: Federation)
     assert federation.until(lambda: servers[1].get("/v1/kv/a?raw")) == 1
 
 
+@pytest.mark.slow
 @starts_from(two_datacenters)
 def test_a_partition_cuts_only_one_direction(federation: Federation) -> None:
     (s1,) = federation.of("dc1")
@@ -63,6 +64,7 @@ def test_a_partition_cuts_only_one_direction(federation: Federation) -> None:
     federation.until(t1.status)
 
 
+@pytest.mark.slow
 @starts_from(server_and_client)
 def test_tls_checks_certificates_by_the_clock_of_the_machine(federation: Federation) -> None:
     _, c1 = federation.of("dc1")
@@ -71,6 +73,7 @@ def test_tls_checks_certificates_by_the_clock_of_the_machine(federation: Federat
     federation.until(lambda: b"not yet valid" in c1.http("GET", "/v1/catalog/nodes").body)
 
 
+@pytest.mark.slow
 @starts_from(one_server)
 def test_a_full_disk_refuses_writes_until_it_has_space(federation: Federation) -> None:
     (s1,) = federation.of("dc1")

@@ -19,8 +19,6 @@ from tests.support.simulation.federation import Federation
 from tests.support.simulation.machine import Machine
 from tests.support.simulation.services import Service
 
-pytestmark = pytest.mark.slow
-
 Fault = Callable[[Machine], AbstractContextManager[None]]
 
 
@@ -112,6 +110,7 @@ def test_a_secondary_that_cannot_store_a_deletion_asks_the_primary(federation: F
     federation.until(t1.status)
 
 
+@pytest.mark.slow
 @starts_from(three_servers)
 def test_stale_reads_go_on_while_the_quorum_is_lost(federation: Federation) -> None:
     *others, last = federation.of("dc1")

@@ -16,8 +16,6 @@ from tests.support.simulation.federation import Federation
 from tests.support.simulation.machine import Machine
 from tests.support.simulation.thief import Thief
 
-pytestmark = pytest.mark.slow
-
 
 def _bundle(machine: Machine) -> str:
     return (machine.data / defaults.AGENT_CA_FILE).read_text()
@@ -49,6 +47,7 @@ def test_a_snapshot_from_before_a_rotation_changes_no_root(federation: Federatio
     assert _settles(federation) == root
 
 
+@pytest.mark.extended
 @pytest.mark.parametrize("servers", [1, pytest.param(3, marks=pytest.mark.soak)])
 @starts_from(only_primary)
 def test_a_datacenter_returns_after_it_has_missed_two_rotations(
@@ -72,6 +71,7 @@ def test_a_datacenter_returns_after_it_has_missed_two_rotations(
     assert _settles(federation) == root
 
 
+@pytest.mark.extended
 @pytest.mark.parametrize(
     "ahead",
     ["s1", pytest.param("t1", marks=pytest.mark.soak), pytest.param("", marks=pytest.mark.soak)],
@@ -93,6 +93,7 @@ def test_two_primaries_that_have_both_rotated_agree_on_one_root(
     assert _settles(federation) in roots
 
 
+@pytest.mark.slow
 @starts_from(two_datacenters)
 def test_a_primary_that_has_lost_its_signer_gets_one_from_a_secondary(
     federation: Federation,
@@ -107,6 +108,7 @@ def test_a_primary_that_has_lost_its_signer_gets_one_from_a_secondary(
     federation.add("dc1", "c1", "client")
 
 
+@pytest.mark.slow
 @starts_from(server_and_client)
 def test_the_operator_replaces_a_root_whose_keys_are_all_lost(federation: Federation) -> None:
     s1, _ = federation.of("dc1")
