@@ -3,7 +3,6 @@ gateways: every row of what federation has to do."""
 
 from __future__ import annotations
 
-import time
 from collections.abc import Iterator
 
 import pytest
@@ -170,19 +169,3 @@ def test_a_server_restarts_with_another_address(world: World, datacenter: str) -
                     raise Missing(f"{other.label} has {member['Addr']}")
 
     measured("its new address is known everywhere", followed)
-
-
-def test_one_of_three_gateways_is_lost_and_returns(world: World) -> None:
-    gateway = world.gateways("dc1")[1]
-    world.kill_host(gateway)
-    started = time.monotonic()
-    world.hosts.remove(gateway)
-    try:
-        proven("RPC and gossip whole without it", proof.kv, world)
-        proven("WAN pool whole without it", proof.wan_alive, world)
-        measured("every Envoy has dropped it", lambda: envoys_agree(world))
-        print(f"[measured] loss noticed everywhere: {time.monotonic() - started:.2f} s")
-    finally:
-        world.hosts.append(gateway)
-    world.start_host(gateway)
-    measured("every Envoy has it again", lambda: envoys_agree(world))

@@ -75,7 +75,7 @@ from tests.interop.replica_support import (
 from tests.support import protobuf_wire
 
 _SECONDS = float(os.environ.get("FUZZ_SECONDS", "0")) / 4
-pytestmark = [*needs_consul, pytest.mark.timeout(300 + 2 * _SECONDS)]
+pytestmark = [*needs_consul, pytest.mark.timeout(300 + 2 * _SECONDS), pytest.mark.extended]
 
 ROUND = 25
 """The replicas are compared after so many requests."""

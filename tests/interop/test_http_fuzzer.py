@@ -37,7 +37,7 @@ from tests.interop.check_targets import Case, Targets
 from tests.interop.raw_requests import RawRequest, generate, has_no_length, send
 
 _SECONDS = float(os.environ.get("FUZZ_SECONDS", "0")) / 2
-pytestmark = [*needs_consul, pytest.mark.timeout(300 + _SECONDS)]
+pytestmark = [*needs_consul, pytest.mark.timeout(300 + _SECONDS), pytest.mark.extended]
 
 Pair = dict[str, AgentProcess]
 UNCHANGED = ([("a", 0, b"old")], [])
