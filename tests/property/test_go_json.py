@@ -24,6 +24,7 @@ def _with_trailing_data(body: bytes) -> object:
     return parse_json(body + b" trailing")
 
 
+@pytest.mark.slow
 @settings(max_examples=300, deadline=None)
 @given(_VALUES, st.sampled_from([None, 1]))
 def test_valid_json_gives_its_value(value: object, indent: int | None) -> None:

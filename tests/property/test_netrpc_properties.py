@@ -5,6 +5,7 @@ from __future__ import annotations
 from contextlib import suppress
 
 import msgpack
+import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
@@ -15,6 +16,8 @@ from proconsul.wire.netrpc import (
     request_decoder,
     response_decoder,
 )
+
+pytestmark = pytest.mark.slow
 
 SCALARS = (
     st.none()

@@ -68,6 +68,7 @@ _COMMANDS = st.one_of(
 )  # fmt: skip
 
 
+@pytest.mark.slow
 @settings(max_examples=400, deadline=None)
 @given(
     st.lists(_COMMANDS, max_size=12),

@@ -35,6 +35,7 @@ def _assert_equal(table: SortedRows[int], model: dict[str, int], prefix: str) ->
     assert table.newest("") == max(model.values(), default=0)
 
 
+@pytest.mark.slow
 @settings(max_examples=500, deadline=None)
 @given(_ROWS, _CHANGES, _CHUNKS)
 def test_changes_and_their_undoing_match_a_dict_and_leave_parts_alone(

@@ -65,6 +65,7 @@ def _succession_s(seed: int, config: Config) -> float:
     return world.time.now - began
 
 
+@pytest.mark.slow
 def test_a_dead_leader_is_succeeded_as_soon_as_without_pre_votes() -> None:
     seeds = range(1, 31)
     without = mean(_succession_s(seed, replace(DEFAULTS, pre_vote=False)) for seed in seeds)

@@ -111,7 +111,6 @@ def test_a_gateway_that_adds_the_server_role_founds_its_datacenter(federation: F
     federation.until(first.status)
 
 
-@pytest.mark.slow
 def test_the_primarys_leader_becomes_a_client_and_no_restore_undoes_that(
     federation: Federation,
 ) -> None:

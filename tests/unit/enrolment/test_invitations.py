@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import logging
+from contextvars import ContextVar
 from typing import Any
 
 import pytest
@@ -173,11 +174,12 @@ async def test_a_join_that_is_interrupted_after_any_write_can_be_finished(
     context = cluster.first.context
     apply = context.apply
     pending = [MessageType.SYSTEM_METADATA, MessageType.ACL_POLICY_SET, MessageType.ACL_TOKEN_SET]
-    task = asyncio.current_task()
+    is_join = ContextVar("is_join", default=False)  # The leader's own routines write, too.
+    is_join.set(True)
 
     async def interrupted(type_: MessageType, request: Any, **options: bool) -> Any:
         result = await apply(type_, request, **options)
-        if asyncio.current_task() is task and type_ in pending:
+        if is_join.get() and type_ in pending:
             pending.remove(type_)
             raise DomainError("interrupted")
         return result

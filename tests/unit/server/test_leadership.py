@@ -71,6 +71,7 @@ async def _writing(server: Server, stop: asyncio.Event) -> float:
     return longest
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("how", ["leave", "aclose"])
 async def test_a_leader_that_stops_hands_over_first(tmp_path: Path, how: str) -> None:
     async with _three_servers(tmp_path) as (leader, others):
@@ -87,6 +88,7 @@ async def test_a_leader_that_stops_hands_over_first(tmp_path: Path, how: str) ->
             assert me not in {s.id for s in new.raft.configuration()[0].servers}
 
 
+@pytest.mark.slow
 async def test_a_leader_hands_over_no_more_than_its_routines(tmp_path: Path) -> None:
     """What is asked of the old leader meanwhile is passed on to the new one."""
     async with _three_servers(tmp_path) as (leader, others):

@@ -28,6 +28,8 @@ from proconsul.testing.durations import assert_brief
 from proconsul.util.steps import run_to_completion
 from proconsul.wire import msgpack
 
+pytestmark = pytest.mark.slow
+
 KEYS = 100_000
 
 

@@ -78,6 +78,7 @@ def test_answers_fit_what_the_client_takes(kind: str, edns: int) -> None:
             assert len(data) > edns - 100
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("meta", [None, {"rack": "7"}])
 @pytest.mark.parametrize("count", [2, 4, 12, 60])
 def test_kept_srv_answers_are_cut_as_new_ones_are(count: int, meta: dict[str, str] | None) -> None:

@@ -61,6 +61,7 @@ WRITES = [
 ]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("method", "path"), WRITES)
 def test_every_endpoint_survives_a_long_body(method: str, path: str) -> None:
     target = f"{path}?source=a&destination=b"

@@ -64,6 +64,7 @@ def test_a_denied_name_with_a_slash_does_not_deny_its_prefix() -> None:
     assert "|a(?:[^/?#/][^/?#]*)?|" in matcher.safe_regex.regex
 
 
+@pytest.mark.slow
 def test_a_service_may_allow_ten_thousand_sources() -> None:
     resources = _sidecar("tcp", _allowing(10_000))
     assert not resources.problems

@@ -52,6 +52,7 @@ async def test_planned_promotions_lose_and_fail_no_write(tmp_path: Path) -> None
         assert (await fed.promote("dc1")).epoch == 0
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("victim", ["dc1", "dc2"])
 @pytest.mark.parametrize("phase", ["catching up", "committing", "committed"])
 async def test_a_handover_survives_the_loss_of_a_leader(
