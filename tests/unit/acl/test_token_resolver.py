@@ -19,6 +19,7 @@ from proconsul.domain.acl.requests import (
     ACLTokenResponse,
 )
 from proconsul.domain.acl.types import ACLLink, ACLPolicy, ACLRole, ACLServiceIdentity, ACLToken
+from proconsul.domain.base import raw_time
 from proconsul.domain.error_decoder import remote_error
 from proconsul.rpc import methods
 from proconsul.rpc.table import Method
@@ -44,6 +45,7 @@ class Servers:
         self.roles: dict[str, ACLRole] = {}
         self.requests: list[str] = []
         self.failure: Exception | None = None
+        self.policy_failure: Exception | None = None
         self.source_datacenter = "dc1"
         self.index_without: int | None = None
         """The index of responses without a token; None if an unknown token is an error."""
@@ -58,6 +60,8 @@ class Servers:
         await asyncio.sleep(0)
         if method == methods.ACL_POLICY_RESOLVE:
             await self.gives_policies.wait()
+            if self.policy_failure is not None:
+                raise self.policy_failure
         if self.failure is not None:
             raise self.failure
         match method:
@@ -308,3 +312,32 @@ async def test_a_change_on_the_servers_expires_cached_permissions_before_their_t
     await until(lambda: world.resolver.known("s") is None)
     watcher.cancel()
     assert not await world.reads()
+
+
+async def test_a_cached_token_is_refused_once_it_has_expired() -> None:
+    world = World()
+    world.servers.tokens["s"] = replace(TOKEN, raw_expiration_time=raw_time(110 * 10**9))
+    world.now = 109
+    assert await world.reads()
+    world.now = 111
+    with pytest.raises(errors.AclNotFoundError):
+        await world.reads()
+
+
+async def test_a_token_whose_policies_are_always_refused_is_denied() -> None:
+    world = World(default_policy="allow", down_policy="allow")
+    world.servers.policy_failure = errors.PermissionDeniedError()
+    with pytest.raises(errors.PermissionDeniedError):
+        await world.reads()
+    world.servers.policy_failure = None
+    assert await world.reads()
+
+
+async def test_a_token_that_is_found_deleted_while_fetching_policies_stays_refused() -> None:
+    world = World(policy_ttl_s=1, down_policy="extend-cache")
+    assert await world.reads()
+    world.now += 2
+    for failure in (errors.AclNotFoundError(), errors.NoServersError()):
+        world.servers.failure = failure
+        with pytest.raises(errors.AclNotFoundError):
+            await world.reads()

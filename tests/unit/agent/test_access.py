@@ -7,16 +7,19 @@ import time
 from collections.abc import Awaitable, Callable
 from types import SimpleNamespace
 from typing import Any
+from unittest.mock import AsyncMock, Mock
 
 import pytest
 
 from proconsul.acl.remote_rows import Environment
 from proconsul.acl.resolver import TokenResolver
 from proconsul.agent.access import Access
+from proconsul.agent.agent import Agent
 from proconsul.agent.local_state import LocalState
 from proconsul.agent.membership import AgentMembership
 from proconsul.agent.tokens import AgentTokenKind, AgentTokens
 from proconsul.domain import errors
+from proconsul.domain.acl.authorizer import NOBODY
 from proconsul.domain.acl.types import ACLPolicy, ACLRole, ACLToken
 from proconsul.domain.catalog import types as c
 from proconsul.domain.catalog.definitions import CheckType, UnknownIdError
@@ -256,3 +259,16 @@ async def test_only_a_caller_with_a_token_learns_that_rows_are_hidden(
 ) -> None:
     assert (await world().services(token)).is_filtered == is_reported
     assert (await world().checks(token)).is_filtered == is_reported
+
+
+async def test_an_unverifiable_token_is_denied_with_the_cause_but_the_master_token_works(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    monkeypatch.setattr(Tokens, "token", lambda *_: (False, None))
+    report = Mock(datacenters=[Mock(primary=True, cause="no-gateway")])
+    agent = Mock(access=world())
+    agent.core.federation_status = AsyncMock(return_value=report)
+    with pytest.raises(errors.PermissionDeniedError, match=r"not reachable \(no-gateway\)"):
+        await Agent.require_verifiable(agent, "operator")
+    agent.core.federation_status.assert_awaited_once_with("operator", NOBODY)
+    await Agent.require_verifiable(agent, "master")

@@ -11,10 +11,18 @@ import pytest
 from cryptography import x509
 from msgspec.structs import replace
 
+from proconsul.domain.acl.claims import JwtConfig
 from proconsul.domain.acl.requests import ACLTokenDeleteRequest
+from proconsul.domain.enrolment.auto_config import AutoConfigRequest, IntroRules, introduced_node
+from proconsul.domain.enrolment.grants import GrantRequest
 from proconsul.domain.enrolment.invitations import RedeemRequest, RevokeRequest
 from proconsul.domain.enrolment.machines import Enrolment, SiteRequest
-from proconsul.domain.errors import DomainError, EnrolmentRefusedError, PermissionDeniedError
+from proconsul.domain.errors import (
+    DomainError,
+    EnrolmentRefusedError,
+    GrantRefusedError,
+    PermissionDeniedError,
+)
 from proconsul.domain.federation import machines
 from proconsul.domain.federation.removal import RemovalRequest
 from proconsul.domain.federation.roles import ROLES, Promotion, Roles
@@ -30,6 +38,7 @@ from proconsul.server import departure
 from proconsul.server.operator import autopilot
 from proconsul.testing.waiting import until
 from proconsul.util.address import host_port
+from tests.support import single_server
 from tests.support.enrolment_support import (
     GOSSIP_KEY,
     ROOT,
@@ -37,6 +46,7 @@ from tests.support.enrolment_support import (
     applicant,
     started_primary,
 )
+from tests.support.issuer_support import Issuer, public_pem
 
 cluster = pytest.fixture(started_primary, name="cluster")
 
@@ -310,3 +320,61 @@ async def test_invitations_are_limited_and_cannot_resize_a_running_datacenter(
     await cluster.invite()
     with pytest.raises(DomainError, match="invitations already"):
         await cluster.invite()
+
+
+async def test_only_a_server_gets_a_cluster_token_and_only_with_a_uuid(cluster: Cluster) -> None:
+    secret = "cccccccc-0000-4000-8000-000000000001"
+
+    async def redeem(role: str, token: str) -> None:
+        line = await cluster.invite("dc1", role)
+        request = RedeemRequest(line.secret, replace(applicant("pod", role), cluster_token=token))
+        await cluster.first.call(methods.INVITATION_REDEEM, request)
+
+    for role, token in (("client", secret), ("gateway", secret), ("server", "weak")):
+        with refused("must be a UUID, and is only for servers"):
+            await redeem(role, token)
+        assert not cluster.has_token(token)
+    await redeem("server", secret)
+    assert cluster.has_token(secret)
+
+
+async def test_an_old_server_prevents_grants_but_not_withdrawals(
+    cluster: Cluster, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    await enrol(await cluster.invite("dc1", "client"), applicant("n1"))
+    server, grant = cluster.first, GrantRequest(ROOT, target="dc1", node="n1", services=("web",))
+    assert await server.call(methods.MACHINES_GRANT, grant) == ["web"]
+    monkeypatch.setattr(server.context.replicas, "refusal_anywhere", lambda *_: "s2 is too old")
+    with pytest.raises(GrantRefusedError, match="s2 is too old"):
+        await server.call(methods.MACHINES_GRANT, replace(grant, services=("db",)))
+    assert await server.call(methods.MACHINES_GRANT, replace(grant, withdraw=True)) == []
+
+
+async def test_grants_need_the_managed_ca() -> None:
+    async with single_server.leading_server() as server:
+        with pytest.raises(GrantRefusedError, match="agent_ca"):
+            await single_server.call(
+                server, "Machines.Grant", target="dc1", node="s1", services=("web",)
+            )
+
+
+async def test_a_jwt_introduces_a_node_only_if_all_assertions_hold() -> None:
+    issuer = Issuer()
+    jwt = JwtConfig(
+        [public_pem(issuer.key)],
+        jwt_supported_algs=["ES256"],
+        bound_audiences=["consul"],
+        claim_mappings={"sub": "node", "team": "team"},
+    )
+    rules = IntroRules(jwt, ('value.node == "${node}"', 'value.team == "ops"'))
+    async with single_server.leading_server(auto_config_rules=rules) as server:
+
+        async def introduce(**claims: str) -> str:
+            request = AutoConfigRequest("dc1", "web", jwt=issuer.sign(**claims))
+            secret = (await server.call(methods.AUTO_CONFIG_REQUEST, request)).agent_token
+            return introduced_node(server.store.acl.token_by_secret(secret).value)
+
+        for node, team in (("db", "ops"), ("web", "sales")):
+            with pytest.raises(PermissionDeniedError, match="Failed JWT claim assertion"):
+                await introduce(sub=node, team=team)
+        assert await introduce(sub="web", team="ops") == "web"

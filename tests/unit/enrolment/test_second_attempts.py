@@ -3,16 +3,24 @@
 from __future__ import annotations
 
 import pytest
+from msgspec.structs import replace
 
+from proconsul.cluster import tls_files
 from proconsul.domain.enrolment.invitations import InviteRequest
+from proconsul.domain.enrolment.machines import NEEDS_STATE, STARTS_EMPTY, Site
 from proconsul.domain.errors import EnrolmentRefusedError
 from proconsul.domain.federation.machines import RevokeRequest
+from proconsul.domain.federation.membership import ListedMachine, Revocation, Revoked
 from proconsul.domain.federation.removal import RemovalRequest
+from proconsul.enrolment import provisioning, tokens
 from proconsul.enrolment.agent_ca.signing import ca_state
 from proconsul.enrolment.client import enrol
 from proconsul.pki.agent_ca import new_key
+from proconsul.pki.token_claims import sign_claim
 from proconsul.rpc import methods
+from proconsul.server.context import ServerContext
 from proconsul.testing.waiting import until
+from proconsul.util import defaults
 from tests.support.enrolment_support import ROOT, Cluster, applicant, started_primary
 
 cluster = pytest.fixture(started_primary, name="cluster")
@@ -57,3 +65,75 @@ async def test_an_invitation_says_how_to_rebuild_a_lost_datacenter(cluster: Clus
     assert "Erase the old machines" in await warning(cluster)
     founder = await enrol(await cluster.invite("dc2"), applicant("t1", "server"))
     assert founder.bootstrap_expect == 1
+
+
+async def test_a_machine_that_is_revoked_during_its_enrolment_gets_no_secrets(
+    cluster: Cluster, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    async def issue_and_revoke(context: ServerContext, row: ListedMachine) -> dict[str, str]:
+        secrets = await tokens.issue_tokens(context, row)
+        if row.node == "thief":
+            await context.membership.commit(
+                Revocation(Revoked.MACHINE, row.enrolment_id, row.enrolled_s, "stolen")
+            )
+        return secrets
+
+    monkeypatch.setattr(provisioning, "issue_tokens", issue_and_revoke)
+    line = await cluster.invite("dc1", "client", uses=2)
+    with pytest.raises(EnrolmentRefusedError, match="thief was revoked, or dc1 was removed"):
+        await enrol(line, applicant("thief"))
+    assert cluster.has_token((await enrol(line, applicant("web"))).tokens["agent"])
+
+
+def test_a_datacenter_gives_up_its_state_only_if_it_is_lost_and_on_request() -> None:
+    def founders(start: str, problem: str) -> int:
+        server = replace(applicant("t1", "server"), start=start)
+        site, roster = Site("dc2", (), (), (), (), problem=problem), provisioning.Roster((), ())
+        return provisioning.plan(
+            server, "key", site, roster, permitted_roles=["server"], founders=3, now_ns=0
+        ).bootstrap_expect
+
+    with pytest.raises(EnrolmentRefusedError, match="dc2 has no other server"):
+        founders(NEEDS_STATE, problem="no path")
+    with pytest.raises(EnrolmentRefusedError, match="dc2 still has a leader"):
+        founders(STARTS_EMPTY, problem="")
+    assert founders(STARTS_EMPTY, problem="no path") == 1
+    assert founders(NEEDS_STATE, problem="") == 0
+
+
+async def become_client(
+    cluster: Cluster, node: str, certificate: str, key: str, *, signer: str
+) -> None:
+    line, client = await cluster.invite("dc1", "client"), applicant(node, "client", key)
+    proof = sign_claim(client.role_claim(line.secret), certificate, signer)
+    await enrol(line, replace(client, proof=proof))
+
+
+async def test_only_its_own_key_changes_the_roles_of_a_machine(cluster: Cluster) -> None:
+    key = new_key()
+    got = await enrol(await cluster.invite(), applicant("s2", "server", key))
+    with pytest.raises(EnrolmentRefusedError, match="not signed"):
+        await become_client(cluster, "s2", got.certificate, key, signer=new_key())
+    assert cluster.first.context.membership.ledger.restorable(got.tokens["replication"])
+    await become_client(cluster, "s2", got.certificate, key, signer=key)
+    assert not cluster.first.context.membership.ledger.restorable(got.tokens["replication"])
+    await until(lambda: not cluster.has_token(got.tokens["replication"]))
+
+
+async def test_a_server_that_the_quorum_needs_keeps_its_role(cluster: Cluster) -> None:
+    await enrol(await cluster.invite(), applicant("never-started", "server"))
+    pem = (cluster.directory / "s1" / defaults.AGENT_CERT_FILE).read_text()
+    start = pem.rindex("-----BEGIN")
+    certificate, key = pem[:start], pem[start:]
+    with pytest.raises(EnrolmentRefusedError, match="dc1 would lose its quorum"):
+        await become_client(cluster, "s1", certificate, key, signer=key)
+    assert cluster.first.context.membership.ledger.restorable(cluster.initial_tokens["replication"])
+
+
+async def test_an_enrolment_without_a_listing_deletes_the_earlier_listing(cluster: Cluster) -> None:
+    key, data = new_key(), cluster.directory / "web"
+    got = await enrol(await cluster.invite("dc1", "client"), applicant("web", key=key))
+    tls_files.install_enrolment(data, key, got)
+    assert tls_files.read_listing(data)
+    tls_files.install_enrolment(data, key, replace(got, membership=None))
+    assert tls_files.read_listing(data) is None

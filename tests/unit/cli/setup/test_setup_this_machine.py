@@ -12,13 +12,18 @@ from collections.abc import Iterator
 from functools import partial
 from pathlib import Path
 from typing import Any
+from unittest.mock import Mock
 
 import pytest
 from msgspec.structs import replace
 
+from proconsul.cli.client import ApiError
 from proconsul.cli.errors import CommandError
+from proconsul.cli.machine import definition
+from proconsul.cli.machine.services import _register
 from proconsul.cli.main import main
-from proconsul.cli.setup import credentials, host
+from proconsul.cli.setup import credentials, host, services, texts, this_machine, units
+from proconsul.cli.setup.plan import make_plan
 from proconsul.config.load import load_config
 from proconsul.config.sockaddr import Interface
 from proconsul.config.sockaddr_functions import expand
@@ -285,3 +290,63 @@ def test_a_directory_that_others_can_write_gets_no_secrets(capsys: Output) -> No
     assert set_up() == 1
     assert "Another user can change" in capsys.readouterr().err
     assert not written()
+
+
+def test_the_secrets_of_the_first_start_are_deleted_only_when_the_agent_is_ready(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    planner = Mock(wraps=make_plan)
+    monkeypatch.setattr(this_machine, "make_plan", planner)
+    assert set_up() == 0
+    before = written()
+    # Only a run without -dir starts the agent, so it gets the plan of one with -dir.
+    planner.return_value = make_plan(*planner.call_args.args)
+    monkeypatch.setattr(host, "check_system", Mock())
+    monkeypatch.setattr(
+        services, "start", Mock(side_effect=[CommandError("not ready"), False, True])
+    )
+    assert (main(["setup"]), main(["setup"])) == (1, 0)
+    assert written() == before
+    assert main(["setup"]) == 0
+    assert before.keys() - written().keys() == {CONFIG / "first-start.hcl"}
+
+
+def test_a_rejected_service_definition_is_rolled_back() -> None:
+    machine, web = Mock(folder=CONFIG), definition.Definition("web", 80, "", ())
+    _register(machine, web)
+    machine.agent().put.side_effect = ApiError("invalid")
+    for name in ("web", "new"):
+        with pytest.raises(ApiError):
+            _register(machine, definition.Definition(name, 81, "", ()))
+    assert written() == {CONFIG / "service-web.json": web.encode().encode()}
+
+
+@pytest.fixture
+def _unit_directories(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(host, "runs_systemd", lambda: False)
+    for name in ("UNIT_DIRECTORY", "PACKAGED_UNIT_DIRECTORY"):
+        (tmp_path / name).mkdir()
+        monkeypatch.setattr(host, name, tmp_path / name)
+
+
+@pytest.mark.usefixtures("_unit_directories")
+@pytest.mark.parametrize("edit", ["", "# edited"])
+def test_a_packaged_unit_replaces_ours_and_edits_are_saved(edit: str) -> None:
+    own = host.UNIT_DIRECTORY / f"{texts.AGENT_UNIT}.service"
+    units.install(texts.AGENT_UNIT)
+    text = own.read_text()
+    (host.PACKAGED_UNIT_DIRECTORY / own.name).write_text(text)
+    own.write_text(text + edit)
+    units.install(texts.AGENT_UNIT)
+    left = {path.suffix: path.read_text() for path in host.UNIT_DIRECTORY.iterdir()}
+    assert left == ({".previous": text + edit} if edit else {})
+
+
+@pytest.mark.usefixtures("_unit_directories")
+def test_removing_a_unit_keeps_the_drop_ins_of_the_operator() -> None:
+    override = units.drop_in("edited").with_name("override.conf")
+    for path in (override, units.drop_in("edited"), units.drop_in("plain")):
+        atomic_file.write(path, "[Service]")
+    for unit in ("edited", "plain", "unknown"):
+        units.remove(unit)
+    assert set(host.UNIT_DIRECTORY.rglob("*")) == {override.parent, override}

@@ -11,7 +11,7 @@ from unittest.mock import AsyncMock
 import pytest
 
 from proconsul.cli.main import main
-from proconsul.cli.setup.saved_state import SavedState
+from proconsul.cli.setup.saved_state import SavedState, has_raft_state
 from proconsul.cli.setup.survivors import Route, Search, Survivor
 from proconsul.domain.federation.membership import Membership
 from proconsul.domain.federation.recovery import GOSSIP_KEYS, GossipKeys
@@ -21,7 +21,7 @@ from proconsul.raft.snapshot_archive import ArchiveMeta, write_archive
 from proconsul.state.chunking import ChunkAssembler
 from proconsul.state.fsm import Fsm
 from proconsul.state.snapshot import dump
-from proconsul.wire.raft import Configuration
+from proconsul.wire.raft import Configuration, RaftPeer, Suffrage
 from tests.support.enrolment_support import GOSSIP_KEY, Cluster, started_primary
 
 ADDRESS = f"127.251.{os.getpid() // 250 % 250}.{os.getpid() % 250 + 1}"
@@ -75,3 +75,25 @@ async def test_no_hostile_primary_key_or_gateway_is_written(
     assert {path.name for path in config.parent.rglob("*")} == {"config", "local.hcl"}
     assert not await rebuild("dc2", GOSSIP_KEY)
     assert 'primary_gateways = ["gw.example:443"]' in (config / "agent.hcl").read_text()
+
+
+async def test_a_snapshot_replaces_leftovers_but_never_the_state_of_a_server(
+    cluster: Cluster, tmp_path: Path, capsys: pytest.CaptureFixture[str]
+) -> None:
+    await cluster.invite()
+    snapshot, data = tmp_path / "last.snap", tmp_path / "new/data"
+    save(cluster, snapshot, {})
+    for name in ("raft", "raft.new", "services"):
+        (data / name).mkdir(parents=True)
+        (data / name / "old").touch()
+    assert not has_raft_state(data)
+    state = SavedState(io.BytesIO(snapshot.read_bytes()))
+    state.install(data, RaftPeer(Suffrage.VOTER, "id", f"{ADDRESS}:8300"))
+    assert list(data.rglob("old")) == [data / "services/old"]
+    assert has_raft_state(data)
+
+    (data / "raft/kept").touch()
+    flags = [f"-dir={data.parent}", f"-from-snapshot={snapshot}", f"-address={ADDRESS}"]
+    assert await asyncio.to_thread(main, ["setup", "-node=new", "-force", *flags]) == 1
+    assert "This server has state" in capsys.readouterr().err
+    assert (data / "raft/kept").exists()

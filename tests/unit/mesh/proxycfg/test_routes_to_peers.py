@@ -3,17 +3,19 @@
 from __future__ import annotations
 
 import asyncio
+from unittest.mock import AsyncMock
 
 import pytest
 from envoy.config.listener.v3.listener_pb2 import Listener
 from msgspec.structs import replace
 
 from proconsul.domain.catalog import types as c
-from proconsul.domain.errors import UnknownMethodError
+from proconsul.domain.errors import PermissionDeniedError, UnknownMethodError
 from proconsul.domain.peering.requests import IndexedPeerings
 from proconsul.domain.peering.types import TERMINATED, Peering
 from proconsul.mesh.envoy.resources import CLUSTER, LISTENER
 from proconsul.mesh.proxycfg.own_addresses import GRACE_S
+from proconsul.mesh.proxycfg.peer_routes import dialed_peers
 from proconsul.rpc import methods
 from tests.support.imports_support import (
     GATEWAY,
@@ -215,3 +217,10 @@ async def test_a_gateway_without_peers_does_not_follow_the_machines_of_its_datac
         await cluster.resources()
     called = {name for name, _ in cluster.servers.calls}
     assert called.isdisjoint({methods.CATALOG_LIST_NODES, methods.INTERNAL_DIALED_PEERINGS})
+
+
+async def test_a_refusal_by_servers_of_consul_names_the_missing_permission() -> None:
+    query = AsyncMock()
+    query.next.side_effect = [UnknownMethodError(), PermissionDeniedError()]
+    with pytest.raises(PermissionDeniedError, match="lacks permission 'peering:read'"):
+        await dialed_peers(query, "mesh-gateway")

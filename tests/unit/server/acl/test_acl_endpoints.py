@@ -13,6 +13,8 @@ from proconsul.domain.acl import types as t
 from proconsul.domain.acl.authorizer import Authorizer, authorizer
 from proconsul.domain.acl.legacy import ACL
 from proconsul.domain.acl.parsing import parse_rules
+from proconsul.domain.base import raw_time
+from proconsul.domain.errors import AclNotFoundError
 from proconsul.domain.log.messages import MessageType
 from proconsul.domain.options import DCSpecificRequest
 from proconsul.rpc import methods
@@ -329,3 +331,31 @@ def test_invalid_legacy_requests_are_refused() -> None:
     ):
         with pytest.raises(ProconsulError, match=message):
             AclEndpoints()("Apply", r.ACLRequest(op=op, acl=row))
+
+
+def test_old_clients_get_no_rules_for_a_token_without_policies() -> None:
+    endpoints = AclEndpoints()
+    token = endpoints.token(policies=[t.ACLLink(endpoints.policy("p", rules='acl = "read"').id)])
+    request = r.ACLPolicyResolveLegacyRequest(acl=token.secret_id)
+    assert endpoints("GetPolicy", request, NOBODY).policy["ACL"] == "read"
+    endpoints.token(accessor_id=token.accessor_id)
+    with pytest.raises(AclNotFoundError):
+        endpoints("GetPolicy", request, NOBODY)
+
+
+def test_an_expired_or_deleted_token_cannot_be_cloned() -> None:
+    endpoints = AclEndpoints()
+
+    def clone(token: t.ACLToken) -> Any:
+        return endpoints(
+            "TokenClone", r.ACLTokenSetRequest(acl_token=t.ACLToken(accessor_id=token.accessor_id))
+        )
+
+    expiring = endpoints.token(raw_expiration_time=raw_time(NOW_NS + HOUR_NS))
+    assert clone(expiring).expires_ns == NOW_NS + HOUR_NS
+    deleted = endpoints.token()
+    endpoints("TokenDelete", r.ACLTokenDeleteRequest(token_id=deleted.accessor_id))
+    endpoints.now_ns += 2 * HOUR_NS
+    for token in (expiring, deleted):
+        with pytest.raises(AclNotFoundError):
+            clone(token)

@@ -4,14 +4,20 @@ from __future__ import annotations
 
 import json
 from typing import Any
+from unittest.mock import AsyncMock
 
 import pytest
 
+from proconsul.diagnostics.inventory.facts import Inventory
 from proconsul.domain.acl import requests as r
 from proconsul.domain.acl import types as t
+from proconsul.domain.acl.authorizer import authorizer
 from proconsul.domain.acl.legacy import ACL
+from proconsul.domain.acl.parsing import parse_rules
 from proconsul.domain.base import raw_bytes
+from proconsul.domain.errors import PermissionDeniedError
 from proconsul.interfaces.http.api import HttpApi
+from proconsul.interfaces.http.diagnostics import inventory
 from proconsul.rpc import methods
 from proconsul.rpc.methods import METHODS
 from proconsul.wire.gotime import encode_time
@@ -164,3 +170,40 @@ def test_the_agents_own_tokens() -> None:
     assert put(api, "/v1/agent/token/agent", '{"Foo":1}').status == 400
     for odd in ("1e308", "[null]", "true"):
         assert put(api, "/v1/agent/token/agent", odd).status == 400
+
+
+@pytest.mark.parametrize(
+    ("accessor", "refusal", "message"),
+    [
+        ("", r.ACLTokenResponse(), b"ACL not found"),
+        (t.TOKEN_ANONYMOUS_ID, PermissionDeniedError(), b'needs acl = "read"'),
+    ],
+)
+async def test_permissions_are_shown_only_if_the_caller_can_read_the_token(
+    accessor: str, refusal: object, message: bytes
+) -> None:
+    api, agent = _api(TokenRead=refusal)
+    target = f"/v1/internal/acl/rights?token=caller&accessor={accessor}"
+    response = await send_request(api, "GET", target)
+    assert response.status == 403
+    assert message in response.body
+    agent.responses[methods.ACL_TOKEN_READ] = r.ACLTokenResponse(token=t.ACLToken(accessor_id="a"))
+    assert (await send_request(api, "GET", target)).status == 200
+    assert {request.token for _, request in agent.calls} == {"caller"}
+
+
+@pytest.mark.parametrize(
+    ("readable", "status"),
+    [([], 403), (["service"], 403), (["node"], 403), (["service", "node"], 200)],
+)
+async def test_the_list_of_calls_needs_a_readable_service_and_node(
+    readable: list[str], status: int, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    api, agent = _api()
+    rules = [parse_rules(f'{kind} "a" {{ policy = "read" }}') for kind in readable]
+    permissions = authorizer(rules, default_allow=False)
+    collect = AsyncMock(return_value=Inventory({}, "dc1", permissions, False, [], 60.0))
+    monkeypatch.setattr(agent, "authorizer", AsyncMock(return_value=permissions))
+    monkeypatch.setattr(inventory, "_inventory", collect)
+    assert (await send_request(api, "GET", "/v1/internal/federation/calls")).status == status
+    assert collect.called == (status == 200)
