@@ -21,6 +21,8 @@ from tests.interop.agent_support import (
     until,
 )
 
+pytestmark = pytest.mark.extended
+
 GAVE_UP = "the HTTP port opens although this agent is not ready"
 TOLERANT = {"suspicion_mult": 300}
 """With this gossip setting, a slow restart cannot turn `serfHealth` critical."""

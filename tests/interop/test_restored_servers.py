@@ -21,7 +21,7 @@ from proconsul.testing.ports import free_port
 from tests.interop.agent_support import OURS, Agents, ready, until
 from tests.interop.envoy_support import envoy_binary
 
-pytestmark = pytest.mark.peer
+pytestmark = [pytest.mark.peer, pytest.mark.extended]
 
 CURRENT_S = 5.0
 ROOT, LATE = str(uuid.UUID(int=1 << 100)), str(uuid.UUID(int=2 << 100))

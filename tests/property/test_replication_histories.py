@@ -290,7 +290,7 @@ def seeds() -> Iterator[int]:
 
 
 @pytest.mark.virtual_time
-@pytest.mark.slow
+@pytest.mark.extended
 @pytest.mark.timeout(SECONDS + 900)
 async def test_a_secondary_converges_and_never_loses_a_row_that_the_primary_kept(
     caplog: pytest.LogCaptureFixture,

@@ -112,7 +112,7 @@ def test_many_joins_converge() -> None:
     )
 
 
-@pytest.mark.slow
+@pytest.mark.extended
 @pytest.mark.timeout(1200)
 def test_partition_of_a_third_heals() -> None:
     net = SimNet(_SEED, loss=0.05)
