@@ -8,6 +8,7 @@ import pytest
 
 from proconsul.testing.datacenters import netns
 from proconsul.testing.datacenters.api import ApiError
+from proconsul.testing.datacenters.spec import Host
 from proconsul.testing.worlds import DatacenterSpec, Worlds
 from tests.e2e.mesh_cases import becomes
 from tests.e2e.transparent_deployment import REFUSED, Deployment, spec
@@ -74,6 +75,7 @@ def _routes_and_manual_addresses(deployment: Deployment) -> None:
 
 def _destinations(deployment: Deployment, directory: Path) -> None:
     mesh, gets, host = deployment.mesh, deployment.gets, deployment.world.host("dc1-g1")
+    _give_name(deployment, host, "outside.test")
     port, tls_port, pem = deployment.outsider(host, "outside"), mesh.port(), directory / "tls.pem"
     netns.run(f"openssl req -x509 -nodes -subj /CN=x -keyout {pem}.key -out {pem}".split())
     server = f"openssl s_server -www -cert {pem} -key {pem}.key -accept {tls_port}"
@@ -81,8 +83,8 @@ def _destinations(deployment: Deployment, directory: Path) -> None:
     mesh.configure("terminating-gateway", "exit", Services=[{"Name": "*"}])
     for name, protocol, address, at in (
         ("by-ip", "tcp", host.lan, port),
-        ("by-host", "http", "localhost", port),
-        ("by-sni", "tcp", "localhost", tls_port),
+        ("by-host", "http", "outside.test", port),
+        ("by-sni", "tcp", "outside.test", tls_port),
     ):
         destination = {"Addresses": [address], "Port": at}
         mesh.configure("service-defaults", name, Protocol=protocol, Destination=destination)
@@ -92,8 +94,10 @@ def _destinations(deployment: Deployment, directory: Path) -> None:
     mesh.intention("web", "by-host", "allow")
     mesh.intention("web", "by-sni", "allow")
     nowhere, url = ("--connect-to", "::192.0.2.1:"), f"http://{host.lan}:{port}"
-    gets("outside", *nowhere, f"http://localhost:{port}")
-    becomes(lambda: "s_server" in deployment.curl(*nowhere, f"https://localhost:{tls_port}"), True)
+    gets("outside", *nowhere, f"http://outside.test:{port}")
+    becomes(
+        lambda: "s_server" in deployment.curl(*nowhere, f"https://outside.test:{tls_port}"), True
+    )
     gets("open", f"http://api.virtual.consul:{port}")
     gets("outside", url)
     assert "s_server" in deployment.curl(f"https://{host.lan}:{tls_port}")
@@ -102,6 +106,16 @@ def _destinations(deployment: Deployment, directory: Path) -> None:
     gets(REFUSED, f"https://{host.lan}:{tls_port}")
     mesh.intention("web", "by-ip", "allow")
     gets("outside", url)
+
+
+def _give_name(deployment: Deployment, host: Host, name: str) -> None:
+    """Lets the host's agent resolve a name to its LAN address, since gateways refuse `localhost`."""
+    world = deployment.world
+    world.names.records[name] = [host.lan]
+    world.names.serve(deployment.network.namespace(host))
+    deployment.network.use_resolver(host, world.names.address)
+    world.kill_host(host)
+    world.start_host(host)
 
 
 def _exclusions(deployment: Deployment) -> None:

@@ -1,6 +1,6 @@
 """Many members, lost datagrams, a partition of a third: what dies comes back.
 
-CI simulates 200 members and `make soak` 500, which takes six times as long.
+`make test-all` simulates 200 members and `make soak` 500, which takes six times as long.
 """
 
 from __future__ import annotations
