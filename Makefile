@@ -71,9 +71,9 @@ ci: test
 	@$(MAKE) test-rest SCOPE="not soak and not extended"
 
 test-all: test
-	@$(MAKE) test-rest
+	@$(MAKE) test-rest lint-async
 
-# All that `test` leaves out
+# The tests that `test` leaves out
 test-rest: setup peers lint-console
 	@$(MAKE) -o peers $(IN_PARALLEL) interop test-slow
 	@$(MAKE) -o peers e2e
@@ -82,7 +82,6 @@ test-rest: setup peers lint-console
 test-slow:
 	@$(MAKE) unit MARKS="$(SLOW)" PYTEST_JOBS=0 ARGS="$(addprefix --ignore=,$(SIMULATIONS)) $(ARGS)"
 	@nice $(MAKE) unit MARKS="$(SLOW)" ARGS="--timeout=900 $(SIMULATIONS) $(ARGS)"
-	@$(MAKE) lint-async
 
 # The order of tests, Python's hashes and Hypothesis's examples are the same in every run.
 # EXPLORE=n derives others from n. Temporary files are not in the checkout, whose path may be too long for Unix sockets
@@ -179,8 +178,8 @@ lint-python: setup
 	$(BIN)/vulture
 	$(BIN)/codespell src tests bench docs packaging scripts Makefile *.md
 
-# By far the slowest linter, so `make test` leaves it out. It reads only files in which it can find something, and
-# skips the expensive rules that ruff has too
+# By far the slowest linter, so only `make lint` and `make test-all` run it. It reads only files in which it can find
+# something, and skips the expensive rules that ruff has too
 lint-async: setup
 	git grep -lw 'async def' -- 'src/*.py' | \
 	  xargs -P 2 -n 24 nice $(BIN)/flake8-async --disable=ASYNC9,ASYNC100,ASYNC300

@@ -21,7 +21,7 @@ from tests.interop.agent_support import (
     until,
 )
 
-pytestmark = [needs_consul, pytest.mark.extended]
+pytestmark = [*needs_consul, pytest.mark.extended]
 
 ENTRIES = '[{"key":"in/a","flags":7,"value":"aGk8"},{"key":"in/b","flags":0,"value":""}]'
 SAME = (
