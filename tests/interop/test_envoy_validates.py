@@ -106,7 +106,7 @@ def upstream_of(protocol: str, *, through_gateways: bool) -> ResolvedUpstream:
         for key, target in (chain.targets or {}).items()
     }
     config = {"limits": [{"max_connections": "3"}], "passive_health_check": {"max_failures": 2}}
-    return ResolvedUpstream(chain, targets, config, may_detour=through_gateways)
+    return ResolvedUpstream(chain, targets, config)
 
 
 @pytest.mark.parametrize("protocol", ["tcp", "http", "http2", "grpc"])

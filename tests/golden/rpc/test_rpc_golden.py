@@ -40,6 +40,7 @@ ELSEWHERE = {
     "Internal.UnfilteredPeeringStatus",
     "Internal.ServerDetails",
     "Internal.NearestDatacenters",
+    "Internal.RoundTrips",
     "Catalog.VirtualIPForService",
     "Internal.ImplicitUpstreams",
     "Internal.AssignManualServiceVIPs",

@@ -38,11 +38,9 @@ class CheckedCluster:
     def __init__(self, process: Process, cluster: Any, ask: Callable[..., bytes | None]) -> None:
         self.cluster, self._process, self._ask = cluster, process, ask
         (check,), balancing = cluster.health_checks, cluster.common_lb_config
-        if (
-            not balancing.HasField("healthy_panic_threshold")
-            or balancing.healthy_panic_threshold.value
-        ):
-            raise NotImplementedError("the model of Envoy has no panic mode with checks")
+        if not balancing.HasField("healthy_panic_threshold"):
+            raise NotImplementedError("the model of Envoy panics only if no endpoint is healthy")
+        self._may_panic = bool(balancing.healthy_panic_threshold.value)
         self._name, _ = rules.parse_hello(bytes.fromhex(check.tcp_health_check.send.text))
         parts = (bytes.fromhex(part.text) for part in check.tcp_health_check.receive)
         self._expected = re.compile(b".*".join(map(re.escape, parts)), re.DOTALL)
@@ -93,6 +91,8 @@ class CheckedCluster:
     def usable(self) -> list[tuple[Address, bool]]:
         """Returns the healthy endpoints of the first priority that has some, and whether each gets a mark."""
         healthy = [row for row in self._endpoints.values() if row.passes and row.is_listed_healthy]
+        if not healthy and self._may_panic:
+            return [(row.address, row.is_marked) for row in self._endpoints.values()]
         first = min((row.priority for row in healthy), default=0)
         return [(row.address, row.is_marked) for row in healthy if row.priority == first]
 

@@ -12,7 +12,7 @@ from typing import Any
 
 from proconsul.domain.acl.authorizer import Authorizer
 from proconsul.domain.acl.rules import DENY, READ, PolicyRules, Resource, Rule
-from proconsul.mesh.proxycfg import fetch, imports
+from proconsul.mesh.proxycfg import fetch, imports, links
 from proconsul.mesh.proxycfg.mesh_instances import mesh_instances
 from proconsul.mesh.proxycfg.queries import CommonReads, QueryKey
 from proconsul.rpc.forward import Forwarder, Forwarding
@@ -24,8 +24,8 @@ _CATALOG_RULES = PolicyRules(
 )
 _OF_THIS_DATACENTER = frozenset({
     fetch.chain, fetch.destinations, fetch.linked_services, fetch.mesh, fetch.protocol,
-    fetch.remote_datacenters, fetch.resolvers, fetch.servers, fetch.trust, fetch.with_detours, mesh_instances,
-    imports.service, imports.services,
+    fetch.remote_datacenters, fetch.resolvers, fetch.servers, fetch.trust, mesh_instances,
+    links.next_hops, links.round_trips_ms, imports.service, imports.services,
 })  # fmt: skip
 """Any server answers these queries, and further permissions do not change their results."""
 _DATACENTER_ARGUMENT: dict[object, int] = {fetch.instances: 1, fetch.mesh_gateways: 0}

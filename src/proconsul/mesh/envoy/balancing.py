@@ -4,7 +4,6 @@ from __future__ import annotations
 
 from envoy.config.cluster.v3.cluster_pb2 import Cluster
 from envoy.config.route.v3.route_components_pb2 import RouteAction
-from envoy.extensions.retry.host.previous_hosts.v3 import previous_hosts_pb2
 
 from proconsul.domain.mesh.config_entries.load_balancer import (
     RING_SIZE_MAX,
@@ -12,11 +11,9 @@ from proconsul.domain.mesh.config_entries.load_balancer import (
     LoadBalancer,
 )
 from proconsul.mesh.envoy.clusters import duration
-from proconsul.mesh.envoy.resources import pack
 
 _RING_SIZE_MIN = 1024
 """Envoy's default, which it does not lower for a smaller maximum."""
-_SELECTIONS_MAX = 8
 
 
 def balance_cluster(cluster: Cluster, balancer: LoadBalancer | None) -> None:
@@ -33,14 +30,9 @@ def balance_cluster(cluster: Cluster, balancer: LoadBalancer | None) -> None:
 
 
 def balance_route(action: RouteAction, balancer: LoadBalancer | None) -> None:
-    """Sets which parts of a request are hashed, and keeps retries away from the instance that failed."""
+    """Sets which parts of a request are hashed."""
     if not balancer:
         return
-    action.retry_policy.host_selection_retry_max_attempts = _SELECTIONS_MAX
-    action.retry_policy.retry_host_predicate.add(
-        name="envoy.retry_host_predicates.previous_hosts",
-        typed_config=pack(previous_hosts_pb2.PreviousHostsPredicate()),
-    )
     for wanted in balancer.hash_policies or ():
         if not (wanted.field or wanted.source_ip):
             continue

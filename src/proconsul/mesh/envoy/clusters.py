@@ -1,9 +1,9 @@
 """Envoy's clusters and their endpoints: how a proxy reaches the instances behind a name.
 
 Follows the reference's agent/xds/{clusters,endpoints}.go, and adds what it lacks. There, one gateway or
-server that swallows packets can stop the others. Here, connect timeouts are short, an address is ejected
-after its first failure, and sockets notice a dead peer. Only `relays` adds active health checks, because they
-open connections across the WAN all the time.
+server that swallows packets can stop the others. Here, an address that accepts no connection is ejected,
+and pooled connections are renewed (ADR 50). Only `relays` adds active health checks, because they open
+connections across the WAN all the time.
 """
 
 from __future__ import annotations
@@ -13,11 +13,11 @@ import math
 from envoy.config.cluster.v3 import circuit_breaker_pb2, outlier_detection_pb2
 from envoy.config.cluster.v3.cluster_pb2 import Cluster
 from envoy.config.core.v3 import address_pb2, socket_option_pb2
-from envoy.config.core.v3.protocol_pb2 import KeepaliveSettings
 from envoy.extensions.upstreams.http.v3 import http_protocol_options_pb2
 from google.protobuf.duration_pb2 import Duration
 from google.protobuf.wrappers_pb2 import BoolValue, UInt32Value
 
+from proconsul.domain.mesh.discovery_chain.graph import HTTP_PROTOCOLS
 from proconsul.mesh.envoy.endpoints import ClusterEndpoint, Priority, assignment
 from proconsul.mesh.envoy.resources import FROM_AGENT, XdsResource, pack
 from proconsul.mesh.envoy.settings import Settings
@@ -28,9 +28,15 @@ SERVER_CONNECT_TIMEOUT_S = 1.0
 """Servers are on the gateway's LAN, and the next attempt goes to another one, so fail fast."""
 REMOTE_CONNECT_TIMEOUT_S = 2.0
 """Leaves time for one retransmitted SYN (after 1 s) on a lossy WAN."""
-EJECTION_S_BASE = 5.0
-EJECTION_S_MAX = 30.0
-"""A gateway that has come back is used again after this time at the latest."""
+EJECTION_S = 8.0
+"""An endpoint that has come back is used again within 10 s, since the others may fail next."""
+SERVER_EJECTION_S = (5.0, 30.0)
+"""The first and the longest ejection on the routes of servers."""
+HTTP_FAILURES = 5
+"""Envoy counts a request's timeout or reset like a failed connect. Each request that gets a connection
+resets the count, so slow requests reach this number only if they all end together."""
+POOLED_S_MAX = 5.0
+"""After this time, a proxy sends new HTTP requests on a new connection. Running ones are not cut."""
 ENDPOINTS_WAIT_S = 2.0
 """A new cluster starts without endpoints after this time, for example if their datacenter is down."""
 DURATION_S_MAX = 2**31 - 1
@@ -40,13 +46,15 @@ CONNECTIONS_MAX = 16_384
 BUFFER_BYTES_MAX = 256 * 1024
 
 # Envoy takes Linux's numbers as they are. An idle connection is probed after KEEPALIVE_IDLE_S; less would
-# cost traffic in an idle federation. A connection ends if data or probes stay unacknowledged for
-# USER_TIMEOUT_MS. The kernel alone would retransmit for a quarter of an hour.
+# cost traffic in an idle federation. The probes keep NAT entries alive. A service's connection outlasts an
+# outage of half an hour, which is twice as long as the kernel retransmits data. Servers reconnect by
+# themselves, so their connections end if data or probes stay unacknowledged for USER_TIMEOUT_MS.
 SOL_SOCKET, SO_KEEPALIVE = 1, 9
 IPPROTO_TCP, TCP_KEEPIDLE, TCP_KEEPINTVL, TCP_KEEPCNT, TCP_USER_TIMEOUT = 6, 4, 5, 6, 18
 KEEPALIVE_IDLE_S = 15
-KEEPALIVE_INTERVAL_S = 3
-KEEPALIVE_PROBES = 3
+KEEPALIVE_INTERVAL_S = 15
+KEEPALIVE_PROBES = 120
+SERVER_KEEPALIVE_INTERVAL_S = 3
 USER_TIMEOUT_MS = 10_000
 
 
@@ -67,10 +75,11 @@ def dead_peer_options(*, for_servers: bool = False) -> list[socket_option_pb2.So
 
     The limit for unacknowledged data also ends a connection whose reader pauses, which services may do.
     """
+    interval_s = SERVER_KEEPALIVE_INTERVAL_S if for_servers else KEEPALIVE_INTERVAL_S
     values = [
         (SOL_SOCKET, SO_KEEPALIVE, 1),
         (IPPROTO_TCP, TCP_KEEPIDLE, KEEPALIVE_IDLE_S),
-        (IPPROTO_TCP, TCP_KEEPINTVL, KEEPALIVE_INTERVAL_S),
+        (IPPROTO_TCP, TCP_KEEPINTVL, interval_s),
         (IPPROTO_TCP, TCP_KEEPCNT, KEEPALIVE_PROBES),
     ]
     if for_servers:
@@ -90,12 +99,14 @@ def new_cluster(
     name: str, connect_timeout_s: float, protocol: str = "tcp", *, for_servers: bool = False
 ) -> Cluster:
     """Returns a cluster that has no endpoints yet."""
+    failures = HTTP_FAILURES if protocol in HTTP_PROTOCOLS else 1
+    ejection_s = SERVER_EJECTION_S if for_servers else (EJECTION_S, EJECTION_S)
     cluster = Cluster(
         name=name,
         connect_timeout=duration(connect_timeout_s),
         per_connection_buffer_limit_bytes=UInt32Value(value=BUFFER_BYTES_MAX),
         circuit_breakers=circuit_breakers(),
-        outlier_detection=_outlier_detection(),
+        outlier_detection=eject_unreachable(failures, 100, *ejection_s),
         ignore_health_on_host_removal=True,
         upstream_bind_config={"socket_options": dead_peer_options(for_servers=for_servers)},
     )
@@ -104,15 +115,24 @@ def new_cluster(
     cluster.common_lb_config.healthy_panic_threshold.value = 1.0
     cluster.common_lb_config.update_merge_window.SetInParent()  # else changes of health wait for 1 s
     if protocol in HTTP2_PROTOCOLS:
-        use_http2(cluster)
+        _set_http_options(cluster, protocol)
     return cluster
 
 
-def use_http2(cluster: Cluster, pings: KeepaliveSettings | None = None) -> None:
-    """Makes a cluster speak HTTP/2."""
-    options = http_protocol_options_pb2.HttpProtocolOptions(
-        explicit_http_config={"http2_protocol_options": {"connection_keepalive": pings}}
-    )
+def renew_connections(cluster: Cluster, protocol: str) -> None:
+    """Limits the age of pooled HTTP connections.
+
+    Calls then leave a silent route, and follow the changes of the instances behind a gateway.
+    """
+    if protocol in HTTP_PROTOCOLS:
+        _set_http_options(cluster, protocol, POOLED_S_MAX)
+
+
+def _set_http_options(cluster: Cluster, protocol: str, age_s_max: float = 0.0) -> None:
+    version = "http2_protocol_options" if protocol in HTTP2_PROTOCOLS else "http_protocol_options"
+    options = http_protocol_options_pb2.HttpProtocolOptions(explicit_http_config={version: {}})
+    if age_s_max:
+        options.common_http_protocol_options.max_connection_duration.CopyFrom(duration(age_s_max))
     cluster.typed_extension_protocol_options[options.DESCRIPTOR.full_name].CopyFrom(pack(options))
 
 
@@ -221,17 +241,19 @@ def set_limits(cluster: Cluster, limits: Settings) -> None:
             threshold.value = limit
 
 
-def _outlier_detection() -> outlier_detection_pb2.OutlierDetection:
-    """Ejects a host for 5 to 30 s when a connection to it fails, and all hosts if need be."""
+def eject_unreachable(
+    failures: int, percent_max: int, first_s: float, longest_s: float = 0.0
+) -> outlier_detection_pb2.OutlierDetection:
+    """Returns an outlier detection that counts failed connections in a row, and ignores responses."""
     off, all_of_them = UInt32Value(value=0), UInt32Value(value=100)
     return outlier_detection_pb2.OutlierDetection(
         split_external_local_origin_errors=True,
-        consecutive_local_origin_failure=UInt32Value(value=1),
+        consecutive_local_origin_failure=UInt32Value(value=failures),
         enforcing_consecutive_local_origin_failure=all_of_them,
-        max_ejection_percent=all_of_them,
+        max_ejection_percent=UInt32Value(value=percent_max),
         interval=duration(1),
-        base_ejection_time=duration(EJECTION_S_BASE),
-        max_ejection_time=duration(EJECTION_S_MAX),
+        base_ejection_time=duration(first_s),
+        max_ejection_time=duration(longest_s or first_s),
         enforcing_consecutive_5xx=off,
         enforcing_consecutive_gateway_failure=off,
         enforcing_success_rate=off,

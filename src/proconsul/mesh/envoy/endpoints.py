@@ -42,6 +42,14 @@ class Priority(Struct, frozen=True):
     """True for the gateways of a relay, whose metadata then match `RELAY_MATCH`."""
 
 
+def preferring_healthy(endpoints: tuple[ClusterEndpoint, ...]) -> Priority:
+    """Returns the healthy instances, or all if there is none.
+
+    A gateway that has ejected the healthy endpoints tries all that it knows, even those in maintenance.
+    """
+    return Priority(tuple(row for row in endpoints if row.healthy) or endpoints)
+
+
 @lru_cache(maxsize=32)  # the proxies of one agent often have the same upstreams
 def assignment(cluster: str, priorities: tuple[Priority, ...]) -> tuple[XdsResource, bool]:
     """Returns the endpoints of a cluster, and whether one of them has a host name.

@@ -8,6 +8,7 @@ from __future__ import annotations
 from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass
 
+from envoy.config.cluster.v3.cluster_pb2 import Cluster
 from envoy.config.listener.v3 import listener_components_pb2
 from envoy.config.listener.v3.listener_components_pb2 import Filter
 from envoy.extensions.filters.network.direct_response.v3 import config_pb2 as direct_response_pb2
@@ -53,6 +54,8 @@ class GatewayRoute:
     check_name: str = ""
     """With relays: the server name by which Envoy checks the route."""
     has_transit: bool = False
+    round_trip_ms: int = 0
+    """The step for the slowest of the routes there."""
 
     @property
     def is_public(self) -> bool:
@@ -90,7 +93,7 @@ def transit_resources(
     for route in routes:
         name = f"{relays.TRANSIT}~{route.cluster}"
         cluster = clusters.new_cluster(name, route.connect_timeout_s, for_servers=route.for_servers)
-        relays.check_routes(cluster, route.check_name)
+        _add_checks(cluster, route, is_binding=True)
         yield from clusters.with_endpoints(
             cluster, (checked_priority(route.endpoints),), is_dns_logical=is_dns_logical
         )
@@ -113,7 +116,7 @@ def route_clusters(
     if not route.for_servers:
         clusters.set_limits(cluster, Settings(limits))
     if route.detours:
-        relays.check_routes(cluster, route.check_name)
+        _add_checks(cluster, route, is_binding=route.for_servers)
     if route.is_remote:
         relays.mark_detours(cluster)
     priorities = route.detours or (Priority(route.endpoints),)
@@ -128,6 +131,12 @@ def route_clusters(
             yield clusters.local_cluster(
                 name, ClusterEndpoint(host, port), route.connect_timeout_s, "tcp"
             )
+
+
+def _add_checks(cluster: Cluster, route: GatewayRoute, *, is_binding: bool) -> None:
+    relays.check_routes(cluster, route.check_name, route.round_trip_ms, is_binding=is_binding)
+    # Servers reconnect by the detour. A service's connection cannot move, but may outlast the outage.
+    cluster.close_connections_on_host_health_failure = route.for_servers
 
 
 def route_listeners(

@@ -73,6 +73,8 @@ def http_filter(
 def single_route(cluster: str, timeout_s: float, path: str = "") -> VirtualHost:
     """Returns a virtual host that leads all requests, or those for `path`, to a cluster. 0 s is no limit."""
     host = VirtualHost(name=cluster, domains=["*"])
+    # Only the proxy may say that a request was not delivered. It adds the header after this removal.
+    host.response_headers_to_remove.append(UNREACHED_HEADER)
     host.routes.add(
         match={"path": path} if path else {"prefix": "/"},
         route={"cluster": cluster, "timeout": duration(timeout_s)},

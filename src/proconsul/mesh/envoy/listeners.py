@@ -40,7 +40,8 @@ SERVER_ATTEMPTS_MAX = 6
 CONNECT_BACKOFF_S = (0.05, 0.1)
 """The first and the longest pause. After a few failures, Envoy may give any TCP connection the longest."""
 SERVER_BACKOFF_S = (0.05, 1.0)
-CLIENT_HELLO_TIMEOUT_S = 5.0
+CLIENT_HELLO_TIMEOUT_S = 15.0
+"""As in Consul. On a slow link, two retransmissions take more than 7 s."""
 ACCEPTS_PER_EVENT_MAX = 16
 
 

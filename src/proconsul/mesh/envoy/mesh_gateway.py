@@ -21,10 +21,10 @@ from proconsul.domain.federation.gateway_banner import (
 )
 from proconsul.domain.mesh.ca.stream_names import server_name as stream_name
 from proconsul.domain.mesh.config_entries.load_balancer import LoadBalancer
-from proconsul.mesh.envoy import clusters
+from proconsul.mesh.envoy import clusters, timeouts
 from proconsul.mesh.envoy.assembly import Assembly, Part
 from proconsul.mesh.envoy.balancing import balance_cluster
-from proconsul.mesh.envoy.endpoints import ClusterEndpoint, Priority
+from proconsul.mesh.envoy.endpoints import ClusterEndpoint, preferring_healthy
 from proconsul.mesh.envoy.exported import Exports, add_exports
 from proconsul.mesh.envoy.gateway_routes import (
     GatewayRoute,
@@ -47,8 +47,6 @@ from proconsul.mesh.envoy.resources import ResourceSet
 from proconsul.mesh.envoy.settings import Settings
 from proconsul.mesh.envoy.source_filters import Sources
 
-SERVICE_CONNECT_TIMEOUT_S = 0.5
-"""One round trip. After it, the next attempt can still succeed before the caller's sidecar gives up."""
 _NOBODY = Sources()
 
 
@@ -67,6 +65,8 @@ class RemoteDatacenter:
     """With relays: the datacenters whose gateways lead there, in order. Its own name is the direct link."""
     has_transit: bool = False
     """True if this gateway relays the streams of others to it."""
+    round_trip_ms: int = 0
+    """The step of `domain.federation.round_trips` for the slowest route there."""
 
 
 @dataclass(frozen=True, slots=True, order=True)
@@ -110,8 +110,8 @@ class MeshGatewaySnapshot:
     services: tuple[LocalService, ...] = ()
     wan_federation: bool = False
     """Whether the servers are exposed: service meta `consul-wan-federation` = `1`."""
-    connect_timeout_s: float = SERVICE_CONNECT_TIMEOUT_S
-    """It applies to calls of services. Calls of servers have their own timeouts."""
+    connect_timeout_s: float = 0.0
+    """It applies to calls of services, and not of servers. If it is 0, the timeouts follow the links."""
     is_dns_logical: bool = False
     banner: Banner | None = None
     limits: Mapping[str, int] | None = None
@@ -187,7 +187,9 @@ def _add_services(
             assembly.leave_out(service.name, SHADOWED)
             continue
         name = service_sni(service.name, datacenter, trust_domain, subset=service.subset)
-        timeout_s = service.connect_timeout_s or snapshot.connect_timeout_s
+        timeout_s = (
+            service.connect_timeout_s or snapshot.connect_timeout_s or timeouts.hop_timeout_s(0)
+        )
         assembly.add(name, _service_cluster, name, service, timeout_s, snapshot.limits)
 
 
@@ -197,19 +199,19 @@ def _routes(snapshot: MeshGatewaySnapshot) -> Iterable[GatewayRoute]:
         if datacenter.name.lower() == own:
             continue
         suffix = datacenter_sni(datacenter.name, snapshot.trust_domain)
-        timeout_s = snapshot.connect_timeout_s
+        hop_s = timeouts.hop_timeout_s(datacenter.round_trip_ms)
+        timeout_s = snapshot.connect_timeout_s or hop_s
         route = GatewayRoute(
             suffix, (f"*.{suffix}",), datacenter.gateways, timeout_s, for_servers=False
         )
         yield _with_relays(route, datacenter, snapshot)
         if snapshot.wan_federation:
             servers = server_sni(datacenter.name, snapshot.domain)
-            names, timeout_s = (f"*.{servers}", servers), clusters.REMOTE_CONNECT_TIMEOUT_S
             route = GatewayRoute(
                 servers,
-                names,
+                (f"*.{servers}", servers),
                 datacenter.server_gateways,
-                timeout_s,
+                max(hop_s, clusters.REMOTE_CONNECT_TIMEOUT_S),
                 has_banners=snapshot.banner is not None,
             )
             yield _with_relays(route, datacenter, snapshot)
@@ -230,7 +232,7 @@ def _routes(snapshot: MeshGatewaySnapshot) -> Iterable[GatewayRoute]:
 def _with_relays(
     route: GatewayRoute, to: RemoteDatacenter, snapshot: MeshGatewaySnapshot
 ) -> GatewayRoute:
-    route = replace(route, is_remote=True)
+    route = replace(route, is_remote=True, round_trip_ms=to.round_trip_ms)
     if not to.next_hops:
         return route
     gateways = {
@@ -259,4 +261,4 @@ def _service_cluster(
         clusters.set_limits(cluster, Settings(limits))
         if service.balancer and not service.balancer.is_hash_based:  # requests are encrypted here
             balance_cluster(cluster, service.balancer)
-        yield from clusters.with_endpoints(cluster, (Priority(service.endpoints),))
+        yield from clusters.with_endpoints(cluster, (preferring_healthy(service.endpoints),))

@@ -12,7 +12,7 @@ from dataclasses import dataclass
 from envoy.config.listener.v3.listener_components_pb2 import Filter, FilterChain
 from envoy.extensions.filters.network.sni_cluster.v3.sni_cluster_pb2 import SniCluster
 
-from proconsul.mesh.envoy import clusters, listeners
+from proconsul.mesh.envoy import clusters, listeners, timeouts
 from proconsul.mesh.envoy.assembly import Assembly, Part
 from proconsul.mesh.envoy.endpoints import ClusterEndpoint, Priority
 from proconsul.mesh.envoy.gateway_routes import GatewayRoute, route_clusters
@@ -72,7 +72,7 @@ def _add_services(
 def _service_cluster(
     name: str, endpoints: tuple[ClusterEndpoint, ...], limits: Mapping[str, int] | None
 ) -> Part:
-    cluster = clusters.new_cluster(name, clusters.REMOTE_CONNECT_TIMEOUT_S)
+    cluster = clusters.new_cluster(name, timeouts.hop_timeout_s(timeouts.UNMEASURED_ROUND_TRIP_MS))
     clusters.set_limits(cluster, Settings(limits))
     yield from clusters.with_endpoints(cluster, (Priority(endpoints),))
 

@@ -22,10 +22,9 @@ from envoy.extensions.transport_sockets.proxy_protocol.v3.upstream_proxy_protoco
     ProxyProtocolUpstreamTransport,
 )
 from envoy.extensions.transport_sockets.raw_buffer.v3.raw_buffer_pb2 import RawBuffer
-from envoy.extensions.upstreams.http.v3.http_protocol_options_pb2 import HttpProtocolOptions
 
 from proconsul.domain.federation.gateway_banner import BANNER_PATTERN, client_hello
-from proconsul.mesh.envoy import clusters, listeners
+from proconsul.mesh.envoy import clusters, listeners, timeouts
 from proconsul.mesh.envoy.assembly import Part
 from proconsul.mesh.envoy.clusters import duration
 from proconsul.mesh.envoy.endpoints import RELAY_MATCH
@@ -35,18 +34,21 @@ from proconsul.mesh.envoy.resources import XdsResource, encode, pack
 TRANSIT, CHECKS = "transit", "mesh_gateway_checks"
 UNLOGGED = frozenset({CHECKS, f"mesh_gateway.{TRANSIT}"})
 """The statistics prefixes of filters without access logs. The transit listener logs each relayed stream."""
-CHECK_INTERVAL_S, CHECK_TIMEOUT_S = 1.5, 2.75
-"""Two checks in a row must fail, which takes at most 7.2 s. One survives a lost packet on each hop."""
+CHECK_INTERVAL_S = 1.5
+"""Two checks in a row must fail, which takes at most 7.2 s on a near link."""
 CHECKS_RESERVED = 1024
 """The number of connections that a relay's circuit breaker for a destination reserves for checks."""
-POOLED_S_MAX = 40.0
-"""After this time, a sidecar sends new HTTP requests on a new connection. Running ones are not cut."""
 
 
-def check_routes(cluster: Cluster, server_name: str) -> None:
-    """Makes a gateway use only those endpoints through which this name yields a banner."""
+def check_routes(
+    cluster: Cluster, server_name: str, round_trip_ms: int, *, is_binding: bool
+) -> None:
+    """Makes a gateway use those endpoints through which this name yields a banner.
+
+    If there is none, it refuses connections if the checks are binding, and otherwise tries all endpoints.
+    """
     cluster.health_checks.add(
-        timeout=duration(CHECK_TIMEOUT_S),
+        timeout=duration(timeouts.check_timeout_s(round_trip_ms, is_binding=is_binding)),
         interval=duration(CHECK_INTERVAL_S),
         no_traffic_interval=duration(CHECK_INTERVAL_S),
         interval_jitter=duration(0.1),
@@ -60,9 +62,9 @@ def check_routes(cluster: Cluster, server_name: str) -> None:
             "receive": [{"text": part.encode().hex()} for part in BANNER_PATTERN],
         },
     )
-    cluster.close_connections_on_host_health_failure = True
-    cluster.ClearField("outlier_detection")  # one lost packet would close all connections
-    cluster.common_lb_config.healthy_panic_threshold.value = 0
+    if is_binding:
+        cluster.ClearField("outlier_detection")  # one lost packet would leave no route
+        cluster.common_lb_config.healthy_panic_threshold.value = 0
 
 
 def reliable_banner(text: str) -> Filter:
@@ -100,7 +102,7 @@ def mark_detours(cluster: Cluster) -> None:
 
 
 def transit_limit(cluster: str) -> Filter:
-    """Returns a filter that refuses calls before checks would fail, which would close all connections."""
+    """Returns a filter that refuses calls before checks would fail, which would stop the route."""
     calls_max = clusters.CONNECTIONS_MAX - CHECKS_RESERVED
     limit = ConnectionLimit(stat_prefix=cluster, max_connections={"value": calls_max})
     return listeners.network_filter("connection_limit", limit)
@@ -133,13 +135,3 @@ def transit_listener(binds: Sequence[Bind], chains: Iterable[bytes]) -> Part:
     # Each destination has its own circuit breaker. A common one would let a busy route fail all checks.
     yield clusters.with_capacity(cluster, 2**32 - 1)
     yield XdsResource.of(listener.name, listener)
-
-
-def renew_connections(cluster: Cluster) -> None:
-    """Limits the age of a sidecar's pooled connections, so that its calls return from a detour."""
-    packed = cluster.typed_extension_protocol_options[HttpProtocolOptions.DESCRIPTOR.full_name]
-    options = HttpProtocolOptions.FromString(packed.value)
-    if not options.HasField("explicit_http_config"):
-        options.explicit_http_config.http_protocol_options.SetInParent()
-    options.common_http_protocol_options.max_connection_duration.CopyFrom(duration(POOLED_S_MAX))
-    packed.CopyFrom(pack(options))

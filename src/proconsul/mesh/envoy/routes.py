@@ -13,6 +13,8 @@ from envoy.config.route.v3.route_components_pb2 import (
     VirtualHost,
     WeightedCluster,
 )
+from envoy.extensions.retry.host.previous_hosts.v3.previous_hosts_pb2 import PreviousHostsPredicate
+from envoy.extensions.retry.priority.previous_priorities.v3 import previous_priorities_config_pb2
 from envoy.type.matcher.v3.string_pb2 import StringMatcher
 
 from proconsul.domain.mesh.config_entries.headers import HeaderChanges
@@ -30,7 +32,11 @@ from proconsul.mesh.envoy.balancing import balance_route
 from proconsul.mesh.envoy.clusters import HTTP2_PROTOCOLS, duration
 from proconsul.mesh.envoy.listeners import CONNECT_BACKOFF_S, attempts_of
 from proconsul.mesh.envoy.names import UNREACHED_HEADER, entry_cluster
-from proconsul.mesh.envoy.resources import within_limit
+from proconsul.mesh.envoy.resources import pack, within_limit
+
+ATTEMPTS_PER_TARGET = 2
+"""After these, a request goes to the next failover target. Their timeouts fit into a route's 15 s."""
+_SELECTIONS_MAX = 8
 
 
 def virtual_host(chain: CompiledDiscoveryChain, domains: Sequence[str]) -> VirtualHost:
@@ -62,7 +68,7 @@ def _route(chain: CompiledDiscoveryChain, route: DiscoveryRoute, attempts: int) 
     splits = nodes[route.next_node].splits
     ends = [nodes[split.next_node] for split in splits or ()] or [nodes[route.next_node]]
     _set_timeouts(action, destination, ends)
-    _set_retries(action.retry_policy, destination, attempts)
+    _set_retries(action.retry_policy, destination, attempts, ends)
     # A route has one hash. As in Consul, the first split that needs one decides.
     balancers = (end.load_balancer for end in ends if end.load_balancer)
     balance_route(action, max(balancers, key=lambda balancer: balancer.is_hash_based, default=None))
@@ -177,13 +183,23 @@ def _set_timeouts(
         action.idle_timeout.CopyFrom(duration(max(destination.idle_timeout_ns, 0) / 1e9))
 
 
-def _set_retries(retries: RetryPolicy, destination: ServiceRouteDestination, attempts: int) -> None:
+def _set_retries(
+    retries: RetryPolicy,
+    destination: ServiceRouteDestination,
+    attempts: int,
+    ends: list[DiscoveryGraphNode],
+) -> None:
     # A request that has reached no instance can always be sent again, and failover depends on that.
     retries.retry_on = "connect-failure,refused-stream,reset-before-request,retriable-headers"
     retries.retriable_headers.add(name=UNREACHED_HEADER, present_match=True)
     retries.num_retries.value = destination.num_retries or attempts - 1
     retries.retry_back_off.base_interval.CopyFrom(duration(CONNECT_BACKOFF_S[0]))
     retries.retry_back_off.max_interval.CopyFrom(duration(CONNECT_BACKOFF_S[1]))
+    retries.host_selection_retry_max_attempts = _SELECTIONS_MAX
+    retries.retry_host_predicate.add(
+        name="envoy.retry_host_predicates.previous_hosts",
+        typed_config=pack(PreviousHostsPredicate()),
+    )
     conditions = set(destination.retry_on or ()).difference(retries.retry_on.split(","))
     if destination.retry_on_status_codes:
         conditions.add("retriable-status-codes")
@@ -191,3 +207,10 @@ def _set_retries(retries: RetryPolicy, destination: ServiceRouteDestination, att
     if conditions:
         retries.retry_on += "," + ",".join(sorted(conditions))
         retries.num_retries.value = destination.num_retries or 1  # as in Consul
+    elif any(end.resolver and end.resolver.failover for end in ends):
+        # With further conditions, this would send an application's errors to another datacenter.
+        order = previous_priorities_config_pb2.PreviousPrioritiesConfig(
+            update_frequency=ATTEMPTS_PER_TARGET
+        )
+        retries.retry_priority.name = "envoy.retry_priorities.previous_priorities"
+        retries.retry_priority.typed_config.CopyFrom(pack(order))

@@ -16,7 +16,7 @@ from proconsul.domain.peering.service_names import exported_sni
 from proconsul.mesh.envoy import clusters, tls
 from proconsul.mesh.envoy.assembly import Assembly, Part
 from proconsul.mesh.envoy.balancing import balance_cluster
-from proconsul.mesh.envoy.endpoints import ClusterEndpoint, Priority
+from proconsul.mesh.envoy.endpoints import ClusterEndpoint, preferring_healthy
 from proconsul.mesh.envoy.inbound import Inbound
 from proconsul.mesh.envoy.jwt import with_keyless_fallback
 from proconsul.mesh.envoy.listeners import SERVICE_ATTEMPTS_MAX, Bind, gateway_listeners
@@ -131,9 +131,10 @@ def _fit(assembly: Assembly, groups: Iterable[tuple[str, list[bytes]]]) -> list[
 
 def _cluster(name: str, service: ExternalService, subset: str, is_dns_logical: bool) -> Part:
     cluster = clusters.new_cluster(name, service.connect_timeout_s, service.protocol)
+    clusters.renew_connections(cluster, service.protocol)
     balance_cluster(cluster, service.balancer)
     if service.link.ca_file:
         alpn = () if service.protocol == "tcp" else clusters.alpn_of(service.protocol)
         cluster.transport_socket.CopyFrom(tls.calling_external(service.link, alpn))
-    priorities = (Priority(service.subsets[subset]),)
+    priorities = (preferring_healthy(service.subsets[subset]),)
     return clusters.with_endpoints(cluster, priorities, is_dns_logical=is_dns_logical)

@@ -2,7 +2,7 @@
 
 Clusters have the names that Consul gives them (agent/xds/clusters.go), since dashboards use these. Consul
 fails over only when the catalog reports that no instance is healthy, which a dead datacenter never does.
-Here, Envoy knows all targets in advance, and moves on as soon as a connection fails.
+Here, Envoy knows all targets in advance, and moves on when connections fail.
 
 Statistics say which target got the calls. For HTTP, each target is a zone. Envoy has no statistics by zone
 for TCP, so there the statistics of a cluster are named after its target.
@@ -15,8 +15,6 @@ from collections.abc import Mapping, Sequence
 from typing import Any
 
 from envoy.config.cluster.v3.cluster_pb2 import Cluster
-from envoy.config.cluster.v3.outlier_detection_pb2 import OutlierDetection
-from envoy.config.core.v3.protocol_pb2 import KeepaliveSettings
 from envoy.extensions.clusters.aggregate.v3 import cluster_pb2 as aggregate_pb2
 from msgspec import Struct
 from msgspec.structs import replace
@@ -30,20 +28,15 @@ from proconsul.domain.mesh.discovery_chain.types import (
     DiscoveryResolver,
 )
 from proconsul.domain.mesh.rules import failover_order
-from proconsul.mesh.envoy import clusters, relays, tls
+from proconsul.mesh.envoy import clusters, timeouts, tls
 from proconsul.mesh.envoy.assembly import Assembly, Part
 from proconsul.mesh.envoy.balancing import balance_cluster
+from proconsul.mesh.envoy.ejection import Ejection, default_ejection, outlier_detection
 from proconsul.mesh.envoy.endpoints import ClusterEndpoint, Priority, assignment
 from proconsul.mesh.envoy.escape_hatches import parse_resource
 from proconsul.mesh.envoy.names import entry_cluster, source_hint, target_cluster
 from proconsul.mesh.envoy.resources import XdsResource, pack
 from proconsul.mesh.envoy.settings import Settings
-
-FAILOVER_TIMEOUT_S = 0.75
-"""The default connect timeout if there is another endpoint. TCP and TLS take up to three round trips, so
-a datacenter that is known to be far away gets four."""
-PING_AFTER_S = 0.1
-"""A request for HTTP/2 comes with a ping if the connection has been silent for this time."""
 
 
 class UpstreamTarget(Struct, frozen=True):
@@ -63,13 +56,15 @@ class UpstreamTarget(Struct, frozen=True):
     aliases: tuple[str, ...] = ()
     """Further identities that may answer, such as the same one in other trusted trust domains."""
     round_trip_ms: int = 0
-    """0 if it is not known."""
+    """The step of `domain.federation.round_trips` for the slowest route there."""
     failover_id: str = ""
     """Its ID in the chain. `_stages` sets it for the targets of a resolver that fails over."""
     peer: str = ""
     """The peer of an imported service, as long as the peering lasts."""
     roots: tls.PeerTrust | None = None
     """These roots replace ours. Such a target is routed by SNI, and so shares no cluster with another."""
+    is_remote: bool = False
+    """True if it is in another datacenter than the proxy."""
 
     @property
     def is_healthy(self) -> bool:
@@ -83,8 +78,6 @@ class ResolvedUpstream(Struct, frozen=True):
     chain: CompiledDiscoveryChain
     targets: Mapping[str, UpstreamTarget]
     config: Mapping[str, Any] | None = None
-    may_detour: bool = False
-    """True if calls may pass a relay, and so cross two links."""
 
     @property
     def peers(self) -> str:
@@ -115,15 +108,12 @@ class _Cluster(Struct, frozen=True):
     identities: tuple[str, ...]
     protocol: str
     connect_timeout_s: float
-    has_fallback: bool
-    """True if a later cluster has healthy endpoints."""
+    ejection: Ejection
     has_other_instances: bool
     """True if a second attempt leads to another instance, and not only through another gateway."""
-    fails_over: bool
     config: Mapping[str, Any] | None
     is_plain: bool
     balancer: LoadBalancer | None
-    may_detour: bool
     peer: str
 
 
@@ -180,11 +170,16 @@ def _add_stage(
     """Adds the cluster for the first of `stages`."""
     targets, resolver = stages[0], node.resolver or DiscoveryResolver()
     has_fallback = any(stage[0].is_healthy for stage in stages[1:])
-    has_choice = has_fallback or sum(len(target.endpoints or ()) for target in targets) > 1
-    may_detour = upstream.may_detour and any(target.is_routed_by_sni for target in targets)
-    is_hurried = has_choice and resolver.connect_timeout_ns == CONNECT_TIMEOUT_NS
-    shortest_s = FAILOVER_TIMEOUT_S * (2 if may_detour else 1)
-    hurried_s = max(shortest_s, *(4 * target.round_trip_ms / 1000 for target in targets))
+    healthy = [sum(row.healthy for row in target.endpoints or ()) for target in targets]
+    has_choice = has_fallback or sum(healthy) > 1
+    used = next((target for target in targets if target.is_healthy), targets[0])
+    ejection = default_ejection(
+        healthy,
+        sum(len(target.endpoints or ()) for target in targets),
+        is_http=upstream.chain.protocol in HTTP_PROTOCOLS,
+        is_remote=used.is_remote or bool(used.peer),
+        has_fallback=has_fallback,
+    )
     cluster = _Cluster(
         name=name,
         statistics=_statistics(name, upstream.chain, resolver, targets),
@@ -197,19 +192,29 @@ def _add_stage(
             for uri in sorted((target.identity, *target.aliases))
         ),
         protocol=upstream.chain.protocol,
-        connect_timeout_s=hurried_s if is_hurried else resolver.connect_timeout_ns / 1e9,
-        has_fallback=has_fallback,
+        connect_timeout_s=_connect_timeout_s(resolver, targets, has_choice=has_choice),
+        ejection=ejection,
         has_other_instances=has_fallback or (has_choice and not targets[0].is_routed_by_sni),
-        fails_over=has_fallback or len(targets) > 1,
         config=upstream.config,
         is_plain=upstream.is_plain,
         balancer=node.load_balancer or None,
-        may_detour=may_detour,
         peer=targets[0].peer if targets[0].roots else "",
     )
     # Endpoints change often. If they are a part of their own, the cluster is not computed again.
     are_separate = assembly.add(name, _separate_endpoints, cluster, targets)
     assembly.add(name, _cluster, cluster, () if are_separate else targets)
+
+
+def _connect_timeout_s(
+    resolver: DiscoveryResolver, targets: Sequence[UpstreamTarget], *, has_choice: bool
+) -> float:
+    """A configured timeout is kept. The default is below Consul's only if there is another endpoint."""
+    if resolver.connect_timeout_ns != CONNECT_TIMEOUT_NS:
+        return resolver.connect_timeout_ns / 1e9
+    timeout_s = timeouts.handshake_timeout_s(
+        max(timeouts.UNMEASURED_ROUND_TRIP_MS if row.peer else row.round_trip_ms for row in targets)
+    )
+    return timeout_s if has_choice else max(timeout_s, clusters.CONNECT_TIMEOUT_S)
 
 
 def _statistics(
@@ -270,42 +275,14 @@ def _cluster(wanted: _Cluster, targets: Sequence[UpstreamTarget]) -> Part:
     )
     cluster.transport_socket.CopyFrom(socket)
     cluster.common_lb_config.healthy_panic_threshold.value = 0  # critical instances get no calls
-    if wanted.protocol in clusters.HTTP2_PROTOCOLS and wanted.fails_over:
-        # All calls share one connection, so only a ping shows that the route is dead.
-        idle = clusters.duration(PING_AFTER_S)
-        pings = KeepaliveSettings(connection_idle_interval=idle, timeout=cluster.connect_timeout)
-        clusters.use_http2(cluster, pings)
-    if wanted.may_detour and wanted.protocol != "tcp":
-        relays.renew_connections(cluster)
-    _set_ejection(cluster.outlier_detection, settings.block("passive_health_check"), wanted)
+    clusters.renew_connections(cluster, wanted.protocol)
+    check = settings.block("passive_health_check")
+    detection = outlier_detection(wanted.ejection, check, is_peer=bool(wanted.peer))
+    cluster.outlier_detection.CopyFrom(detection)
     clusters.set_limits(cluster, settings.block("limits"))
     resources = clusters.with_endpoints(cluster, priorities)
     is_known = any(target.endpoints is not None for target in targets)
     yield from resources if is_known else resources[:1]
-
-
-def _set_ejection(detection: OutlierDetection, check: Settings, wanted: _Cluster) -> None:
-    """An endpoint is left out for 1 to 10 s after a failure, but never the last one that calls could use."""
-    detection.max_ejection_percent.value = 100 if wanted.has_fallback else 99
-    detection.enforcing_consecutive_5xx.value = 100
-    detection.base_ejection_time.seconds, detection.max_ejection_time.seconds = 1, 10
-    if failures := check.number("max_failures"):
-        detection.consecutive_5xx.value = detection.consecutive_local_origin_failure.value = (
-            failures
-        )
-        detection.ClearField("base_ejection_time")  # Envoy's 30 s, as with Consul
-        detection.ClearField("max_ejection_time")
-    if interval_s := check.seconds("interval"):
-        detection.interval.CopyFrom(clusters.duration(interval_s))
-    if base_s := check.seconds("base_ejection_time"):
-        detection.base_ejection_time.CopyFrom(clusters.duration(base_s))
-        detection.ClearField("max_ejection_time")  # Envoy takes 300 s, or the base if that is more
-    if (percent := check.number("max_ejection_percent")) is not None:
-        detection.max_ejection_percent.value = min(percent, 100)
-    if (percent := check.number("enforcing_consecutive_5xx")) is not None:
-        # Consul counts failed connections as 5xx, too.
-        detection.enforcing_consecutive_5xx.value = min(percent, 100)
-        detection.enforcing_consecutive_local_origin_failure.value = min(percent, 100)
 
 
 def _aggregate(name: str, members: Sequence[str]) -> Part:

@@ -345,14 +345,6 @@ async def remote_datacenters(query: ProxyQuery) -> dict[str, RemoteDatacenter]:
     return found
 
 
-async def with_detours(query: ProxyQuery) -> frozenset[str]:
-    """Returns the datacenters that our gateways may reach through a relay."""
-    query.make_optional()
-    return frozenset(
-        name for name, row in (await remote_datacenters(query)).items() if {*row.next_hops} - {name}
-    )
-
-
 async def servers(query: ProxyQuery) -> tuple[LocalServer, ...]:
     """Returns the servers of our datacenter."""
     request = ServiceSpecificRequest(service_name=catalog.CONSUL_SERVICE)

@@ -12,6 +12,7 @@ from typing import NamedTuple, TypeVar
 from msgspec.structs import replace
 
 from proconsul.domain.catalog.types import TERMINATING_GATEWAY, CheckServiceNode, NodeService
+from proconsul.domain.federation.round_trips import slowest_route_ms
 from proconsul.domain.filters.cache import compile_filter
 from proconsul.domain.filters.filter import FilterError
 from proconsul.domain.mesh.config_entries.kinds import (
@@ -23,7 +24,6 @@ from proconsul.domain.mesh.gateways import GatewayService
 from proconsul.domain.mesh.rules import proxy_filter
 from proconsul.mesh.envoy.endpoints import ClusterEndpoint
 from proconsul.mesh.envoy.mesh_gateway import (
-    SERVICE_CONNECT_TIMEOUT_S,
     LocalService,
     MeshGatewaySnapshot,
     RemoteDatacenter,
@@ -47,6 +47,7 @@ from proconsul.mesh.proxycfg.destinations import (
 from proconsul.mesh.proxycfg.environment import ProxyEnvironment
 from proconsul.mesh.proxycfg.exported import collect_exports
 from proconsul.mesh.proxycfg.inputs import ProxyInputs
+from proconsul.mesh.proxycfg.links import round_trips_ms
 from proconsul.mesh.proxycfg.mesh_instances import (
     Group,
     MeshInstances,
@@ -89,17 +90,18 @@ def mesh_gateway_snapshot(
     with inputs.section("the routes to peers") as to_peers:
         to_peers.value = yield from collect_peer_routes(gateway, agent, trust, permitted, inputs)
     sources = (yield from federation_sources(gateway, agent, inputs)) if datacenters else Sources()
+    steps_ms = inputs.get_section("the round trips", round_trips_ms) if datacenters else None
     timeout_s = Settings(gateway.proxy.config).seconds("connect_timeout_ms")
     return MeshGatewaySnapshot(
         datacenter=agent.datacenter,
         domain=agent.domains[0],
         trust_domain=trust.domain,
         binds=binds_of(gateway),
-        datacenters=tuple(_remote(row, permitted) for row in datacenters.values()),
+        datacenters=tuple(_remote(row, permitted, steps_ms or {}) for row in datacenters.values()),
         servers=servers,
         services=tuple(services),
         wan_federation=exposes_servers(gateway),
-        connect_timeout_s=timeout_s or SERVICE_CONNECT_TIMEOUT_S,
+        connect_timeout_s=timeout_s,
         is_dns_logical=is_dns_logical(gateway),
         limits=limits or None,
         exports=exports,
@@ -109,13 +111,16 @@ def mesh_gateway_snapshot(
     )
 
 
-def _remote(datacenter: RemoteDatacenter, permitted: DestinationFilter) -> RemoteDatacenter:
+def _remote(
+    datacenter: RemoteDatacenter, permitted: DestinationFilter, steps_ms: Mapping[str, int]
+) -> RemoteDatacenter:
     return RemoteDatacenter(
         datacenter.name,
         permitted(GATEWAYS, datacenter.gateways),
         permitted(GATEWAYS, datacenter.server_gateways),
         datacenter.next_hops,
         datacenter.has_transit,
+        slowest_route_ms(steps_ms, datacenter.name, datacenter.next_hops),
     )
 
 

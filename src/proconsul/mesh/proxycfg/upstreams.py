@@ -7,6 +7,7 @@ from functools import lru_cache
 from msgspec.structs import replace
 
 from proconsul.domain.catalog import types as catalog
+from proconsul.domain.federation.round_trips import step_ms
 from proconsul.domain.mesh.ca.spiffe import DEFAULT_NAMESPACE, SpiffeServiceId
 from proconsul.domain.mesh.config_entries.destination import destination_subset
 from proconsul.domain.mesh.config_entries.kinds import ServiceResolverSubset
@@ -17,10 +18,11 @@ from proconsul.domain.mesh.rules import first_gateways, gateway_mode_entries
 from proconsul.mesh.envoy.endpoints import ClusterEndpoint
 from proconsul.mesh.envoy.names import peer_cluster, service_sni, trust_domain_of
 from proconsul.mesh.envoy.resources import digest_of
+from proconsul.mesh.envoy.timeouts import UNMEASURED_ROUND_TRIP_MS
 from proconsul.mesh.envoy.tls import Trust
 from proconsul.mesh.envoy.transparent import DirectTarget
 from proconsul.mesh.envoy.upstreams import ResolvedUpstream, UpstreamTarget
-from proconsul.mesh.proxycfg import fetch
+from proconsul.mesh.proxycfg import fetch, links
 from proconsul.mesh.proxycfg.destinations import GATEWAYS, DestinationFilter, keep_all
 from proconsul.mesh.proxycfg.environment import ProxyEnvironment
 from proconsul.mesh.proxycfg.imports import ImportedService
@@ -81,8 +83,6 @@ class Upstreams:
             name = target.name
             if not name.endswith(self._naming_domain) and (domain := trust_domain_of([name])):
                 name = name.removesuffix(domain) + self._naming_domain
-            if target.round_trip_ms:
-                targets[key] = replace(targets[key], round_trip_ms=target.round_trip_ms)
             # The service `v1.db` has the name of the subset `v1` of `db`, and must not get its calls.
             if self._owners.setdefault(name, target.service) != target.service:
                 name = f"{name}~{target.service}"
@@ -90,7 +90,7 @@ class Upstreams:
                 renamed[key] = replace(target, name=name)
         if renamed:
             chain = replace(chain, targets={**(chain.targets or {}), **renamed})
-        return ResolvedUpstream(chain, targets, wanted.config, self._may_detour(targets))
+        return ResolvedUpstream(chain, targets, wanted.config)
 
     def of_peer(
         self, wanted: catalog.Upstream, found: ImportedService, default_mode: str = ""
@@ -186,14 +186,12 @@ class Upstreams:
                 sni=service_sni(found.service, found.datacenter, self._trust_domain),
             )
         targets = {name: self._target(target, found)}
-        return ResolvedUpstream(chain, targets, wanted.config, self._may_detour(targets))
+        return ResolvedUpstream(chain, targets, wanted.config)
 
-    def _may_detour(self, targets: dict[str, UpstreamTarget]) -> bool:
-        remote = {row.datacenter for row in targets.values() if row.is_routed_by_sni}
-        remote -= {self._datacenter, ""}  # a target in a peer has no datacenter
-        if not remote:
-            return False
-        return not remote.isdisjoint(self._inputs.get(fetch.with_detours) or ())
+    def _round_trip_ms(self, target: chains.DiscoveryTarget) -> int:
+        """The ranking for `service-failover` has a time, too, which follows a change sooner."""
+        measured = links.sidecar_round_trip_ms(self._inputs, target.datacenter)
+        return max(measured, step_ms(target.round_trip_ms or 0))
 
     def _configured_mode(self, found: fetch.Instances) -> str:
         """Returns the gateway mode that config entries set for the result of a prepared query."""
@@ -232,6 +230,7 @@ class Upstreams:
         aliases = tuple(
             _identity(other, datacenter, target.service) for other in self._other_domains
         )
+        is_remote = datacenter != self._datacenter
         if not through:
             is_routed = target.external or bool(found and found.terminating)
             return UpstreamTarget(
@@ -241,6 +240,8 @@ class Upstreams:
                 self._permitted(target.service, found.endpoints) if found else None,
                 is_routed,
                 aliases=aliases,
+                round_trip_ms=UNMEASURED_ROUND_TRIP_MS if is_remote else 0,
+                is_remote=is_remote,
             )
         if gateways := self._gateways(through):
             gateways = self._permitted(GATEWAYS, gateways)
@@ -248,7 +249,14 @@ class Upstreams:
         if gateways and found is not None and not found.is_healthy:
             gateways = tuple(replace(gateway, healthy=False) for gateway in gateways)
         return UpstreamTarget(
-            datacenter, target.sni, identity, gateways, is_routed_by_sni=True, aliases=aliases
+            datacenter,
+            target.sni,
+            identity,
+            gateways,
+            is_routed_by_sni=True,
+            aliases=aliases,
+            round_trip_ms=self._round_trip_ms(target),
+            is_remote=is_remote,
         )
 
     def _gateways(self, datacenter: str) -> tuple[ClusterEndpoint, ...] | None:

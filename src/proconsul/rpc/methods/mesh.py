@@ -7,6 +7,7 @@ from typing import Any
 from proconsul.domain import options as o
 from proconsul.domain.catalog import types as c
 from proconsul.domain.catalog.nearest import Neighbor
+from proconsul.domain.federation.round_trips import RoundTrips
 from proconsul.domain.mesh import gateways as gw
 from proconsul.domain.mesh import requests as mr
 from proconsul.domain.mesh import virtual_ips as vip
@@ -32,6 +33,7 @@ INTERNAL_INTENTION_DESTINATIONS = Method("Internal.IntentionUpstreamsDestination
     o.ServiceSpecificRequest, c.IndexedServiceList)
 INTERNAL_SERVICE_GATEWAYS = Method("Internal.ServiceGateways",
     o.ServiceSpecificRequest, c.IndexedCheckServiceNodes)
+INTERNAL_ROUND_TRIPS = Method("Internal.RoundTrips", o.DCSpecificRequest, RoundTrips)
 INTERNAL_NEAREST_DATACENTERS = Method("Internal.NearestDatacenters", o.DCSpecificRequest, list[Neighbor])
 
 CONNECT_CA_ROOTS = Method("ConnectCA.Roots", o.DCSpecificRequest, ca.IndexedCARoots)

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import logging
+import statistics
 from collections.abc import Callable, Iterable, Mapping
 
 from proconsul.cluster.router import Router
@@ -11,6 +12,7 @@ from proconsul.cluster.server_members import server_of
 from proconsul.domain import options as o
 from proconsul.domain.catalog import coordinate as co
 from proconsul.domain.catalog.bounds import NAME_CHARS_MAX, too_long
+from proconsul.domain.federation.round_trips import RoundTrips, next_steps
 from proconsul.domain.log.messages import MessageType
 from proconsul.gossip.core.serf import Member, MemberStatus, VivaldiCoordinate
 from proconsul.gossip.pool import GossipPool
@@ -27,6 +29,7 @@ log = logging.getLogger("proconsul.coordinate")
 
 DIMENSIONALITY = 8
 """The size of all Vivaldi coordinates, as Consul configures Serf."""
+STEPS_CACHE_S = 2.0
 COORDINATE_BATCH = 128
 COORDINATE_BATCHES_MAX = 5
 SEGMENTS_MAX = SEGMENT_CHARS_MAX = 64
@@ -43,6 +46,8 @@ class Coordinates:
         self._pending: dict[tuple[str, str], co.NodeCoordinate] = {}
         self._discarded = 0
         self._scanner = Scanner(context)
+        self._steps_ms: dict[str, int] = {}
+        self._steps_expire_at = 0.0
 
     async def update(self, request: co.CoordinateUpdateRequest, call: Call) -> Empty:
         if not is_valid(request.coord):
@@ -92,6 +97,16 @@ class Coordinates:
         maps, known = wan_maps(self._wan) if self._wan else [], set(self._datacenters())
         return [row for row in maps if row.datacenter in known]
 
+    async def round_trips(self, _request: o.DCSpecificRequest, _call: Call) -> RoundTrips:
+        """Returns the steps for the timeouts of proxies. Like the coordinates, they need no permission."""
+        now = asyncio.get_running_loop().time()
+        if now >= self._steps_expire_at:
+            times_s = _round_trips_s(self._wan)
+            measured = {name: 1000 * statistics.median(times) for name, times in times_s.items()}
+            self._steps_ms = next_steps(self._steps_ms, measured)
+            self._steps_expire_at = now + STEPS_CACHE_S
+        return RoundTrips(steps_ms=self._steps_ms)
+
     async def list_nodes(self, request: o.DCSpecificRequest, call: Call) -> co.IndexedCoordinates:
         authorizer = call.authorizer
         query = select_rows(
@@ -116,7 +131,7 @@ class Coordinates:
         )
 
     def endpoints(self) -> list[Endpoint]:
-        """All of `Coordinate`."""
+        """All of `Coordinate`, and `Internal.RoundTrips`."""
         return [
             Endpoint(methods.COORDINATE_UPDATE, Cost.WRITE, self.update),
             Endpoint(methods.COORDINATE_LIST_NODES, Cost.ROWS, self.list_nodes),
@@ -127,6 +142,7 @@ class Coordinates:
                 needs_token=False,
             ),
             Endpoint(methods.COORDINATE_NODE, Cost.POINT, self.node),
+            Endpoint(methods.INTERNAL_ROUND_TRIPS, Cost.POINT, self.round_trips),
         ]
 
 
@@ -157,6 +173,11 @@ def wan_maps(wan: GossipPool) -> list[co.DatacenterMap]:
 
 def nearest_datacenters(router: Router, wan: GossipPool | None) -> list[str]:
     """Returns all known datacenters, the nearest first."""
+    return router.datacenters_by_distance(_round_trips_s(wan))
+
+
+def _round_trips_s(wan: GossipPool | None) -> dict[str, list[float]]:
+    """Returns the estimated round-trip time to each server, by datacenter."""
     round_trips_s: dict[str, list[float]] = {}
     if wan is not None and (here := wan.coordinate()) is not None:
         # Only members that have answered a probe have a coordinate, so invented ones cost nothing here.
@@ -165,4 +186,4 @@ def nearest_datacenters(router: Router, wan: GossipPool | None) -> list[str]:
             if member is not None and member.status is not MemberStatus.LEFT:
                 datacenter = member.tags.get("dc", "")
                 round_trips_s.setdefault(datacenter, []).append(here.distance_to(there))
-    return router.datacenters_by_distance(round_trips_s)
+    return round_trips_s

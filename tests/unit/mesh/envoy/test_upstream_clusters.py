@@ -40,7 +40,7 @@ def clusters(
 
 def test_a_target_is_given_up_quickly_unless_it_is_the_last() -> None:
     first, second = clusters()[FIRST], clusters()[SECOND]
-    assert first.connect_timeout.ToMilliseconds() == 750
+    assert first.connect_timeout.ToMilliseconds() == 3000
     assert first.outlier_detection.max_ejection_percent.value == 100
     assert second.connect_timeout.ToMilliseconds() == 5000
     assert second.outlier_detection.max_ejection_percent.value < 100

@@ -1,4 +1,4 @@
-"""What a sidecar changes for an upstream whose calls may pass a relay. The time is virtual."""
+"""How the connect timeout of a sidecar follows the links. The time is virtual."""
 
 from __future__ import annotations
 
@@ -8,7 +8,8 @@ import pytest
 from envoy.config.cluster.v3.cluster_pb2 import Cluster
 
 from proconsul.domain.catalog import types as c
-from proconsul.domain.errors import NoLeaderError, PermissionDeniedError
+from proconsul.domain.errors import NoLeaderError, PermissionDeniedError, UnknownMethodError
+from proconsul.domain.federation.round_trips import RoundTrips
 from proconsul.domain.mesh.config_entries.forms import from_map
 from proconsul.domain.mesh.discovery_chain.types import DiscoveryChainResponse
 from proconsul.mesh.envoy.resources import CLUSTER
@@ -27,23 +28,24 @@ def through(*hops: str) -> c.DatacenterIndexedCheckServiceNodes:
 
 @pytest.mark.virtual_time
 @pytest.mark.parametrize(
-    ("routes", "protocol", "timeout_ms", "is_renewed"),
+    ("routes", "measured", "timeout_ms"),
     [
-        (through(), "http", 750, False),
-        (through("dc2"), "http", 750, False),
-        (through("dc2", "dc3"), "http", 1500, True),
-        (through("dc3"), "tcp", 1500, False),
-        (NoLeaderError(), "tcp", 750, False),
-        (PermissionDeniedError(), "tcp", 750, False),
+        (through(), RoundTrips(), 3000),
+        (through(), RoundTrips(steps_ms={"dc2": 1000}), 6000),
+        (through("dc2"), RoundTrips(steps_ms={"dc3": 1000}), 3000),
+        (through("dc2", "dc3"), RoundTrips(), 3750),
+        (through("dc3"), RoundTrips(steps_ms={"dc3": 1000}), 9000),
+        (NoLeaderError(), NoLeaderError(), 3000),
+        (PermissionDeniedError(), UnknownMethodError("Internal.RoundTrips"), 3000),
     ],
 )
-async def test_a_relay_doubles_the_connect_timeout_and_limits_the_age_of_http_connections(
-    routes: object, protocol: str, timeout_ms: int, is_renewed: bool
+async def test_the_connect_timeout_follows_the_slowest_route(
+    routes: object, measured: object, timeout_ms: int
 ) -> None:
     redirect = from_map(
         {"Kind": "service-resolver", "Name": "db", "Redirect": {"Datacenter": "dc2"}}
     )
-    defaults = from_map({"Kind": "service-defaults", "Name": "db", "Protocol": protocol})
+    defaults = from_map({"Kind": "service-defaults", "Name": "db", "Protocol": "http"})
     chain = chain_of("db", redirect, defaults, mode="local")
     async with running_agent() as agent:
         agent.servers.set("DiscoveryChain.Get db", DiscoveryChainResponse(chain=chain))
@@ -51,8 +53,9 @@ async def test_a_relay_doubles_the_connect_timeout_and_limits_the_age_of_http_co
         agent.servers.set(methods.INTERNAL_SERVICE_DUMP, c.ServiceDump(nodes=GATEWAYS))
         agent.servers.set(methods.FEDERATION_STATE_LIST_MESH_GATEWAYS, routes)
         seen = agent.serve(sidecar(TO_DB))
-        await asyncio.sleep(30)
+        await asyncio.sleep(5)
+        agent.servers.set(methods.INTERNAL_ROUND_TRIPS, measured)
+        await asyncio.sleep(10)
     (body,) = (row.body for name, row in seen[-1].of_type(CLUSTER).items() if "db." in name)
     cluster = Cluster.FromString(body)
     assert cluster.connect_timeout.ToMilliseconds() == timeout_ms
-    assert bool(cluster.typed_extension_protocol_options) == is_renewed

@@ -1,0 +1,78 @@
+"""When a proxy stops using an endpoint that the catalog calls healthy: Envoy's outlier detection (ADR 50)."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+
+from envoy.config.cluster.v3.outlier_detection_pb2 import OutlierDetection
+from msgspec import Struct
+
+from proconsul.mesh.envoy import clusters
+from proconsul.mesh.envoy.settings import Settings
+
+CONSUL_PERCENT = 10
+"""Consul leaves Envoy's limit in place, so it ejects none of fewer than ten endpoints."""
+REMOTE_TARGET_EJECTION_S = 20.0
+"""The catalog does not report a dead datacenter, and each new trial of it delays calls."""
+_PERCENT_STEPS = (75, 50, 25, CONSUL_PERCENT, 0)
+"""There are few, because Envoy replaces a cluster when its limit changes."""
+
+
+class Ejection(Struct, frozen=True):
+    """The default outlier detection of an upstream's cluster."""
+
+    failures: int
+    percent_max: int
+    duration_s: float = clusters.EJECTION_S
+    counts_responses: bool = False
+    """True if an application's 5xx count. All settings are then Consul's."""
+
+
+def default_ejection(
+    healthy: Sequence[int], total: int, *, is_http: bool, is_remote: bool, has_fallback: bool
+) -> Ejection:
+    """Returns a policy that always leaves an endpoint for calls.
+
+    `healthy` has the number of healthy endpoints of each target in the cluster, and `total` includes the
+    critical ones. `is_remote` describes the first healthy target. `has_fallback` means a later cluster.
+    """
+    first = next(filter(None, healthy), 0)
+    fails_over = has_fallback or sum(healthy) > first
+    failures = clusters.HTTP_FAILURES if is_http else 1
+    # HTTP requests fail over one by one, so slow ones need not be able to eject the whole local target.
+    if fails_over and (is_remote or not is_http):
+        return Ejection(
+            max(failures, 2 if first == 1 else 1),  # a single failure moves no call elsewhere
+            100 if has_fallback else (100 * sum(healthy) - 1) // total,
+            REMOTE_TARGET_EJECTION_S if is_remote else clusters.EJECTION_S,
+        )
+    percent = next(step for step in _PERCENT_STEPS if step * total < 100 * max(first, 1))
+    if is_http and percent and first * CONSUL_PERCENT >= 100:
+        return Ejection(failures, CONSUL_PERCENT, counts_responses=True)
+    return Ejection(failures, percent if first > 1 else 0)
+
+
+def outlier_detection(default: Ejection, check: Settings, *, is_peer: bool) -> OutlierDetection:
+    """Returns the default, unless `check` is a `PassiveHealthCheck`, which means what it does in Consul."""
+    detection = OutlierDetection()
+    if failures := check.number("max_failures"):
+        detection.consecutive_5xx.value = failures
+    if interval_s := check.seconds("interval"):
+        detection.interval.CopyFrom(clusters.duration(interval_s))
+    if base_s := check.seconds("base_ejection_time"):
+        detection.base_ejection_time.CopyFrom(clusters.duration(base_s))
+    if (percent := check.number("enforcing_consecutive_5xx")) is not None:
+        detection.enforcing_consecutive_5xx.value = min(percent, 100)
+    if (percent := check.number("max_ejection_percent")) is not None:
+        detection.max_ejection_percent.value = min(percent, 100)
+    elif not detection.ListFields():
+        if not default.counts_responses:
+            return clusters.eject_unreachable(
+                default.failures, default.percent_max, default.duration_s
+            )
+    elif is_peer or default.percent_max == 100:
+        detection.max_ejection_percent.value = 100
+    elif default.percent_max:
+        # Consul documents this, and Envoy did it unasked before 1.28.
+        detection.always_eject_one_host.value = True
+    return detection

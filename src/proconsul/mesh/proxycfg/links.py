@@ -1,0 +1,45 @@
+"""The queries about the links to other datacenters, from which timeouts follow (ADR 50)."""
+
+from __future__ import annotations
+
+import asyncio
+
+from proconsul.domain.errors import UnknownMethodError
+from proconsul.domain.federation.round_trips import INTERVAL_S, slowest_route_ms
+from proconsul.domain.options import DCSpecificRequest
+from proconsul.mesh.envoy.timeouts import DETOUR_ROUND_TRIP_MS_MIN
+from proconsul.mesh.proxycfg import fetch
+from proconsul.mesh.proxycfg.inputs import ProxyInputs
+from proconsul.mesh.proxycfg.queries import ProxyQuery
+from proconsul.rpc import methods
+
+UNKNOWN_METHOD_S = 600.0
+"""How often servers of Consul, or of an older release, are asked again. They log each request."""
+
+
+async def round_trips_ms(query: ProxyQuery) -> dict[str, int]:
+    """Returns the step of each distant datacenter. It polls, because the servers do not store them."""
+    query.make_optional()
+    await asyncio.sleep(0 if query.value is None else INTERVAL_S)
+    try:
+        response = await query.call(
+            methods.INTERNAL_ROUND_TRIPS, DCSpecificRequest(allow_stale=True)
+        )
+    except UnknownMethodError:
+        await asyncio.sleep(0 if query.value is None else UNKNOWN_METHOD_S)
+        return query.value or {}
+    return response.steps_ms or {}
+
+
+async def next_hops(query: ProxyQuery) -> dict[str, tuple[str, ...]]:
+    """Returns the next hops for the datacenters that our gateways may reach through a relay."""
+    query.make_optional()
+    rows = (await fetch.remote_datacenters(query)).values()
+    return {row.name: row.next_hops for row in rows if {*row.next_hops} - {row.name}}
+
+
+def sidecar_round_trip_ms(inputs: ProxyInputs, datacenter: str) -> int:
+    """Returns the step that a sidecar allows for calls through gateways to another datacenter."""
+    hops = (inputs.get(next_hops) or {}).get(datacenter, ())
+    measured = slowest_route_ms(inputs.get(round_trips_ms) or {}, datacenter, hops)
+    return max(measured, DETOUR_ROUND_TRIP_MS_MIN if hops else 0)
