@@ -176,11 +176,13 @@ COMMANDS: dict[str, tuple[str, str]] = {
         ".catalog.services:deregister",
         "Deregister services with the local agent",
     ),
+    "services drain": (".drain.commands:drain", "Moves the calls of an instance elsewhere"),
     "services export": (".peering.services:export", "Exports a service to peers"),
     "services exported-services": (".peering.services:exported", "Lists the exported services"),
     "services imported-services": (".peering.services:imported", "Lists the services of peers"),
     "services register": (".catalog.services:register", "Register services with the local agent"),
     "services remove": (".machine.services:remove", "Undoes services add"),
+    "services undrain": (".drain.commands:undrain", "Undoes services drain"),
     "setup": (".setup.command:run", "Sets this machine up as a server, gateway or client"),
     "snapshot decode": (
         ".snapshot.contents:decode_records",

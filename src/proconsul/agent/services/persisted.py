@@ -32,6 +32,7 @@ from proconsul.domain.base import prepared
 from proconsul.domain.catalog.definitions import CheckType
 from proconsul.domain.catalog.types import HealthCheck, NodeService
 from proconsul.domain.log.guard import Guard
+from proconsul.runtime import regular_file
 from proconsul.runtime.workers import WorkerPool
 from proconsul.util.errors import ProconsulError
 
@@ -235,6 +236,15 @@ def delete_service(data_dir: Path, service_id: str) -> None:
     for folder, key in keys.items():
         for name in _names(key):
             (data_dir / folder / name).unlink(missing_ok=True)
+
+
+def stored_token(data_dir: Path, service_id: str) -> str:
+    """Returns the token with which a service was registered over HTTP, or ""."""
+    try:
+        text = regular_file.read_text(_path(data_dir / "services", service_id))
+        return msgspec.json.decode(text, type=prepared(StoredService)).token
+    except (OSError, ValueError, msgspec.MsgspecError):
+        return ""
 
 
 def _names(key: str) -> tuple[str, str]:

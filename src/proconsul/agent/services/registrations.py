@@ -39,7 +39,13 @@ from proconsul.domain.catalog.definitions import (
     ServiceDefinition,
     UnknownIdError,
 )
-from proconsul.domain.catalog.types import CRITICAL, PASSING, HealthCheck, NodeService
+from proconsul.domain.catalog.types import (
+    CRITICAL,
+    PASSING,
+    STOPPING_PREFIX,
+    HealthCheck,
+    NodeService,
+)
 from proconsul.domain.mesh.config_entries.messages import ServiceConfigResponse
 from proconsul.domain.requirements import unsupported_in_service
 from proconsul.mesh.admin_ports import AdminPorts
@@ -188,7 +194,14 @@ class Registrations:
             self.remove_service(sidecar.id)
 
     async def remove_critical(self) -> None:
-        """Deregister services that were critical for longer than their checks allow."""
+        """Deregister services that were critical for longer than their checks allow.
+
+        The check of a stopping proxy is removed after its TTL, so that it cannot outlast a failed start.
+        """
+        for check, critical_s in list(self._state.critical_for(self._clock.monotonic())):
+            spec = self.runner.spec(check.check_id)
+            if spec and check.check_id.startswith(STOPPING_PREFIX) and critical_s >= spec.ttl_s:
+                self.remove_check(check.check_id)
         due = {
             check.service_id: spec
             for check, critical_s in self._state.critical_for(self._clock.monotonic())

@@ -5,18 +5,16 @@ Each function that changes the machine may raise `CommandError` and `OSError`.
 
 from __future__ import annotations
 
-import asyncio
 import json
 import shutil
 from collections.abc import Sequence
 from pathlib import Path
-from typing import Any
 
 from proconsul.cli.client import ApiError
+from proconsul.cli.mesh.envoy import admin
 from proconsul.cli.mesh.envoy.bootstrap import AGENT_CLUSTER
 from proconsul.cli.setup import host, texts
 from proconsul.domain.enrolment.machines import GATEWAY_SERVICE
-from proconsul.net.http.client import send_request
 from proconsul.runtime import atomic_file
 from proconsul.settings.agent import AgentConfig
 from proconsul.settings.network import ListenAddress
@@ -24,7 +22,7 @@ from proconsul.util import socket_paths
 from proconsul.util.address import host_port, reachable_host
 
 ADMIN_TIMEOUT_S = 3.0
-ADMIN_BYTES_MAX = 1 << 20
+_STATIC_CLUSTERS = "/config_dump?resource=static_clusters"
 _SYSTEM = Path(socket_paths.SYSTEM_DIRECTORY)
 
 
@@ -97,8 +95,9 @@ def is_protected(unit: str) -> bool:
 
     Raises `ApiError` if it has the admin socket, but gives no valid response there.
     """
+    address = f"unix://{texts.admin_socket(unit)}"
     try:
-        dump = asyncio.run(_static_clusters(texts.admin_socket(unit)))
+        dump = json.loads(admin.request(address, "GET", _STATIC_CLUSTERS, ADMIN_TIMEOUT_S))
         clusters = {row["cluster"]["name"]: row["cluster"] for row in dump["configs"]}
         endpoints = clusters[AGENT_CLUSTER]["load_assignment"]["endpoints"][0]["lb_endpoints"]
         return all("pipe" in row["endpoint"]["address"] for row in endpoints)
@@ -106,22 +105,3 @@ def is_protected(unit: str) -> bool:
         return False
     except (OSError, ValueError, LookupError, TypeError, RecursionError):
         raise ApiError(f"{unit} does not report the address of its agent") from None
-
-
-async def _static_clusters(path: str) -> Any:
-    """Limits the total time and size, because Envoy's user is less trusted than the caller."""
-    async with asyncio.timeout(ADMIN_TIMEOUT_S):
-        reader, writer = await asyncio.open_unix_connection(path)
-        try:
-            response = await send_request(
-                reader,
-                writer,
-                method="GET",
-                target="/config_dump?resource=static_clusters",
-                headers={"Host": ["localhost"]},
-                body=(),
-                body_bytes_max=ADMIN_BYTES_MAX,
-            )
-        finally:
-            writer.transport.abort()
-    return json.loads(response.body)

@@ -39,6 +39,8 @@ SERF_ALIVE_OUTPUT = "Agent alive and reachable"
 SERF_FAILED_OUTPUT = "Agent not live or unreachable"
 NODE_MAINTENANCE = "_node_maintenance"
 SERVICE_MAINTENANCE_PREFIX = "_service_maintenance:"
+STOPPING_PREFIX = "_stopping:"
+"""With a proxy's ID, it names the critical check that drains the proxy before a stop (ADR 51)."""
 
 PASSING, WARNING, CRITICAL = "passing", "warning", "critical"
 ANY_STATE = "any"
@@ -61,8 +63,9 @@ OUTBOUND_PORT = 15001
 def is_reserved_check(check_id: str, service_id: str) -> bool:
     """Returns True if a check's ID is reserved for the node, or for another service than `service_id`."""
     name = go_lower(check_id)
-    if name.startswith(SERVICE_MAINTENANCE_PREFIX):
-        return name != go_lower(f"{SERVICE_MAINTENANCE_PREFIX}{service_id}")
+    for prefix in (SERVICE_MAINTENANCE_PREFIX, STOPPING_PREFIX):
+        if name.startswith(prefix):
+            return name != go_lower(f"{prefix}{service_id}")
     return name in {SERF_CHECK_ID.lower(), NODE_MAINTENANCE}
 
 

@@ -14,6 +14,7 @@ from typing import TYPE_CHECKING
 from proconsul.cluster.retry_join import Resolver
 from proconsul.domain.federation.server_names import is_server_name
 from proconsul.federation.transport.dialer import FederationDialer
+from proconsul.federation.transport.evacuation import Evacuation
 from proconsul.federation.transport.gateway_connect import GatewayConnect, GatewayTraffic
 from proconsul.federation.transport.joining import Greeter, PrimaryGatewayRefresher, WanJoiner
 from proconsul.federation.transport.locator import GatewayLocator
@@ -81,6 +82,7 @@ class Federation:
         self._gossiped_at: dict[str, float] = {}
         """When each datacenter last tried to join us. The names come from verified certificates."""
         self._was_normal = False
+        self._evacuation = Evacuation(identity.datacenter)
         self._greeter = Greeter(self._join)
 
     def probe_dialer(self) -> FederationDialer:
@@ -117,6 +119,8 @@ class Federation:
         _ = scope.supervise("join-wan", self._join_wan)
         routes = RouteMonitor(self._context, self.locator, partial(self._retire, connections))
         _ = scope.supervise("routes", routes.run)
+        renew = partial(self._renew, connections)
+        _ = scope.supervise("evacuation", lambda: self._evacuation.run(renew))
         _ = scope.supervise("greet", self._greeter.run)
 
     def refresh_primary_gateways(
@@ -148,6 +152,10 @@ class Federation:
         connections.retire(datacenter)
         if self.transport is not None:
             self.transport.retire(datacenter)
+
+    def _renew(self, connections: ConnectionPool, datacenter: str) -> None:
+        self._retire(connections, datacenter)
+        connections.move_reads(datacenter)
 
     def _needs_help(self) -> bool:
         primary = self._context.config.identity.primary_datacenter
@@ -210,6 +218,9 @@ class Federation:
             catalog = local.value if local.value else None
             self.locator.topology = self._context.membership.refresh().roles.topology
             self.locator.update(states.value, catalog)
+            gateways = {row.datacenter: row.mesh_gateways or [] for row in states.value}
+            gateways[self._context.datacenter] = list(local.value)
+            self._evacuation.update(gateways, self.locator.topology)
             limiter.gateways = frozenset(
                 gateway.best_address(wan=False)[0] for gateway in local.value
             )

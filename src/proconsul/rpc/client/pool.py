@@ -25,6 +25,7 @@ from proconsul.rpc.dialer import Destination, Dialer, Purpose
 from proconsul.rpc.errors import DeadlineError, ReplacedError, TransportError
 from proconsul.rpc.etag import TaggedRead
 from proconsul.rpc.methods import OPERATOR_TRANSFER_LEADER, PEERING_METHODS, policy_of
+from proconsul.rpc.routing.cross_dc import with_remaining_wait
 from proconsul.runtime.backoff import Backoff
 from proconsul.runtime.budget import ByteBudget
 from proconsul.runtime.scope import TaskScope
@@ -127,10 +128,13 @@ class ConnectionPool:
                     # The peer may have closed the session long ago without our noticing.
                     if not error.safe_to_retry:
                         raise
+                    if isinstance(error, ReplacedError):
+                        body = with_remaining_wait(body, deadline - connection.loop.time())
             while True:
                 connection = await self._with_capacity(to, deadline)
                 with suppress(ReplacedError):
                     return await connection.call(method, body, deadline)
+                body = with_remaining_wait(body, deadline - connection.loop.time())
         except RemoteError as error:
             if method == OPERATOR_TRANSFER_LEADER.name and isinstance(error, UnknownMethodError):
                 grpc = await load("proconsul.rpc.grpc.transfer")  # noqa: ASYNC120 - a cancelled call needs no error
@@ -205,6 +209,12 @@ class ConnectionPool:
         """Makes new calls to a datacenter open new connections. Calls in progress end on the old ones."""
         for key in [key for key in self._connections if key[0].datacenter == datacenter]:
             self._retired[self._connections.pop(key)] = key[0]
+
+    def move_reads(self, datacenter: str) -> None:
+        """Repeats the reads of retired connections on new ones, since they may block for minutes."""
+        for connection, to in self._retired.items():
+            if to.datacenter == datacenter and not connection.session.closed:
+                connection.give_up()
 
     def disconnect(self, datacenter: str) -> None:
         """Closes the connections to a datacenter. Their calls fail."""

@@ -8,8 +8,10 @@ from __future__ import annotations
 
 import asyncio
 import logging
-from contextlib import nullcontext
+from contextlib import nullcontext, suppress
 from typing import TYPE_CHECKING, Any, Protocol
+
+from msgspec import MsgspecError, Raw, msgpack
 
 from proconsul.domain import errors
 from proconsul.rpc import methods
@@ -46,6 +48,18 @@ def deadline_of(request: Any, now: float, limits: BlockingLimits, timeout_s: flo
         longest_s = max(limits.max_s, limits.default_s, BlockingLimits().max_s)
         return now + min(wait_s, longest_s) * (1 + 1 / JITTER_FRACTION) + (timeout_s or CALL_S)
     return now + (timeout_s or CALL_S)
+
+
+def with_remaining_wait(body: bytes, left_s: float) -> bytes:
+    """Shortens the wait of an encoded blocking query that is repeated `left_s` before its deadline."""
+    wait_ns = max(1, int((left_s - CALL_S) / (1 + 1 / JITTER_FRACTION) * 1e9))
+    with suppress(MsgspecError, KeyError, UnicodeError):  # other requests stay as they are
+        fields = msgpack.decode(body, type=dict[str, Raw])
+        if msgpack.decode(fields["MinQueryIndex"], type=int):
+            asked = fields.get("MaxQueryTime")
+            asked_ns = msgpack.decode(asked, type=int) if asked else 0
+            return msgpack.encode(fields | {"MaxQueryTime": min(asked_ns or wait_ns, wait_ns)})
+    return body
 
 
 class Peers(Protocol):

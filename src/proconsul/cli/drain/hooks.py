@@ -1,0 +1,99 @@
+"""What a service manager does before it stops a proxy, and after it has started one.
+
+A stop has its own critical check, so that a start never ends an operator's maintenance. The agent removes
+that check when its TTL has passed, in case the start cannot.
+"""
+
+from __future__ import annotations
+
+import os
+import time
+from contextlib import suppress
+
+from proconsul.cli.client import AgentAbsentError, ApiError, Client
+from proconsul.cli.command import out
+from proconsul.cli.drain import waiting
+from proconsul.cli.drain.envoy import Envoy
+from proconsul.cli.drain.instance import Instance, UnknownInstanceError
+from proconsul.cli.errors import CommandError, error_prefix
+from proconsul.domain.catalog.types import CRITICAL, SIDECAR_SUFFIX, STOPPING_PREFIX
+
+GAP_S = 5.0
+"""The last instance keeps serving for at most this long, until no call is in flight."""
+HANDOVER_S = 15.0
+"""The check outlasts the drain by this time, in which the proxy's own check notices the stop."""
+APPLICATION_S = 5.0
+"""How long a start waits for the application, which may be ordered after its sidecar."""
+
+
+def before_stop(agent: Client, name: str, admin_address: str, timeout_s: float) -> None:
+    """Returns when the proxy can stop. Raises `CommandError` if that will cut calls."""
+    deadline = time.monotonic() + timeout_s
+    envoy = Envoy(admin_address)
+    try:
+        instance = Instance.find(agent, name)
+        envoy.require_proxy(instance.proxy["ID"])
+        if instance.is_last():
+            out(f"==> {name} is the only healthy instance, so it takes calls until it stops")
+            waiting.wait_for_gap(envoy.load, min(deadline, time.monotonic() + GAP_S))
+            return
+        announce_stop(instance, timeout_s)
+    except (ApiError, UnknownInstanceError) as error:
+        envoy.require_proxy(name, name + SIDECAR_SUFFIX)
+        out(f"==> Callers cannot be informed, so {name} refuses new connections instead: {error}")
+        envoy.set_draining(True)
+        envoy.stop_accepting()
+        waiting.wait_for_gap(envoy.load, min(deadline, time.monotonic() + waiting.POOLED_S))
+        return
+    envoy.set_draining(True)
+    with error_prefix(f"{name} is not drained after {timeout_s:g} s"):
+        waiting.wait_until_idle(envoy.load, deadline)
+    out(f"==> {name} has no calls")
+
+
+def announce_stop(instance: Instance, timeout_s: float) -> None:
+    """Takes the proxy out of use, for somewhat longer than a drain of this length. Raises `ApiError`."""
+    check = {
+        "ID": STOPPING_PREFIX + instance.proxy["ID"],
+        "Name": "Proxy is stopping",
+        "ServiceID": instance.proxy["ID"],
+        "Status": CRITICAL,
+        "TTL": f"{timeout_s + HANDOVER_S:.0f}s",
+    }
+    instance.agent.put_json("/v1/agent/check/register", check)
+    deadline = time.monotonic() + timeout_s / 3
+    waiting.wait_for_catalog(instance, instance.node(), deadline, is_healthy=False)
+
+
+def after_start(agent: Client, name: str, timeout_s: float) -> None:
+    """Returns when callers can choose the proxy, or if it is in maintenance. Raises `CommandError`."""
+    deadline = time.monotonic() + timeout_s
+    with error_prefix(f"{name} takes no calls yet"):
+        instance = _wait_until_listening(agent, name, deadline)
+        checks = instance.checks()
+        if (check_id := STOPPING_PREFIX + instance.proxy["ID"]) in checks:
+            agent.put(f"/v1/agent/check/deregister/{check_id}")
+        if any(row["Type"] == "maintenance" for row in checks.values()):
+            out(f"==> {name} stays drained or in maintenance: see `proconsul status`")
+            return
+        others = (row for row in checks.values() if row["ServiceID"] != instance.proxy["ID"])
+        if any(row["Status"] == CRITICAL for row in others):
+            deadline = min(deadline, time.monotonic() + APPLICATION_S)
+        waiting.wait_for_catalog(instance, instance.node(), deadline, is_healthy=True)
+    out(f"==> {name} takes calls")
+
+
+def _wait_until_listening(agent: Client, name: str, deadline: float) -> Instance:
+    """Gives up early if the agent is stopped, or if the process that systemd names has ended."""
+    problem = "its proxy does not listen"
+    while time.monotonic() < deadline and os.path.exists(f"/proc/{os.environ.get('MAINPID', '')}"):
+        try:
+            with suppress(UnknownInstanceError):  # a gateway registers itself
+                if (instance := Instance.find(agent, name)).listens():
+                    return instance
+        except AgentAbsentError:
+            raise
+        except ApiError as error:
+            problem = str(error)
+        time.sleep(waiting.POLL_S)
+    raise CommandError(problem)

@@ -1,0 +1,159 @@
+"""An instance with its sidecar, or a gateway, as its agent and the catalog see it."""
+
+from __future__ import annotations
+
+import socket
+from collections.abc import Iterator, Mapping
+from contextlib import suppress
+from itertools import islice
+from typing import Any, NamedTuple
+
+from proconsul.cli.client import ApiError, Client
+from proconsul.cli.errors import CommandError
+from proconsul.cli.mesh.proxy_lookup import SIDECAR_KIND
+from proconsul.domain.catalog.types import CRITICAL, META_WAN_FEDERATION
+from proconsul.util.address import reachable_host
+
+FAILOVER_TARGETS_MAX = 3
+_STALE = {"stale": ""}
+
+
+class UnknownInstanceError(CommandError):
+    """The agent has no such instance with a proxy."""
+
+
+def find_proxy(services: Mapping[str, Any], name: str) -> Any:
+    """Returns the proxy in `/v1/agent/services` for an ID, or else for a name. Raises `CommandError`."""
+    proxies = [row for row in services.values() if row.get("Kind") and not _is_foreign(row, services)]
+    found = [row for row in proxies if name in (row["ID"], _instance_id(row))]
+    found = found or [row for row in proxies if name == _service_name(row)]
+    if len(found) > 1:
+        ids = [_instance_id(row) for row in found]
+        choices = ids if len(set(ids)) == len(ids) else [row["ID"] for row in found]
+        raise CommandError(f"{name} runs several times here: name one of {', '.join(choices)}")
+    if found:
+        return found[0]
+    if name in services:
+        raise UnknownInstanceError(
+            f"{name} has no sidecar that counts its calls: use `proconsul maint -enable -service {name}`"
+        )
+    raise UnknownInstanceError(
+        f"This agent has no sidecar or gateway for {name} that the token may read:"
+        " run the command on the instance's machine"
+    )
+
+
+def _is_foreign(proxy: Any, services: Mapping[str, Any]) -> bool:
+    """ACLs check a proxy's destination name, so its destination ID can be that of another service."""
+    application = services.get(_instance_id(proxy), proxy)
+    return application is not proxy and application["Service"] != _service_name(proxy)
+
+
+def _instance_id(proxy: Any) -> str:
+    return str((proxy.get("Proxy") or {}).get("DestinationServiceID") or proxy["ID"])
+
+
+def _service_name(proxy: Any) -> str:
+    return str((proxy.get("Proxy") or {}).get("DestinationServiceName") or proxy["Service"])
+
+
+class Instance(NamedTuple):
+    """The methods that ask the agent raise `ApiError`."""
+
+    agent: Client
+    proxy: Any
+    """Its row in `/v1/agent/services`."""
+    ids: tuple[str, ...]
+    """The application, if it is registered, and then the proxy."""
+
+    @classmethod
+    def find(cls, agent: Client, name: str) -> Instance:
+        """Takes an ID or a name. Raises `CommandError`."""
+        services = agent.get("/v1/agent/services")
+        proxy = find_proxy(services, name)
+        ids = dict.fromkeys((_instance_id(proxy), proxy["ID"]))
+        return cls(agent, proxy, tuple(filter(services.__contains__, ids)))
+
+    @property
+    def id(self) -> str:
+        return self.ids[0]
+
+    @property
+    def is_sidecar(self) -> bool:
+        return bool(self.proxy["Kind"] == SIDECAR_KIND)
+
+    def listens(self) -> bool:
+        """Returns False if the proxy's port refuses connections."""
+        config = (self.proxy.get("Proxy") or {}).get("Config") or {}
+        host = config.get("bind_address") or self.proxy.get("Address") or "127.0.0.1"
+        port = config.get("bind_port") or self.proxy.get("Port", 0)
+        return not _refuses(host, port)
+
+    def application_listens(self) -> bool:
+        """Returns False if the application has a check that connects to it, and its port refuses."""
+        proxy = self.proxy.get("Proxy") or {}
+        types = {row["Type"] for row in self.checks().values() if row["ServiceID"] == self.id}
+        if not (proxy.get("LocalServicePort") and types & {"tcp", "http", "grpc"}):
+            return True
+        host = proxy.get("LocalServiceAddress") or "127.0.0.1"
+        return not _refuses(host, proxy["LocalServicePort"])
+
+    def checks(self) -> dict[str, Any]:
+        """Returns the agent's checks of the application, the proxy and the node, by ID."""
+        checks = self.agent.get("/v1/agent/checks")
+        return {key: row for key, row in checks.items() if row["ServiceID"] in ("", *self.ids)}
+
+    def node(self) -> str:
+        """Returns the name of the node. A service's token can read it only in a check."""
+        return next((row["Node"] for row in self.checks().values()), "") or self.agent.node_name()
+
+    def listed_failures(self, node: str) -> list[str] | None:
+        """Returns the IDs of the proxy's critical checks in the catalog, or None if it is not there."""
+        rows = self.agent.get(f"/v1/health/service/{self.proxy['Service']}")
+        return next((_failures(row) for row in rows if self._is_own(row, node)), None)
+
+    def is_last(self) -> bool:
+        """Returns True if it is healthy, and its callers have no other healthy instance or gateway."""
+        node = self.node()
+        path = f"/v1/health/{'connect' if self.is_sidecar else 'service'}/"
+        rows = self.agent.get(path + _service_name(self.proxy), _STALE)
+        healthy = [row for row in rows if not _failures(row) and self._can_replace(row["Service"])]
+        if len(healthy) != 1 or not self._is_own(healthy[0], node):
+            return False
+        if self.is_sidecar:
+            for target in islice(self._other_targets(), FAILOVER_TARGETS_MAX):
+                peer = target.get("Peer")
+                place = {"peer": peer} if peer else {"dc": target["Datacenter"]}
+                with suppress(ApiError):  # an unreachable datacenter takes no calls
+                    if not all(map(_failures, self.agent.get(path + target["Service"], place))):
+                        return False
+        return True
+
+    def _other_targets(self) -> Iterator[Any]:
+        name = _service_name(self.proxy)
+        chain = self.agent.get(f"/v1/discovery-chain/{name}", _STALE)["Chain"]
+        for node in chain["Nodes"].values():
+            for key in ((node.get("Resolver") or {}).get("Failover") or {}).get("Targets") or ():
+                target = chain["Targets"][key]
+                if (target["Service"], target.get("Datacenter")) != (name, chain["Datacenter"]):
+                    yield target
+
+    def _can_replace(self, other: Any) -> bool:
+        """A gateway that exposes the servers needs another one that does."""
+        own = (self.proxy.get("Meta") or {}).get(META_WAN_FEDERATION)
+        return own != "1" or (other.get("Meta") or {}).get(META_WAN_FEDERATION) == own
+
+    def _is_own(self, row: Any, node: str) -> bool:
+        return bool(row["Node"]["Node"] == node and row["Service"]["ID"] == self.proxy["ID"])
+
+
+def _refuses(host: str, port: int) -> bool:
+    try:
+        socket.create_connection((reachable_host(host), port), 1.0).close()
+    except OSError as error:
+        return isinstance(error, ConnectionRefusedError)
+    return False
+
+
+def _failures(row: Any) -> list[str]:
+    return [check["CheckID"] for check in row["Checks"] if check["Status"] == CRITICAL]
