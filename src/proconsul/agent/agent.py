@@ -29,9 +29,11 @@ from proconsul.agent.self_view import program_stats, self_view
 from proconsul.agent.services.configured import ConfiguredDefinitions
 from proconsul.agent.services.guarded import GuardedRegistrations
 from proconsul.agent.services.registrations import Registrations
+from proconsul.agent.services.resumption import Resumption
 from proconsul.agent.sync.anti_entropy import AntiEntropy
 from proconsul.agent.sync.catalog_writer import NodeIdentity
 from proconsul.agent.tokens import KIND_BY_URL, AgentTokenKind, AgentTokens
+from proconsul.cluster.restarts import announce_stop, has_running_proxy
 from proconsul.cluster.server_members import server_of
 from proconsul.cluster.tags import NEW_LEADER_EVENT
 from proconsul.config.reload import with_reloaded
@@ -109,6 +111,7 @@ class Agent:
         self.local = LocalState(
             node, settings.checks.update_interval_s, discard_output=settings.checks.discard_output
         )
+        self._resumption = Resumption(settings.data_path, self.local, self._clock)
         self.access = Access(node, core.acl, tokens, self.local)
         self.anti_entropy = AntiEntropy(
             NodeIdentity.of(settings),
@@ -198,9 +201,11 @@ class Agent:
         `services` and `checks` are those of the configuration.
         """
         await self.core.start()
-        await self.configured.apply(services, checks)
-        self.registrations.restore()
+        with self.registrations.resuming(self._resumption.read()):
+            await self.configured.apply(services, checks)
+            self.registrations.restore()
         supervise = self.scope.supervise
+        _ = supervise("resumption", self._resumption.run)
         self._synchronising = supervise("anti-entropy", self._synchronise)
         _ = supervise("reap-critical", self._remove_critical)
         _ = supervise("certificates", self.certificates.run)
@@ -209,6 +214,19 @@ class Agent:
                 self.settings, self.core.lan, self.core.call, self._rng, self.tokens
             )
             _ = supervise("coordinates", sender.run)
+
+    async def prepare_restart(self, *, then_leaves: bool) -> bool:
+        """Asks the servers to keep the node healthy for a while, if one of its proxies is running.
+
+        Returns True if they will. With `then_leaves`, they deregister it unless the agent returns.
+        """
+        if self._departing is not None or self.settings.data_path is None:
+            return False
+        await self._resumption.save()
+        services = self.local.services().values()
+        if not await has_running_proxy(services, self.settings.addresses.advertise):
+            return False
+        return await announce_stop(self.core.lan, then_leaves=then_leaves)
 
     async def leave(self, token: str) -> None:
         """Leave gracefully and return when that is done, so that the request can be answered."""

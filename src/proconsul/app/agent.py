@@ -305,17 +305,24 @@ class _Process:
     def _stop(self, number: signal.Signals) -> None:
         self._signals += 1
         log.info("Caught: signal=%s", signal.Signals(number).name.lower())
-        graceful = (
-            not self._config.skip_leave_on_interrupt
-            if number == signal.SIGINT
-            else self._config.leave_on_terminate
-        )
-        if graceful and self._has_started and self._signals == 1:
-            log.info("Gracefully shutting down agent...")
-            _ = self._agent.depart()
-            asyncio.get_running_loop().call_later(LEAVE_S_MAX, self._leave_too_slow)
+        if self._has_started and self._signals == 1:
+            _ = self._scope.spawn("stop", self._stop_in_order(number))
             return
         self._exit_status = 0 if self._signals == 1 else 1
+        self._ended.set()
+
+    async def _stop_in_order(self, number: signal.Signals) -> None:
+        config = self._config
+        is_interrupt = number == signal.SIGINT
+        leaves = not config.skip_leave_on_interrupt if is_interrupt else config.leave_on_terminate
+        may_restart = not leaves or (config.may_postpone_leave and not is_interrupt)
+        asyncio.get_running_loop().call_later(LEAVE_S_MAX, self._leave_too_slow)
+        if may_restart and await self._agent.prepare_restart(then_leaves=leaves):
+            log.info("Proxies are still running, so the services stay registered for a restart")
+        elif leaves:
+            log.info("Gracefully shutting down agent...")
+            _ = self._agent.depart()
+            return
         self._ended.set()
 
     def _leave_too_slow(self) -> None:

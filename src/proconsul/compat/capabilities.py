@@ -80,6 +80,9 @@ class Capability(Flag):
     PEERING = 1 << 24
     """Maintains cluster peerings, and protects the chains of exported services (ADR 46)."""
 
+    RESTARTS = 1 << 27
+    """Waits for an agent that has stopped while its proxies run (ADR 52)."""
+
     @property
     def names(self) -> list[str]:
         """The names of the capabilities in this set."""

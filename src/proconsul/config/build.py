@@ -99,6 +99,7 @@ def _with_implied(config: AgentConfig, merged: Merged, warnings: list[str]) -> A
         config,
         primary_datacenter=primary.lower(),
         leave_on_terminate=merged.get("leave_on_terminate", not config.server),
+        may_postpone_leave=not merged.get("leave_on_terminate", False),
         skip_leave_on_interrupt=merged.get("skip_leave_on_interrupt", config.server),
         checks=replace(config.checks, enable_local_script_checks=local_scripts),
         connect=replace(config.connect, enabled=has_mesh),

@@ -46,7 +46,7 @@ class LeaderRoutines:
     ) -> None:
         self._context, self._raft, self._lan = context, raft, gossip.lan
         self._readiness, self._subsystems = readiness, subsystems
-        self.members = MemberReconciler(context, gossip.verified_lan, raft, subsystems)
+        self.members = MemberReconciler(context, gossip, raft, subsystems)
         self.is_over = False
         """If True, tasks of this term that still run must not change `readiness`."""
 

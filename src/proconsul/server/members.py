@@ -9,6 +9,7 @@ from __future__ import annotations
 import asyncio
 import logging
 from collections.abc import Awaitable, Callable, Sequence
+from contextlib import closing
 
 from proconsul.cluster.server_members import server_of
 from proconsul.domain.log.messages import MessageType
@@ -18,10 +19,11 @@ from proconsul.runtime.channel import Channel, Overflow
 from proconsul.runtime.scheduler import checkpoint
 from proconsul.server.catalog import reconcile
 from proconsul.server.context import ServerContext
+from proconsul.server.gossip import ServerGossip
 from proconsul.server.operator.admission import Replacements, admit
 from proconsul.server.operator.raft_members import RaftMembers
+from proconsul.server.restart_grace import RestartGrace
 from proconsul.server.subsystem import Subsystem
-from proconsul.server.verification.members import VerifiedMembers
 from proconsul.telemetry.timing import timed
 from proconsul.util.errors import ProconsulError
 from proconsul.util.gocase import Spellings
@@ -37,10 +39,12 @@ class MemberReconciler:
     def __init__(
         self,
         context: ServerContext,
-        lan: VerifiedMembers,
+        gossip: ServerGossip,
         raft: RaftNode,
         subsystems: Sequence[Subsystem],
     ) -> None:
+        lan = gossip.verified_lan
+        self._grace = RestartGrace(context, gossip.lan, self._requeue)
         self._subsystems = subsystems
         self._context, self._lan, self._raft = context, lan, raft
         self._raft_members = RaftMembers(context.config, raft, lan)
@@ -56,14 +60,19 @@ class MemberReconciler:
             self._spellings.add(member.name)
         self._changed.put_nowait((member, reaped))
 
+    def _requeue(self, name: str) -> None:
+        if member := self._lan.member(name):
+            self.changed(member, reaped=False)
+
     async def run(self) -> None:
         """Reconciles until cancelled."""
         # A server that has just started may lead before the others have found it again: members that it
         # does not see are not taken from the catalog until the second round.
-        await self._reconcile_all(reap=False)
-        while True:
-            await self._work_off(self._context.config.reconcile_s)
-            await self._reconcile_all()
+        with closing(self._grace):
+            await self._reconcile_all(reap=False)
+            while True:
+                await self._work_off(self._context.config.reconcile_s)
+                await self._reconcile_all()
 
     async def _reconcile_all(self, *, reap: bool = True) -> None:
         with timed(self._context.metrics, "consul.leader.reconcile"):
@@ -123,6 +132,12 @@ class MemberReconciler:
             return
         if server := server_of(member):
             await self._guarded(self._replacements.check, server)
+        if reaped:
+            self._grace.forget(member.name)
+        elif self._grace.covers(member):
+            if member.status is MemberStatus.LEFT:
+                await self._raft_members.gone(member.tags.get("id", ""))
+            return
         if reaped or member.status in (MemberStatus.LEFT, MemberStatus.LEAVING):
             if member.status is MemberStatus.LEAVING:
                 return
@@ -134,6 +149,7 @@ class MemberReconciler:
             if request is not None and not self._is_renamed(member.name):
                 log.info("member failed, marking health critical: member=%s", member.name)
                 await context.apply(MessageType.REGISTER, request)
+            await self._grace.complete_leave(member)
 
     async def _register_successors(self, gone: Member) -> None:
         """Registers the machines that waited for the ID or the address of a member that is gone.

@@ -212,3 +212,29 @@ def test_the_status_needs_no_token_and_no_agent(federation: Federation) -> None:
     assert "local.hcl" in rows["Configuration"]["Remedy"]
     assert rows["Certificate"]["State"].startswith("valid until")
     assert rows["Service api"]["Remedy"] == rows["Agent"]["Remedy"] != ""
+
+
+def test_two_instances_share_a_token_until_the_last_is_removed(federation: Federation) -> None:
+    app = federation["app"]
+    old = AddedService(app, "api", ["db"])
+    port = app.get("/v1/agent/service/api")["Port"]
+    assert "its own -port" in app.as_root(f"services add api -id api-v2 -port {port}").output
+    assert "lower-case" in app.as_root("services add api -id ../x -port 81").output
+    added = app.as_root("services add api -id api-v2 -port 81 -upstream db").output
+    assert "-sidecar-for api-v2" in added
+    assert "api-v2 reaches db at 127.0.0.1:20000" in added
+    assert "an instance of api" in app.as_root("services add api-v2 -port 82").output
+    old.remove()
+    assert "one of these: api-v2" in app.as_root("services remove api").output
+    assert app.as_root("services add api -id api-v2")
+    assert "Service api-v2" in app.as_root("status").output
+    assert old.is_accepted_by(federation["s1"])
+    assert app.as_root("services remove api-v2")
+    assert not old.is_accepted_by(federation["s1"])
+
+
+def test_a_withdrawal_deregisters_instances_with_any_id(federation: Federation) -> None:
+    assert federation["app"].as_root("services add api -id blue -port 80")
+    federation.until(lambda: len(federation["t1"].get("/v1/catalog/node/app")["Services"]) == 2, 5)
+    federation["s1"].run("machines withdraw dc2/app api")
+    federation.until(lambda: not federation["t1"].get("/v1/catalog/node/app")["Services"], 10)

@@ -61,6 +61,7 @@ class Machine(Host):
         self.units: dict[str, list[str]] = {}
         """The commands that start with the machine: "agent", "gateway", and sidecars by service."""
         self.running: dict[str, Process] = {}
+        self.reboots = 0
         self.xds: Any = None
         self.public_address = ""
         if self.is_gateway:
@@ -254,6 +255,7 @@ class Machine(Host):
     def power_off(self) -> None:
         log.info("%s loses power", self)
         self.is_on = False
+        self.reboots += 1
         self.running.clear()
         for process in list(self.processes):
             process.kill()

@@ -29,6 +29,7 @@ from typing import Any
 import pytest
 from cryptography.hazmat.primitives.asymmetric import ec
 
+from proconsul.agent.services import resumption
 from proconsul.app import agent
 from proconsul.app.invitation import enrol_once
 from proconsul.config import sockaddr
@@ -272,6 +273,7 @@ def _programs(patch: pytest.MonkeyPatch) -> None:
     patch.setattr(agent, "run", run_agent)
     patch.setattr(XdsServer, "__init__", serve_xds)
     patch.setattr("proconsul.telemetry.logs.set_level", _nothing)
+    _replace(patch, resumption, "boot_id", lambda process: str(process.host.reboots))
     patch.setattr("syslog.syslog", _nothing)
     _replace(patch, asyncio, "run", lambda _, work: block_on(work))
     command = "proconsul.cli.mesh.envoy.command"

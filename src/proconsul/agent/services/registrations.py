@@ -8,7 +8,8 @@ from __future__ import annotations
 
 import asyncio
 import logging
-from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Iterable, Iterator, Mapping, Sequence
+from contextlib import contextmanager
 
 import msgspec
 
@@ -29,6 +30,7 @@ from proconsul.agent.services.definitions import (
 )
 from proconsul.agent.services.maintenance import Maintenance
 from proconsul.agent.services.persisted import Persisted, Registration
+from proconsul.agent.services.resumption import Resumed
 from proconsul.agent.services.sidecars import expand_sidecar, sidecar_id
 from proconsul.agent.services.stored import LOCAL, StoredCheck, StoredReport, StoredService
 from proconsul.agent.tokens import AgentTokens
@@ -78,6 +80,7 @@ class Registrations:
         self._settings, self._state, self._clock = settings, state, clock
         self._files = Persisted(settings.data_path)
         self.flushed = self._files.flushed
+        self._resumed = Resumed()
         self._changing = asyncio.Lock()
         self.exposed = ExposedChecks(state, self._spec, settings.ports.expose_range)
         is_protected = settings.acl.enabled and not settings.acl.allows_by_default
@@ -175,7 +178,9 @@ class Registrations:
 
         Raises `ProconsulError`.
         """
-        return expand_sidecar(definition, known, self._settings.ports.sidecar_range)
+        earlier = {key: NodeService(id=key, port=port) for key, port in self._resumed.ports.items()}
+        ports = self._settings.ports.sidecar_range
+        return expand_sidecar(definition, lambda: {**earlier, **known()}, ports)
 
     def remove_service(self, service_id: str) -> None:
         """Raises `UnknownIdError`."""
@@ -278,7 +283,8 @@ class Registrations:
         """The check with the status that it had before a restart."""
         report = self._files.report(check.check_id) if how.ttl_ns > 0 else None
         if report is None or report.expires <= self._clock.wall():
-            return check
+            status = self._resumed.statuses.get(check.check_id)
+            return msgspec.structs.replace(check, status=status) if status else check
         return msgspec.structs.replace(check, status=report.status, output=report.output)
 
     def first_results(self) -> bool:
@@ -290,6 +296,15 @@ class Registrations:
         )
 
     # -- files of an earlier process -------------------------------------------------------
+
+    @contextmanager
+    def resuming(self, resumed: Resumed) -> Iterator[None]:
+        """Within this block, checks and sidecars begin with the previous process's statuses and ports."""
+        self._resumed = resumed
+        try:
+            yield
+        finally:
+            self._resumed = Resumed()
 
     def restore(self) -> None:
         """Register again what was registered over HTTP before a restart."""
@@ -313,7 +328,7 @@ class Registrations:
         self.add_service(ServiceDefinition(service, token=stored.token))
 
     def _restore_check(self, stored: StoredCheck) -> None:
-        """The check starts as critical, unless it is a TTL check whose last report is still valid."""
+        """The check starts as critical, unless its last status or report is still valid."""
         check_id, how = stored.check.check_id, stored.chk_type
         if self._state.check(check_id) is not None:
             log.debug("check exists, not restoring from file: check=%s", check_id)

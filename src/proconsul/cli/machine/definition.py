@@ -50,12 +50,19 @@ class Upstream:
 @dataclass(frozen=True, slots=True)
 class Definition:
     name: str
+    id: str
+    """Names the instance, its files and its unit on this machine. By default it equals `name`."""
     port: int
     check_path: str
     """Empty for a TCP check."""
     upstreams: tuple[Upstream, ...]
     sidecar_port: int = 0
     token: str = field(default="", repr=False)
+
+    @property
+    def arguments(self) -> str:
+        """The arguments by which `services add` finds this instance."""
+        return self.name if self.id == self.name else f"{self.name} -id {self.id}"
 
     def encode(self) -> str:
         """Returns the content of the file."""
@@ -71,6 +78,7 @@ class Definition:
         ]
         service = {
             "name": self.name,
+            **({"id": self.id} if self.id != self.name else {}),
             "port": self.port,
             "token": self.token,
             "meta": MANAGED_BY,
@@ -97,7 +105,8 @@ class Definition:
         for row in (row for row in upstreams if row.port):
             if row.port in taken or (row.port not in kept.values() and listeners(row.port)):
                 raise CommandError(
-                    f"The port {row.port} is in use: choose another with -upstream {row.label}:PORT"
+                    f"The port {row.port} is in use: choose another with -upstream {row.label}:PORT."
+                    " Each instance needs its own, so that its calls do not depend on another's sidecar"
                 )
             taken.add(row.port)
         # An application that still calls a dropped upstream must not reach another service there.
@@ -125,7 +134,7 @@ def exposure(service: Definition) -> str:
     )
     return (
         (
-            f"{service.name} also listens on {' and '.join(hosts)}, where calls bypass the intentions."
+            f"{service.id} also listens on {' and '.join(hosts)}, where calls bypass the intentions."
             f" Let it listen only at {LOOPBACK}:{service.port}"
         )
         if hosts
@@ -142,9 +151,9 @@ def ports_of(registrations: Iterable[Any]) -> set[int]:
     return ports
 
 
-def path_of(folder: Path, name: str) -> Path:
-    """Returns the file of a service in the configuration directory."""
-    return folder / f"service-{name}.json"
+def path_of(folder: Path, service_id: str) -> Path:
+    """Returns the file of an instance in the configuration directory."""
+    return folder / f"service-{service_id}.json"
 
 
 def read(path: Path) -> Definition | None:
@@ -164,6 +173,7 @@ def read(path: Path) -> Definition | None:
         check_path = re.sub(r"^\w+://[^/]*", "", service.get("check", {}).get("http", ""))
         found = Definition(
             service["name"],
+            service.get("id", service["name"]),
             service["port"],
             check_path,
             tuple(upstreams),

@@ -68,7 +68,7 @@ class Inspection:
             ("Leader", self._leader),
             ("Certificate", self._certificate),
             ("Units", self._units),
-            *((f"Service {row.name}", partial(self._service, row)) for row in self._services),
+            *((f"Service {row.id}", partial(self._service, row)) for row in self._services),
             ("Other services", self._other_services),
             ("Links", self._links if self._config.server else self._links_of_client),
             ("Snapshot", self._snapshot),
@@ -194,7 +194,7 @@ class Inspection:
             return
         wanted = {"Host DNS": texts.DNS_UNIT} if units.drop_in(texts.DNS_UNIT).exists() else {}
         wanted |= {"Gateway": texts.GATEWAY_UNIT} if GATEWAY in self._roles else {}
-        wanted |= {f"Sidecar {row.name}": sidecar.unit_of(row.name) for row in self._services}
+        wanted |= {f"Sidecar {row.id}": sidecar.unit_of(row.id) for row in self._services}
         for subject, unit in wanted.items():
             yield self._unit(subject, unit)
 
@@ -222,8 +222,9 @@ class Inspection:
         return ""
 
     def _service(self, service: Definition) -> Iterator[Finding]:
-        name, address = service.name, f"{LOOPBACK}:{service.port}"
-        subject, repair = f"Service {name}", f"run {self._machine.command(f'services add {name}')}"
+        name, address = service.id, f"{LOOPBACK}:{service.port}"
+        subject = f"Service {name}"
+        repair = f"run {self._machine.command(f'services add {service.arguments}')}"
         if name not in self._get("/v1/agent/services"):
             yield Finding(subject, "not registered", repair)
         elif not service_tokens.works(self._machine, service.token):
@@ -243,12 +244,13 @@ class Inspection:
         else:
             yield Finding(subject, f"healthy at {address}", definition.exposure(service))
         for upstream in service.upstreams:
-            yield self._upstream(name, upstream)
+            yield self._upstream(service, upstream)
 
-    def _upstream(self, source: str, upstream: Upstream) -> Finding:
+    def _upstream(self, caller: Definition, upstream: Upstream) -> Finding:
+        source = caller.name
         name, subject, address = (
             upstream.name,
-            f"{source} -> {upstream.label}",
+            f"{caller.id} -> {upstream.label}",
             f"{LOOPBACK}:{upstream.port}",
         )
         chain: Any = {"Targets": {name: {"Service": name, "Peer": upstream.peer}}}
@@ -295,7 +297,7 @@ class Inspection:
     def _other_services(self) -> Iterator[Finding]:
         if self._blocker:
             return
-        added = {row.name + suffix for row in self._services for suffix in ("", SIDECAR_SUFFIX)}
+        added = {row.id + suffix for row in self._services for suffix in ("", SIDECAR_SUFFIX)}
         others = sorted(self._get("/v1/agent/services").keys() - added)
         if GATEWAY in self._roles and GATEWAY_SERVICE not in others:
             yield Finding("Gateway", "not registered", self._restart(texts.GATEWAY_UNIT))

@@ -21,12 +21,13 @@ from proconsul.domain.federation.token_ledger import token_hash
 from proconsul.pki.token_claims import sign_claim
 
 
-def obtain(machine: Installed, service: str, earlier: str) -> str:
-    """Returns `earlier` if it is or becomes valid, and otherwise a new secret. Raises `CommandError`."""
-    if earlier and works(machine, earlier):
-        return earlier  # so that a service can change while the primary is down
+def obtain(machine: Installed, service: str, known: list[str]) -> str:
+    """Returns a `known` secret that is or becomes valid, or else a new one. Raises `CommandError`."""
+    secrets = list(filter(None, dict.fromkeys(known)))
+    if valid := next((secret for secret in secrets if works(machine, secret)), ""):
+        return valid  # so that a service can change while the primary is down
     kind = service_kind(service)
-    for secret in filter(None, (earlier, new_token())):
+    for secret in (*secrets, new_token()):
         claim = TokenClaim(held=(HeldToken(kind, secret, is_own=True),))
         if (result := _send(machine, claim)).ungranted:
             _grant(machine, service)

@@ -42,6 +42,7 @@ REPLICATION_S = 30.0
 
 @command(
     uint_flag("port", "The port at which the application listens on 127.0.0.1."),
+    string_flag("id", "The ID of this instance, if the machine runs several. Default: NAME."),
     string_flag("check", "The path of an HTTP check, such as /health. Default: a TCP check."),
     strings_flag(
         "upstream",
@@ -62,6 +63,10 @@ def add(parsed: Parsed) -> None:
     $ proconsul services add -port 8080 -check /health api
     $ proconsul services add -port 3000 -upstream api -upstream db.dc2:5432 web
 
+    With -id, a new version runs beside the old one, with a sidecar of its own:
+
+    $ proconsul services add -id api-v2 -port 8081 -check /health api
+
     Repeat it with all options to change the service, or with none to repair it:
 
     $ proconsul services add web
@@ -81,17 +86,18 @@ def add(parsed: Parsed) -> None:
                 return
             _install(machine, service)
         if not machine.has_units:
-            out(f"==> Registered {name}. Run its sidecar, and keep it running:\n")
+            out(f"==> Registered {service.id}. Run its sidecar, and keep it running:\n")
             out(f"    {shlex.join(sidecar.command(machine, service))}\n")
         elif parsed["wait"] > 0:
             _wait_until_ready(machine, service, parsed["wait"])
     _describe(service)
 
 
-@command(DIR_FLAG, usage="NAME [options]")
+@command(DIR_FLAG, usage="NAME|ID [options]")
 def remove(parsed: Parsed) -> None:
     """Deregisters a service that "proconsul services add" has added, stops its sidecar,
     and deletes its files and its token. The machine keeps its grant. Run it as root.
+    An instance that was added with -id is removed by that ID.
 
     $ proconsul services remove web
     """
@@ -104,6 +110,7 @@ def remove(parsed: Parsed) -> None:
         )
         with host.locked(machine.folder):
             if not ((service := definition.read(path)) or token_path.exists()):
+                _refuse_name_of_instances(machine, name)
                 raise CommandError(
                     f"{name} was not added to this machine: see {machine.command('status')}"
                 )
@@ -118,9 +125,9 @@ def remove(parsed: Parsed) -> None:
                 if machine.directory is None:
                     units.remove(sidecar.unit_of(name))
             # This file goes last, so that a repeated command still knows the token.
-            service_tokens.retire(
-                machine, {host.read(token_path).strip(), service.token if service else ""}
-            )
+            secrets = {host.read(token_path).strip(), service.token if service else ""}
+            if unused := secrets - {row.token for row in definition.read_all(machine.folder)}:
+                service_tokens.retire(machine, unused)
             token_path.unlink(missing_ok=True)
     out(f"==> Removed {name}" + ("" if machine.has_units else ". Stop its sidecar"))
 
@@ -130,6 +137,16 @@ def _name(parsed: Parsed) -> str:
     if problem := name_problem(name):
         raise UsageError(f'The name "{name}" {problem}')
     return name
+
+
+def _instances(machine: Installed, name: str) -> list[Definition]:
+    return [row for row in definition.read_all(machine.folder) if row.name == name]
+
+
+def _refuse_name_of_instances(machine: Installed, name: str) -> None:
+    """A name does not stand for another ID, or repeating a removal would hit the new version."""
+    if ids := ", ".join(row.id for row in _instances(machine, name)):
+        raise CommandError(f"No instance has the ID {name}. Give the ID of one of these: {ids}")
 
 
 def _enrolled(parsed: Parsed) -> Installed:
@@ -144,15 +161,30 @@ def _enrolled(parsed: Parsed) -> Installed:
 
 
 def _plan(machine: Installed, name: str, parsed: Parsed) -> Definition:
-    path = definition.path_of(machine.folder, name)
+    service_id = parsed["id"] or name
+    if problem := name_problem(service_id):
+        raise UsageError(f'-id "{service_id}" {problem}')
+    path = definition.path_of(machine.folder, service_id)
     old = definition.read(path)
+    if old and old.name != name:
+        raise CommandError(
+            f"The ID {service_id} belongs to an instance of {old.name}: choose another with -id,"
+            f" or run {machine.command(f'services add {old.arguments}')}"
+        )
     if path.exists() and not (old and json.loads(old.encode()) == json.loads(host.read(path))):
         raise CommandError(
             f"{path} was written or edited by hand, and would be replaced: first move it away"
         )
     if old and not parsed.given.keys() & {"port", "check", "upstream"}:
         return old
-    wanted = _from_flags(name, parsed)
+    if not (old or parsed["id"] or parsed["port"]):
+        _refuse_name_of_instances(machine, name)
+    wanted = _from_flags(name, service_id, parsed)
+    for other in _instances(machine, name):
+        if other.port == wanted.port and other.id != service_id:
+            raise CommandError(
+                f"The instance {other.id} has the port {other.port}: give {service_id} its own -port"
+            )
     ports = machine.config.ports
     if wanted.port in (ports.http, ports.grpc, ports.server):
         raise CommandError(
@@ -161,10 +193,10 @@ def _plan(machine: Installed, name: str, parsed: Parsed) -> Definition:
     for row in wanted.upstreams:
         _warn_of_unknown_place(machine.agent(AgentTokenKind.DNS), row)
     others = machine.agent(AgentTokenKind.DNS).get("/v1/agent/services")
-    own = [others.pop(service_id, None) for service_id in (name, name + SIDECAR_SUFFIX)]
-    if any(own) and not (old or sidecar.token_path(machine, name).exists()):
+    own = [others.pop(service_id + suffix, None) for suffix in ("", SIDECAR_SUFFIX)]
+    if any(own) and not (old or sidecar.token_path(machine, service_id).exists()):
         raise CommandError(
-            f"This agent has a service {name} that was registered in another way: first deregister it"
+            f"This agent has a service {service_id} that was registered in another way: first deregister it"
         )
     first, last = ports.sidecar_range
     service = wanted.with_ports(old, definition.ports_of(others.values()), range(first, last + 1))
@@ -186,7 +218,7 @@ def _warn_of_unknown_place(agent: Client, row: Upstream) -> None:
             )
 
 
-def _from_flags(name: str, parsed: Parsed) -> Definition:
+def _from_flags(name: str, service_id: str, parsed: Parsed) -> Definition:
     if not 0 < parsed["port"] < 1 << 16:
         raise UsageError("Give the application's port with -port, from 1 to 65535")
     if not re.fullmatch(r"(/[!-~]*)?", parsed["check"]):
@@ -196,27 +228,29 @@ def _from_flags(name: str, parsed: Parsed) -> Definition:
     )
     if len({row.label for row in upstreams}) < len(upstreams):
         raise UsageError("Give each -upstream only once")
-    return Definition(name, parsed["port"], parsed["check"], upstreams)
+    return Definition(name, service_id, parsed["port"], parsed["check"], upstreams)
 
 
 def _preview(machine: Installed, service: Definition) -> dict[Path, str]:
-    name, secret = service.name, "<the service's token>"
+    secret = "<the service's token>"
     files = {
-        definition.path_of(machine.folder, name): replace(service, token=secret).encode(),
-        sidecar.token_path(machine, name): secret + "\n",
+        definition.path_of(machine.folder, service.id): replace(service, token=secret).encode(),
+        sidecar.token_path(machine, service.id): secret + "\n",
     }
     if machine.has_units:
-        files[units.drop_in(sidecar.unit_of(name))] = texts.sidecar_drop_in(name)
+        files[units.drop_in(sidecar.unit_of(service.id))] = texts.sidecar_drop_in(service.id)
     return files
 
 
 def _install(machine: Installed, service: Definition) -> None:
-    name, unit = service.name, sidecar.unit_of(service.name)
+    unit = sidecar.unit_of(service.id)
     if machine.has_units:
         find_envoy()
-    token_path = sidecar.token_path(machine, name)
+    token_path = sidecar.token_path(machine, service.id)
     earlier = host.read(token_path).strip()
-    token = service_tokens.obtain(machine, name, earlier or service.token)
+    # The instances of a service share one token, so that a deployment needs no primary.
+    known = [earlier, *(row.token for row in _instances(machine, service.name))]
+    token = service_tokens.obtain(machine, service.name, known)
     if token != earlier:
         if machine.has_units:
             units.stop(unit)
@@ -226,14 +260,14 @@ def _install(machine: Installed, service: Definition) -> None:
         raise ApiError(f"{machine.config.datacenter} has not copied the token from the primary")
     _register(machine, replace(service, token=token))
     if machine.has_units:
-        units.install(unit, texts.sidecar_drop_in(name))
+        units.install(unit, texts.sidecar_drop_in(service.id))
         units.start(unit)
 
 
 def _register(machine: Installed, service: Definition) -> None:
     """Writes the definition and reloads. Rolls back a rejected file, which would prevent the next start."""
     path, mode = (
-        definition.path_of(machine.folder, service.name),
+        definition.path_of(machine.folder, service.id),
         0o600 if machine.directory else 0o640,
     )
     before = host.read(path)
@@ -263,17 +297,17 @@ def _wait_until_ready(machine: Installed, service: Definition, timeout_s: float)
     if not _until(lambda: not _problem(machine, service), timeout_s):
         _describe(service)
         raise CommandError(
-            f"{service.name} is added and keeps trying, but does not work after {timeout_s:g} s:"
+            f"{service.id} is added and keeps trying, but does not work after {timeout_s:g} s:"
             f" {_problem(machine, service)}\nSee `proconsul status`"
         )
-    out(f"==> {service.name} is in the mesh, with the sidecar {sidecar.unit_of(service.name)}")
+    out(f"==> {service.id} is in the mesh, with the sidecar {sidecar.unit_of(service.id)}")
 
 
 def _problem(machine: Installed, service: Definition) -> str:
     """Returns why the service is not ready, or "". The application itself may start later."""
     if not all(map(listeners, (service.sidecar_port, *(row.port for row in service.upstreams)))):
         return "its sidecar does not listen"
-    ids = {service.name, service.name + SIDECAR_SUFFIX}
+    ids = {service.id, service.id + SIDECAR_SUFFIX}
     listed = machine.agent(AgentTokenKind.DNS).get(f"/v1/health/node/{machine.config.node_name}")
     checks = [row for row in listed if row["ServiceID"] in ids]
     if {row["ServiceID"] for row in checks} != ids:
@@ -294,12 +328,12 @@ def _describe(service: Definition) -> None:
             if row.peer
             else f"`proconsul intention create {name} {row.name}`"
         )
-        out(f"==> {name} reaches {row.label} at {LOOPBACK}:{row.port}, after {condition}")
+        out(f"==> {service.id} reaches {row.label} at {LOOPBACK}:{row.port}, after {condition}")
     if not service.upstreams:
         out(f"==> Other services reach it with `proconsul services add ... -upstream {name}`")
     if not listeners(service.port):
         out(
-            f"==> Warning: nothing listens at {address} yet. {name} gets calls once you start it there"
+            f"==> Warning: nothing listens at {address} yet. {service.id} gets calls once you start it there"
         )
     if warning := definition.exposure(service):
         out(f"==> Warning: {warning}")

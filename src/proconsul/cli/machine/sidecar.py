@@ -9,18 +9,18 @@ from proconsul.cli.setup import host, sockets, texts
 from proconsul.cli.setup.installed import Installed
 
 
-def unit_of(service: str) -> str:
-    return texts.SIDECAR_UNIT + service
+def unit_of(service_id: str) -> str:
+    return texts.SIDECAR_UNIT + service_id
 
 
-def token_path(machine: Installed, service: str) -> Path:
-    return machine.folder / (texts.SERVICE_TOKEN_PREFIX + service)
+def token_path(machine: Installed, service_id: str) -> Path:
+    return machine.folder / (texts.SERVICE_TOKEN_PREFIX + service_id)
 
 
 def command(machine: Installed, service: Definition) -> list[str]:
     """Returns the command for another service manager."""
     return [
-        host.program(), "connect", "envoy", "-sidecar-for", service.name,
-        "-token-file", str(token_path(machine, service.name)),
-        *sockets.envoy_flags(machine.config, machine.directory, service.name),
+        host.program(), "connect", "envoy", "-sidecar-for", service.id,
+        "-token-file", str(token_path(machine, service.id)),
+        *sockets.envoy_flags(machine.config, machine.directory, service.id),
     ]  # fmt: skip

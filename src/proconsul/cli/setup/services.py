@@ -55,7 +55,7 @@ def write_units(plan: Plan, config: AgentConfig) -> None:
 
 
 def added_services(config: Path) -> list[str]:
-    """Returns the names of the services whose sidecar has a unit."""
+    """Returns the IDs of the instances whose sidecar has a unit."""
     files = sorted(config.glob(f"{texts.SERVICE_TOKEN_PREFIX}*"))
     names = (path.name.partition("-")[2] for path in files)
     return [name for name in names if units.drop_in(texts.SIDECAR_UNIT + name).exists()]

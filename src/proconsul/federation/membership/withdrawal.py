@@ -96,11 +96,11 @@ def _ended_instances(context: ServerContext) -> Iterator[tuple[str, str]]:
             yield node, CONSUL_SERVICE
     for grant in record.grants.values():
         if grant.is_withdrawn and (node := nodes.get(grant.enrolment_id, "")):
-            for service_id in (grant.service, grant.service + SIDECAR_SUFFIX):
-                if (row := instance(node, service_id)) and MANAGED_BY.items() <= (
-                    row.meta or {}
-                ).items():
-                    yield node, service_id
+            found = context.store.catalog.node_services(node).value
+            for row in (found.services or {}).values() if found else ():
+                is_added = MANAGED_BY.items() <= (row.meta or {}).items()
+                if is_added and row.service.removesuffix(SIDECAR_SUFFIX) == grant.service:
+                    yield node, row.id
 
 
 async def deregister_forever(context: ServerContext) -> None:

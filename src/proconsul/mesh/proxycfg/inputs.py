@@ -15,6 +15,10 @@ from typing import Any, TypeVar, TypeVarTuple
 from proconsul.mesh.proxycfg.queries import ProxyQueries, ProxyQuery, QueryKey
 from proconsul.util.steps import Steps
 
+RESUME_S_MAX = 10.0
+"""How long a running Envoy keeps its configuration while only optional results are missing. The limit lets
+new intentions reach it while another datacenter is down."""
+
 T = TypeVar("T")
 Arguments = TypeVarTuple("Arguments")
 
@@ -41,6 +45,8 @@ class ProxyInputs:
         self._used: set[QueryKey] = set()
         """The part of `_listening` that the present run has asked for."""
         self._is_complete = False
+        self._is_resuming = False
+        self._resume_timer: asyncio.TimerHandle | None = None
         self._sections: dict[str, Any] = {}
         self._served: dict[str, Any] | None = None
         """The sections of the last run that had a result; None before the first."""
@@ -52,6 +58,30 @@ class ProxyInputs:
         self.is_token_unknown = False
         """True if a query of the last run failed because its token does not exist."""
         self.changed = asyncio.Event()
+
+    def attach(self, envoy_domain: str) -> None:
+        """Notes that an Envoy has connected. If it has clusters, the next result waits for all queries."""
+        self._stop_resuming()
+        self.envoy_domain = envoy_domain
+        self._is_resuming = bool(envoy_domain)
+
+    def _awaits_optional_results(self) -> bool:
+        """Without them, Envoy would lose routes, or fail over to a datacenter that has no instance."""
+        if not self._is_resuming:
+            return False
+        if all(self._listening[key].is_answered for key in self._used):
+            self._stop_resuming()
+        elif self._resume_timer is None:
+            loop = asyncio.get_running_loop()
+            self._resume_timer = loop.call_later(RESUME_S_MAX, self._stop_resuming)
+        return self._is_resuming
+
+    def _stop_resuming(self) -> None:
+        self._is_resuming = False
+        if self._resume_timer is not None:
+            self._resume_timer.cancel()
+            self._resume_timer = None
+            self.changed.set()
 
     def naming_domain(self, current: str) -> str:
         """Returns the trust domain for the names of clusters: the first one that this Envoy has seen.
@@ -66,7 +96,7 @@ class ProxyInputs:
         self._token, self._used, self._is_complete = token, set(), True
         self.is_token_unknown, self._sections, self.problems = False, {}, []
         result = yield from computation
-        if not self._is_complete:
+        if not self._is_complete or (result is not None and self._awaits_optional_results()):
             return None
         if result is not None:
             self._served = self._sections
@@ -176,6 +206,7 @@ class ProxyInputs:
 
     def close(self) -> None:
         """Stops all queries that no other proxy needs."""
+        self._stop_resuming()
         for timers in self._lingering.values():
             for timer in timers.values():
                 timer.cancel()

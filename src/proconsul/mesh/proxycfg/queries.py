@@ -128,6 +128,8 @@ class ProxyQuery:
         """How long the next request may block."""
         self.is_settled = False
         """True once proxies should not wait for the first result any more."""
+        self.is_answered = False
+        """True once there was a result, or a lasting refusal by this datacenter."""
         self.is_token_unknown = False
         """True if the last request failed because its token does not exist."""
         self.is_revoked = False
@@ -151,6 +153,7 @@ class ProxyQuery:
             if value != self.value:
                 self.value = value
                 self._announce()
+            self._note_answer()
 
     async def call(self, method: Method[QueryT, ResponseT], request: QueryT) -> ResponseT:
         """Returns the result to a read with the proxy's token. Raises the errors of the call."""
@@ -199,9 +202,16 @@ class ProxyQuery:
         # A refusal lasts until somebody acts, and waiting for that would keep new intentions from Envoy.
         if self._refusals >= (FAILURES_MAX if is_denied else REFUSALS_MAX):
             self._settle()
+            if is_denied or self._tests_token:
+                self._note_answer()
         self.is_token_unknown = isinstance(error, errors.AclNotFoundError) and self._tests_token
         self.is_revoked |= self.value is not None and (is_denied or self.is_token_unknown)
         if self.is_token_unknown:
+            self._wake()
+
+    def _note_answer(self) -> None:
+        if not self.is_answered:
+            self.is_answered = True
             self._wake()
 
     def _settle(self) -> None:

@@ -191,7 +191,7 @@ class ProxySource:
         """
         proxy = await self._authorize(proxy_id, token)
         with self._standby.lend(proxy, token or self._default_token(), returns=stands_by) as state:
-            state.inputs.envoy_domain = naming_domain
+            state.inputs.attach(naming_domain)
             async with aclosing(self._follow(proxy_id, token, state)) as configurations:
                 async for resources in configurations:
                     yield resources  # noqa: ASYNC119 - the caller uses aclosing

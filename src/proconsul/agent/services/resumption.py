@@ -1,0 +1,106 @@
+"""What a restarted agent needs to register its running proxies unchanged (ADR 52).
+
+Checks begin as critical, and sidecars from files get the lowest free port. Either would interrupt calls. So
+an agent with proxies keeps the statuses and ports in a file, which counts only until a reboot.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+from collections.abc import Mapping
+from contextlib import suppress
+from pathlib import Path
+
+import msgspec
+
+from proconsul.agent.local_state import LocalState
+from proconsul.domain.catalog.types import CRITICAL
+from proconsul.runtime import atomic_file
+from proconsul.runtime.time_limit import wait_for_event
+from proconsul.util.clock import Clock
+
+log = logging.getLogger("proconsul.agent")
+
+FILE_NAME = "resumption.json"
+AGE_S_MAX = 60.0
+REFRESH_S = 20.0
+"""The file is written this often, so that it is also recent if the agent is killed."""
+PAUSE_S = 1.0
+
+
+class Resumed(msgspec.Struct, frozen=True):
+    """The content of the file."""
+
+    boot_id: str = ""
+    written_s: float = 0.0
+    """Seconds since 1970."""
+    statuses: Mapping[str, str] = {}
+    """By check ID, without the critical ones."""
+    ports: Mapping[str, int] = {}
+    """By proxy ID."""
+
+
+def boot_id() -> str:
+    """Returns the kernel's random ID of this boot, or "" if it is not available."""
+    try:
+        return Path("/proc/sys/kernel/random/boot_id").read_text(encoding="ascii")
+    except OSError:
+        return ""
+
+
+class Resumption:
+    """Reads and writes the file. Without a data directory, it does nothing."""
+
+    def __init__(self, data_dir: Path | None, state: LocalState, clock: Clock) -> None:
+        self._path = data_dir / FILE_NAME if data_dir else None
+        self._state = state
+        self._clock = clock
+        self._boot_id = boot_id()
+        self._has_file = False
+
+    def read(self) -> Resumed:
+        """Returns what is still valid of the previous process's file. Blocks."""
+        found = Resumed()
+        if self._path is not None:
+            with suppress(OSError, ValueError, msgspec.DecodeError):
+                found = msgspec.json.decode(self._path.read_bytes(), type=Resumed)
+                self._has_file = True
+        if found.boot_id != self._boot_id:
+            return Resumed()
+        is_recent = 0 <= self._clock.wall() - found.written_s <= AGE_S_MAX
+        return found if is_recent else Resumed(ports=found.ports)
+
+    async def run(self) -> None:
+        """Keeps the file current until it is cancelled."""
+        changed = asyncio.Event()
+        unsubscribe = self._state.subscribe(changed.set)
+        try:
+            while True:
+                await asyncio.sleep(PAUSE_S)
+                changed.clear()
+                await self.save()
+                await wait_for_event(changed, REFRESH_S if self._has_file else None)
+        finally:
+            unsubscribe()
+
+    async def save(self) -> None:
+        """Writes the file, or deletes it if the agent has no proxies any more."""
+        ports = {row.id: row.port for row in self._state.services().values() if row.kind}
+        if self._path is None or not (ports or self._has_file):
+            return
+        checks = self._state.checks().values()
+        statuses = {row.check_id: row.status for row in checks if row.status != CRITICAL}
+        self._has_file = bool(ports)
+        content = Resumed(self._boot_id, self._clock.wall(), statuses, ports)
+        await asyncio.to_thread(_write, self._path, content)
+
+
+def _write(path: Path, content: Resumed) -> None:
+    try:
+        if content.ports:
+            atomic_file.replace(path, msgspec.json.encode(content).decode())
+        else:
+            path.unlink(missing_ok=True)
+    except (OSError, UnicodeError) as error:
+        log.warning("checks will be critical after a restart: cannot write %s: %s", path, error)
