@@ -113,6 +113,7 @@ COMMANDS: dict[str, tuple[str, str]] = {
     "intention check": (".mesh.intention:check", "Says whether a connection is allowed"),
     "intention create": (".mesh.intention:create", "Creates intentions for connections"),
     "intention delete": (".mesh.intention:delete", "Deletes an intention"),
+    "intention disconnect": (".mesh.intention:disconnect", "Closes open connections"),
     "intention get": (".mesh.intention:get", "Shows an intention"),
     "intention list": (".mesh.intention:list_all", "Lists all intentions"),
     "intention match": (".mesh.intention:match", "Lists the intentions of a service"),

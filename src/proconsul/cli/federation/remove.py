@@ -55,7 +55,9 @@ def _sections(target: str, report: RemovalReport, *, is_done: bool) -> Iterator[
         f"  Gateways:            {report.gateways}\n"
         f"  Tokens of machines:  {len(report.tokens)}\n"
         f"  Open invitations:    {report.invitations}\n"
-        "To shut out its services, sidecars and terminating gateways close all inbound connections once."
+        "Its services can then start no call, but their OPEN CONNECTIONS STAY, because Envoy cannot tell\n"
+        "them from others. If it is still running and not trusted, close all connections of the mesh once:\n"
+        "  proconsul intention disconnect '*' '*'"
     )
     if spokes := printable(", ".join(report.cut_off)):
         yield (

@@ -7,6 +7,7 @@ from typing import TYPE_CHECKING, Any
 
 from proconsul.cli.command import NAMESPACED_FLAGS, command, connect, load_file, out
 from proconsul.cli.errors import CommandError, error_prefix
+from proconsul.cli.mesh.disconnect import note_spared, restricted_sources
 from proconsul.config.goflags import Parsed, bool_flag, string_flag, uint_flag
 from proconsul.domain.error_decoder import ProtocolConflictError
 
@@ -48,13 +49,17 @@ def write(parsed: Parsed) -> None:
     named = f"{entry.kind}/{'global' if entry.kind == 'proxy-defaults' else entry.name}"
     query = {"cas": str(parsed["modify-index"])} if parsed["cas"] else {}
     with error_prefix(f"Error writing config entry {named}"):
+        client = connect(parsed)
+        body = to_json(_view(entry))
+        restricted = restricted_sources(client, json.loads(body))
         try:
-            response = connect(parsed).put("/v1/config", to_json(_view(entry)), query)
+            response = client.put("/v1/config", body, query)
         except ProtocolConflictError as error:
             raise CommandError(f"{error}\n{_PROTOCOL_REMEDY}") from None
     if b"true" not in response:
         raise CommandError(f"Config entry not updated: {named}")
     out(f"Config entry written: {named}")
+    note_spared(restricted, entry.name)
 
 
 def _view(entry: ConfigEntry) -> dict[str, Any]:
@@ -185,7 +190,10 @@ def delete(parsed: Parsed) -> None:
         raise CommandError("Must specify -cas and a -modify-index greater than 0 together")
     query = {"cas": str(parsed["modify-index"])} if parsed["cas"] else {}
     with error_prefix(f"Error deleting config entry {kind}/{name}"):
-        response = connect(parsed).delete(f"/v1/config/{kind}/{name}", query)
+        client = connect(parsed)
+        restricted = restricted_sources(client, {"Kind": kind, "Name": name})
+        response = client.delete(f"/v1/config/{kind}/{name}", query)
     if query and b"true" not in response:
         raise CommandError(f"Config entry not deleted: {kind}/{name}")
     out(f"Config entry deleted: {kind}/{name}")
+    note_spared(restricted, name)

@@ -1,15 +1,17 @@
-"""`intention create`, `get`, `list`, `match`, `check` and `delete`: which services may connect."""
+"""The `intention` commands: which services may connect."""
 
 from __future__ import annotations
 
 import json
 import re
+from contextlib import suppress
 from datetime import UTC, datetime
 from typing import Any
 
 from proconsul.cli.client import ApiError, Client
 from proconsul.cli.command import NAMESPACED_FLAGS, columnize, command, connect, err, out, pairs
 from proconsul.cli.errors import CommandError, error_prefix, file_errors
+from proconsul.cli.mesh.disconnect import note_spared, request_disconnect
 from proconsul.cli.peering import sources as peer_sources
 from proconsul.config.goflags import Parsed, bool_flag, strings_flag
 from proconsul.domain.peering.report_names import split_imported_name
@@ -135,6 +137,9 @@ def create(parsed: Parsed) -> None:
             else:
                 client.post(_PATH, json.dumps(row).encode())
         out(f"Created: {_describe(row)}")
+    for row in wanted:
+        if _action(row) != "allow":
+            note_spared([_part(row, "Source")], _part(row, "Destination"))
 
 
 def _from_args(parsed: Parsed) -> dict[str, Any]:
@@ -304,6 +309,37 @@ def delete(parsed: Parsed) -> None:
             peer_sources.remove(client, row)
     else:
         location = Finder(client).locate(parsed.args)
+        row = {}
+        with suppress(CommandError):  # the deletion reports its own errors
+            row = client.get(*location)
         with error_prefix("Error reading the intention"):
             client.delete(*location)
     out("Intention deleted.")
+    if row and _action(row) != "deny":
+        note_spared([_part(row, "Source")], _part(row, "Destination"))
+
+
+@command(*NAMESPACED_FLAGS, usage="[options] SRC DST")
+def disconnect(parsed: Parsed) -> None:
+    """Closes the open connections from SRC to DST in all datacenters, and those to DST that
+    Envoy cannot tell from them. Either may be * for all services. Callers that intentions
+    allow can connect again immediately, so deny SRC first. It needs mesh = "write".
+
+    $ proconsul intention disconnect web db
+    $ proconsul intention disconnect 'peer:acme/*' db
+    """
+    if len(parsed.args) != 2:
+        raise CommandError("Error: Must specify two arguments: source and destination")
+    _refuse_report_names(*parsed.args)
+    row = _sides(*parsed.args)
+    if {row["SourceNS"], row["DestinationNS"]} - {"", "default", "*"}:
+        raise CommandError("Error: Namespaces need Consul Enterprise.")
+    names = row["SourceName"], row["DestinationName"]
+    if not all(name == "*" or (name and "*" not in name) for name in names):
+        raise CommandError("Error: Give the whole name of a service, or * for all.")
+    with error_prefix("Error requesting the disconnection"):
+        request_disconnect(connect(parsed), row.get("SourcePeer", ""), *names)
+    out(
+        f"Requested: the proxies of {parsed.args[1]} close the connections from {parsed.args[0]}"
+        " as soon as they get this change."
+    )

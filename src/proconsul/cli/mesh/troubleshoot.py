@@ -54,6 +54,10 @@ def _upstreams(dump: Any) -> tuple[dict[str, Any], dict[str, Any]]:
     by_id, by_ip = dict[str, Any](), dict[str, Any]()
     for state in _find(dump, "active_state"):
         listener = state["listener"]
+        if selected := set(_find(listener.pop("filter_chain_matcher", None), "value")):
+            # The other chains are retired, and may lead to clusters that no longer exist.
+            chains = listener["filter_chains"]
+            listener["filter_chains"] = [chain for chain in chains if chain["name"] in selected]
         name = listener["name"].removeprefix("prepared_query:").partition(":")[0]
         if name == "outbound_listener":
             for chain in listener.get("filter_chains", ()):

@@ -39,15 +39,21 @@ def remove(client: Client, intention: Json) -> None:
     _write(client, entry, others)
 
 
-def _read(client: Client, intention: Json) -> tuple[Json, list[Json]]:
-    """Returns the primary's entry, since a copy has another index, and its sources without this one."""
-    if {intention.get("SourceNS"), intention.get("DestinationNS")} - {None, "", "default"}:
-        raise CommandError("namespaces need Consul Enterprise")
-    name, query = intention.get("DestinationName", ""), {}
+def read_in_primary(client: Client, kind: str, name: str) -> Json:
+    """Returns a config entry for check-and-set, or {}. A secondary's copy would have another index."""
+    query = {}
     with suppress(ApiError):  # it needs `agent:read`
         query["dc"] = client.get("/v1/agent/self")["Config"].get("PrimaryDatacenter", "")
+    return client.get_or_none(f"/v1/config/{kind}/{name}", query) or {}
+
+
+def _read(client: Client, intention: Json) -> tuple[Json, list[Json]]:
+    """Returns the primary's entry, and its sources without this one."""
+    if {intention.get("SourceNS"), intention.get("DestinationNS")} - {None, "", "default"}:
+        raise CommandError("namespaces need Consul Enterprise")
+    name = intention.get("DestinationName", "")
     entry: Json = {"Kind": _KIND, "Name": name, "Sources": []}
-    entry |= client.get_or_none(f"/v1/config/{_KIND}/{name}", query) or {}
+    entry |= read_in_primary(client, _KIND, name)
     if entry["Name"] != name:
         raise CommandError(f"spell the destination {json.dumps(entry['Name'])}, as its entry does")
     key = go_lower(intention["SourcePeer"]), intention.get("SourceName")

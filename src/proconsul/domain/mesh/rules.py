@@ -50,6 +50,11 @@ def grant_of(
     return (*required, *own, *rest)
 
 
+def allows_something(grant: Grant) -> bool:
+    """Returns False if a grant denies every request."""
+    return grant is True or any(permission.action == ALLOW for permission in grant or ())
+
+
 def _enforceable(
     permission: IntentionPermission, providers: Container[str] | None
 ) -> list[IntentionPermission]:

@@ -26,6 +26,7 @@ from proconsul.domain.peering.service_names import exported_sni
 from proconsul.mesh.envoy import clusters, forwarding, tls
 from proconsul.mesh.envoy.assembly import Assembly, Part
 from proconsul.mesh.envoy.http import RBAC_FILTER, http_filter, routes_resource
+from proconsul.mesh.envoy.leases import holding, set_leases
 from proconsul.mesh.envoy.listeners import SERVICE_ATTEMPTS_MAX, network_filter, tcp_filter
 from proconsul.mesh.envoy.names import is_valid_sni
 from proconsul.mesh.envoy.resources import edit_configs, encode, pack
@@ -125,6 +126,7 @@ def _terminating_chain(
         ),
         filters=[_upstream_hint(peer.name, protocol), proxy],
     )
+    set_leases(chain, holding(name) | holding(name, "http"))  # for TCP, its clusters do not exist
     return encode(chain)
 
 

@@ -19,13 +19,20 @@ from envoy.extensions.filters.network.http_connection_manager.v3 import (
 )
 
 from proconsul.domain.mesh.config_entries.kinds import JWTProviderConfigEntry
+from proconsul.domain.mesh.discovery_chain.graph import HTTP_PROTOCOLS
+from proconsul.domain.mesh.discovery_chain.types import CompiledDiscoveryChain
 from proconsul.mesh.envoy.clusters import duration
 from proconsul.mesh.envoy.jwt import JWT_FILTER, authentication
-from proconsul.mesh.envoy.listeners import network_filter
-from proconsul.mesh.envoy.names import UNREACHED_HEADER
+from proconsul.mesh.envoy.listeners import network_filter, upstream_tcp_filter
+from proconsul.mesh.envoy.names import UNREACHED_HEADER, upstream_statistics
 from proconsul.mesh.envoy.resources import FROM_AGENT, XdsResource, pack
+from proconsul.mesh.envoy.routes import virtual_host
 
 RBAC_FILTER = "envoy.filters.http.rbac"
+CALLER_CONNECTION_S_MAX = 30.0
+"""After this time, a caller has to send new requests on a new connection, which has the current settings."""
+GOAWAY_S = 15.0
+"""How long an HTTP/2 connection still accepts requests after that. They may be delayed by an outage."""
 
 
 def http_filter(
@@ -51,6 +58,10 @@ def http_filter(
         add(name=JWT_FILTER, typed_config=pack(authentication(providers)))
     if is_guarded:
         add(name=RBAC_FILTER, typed_config=pack(rbac_pb2.RBAC(rules={})))
+        options = manager.common_http_protocol_options
+        options.max_connection_duration.CopyFrom(duration(CALLER_CONNECTION_S_MAX))
+        manager.http1_safe_max_connection_duration = True
+        manager.drain_timeout.CopyFrom(duration(GOAWAY_S))
         manager.normalize_path.value = True  # else `/a/../admin` passes a rule (CVE-2024-10005)
         manager.forward_client_cert_details = manager.SANITIZE_SET  # callers cannot forge any
         details = manager.set_current_client_cert_details
@@ -68,6 +79,21 @@ def http_filter(
         )
     add(name="envoy.filters.http.router", typed_config=pack(router_pb2.Router()))
     return network_filter("http_connection_manager", manager)
+
+
+def upstream_filter(
+    name: str, chain: CompiledDiscoveryChain, routes: str
+) -> tuple[Filter, XdsResource]:
+    """Returns the filter that passes calls on to an upstream, and its routes. Raises ValueError.
+
+    TCP has routes, too, for connections from the time when the service had another protocol. Envoy gets them
+    only if it asks for them.
+    """
+    if chain.protocol in HTTP_PROTOCOLS:
+        proxy = http_filter(upstream_statistics(name, chain), chain.protocol, routes)
+    else:
+        proxy = upstream_tcp_filter(name, chain)
+    return proxy, routes_resource(routes, [virtual_host(chain, ["*"])])
 
 
 def single_route(cluster: str, timeout_s: float, path: str = "") -> VirtualHost:

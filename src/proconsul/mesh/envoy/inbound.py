@@ -1,9 +1,8 @@
 """How a sidecar or a terminating gateway accepts calls for a service: mutual TLS, then intentions.
 
-Envoy closes the connections of a filter chain when that chain changes. This ends connections that are
-no longer allowed. To spare the others, allowed sources have chains of their own. A caller selects its
-chain by a hint in the handshake (ALPN). The hint grants nothing, since each chain checks the certificate.
-docs/adr/0013 has the alternatives.
+Envoy can close connections only by their filter chain. So allowed sources have chains of their own, which end
+with their intentions. A caller selects its chain by a hint in the handshake (ALPN). The hint grants nothing,
+since each chain checks the certificate. ADR 13 and ADR 49 have the alternatives.
 """
 
 from __future__ import annotations
@@ -12,14 +11,12 @@ from collections.abc import Iterator
 
 from envoy.config.listener.v3 import listener_components_pb2
 from envoy.config.listener.v3.listener_components_pb2 import Filter
-from envoy.config.listener.v3.listener_pb2 import Listener
 from envoy.config.rbac.v3.rbac_pb2 import RBAC
 from envoy.extensions.filters.http.rbac.v3 import rbac_pb2 as http_rbac_pb2
 from envoy.extensions.filters.network.http_connection_manager.v3.http_connection_manager_pb2 import (
     HttpConnectionManager,
 )
 from envoy.extensions.filters.network.rbac.v3 import rbac_pb2
-from envoy.extensions.filters.network.tcp_proxy.v3.tcp_proxy_pb2 import TcpProxy
 from envoy.extensions.transport_sockets.tls.v3.common_pb2 import CertificateValidationContext
 from envoy.type.matcher.v3.string_pb2 import StringMatcher
 from msgspec import Struct
@@ -27,12 +24,16 @@ from msgspec.structs import replace
 
 from proconsul.domain.mesh.config_entries.load_balancer import LoadBalancer
 from proconsul.domain.mesh.discovery_chain.graph import HTTP_PROTOCOLS
+from proconsul.domain.mesh.intentions.disconnects import Disconnect
+from proconsul.domain.mesh.rules import allows_something
 from proconsul.mesh.envoy import forwarding, tls
 from proconsul.mesh.envoy.assembly import Assembly
 from proconsul.mesh.envoy.balancing import balance_route
+from proconsul.mesh.envoy.caller_leases import CallerLeases
 from proconsul.mesh.envoy.clusters import duration
 from proconsul.mesh.envoy.http import RBAC_FILTER, http_filter, routes_resource, single_route
 from proconsul.mesh.envoy.jwt import keys_cluster
+from proconsul.mesh.envoy.leases import Leases, holding, set_leases
 from proconsul.mesh.envoy.listeners import connect_after_handshake, network_filter, tcp_filter
 from proconsul.mesh.envoy.names import source_hint
 from proconsul.mesh.envoy.rbac import ServiceAccess, allowed_identities, rules
@@ -47,7 +48,6 @@ from proconsul.mesh.envoy.resources import (
 )
 
 _DIGEST_BYTES = 8
-_OUTAGE = "application-down"
 
 
 class Inbound(Struct, frozen=True):
@@ -75,25 +75,37 @@ class Inbound(Struct, frozen=True):
     """The cluster peer whose roots verify the callers, instead of ours."""
     variant: str = ""
     """Tells apart the filter chains and routes of several inbounds with one cluster."""
+    disconnects: tuple[Disconnect, ...] = ()
+    is_application_down: bool = False
+    """If True, a TCP proxy connects first. The handshake then fails, and the caller tries elsewhere."""
 
     @property
     def key(self) -> str:
-        """The name of the routes, and the prefix for the names of the filter chains."""
+        """The prefix for the names of the filter chains and of the routes."""
         return f"{self.cluster}~{self.variant}" if self.variant else self.cluster
+
+    @property
+    def routes(self) -> str:
+        """The name of the routes. A retired chain must not get rules for tokens that it cannot verify."""
+        names = sorted(provider.name for provider in self.access.providers)
+        return (
+            f"{self.key}~{digest_of(ascii(names).encode(), _DIGEST_BYTES)}" if names else self.key
+        )
 
 
 class _Guard(Struct, frozen=True):
     """How one filter chain enforces intentions. Services with equal intentions have equal guards."""
 
     hints: tuple[str, ...]
-    digest: str
-    """Streams are authorized only when they begin. To end them too, the chain's name changes with the
-    rules."""
     filters: tuple[bytes, ...]
     """Cached messages are encoded, because they take a tenth of the memory that way."""
     validation: bytes
     """The filter runs at the caller's first byte, and a TCP service that speaks first would be heard before
     that. So the handshake checks the caller, too."""
+    sources: tuple[str, ...] = ()
+    """The callers, unless the chain is shared by all."""
+    peer: str = ""
+    """The peer whose requests our gateways forward on this chain."""
 
 
 def add_inbound(assembly: Assembly, inbound: Inbound) -> list[bytes]:
@@ -125,24 +137,11 @@ def _add_chains(assembly: Assembly, name: str, inbound: Inbound) -> list[bytes]:
     return chains
 
 
-def add_outage_chain(listener: Listener, *, is_selected: bool) -> None:
-    """Adds a default chain that equals the first one, but connects before the handshake (ADR 48).
-
-    If the application is down, the handshake then fails, and the caller tries another instance. Envoy does
-    not backtrack in matching chains. So with `is_selected`, a chain that is more specific about the
-    transport but has no usable protocol sends our callers to the default chain, and no other chain changes.
-    """
-    chain = listener.default_filter_chain
-    chain.CopyFrom(listener.filter_chains[0])
-    chain.name = f"{_OUTAGE}~{chain.name}"
-    for proxy in edit_configs(chain.filters, TcpProxy):
-        proxy.ClearField("upstream_connect_mode")
-        proxy.ClearField("max_early_data_bytes")
-    if is_selected:
-        listener.filter_chains.add(
-            name=_OUTAGE,
-            filter_chain_match={"transport_protocol": "tls", "application_protocols": [_OUTAGE]},
-        )
+def caller_leases(inbound: Inbound) -> CallerLeases:
+    """Returns the leases for the callers that show their own certificates."""
+    is_http = inbound.protocol in HTTP_PROTOCOLS
+    access = inbound.access if is_http else inbound.access.without_permissions()
+    return CallerLeases(inbound.service, inbound.peer, access, inbound.disconnects)
 
 
 def connection_guard(access: ServiceAccess) -> Filter:
@@ -164,44 +163,35 @@ def _guards(access: ServiceAccess, is_http: bool) -> tuple[bytes, list[_Guard]]:
     """Returns the encoded rules for all callers, and the guard of each filter chain."""
     access = access if is_http else access.without_permissions()
     allowed = rules(access)
-    # A peer chooses its origin. If the digest had it, the peer could close the connections of our services.
-    peers = {name: replace(own, origin="") for name, own in access.peers.items()}
-    stable = rules(replace(access, peers=peers)) if access.gateway_datacenter else allowed
-    digest = digest_of(encode(stable), _DIGEST_BYTES)
     # A denied HTTP caller gets 403, which says more than a closed connection.
     filters = () if is_http else (encode(_rbac_filter(allowed)),)
-    guards = [_Guard((), digest, filters, encode(caller_check(access, is_http=is_http)))]
+    guards = [_Guard((), filters, encode(caller_check(access, is_http=is_http)))]
     if access.gateway_datacenter:
         return encode(allowed), [*guards, *_gateway_guards(access)]
     for hint, names in _sources_by_hint(access).items():
         own = replace(access, sources={name: access.sources[name] for name in names}, others=False)
-        digest = digest_of(encode(rules(own)), _DIGEST_BYTES)
         only_these = connection_guard(replace(own, sources=dict.fromkeys(names, True)))
         check = caller_check(own, is_http=is_http)
-        guards.append(_Guard((hint,), digest, (encode(only_these),), encode(check)))
+        guards.append(_Guard((hint,), (encode(only_these),), encode(check), tuple(names)))
     return encode(allowed), guards
 
 
 def _gateway_guards(access: ServiceAccess) -> Iterator[_Guard]:
-    """Yields a chain for each peer's requests, which only that peer's intentions replace."""
+    """Yields a chain for each peer's requests, which ends with that peer's access."""
     gateways = StringMatcher(
         safe_regex={"regex": forwarding.gateway_pattern(access.gateway_datacenter)}
     )
     check = encode(tls.validation([gateways]))
-    for peer, own in sorted(access.peers.items()):
-        yield _Guard(
-            (forwarding.gateway_hint(peer),),
-            digest_of(encode(rules(own)), _DIGEST_BYTES),
-            (),
-            check,
-        )
+    for peer in sorted(access.peers):
+        yield _Guard((forwarding.gateway_hint(peer),), (), check, peer=peer)
 
 
 def _sources_by_hint(access: ServiceAccess) -> dict[str, list[str]]:
     """Returns nothing if unnamed sources may call, because any of them may share a hint with a named one."""
     sources: dict[str, list[str]] = {}
     for name in () if access.others else sorted(access.sources):
-        sources.setdefault(source_hint(name), []).append(name)
+        if allows_something(access.sources[name]):
+            sources.setdefault(source_hint(name), []).append(name)
     return sources
 
 
@@ -220,10 +210,12 @@ def _chains(
         proxy = tcp_filter(
             inbound.name, inbound.cluster, inbound.connect_attempts, balancer=inbound.balancer
         )
-        connect_after_handshake([proxy])
+        if not inbound.is_application_down:
+            connect_after_handshake([proxy])
+    callers = caller_leases(inbound)
     chains, size = [], 0
     for guard in guards:
-        chains.append(_chain(inbound, guard, proxy))
+        chains.append(_chain(inbound, guard, proxy, _leases(callers, guard, inbound.variant)))
         size += len(chains[-1])
         if size > inbound.bytes_max:
             if len(chains) == 1:
@@ -235,7 +227,7 @@ def _chains(
 def _guarded_filter(inbound: Inbound) -> Filter:
     access = inbound.access
     proxy = http_filter(
-        inbound.name, inbound.protocol, inbound.key, is_guarded=True, providers=access.providers
+        inbound.name, inbound.protocol, inbound.routes, is_guarded=True, providers=access.providers
     )
     for manager in edit_configs([proxy] if inbound.variant else [], HttpConnectionManager):
         if inbound.peer:  # the application gets no names that a peer's CA has chosen freely
@@ -248,10 +240,18 @@ def _guarded_filter(inbound: Inbound) -> Filter:
     return proxy
 
 
-def _chain(inbound: Inbound, guard: _Guard, proxy: Filter) -> bytes:
+def _leases(callers: CallerLeases, guard: _Guard, variant: str) -> Leases:
+    if guard.peer:
+        forwarded = replace(callers, peer=guard.peer, access=callers.access.peers[guard.peer])
+        return Leases(forwarded.of_shared_chain().held)
+    leases = callers.of_sources(guard.sources) if guard.sources else callers.of_shared_chain()
+    return leases | holding(variant) if callers.peer else leases  # the variant names the export
+
+
+def _chain(inbound: Inbound, guard: _Guard, proxy: Filter, leases: Leases) -> bytes:
     callers = CertificateValidationContext.FromString(guard.validation)
     chain = listener_components_pb2.FilterChain(
-        name="~".join((inbound.key, *guard.hints, guard.digest)),
+        name="~".join((inbound.key, *guard.hints)),
         filter_chain_match={
             "server_names": inbound.server_names,
             "application_protocols": guard.hints,
@@ -262,6 +262,7 @@ def _chain(inbound: Inbound, guard: _Guard, proxy: Filter) -> bytes:
         ),
         filters=[*map(Filter.FromString, guard.filters), proxy],
     )
+    set_leases(chain, leases)
     return encode(chain)
 
 
@@ -277,4 +278,4 @@ def _guarded_routes(inbound: Inbound, allowed: bytes) -> XdsResource:
         forwarding.pass_on(host, datacenter)
     guard = http_rbac_pb2.RBACPerRoute(rbac={"rules": RBAC.FromString(allowed)})
     host.typed_per_filter_config[RBAC_FILTER].CopyFrom(pack(guard))
-    return routes_resource(inbound.key, [host])
+    return routes_resource(inbound.routes, [host])

@@ -8,6 +8,8 @@ from __future__ import annotations
 
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass
+from functools import reduce
+from operator import or_
 from typing import NamedTuple
 
 from envoy.config.listener.v3.listener_components_pb2 import FilterChain
@@ -28,6 +30,7 @@ from proconsul.mesh.envoy import tls
 from proconsul.mesh.envoy.assembly import Assembly, Part
 from proconsul.mesh.envoy.clusters import alpn_of
 from proconsul.mesh.envoy.http import http_filter, routes_resource
+from proconsul.mesh.envoy.leases import Leases, holding, set_leases
 from proconsul.mesh.envoy.listeners import (
     Bind,
     connect_after_handshake,
@@ -60,7 +63,7 @@ class _Service(NamedTuple):
     link: GatewayService
     chain: CompiledDiscoveryChain
     settings: IngressService
-    peers: str
+    leases: Leases
 
 
 def ingress_gateway_resources(snapshot: IngressGatewaySnapshot, assembly: Assembly) -> ResourceSet:
@@ -115,7 +118,7 @@ def _add_services(
             configs |= dict.fromkeys(upstream.targets, config)
         assembly.share_group(name, (gateway, name), add_clusters, gateway, upstream)
         ports.setdefault(link.port, []).append(
-            _Service(link, upstream.chain, settings, upstream.peers)
+            _Service(link, upstream.chain, settings, upstream.leases)
         )
     return ports
 
@@ -139,12 +142,16 @@ def _listeners(
         if socket is not None:
             connect_after_handshake([proxy])
         chains = [FilterChain(filters=[proxy], transport_socket=socket)]
+    peerings = reduce(or_, (service.leases for service in services))
     for chain in chains:
-        chain.name = ",".join(sorted({service.peers for service in services} - {""}))
+        transport = "tls" if chain.HasField("transport_socket") else "plaintext"
+        set_leases(chain, peerings | holding(chain.name, transport))
     for address in addresses:
         listener = new_listener(Bind(name, address, link.port), "OUTBOUND")
         listener.filter_chains.extend(chains)
-        if any(chain.filter_chain_match.server_names for chain in chains):
+        if link.protocol in HTTP_PROTOCOLS:
+            # Adding it with the first certificate of a service would close all connections.
+            listener.continue_on_listener_filters_timeout = True
             listener.listener_filters.add(
                 name="envoy.filters.listener.tls_inspector", typed_config=pack(TlsInspector())
             )
@@ -165,6 +172,7 @@ def _http_chains(
         taken |= names
         if names or not own:
             yield FilterChain(
+                name=routes,
                 filter_chain_match={"server_names": sorted(names)} if names else None,
                 filters=[http_filter(f"ingress_upstream_{routes}", link.protocol, routes)],
                 transport_socket=tls.accepting_external(

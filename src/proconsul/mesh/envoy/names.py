@@ -7,8 +7,8 @@ have the same names.
 
 from __future__ import annotations
 
+import hashlib
 import re
-import zlib
 from collections.abc import Iterable
 from itertools import islice
 
@@ -76,8 +76,10 @@ def entry_cluster(chain: CompiledDiscoveryChain, node: str) -> str:
 
 
 def source_hint(service: str) -> str:
-    """Returns the ALPN name by which a caller selects its filter chain. There are 256 of them."""
-    return f"proconsul-{zlib.crc32(service.encode(errors='replace')) & 0xFF:02x}"
+    """Returns the ALPN name by which a caller selects its filter chain."""
+    return (
+        "proconsul-" + hashlib.blake2b(service.encode(errors="replace"), digest_size=8).hexdigest()
+    )
 
 
 def service_statistics(service: str, datacenter: str) -> str:

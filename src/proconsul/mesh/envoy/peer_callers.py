@@ -26,7 +26,7 @@ def add_local(
     """Returns the filter chains for certificates of our own CA, which include those of our gateways.
 
     The rules for peers are in routes of their own. Otherwise an older chain, which lets callers set the
-    header that those rules read, could get them while it drains.
+    header that those rules read, would get them.
     """
     chains = add_inbound(assembly, inbound)
     if not peers or inbound.protocol not in HTTP_PROTOCOLS:

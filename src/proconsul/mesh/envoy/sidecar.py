@@ -21,24 +21,24 @@ from msgspec.structs import replace
 
 from proconsul.domain.catalog.types import ExposePath
 from proconsul.domain.mesh.config_entries.upstream_config import EXACT_BALANCE, balance_problems
-from proconsul.domain.mesh.discovery_chain.graph import HTTP_PROTOCOLS
 from proconsul.domain.mesh.discovery_chain.types import CompiledDiscoveryChain
+from proconsul.domain.mesh.intentions.disconnects import Disconnect
 from proconsul.mesh.envoy import clusters, tls
 from proconsul.mesh.envoy.assembly import Assembly, Part
 from proconsul.mesh.envoy.endpoints import ClusterEndpoint
 from proconsul.mesh.envoy.escape_hatches import parse_resource
-from proconsul.mesh.envoy.http import http_filter, routes_resource, single_route
-from proconsul.mesh.envoy.inbound import Inbound, add_outage_chain, caller_check, connection_guard
+from proconsul.mesh.envoy.http import http_filter, routes_resource, single_route, upstream_filter
+from proconsul.mesh.envoy.inbound import Inbound, caller_check, caller_leases, connection_guard
 from proconsul.mesh.envoy.jwt import with_keyless_fallback
+from proconsul.mesh.envoy.leases import Leases, set_leases
 from proconsul.mesh.envoy.listeners import (
     Bind,
     connect_after_handshake,
     inspecting_listener,
     network_filter,
     new_listener,
-    upstream_tcp_filter,
 )
-from proconsul.mesh.envoy.names import target_cluster, upstream_statistics
+from proconsul.mesh.envoy.names import target_cluster
 from proconsul.mesh.envoy.peer_callers import add_local, add_peer
 from proconsul.mesh.envoy.rbac import ServiceAccess
 from proconsul.mesh.envoy.resources import (
@@ -47,7 +47,6 @@ from proconsul.mesh.envoy.resources import (
     ResourceTooLargeError,
     XdsResource,
 )
-from proconsul.mesh.envoy.routes import virtual_host
 from proconsul.mesh.envoy.settings import Settings
 from proconsul.mesh.envoy.transparent import Interception, Outbound, add_outbound, intercept
 from proconsul.mesh.envoy.upstreams import ResolvedUpstream, add_clusters
@@ -81,8 +80,9 @@ class SidecarSnapshot(Struct, frozen=True):
     peers: tuple[tls.PeerTrust, ...] = ()
     """The cluster peers to which the service is exported."""
     datacenter: str = ""
-    is_application_down: bool | None = None
-    """None unless the agent watches the port of a TCP application."""
+    is_application_down: bool = False
+    """True if the agent has seen that a TCP application no longer listens."""
+    disconnects: tuple[Disconnect, ...] = ()
 
 
 def sidecar_resources(snapshot: SidecarSnapshot, assembly: Assembly) -> ResourceSet:
@@ -99,6 +99,8 @@ def sidecar_resources(snapshot: SidecarSnapshot, assembly: Assembly) -> Resource
         (),
         timeout_s,
         idle_timeout_ms=settings.number("local_idle_timeout_ms"),
+        disconnects=snapshot.disconnects,
+        is_application_down=snapshot.is_application_down,
     )
     assembly.add(service, tls.secrets, snapshot.trust, snapshot.leaf)
     assembly.add("the callers", tls.callers_secret, snapshot.trust)
@@ -121,7 +123,6 @@ def sidecar_resources(snapshot: SidecarSnapshot, assembly: Assembly) -> Resource
             limit,
             is_balanced,
             snapshot.interception,
-            snapshot.is_application_down,
         )
     for bind, upstream in _usable_upstreams(snapshot, assembly):
         key = (service, bind.name)
@@ -133,7 +134,7 @@ def sidecar_resources(snapshot: SidecarSnapshot, assembly: Assembly) -> Resource
             _upstream_listener,
             bind,
             upstream.chain,
-            upstream.peers,
+            upstream.leases,
             hatches,
             is_balanced,
         )
@@ -236,7 +237,6 @@ def _public_listener(
     connections_max: int | None,
     is_balanced: bool,
     interception: Interception | None,
-    is_application_down: bool | None,
 ) -> Part:
     listener = inspecting_listener(bind, chains)
     if interception and 0 < interception.port < 65536 and interception.port != bind.port:
@@ -247,8 +247,6 @@ def _public_listener(
         )
         for chain in listener.filter_chains:
             chain.filters.insert(0, network_filter("connection_limit", limit))
-    if is_application_down is not None:
-        add_outage_chain(listener, is_selected=is_application_down)
     if is_balanced:
         listener.connection_balance_config.exact_balance.SetInParent()
     yield with_keyless_fallback(XdsResource.of(bind.listener, listener))
@@ -260,12 +258,14 @@ def _custom_public_listener(inbound: Inbound, config: Mapping[str, Any] | None) 
     guard = connection_guard(inbound.access)
     callers = caller_check(inbound.access)
     socket = tls.accepting(inbound.service, inbound.protocol, callers=callers)
+    leases = Leases(caller_leases(replace(inbound, protocol="tcp")).of_shared_chain().held)
     chains = [*listener.filter_chains]
     if listener.HasField("default_filter_chain"):
         chains.append(listener.default_filter_chain)
     if len(chains) * (guard.ByteSize() + socket.ByteSize()) > RESOURCE_BYTES_MAX:
         raise ResourceTooLargeError
     for chain in chains:
+        set_leases(chain, leases)
         connect_after_handshake(chain.filters)
         chain.filters.insert(0, guard)
         chain.transport_socket.CopyFrom(socket)
@@ -275,20 +275,17 @@ def _custom_public_listener(inbound: Inbound, config: Mapping[str, Any] | None) 
 def _upstream_listener(
     bind: Bind,
     chain: CompiledDiscoveryChain,
-    peers: str,
+    leases: Leases,
     config: Mapping[str, Any] | None,
     is_balanced: bool,
 ) -> Part:
     settings, listener = Settings(config), new_listener(bind, "OUTBOUND")
     if settings.text("envoy_listener_json"):
         listener = parse_resource(settings, "envoy_listener_json", Listener)
-    elif chain.protocol in HTTP_PROTOCOLS:
-        host = virtual_host(chain, ["*"])
-        yield routes_resource(listener.name, [host])
-        proxy = http_filter(upstream_statistics(bind.name, chain), chain.protocol, listener.name)
-        listener.filter_chains.add(name=peers, filters=[proxy])
     else:
-        listener.filter_chains.add(name=peers, filters=[upstream_tcp_filter(bind.name, chain)])
+        proxy, routes = upstream_filter(bind.name, chain, listener.name)
+        set_leases(listener.filter_chains.add(filters=[proxy]), leases)
+        yield routes
     if is_balanced:
         listener.connection_balance_config.exact_balance.SetInParent()
     yield XdsResource.of(listener.name, listener)

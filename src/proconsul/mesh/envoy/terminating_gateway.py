@@ -12,6 +12,7 @@ from itertools import product
 
 from proconsul.domain.mesh.config_entries.load_balancer import LoadBalancer
 from proconsul.domain.mesh.config_entries.terminating_gateway import LinkedService
+from proconsul.domain.mesh.intentions.disconnects import Disconnect
 from proconsul.domain.peering.service_names import exported_sni
 from proconsul.mesh.envoy import clusters, tls
 from proconsul.mesh.envoy.assembly import Assembly, Part
@@ -43,6 +44,7 @@ class ExternalService:
     """The cluster peers to which the service is exported."""
     exported_as: Mapping[str, str] = field(default_factory=dict)
     """The names by which peers may call it over TCP, each with its subset."""
+    disconnects: tuple[Disconnect, ...] = ()
 
 
 @dataclass(frozen=True, slots=True)
@@ -86,6 +88,7 @@ def terminating_gateway_resources(
                 bytes_max=RESOURCE_BYTES_MAX // len(service.subsets),
                 balancer=service.balancer,
                 rewrites_host=service.rewrites_host,
+                disconnects=service.disconnects,
             )
     chains = _fit(assembly, _add_inbounds(assembly, inbounds, snapshot))
     assembly.add("the listener", _listeners, snapshot.binds, chains)

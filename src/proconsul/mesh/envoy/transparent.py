@@ -33,15 +33,15 @@ from proconsul.domain.mesh.discovery_chain.types import CompiledDiscoveryChain
 from proconsul.domain.mesh.virtual_ips import RESERVED_NETWORKS
 from proconsul.mesh.envoy import clusters, tls
 from proconsul.mesh.envoy.assembly import Assembly, Part
-from proconsul.mesh.envoy.http import http_filter, routes_resource, single_route
+from proconsul.mesh.envoy.http import http_filter, routes_resource, single_route, upstream_filter
+from proconsul.mesh.envoy.leases import Leases, holding, set_leases
 from proconsul.mesh.envoy.listeners import (
     Bind,
     network_filter,
     new_listener,
     tcp_filter,
-    upstream_tcp_filter,
 )
-from proconsul.mesh.envoy.names import service_statistics, source_hint, upstream_statistics
+from proconsul.mesh.envoy.names import service_statistics, source_hint
 from proconsul.mesh.envoy.resources import XdsResource, encode, pack, within_limit
 from proconsul.mesh.envoy.routes import virtual_host
 from proconsul.mesh.envoy.upstreams import ResolvedUpstream, UpstreamTarget, add_clusters
@@ -103,14 +103,14 @@ def add_outbound(assembly: Assembly, source: str, outbound: Outbound) -> None:
         if chain.protocol in HTTP_PROTOCOLS and not is_ip(dialed.host):
             http_hosts.setdefault(dialed.port, {})[dialed.host] = chain
         else:
-            built = assembly.share(name, name, _upstream_filter, name, chain, upstream.peers)
+            built = assembly.share(name, name, _upstream_filter, name, chain, upstream.leases)
             filters[dialed], routes = built or (_encoded(_refusal()), [])
             assembly.resources += routes
     for dialed, target in outbound.instances.items():
         name = f"passthrough~{target.names.sni}"
         assembly.add(name, _direct_cluster, name, source, target)
         statistics = service_statistics(target.service, target.names.datacenter)
-        filters[dialed] = _encoded(tcp_filter(statistics, name, 1))
+        filters[dialed] = _encoded(tcp_filter(statistics, name, 1), f"{name}~{dialed.host}")
     if is_open := not outbound.mesh_destinations_only:
         assembly.add(PASSTHROUGH, _passthrough_cluster)
     for port, hosts in http_hosts.items():
@@ -119,17 +119,17 @@ def add_outbound(assembly: Assembly, source: str, outbound: Outbound) -> None:
 
 
 def _encoded(proxy: Filter, name: str = "") -> bytes:
-    """Returns a filter chain that has no match yet."""
+    """Returns a filter chain that has no match yet. Its connections last while a chain has its name."""
     return encode(FilterChain(name=name, filters=[proxy]))
 
 
 def _upstream_filter(
-    name: str, chain: CompiledDiscoveryChain, peers: str
+    name: str, chain: CompiledDiscoveryChain, leases: Leases
 ) -> tuple[bytes, list[XdsResource]]:
-    if chain.protocol not in HTTP_PROTOCOLS:
-        return _encoded(upstream_tcp_filter(chain.service_name, chain), peers), []
-    proxy = http_filter(upstream_statistics(chain.service_name, chain), chain.protocol, name)
-    return _encoded(proxy, peers), [routes_resource(name, [virtual_host(chain, ["*"])])]
+    proxy, routes = upstream_filter(chain.service_name, chain, name)
+    filter_chain = FilterChain(filters=[proxy])
+    set_leases(filter_chain, leases | holding(name))
+    return encode(filter_chain), [routes]
 
 
 def _host_routes_name(port: int) -> str:
@@ -165,6 +165,8 @@ def _listener(
     listener.filter_chains.extend(within_limit(_filter_chains(filters, http_ports)))
     others = tcp_filter(f"upstream.{PASSTHROUGH}", PASSTHROUGH, 1) if is_open else _refusal()
     listener.default_filter_chain.filters.append(others)
+    if is_open:
+        set_leases(listener.default_filter_chain, holding(PASSTHROUGH))
     yield XdsResource.of(listener.name, listener)
 
 
@@ -188,7 +190,7 @@ def _filter_chains(
         if port in http_ports:
             name, alpn = _host_routes_name(port), ["http/1.1", "h2c"]
             http = FilterChainMatch(transport_protocol="raw_buffer", application_protocols=alpn)
-            yield _chain(port, http, _encoded(http_filter(f"upstream_{name}", "http", name)))
+            yield _chain(port, http, _encoded(http_filter(f"upstream_{name}", "http", name), name))
 
 
 def _chain(port: int, match: FilterChainMatch, encoded: bytes) -> FilterChain:

@@ -34,6 +34,7 @@ from proconsul.mesh.envoy.balancing import balance_cluster
 from proconsul.mesh.envoy.ejection import Ejection, default_ejection, outlier_detection
 from proconsul.mesh.envoy.endpoints import ClusterEndpoint, Priority, assignment
 from proconsul.mesh.envoy.escape_hatches import parse_resource
+from proconsul.mesh.envoy.leases import ANY, Leases, lease_name
 from proconsul.mesh.envoy.names import entry_cluster, source_hint, target_cluster
 from proconsul.mesh.envoy.resources import XdsResource, pack
 from proconsul.mesh.envoy.settings import Settings
@@ -80,13 +81,17 @@ class ResolvedUpstream(Struct, frozen=True):
     config: Mapping[str, Any] | None = None
 
     @property
-    def peers(self) -> str:
-        """Names the peers that calls may reach. It is the name of the filter chain that accepts the calls.
+    def leases(self) -> Leases:
+        """The leases of the filter chain that accepts the calls. They end when a target's peering is deleted.
 
-        Envoy keeps a connection to a removed cluster open. But when a peering is deleted, this name changes,
-        and Envoy closes the connections of a filter chain that has changed.
+        Envoy would keep a connection to a removed cluster open.
         """
-        return ",".join(sorted({f"peer:{row.peer}" for row in self.targets.values() if row.peer}))
+        peered = {row.peer for row in self.targets.values() if row.peer}
+        named = {row.peer for row in (self.chain.targets or {}).values() if row.peer}
+        deleted = {lease_name("peer", name): None for name in named - peered}
+        return Leases(
+            {lease_name("peer", name): 0 for name in peered}, {f"peer/{ANY}": 0, **deleted}
+        )
 
     @property
     def is_plain(self) -> bool:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from proconsul.domain.catalog.types import TRANSPARENT, ExposePath, NodeService, Upstream
 from proconsul.domain.mesh.discovery_chain.graph import HTTP_PROTOCOLS
+from proconsul.domain.mesh.intentions.disconnects import disconnects_of
 from proconsul.mesh.admin_ports import HARMLESS_PATHS
 from proconsul.mesh.envoy.endpoints import ClusterEndpoint
 from proconsul.mesh.envoy.listeners import Bind
@@ -54,7 +55,8 @@ def sidecar_snapshot(
     outbound = interception = None
     if proxy.mode == TRANSPARENT:
         outbound, interception = yield from collect_transparent(sidecar, collector, inputs)
-    if leaf is None or access is None or protocol is None:
+    mesh = inputs.get(fetch.mesh)
+    if leaf is None or access is None or protocol is None or mesh is None:
         return None
     for extension in proxy.envoy_extensions or ():
         inputs.leave_out(f"the extension {extension.name}", ENVOY_EXTENSIONS)
@@ -89,18 +91,19 @@ def sidecar_snapshot(
         peers=peers,
         datacenter=agent.datacenter,
         is_application_down=_is_application_down(sidecar, protocol, agent, inputs),
+        disconnects=disconnects_of(mesh.meta, leaf.service),
     )
 
 
 def _is_application_down(
     sidecar: NodeService, protocol: str, agent: ProxyEnvironment, inputs: ProxyInputs
-) -> bool | None:
-    """Returns None unless the application has a TCP port on this machine. HTTP callers retry anyway."""
+) -> bool:
+    """Returns False unless the application has a TCP port on this machine. HTTP callers retry anyway."""
     proxy = sidecar.proxy
     is_local = proxy.local_service_address in ("", LOOPBACK, "::1", "localhost", agent.address)
     if agent.host and is_local and proxy.local_service_port and protocol not in HTTP_PROTOCOLS:
         return agent.host.has_stopped(proxy.local_service_port, inputs)
-    return None
+    return False
 
 
 def _is_forbidden(socket_path: str, agent: ProxyEnvironment, inputs: ProxyInputs) -> bool:

@@ -13,6 +13,7 @@ from proconsul.domain.mesh.config_entries.kinds import (
     ServiceResolverSubset,
 )
 from proconsul.domain.mesh.discovery_chain.graph import NO_RESOLVER
+from proconsul.domain.mesh.intentions.disconnects import disconnects_of
 from proconsul.mesh.envoy.clusters import CONNECT_TIMEOUT_S
 from proconsul.mesh.envoy.endpoints import ClusterEndpoint
 from proconsul.mesh.envoy.registrations import binds_of, is_dns_logical
@@ -86,7 +87,8 @@ def _service(
     if destination := (inputs.get(fetch.destinations) or {}).get(name):
         for address in destination.addresses or ():
             subsets[destination_subset(address)] = (ClusterEndpoint(address, destination.port),)
-    if leaf is None or protocol is None or access is None:
+    mesh = inputs.get(fetch.mesh)
+    if leaf is None or protocol is None or access is None or mesh is None:
         return None
     timeout_s = resolver.connect_timeout_ns / 1e9 or timeout_s
     return ExternalService(
@@ -98,4 +100,5 @@ def _service(
         timeout_s,
         resolver.load_balancer or None,
         rewrites_host=not (destination or link.disable_auto_host_rewrite),
+        disconnects=disconnects_of(mesh.meta, name),
     )

@@ -17,7 +17,8 @@ from envoy.service.discovery.v3 import discovery_pb2
 
 from proconsul.mesh.envoy.errors import ProxyDeniedError, ProxyShedError, UnknownProxyError
 from proconsul.mesh.envoy.names import trust_domain_of
-from proconsul.mesh.envoy.resources import ResourceSet, encode
+from proconsul.mesh.envoy.resources import LISTENER, ResourceSet, encode
+from proconsul.mesh.xds.listener_history import ListenerHistory
 from proconsul.mesh.xds.requests import ProxyId, decode_request
 from proconsul.mesh.xds.stream_slots import StreamSlots
 from proconsul.mesh.xds.subscriptions import (
@@ -49,7 +50,10 @@ FEW_NAMES_BYTES = 256 * 1024
 LARGE_MESSAGE_BYTES = 256 * 1024
 LARGE_RESPONSE_WAIT_S = 0.05
 """How long a large response waits for the previous one, whose reader may be slow."""
+SMALL_LISTENERS_BYTES = 16 * 1024
+"""Larger listeners are rewritten on a thread."""
 _LOGGED_CHARS_MAX = 4096
+_WARNINGS_MAX = 10
 
 ResourceWatch = Callable[[str, str, str, str], AsyncGenerator[ResourceSet, None]]
 """Yields the resources of a proxy, by its id and the token of its Envoy, whenever they change.
@@ -108,6 +112,7 @@ class XdsStream:
         self._shared, self._call = shared, call
         self._names_bytes = 0
         self._subscriptions = Subscriptions()
+        self._listeners = ListenerHistory()
         self._wake = asyncio.Event()
         self._admitted = asyncio.Event()
         """Set when the proxy exists and its token is valid. Its requests are not read before that."""
@@ -211,11 +216,13 @@ class XdsStream:
 
     def _handle(self, request: DeltaRequest) -> None:
         """Raises `WireError` if the peer exceeds a bound."""
+        if request.type_url == LISTENER:
+            request = self._listeners.receive(request)
         if (refusal := self._subscriptions.handle(request)) is not None:
             self._log_nack(refusal)
         if not self._subscriptions.is_idle:
             self._wake.set()
-        self._account(self._subscriptions.size)
+        self._account(self._subscriptions.size + self._listeners.size)
 
     def _account(self, size: int) -> None:
         """Sets the memory of this stream's names. Raises `WireError` if it grows beyond a bound."""
@@ -274,7 +281,17 @@ class XdsStream:
             deadline = self._subscriptions.get_timer()
             await wait_for_event(self._wake, None if deadline is None else deadline - clock())
 
+    async def _with_retired_chains(self, response: DeltaResponse) -> DeltaResponse:
+        rewrite = partial(self._listeners.rewrite, response, int(time.time()))
+        is_small = self._listeners.work_bytes(response) <= SMALL_LISTENERS_BYTES
+        response, warnings = rewrite() if is_small else await compute(rewrite)
+        for warning in warnings[:_WARNINGS_MAX]:
+            log.warning("proxy %s: listener %s", self._proxy_id, warning)
+        return response
+
     async def _write(self, response: DeltaResponse) -> None:
+        if response.type_url == LISTENER:
+            response = await self._with_retired_chains(response)
         if sum(len(resource.body) for resource in response.resources) > LARGE_MESSAGE_BYTES:
             await self._shared.send_large(self._call, response)
         else:

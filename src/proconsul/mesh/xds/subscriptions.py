@@ -57,6 +57,8 @@ class DeltaRequest(Struct, frozen=True):
     nonce: str = ""
     error: str | None = None
     """Why Envoy refused the response `nonce`; None if it did not."""
+    repeated: tuple[str, ...] = ()
+    """Refused resources that are to be sent once more. `ListenerHistory` sets this, and not the peer."""
 
 
 class DeltaResponse(Struct, frozen=True):
@@ -166,6 +168,8 @@ class Subscriptions:
             state.unaccepted.difference_update(names)
             return None
         state.refused.update(name for name in names if name in state.sent)
+        if request.repeated:
+            state.halves.append(request.repeated)
         if (middle := len(names) // 2) and len(state.halves) < HALVES_MAX:
             state.halves += (names[middle:], names[:middle])
         if request.type_url == LISTENER and len(names) == 1 and self._target is not None:

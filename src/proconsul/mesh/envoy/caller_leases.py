@@ -1,0 +1,75 @@
+"""Derives the leases of inbound filter chains from intentions, and from `intention disconnect` (ADR 49).
+
+A caller's own chain lasts while the caller may send any request. The chain that callers share lasts while
+any of them may, because Envoy cannot close only some of its connections.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+
+from msgspec import Struct
+
+from proconsul.domain.mesh.intentions.disconnects import Disconnect
+from proconsul.domain.mesh.intentions.types import WILDCARD, folded
+from proconsul.domain.mesh.rules import allows_something
+from proconsul.mesh.envoy.leases import ANY, Leases, lease_name
+from proconsul.mesh.envoy.rbac import ServiceAccess
+
+
+class CallerLeases(Struct, frozen=True):
+    """The leases for the calls from one cluster to one service. `peer` is "" for our own cluster."""
+
+    service: str
+    peer: str
+    access: ServiceAccess
+    disconnects: tuple[Disconnect, ...]
+
+    def of_sources(self, sources: Iterable[str]) -> Leases:
+        """Returns the leases of a chain that admits only these callers."""
+        return Leases({self._caller(name): self._generation(name) for name in sources})
+
+    def of_shared_chain(self) -> Leases:
+        """Returns the leases of the chain for all callers.
+
+        It renews those of single callers, whose chains are absent under a wildcard or a connection limit.
+        """
+        generation = max((row.generation for row in self._disconnects()), default=0)
+        held = self._name("shared" if _admits_anybody(self.access) else "closed")
+        return Leases({held: generation}, {self._name("closed"): generation, **self._callers()})
+
+    def _callers(self) -> dict[str, int | None]:
+        renewed: dict[str, int | None] = {}
+        if allows_something(self.access.others):
+            renewed[f"{self._name('caller')}/{ANY}"] = self._generation(WILDCARD)
+            for row in self._disconnects():
+                renewed[self._spellings(row.source)] = self._generation(row.source)
+        for name, grant in self.access.sources.items():
+            if self.access.others and grant is not True:
+                renewed[self._spellings(name)] = None
+            if allows_something(grant):
+                renewed[self._caller(name)] = self._generation(name)
+        return renewed
+
+    def _disconnects(self) -> list[Disconnect]:
+        return [row for row in self.disconnects if row.peer == self.peer]
+
+    def _generation(self, source: str) -> int:
+        names = (WILDCARD, folded(source))
+        matching = (row for row in self._disconnects() if folded(row.source) in names)
+        return max((row.generation for row in matching), default=0)
+
+    def _caller(self, source: str) -> str:
+        return self._name("caller", folded(source), source)
+
+    def _spellings(self, source: str) -> str:
+        return f"{self._name('caller', folded(source))}/{ANY}"
+
+    def _name(self, *parts: str) -> str:
+        return lease_name(self.service, self.peer, *parts)
+
+
+def _admits_anybody(access: ServiceAccess) -> bool:
+    forwarded = access.peers.values() if access.gateway_datacenter else ()
+    grants = (access.others, *access.sources.values())
+    return any(map(allows_something, grants)) or any(map(_admits_anybody, forwarded))

@@ -1,0 +1,72 @@
+"""Says how long the connections of a filter chain may stay open after the chain was replaced (ADR 49).
+
+A chain holds leases, such as "web may call db". Its connections last while every later version of the
+listener renews them all. The builders note leases in a chain's metadata, and `xds.retirement` enforces them.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from urllib.parse import quote
+
+from envoy.config.listener.v3.listener_components_pb2 import FilterChain
+from msgspec import Struct, json
+
+ANY = "*"
+"""As the last part of a name in `Leases.renewed`, it stands for all further parts."""
+_KEY = "proconsul"
+_PARTS_MAX = 8
+
+
+class Leases(Struct, frozen=True, omit_defaults=True):
+    """Both fields map the name of a lease to its generation. A higher generation ends the earlier ones."""
+
+    held: dict[str, int] = {}
+    """The connections of this chain need these leases. The chain also renews them for earlier chains."""
+    renewed: dict[str, int | None] = {}
+    """Further leases that earlier chains may hold. None is an exception from a name with `ANY`."""
+
+    def __or__(self, other: Leases) -> Leases:
+        return Leases(self.held | other.held, self.renewed | other.renewed)
+
+
+def lease_name(*parts: str) -> str:
+    """Returns the name of a lease. The parts are escaped, so none can contain another part or `ANY`."""
+    return "/".join(quote(part, safe="", errors="replace") for part in parts)
+
+
+def holding(*parts: str) -> Leases:
+    """Returns a single lease, which lasts as long as any chain of the listener holds it."""
+    return Leases({lease_name(*parts): 0})
+
+
+def set_leases(chain: FilterChain, leases: Leases) -> None:
+    """Notes the leases in the chain. Without any, a chain holds the lease of its own name."""
+    chain.metadata.filter_metadata[_KEY]["leases"] = json.encode(leases, order="sorted").decode()
+
+
+def has_leases(chain: FilterChain) -> bool:
+    """Returns True if `set_leases` was called for the chain."""
+    return _KEY in chain.metadata.filter_metadata
+
+
+def pop_leases(chain: FilterChain) -> Leases:
+    """Removes the leases from the chain, and returns them. Raises ValueError if they are malformed."""
+    if not has_leases(chain):
+        return holding(chain.name)
+    noted = chain.metadata.filter_metadata[_KEY].fields["leases"].string_value
+    del chain.metadata.filter_metadata[_KEY]
+    if not chain.metadata.ByteSize():
+        chain.ClearField("metadata")
+    return json.decode(noted, type=Leases)
+
+
+def are_renewed(held: Mapping[str, int], renewed: Mapping[str, int | None]) -> bool:
+    """Returns True if none of the leases has ended. The most specific name in `renewed` decides."""
+    for name, generation in held.items():
+        parts = name.split("/", _PARTS_MAX)
+        patterns = ("/".join((*parts[:count], ANY)) for count in range(len(parts) - 1, 0, -1))
+        current = next((renewed[key] for key in (name, *patterns) if key in renewed), None)
+        if current is None or current > generation:
+            return False
+    return True

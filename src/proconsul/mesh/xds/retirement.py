@@ -1,0 +1,174 @@
+"""Updates a listener so that Envoy closes only the connections that the update forbids (ADR 49).
+
+Envoy closes the connections of a filter chain that an update lacks, and all connections if anything else in
+the listener changes. So a replaced chain is retired instead: it stays in the listener for as long as its
+leases are renewed, but gets no new connections. This module is pure. `listener_history` keeps the state.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Iterator, Sequence
+from typing import Annotated, NamedTuple
+
+from envoy.config.listener.v3.listener_components_pb2 import FilterChain
+from envoy.config.listener.v3.listener_pb2 import Listener
+from google.protobuf.field_mask_pb2 import FieldMask
+from msgspec import Meta, Struct, json
+from msgspec.structs import replace
+
+from proconsul.mesh.envoy.leases import are_renewed, has_leases, pop_leases
+from proconsul.mesh.envoy.resources import digest_of, encode
+from proconsul.mesh.xds.chain_matcher import chain_matcher
+
+RETIRED_MAX = 512
+RETIRED_BYTES_MAX = 1 << 20
+"""A listener may have this many retired chains of this total size, plus as much as its current chains."""
+DEFERRED_FIELDS = ("access_log", "connection_balance_config", "socket_options")
+"""These neither route nor protect calls. A running Envoy keeps them, since a change closes all connections."""
+_DIGEST_BYTES = 8
+_NO_CHAIN = "none"
+
+
+class ChainRecord(Struct, frozen=True, array_like=True):
+    """A filter chain that Envoy has. Times are Unix seconds."""
+
+    name: str
+    """It ends with a digest of the chain and its leases."""
+    body: bytes
+    """An encoded listener with only this chain. Protobuf merges messages that are concatenated."""
+    held: Annotated[bytes, Meta(max_length=1 << 17)]
+    """Its leases as JSON, which is decoded for one chain at a time."""
+    added_at: int
+    retired_at: int | None = None
+
+
+class ListenerRecord(Struct, frozen=True, array_like=True):
+    """A listener that Envoy has. It may come from the peer, so its protobuf messages are never parsed."""
+
+    digest: str
+    """It covers all fields except for the chains and `DEFERRED_FIELDS`."""
+    deferred: bytes
+    """An encoded listener with only `DEFERRED_FIELDS`."""
+    chains: Annotated[list[ChainRecord], Meta(max_length=1 << 16)]
+
+
+class ListenerUpdate(NamedTuple):
+    """The encoded listener to send, the record of it, and warnings for the operator."""
+
+    body: bytes
+    record: ListenerRecord
+    warnings: list[str]
+
+
+def next_listener(wanted: bytes, previous: ListenerRecord | None, now: int) -> ListenerUpdate:
+    """Returns a listener that treats new connections as the encoded `wanted` does.
+
+    `now` is the Unix time in seconds. Raises ValueError for a hand-written listener whose chains cannot be
+    selected by name.
+    """
+    listener = Listener.FromString(wanted)
+    if listener.HasField("filter_chain_matcher"):
+        raise ValueError("it has its own filter_chain_matcher")
+    chains, default = _pop_chains(listener)
+    current, renewed = _name_chains([*chains, *default], now)
+    deferred = _pop_deferred(listener)
+    record = ListenerRecord(_digest(listener), deferred, current)
+    warnings: list[str] = []
+    if previous is not None and previous.digest != record.digest:
+        warnings.append(
+            "its connections are closed, because Envoy cannot make this change in place"
+        )
+    elif previous is not None:
+        record = _carry_over(previous, record, renewed, now, warnings)
+    if len(record.chains) > len(chains):
+        matcher = chain_matcher(chains, default[0].name if default else _NO_CHAIN)
+        listener.filter_chain_matcher.CopyFrom(matcher)
+    parts = (encode(listener), record.deferred, *(chain.body for chain in record.chains))
+    return ListenerUpdate(b"".join(parts), record, warnings)
+
+
+def _pop_chains(listener: Listener) -> tuple[list[FilterChain], list[FilterChain]]:
+    """Also removes the default chain if it has leases, because Envoy can keep only ordinary chains."""
+    chains = list(listener.filter_chains)
+    listener.ClearField("filter_chains")
+    if not has_leases(default := listener.default_filter_chain):
+        return chains, []
+    listener.ClearField("default_filter_chain")
+    return chains, [default]
+
+
+def _name_chains(
+    chains: Iterable[FilterChain], now: int
+) -> tuple[list[ChainRecord], dict[str, int | None]]:
+    """Gives each chain its unique name. Returns their records, and the leases that they renew."""
+    records = []
+    renewed: dict[str, int | None] = {}
+    for chain in chains:
+        leases = pop_leases(chain)
+        renewed |= leases.renewed | leases.held
+        held = json.encode(leases.held)
+        chain.name += "#" + digest_of(encode(chain) + held, _DIGEST_BYTES)
+        body = encode(Listener(filter_chains=[chain]))
+        records.append(ChainRecord(chain.name, body, held, now))
+    return records, renewed
+
+
+def _pop_deferred(listener: Listener) -> bytes:
+    deferred = Listener()
+    FieldMask(paths=DEFERRED_FIELDS).MergeMessage(listener, deferred)
+    for field in DEFERRED_FIELDS:
+        listener.ClearField(field)
+    return encode(deferred)
+
+
+def _digest(listener: Listener) -> str:
+    settings = Listener()
+    settings.CopyFrom(listener)
+    settings.ClearField("default_filter_chain")
+    return digest_of(encode(settings), _DIGEST_BYTES)
+
+
+def _carry_over(
+    previous: ListenerRecord,
+    wanted: ListenerRecord,
+    renewed: dict[str, int | None],
+    now: int,
+    warnings: list[str],
+) -> ListenerRecord:
+    earlier = {chain.name: chain for chain in previous.chains}
+    current = [
+        replace(chain, added_at=earlier.pop(chain.name, chain).added_at) for chain in wanted.chains
+    ]
+    retired = [
+        replace(chain, retired_at=chain.retired_at or now)
+        for chain in earlier.values()
+        if are_renewed(json.decode(chain.held, type=dict[str, int]), renewed)
+    ]
+    kept = list(_within_limits(retired, current, now))
+    if len(kept) < len(retired):
+        warnings.append("it has changed so often that some earlier connections are closed")
+    if previous.deferred != wanted.deferred:
+        warnings.append(
+            "its connection balancing, listener log or socket options change when Envoy is restarted"
+        )
+    return replace(previous, chains=current + kept)
+
+
+def _within_limits(
+    retired: Sequence[ChainRecord], current: Sequence[ChainRecord], now: int
+) -> Iterator[ChainRecord]:
+    """Envoy does not report which chains have connections. Those are kept that most probably do.
+
+    That is a chain which was current for long, or until recently. A burst of changes thus mostly displaces
+    its own chains.
+    """
+
+    def likelihood(chain: ChainRecord) -> float:
+        retired_at = chain.retired_at or now
+        return max(retired_at - chain.added_at, 1) / max(now - retired_at, 1)
+
+    free_bytes = RETIRED_BYTES_MAX + sum(len(chain.body) for chain in current)
+    for chain in sorted(retired, key=likelihood, reverse=True)[: RETIRED_MAX + len(current)]:
+        if len(chain.body) <= free_bytes:
+            free_bytes -= len(chain.body)
+            yield chain
