@@ -8,6 +8,7 @@ import socket
 import subprocess
 import sys
 import threading
+import time
 from collections.abc import Callable, Iterator
 from contextlib import ExitStack, closing
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
@@ -100,6 +101,11 @@ class Mesh:
         assert main(["troubleshoot", "upstreams", admin]) == 0
         return main(["troubleshoot", "proxy", admin, f"-upstream-envoy-id={upstream}"])
 
+    def intention(self, command: str, *arguments: str) -> int:
+        return main(
+            ["intention", command, f"-http-addr=127.0.0.1:{self._ports['http']}", *arguments]
+        )
+
     def intend(self, source: str, destination: str, action: str) -> str:
         intention = {"SourceName": source, "DestinationName": destination, "Action": action}
         return str(self.api("POST", "/v1/connect/intentions", intention)["ID"])
@@ -158,6 +164,29 @@ def test_a_revoked_intention_cuts_the_connections_of_its_source_and_no_others(me
     assert of_web.sock.recv(1) == b""  # although it is idle
     assert status(ports[0]) == 0
     assert status_on(of_api) == 200
+
+
+def test_under_default_allow_a_denial_spares_all_connections_until_the_printed_command(
+    mesh: Mesh, capsys: pytest.CaptureFixture[str]
+) -> None:
+    mesh.start("db")
+    ports = [mesh.caller(name, "db") for name in ("web", "api")]
+    of_web, of_api = map(mesh.established, ports)
+    for entry in (
+        {"Kind": "service-resolver", "Name": "db", "Failover": {"*": {"Service": "spare"}}},
+        {"Kind": "mesh", "TLS": {"Incoming": {"TLSMinVersion": "TLSv1_3"}}},
+        {"Kind": "proxy-defaults", "Name": "global", "AccessLogs": {"Enabled": True}},
+    ):
+        mesh.api("PUT", "/v1/config", entry)
+    assert mesh.intention("create", "-deny", "web", "db") == 0
+    assert "proconsul intention disconnect web db" in capsys.readouterr().err
+    wait(lambda: status(ports[0]) == 0)
+    time.sleep(2)  # longer than Envoy drains
+    assert (status_on(of_web), status_on(of_api)) == (200, 200)
+    assert mesh.intention("disconnect", "web", "db") == 0
+    assert of_web.sock.recv(1) == b""
+    assert status(ports[1]) == 200
+    assert mesh.api("GET", "/v1/config/mesh/mesh")["TLS"]["Incoming"]["TLSMinVersion"] == "TLSv1_3"
 
 
 def test_a_later_denial_stops_another_spelling_of_its_source(mesh: Mesh) -> None:

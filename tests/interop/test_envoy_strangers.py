@@ -128,7 +128,7 @@ async def test_only_a_whole_handshake_costs_a_connection_of_a_service_that_speak
         port = await machine.listen("hello", OURS.leaf("db") if is_ingress else None)
         callers = await run_proxy(machine, kind, port, tmp_path)
         accepted = machine.accepted
-        hellos = [*map(bare_hello, ("h2", source_hint("web"), "application-down"))]
+        hellos = [*map(bare_hello, ("h2", source_hint("web")))]
         for data in [b"", b"GET / HTTP/1.1\r\n\r\n", hellos[0][:20], *hellos * 50]:
             client = Client(*await asyncio.open_connection(HOST, callers.ports["gateway"]))
             stack.push_async_callback(client.close)

@@ -124,13 +124,16 @@ def renew_connections(cluster: Cluster, protocol: str) -> None:
 
     Calls then leave a silent route, and follow the changes of the instances behind a gateway.
     """
-    if protocol in HTTP_PROTOCOLS:
-        _set_http_options(cluster, protocol, POOLED_S_MAX)
+    _set_http_options(cluster, protocol, POOLED_S_MAX)
 
 
 def _set_http_options(cluster: Cluster, protocol: str, age_s_max: float = 0.0) -> None:
+    """A TCP cluster gets requests only from retired HTTP filters (ADR 49), and keeps their version."""
     version = "http2_protocol_options" if protocol in HTTP2_PROTOCOLS else "http_protocol_options"
     options = http_protocol_options_pb2.HttpProtocolOptions(explicit_http_config={version: {}})
+    if protocol not in HTTP_PROTOCOLS:
+        options.use_downstream_protocol_config.http_protocol_options.SetInParent()
+        options.use_downstream_protocol_config.http2_protocol_options.SetInParent()
     if age_s_max:
         options.common_http_protocol_options.max_connection_duration.CopyFrom(duration(age_s_max))
     cluster.typed_extension_protocol_options[options.DESCRIPTOR.full_name].CopyFrom(pack(options))
@@ -171,6 +174,7 @@ def local_cluster(
     """
     cluster = new_cluster(name, connect_timeout_s, protocol)
     cluster.ClearField("outlier_detection")
+    _set_http_options(cluster, protocol)
     endpoints, has_name = assignment(name, (Priority((endpoint,)),))
     cluster.load_assignment.MergeFromString(endpoints.body)
     if has_name:
@@ -188,6 +192,7 @@ def socket_cluster(name: str, path: str, connect_timeout_s: float, protocol: str
     """Returns the cluster for the Unix socket of a sidecar's own application."""
     cluster = new_cluster(name, connect_timeout_s, protocol)
     cluster.ClearField("outlier_detection")
+    _set_http_options(cluster, protocol)
     cluster.ClearField("upstream_bind_config")  # its options are for TCP
     cluster.load_assignment.cluster_name = name
     cluster.load_assignment.endpoints.add().lb_endpoints.add().endpoint.address.pipe.path = path

@@ -127,7 +127,7 @@ def _upstream_filter(
     name: str, chain: CompiledDiscoveryChain, leases: Leases
 ) -> tuple[bytes, list[XdsResource]]:
     proxy, routes = upstream_filter(chain.service_name, chain, name)
-    filter_chain = FilterChain(filters=[proxy])
+    filter_chain = FilterChain(name=name, filters=[proxy])
     set_leases(filter_chain, leases | holding(name))
     return encode(filter_chain), [routes]
 

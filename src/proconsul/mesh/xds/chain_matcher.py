@@ -13,6 +13,7 @@ from typing import NamedTuple
 
 from envoy.config.core.v3.address_pb2 import CidrRange
 from envoy.config.listener.v3.listener_components_pb2 import FilterChain, FilterChainMatch
+from envoy.config.listener.v3.listener_pb2 import Listener
 from envoy.extensions.matching.common_inputs.network.v3 import network_inputs_pb2 as inputs
 from google.protobuf.message import Message
 from google.protobuf.wrappers_pb2 import StringValue
@@ -22,6 +23,7 @@ from xds.type.matcher.v3.matcher_pb2 import Matcher
 
 from proconsul.mesh.envoy.resources import pack
 
+_DEFAULT = "default"
 _Branches = dict[str, Matcher.OnMatch]
 
 
@@ -34,17 +36,21 @@ class _Property(NamedTuple):
     branch: Callable[[TypedExtensionConfig, _Branches, Matcher.OnMatch], Matcher]
 
 
-def chain_matcher(chains: Sequence[FilterChain], default: str) -> Matcher:
-    """Returns a matcher that selects the chains by their names, and otherwise the chain `default`.
+def select_by_name(listener: Listener, chains: Sequence[FilterChain], default: str = "") -> None:
+    """Gives the listener a matcher that selects only these chains, and otherwise the one named `default`.
 
-    If no chain has that name, Envoy uses the listener's default chain or closes the connection.
+    Without that name, other connections reach a copy of the listener's default chain, or are closed.
     Raises ValueError if a chain matches a property that only hand-written listeners use.
     """
     known = {step.field for step in _PROPERTIES}
     for chain in chains:
         if unknown := {field.name for field, _ in chain.filter_chain_match.ListFields()} - known:
             raise ValueError(f"a filter chain matches by {min(unknown)}")
-    return Matcher(on_no_match=_select(chains, _PROPERTIES, _action(default)))
+    if listener.HasField("default_filter_chain"):
+        listener.filter_chains.append(listener.default_filter_chain)
+        listener.filter_chains[-1].name = _DEFAULT
+    selection = _select(chains, _PROPERTIES, _action(default or _DEFAULT))
+    listener.filter_chain_matcher.on_no_match.CopyFrom(selection)
 
 
 def _select(

@@ -43,6 +43,8 @@ class ListenerHistory:
         self._offered: dict[str, _Ticket] = {}
         self._response: DeltaResponse | None = None
         """The response in flight, before it was rewritten."""
+        self._has_matcher = False
+        """True if that response selects filter chains by name, which an old Envoy may refuse."""
         self._refused: dict[str, str] = {}
         """The versions that are sent as they were built, by the name of their listener."""
         self._is_resumed = False
@@ -87,7 +89,7 @@ class ListenerHistory:
         New intentions matter more than open connections.
         """
         match response.resources:
-            case [resource] if resource.fallback is None and resource.name in self._offered:
+            case [resource] if resource.fallback is None and self._has_matcher:
                 self._refused[resource.name] = resource.version
                 return (resource.name,)
         return ()
@@ -104,19 +106,21 @@ class ListenerHistory:
         warnings: list[str] = []
         self._response = None
         self._offered = {}
+        self._has_matcher = False
         free_bytes = TICKETS_BYTES_MAX - sum(len(row.compressed) for row in self._accepted.values())
         for resource in response.resources:
             try:
-                body, record, own = next_listener(resource.body, self._previous(resource), now)
+                update = next_listener(resource.body, self._previous(resource), now)
             except ValueError as error:
                 warnings.append(f"{resource.name}: a change closes its connections, as {error}")
                 resources.append(resource)
                 continue
-            ticket = self._offered[resource.name] = _seal(record)
+            ticket = self._offered[resource.name] = _seal(update.record)
+            self._has_matcher |= update.has_matcher
             free_bytes -= len(ticket.compressed)
             suffix = f".{ticket.record_bytes}.{ticket.compressed}" if free_bytes >= 0 else ""
-            resources.append(replace(resource, body=body, version=resource.version + suffix))
-            warnings += (f"{resource.name}: {warning}" for warning in own)
+            resources.append(replace(resource, body=update.body, version=resource.version + suffix))
+            warnings += (f"{resource.name}: {warning}" for warning in update.warnings)
         self._response = response
         return structs.replace(response, resources=tuple(resources)), warnings
 

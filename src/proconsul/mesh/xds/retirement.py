@@ -18,15 +18,14 @@ from msgspec.structs import replace
 
 from proconsul.mesh.envoy.leases import are_renewed, has_leases, pop_leases
 from proconsul.mesh.envoy.resources import digest_of, encode
-from proconsul.mesh.xds.chain_matcher import chain_matcher
+from proconsul.mesh.xds.chain_matcher import select_by_name
 
 RETIRED_MAX = 512
 RETIRED_BYTES_MAX = 1 << 20
 """A listener may have this many retired chains of this total size, plus as much as its current chains."""
 DEFERRED_FIELDS = ("access_log", "connection_balance_config", "socket_options")
-"""These neither route nor protect calls. A running Envoy keeps them, since a change closes all connections."""
+"""These neither route nor protect calls. A running Envoy keeps them, as a change closes all connections."""
 _DIGEST_BYTES = 8
-_NO_CHAIN = "none"
 
 
 class ChainRecord(Struct, frozen=True, array_like=True):
@@ -58,6 +57,7 @@ class ListenerUpdate(NamedTuple):
     body: bytes
     record: ListenerRecord
     warnings: list[str]
+    has_matcher: bool
 
 
 def next_listener(wanted: bytes, previous: ListenerRecord | None, now: int) -> ListenerUpdate:
@@ -80,11 +80,10 @@ def next_listener(wanted: bytes, previous: ListenerRecord | None, now: int) -> L
         )
     elif previous is not None:
         record = _carry_over(previous, record, renewed, now, warnings)
-    if len(record.chains) > len(chains):
-        matcher = chain_matcher(chains, default[0].name if default else _NO_CHAIN)
-        listener.filter_chain_matcher.CopyFrom(matcher)
+    if has_matcher := len(record.chains) > len(chains):
+        select_by_name(listener, chains, default[0].name if default else "")
     parts = (encode(listener), record.deferred, *(chain.body for chain in record.chains))
-    return ListenerUpdate(b"".join(parts), record, warnings)
+    return ListenerUpdate(b"".join(parts), record, warnings, has_matcher)
 
 
 def _pop_chains(listener: Listener) -> tuple[list[FilterChain], list[FilterChain]]:

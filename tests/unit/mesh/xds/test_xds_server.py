@@ -26,7 +26,7 @@ from tests.support.control_plane import ControlPlane
 from tests.support.event_loops import on_both_loops
 
 RESOURCES = ResourceSet.of(
-    [XdsResource(CLUSTER, "a", "1", b"cluster"), XdsResource(LISTENER, "here", "1", b"listener")]
+    [XdsResource(CLUSTER, "a", "1", b"cluster"), XdsResource(LISTENER, "here", "1", b"")]
 )
 
 

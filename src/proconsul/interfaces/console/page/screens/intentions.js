@@ -107,6 +107,10 @@ function sourceLink({ SourceName, SourcePeer }) {
   return html`${SourceName === "*" ? "All services" : SourceName} of ${peer}`;
 }
 
+const SPARED =
+  "Open connections stay if Envoy cannot tell them from allowed ones. " +
+  "The command proconsul intention disconnect closes them.";
+
 /** @param {string} name */
 function serviceLink(name) {
   return name === "*" ? "All services" : anchor(link("services", { service: name }), name);
@@ -114,7 +118,7 @@ function serviceLink(name) {
 
 /** @param {Intention} intention */
 function remove({ ID, SourceName, DestinationName }) {
-  const consequence = "The next matching intention decides then, or the default policy.";
+  const consequence = `The next matching intention decides then, or the default policy. ${SPARED}`;
   confirmDeletion(`the intention ${SourceName} → ${DestinationName}`, consequence, WRITE, () =>
     send("DELETE", path`connect/intentions/${ID}`),
   );
@@ -147,6 +151,7 @@ export function editIntention(intention) {
         )}
       </div>
       ${!action && codeField("Permissions, as JSON", "Permissions", permissions, 8)}
+      ${action !== "allow" && html`<p>${SPARED}</p>`}
       ${textField("Description", "Description", intention.Description)}`,
     async submit(fields) {
       // The JWT belongs to the service-intentions entry, which keeps it.

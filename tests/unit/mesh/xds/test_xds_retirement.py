@@ -1,0 +1,268 @@
+"""Which open connections a change of a listener closes (ADR 49)."""
+
+from __future__ import annotations
+
+import random
+import zlib
+from base64 import b64encode
+from typing import Any
+
+import pytest
+from envoy.config.listener.v3.listener_pb2 import Listener
+from google.protobuf.wrappers_pb2 import StringValue
+
+from proconsul.domain.mesh.config_entries.intention_permissions import (
+    IntentionHTTPPermission,
+    IntentionPermission,
+)
+from proconsul.domain.mesh.intentions.disconnects import (
+    KEPT_MAX,
+    Disconnect,
+    disconnects_of,
+    with_disconnect,
+)
+from proconsul.domain.mesh.intentions.types import Intention, completed, deciding, rank
+from proconsul.mesh.envoy.assembly import Assembly
+from proconsul.mesh.envoy.endpoints import ClusterEndpoint
+from proconsul.mesh.envoy.listeners import Bind
+from proconsul.mesh.envoy.names import source_hint
+from proconsul.mesh.envoy.rbac import ServiceAccess, access_of
+from proconsul.mesh.envoy.resources import LISTENER, ResourceSet, XdsResource
+from proconsul.mesh.envoy.sidecar import SidecarSnapshot, sidecar_resources
+from proconsul.mesh.envoy.tls import Leaf, Trust
+from proconsul.mesh.xds import listener_history, retirement
+from proconsul.mesh.xds.listener_history import ListenerHistory
+from proconsul.mesh.xds.subscriptions import DeltaRequest, Subscriptions
+from tests.support.simulation.envoy_rules import select_chain
+
+CALLERS = ("web", "Web", "api", "a/b", "unnamed")
+ONE_PATH = [IntentionPermission("allow", IntentionHTTPPermission(path_prefix="/a"))]
+RULES: list[dict[str, Any]] = [{"action": "allow"}, {"action": "deny"}, {"permissions": ONE_PATH}]
+
+
+class Proxy:
+    """An Envoy with one listener, and the stream of its agent. A connection is its encoded filter chain."""
+
+    def __init__(self) -> None:
+        self.listener = Listener()
+        self.versions: dict[str, str] = {}
+        self.warnings: list[str] = []
+        self.refuses = lambda _listener: False
+        self.now = 1000
+        self.reconnect()
+
+    def reconnect(self) -> None:
+        self._history = ListenerHistory()
+        self._subscriptions = Subscriptions()
+        self._request(initial_versions=self.versions)
+
+    def _request(self, **fields: Any) -> None:
+        self._subscriptions.handle(self._history.receive(DeltaRequest(LISTENER, **fields)))
+
+    def update(self, resources: ResourceSet) -> None:
+        self._subscriptions.update(resources)
+        while responses := self._subscriptions.poll(0):
+            response, warnings = self._history.rewrite(responses[0], self.now)
+            self.warnings += warnings
+            (resource,) = response.resources
+            listener = Listener.FromString(resource.body)
+            if is_accepted := not self.refuses(listener):
+                self.listener = listener
+                self.versions = {resource.name: resource.version}
+            self._request(nonce=response.nonce, error=None if is_accepted else "refused")
+
+    def connect(self, caller: str = "") -> bytes:
+        matcher = self.listener.filter_chain_matcher.SerializeToString()
+        reachable = [
+            chain
+            for chain in self.listener.filter_chains
+            if not matcher or StringValue(value=chain.name).SerializeToString() in matcher
+        ]
+        chain = select_chain(Listener(filter_chains=reachable), "tls", "", (source_hint(caller),))
+        return bytes(chain.SerializeToString())
+
+    def is_open(self, connection: bytes) -> bool:
+        return any(chain.SerializeToString() == connection for chain in self.listener.filter_chains)
+
+
+def sidecar(access: ServiceAccess, protocol: str = "tcp", **fields: Any) -> ResourceSet:
+    identity = Trust("t.consul", ""), Leaf("db", "", "")
+    addresses = Bind("public", "10.0.0.1", 21000), ClusterEndpoint("127.0.0.1", 80)
+    snapshot = SidecarSnapshot(*identity, *addresses, protocol, access, **fields)
+    return sidecar_resources(snapshot, Assembly())
+
+
+def allowing(*names: str, **fields: Any) -> ResourceSet:
+    return sidecar(ServiceAccess(dict.fromkeys(names, True), others=False), **fields)
+
+
+def allowed_callers(intentions: list[Intention], protocol: str, default_allows: bool) -> set[str]:
+    def is_allowed(intention: Intention | None) -> bool:
+        if intention is None:
+            return default_allows
+        return protocol != "tcp" if intention.permissions else intention.action == "allow"
+
+    return {name for name in CALLERS if is_allowed(deciding(intentions, "default", name))}
+
+
+@pytest.mark.parametrize("seed", range(12))
+def test_a_connection_ends_exactly_when_all_callers_of_its_chain_are_forbidden(seed: int) -> None:
+    rng, proxy = random.Random(seed), Proxy()
+    default_allows = seed % 3 == 0
+    rows: dict[str, Intention] = {}
+    meta: dict[str, str] = {}
+    connections: set[tuple[str, bytes]] = set()
+    for _ in range(60):
+        source, disconnected = rng.choice((*CALLERS[:-1], "*")), ""
+        match rng.choice(("write", "write", "write", "delete", "disconnect", "restart", "restore")):
+            case "write":
+                row = Intention(source_name=source, destination_name="db", **rng.choice(RULES))
+                rows[source.lower()] = completed(row)
+            case "delete":
+                rows.pop(source.lower(), None)
+            case "disconnect":
+                disconnected = source.lower()
+                meta = with_disconnect(meta, Disconnect(proxy.now, "", source, "db"))
+            case "restart":
+                proxy.reconnect()
+            case "restore":
+                meta = {}
+        intentions, protocol = sorted(rows.values(), key=rank), rng.choice(("tcp", "http", "grpc"))
+        settings = {
+            "disconnects": disconnects_of(meta, "db"),
+            "config": {"max_inbound_connections": rng.choice((0, 0, 0, 9))},
+            "is_application_down": rng.random() < 0.2,
+        }
+        proxy.now += 1
+        access = access_of(intentions, default_allows=default_allows)
+        proxy.update(sidecar(access, protocol, **settings))
+        allowed = allowed_callers(intentions, protocol, default_allows)
+        for caller, chain in connections:
+            if source_hint(caller).encode() in chain:
+                stays = caller in allowed and disconnected not in ("*", caller.lower())
+            else:
+                stays = bool(allowed) and not disconnected
+            assert proxy.is_open(chain) == stays, (caller, intentions, protocol, disconnected)
+        connections = {row for row in connections if proxy.is_open(row[1])}
+        connections |= {(caller, proxy.connect(caller)) for caller in allowed}
+    assert not proxy.warnings
+
+
+def test_new_connections_reach_the_chains_of_a_proxy_that_has_just_started() -> None:
+    old, new = Proxy(), Proxy()
+    old.update(allowing("web", "api"))
+    for proxy in (old, new):
+        proxy.update(allowing("web", "cron", protocol="http"))
+    assert len(old.listener.filter_chains) > len(new.listener.filter_chains)
+    assert all(old.connect(name) == new.connect(name) for name in ("web", "api", "cron", ""))
+
+
+def test_a_disconnect_concerns_only_its_destination_and_its_cluster() -> None:
+    proxy = Proxy()
+    proxy.update(allowing("web"))
+    connection = proxy.connect("web")
+    meta = with_disconnect({"team": "a"}, Disconnect(5, "", "web", "other"))
+    meta = with_disconnect(meta, Disconnect(5, "acme", "*", "*"))
+    proxy.update(allowing("web", disconnects=disconnects_of(meta, "db")))
+    assert proxy.is_open(connection)
+    meta = with_disconnect(meta, Disconnect(1, "", "*", "*"))
+    proxy.update(allowing("web", disconnects=disconnects_of(meta, "db")))
+    assert not proxy.is_open(connection)
+
+
+def test_disconnects_are_bounded_and_leave_other_metadata_alone() -> None:
+    meta = {"team": "a", "proconsul-disconnect-7": "malformed"}
+    assert not disconnects_of(meta, "db")
+    for _ in range(100):
+        meta = with_disconnect(meta, Disconnect(1, "", "web", "db"))
+    assert meta["team"] == "a"
+    assert [row.generation for row in disconnects_of(meta, "db")] == [*range(108 - KEPT_MAX, 108)]
+
+
+def test_a_burst_of_changes_displaces_its_own_chains(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(retirement, "RETIRED_MAX", 4)
+    proxy = Proxy()
+    proxy.update(allowing("web"))
+    oldest = proxy.connect()
+    proxy.now += 86400
+    for number in range(30):
+        newest = proxy.connect()
+        proxy.now += 1
+        proxy.update(allowing("web", f"job-{number}"))
+        assert proxy.is_open(oldest)
+        assert proxy.is_open(newest)
+    assert len(proxy.listener.filter_chains) == 3 + 4 + 3
+    assert "some earlier connections are closed" in proxy.warnings[0]
+
+
+def test_a_refused_chain_is_not_retired_since_it_would_spoil_all_later_updates() -> None:
+    proxy = Proxy()
+    proxy.refuses = lambda listener: b"connection_limit" in listener.SerializeToString()
+    proxy.update(allowing("web", "api"))
+    of_web, of_api = proxy.connect("web"), proxy.connect("api")
+    proxy.update(allowing("web", "api", config={"max_inbound_connections": 1}))
+    proxy.update(allowing("web", protocol="http"))
+    assert proxy.is_open(of_web)
+    assert not proxy.is_open(of_api)
+
+
+def test_an_envoy_that_refuses_retired_chains_still_gets_new_intentions() -> None:
+    proxy = Proxy()
+    proxy.refuses = lambda listener: listener.HasField("filter_chain_matcher")
+    proxy.update(allowing("web", "api"))
+    proxy.update(allowing("web"))
+    assert b"/svc/api" not in proxy.listener.SerializeToString()
+
+
+def test_settings_that_would_close_all_connections_wait_for_a_restart_of_envoy() -> None:
+    running, restarted = Proxy(), Proxy()
+    running.update(allowing("web"))
+    before = running.listener
+    for proxy in (running, restarted):
+        proxy.update(allowing("web", config={"balance_inbound_connections": "exact_balance"}))
+    assert running.listener == before
+    assert "when Envoy is restarted" in running.warnings[0]
+    assert restarted.listener.HasField("connection_balance_config")
+
+
+@pytest.mark.parametrize(
+    "ticket",
+    [
+        "",
+        ".9.!",
+        ".9.\u00e9",
+        ".999999999.AAAA",
+        f".99.{b64encode(zlib.compress(bytes(1 << 20))).decode()}",
+    ],
+    ids=["earlier release", "not base64", "not ASCII", "too large", "understated size"],
+)
+def test_without_a_valid_ticket_the_listener_is_that_of_a_new_proxy(ticket: str) -> None:
+    proxy, new = Proxy(), Proxy()
+    new.update(allowing("web"))
+    proxy.versions = dict.fromkeys(new.versions, f"0123{ticket}")
+    proxy.reconnect()
+    proxy.update(allowing("web"))
+    assert proxy.listener == new.listener
+
+
+def test_a_ticket_that_would_not_fit_into_a_request_stays_in_the_agent(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    monkeypatch.setattr(listener_history, "TICKETS_BYTES_MAX", 100)
+    proxy = Proxy()
+    proxy.update(allowing("web"))
+    connection = proxy.connect("web")
+    proxy.update(allowing("web", protocol="http"))
+    assert proxy.is_open(connection)
+    assert all(len(version) < 100 for version in proxy.versions.values())
+
+
+def test_a_hand_written_match_that_cannot_be_translated_is_sent_as_it_is() -> None:
+    proxy = Proxy()
+    for port in (1, 2):
+        listener = Listener(
+            name="own", filter_chains=[{"filter_chain_match": {"source_ports": [port]}}]
+        )
+        proxy.update(ResourceSet.of([XdsResource.of("own", listener)]))
+    assert proxy.listener == listener
+    assert "source_ports" in proxy.warnings[0]
