@@ -8,13 +8,16 @@ from __future__ import annotations
 from collections.abc import Callable, Coroutine
 from typing import Any
 
+from msgspec.structs import replace
+
 from proconsul.agent.call_limit import CallLimit
 from proconsul.agent.certificates import Use, agent_certificate, mesh_certificates
 from proconsul.app.server import Server
 from proconsul.config.reload import with_reloaded
 from proconsul.domain.acl.authorizer import Authorizer
 from proconsul.domain.catalog.types import SERF_CHECK_ID
-from proconsul.federation.status.status_report import FederationStatus
+from proconsul.enrolment.failover import undecided
+from proconsul.federation.status.status_report import FederationStatus, NamesakeRow
 from proconsul.gossip.pool import PoolEvent
 from proconsul.reads.views.health import HealthViews
 from proconsul.rpc.dependencies import Dependencies
@@ -125,4 +128,9 @@ class ServerCore:
         others = [row.datacenter for row in report.datacenters if row.has_peers and not row.local]
         fetch = self.server.peering_reporter.report_of
         remote = await gather_in_order(*(fetch(name, token, authorizer) for name in others))
-        return report.with_peering(peering, *remote)
+        namesakes = tuple(
+            NamesakeRow(name, tuple(sorted(datacenters)), fails_over)
+            for name, datacenters, fails_over in undecided(self.server.context)
+            if authorizer.service_read(name)
+        )
+        return replace(report, namesakes=namesakes).with_peering(peering, *remote)

@@ -82,6 +82,8 @@ class Capability(Flag):
 
     RESTARTS = 1 << 27
     """Waits for an agent that has stopped while its proxies run (ADR 52)."""
+    FAILOVER_LISTS = 1 << 28
+    """Stores `Datacenters` and `Separate` of `service-failover` entries (ADR 53)."""
 
     @property
     def names(self) -> list[str]:

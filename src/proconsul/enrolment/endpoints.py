@@ -15,7 +15,7 @@ from proconsul.domain.enrolment.machines import Enrolment, Site, SiteRequest
 from proconsul.domain.errors import DomainError, EnrolmentRefusedError
 from proconsul.domain.mesh.ca.types import CASignRequest
 from proconsul.domain.options import DCSpecificRequest
-from proconsul.enrolment import grants, invitations, provisioning, roles, tokens
+from proconsul.enrolment import failover, grants, invitations, provisioning, roles, tokens
 from proconsul.enrolment.sites import Sites
 from proconsul.enrolment.token_recovery.claims import TokenClaims
 from proconsul.rpc import methods
@@ -189,9 +189,10 @@ def enrolment(
     claims = TokenClaims(context, lock)
     routines = {
         "invitation-reaping": partial(invitations.reap_forever, context),
+        "local-namesakes": partial(failover.keep_local_namesakes, context),
         "machine-tokens": partial(tokens.reconcile_forever, context),
     }
-    of_primary = {"service-failover": partial(grants.keep_failover, context)}
+    of_primary = {"service-failover": partial(failover.keep_entries, context, lock)}
     return Subsystem(
         [
             Endpoint(

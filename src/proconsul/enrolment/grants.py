@@ -1,17 +1,13 @@
-"""Grants service names to machines, and lets calls find these services in every datacenter (ADR 41)."""
+"""Grants service names to machines, and withdraws them (ADR 41)."""
 
 from __future__ import annotations
 
-import asyncio
 import logging
 from collections.abc import Collection
-
-from msgspec.structs import replace
 
 from proconsul.compat.capabilities import Capability
 from proconsul.domain.enrolment.agent_ca import UnmanagedError
 from proconsul.domain.enrolment.grants import (
-    MANAGED_BY,
     GrantRequest,
     check_names,
     service_of,
@@ -20,16 +16,7 @@ from proconsul.domain.enrolment.invitations import Invitation
 from proconsul.domain.enrolment.machines import Machine
 from proconsul.domain.errors import DomainError, GrantRefusedError
 from proconsul.domain.federation.membership import ListedMachine, Revocation, Revoked
-from proconsul.domain.log.messages import MessageType
-from proconsul.domain.mesh.config_entries.kinds import DELETE, UPSERT_CAS, WILDCARD
-from proconsul.domain.mesh.config_entries.messages import ConfigEntryRequest
-from proconsul.domain.mesh.config_entries.service_failover import (
-    NEAREST,
-    SERVICE_FAILOVER,
-    ServiceFailoverConfigEntry,
-)
 from proconsul.enrolment import tokens
-from proconsul.rpc.blocking import next_change
 from proconsul.rpc.table import Call
 from proconsul.server.context import ServerContext
 
@@ -42,12 +29,6 @@ def check_servers(context: ServerContext) -> None:
         raise GrantRefusedError(str(UnmanagedError(context.datacenter)))
     if problem := context.replicas.refusal_anywhere(Capability.GRANTS, "does not know grants"):
         raise GrantRefusedError(problem)
-
-
-def _failover_entry(name: str) -> ServiceFailoverConfigEntry:
-    return ServiceFailoverConfigEntry(
-        SERVICE_FAILOVER, name, NEAREST, mesh_only=True, meta=MANAGED_BY
-    )
 
 
 async def change(context: ServerContext, request: GrantRequest, call: Call) -> list[str]:
@@ -106,38 +87,3 @@ async def _commit(
         "%s service names: datacenter=%s node=%s services=%s",
         "granted" if is_active else "withdrew", machine.datacenter, machine.node, ",".join(services),
     )  # fmt: skip
-
-
-async def keep_failover(context: ServerContext) -> None:
-    """Derives `service-failover` entries from the record, so that they also return after a restore."""
-    while True:
-        store = context.store
-        if request := _next_failover_change(context):
-            await context.apply(MessageType.CONFIG_ENTRY, request)
-        else:
-            entries = store.config_entries.all(SERVICE_FAILOVER)
-            await next_change((entries.watch, store.metadata.version().watch))
-            await asyncio.sleep(tokens.PAUSE_S)
-
-
-def _next_failover_change(context: ServerContext) -> ConfigEntryRequest | None:
-    """Each service with a machine's token gets an entry, unless an operator's entry covers it."""
-    record, ledger = context.membership.refresh(), context.membership.ledger
-    stored = {
-        row.name.lower(): row for row in context.store.config_entries.all(SERVICE_FAILOVER).value
-    }
-    wanted = {
-        name
-        for row in record.tokens.values()
-        if (name := service_of(row.kind))
-        and record.grant(row.enrolment_id, name).is_active
-        and ledger.is_valid(row)
-        and WILDCARD not in stored
-    }
-    for name in sorted(wanted ^ stored.keys()):
-        entry = _failover_entry(name)
-        if name in wanted:
-            return ConfigEntryRequest(UPSERT_CAS, context.datacenter, entry)
-        if replace(stored[name], create_index=0, modify_index=0) == entry and name != WILDCARD:
-            return ConfigEntryRequest(DELETE, context.datacenter, entry)
-    return None

@@ -12,6 +12,8 @@ from proconsul.domain.enrolment.token_claims import TokenClaim
 from proconsul.pki.agent_proofs import AgentCertificate, claims_of
 from proconsul.pki.certificates import CertificateError, load_certificate, load_key, public_key_of
 
+WRONG_SIGNATURE = "the claim is not signed by the key of its certificate"
+
 
 def sign_claim(claim: TokenClaim, certificate: str, key: str) -> TokenClaim:
     """Adds the certificate, and a signature by its key. Both are PEM. Raises `CertificateError`."""
@@ -32,10 +34,12 @@ def verify_claim(claim: TokenClaim) -> AgentCertificate:
             bytes.fromhex(claim.signature), _signed_bytes(claim), ec.ECDSA(hashes.SHA256())
         )
     except (InvalidSignature, ValueError):
-        raise CertificateError("the claim is not signed by the key of its certificate") from None
+        raise CertificateError(WRONG_SIGNATURE) from None
     return claims_of(claim.certificate)
 
 
 def _signed_bytes(claim: TokenClaim) -> bytes:
     held = [(token.kind, token.secret, token.is_own) for token in claim.held]
-    return json.encode(("proconsul token claim 1", held, claim.retired))
+    # An older server drops the options, and so rejects the signature instead of ignoring them.
+    options = [claim.service] if claim.service and claim.service.has_options else []
+    return json.encode(("proconsul token claim 1", held, claim.retired, *options))

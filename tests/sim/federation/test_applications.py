@@ -46,7 +46,7 @@ def test_a_call_finds_its_service_wherever_it_runs_and_dns_stays_local(
     (web, api), s1 = deploy(federation), federation["s1"]
     assert s1.dig("api.service.consul") == "NXDOMAIN"
     assert not any(federation.token.encode() in data for data in files_of(api.machine).values())
-    near = AddedService(s1, "api")
+    near = AddedService(s1, "api", options="-shared")
     federation.until(lambda: web.calls(near, "api"), 30)
     near.remove()
     federation.until(lambda: web.calls(api, "api"), 30)

@@ -25,7 +25,7 @@ UNCONFIRMED = 2
 
 
 class Operator:
-    def __init__(self, ledger: Ledger, service: type[Service]) -> None:
+    def __init__(self, ledger: Ledger, service: Callable[..., Service]) -> None:
         self._service = service
         self._ledger, self._federation = ledger, ledger.federation
         self.routes = Routes(ledger)

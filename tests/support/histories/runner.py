@@ -6,6 +6,7 @@ import logging
 from collections.abc import Callable
 from contextlib import suppress
 from dataclasses import dataclass, field
+from functools import partial
 
 from tests.support.histories import invariants
 from tests.support.histories.generator import FAULTS, LATER_SEEDS, RELAY_SEEDS, History
@@ -78,7 +79,10 @@ class _Run:
     def __init__(self, federation: Federation, outcome: Outcome) -> None:
         self._federation, self._outcome, self._ledger = federation, outcome, Ledger(federation)
         self._operator = Operator(
-            self._ledger, AddedService if outcome.history.seed >= LATER_SEEDS else Service
+            self._ledger,
+            partial(AddedService, options="-shared")
+            if outcome.history.seed >= LATER_SEEDS
+            else Service,
         )
         self._steps = Steps(self._ledger, self._operator)
         self._has_faults, self._routes = False, self._operator.routes

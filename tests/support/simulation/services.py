@@ -60,11 +60,17 @@ class Service:
 class AddedService(Service):
     """One that `services add` manages. Its upstreams may also be plain names."""
 
+    def __init__(
+        self, machine: Machine, name: str, upstreams: Sequence[str] = (), options: str = ""
+    ) -> None:
+        self._options = options
+        super().__init__(machine, name, upstreams)
+
     def deploy(self) -> None:
         """Runs the command without a token, and has the name granted if a refusal asks for that."""
         machine = self.machine
         upstreams = "".join(f" -upstream {label}:{self._port(label)}" for label in self.upstreams)
-        command = f"services add {self.name} -port {self._port()}{upstreams}"
+        command = f"services add {self.name} -port {self._port()}{upstreams} {self._options}"
         result = machine.as_root(command)
         if remedy := re.search(r"`proconsul (machines grant [^`]*)`", result.output):
             machine.federation.server().run(remedy[1])

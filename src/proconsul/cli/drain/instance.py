@@ -24,7 +24,9 @@ class UnknownInstanceError(CommandError):
 
 def find_proxy(services: Mapping[str, Any], name: str) -> Any:
     """Returns the proxy in `/v1/agent/services` for an ID, or else for a name. Raises `CommandError`."""
-    proxies = [row for row in services.values() if row.get("Kind") and not _is_foreign(row, services)]
+    proxies = [
+        row for row in services.values() if row.get("Kind") and not _is_foreign(row, services)
+    ]
     found = [row for row in proxies if name in (row["ID"], _instance_id(row))]
     found = found or [row for row in proxies if name == _service_name(row)]
     if len(found) > 1:

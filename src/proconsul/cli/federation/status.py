@@ -10,12 +10,14 @@ from proconsul.cli.errors import error_prefix
 from proconsul.cli.federation.impact import FAULTS_MAX, affected
 from proconsul.cli.reports import decode_report, failing_part, topology_lines
 from proconsul.config.goflags import Parsed, bool_flag
+from proconsul.domain.enrolment import namesakes
 from proconsul.domain.federation.promotion import PrimaryStatus
 from proconsul.federation.status.reports import Probe
 from proconsul.federation.status.status_report import (
     DatacenterRow,
     FederationStatus,
     GatewayRow,
+    NamesakeRow,
     ReplicationRow,
 )
 from proconsul.peering.status.report import DEGRADED, PeeringReport, PeerProblem
@@ -88,6 +90,20 @@ def render(report: FederationStatus) -> Iterator[str]:
         yield from _details(row, elsewhere)
     if report.peering:
         yield from _peers(report.peering)
+    yield from map(_namesake, report.namesakes)
+
+
+def _namesake(row: NamesakeRow) -> str:
+    name = printable(row.service)
+    warning = namesakes.warning(namesakes.listing(row.datacenters), fails_over=row.fails_over)
+    add = f"proconsul services add {name}"
+    remedy = namesakes.remedy(f"`{add} -shared`", f"`{add} -separate`")
+    return (
+        f"\nWARNING: the service {name} {printable(warning)}\n"
+        f"  what to do: on one of its machines there, {remedy}.\n"
+        "    If it was registered by hand, add its datacenter to Datacenters or Separate of\n"
+        f"    `proconsul config read -kind service-failover -name {name}`, and write that entry"
+    )
 
 
 def _peers(report: PeeringReport) -> Iterator[str]:

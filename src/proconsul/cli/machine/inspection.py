@@ -13,7 +13,7 @@ from typing import Any
 
 from proconsul.agent.tokens import AgentTokenKind
 from proconsul.cli.client import ApiError, Query
-from proconsul.cli.machine import definition, service_tokens, sidecar
+from proconsul.cli.machine import definition, service_options, service_tokens, sidecar
 from proconsul.cli.machine.definition import LOOPBACK, Definition, Upstream
 from proconsul.cli.mesh.envoy.gateway_addresses import can_bind
 from proconsul.cli.reports import decode_report
@@ -21,6 +21,7 @@ from proconsul.cli.setup import host, sockets, texts, units
 from proconsul.cli.setup.installed import Installed
 from proconsul.config.tls import tls_config
 from proconsul.domain.catalog.types import PASSING, SIDECAR_SUFFIX
+from proconsul.domain.enrolment import namesakes
 from proconsul.domain.enrolment.machines import CLIENT, GATEWAY, GATEWAY_SERVICE, SERVER
 from proconsul.domain.federation.remedies import remedy_text
 from proconsul.domain.operator.scheduled_snapshots import parse_name
@@ -243,6 +244,10 @@ class Inspection:
             )
         else:
             yield Finding(subject, f"healthy at {address}", definition.exposure(service))
+        if warning := service_options.missing_choice(self._machine, service.name):
+            shared = self._machine.command(f"services add {service.arguments} -shared")
+            separate = self._machine.command(f"services add {service.arguments} -separate")
+            yield Finding(f"Name {service.name}", warning, namesakes.remedy(shared, separate))
         for upstream in service.upstreams:
             yield self._upstream(service, upstream)
 

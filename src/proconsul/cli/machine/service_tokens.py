@@ -16,22 +16,37 @@ from proconsul.cli.setup import host
 from proconsul.cli.setup.credentials import new_token, read_identity
 from proconsul.cli.setup.installed import Installed
 from proconsul.domain.enrolment.grants import service_kind
-from proconsul.domain.enrolment.token_claims import ClaimResult, HeldToken, TokenClaim
+from proconsul.domain.enrolment.token_claims import (
+    ClaimResult,
+    HeldToken,
+    ServiceSettings,
+    TokenClaim,
+)
 from proconsul.domain.federation.token_ledger import token_hash
-from proconsul.pki.token_claims import sign_claim
+from proconsul.pki.token_claims import WRONG_SIGNATURE, sign_claim
 
 
-def obtain(machine: Installed, service: str, known: list[str]) -> str:
-    """Returns a `known` secret that is or becomes valid, or else a new one. Raises `CommandError`."""
+def obtain(machine: Installed, settings: ServiceSettings, known: list[str]) -> str:
+    """Applies the settings, and returns a `known` secret that is or becomes valid, or else a new one.
+
+    Raises `CommandError`.
+    """
     secrets = list(filter(None, dict.fromkeys(known)))
-    if valid := next((secret for secret in secrets if works(machine, secret)), ""):
+    valid = next((secret for secret in secrets if works(machine, secret)), "")
+    if valid and not settings.has_options:
         return valid  # so that a service can change while the primary is down
+    service = settings.name
     kind = service_kind(service)
-    for secret in (*secrets, new_token()):
-        claim = TokenClaim(held=(HeldToken(kind, secret, is_own=True),))
+    reader = machine.token(AgentTokenKind.DNS)
+    for secret in (valid,) if valid else (*secrets, new_token()):
+        claim = TokenClaim(
+            held=(HeldToken(kind, secret, is_own=True),), service=settings, token=reader
+        )
         if (result := _send(machine, claim)).ungranted:
             _grant(machine, service)
             result = _send(machine, claim)
+        if result.objection:
+            raise CommandError(result.objection)
         if kind in result.accessors:
             return secret
     raise CommandError(f"The primary issues no token for {service}: first upgrade its servers")
@@ -75,5 +90,14 @@ def _send(machine: Installed, claim: TokenClaim) -> ClaimResult:
     with host.as_owner(machine.directory):
         certificate, key = read_identity(Path(machine.config.data_dir))
     body = msgspec.json.encode(sign_claim(claim, certificate, key))
-    response = machine.agent(AgentTokenKind.AGENT_MASTER).put("/v1/internal/machine-tokens", body)
+    try:
+        response = machine.agent(AgentTokenKind.AGENT_MASTER).put(
+            "/v1/internal/machine-tokens", body
+        )
+    except ApiError as error:
+        if claim.service and claim.service.has_options and WRONG_SIGNATURE in str(error):
+            raise CommandError(
+                "For -protocol, -shared and -separate, first upgrade this agent and all servers"
+            ) from None
+        raise
     return decode_report(json.loads(response), ClaimResult)

@@ -16,7 +16,7 @@ from proconsul.agent.tokens import AgentTokenKind
 from proconsul.cli.client import ApiError, Client
 from proconsul.cli.command import command, out
 from proconsul.cli.errors import CommandError, UsageError
-from proconsul.cli.machine import definition, service_tokens, sidecar
+from proconsul.cli.machine import definition, service_options, service_tokens, sidecar
 from proconsul.cli.machine.definition import LOOPBACK, Definition, Upstream
 from proconsul.cli.machine.support import DIR_FLAG, directory_of, machine_errors
 from proconsul.cli.mesh.envoy.bootstrap import find_envoy
@@ -33,6 +33,7 @@ from proconsul.config.goflags import (
 )
 from proconsul.domain.catalog.types import PASSING, SIDECAR_SUFFIX
 from proconsul.domain.enrolment.grants import name_problem
+from proconsul.domain.enrolment.token_claims import ServiceSettings
 from proconsul.runtime import atomic_file
 from proconsul.runtime.listeners import listeners
 
@@ -49,6 +50,7 @@ REPLICATION_S = 30.0
         "A service that it calls, as NAME, NAME.DATACENTER or NAME.PEER.peer, optionally with :PORT."
         " May be repeated.",
     ),
+    *service_options.FLAGS,
     bool_flag("dry-run", "Print the files, and change nothing."),
     duration_flag("wait", "How long to wait until the service works. 0 does not wait.", 60.0),
     DIR_FLAG,
@@ -62,6 +64,10 @@ def add(parsed: Parsed) -> None:
 
     $ proconsul services add -port 8080 -check /health api
     $ proconsul services add -port 3000 -upstream api -upstream db.dc2:5432 web
+
+    If another datacenter has the name, say whether it is the same service:
+
+    $ proconsul services add -port 5432 -separate db
 
     With -id, a new version runs beside the old one, with a sidecar of its own:
 
@@ -80,11 +86,14 @@ def add(parsed: Parsed) -> None:
             )
         with host.locked(machine.folder):
             service = _plan(machine, name, parsed)
+            settings = service_options.requested(machine, service, parsed)
             if parsed["dry-run"]:
                 for path, text in _preview(machine, service).items():
                     out(f"# {path}\n{text}")
                 return
-            _install(machine, service)
+            _install(machine, service, settings)
+        if settings.choice:
+            out(f"==> {service_options.summary(machine, settings)}")
         if not machine.has_units:
             out(f"==> Registered {service.id}. Run its sidecar, and keep it running:\n")
             out(f"    {shlex.join(sidecar.command(machine, service))}\n")
@@ -242,7 +251,7 @@ def _preview(machine: Installed, service: Definition) -> dict[Path, str]:
     return files
 
 
-def _install(machine: Installed, service: Definition) -> None:
+def _install(machine: Installed, service: Definition, settings: ServiceSettings) -> None:
     unit = sidecar.unit_of(service.id)
     if machine.has_units:
         find_envoy()
@@ -250,7 +259,7 @@ def _install(machine: Installed, service: Definition) -> None:
     earlier = host.read(token_path).strip()
     # The instances of a service share one token, so that a deployment needs no primary.
     known = [earlier, *(row.token for row in _instances(machine, service.name))]
-    token = service_tokens.obtain(machine, service.name, known)
+    token = service_tokens.obtain(machine, settings, known)
     if token != earlier:
         if machine.has_units:
             units.stop(unit)
@@ -258,6 +267,8 @@ def _install(machine: Installed, service: Definition) -> None:
     # Wait for replication, because the agent caches failed token lookups.
     if not _until(partial(service_tokens.works, machine, token), REPLICATION_S):
         raise ApiError(f"{machine.config.datacenter} has not copied the token from the primary")
+    if not _until(partial(service_options.are_in_force, machine, settings), REPLICATION_S):
+        raise ApiError(f"{machine.config.datacenter} has not copied the primary's config entries")
     _register(machine, replace(service, token=token))
     if machine.has_units:
         units.install(unit, texts.sidecar_drop_in(service.id))

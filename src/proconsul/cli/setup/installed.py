@@ -76,11 +76,13 @@ class Installed:
 
     def agent(self, kind: AgentTokenKind, timeout_s: float = TIMEOUT_S) -> Client:
         """Returns a client with one of the agent's own tokens. Raises like `client`."""
+        return self.client(self.token(kind), timeout_s)
+
+    def token(self, kind: AgentTokenKind) -> str:
+        """Returns one of the agent's own tokens, or ""."""
         with host.as_owner(self.directory):
             persisted = AgentTokens(Path(self.config.data_dir)).read()
-        return self.client(
-            persisted.get(kind) or getattr(self.config.acl.tokens, kind.value), timeout_s
-        )
+        return persisted.get(kind) or str(getattr(self.config.acl.tokens, kind.value))
 
     def client(self, token: str, timeout_s: float = TIMEOUT_S) -> Client:
         """Returns a client that gives the token to no other user's program. Raises `AgentAbsentError`."""

@@ -134,7 +134,7 @@ def _ranking(chain: chains.CompiledDiscoveryChain, resolver: chains.DiscoveryRes
     ranked = [targets[key] for key in failover.targets or ()]
     shown = [f"{target.datacenter} {target.round_trip_ms} ms" for target in ranked]
     shown += [f"{targets[key].datacenter} unreachable" for key in failover.unreachable or ()]
-    found = ", ".join(shown) or "no other one has responded yet"
+    found = ", ".join(shown) or "no other one has responded yet, or shares the service"
     return f" A service-failover entry orders the datacenters by round-trip time: {found}."
 
 

@@ -71,7 +71,7 @@ class CallRoute(NamedTuple):
 
 def dns_route(origin: DatacenterFacts, service: str) -> CallRoute:
     """Returns the route of a service's DNS name. It has no branches unless the name fails over."""
-    others = dns_failover(service, ChainEntries.of(origin.entry), origin.ranking)
+    others = dns_failover(service, ChainEntries.of(origin.entry), origin.ranking, origin.name)
     names = [origin.name, *(neighbor.datacenter for neighbor in others)]
     targets = [DiscoveryTarget(service=service, datacenter=name) for name in names]
     wanted, query = Wanted(service, origin.name), ServiceQuery(service=service)

@@ -9,6 +9,7 @@ from proconsul.domain.options import QueryMeta, QueryOptions, WriteRequest
 
 TOKENS_MAX = 256
 """How many tokens a machine may have in its life. Their rows stay in the record for ever."""
+PROTOCOLS = ("tcp", "http", "http2", "grpc")
 
 
 class HeldToken(GoStruct, frozen=True):
@@ -35,6 +36,20 @@ class MissingTokens(QueryMeta, frozen=True):
     kinds: tuple[str, ...] = ()
 
 
+class ServiceSettings(GoStruct, frozen=True):
+    """The options of `services add` that need a config entry. Empty ones change nothing."""
+
+    name: str = ""
+    id: str = ""
+    protocol: str = ""
+    choice: str = ""
+    """`shared` or `separate`."""
+
+    @property
+    def has_options(self) -> bool:
+        return bool(self.protocol or self.choice)
+
+
 class TokenClaim(WriteRequest, frozen=True):
     """Asks the primary to make secrets valid. It is signed with the key of `certificate`."""
 
@@ -44,6 +59,8 @@ class TokenClaim(WriteRequest, frozen=True):
     """The hashes of the secrets that the machine has replaced, in case the record has lost that."""
     certificate: str = ""
     signature: str = ""
+    service: ServiceSettings | None = None
+    """Set by `services add`. The primary then looks for the name in all catalogs, with `token`."""
 
 
 class ClaimResult(GoStruct, frozen=True):
@@ -56,6 +73,8 @@ class ClaimResult(GoStruct, frozen=True):
     """The kinds whose secret will not become valid."""
     ungranted: tuple[str, ...] = ()
     """The services whose name the machine may not use."""
+    objection: str | None = None
+    """Why the settings of the service are refused. No token was created then."""
 
 
 class LostTokens(WriteRequest, frozen=True):

@@ -15,12 +15,12 @@ from proconsul.domain.acl.types import RESERVED_PREFIX
 from proconsul.domain.catalog.validate import is_uuid
 from proconsul.domain.enrolment import token_claims as c
 from proconsul.domain.enrolment.agent_ca import UnmanagedError
-from proconsul.domain.enrolment.grants import SERVICES_MAX, service_of
+from proconsul.domain.enrolment.grants import SERVICES_MAX, service_kind, service_of
 from proconsul.domain.enrolment.machines import REPLICATION, TOKEN_KINDS, token_kinds
 from proconsul.domain.errors import AclDisabledError, DomainError, PermissionDeniedError
 from proconsul.domain.federation.membership import ListedMachine, ListedToken, Revocation, Revoked
 from proconsul.domain.federation.token_ledger import token_row
-from proconsul.enrolment import tokens
+from proconsul.enrolment import service_settings, tokens
 from proconsul.pki.token_claims import verify_claim
 from proconsul.rpc.table import Call
 from proconsul.runtime.workers import compute
@@ -88,6 +88,13 @@ class TokenClaims:
         """Creates the missing tokens of the machine that has signed the request."""
         self._check_ready()
         machine = await authenticate(self._context, request)
+        machine_name = f"{machine.datacenter}/{machine.node}"
+        settings = request.service
+        instances = []
+        if settings and self._is_entitled(machine, service_kind(settings.name)):
+            instances = await service_settings.find_instances(
+                self._context, settings.name, request.token
+            )
         async with self._lock:
             machine = self._context.membership.current.machines[
                 machine.id
@@ -97,9 +104,14 @@ class TokenClaims:
             rows = {
                 token.secret: row for token in held.values() if (row := self._row(machine, token))
             }
+            if settings and any(row.kind == service_kind(settings.name) for row in rows.values()):
+                try:
+                    await service_settings.apply(self._context, machine, settings, instances)
+                except service_settings.SettingsRefusedError as error:
+                    return c.ClaimResult(machine_name, {}, (), objection=str(error))
             await tokens.create_tokens(self._context, rows)
         return c.ClaimResult(
-            f"{machine.datacenter}/{machine.node}",
+            machine_name,
             {row.kind: row.accessor_id for row in rows.values()},
             tuple(kind for kind, token in held.items() if self._needs_replacement(machine, token)),
             tuple(

@@ -31,7 +31,7 @@ _FIRST = ("datacenter", "node", "address")
 _OPTIONAL = frozenset(
     {*Probe.__struct_fields__, "gateway_of", "remote_gateways", "via", "has_peers"}
 )
-_IF_USED = "relays", "spokes", "peering", "peer"
+_IF_USED = "relays", "spokes", "peering", "peer", "namesakes"
 
 
 class WarningRow(Probe, frozen=True):
@@ -111,6 +111,14 @@ class ReplicationRow(ReportRecord, frozen=True):
     """The leader's problems with all kinds of data; None if it runs Consul."""
 
 
+class NamesakeRow(ReportRecord, frozen=True):
+    """A service for which `datacenters` have not chosen between failover and separate services."""
+
+    service: str
+    datacenters: tuple[str, ...]
+    fails_over: bool
+
+
 class FederationStatus(Status, frozen=True, kw_only=True):
     datacenters: tuple[DatacenterRow, ...]
     datacenter: str
@@ -126,6 +134,8 @@ class FederationStatus(Status, frozen=True, kw_only=True):
     """The distinct remedies of all failures in the report."""
     peering: PeeringReport | None = None
     """The peers of all datacenters. None if no datacenter has or names any."""
+    namesakes: tuple[NamesakeRow, ...] = ()
+    """These are warnings, which do not make the report unhealthy."""
 
     def with_peering(self, *reports: PeeringReport) -> FederationStatus:
         """Returns the report with the peerings, whose warnings do not make it unhealthy."""

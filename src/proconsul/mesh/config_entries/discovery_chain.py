@@ -10,9 +10,11 @@ from msgspec.structs import replace
 from proconsul.acl.filtering import AclFilter
 from proconsul.domain.catalog.bounds import long_name
 from proconsul.domain.catalog.nearest import RANKING
+from proconsul.domain.enrolment.namesakes import LOCAL_NAMESAKES
 from proconsul.domain.errors import ConnectDisabledError
 from proconsul.domain.mesh.config_entries.resolve import Find
 from proconsul.domain.mesh.discovery_chain.compile import compile_chain
+from proconsul.domain.mesh.discovery_chain.nearest import without_failover
 from proconsul.domain.mesh.discovery_chain.types import (
     ChainEntries,
     CompileRequest,
@@ -51,7 +53,11 @@ class DiscoveryChain:
         def query(_acl: AclFilter) -> QueryResult[DiscoveryChainResponse]:
             require_for_entries(store, request.name, call.authorizer.service_read)
             index, response, watch = store.config_entries.read(partial(self._compiled, request))
-            watch = watch.merged(store.connect.config().watch, store.metadata.watch(RANKING))
+            watch = watch.merged(
+                store.connect.config().watch,
+                store.metadata.watch(RANKING),
+                store.metadata.watch(LOCAL_NAMESAKES),
+            )
             index = max(index, store.metadata.last_write(), store.connect.trust_domain_index)
             if self._partition(request):
                 addresses = store.virtual_ips_version([request.name])
@@ -67,6 +73,8 @@ class DiscoveryChain:
         entries = ChainEntries.of(find)
         if request.without_nearest:
             entries = replace(entries, failover=lambda _service: None)
+        elif local := self._context.store.metadata.get(LOCAL_NAMESAKES).value:
+            entries = without_failover(entries, local)
         config = self._context.store.connect.config().value
         if config is None:
             raise RequestError("no cluster ca config setup")

@@ -148,7 +148,7 @@ class HealthEndpoints:
             result = acl.result(index, c.IndexedCheckServiceNodes(nodes=rows), watch)
             is_ours = name == request.service_name and not request.peer_name
             if request.with_failover and is_ours and not any(row.is_passing for row in rows):
-                return _with_failover(store, name, result)
+                return _with_failover(store, self._context.datacenter, name, result)
             return result
 
         count_query(self._context, "consul.health.service.query", request)
@@ -169,7 +169,7 @@ def _is_healthy(filter_type: int, row: c.CheckServiceNode) -> bool:
 
 
 def _with_failover(
-    store: Store, service: str, local: QueryResult[c.IndexedCheckServiceNodes]
+    store: Store, here: str, service: str, local: QueryResult[c.IndexedCheckServiceNodes]
 ) -> QueryResult[c.IndexedCheckServiceNodes]:
     """Adds the datacenters to which DNS fails over. A blocking query also ends when these change."""
     index, _, watch = store.config_entries.get(SERVICE_FAILOVER, service)
@@ -177,5 +177,7 @@ def _with_failover(
     if fails_over(service, entries):
         ranking = store.metadata.get(RANKING)
         index, watch = max(index, ranking.index), watch.merged(ranking.watch)
-        response = replace(response, failover=dns_failover(service, entries, ranking.value or ()))
+        response = replace(
+            response, failover=dns_failover(service, entries, ranking.value or (), here)
+        )
     return QueryResult(max(index, local.index), response, watch.merged(local.watch))

@@ -81,12 +81,12 @@ def test_other_entries_win_over_the_default(entry: dict[str, Any], calls: str, d
     compiled = chain(DEFAULT, entry)
     order = failover_order(compiled.nodes[compiled.start_node].resolver)
     assert [compiled.targets[key].datacenter for key in order[1:]] == calls.split()
-    found = dns_failover("api", entries(DEFAULT, entry), RANKED)
+    found = dns_failover("api", entries(DEFAULT, entry), RANKED, "dc1")
     assert [neighbor.datacenter for neighbor in found] == dns.split()
 
 
 def test_servers_and_upstreams_in_another_datacenter_do_not_fail_over() -> None:
-    assert dns_failover("consul", entries(DEFAULT), RANKED) == []
+    assert dns_failover("consul", entries(DEFAULT), RANKED, "dc1") == []
     assert list(chain(DEFAULT, datacenter="far").targets) == ["api.default.far"]
 
 

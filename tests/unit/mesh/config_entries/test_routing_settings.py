@@ -130,7 +130,9 @@ def test_dns_follows_the_targets_of_the_same_service() -> None:
     ranking = [
         Neighbor(datacenter=name, round_trip_ms=1, reachable=True) for name in ("dc2", "dc3", "dc4")
     ]
-    assert dns_failover("api", ChainEntries.of(lambda kind, _: stored.get(kind)), ranking) == [
+    assert dns_failover(
+        "api", ChainEntries.of(lambda kind, _: stored.get(kind)), ranking, "dc1"
+    ) == [
         ranking[2],
         ranking[1],
     ]

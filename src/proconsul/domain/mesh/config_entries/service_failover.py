@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from collections.abc import Iterator
 from typing import Annotated
 
@@ -27,6 +28,13 @@ class ServiceFailoverConfigEntry(ConfigEntry, frozen=True, gc=False):
 
     mode: str = ""
     mesh_only: Annotated[Later[bool], Capability.GRANTS] = UNSET
+    datacenters: Annotated[Later[list[str]], Capability.FAILOVER_LISTS] = UNSET
+    separate: Annotated[Later[list[str]], Capability.FAILOVER_LISTS] = UNSET
+
+    def includes(self, datacenter: str) -> bool:
+        """Returns True if the lists let calls fail over to this datacenter."""
+        is_listed = not self.datacenters or datacenter in self.datacenters
+        return is_listed and datacenter not in (self.separate or ())
 
     @override
     def problems(self) -> Iterator[str]:
@@ -35,6 +43,9 @@ class ServiceFailoverConfigEntry(ConfigEntry, frozen=True, gc=False):
         yield from super().problems()
         if self.mode not in (NEAREST, NONE):
             yield f'Mode must be "{NEAREST}" or "{NONE}", and not {quote(self.mode[:64])}'
+        for name in (*(self.datacenters or ()), *(self.separate or ())):
+            if not re.fullmatch("[a-z0-9_-]+", name):
+                yield f"{quote(name[:64])} is not the name of a datacenter in lower case"
         if self.mode == NEAREST and go_lower(self.name) == CONSUL_SERVICE:
             yield 'the service "consul" cannot fail over, because agents find their own servers by it'
 

@@ -2,12 +2,18 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Container, Sequence
+
+from msgspec.structs import replace
 
 from proconsul.domain.catalog.nearest import Neighbor
 from proconsul.domain.catalog.types import CONSUL_SERVICE
 from proconsul.domain.mesh.config_entries.kinds import WILDCARD
-from proconsul.domain.mesh.config_entries.service_failover import NEAREST
+from proconsul.domain.mesh.config_entries.service_failover import (
+    NEAREST,
+    NONE,
+    ServiceFailoverConfigEntry,
+)
 from proconsul.domain.mesh.discovery_chain.graph import COST_MAX, NO_RESOLVER, Graph, Target
 from proconsul.domain.mesh.discovery_chain.types import ChainEntries, CompileRequest
 from proconsul.util.gocase import go_lower
@@ -19,8 +25,27 @@ def fails_over(service: str, entries: ChainEntries) -> bool:
     return entry is not None and entry.mode == NEAREST and go_lower(service) != CONSUL_SERVICE
 
 
+def without_failover(entries: ChainEntries, services: Container[str]) -> ChainEntries:
+    """Returns the entries with the mode `none` for these services, whose names are in lower case."""
+    exempt = ServiceFailoverConfigEntry(mode=NONE)
+    return replace(
+        entries,
+        failover=lambda name: exempt if go_lower(name) in services else entries.failover(name),
+    )
+
+
+def _candidates(
+    service: str, entries: ChainEntries, ranking: Sequence[Neighbor], here: str
+) -> list[Neighbor]:
+    """Returns the ranked datacenters in which the name is the same service as for callers `here`."""
+    entry = entries.failover(service) or entries.failover(WILDCARD)
+    if entry is None or here in (entry.separate or ()):
+        return []
+    return [neighbor for neighbor in ranking if entry.includes(neighbor.datacenter)]
+
+
 def dns_failover(
-    service: str, entries: ChainEntries, ranking: Sequence[Neighbor]
+    service: str, entries: ChainEntries, ranking: Sequence[Neighbor], here: str
 ) -> list[Neighbor]:
     """Returns the datacenters in which DNS looks for a service without healthy local instances, in order.
 
@@ -34,7 +59,7 @@ def dns_failover(
     failovers = resolver.failover or {}
     listed = failovers.get(resolver.default_subset, failovers.get(WILDCARD))
     if listed is None:
-        return list(reachable.values())
+        return _candidates(service, entries, list(reachable.values()), here)
     return [
         reachable.pop(target.datacenter)
         for target in listed.alternatives()
@@ -45,12 +70,14 @@ def dns_failover(
 def add_nearest(graph: Graph, request: CompileRequest, entries: ChainEntries) -> None:
     """Adds a target for each ranked datacenter to the local resolvers that have no failover of their own."""
     ranking = sorted(request.ranking, key=lambda neighbor: not neighbor.reachable)
-    del ranking[max(COST_MAX // graph.cost, 1) :]  # each datacenter may repeat all targets
+    count_max = max(COST_MAX // graph.cost, 1)  # each datacenter may repeat all targets
     for node in graph.nodes.values():
         home = node.target
         if home and home.datacenter == request.use_datacenter and _follows_ranking(home, entries):
             node.nearest = []
-            for neighbor in ranking:
+            for neighbor in _candidates(home.service, entries, ranking, home.datacenter)[
+                :count_max
+            ]:
                 target = Target(
                     home.service, home.subset, home.namespace, neighbor.datacenter, home.partition
                 )

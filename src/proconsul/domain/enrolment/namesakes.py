@@ -1,0 +1,107 @@
+"""Decides whether instances of one name in several datacenters are one service (ADR 53).
+
+The choices are stored in the `service-failover` entry that the primary manages for the name. A datacenter
+gets calls by failover only if that entry lists it, so a missed question merges nothing.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Set
+from dataclasses import dataclass
+
+from msgspec import UNSET
+
+from proconsul.domain.enrolment.grants import MANAGED_BY
+from proconsul.domain.mesh.config_entries.entry import WILDCARD, ConfigEntry
+from proconsul.domain.mesh.config_entries.service_failover import (
+    NEAREST,
+    NONE,
+    SERVICE_FAILOVER,
+    ServiceFailoverConfigEntry,
+)
+from proconsul.domain.system_metadata import Record
+
+SHARED = "shared"
+SEPARATE = "separate"
+UNDECIDED_KEY = "undecided"
+"""The key in the entry's metadata that names the datacenters without a choice."""
+NAMES_SHOWN = 6
+LOCAL_NAMESAKES = Record("local-namesakes", list[str])
+"""The services that have had an instance in this datacenter while it has made no choice. They do not fail
+over, also after that instance is deregistered."""
+
+
+@dataclass(frozen=True, slots=True)
+class Choices:
+    """The choices for one name. Its `holders` are the datacenters in which a machine has added it."""
+
+    shared: frozenset[str] | None
+    """None stands for all that are not separate, as in the entries of earlier builds."""
+    separate: frozenset[str] = frozenset()
+
+    @classmethod
+    def of(cls, entry: ConfigEntry | None) -> Choices | None:
+        """Returns None if there is no entry, or if an operator has written it."""
+        if not isinstance(entry, ServiceFailoverConfigEntry) or entry.name == WILDCARD:
+            return None
+        is_open = entry.mode == NEAREST and not entry.datacenters
+        shared = None if is_open else frozenset(entry.datacenters or ())
+        choices = cls(shared, frozenset(entry.separate or ()))
+        meta = {key: value for key, value in (entry.meta or {}).items() if key != UNDECIDED_KEY}
+        is_unedited = entry.mesh_only and (entry.mode == NEAREST or not shared)
+        return choices if is_unedited and meta == MANAGED_BY else None
+
+    def entry(self, name: str, holders: Set[str]) -> ServiceFailoverConfigEntry:
+        """Returns the entry that stores and enforces the choices."""
+        undecided = self.undecided(holders)
+        return ServiceFailoverConfigEntry(
+            SERVICE_FAILOVER,
+            name,
+            NONE if self.shared == frozenset() else NEAREST,
+            mesh_only=True,
+            datacenters=sorted(self.shared or ()) or UNSET,
+            separate=sorted(self.separate) or UNSET,
+            meta=MANAGED_BY | ({UNDECIDED_KEY: listing(undecided)} if undecided else {}),
+        )
+
+    def covers(self, datacenter: str) -> bool:
+        """Returns True if the datacenter needs no further choice."""
+        return datacenter in self.separate or datacenter in (self.shared or ())
+
+    def undecided(self, holders: Set[str]) -> set[str]:
+        """Returns the holders that have yet to choose."""
+        unlisted = {name for name in holders if not self.covers(name)}
+        return set() if self.shared is None and len(unlisted) < 2 else unlisted
+
+    def sharing(self, datacenter: str, holders: Set[str], by_hand: Set[str]) -> Choices:
+        """Adds a datacenter to the service, and also those that cannot choose as they have no holder."""
+        if datacenter in holders and datacenter in (self.shared or ()):
+            return self  # Repeating a command must not take in a namesake that has appeared since.
+        members = holders if self.shared is None else self.shared
+        separate = self.separate - {datacenter}
+        return Choices(frozenset({*members, *by_hand, datacenter}) - separate, separate)
+
+    def separating(self, datacenter: str) -> Choices:
+        """Takes a datacenter out of the service."""
+        shared = None if self.shared is None else self.shared - {datacenter}
+        return Choices(shared, self.separate | {datacenter})
+
+
+def listing(names: Collection[str]) -> str:
+    """Returns the first few names for a message."""
+    more = f" and {len(names) - NAMES_SHOWN} more" if len(names) > NAMES_SHOWN else ""
+    return ", ".join(sorted(names)[:NAMES_SHOWN]) + more
+
+
+def warning(datacenters: str, *, fails_over: bool) -> str:
+    """Describes a name for which these datacenters have made no choice."""
+    effect = "can reach another one's instances" if fails_over else "do not fail over"
+    return f"is in several datacenters, without a choice in {datacenters}, whose calls {effect}"
+
+
+def remedy(shared_command: str, separate_command: str) -> str:
+    """Returns the advice that settles a name."""
+    return (
+        f"run {shared_command} for one service with failover,"
+        f" or {separate_command} for separate services"
+    )

@@ -1,0 +1,175 @@
+"""Applies `-shared`, `-separate` and `-protocol` of `services add`, on the primary's leader (ADR 53).
+
+A machine's tokens cannot write config entries. With a granted name, it may choose for its own datacenter, and
+set the protocol of a service that has no other instance. It never changes an operator's entry.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Iterable, Set
+from typing import NamedTuple
+
+from msgspec.structs import replace
+
+from proconsul.domain.enrolment.grants import MANAGED_BY
+from proconsul.domain.enrolment.namesakes import SEPARATE, SHARED, Choices, listing
+from proconsul.domain.enrolment.token_claims import PROTOCOLS, ServiceSettings
+from proconsul.domain.errors import DomainError
+from proconsul.domain.federation.membership import ListedMachine
+from proconsul.domain.mesh.config_entries import kinds
+from proconsul.domain.mesh.config_entries.service_defaults import protocol_of
+from proconsul.domain.mesh.config_entries.service_failover import (
+    NEAREST,
+    ServiceFailoverConfigEntry,
+)
+from proconsul.domain.mesh.discovery_chain.types import ChainEntries
+from proconsul.domain.options import ServiceSpecificRequest
+from proconsul.enrolment import failover
+from proconsul.mesh.config_entries.intentions import commit_entry
+from proconsul.rpc import methods
+from proconsul.runtime.scope import run_concurrently
+from proconsul.server.context import ServerContext
+from proconsul.util.errors import ProconsulError
+
+LOOKUP_S = 4.0
+
+
+class SettingsRefusedError(DomainError):
+    """The message says what the operator has to do."""
+
+
+class MeshInstance(NamedTuple):
+    datacenter: str
+    node: str
+    id: str
+    """The ID of the application, and not of its sidecar."""
+
+
+async def find_instances(context: ServerContext, service: str, token: str) -> list[MeshInstance]:
+    """Reads the catalogs of all datacenters concurrently, and skips those that do not respond."""
+
+    async def read(datacenter: str) -> list[MeshInstance]:
+        request = ServiceSpecificRequest(
+            datacenter=datacenter, service_name=service, connect=True, token=token, allow_stale=True
+        )
+        try:
+            async with asyncio.timeout(LOOKUP_S):
+                rows = (await context.call(methods.HEALTH_SERVICE_NODES, request)).nodes or ()
+        except (ProconsulError, TimeoutError):
+            return []
+        return [
+            MeshInstance(
+                datacenter, row.node.node.lower(), row.service.proxy.destination_service_id
+            )
+            for row in rows
+        ]
+
+    names = {context.datacenter, *(row.datacenter for row in context.store.federation.all().value)}
+    return [row for rows in await run_concurrently("catalogs", map(read, names)) for row in rows]
+
+
+async def apply(
+    context: ServerContext,
+    machine: ListedMachine,
+    settings: ServiceSettings,
+    instances: list[MeshInstance],
+) -> None:
+    """Writes the entries, before the machine gets its token. Raises `SettingsRefusedError`."""
+    if settings.choice not in ("", SHARED, SEPARATE) or settings.protocol not in ("", *PROTOCOLS):
+        raise SettingsRefusedError("The primary does not know these options: upgrade its servers")
+    tokens = failover.service_tokens(context).get(settings.name, ())
+    holders = {row.datacenter for row in tokens}
+    by_hand = {row.datacenter for row in instances} - holders
+    own = MeshInstance(machine.datacenter, machine.node, settings.id)
+    others = {f"{row.datacenter}/{row.node}" for row in tokens if not row.is_of(machine)}
+    others |= {f"{row.datacenter}/{row.node}" for row in instances if row != own}
+    chosen = _failover_entry(context, settings, machine.datacenter, holders, by_hand)
+    entries: Iterable[kinds.ConfigEntry | None] = _defaults(context, settings, others), chosen
+    requests = [failover.upsert(context, entry) for entry in entries if entry]
+    for request in filter(None, requests):
+        if await commit_entry(context, request) is False:
+            raise SettingsRefusedError(f"An entry of {settings.name} has just changed: try again")
+
+
+def _failover_entry(
+    context: ServerContext,
+    settings: ServiceSettings,
+    here: str,
+    holders: Set[str],
+    by_hand: Set[str],
+) -> ServiceFailoverConfigEntry | None:
+    name = settings.name
+    entry = failover.stored_entry(context, name)
+    choices = Choices.of(entry)
+    operators = None if choices else entry or failover.stored_entry(context, kinds.WILDCARD)
+    if operators:
+        is_apart = operators.mode != NEAREST or here in (operators.separate or ())
+        if not (settings.choice or is_apart or here in (operators.datacenters or ())):
+            _refuse_namesake(name, here, holders, by_hand)
+        fits = {"": True, SEPARATE: is_apart, SHARED: not is_apart and operators.includes(here)}
+        if fits[settings.choice]:
+            return None
+        if entry or settings.choice == SHARED:
+            raise SettingsRefusedError(
+                f"-{settings.choice} contradicts the service-failover entry {operators.name!r}, which"
+                " an operator has written: change its Mode, Datacenters or Separate, or delete it"
+            )
+        shared = frozenset(operators.datacenters or ()) or None
+        choices = Choices(shared, frozenset(operators.separate or ()))
+    elif not (choices and holders):
+        choices = failover.first_choices(context, holders or {here})
+        if not (settings.choice or holders):
+            _refuse_namesake(name, here, holders, by_hand)
+    if settings.choice:
+        choices = _choose(context, choices, settings.choice, here, holders, by_hand)
+    elif not choices.covers(here):
+        _refuse_namesake(name, here, holders, by_hand)
+    return choices.entry(name, {*holders, here})
+
+
+def _choose(
+    context: ServerContext,
+    choices: Choices,
+    choice: str,
+    here: str,
+    holders: Set[str],
+    by_hand: Set[str],
+) -> Choices:
+    if problem := failover.older_server(context):
+        if choice == SHARED and choices == Choices(None):
+            return choices
+        raise SettingsRefusedError(problem)
+    return choices.sharing(here, holders, by_hand) if choice == SHARED else choices.separating(here)
+
+
+def _refuse_namesake(name: str, here: str, holders: Set[str], by_hand: Set[str]) -> None:
+    """A datacenter that has already added the name may repair it and add instances."""
+    if here not in holders and (others := {*holders, *by_hand} - {here}):
+        raise SettingsRefusedError(
+            f"There is already a service {name} in {listing(others)}. Repeat the command with one of:\n"
+            "  -shared    It is the same service, and calls fail over between the datacenters\n"
+            f"  -separate  It is another one, such as a second database. No call fails over from or to {here}"
+        )
+
+
+def _defaults(
+    context: ServerContext, settings: ServiceSettings, other_machines: Set[str]
+) -> kinds.ServiceConfigEntry | None:
+    name = settings.name
+    entries = ChainEntries.of(context.store.config_entries.find)
+    stored = entries.service(name)
+    present = protocol_of(stored, entries.proxy)
+    if settings.protocol in ("", present):
+        return None
+    managed = kinds.ServiceConfigEntry(kinds.SERVICE_DEFAULTS, name, present, meta=MANAGED_BY)
+    if stored and replace(stored, create_index=0, modify_index=0) != managed:
+        reason = "an operator has written its service-defaults"
+    elif other_machines:
+        reason = f"a change would also affect the instances on {listing(other_machines)}"
+    else:
+        return replace(managed, protocol=settings.protocol)
+    raise SettingsRefusedError(
+        f"The protocol of {name} is {present}, and {reason}. Leave -protocol out, or set Protocol ="
+        f' "{settings.protocol}" in the service-defaults of {name} with `proconsul config write`'
+    )
