@@ -258,7 +258,9 @@ def test_calls_are_logged(services: Services, settings: dict[str, str], line: st
 def test_a_log_that_envoy_refuses_does_not_hold_up_intentions(services: Services) -> None:
     services.log(Type="file", Path="/missing/access.log")
     eventually(lambda: any(services.db.admin.stats("lds.update_rejected").values()))
-    eventually(lambda: "access_log" not in services.db.admin.listener("public"))
+    eventually(
+        lambda: "access_log" not in str(services.db.admin.listener("public")["filter_chains"][0])
+    )
     eventually(services.reaches_db)
     services.allow("db", "other")
     eventually(lambda: "other" in str(services.db.admin.listener("public")))

@@ -26,6 +26,7 @@ RETIRED_BYTES_MAX = 1 << 20
 DEFERRED_FIELDS = ("access_log", "connection_balance_config", "socket_options")
 """These neither route nor protect calls. A running Envoy keeps them, as a change closes all connections."""
 _DIGEST_BYTES = 8
+_NEVER_RENEWED = {"": -1}
 
 
 class ChainRecord(Struct, frozen=True, array_like=True):
@@ -105,7 +106,9 @@ def _name_chains(
     for chain in chains:
         leases = pop_leases(chain)
         renewed |= leases.renewed | leases.held
-        held = json.encode(leases.held)
+        # A chain that responds and closes has nothing to spare.
+        is_brief = any(entry.name.endswith(".direct_response") for entry in chain.filters)
+        held = json.encode(_NEVER_RENEWED if is_brief else leases.held)
         chain.name += "#" + digest_of(encode(chain) + held, _DIGEST_BYTES)
         body = encode(Listener(filter_chains=[chain]))
         records.append(ChainRecord(chain.name, body, held, now))
