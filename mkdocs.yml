@@ -95,6 +95,7 @@ nav:
           - Join clients with a JWT: how-to/auto-config.md
       - Run the mesh:
           - Add a service: how-to/services.md
+          - Deploy and drain: how-to/deploying.md
           - Route calls: how-to/routing.md
           - Configure proxies: how-to/proxy-settings.md
           - Use the transparent proxy: how-to/transparent-proxy.md

@@ -121,6 +121,8 @@ CASES: list[tuple[Operation, dict[str, str]]] = [
      {"db": lacks("node", "me")}),
     (lambda a, t: a.require_service_write(t, service("db", id="d"), ["_service_maintenance:web1"]),
      {"db": lacks("node", "me")}),
+    (lambda a, t: a.require_service_write(t, service("db", id="d"), ["_stopping:web1"]),
+     {"db": lacks("node", "me")}),
     (lambda a, t: a.require_service_write(t, service("web", id="web1"), ["up", "new"]), {"web": ""}),
     (lambda a, t: run_check(a, t, a.authorize_service_update, "web1"),
      {"web": "", "db": "-", "reader": lacks("service", "web")}),

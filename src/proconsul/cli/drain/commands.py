@@ -63,7 +63,8 @@ def drain(parsed: Parsed) -> None:
     deadline = time.monotonic() + parsed["timeout"]
     envoy = _running_envoy(instance, address or USUAL_ADMIN)
     with error_prefix("Nothing was changed, since the other instances are unknown"):
-        is_needed = not parsed["force"] and instance.is_last()
+        is_unused = any(row["Status"] == CRITICAL for row in instance.checks().values())
+        is_needed = not (parsed["force"] or is_unused or instance.has_replacement())
     if is_needed:
         raise CommandError(
             f"{name} is the only healthy instance, so its calls would fail. Nothing was changed:"
@@ -99,6 +100,8 @@ def undrain(parsed: Parsed) -> None:
     """
     name = _name(parsed)
     if parsed["hook"]:
+        if parsed["admin-addr"]:
+            raise UsageError("A new Envoy does not drain: leave out -admin-addr")
         hooks.after_start(_connect(parsed), name, parsed["timeout"])
         return
     instance, address = _locate(parsed, name)

@@ -33,11 +33,11 @@ def before_stop(agent: Client, name: str, admin_address: str, timeout_s: float) 
     try:
         instance = Instance.find(agent, name)
         envoy.require_proxy(instance.proxy["ID"])
-        if instance.is_last():
-            out(f"==> {name} is the only healthy instance, so it takes calls until it stops")
+        if not instance.has_replacement():
+            out(f"==> No other instance is healthy, so {name} takes calls until it stops")
             waiting.wait_for_gap(envoy.load, min(deadline, time.monotonic() + GAP_S))
             return
-        announce_stop(instance, timeout_s)
+        _announce_stop(instance, timeout_s)
     except (ApiError, UnknownInstanceError) as error:
         envoy.require_proxy(name, name + SIDECAR_SUFFIX)
         out(f"==> Callers cannot be informed, so {name} refuses new connections instead: {error}")
@@ -51,7 +51,7 @@ def before_stop(agent: Client, name: str, admin_address: str, timeout_s: float) 
     out(f"==> {name} has no calls")
 
 
-def announce_stop(instance: Instance, timeout_s: float) -> None:
+def _announce_stop(instance: Instance, timeout_s: float) -> None:
     """Takes the proxy out of use, for somewhat longer than a drain of this length. Raises `ApiError`."""
     check = {
         "ID": STOPPING_PREFIX + instance.proxy["ID"],

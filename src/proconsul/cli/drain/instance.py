@@ -114,22 +114,22 @@ class Instance(NamedTuple):
         rows = self.agent.get(f"/v1/health/service/{self.proxy['Service']}")
         return next((_failures(row) for row in rows if self._is_own(row, node)), None)
 
-    def is_last(self) -> bool:
-        """Returns True if it is healthy, and its callers have no other healthy instance or gateway."""
+    def has_replacement(self) -> bool:
+        """Returns True if its callers have another healthy instance or gateway, also by failover."""
         node = self.node()
         path = f"/v1/health/{'connect' if self.is_sidecar else 'service'}/"
         rows = self.agent.get(path + _service_name(self.proxy), _STALE)
         healthy = [row for row in rows if not _failures(row) and self._can_replace(row["Service"])]
-        if len(healthy) != 1 or not self._is_own(healthy[0], node):
-            return False
+        if any(not self._is_own(row, node) for row in healthy):
+            return True
         if self.is_sidecar:
             for target in islice(self._other_targets(), FAILOVER_TARGETS_MAX):
                 peer = target.get("Peer")
                 place = {"peer": peer} if peer else {"dc": target["Datacenter"]}
                 with suppress(ApiError):  # an unreachable datacenter takes no calls
                     if not all(map(_failures, self.agent.get(path + target["Service"], place))):
-                        return False
-        return True
+                        return True
+        return False
 
     def _other_targets(self) -> Iterator[Any]:
         name = _service_name(self.proxy)

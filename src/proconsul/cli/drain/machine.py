@@ -2,11 +2,15 @@
 
 from __future__ import annotations
 
+import os
 from pathlib import Path
 
 from proconsul.agent.services.persisted import stored_token
 from proconsul.agent.tokens import AgentTokenKind
+from proconsul.cli.command import out
+from proconsul.cli.drain import hooks, waiting
 from proconsul.cli.drain.instance import Instance
+from proconsul.cli.errors import CommandError
 from proconsul.cli.machine import sidecar
 from proconsul.cli.setup import host, sockets, texts
 from proconsul.cli.setup.installed import Installed
@@ -28,14 +32,26 @@ def locate(machine: Installed, name: str, given_token: str = "") -> tuple[Instan
     files[GATEWAY_SERVICE] = machine.folder / texts.GATEWAY_TOKEN_FILE
     # Other users can choose IDs, so an ID only selects among root's files.
     if instance.id in files and (token := host.read(files[instance.id]).strip()):
-        address = admin_address(machine, instance.id)
+        address = _admin_address(machine, instance.id)
     else:
         token = _registration_token(machine, instance.id)
         address = ""
     return instance._replace(agent=machine.client(given_token or token)), address
 
 
-def admin_address(machine: Installed, service_id: str) -> str:
+def drain_for_removal(machine: Installed, service_id: str) -> None:
+    """Drains an added service if its sidecar runs. A failure is only reported."""
+    if not os.path.exists(_admin_address(machine, service_id).removeprefix("unix://")):
+        return
+    try:
+        instance, address = locate(machine, service_id)
+        if instance.listens():
+            hooks.before_stop(instance.agent, service_id, address, waiting.TIMEOUT_S)
+    except CommandError as error:
+        out(f"==> Warning: {error}")
+
+
+def _admin_address(machine: Installed, service_id: str) -> str:
     """Returns the admin interface of the machine's gateway, or of an added service's sidecar."""
     if not machine.has_units:
         return sockets.envoy_flags(machine.config, machine.directory, service_id)[-1]
@@ -45,8 +61,9 @@ def admin_address(machine: Installed, service_id: str) -> str:
 
 def _registration_token(machine: Installed, service_id: str) -> str:
     """Returns the token with which a service was registered by hand, or ""."""
-    for row in map(decode_service_definition, machine.config.service_definitions):
+    for body in machine.config.service_definitions:
+        row = decode_service_definition(dict(body))
         if (row.service.id or row.service.service) == service_id:
-            return row.token or machine.config.acl.tokens.config_file_service_registration
+            return row.token or machine.config.acl.tokens.registration
     with host.as_owner(machine.directory):
         return stored_token(Path(machine.config.data_dir), service_id)

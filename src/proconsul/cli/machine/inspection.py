@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import shlex
 import time
 from collections.abc import Callable, Iterator
 from contextlib import suppress
@@ -20,7 +21,13 @@ from proconsul.cli.reports import decode_report
 from proconsul.cli.setup import host, sockets, texts, units
 from proconsul.cli.setup.installed import Installed
 from proconsul.config.tls import tls_config
-from proconsul.domain.catalog.types import PASSING, SIDECAR_SUFFIX
+from proconsul.domain.catalog.types import (
+    NODE_MAINTENANCE,
+    PASSING,
+    SERVICE_MAINTENANCE_PREFIX,
+    SIDECAR_SUFFIX,
+    STOPPING_PREFIX,
+)
 from proconsul.domain.enrolment import namesakes
 from proconsul.domain.enrolment.machines import CLIENT, GATEWAY, GATEWAY_SERVICE, SERVER
 from proconsul.domain.federation.remedies import remedy_text
@@ -222,6 +229,20 @@ class Inspection:
                 return f"{row['Status']}: {row['Output'][:OUTPUT_CHARS_MAX] or 'no result yet'}"
         return ""
 
+    def _drained(self, service_id: str) -> Finding | None:
+        """Returns the row of an instance that was taken out of use on purpose."""
+        checks = self._get("/v1/agent/checks")
+        subject = f"Service {service_id}"
+        ids = (service_id, service_id + SIDECAR_SUFFIX)
+        if any(SERVICE_MAINTENANCE_PREFIX + each in checks for each in ids):
+            undo = self._machine.command(f"services undrain {shlex.quote(service_id)}")
+            return Finding(subject, "drained", f"when it should take calls again, run {undo}")
+        if NODE_MAINTENANCE in checks:
+            return Finding(subject, "its node is in maintenance", "run `proconsul maint -disable`")
+        if any(STOPPING_PREFIX + each in checks for each in ids):
+            return Finding(subject, "drained for a stop", "start its proxy, or wait a minute")
+        return None
+
     def _service(self, service: Definition) -> Iterator[Finding]:
         name, address = service.id, f"{LOOPBACK}:{service.port}"
         subject = f"Service {name}"
@@ -234,6 +255,8 @@ class Inspection:
                 "its token is not valid, so its sidecar gets no updates",
                 f"{repair}, or remove the service",
             )
+        elif drained := self._drained(name):
+            yield drained
         elif failure := self._failure(name + SIDECAR_SUFFIX):
             yield Finding(
                 subject, f"its sidecar is {failure}", self._restart(sidecar.unit_of(name))
@@ -303,7 +326,8 @@ class Inspection:
         if self._blocker:
             return
         added = {row.id + suffix for row in self._services for suffix in ("", SIDECAR_SUFFIX)}
-        others = sorted(self._get("/v1/agent/services").keys() - added)
+        services = self._get("/v1/agent/services")
+        others = sorted(services.keys() - added)
         if GATEWAY in self._roles and GATEWAY_SERVICE not in others:
             yield Finding("Gateway", "not registered", self._restart(texts.GATEWAY_UNIT))
         for name in others:
@@ -313,7 +337,9 @@ class Inspection:
                 if name == GATEWAY_SERVICE
                 else "repair or deregister it"
             )
-            yield Finding(f"Service {name}", failure or "healthy", failure and remedy)
+            finding = Finding(f"Service {name}", failure or "healthy", failure and remedy)
+            has_proxy = services[name].get("Kind") or name + SIDECAR_SUFFIX in services
+            yield (self._drained(name) if has_proxy else None) or finding
 
     def _links(self) -> Iterator[Finding]:
         document = self._get(

@@ -15,6 +15,7 @@ from pathlib import Path
 from proconsul.agent.tokens import AgentTokenKind
 from proconsul.cli.client import ApiError, Client
 from proconsul.cli.command import command, out
+from proconsul.cli.drain.machine import drain_for_removal
 from proconsul.cli.errors import CommandError, UsageError
 from proconsul.cli.machine import definition, service_options, service_tokens, sidecar
 from proconsul.cli.machine.definition import LOOPBACK, Definition, Upstream
@@ -104,7 +105,7 @@ def add(parsed: Parsed) -> None:
 
 @command(DIR_FLAG, usage="NAME|ID [options]")
 def remove(parsed: Parsed) -> None:
-    """Deregisters a service that "proconsul services add" has added, stops its sidecar,
+    """Drains and deregisters a service from "proconsul services add", stops its sidecar,
     and deletes its files and its token. The machine keeps its grant. Run it as root.
     An instance that was added with -id is removed by that ID.
 
@@ -127,6 +128,7 @@ def remove(parsed: Parsed) -> None:
                 "/v1/agent/self"
             )  # it must run to deregister
             if service:
+                drain_for_removal(machine, name)
                 path.unlink()
             try:
                 _reload(machine)
@@ -318,11 +320,16 @@ def _problem(machine: Installed, service: Definition) -> str:
     """Returns why the service is not ready, or "". The application itself may start later."""
     if not all(map(listeners, (service.sidecar_port, *(row.port for row in service.upstreams)))):
         return "its sidecar does not listen"
+    if machine.has_units and units.state(sidecar.unit_of(service.id)) == "activating":
+        return "its sidecar is still starting"
     ids = {service.id, service.id + SIDECAR_SUFFIX}
     listed = machine.agent(AgentTokenKind.DNS).get(f"/v1/health/node/{machine.config.node_name}")
     checks = [row for row in listed if row["ServiceID"] in ids]
     if {row["ServiceID"] for row in checks} != ids:
         return "the catalog does not have it"
+    if any(row["Type"] == "maintenance" for row in checks):
+        out(f"==> Warning: {service.id} is drained or in maintenance. See `proconsul status`")
+        return ""
     failing = (
         f"the check {row['CheckID']} is {row['Status']}"
         for row in checks

@@ -137,4 +137,6 @@ def _problem(plan: Plan, config: AgentConfig) -> str:
         return "the servers do not list it as alive, or do not know its tokens yet"
     if plan.wan_address and f"service:{GATEWAY_SERVICE}" not in passing:
         return "its gateway does not listen"
+    if plan.wan_address and units.state(texts.GATEWAY_UNIT) == "activating":
+        return "its gateway is still starting"
     return ""

@@ -49,9 +49,9 @@ BindReadOnlyPaths=-{CONFIG_DIRECTORY}/{GATEWAY_TOKEN_FILE}
 
 _ENVOY_ORDER = """\
 # It does not depend on the agent's unit. Envoy keeps passing calls on while the agent is stopped, and
-# must not start it. At its own start, it waits for the agent.
+# must not start it. The order lets it drain before the agent stops at a shutdown.
 Wants=network-online.target
-After=network-online.target
+After=network-online.target proconsul.service
 StartLimitIntervalSec=0
 """
 
@@ -307,6 +307,16 @@ def units(program: str) -> dict[str, str]:
     }
 
 
+def _drain_hooks(program: str, arguments: str) -> str:
+    return f"""\
+# A stop first moves the calls elsewhere, and a start returns when callers can come back. Each waits for
+# up to 30 s, which -timeout changes. They run as Envoy's user, and their failure does not fail the unit.
+ExecStartPost=-{_unit_word(program)} services undrain -hook {arguments}
+ExecStop=-{_unit_word(program)} services drain -hook \\
+  -admin-addr unix://${{RUNTIME_DIRECTORY}}/admin.sock {arguments}
+TimeoutSec=120"""
+
+
 def _gateway_unit(program: str) -> str:
     return f"""\
 [Unit]
@@ -317,6 +327,7 @@ Description=proconsul mesh gateway
 ExecStart={_unit_word(program)} connect envoy -gateway=mesh -register -expose-servers \\
   -address '{{{{ GetPrivateIP }}}}:8443' -token-file {CONFIG_DIRECTORY}/{GATEWAY_TOKEN_FILE} \\
   -admin-bind unix://{admin_socket(GATEWAY_UNIT)}
+{_drain_hooks(program, f"-token-file {CONFIG_DIRECTORY}/{GATEWAY_TOKEN_FILE} mesh-gateway")}
 {GATEWAY_RUNTIME}Restart=always
 RestartSec=2
 
@@ -340,6 +351,7 @@ Description=proconsul sidecar of %i
 # `proconsul services add` gives the agent's addresses in a drop-in.
 ExecStart={_unit_word(program)} connect envoy -sidecar-for %i \\
   -token-file - -admin-bind unix://${{RUNTIME_DIRECTORY}}/admin.sock
+{_drain_hooks(program, "-token-file - %i")}
 Restart=always
 RestartSec=2
 

@@ -1,0 +1,67 @@
+"""Servers leave a drained gateway, and the check of a stopping proxy cannot stay for ever (ADR 51)."""
+
+from __future__ import annotations
+
+import pytest
+
+from proconsul.domain.kv.types import IndexedDirEntries, KeyRequest
+from proconsul.rpc import methods
+from tests.sim.federation.layouts import starts_from
+from tests.support.simulation.federation import Federation
+
+STOPPING = {"ID": "_stopping:mesh-gateway", "Name": "stopping", "TTL": "45s"}
+
+
+def two_gateways_each(federation: Federation) -> None:
+    federation.add_datacenter("dc1", s1="server,gateway", g1="gateway")
+    federation.add_datacenter("dc2", s2="server,gateway", g2="gateway")
+
+
+pytestmark = [starts_from(two_gateways_each), pytest.mark.slow]
+
+
+def test_a_blocking_query_outlasts_the_restart_of_every_gateway_and_ends_on_time(
+    federation: Federation,
+) -> None:
+    caller = federation["s1"]
+    caller.put("/v1/kv/key?dc=dc2")
+    request = KeyRequest(
+        datacenter="dc2",
+        key="key",
+        token=federation.token,
+        min_query_index=caller.get("/v1/kv/key?dc=dc2")[0]["ModifyIndex"],
+        max_query_time_ns=100 * 10**9,
+    )
+
+    async def read() -> IndexedDirEntries:
+        response: IndexedDirEntries = await caller.agent.rpc(methods.KVS_GET, request)
+        return response
+
+    began = federation.now
+    query = caller.spawn(read())
+    for name in ("s1", "g1", "s2", "g2"):
+        machine = federation[name]
+        machine.run("maint -enable -service mesh-gateway")
+        federation.sleep(12)
+        machine.restart("gateway")
+        federation.sleep(2)
+        machine.run("maint -disable -service mesh-gateway")
+        federation.sleep(3)
+        assert not query.done(), (name, query.result())
+    federation.until(query.done, 60)
+    assert query.result().entries
+    assert 99 < federation.now - began < 108
+
+
+def test_the_check_of_a_stop_expires_even_after_a_reboot_and_maintenance_does_not(
+    federation: Federation,
+) -> None:
+    machine = federation["g1"]
+    machine.put("/v1/agent/check/register", STOPPING | {"ServiceID": "mesh-gateway"})
+    machine.run("maint -enable -service mesh-gateway")
+    machine.power_off()
+    machine.power_on()
+    federation.sleep(40)
+    assert STOPPING["ID"] in machine.get("/v1/agent/checks")
+    federation.until(lambda: STOPPING["ID"] not in machine.get("/v1/agent/checks"), 40)
+    assert "_service_maintenance:mesh-gateway" in machine.get("/v1/agent/checks")
