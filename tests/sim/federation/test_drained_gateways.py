@@ -38,7 +38,7 @@ def test_a_blocking_query_outlasts_the_restart_of_every_gateway_and_ends_on_time
         return response
 
     began = federation.now
-    query = caller.spawn(read())
+    query = caller.running["agent"].create_task(read())
     for name in ("s1", "g1", "s2", "g2"):
         machine = federation[name]
         machine.run("maint -enable -service mesh-gateway")

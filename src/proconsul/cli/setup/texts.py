@@ -309,10 +309,10 @@ def units(program: str) -> dict[str, str]:
 
 def _drain_hooks(program: str, arguments: str) -> str:
     return f"""\
-# A stop first moves the calls elsewhere, and a start returns when callers can come back. Each waits for
-# up to 30 s, which -timeout changes. They run as Envoy's user, and their failure does not fail the unit.
-ExecStartPost=-{_unit_word(program)} services undrain -hook {arguments}
-ExecStop=-{_unit_word(program)} services drain -hook \\
+# A stop first moves the calls elsewhere, and a start returns when callers can come back.
+# Both commands run as Envoy's user, and their failure does not fail the unit.
+ExecStartPost=-{_unit_word(program)} services undrain -hook -timeout 60s {arguments}
+ExecStop=-{_unit_word(program)} services drain -hook -timeout 30s \\
   -admin-addr unix://${{RUNTIME_DIRECTORY}}/admin.sock {arguments}
 TimeoutSec=120"""
 
