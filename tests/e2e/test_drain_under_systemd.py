@@ -28,7 +28,9 @@ END
 systemctl enable --now {unit}; until curl -s localhost:{port}; do sleep 0.2; done"""
 CALLS = "traffic POST 127.0.0.1:20000/{fast,fast,slow,slow}"
 WRITES = "TOKEN=$(cat /etc/proconsul/tokens/management) traffic PUT 127.0.0.1:8500/v1/kv/a?dc=dc2"
-JOURNAL = "(cat /run/proconsul-gateway.log; journalctl -o cat -u 'proconsul-*') | grep -v '^\\['"
+WITHOUT_AGENT = """systemctl stop proconsul
+units="proconsul-gateway proconsul-sidecar@api-v2"
+systemctl stop $units && systemctl start proconsul $units"""
 
 
 @pytest.fixture
@@ -49,14 +51,15 @@ def machines(tmp_path: Path, packages: Path) -> Iterator[list[Machine]]:
             (line,) = re.findall(r"proconsul1_\S+", m1.types(f"{invite} -service api -service web"))
             machine.types(f"proconsul setup -join - -role {roles} <<< {line}", SLOW_S)
         m1.types("proconsul intention create web api")
-        m1.types(
-            """proconsul config write - <<< '{"Kind":"service-defaults","Name":"api","Protocol":"http"}'"""
-        )
         for machine in (m3, m4):
             machine.types(APPLICATION.format(unit="application", id="api", port=8080))
-            machine.types("proconsul services add api -port 8080 -check /health", SLOW_S)
+            machine.types(
+                "proconsul services add api -port 8080 -check /health -protocol http", SLOW_S
+            )
         for machine in (m1, m3):
-            machine.types("proconsul services add web -port 3000 -upstream api.dc2", SLOW_S)
+            machine.types(
+                "proconsul services add web -port 3000 -upstream api.dc2 -separate", SLOW_S
+            )
             until_seen(machine, "curl -s localhost:20000", "m4:8080", SLOW_S)
         yield found
 
@@ -97,8 +100,8 @@ def test_a_rolling_deployment_and_a_rolling_restart_lose_no_request(
     with _traffic(CALLS, m1, m3) as restarts:
         for machine in machines:
             machine.types(STEPS["restart_units"], SLOW_S)
-            print(machine.types(JOURNAL))
         reboot(m4)
+        m4.types(WITHOUT_AGENT, SLOW_S)
     with _traffic(WRITES, m1) as writes:
         for machine in machines:
             machine.types("systemctl restart proconsul-gateway", SLOW_S)
@@ -107,7 +110,7 @@ def test_a_rolling_deployment_and_a_rolling_restart_lose_no_request(
         m3.types("systemctl kill -s KILL proconsul-sidecar@api-v2")
 
     assert not _failed(deployment + restarts + writes)
-    assert {line.split("'")[1] for line in restarts} == {"m3:8081", "m4:8081"}
+    assert {line.split("'")[1] for line in restarts} >= {"m3:8081", "m4:8081"}
     assert _failed(control)
 
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from proconsul.domain.kv.types import IndexedDirEntries, KeyRequest
+from proconsul.domain.kv.types import KeyRequest
 from proconsul.rpc import methods
 from tests.sim.federation.layouts import starts_from
 from tests.support.simulation.federation import Federation
@@ -33,9 +33,9 @@ def test_a_blocking_query_outlasts_the_restart_of_every_gateway_and_ends_on_time
         max_query_time_ns=100 * 10**9,
     )
 
-    async def read() -> IndexedDirEntries:
-        response: IndexedDirEntries = await caller.agent.rpc(methods.KVS_GET, request)
-        return response
+    async def read() -> float:
+        assert (await caller.agent.rpc(methods.KVS_GET, request)).entries
+        return federation.now
 
     began = federation.now
     query = caller.running["agent"].create_task(read())
@@ -49,8 +49,7 @@ def test_a_blocking_query_outlasts_the_restart_of_every_gateway_and_ends_on_time
         federation.sleep(3)
         assert not query.done(), (name, query.result())
     federation.until(query.done, 60)
-    assert query.result().entries
-    assert 99 < federation.now - began < 108
+    assert 99 < query.result() - began < 108
 
 
 def test_the_check_of_a_stop_expires_even_after_a_reboot_and_maintenance_does_not(

@@ -57,8 +57,8 @@ def listed(node: str, status: str = "passing") -> dict[str, Any]:
     return {"Node": {"Node": node}, "Service": {"ID": PROXY}, "Checks": checks}
 
 
-def check(kind: str, status: str, notes: str = "") -> dict[str, str]:
-    return {"Node": "here", "ServiceID": PROXY, "Type": kind, "Status": status, "Notes": notes}
+def check(kind: str, status: str) -> dict[str, str]:
+    return {"Node": "here", "ServiceID": PROXY, "Type": kind, "Status": status, "Notes": ""}
 
 
 @pytest.fixture
@@ -139,7 +139,9 @@ def test_an_id_wins_over_a_name_and_an_ambiguous_name_is_refused() -> None:
 
 
 def test_a_proxy_cannot_pose_as_that_of_another_service() -> None:
-    services = registered("api", "api") | {"evil": registered("api", "evil")[PROXY] | {"ID": "evil"}}
+    services = registered("api", "api") | {
+        "evil": registered("api", "evil")[PROXY] | {"ID": "evil"}
+    }
     assert find_proxy(services, "api")["ID"] == PROXY
     with pytest.raises(CommandError):
         find_proxy(services, "evil")
@@ -167,6 +169,12 @@ def test_a_drain_that_the_catalog_lacks_fails(agent: Agent) -> None:
 
 def test_without_servers_a_stopping_proxy_refuses_new_connections(agent: Agent) -> None:
     agent.responses["/v1/health/connect/api"] = (500, "No known Consul servers")
+    assert main(["services", "drain", "-hook", "api"]) == 0
+    assert changes(agent) == ["/healthcheck/fail", "/drain_listeners"]
+
+
+def test_the_stop_of_a_removed_instance_does_not_drain_its_successor(agent: Agent) -> None:
+    agent.responses["/v1/agent/services"] = (200, registered("api-v2", "api"))
     assert main(["services", "drain", "-hook", "api"]) == 0
     assert changes(agent) == ["/healthcheck/fail", "/drain_listeners"]
 

@@ -39,7 +39,7 @@ _FLAGS = (
     bool_flag(
         "hook",
         "For a service manager that stops the proxy next. The drain ends with `undrain -hook`, or"
-        " expires. The only instance keeps its calls.",
+        " expires. The only instance keeps its calls. It needs the ID.",
     ),
     *_FLAGS,
     usage="[options] NAME|ID",

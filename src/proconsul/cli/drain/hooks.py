@@ -30,25 +30,45 @@ def before_stop(agent: Client, name: str, admin_address: str, timeout_s: float) 
     """Returns when the proxy can stop. Raises `CommandError` if that will cut calls."""
     deadline = time.monotonic() + timeout_s
     envoy = Envoy(admin_address)
+    has_replacement = False
     try:
-        instance = Instance.find(agent, name)
+        instance = _find_by_id(agent, name)
         envoy.require_proxy(instance.proxy["ID"])
-        if not instance.has_replacement():
+        if not (has_replacement := instance.has_replacement()):
             out(f"==> No other instance is healthy, so {name} takes calls until it stops")
-            waiting.wait_for_gap(envoy.load, min(deadline, time.monotonic() + GAP_S))
+            waiting.wait_while(lambda: envoy.load().calls, min(deadline, time.monotonic() + GAP_S))
             return
         _announce_stop(instance, timeout_s)
-    except (ApiError, UnknownInstanceError) as error:
+    except UnknownInstanceError:
+        envoy.require_proxy(name, name + SIDECAR_SUFFIX)
+        out(f"==> {name} is no longer registered")
+        _refuse_calls(envoy, min(deadline, time.monotonic() + GAP_S))
+        return
+    except ApiError as error:
         envoy.require_proxy(name, name + SIDECAR_SUFFIX)
         out(f"==> Callers cannot be informed, so {name} refuses new connections instead: {error}")
-        envoy.set_draining(True)
-        envoy.stop_accepting()
-        waiting.wait_for_gap(envoy.load, min(deadline, time.monotonic() + waiting.POOLED_S))
+        # The wait is an outage if this is the only instance.
+        _refuse_calls(envoy, time.monotonic() + (timeout_s if has_replacement else timeout_s / 2))
         return
     envoy.set_draining(True)
     with error_prefix(f"{name} is not drained after {timeout_s:g} s"):
         waiting.wait_until_idle(envoy.load, deadline)
     out(f"==> {name} has no calls")
+
+
+def _find_by_id(agent: Client, service_id: str) -> Instance:
+    """After a removal, the ID may still be the name of another instance."""
+    instance = Instance.find(agent, service_id)
+    if service_id not in instance.ids:
+        raise UnknownInstanceError(f"No instance has the ID {service_id}")
+    return instance
+
+
+def _refuse_calls(envoy: Envoy, deadline: float) -> None:
+    """Callers try another instance when a connection is refused."""
+    envoy.set_draining(True)
+    envoy.stop_accepting()
+    waiting.wait_while(lambda: (load := envoy.load()).calls or load.pooled, deadline)
 
 
 def _announce_stop(instance: Instance, timeout_s: float) -> None:
@@ -85,11 +105,11 @@ def after_start(agent: Client, name: str, timeout_s: float) -> None:
 
 def _wait_until_listening(agent: Client, name: str, deadline: float) -> Instance:
     """Gives up early if the agent is stopped, or if the process that systemd names has ended."""
-    problem = "its proxy does not listen"
+    problem = "no proxy for this ID listens"
     while time.monotonic() < deadline and os.path.exists(f"/proc/{os.environ.get('MAINPID', '')}"):
         try:
             with suppress(UnknownInstanceError):  # a gateway registers itself
-                if (instance := Instance.find(agent, name)).listens():
+                if (instance := _find_by_id(agent, name)).listens():
                     return instance
         except AgentAbsentError:
             raise

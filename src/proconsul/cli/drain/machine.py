@@ -64,6 +64,6 @@ def _registration_token(machine: Installed, service_id: str) -> str:
     for body in machine.config.service_definitions:
         row = decode_service_definition(dict(body))
         if (row.service.id or row.service.service) == service_id:
-            return row.token or machine.config.acl.tokens.registration
+            return row.token or machine.token(AgentTokenKind.REGISTRATION)
     with host.as_owner(machine.directory):
         return stored_token(Path(machine.config.data_dir), service_id)

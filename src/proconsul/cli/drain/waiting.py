@@ -59,19 +59,16 @@ def _describe(load: Load, has_new_calls: bool) -> str:
     return f"it takes {QUIET_S:g} s to see that no more calls arrive"
 
 
-def wait_for_gap(read_load: Callable[[], Load], deadline: float) -> None:
-    """Returns as soon as no call is in flight, or at the deadline."""
-    while read_load().calls and time.monotonic() < deadline:
+def wait_while(condition: Callable[[], object], deadline: float) -> None:
+    """Returns as soon as the condition is false, or at the deadline."""
+    while condition() and time.monotonic() < deadline:
         time.sleep(POLL_S)
 
 
 def wait_for_ports(instance: Instance, deadline: float) -> None:
     """Waits for a process that has just restarted, since its check may still show the earlier result."""
     deadline = min(deadline, time.monotonic() + CHECK_S)
-    while time.monotonic() < deadline and not (
-        instance.listens() and instance.application_listens()
-    ):
-        time.sleep(POLL_S)
+    wait_while(lambda: not (instance.listens() and instance.application_listens()), deadline)
 
 
 def wait_for_catalog(instance: Instance, node: str, deadline: float, *, is_healthy: bool) -> None:
