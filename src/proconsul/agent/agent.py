@@ -111,7 +111,6 @@ class Agent:
         self.local = LocalState(
             node, settings.checks.update_interval_s, discard_output=settings.checks.discard_output
         )
-        self._resumption = Resumption(settings.data_path, self.local, self._clock)
         self.access = Access(node, core.acl, tokens, self.local)
         self.anti_entropy = AntiEntropy(
             NodeIdentity.of(settings),
@@ -132,6 +131,9 @@ class Agent:
             self._clock,
             self.access.try_authorizer,
             check_tls(settings, core.tls),
+        )
+        self._resumption = Resumption(
+            settings.data_path, self.local, self.registrations.exposed, self._clock
         )
         self.configured = ConfiguredDefinitions(
             self.registrations, self.local, lambda: self.tokens.registration

@@ -9,7 +9,8 @@ from __future__ import annotations
 
 import dataclasses
 import logging
-from collections.abc import Callable, Iterator
+import time
+from collections.abc import Callable, Iterator, Mapping
 from typing import NamedTuple
 from urllib.parse import urlsplit
 
@@ -18,19 +19,23 @@ from msgspec.structs import replace
 from proconsul.agent.checks.probes import CheckSpec
 from proconsul.agent.local_state import LocalState
 from proconsul.domain.catalog.definitions import CheckType
-from proconsul.domain.catalog.types import CONNECT_PROXY, ExposePath, NodeService
+from proconsul.domain.catalog.types import CONNECT_PROXY, CRITICAL, ExposePath, NodeService
 from proconsul.mesh.envoy.settings import Settings
 from proconsul.util.address import host_port, reachable_host
 
 log = logging.getLogger("proconsul.checks")
 
 GRPC_HEALTH_PATH = "/grpc.health.v1.Health/Check"
+SWITCH_S = 15.0
+"""The time that Envoy gets to open the port of a new route."""
 
 
 class _Route(NamedTuple):
     sidecar: NodeService
     how: CheckType
     port: int
+    since_s: float
+    """On the monotonic clock."""
 
 
 class ExposedChecks:
@@ -43,7 +48,24 @@ class ExposedChecks:
         self._state, self._spec = state, spec
         self._ports = range(ports[0], ports[1] + 1) if ports[0] > 0 else range(0)
         self._routes: dict[str, _Route] = {}
+        self._resumed: dict[str, int] = {}
         self._version = -1
+
+    def ports(self) -> dict[str, int]:
+        """Returns the ports by check ID."""
+        return {check_id: route.port for check_id, route in self._current().items()}
+
+    def resume(self, ports: Mapping[str, int]) -> None:
+        """Reserves the ports from before a restart, at which a running Envoy still serves these checks."""
+        self._resumed = {check_id: port for check_id, port in ports.items() if port in self._ports}
+
+    def is_switching(self, check_id: str) -> bool:
+        """Returns True if a check that is not critical has a route which Envoy may not serve yet."""
+        route = self._current().get(check_id)
+        check = self._state.check(check_id)
+        if route is None or check is None or check.status == CRITICAL:
+            return False
+        return time.monotonic() < route.since_s + SWITCH_S
 
     def paths(self, sidecar: NodeService) -> list[ExposePath]:
         """Returns the paths that a sidecar has to serve for the agent's checks."""
@@ -81,11 +103,14 @@ class ExposedChecks:
         if self._version == self._state.version:
             return self._routes
         wanted, before = list(self._wanted()), self._routes
-        free = self._free_ports({before[id_].port for id_, _, _ in wanted if id_ in before})
+        kept = {before[id_].port for id_, _, _ in wanted if id_ in before}
+        free = self._free_ports({*kept, *self._resumed.values()})
         self._version, self._routes = self._state.version, {}
         for check_id, sidecar, how in wanted:
-            if port := before[check_id].port if check_id in before else next(free, 0):
-                self._routes[check_id] = _Route(sidecar, how, port)
+            if check_id in before:
+                self._routes[check_id] = before[check_id]._replace(sidecar=sidecar, how=how)
+            elif port := self._resumed.pop(check_id, 0) or next(free, 0):
+                self._routes[check_id] = _Route(sidecar, how, port, time.monotonic())
         if missing := len(wanted) - len(self._routes):
             log.error(
                 "%d checks bypass their sidecars, because no port is left: widen the range from"

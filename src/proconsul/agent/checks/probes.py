@@ -91,13 +91,21 @@ class Probes:
         tls: AgentTls | None = None,
         routed: Callable[[CheckSpec], CheckSpec] = lambda spec: spec,
         admin_ports: AdminPorts | None = None,
+        is_switching: Callable[[str], bool] = lambda _check_id: False,
     ) -> None:
-        """`routed` may give a check another address before each run."""
+        """`routed` may give a check another address. While it `is_switching`, its own counts, too."""
+        self._is_switching = is_switching
         self._tls, self._routed, self._admin_ports = tls, routed, admin_ports
 
     async def probe(self, spec: CheckSpec) -> tuple[str, str]:
         """Runs a check once. Returns its status and output, also for failures."""
-        spec = self._routed(spec)
+        routed = self._routed(spec)
+        status, output = await self._run(routed)
+        if status == CRITICAL and routed is not spec and self._is_switching(spec.check_id):
+            return await self._run(spec)
+        return status, output
+
+    async def _run(self, spec: CheckSpec) -> tuple[str, str]:
         try:
             if spec.how.http:  # of several targets, Consul takes the first in this order
                 return await self._http(spec)

@@ -85,7 +85,7 @@ class Registrations:
         self.exposed = ExposedChecks(state, self._spec, settings.ports.expose_range)
         is_protected = settings.acl.enabled and not settings.acl.allows_by_default
         self.admin_ports = AdminPorts(settings.addresses.advertise) if is_protected else None
-        self._probes = Probes(tls, self.exposed.routed, self.admin_ports)
+        self._probes = Probes(tls, self.exposed.routed, self.admin_ports, self.exposed.is_switching)
         datacenter = settings.identity.datacenter
         aliases = AliasChecks(datacenter, state, caller, tokens, self._result, resolve)
         self.runner = CheckRunner(self._result, scope, rng, self._probes, aliases.follow)
@@ -301,6 +301,7 @@ class Registrations:
     def resuming(self, resumed: Resumed) -> Iterator[None]:
         """Within this block, checks and sidecars begin with the previous process's statuses and ports."""
         self._resumed = resumed
+        self.exposed.resume(resumed.exposed_ports)
         try:
             yield
         finally:

@@ -14,6 +14,7 @@ from pathlib import Path
 
 import msgspec
 
+from proconsul.agent.checks.exposed import ExposedChecks
 from proconsul.agent.local_state import LocalState
 from proconsul.domain.catalog.types import CRITICAL
 from proconsul.runtime import atomic_file
@@ -39,6 +40,8 @@ class Resumed(msgspec.Struct, frozen=True):
     """By check ID, without the critical ones."""
     ports: Mapping[str, int] = {}
     """By proxy ID."""
+    exposed_ports: Mapping[str, int] = {}
+    """By check ID."""
 
 
 def boot_id() -> str:
@@ -52,9 +55,12 @@ def boot_id() -> str:
 class Resumption:
     """Reads and writes the file. Without a data directory, it does nothing."""
 
-    def __init__(self, data_dir: Path | None, state: LocalState, clock: Clock) -> None:
+    def __init__(
+        self, data_dir: Path | None, state: LocalState, exposed: ExposedChecks, clock: Clock
+    ) -> None:
         self._path = data_dir / FILE_NAME if data_dir else None
         self._state = state
+        self._exposed = exposed
         self._clock = clock
         self._boot_id = boot_id()
         self._has_file = False
@@ -69,7 +75,7 @@ class Resumption:
         if found.boot_id != self._boot_id:
             return Resumed()
         is_recent = 0 <= self._clock.wall() - found.written_s <= AGE_S_MAX
-        return found if is_recent else Resumed(ports=found.ports)
+        return found if is_recent else msgspec.structs.replace(found, statuses={})
 
     async def run(self) -> None:
         """Keeps the file current until it is cancelled."""
@@ -92,7 +98,7 @@ class Resumption:
         checks = self._state.checks().values()
         statuses = {row.check_id: row.status for row in checks if row.status != CRITICAL}
         self._has_file = bool(ports)
-        content = Resumed(self._boot_id, self._clock.wall(), statuses, ports)
+        content = Resumed(self._boot_id, self._clock.wall(), statuses, ports, self._exposed.ports())
         await asyncio.to_thread(_write, self._path, content)
 
 

@@ -2,12 +2,14 @@
 
 from __future__ import annotations
 
+import time
 from typing import Any
+from unittest import mock
 
 import pytest
 
-from proconsul.agent.checks.exposed import ExposedChecks
-from proconsul.agent.checks.probes import CheckSpec
+from proconsul.agent.checks.exposed import SWITCH_S, ExposedChecks
+from proconsul.agent.checks.probes import CheckSpec, Probes
 from proconsul.agent.local_state import LocalState
 from proconsul.domain.catalog.definitions import CheckType
 from proconsul.domain.catalog.types import (
@@ -62,3 +64,30 @@ def test_checks_that_a_sidecar_cannot_serve_run_directly(how: dict[str, Any]) ->
 
 def test_the_proxy_of_another_service_cannot_take_over_checks() -> None:
     assert Node(destination="other").check("a", http="http://web").http == "http://web"
+
+
+def test_checks_keep_their_ports_after_a_restart_in_any_order() -> None:
+    node = Node()
+    node.exposed.resume({"a": 1, "b": 3})
+    for name in "cba":
+        node.check(name, http="http://web")
+    assert node.exposed.ports() == {"a": 1, "b": 3}
+
+
+@pytest.mark.parametrize(
+    ("before", "age_s", "after"),
+    [("passing", 0, "passing"), ("passing", SWITCH_S, "critical"), ("critical", 0, "critical")],
+)
+async def test_a_passing_check_may_run_directly_until_envoy_has_had_time_to_listen(
+    before: str, age_s: float, after: str
+) -> None:
+    def only_direct(spec: CheckSpec) -> tuple[str, str]:
+        return "passing" if spec.how.http == "http://web" else "critical", ""
+
+    node = Node()
+    with mock.patch("time.monotonic", return_value=time.monotonic() - age_s):
+        node.check("a", http="http://web")
+    node.state.update_check("a", before, "", now=0)
+    probes = Probes(routed=node.exposed.routed, is_switching=node.exposed.is_switching)
+    with mock.patch.object(probes, "_http", side_effect=only_direct):
+        assert await probes.probe(node.specs["a"]) == (after, "")
