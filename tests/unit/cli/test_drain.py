@@ -10,10 +10,11 @@ from typing import Any
 
 import pytest
 
-from proconsul.cli.drain import commands, hooks, waiting
+from proconsul.cli.drain import hooks, waiting
 from proconsul.cli.drain.envoy import Load, parse_load
 from proconsul.cli.drain.instance import find_proxy
 from proconsul.cli.errors import CommandError
+from proconsul.cli.machine import drain
 from proconsul.cli.main import main
 from proconsul.cli.mesh.envoy import admin
 from proconsul.mesh.envoy.clusters import POOLED_S_MAX
@@ -36,7 +37,7 @@ class Clock:
 @pytest.fixture(autouse=True)
 def clock(monkeypatch: pytest.MonkeyPatch) -> Clock:
     clock = Clock()
-    for module in (commands, hooks, waiting):
+    for module in (drain, hooks, waiting):
         monkeypatch.setattr(module, "time", clock)
     return clock
 
@@ -66,7 +67,7 @@ def agent(monkeypatch: pytest.MonkeyPatch) -> Iterator[Agent]:
     """It also responds as the Envoy of `api`, which has a second instance."""
     monkeypatch.delenv("MAINPID", raising=False)
     with fake_agent(monkeypatch) as agent:
-        monkeypatch.setattr(commands, "USUAL_ADMIN", os.environ["CONSUL_HTTP_ADDR"])
+        monkeypatch.setattr(drain, "USUAL_ADMIN", os.environ["CONSUL_HTTP_ADDR"])
         agent.responses = {
             "/v1/agent/services": (200, registered("api", "api", agent.server.server_port)),
             "/v1/agent/checks": (200, {"own": check("tcp", "passing")}),

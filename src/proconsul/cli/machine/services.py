@@ -15,10 +15,10 @@ from pathlib import Path
 from proconsul.agent.tokens import AgentTokenKind
 from proconsul.cli.client import ApiError, Client
 from proconsul.cli.command import command, out
-from proconsul.cli.drain.machine import drain_for_removal
 from proconsul.cli.errors import CommandError, UsageError
 from proconsul.cli.machine import definition, service_options, service_tokens, sidecar
 from proconsul.cli.machine.definition import LOOPBACK, Definition, Upstream
+from proconsul.cli.machine.proxies import drain_for_removal
 from proconsul.cli.machine.support import DIR_FLAG, directory_of, machine_errors
 from proconsul.cli.mesh.envoy.bootstrap import find_envoy
 from proconsul.cli.reports import only_argument

@@ -145,7 +145,7 @@ def _locate(parsed: Parsed, name: str) -> tuple[Instance, str]:
     if not (parsed["dir"] or (is_own_agent and os.path.isdir(f"{CONFIG_DIRECTORY}/tokens"))):
         return Instance.find(agent, name), parsed["admin-addr"]
     # The hooks of units do not need these modules, which take long to load.
-    from proconsul.cli.drain.machine import locate
+    from proconsul.cli.machine.proxies import locate
     from proconsul.cli.setup.installed import Installed
 
     with machine_errors(f"Error finding {name}"):
