@@ -38,6 +38,7 @@ help:
 	@echo "make explore        commands, wake-ups, replication and mesh settings, each for SECONDS=n with random seeds"
 	@echo "make sim RUNS=n     Raft in n simulated worlds of faults; SEED=n is the first one's"
 	@echo "make histories      whole federations through HISTORIES=n random histories; SEED=n is the first one's"
+	@echo "make calls          what each event costs calls, or with CONSUL=path Consul's; calls-page writes the tables"
 	@echo "make hold           hostile requests, and how long other clients wait meanwhile"
 	@echo "make bench          speed and memory beside real Consul; CONSUL=path adds a later one"
 	@echo "make docs           the searchable documentation, into build/site"
@@ -211,6 +212,15 @@ references: setup
 screenshots: setup peers
 	$(PYTEST) -q tests/e2e/soak_traffic.py
 	$(BIN)/python -m tests.e2e.console_screenshots
+
+# Appends to build/calls.jsonl. With CONSUL=path it measures that Consul instead
+.PHONY: calls calls-page
+calls: setup peers
+	$(if $(CONSUL),PROCONSUL_CALLS_ON=current-consul PROCONSUL_CURRENT_CONSUL_BIN=$(CONSUL)) \
+	  $(PEERS_PYTEST) -p no:xdist tests/e2e/soak_events_under_calls.py $(ARGS)
+
+calls-page: setup
+	$(BIN)/python -m tests.e2e.calls.page
 
 bench: setup peers
 	$(BIN)/python -m bench.table $(if $(CONSUL),--current $(CONSUL)) $(ARGS)

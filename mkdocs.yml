@@ -138,6 +138,7 @@ nav:
       - Overview: overview.md
       - Security model: explanation/security-model.md
       - Simulated federations: explanation/simulation.md
+      - What events cost calls: explanation/calls.md
       - Performance: explanation/performance.md
       - Architecture: architecture.md
       - Decisions: adr/index.md

@@ -14,12 +14,14 @@ from proconsul.testing.virtual_time import VirtualTimeLoop
 
 TESTS = Path(__file__).parents[1]
 OWN_LOOPS = {
+    "application.py": "it is a program",
     "blocking.py": "synchronous helpers share it",
     "hostile_peer.py": "each history has its own virtual clock, also beside real Consul",
     "migration_load.py": "the load runs in a thread",
     "rpc_capture.py": "it is a program",
     "rpc_capture_current.py": "it is a program",
     "test_fuzz_wake_ups.py": "the steps of Hypothesis's state machines are synchronous",
+    "traffic.py": "the calls run in a thread",
 }
 """The files that may start an event loop, with the reason."""
 STRINGS_AND_COMMENTS = re.compile(r'""".*?"""|"(?:\\.|[^"\\\n])*"|\'[^\'\n]*\'|#[^\n]*', re.DOTALL)

@@ -1,0 +1,72 @@
+"""The dimensions of the test, and the worlds in which each event runs.
+
+All protocols and paths carry traffic at the same time, so one trial pairs its event with all of them. Naming
+a relay changes every gateway's configuration. Each event therefore runs with a relay on one link, and without
+on the other.
+"""
+
+from __future__ import annotations
+
+import zlib
+from dataclasses import dataclass
+
+SERVICES = {"db": "tcp", "api": "http", "rpc": "grpc"}
+"""The services with sidecars, and their protocols."""
+EXTERNAL = {f"ext-{name}": protocol for name, protocol in SERVICES.items()}
+"""The services behind the terminating gateways."""
+ALL_SERVICES = SERVICES | EXTERNAL
+SPARE = "spare"
+"""An upstream of the callers that gets no calls. It takes the settings that no call could survive."""
+
+REQUESTS = {"HTTP/1": "api", "HTTP/2": "rpc", "gRPC call": "rpc", "new TCP": "db"}
+LONG_LIVED = {"gRPC stream": "rpc", "WebSocket": "api", "busy TCP": "db", "idle TCP": "db"}
+PROTOCOLS = REQUESTS | LONG_LIVED
+"""The service that each protocol calls."""
+KINDS = ("fast", "slow", "fast", "failing", "slow")
+"""The requests of each protocol of `REQUESTS`, in turn."""
+
+PATHS = ("local", "ingress", "one gateway", "two gateways", "terminating", "peered", "relayed")
+ACROSS_THE_WAN = PATHS[2:]
+
+
+@dataclass(frozen=True, slots=True)
+class Link:
+    """The network between the services' datacenter and all others."""
+
+    name: str
+    round_trip_s: float
+    loss: float
+    timeout_s: float
+    """A request is lost if the mesh delays it for longer."""
+    drain_s: int
+    """The limit of a drain, which the long-lived connections always exhaust."""
+
+
+NEAR = Link("near", 0.0, 0.0, timeout_s=10, drain_s=15)
+FAR = Link("far", 0.8, 0.02, timeout_s=20, drain_s=25)
+
+
+@dataclass(frozen=True, slots=True)
+class Layout:
+    link: Link
+    relay: bool
+
+    def __str__(self) -> str:
+        return f"{self.link.name}_{'relay' if self.relay else 'direct'}"
+
+    @property
+    def paths(self) -> tuple[str, ...]:
+        return tuple(path for path in PATHS if self.relay or path != "relayed")
+
+
+LAYOUTS = [Layout(link, relay) for link in (NEAR, FAR) for relay in (False, True)]
+
+
+def layouts_of(event: str, *, needs_relay: bool = False) -> list[Layout]:
+    """Returns one layout for each link. The choice does not change when other events are added."""
+    near = zlib.crc32(event.encode()) % 2 == 0
+    return [Layout(NEAR, needs_relay or near), Layout(FAR, needs_relay or not near)]
+
+
+def service_of(path: str, protocol: str) -> str:
+    return ("ext-" if path == "terminating" else "") + PROTOCOLS[protocol]

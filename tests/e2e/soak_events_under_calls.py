@@ -1,0 +1,43 @@
+"""Every event, under calls of every protocol on every path, on a near and on a far link.
+
+`make calls` runs this. It sets `PROCONSUL_CALLS_ON=current-consul` to measure Consul, which made no promise,
+so that only an error of the test itself fails. `PROCONSUL_CALLS_EVERYWHERE` runs each event in all layouts.
+"""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Iterator
+
+import pytest
+
+from proconsul.testing.worlds import Software, Worlds
+from tests.e2e.calls.events import EVENTS
+from tests.e2e.calls.plan import LAYOUTS, Layout, layouts_of
+from tests.e2e.calls.trial import RESULTS, Event, Trials, explain
+
+pytestmark = [pytest.mark.netns, pytest.mark.peer, pytest.mark.timeout(900)]
+
+SOFTWARE = Software(os.environ.get("PROCONSUL_CALLS_ON", "proconsul"))
+CASES = [
+    pytest.param(layout, event, id=f"{layout}-{event.name}")
+    for layout in LAYOUTS
+    for event in EVENTS.values()
+    if layout in layouts_of(event.name, needs_relay=event.needs_relay)
+    or ("PROCONSUL_CALLS_EVERYWHERE" in os.environ and not event.needs_relay)
+    if SOFTWARE is Software.PROCONSUL or not event.ours_only
+]
+
+
+@pytest.fixture(scope="module")
+def trials(worlds: Worlds) -> Iterator[Trials]:
+    trials = Trials(worlds, SOFTWARE, RESULTS)
+    yield trials
+    trials.close()
+
+
+@pytest.mark.parametrize(("layout", "event"), CASES)
+def test_the_promises_hold(trials: Trials, layout: Layout, event: Event) -> None:
+    result = trials.run(layout, event)
+    if SOFTWARE is Software.PROCONSUL and not result["kept"]:
+        pytest.fail(explain(result), pytrace=False)

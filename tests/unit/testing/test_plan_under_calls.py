@@ -1,0 +1,122 @@
+"""The plan and the verdict of the generated test in `tests/e2e/calls`."""
+
+from __future__ import annotations
+
+import itertools
+import re
+from collections.abc import Iterator
+from dataclasses import replace
+from typing import Any
+
+import pytest
+from msgspec import inspect
+
+from proconsul.domain.mesh.config_entries.kinds import ENTRY_TYPES
+from tests.e2e.calls import page
+from tests.e2e.calls.config_changes import CHANGES, LEFT_OUT
+from tests.e2e.calls.entries import BASELINE
+from tests.e2e.calls.events import EVENTS
+from tests.e2e.calls.plan import FAR, NEAR, PATHS, PROTOCOLS, layouts_of
+from tests.e2e.calls.verdict import Call, Facts, Stop, find_faults
+
+
+def test_the_plan_covers_all_pairs() -> None:
+    dimensions = (EVENTS, PROTOCOLS, PATHS, (NEAR, FAR))
+    rows = [
+        (event.name, protocol, path, layout.link)
+        for event in EVENTS.values()
+        for layout in layouts_of(event.name, needs_relay=event.needs_relay)
+        for path, protocol in itertools.product(layout.paths, PROTOCOLS)
+    ]
+    for first, second in itertools.combinations(range(len(dimensions)), 2):
+        pairs = set(itertools.product(dimensions[first], dimensions[second]))
+        assert {(row[first], row[second]) for row in rows} == pairs
+
+
+def leaves(kind: inspect.Type, value: Any, path: str) -> Iterator[tuple[str, str]]:
+    """Yields every field below a type, with each value that it has in the JSON, or with "None"."""
+    match kind:
+        case inspect.StructType(fields=fields):
+            assert set(value or ()) <= {field.encode_name for field in fields}, path
+            for field in fields:
+                name = field.encode_name
+                yield from leaves(field.type, (value or {}).get(name), f"{path}.{name}")
+        case inspect.UnionType(types=types):
+            yield from leaves(next(t for t in types if t != inspect.NoneType()), value, path)
+        case inspect.CollectionType(item_type=inner):
+            for item in value or [None]:
+                yield from leaves(inner, item, path)
+        case inspect.DictType(value_type=inner):
+            for item in value.values() if value else [None]:
+                yield from leaves(inner, item, path)
+        case _:
+            yield path, str(value)
+
+
+@pytest.mark.parametrize("kind", ENTRY_TYPES)
+def test_every_field_is_changed_or_left_out_for_a_reason(kind: str) -> None:
+    struct = inspect.type_info(ENTRY_TYPES[kind])
+    unset = set(leaves(struct, None, kind))
+    changed = set()
+    for change in CHANGES[kind]:
+        before = list(leaves(struct, BASELINE.get((kind, next(iter(change.names)))), kind))
+        after = list(leaves(struct, change.fields, kind))
+        changed |= {
+            leaf[0] for leaf in set(after) - unset if after.count(leaf) > before.count(leaf)
+        }
+    fields = {path for path, _ in unset}
+    left_out = {path for path in fields if re.fullmatch("|".join(LEFT_OUT), path)}
+    assert fields - changed == left_out, "see tests/e2e/calls/config_changes.py"
+
+
+WORKED = Call(1, "local", "HTTP/1", "fast", started=20, ended=21, instance="v1")
+LOST = replace(WORKED, instance="", error="closed")
+MESSAGE = replace(WORKED, protocol="WebSocket", connected_to="v1")
+CUT = replace(MESSAGE, instance="", error="closed")
+
+
+@pytest.mark.parametrize(
+    ("call", "ledger", "facts", "broken"),
+    [
+        (WORKED, "1 v1 api", Facts(0), []),
+        (WORKED, "1 v1 api\n1 v2 api", Facts(0, accident=20), ["repeated"]),
+        (WORKED, "1 v1 ext-api", Facts(0), ["misdirected"]),
+        (WORKED, "1 v1 ext-api", Facts(0, redirected=19), []),
+        (WORKED, "1 v1 api", Facts(0, withdrawn={"v1": 9}), ["misdirected"]),
+        (WORKED, "1 v1 api", Facts(0, withdrawn={"v1": 11}), []),
+        (MESSAGE, "1 v1 api", Facts(0, withdrawn={"v1": 9}), []),
+        (MESSAGE, "1 v1 api", Facts(0, forbidden={"local": 9}), ["misdirected"]),
+        (LOST, "", Facts(20.5), ["lost"]),
+        (LOST, "", Facts(0, stops=[Stop(1)]), ["lost"]),
+        (LOST, "", Facts(0, accident=11), []),
+        (LOST, "", Facts(0, accident=9), ["lost"]),
+        (CUT, "", Facts(0, forbidden={"local": 19}), []),
+        (CUT, "", Facts(0, forbidden={"peered": 19}), ["cut"]),
+        (CUT, "", Facts(0, accident=19), ["cut"]),
+        (CUT, "", Facts(0, stops=[Stop(19, instance="v1")]), []),
+        (CUT, "", Facts(0, stops=[Stop(19, instance="v2")]), ["cut"]),
+        (CUT, "", Facts(0, stops=[Stop(19, ["peered"])]), ["cut"]),
+        (CUT, "", Facts(0, stops=[Stop(22)]), ["cut"]),
+    ],
+)
+def test_the_verdict_follows_the_promises(
+    call: Call, ledger: str, facts: Facts, broken: list[str]
+) -> None:
+    faults = find_faults([call], ledger, facts)
+    assert [fault.counter for fault in faults if fault.breaks_promise] == broken
+
+
+def test_the_page_shows_broken_promises_worse_rows_and_missing_runs() -> None:
+    clean = {
+        "event": "maintenance",
+        "link": "near",
+        "accident": False,
+        "kept": True,
+        "problems": [],
+    }
+    clean |= {"calls": 9, "lost": 0, "cut": 0, "repeated": 0, "misdirected": 0, "seconds": 0}
+    ours = clean | {"software": "proconsul", "kept": False, "lost": 3, "seconds": 2.0}
+    text = page.render([ours, clean | {"software": "current-consul"}])
+    assert (
+        "| An instance enters maintenance | **3 lost in 2 s** † | 0 | not run | not run |" in text
+    )
