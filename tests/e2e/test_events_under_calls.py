@@ -44,7 +44,7 @@ def sabotage(trial: Trial) -> None:
     with trial.calls():
         trial.deployment.write("service-router", "api", {"Routes": [route]})
         trial.deployment.wait_for_replication()
-        time.sleep(8)
+        time.sleep(12)
         for instance in trial.deployment.instances:
             instance.application.kill()
             trial.cleanup.callback(instance.application.start)

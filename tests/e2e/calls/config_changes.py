@@ -145,7 +145,6 @@ def _proxy_defaults() -> list[Change]:
             AccessLogs={"Enabled": True, "DisableListenerLogs": True, "JSONFormat": '{"a": "b"}'},
         ),
         Change("AccessLogs to a file", ["global"], {"AccessLogs": to_file}),
-        Change("Mode", ["global"], _TRANSPARENT),
     ]
 
 
@@ -191,7 +190,6 @@ def _service_defaults() -> list[Change]:
         ),
         *_each(HTTP, ours_only=True, MaxRequestHeadersKB=96),
         Change("Protocol", ["ext-rpc"], {"Protocol": "http2"}),
-        Change("Mode", [*SERVICES, *_CALLERS], _TRANSPARENT),
         Change("UpstreamConfig.Defaults", _CALLERS, {"UpstreamConfig": {"Defaults": upstream}}),
         Change("UpstreamConfig.Overrides", _CALLERS, {"UpstreamConfig": defaults}),
         Change("Envoy's JSON", _CALLERS, {"UpstreamConfig": {"Overrides": unused}}),
@@ -395,6 +393,11 @@ CHANGES = {
         Services=[*EXPORTS, {"Name": SPARE, "Consumers": [{"Peer": PEER}, {"Peer": "another"}]}],
     ),
 }
+MODES = {
+    "proxy-defaults": [Change("Mode", ["global"], _TRANSPARENT), Change("no Mode", ["global"], {})],
+    "service-defaults": [Change("Mode of services", [*SERVICES, *_CALLERS], _TRANSPARENT)],
+}
+"""These change more of a listener than its filter chains, so they are an event of their own."""
 _ALLOW_PERMISSIVE = [("mesh", "mesh", {"AllowEnablingPermissiveMutualTLS": True})]
 _DEFINE_SUBSETS = [("service-resolver", name, _SUBSETS) for name in HTTP]
 _DEFINE_PROVIDER = [("jwt-provider", "issuer", _PROVIDER)]

@@ -287,7 +287,9 @@ def deployed(worlds: Worlds, software: Software, layout: Layout) -> Iterator[Dep
     """Starts everything. Consul has no relays, so it gets the layout without one."""
     peers.namespaces()
     layout = replace(layout, relay=layout.relay and software is Software.PROCONSUL)
-    datacenter = partial(DatacenterSpec, software=software)
+    datacenter = partial(
+        DatacenterSpec, software=software, agent_config={"leave_on_terminate": None}
+    )
     datacenters = [
         datacenter("dc1", gateways=2, clients=3),
         datacenter("dc2", gateways=2, clients=1),

@@ -16,7 +16,7 @@ from proconsul.testing.datacenters.detour_proof import RELAYS_PATH
 from proconsul.testing.datacenters.waiting import Missing
 from tests.e2e.calls import outages
 from tests.e2e.calls.clients import URL_PREFIX
-from tests.e2e.calls.config_changes import CHANGES, HTTP, PREPARATIONS
+from tests.e2e.calls.config_changes import CHANGES, HTTP, MODES, PREPARATIONS, Change
 from tests.e2e.calls.deployment import Deployment, Proxy, wait
 from tests.e2e.calls.entries import CALLERS, PEER, Fields, sources
 from tests.e2e.calls.plan import ALL_SERVICES, REQUESTS, SERVICES
@@ -167,25 +167,29 @@ def _add_failover(trial: Trial) -> None:
         trial.linger()
 
 
-def _change_fields(kind: str, trial: Trial) -> None:
+def _apply(trial: Trial, kind: str, change: Change) -> None:
     deployment = trial.deployment
-    for entry in PREPARATIONS.get(kind, ()):
-        deployment.write(*entry)
+    now = trial.step(change.title)
+    if change.redirects:
+        trial.facts.redirected = min(now, trial.facts.redirected)
+    text = json.dumps(change.fields).replace("$TLS", str(deployment.world.directory / "tls"))
+    for name in change.names:
+        deployment.write(kind, name, json.loads(text.replace("$NAME", name)))
+    deployment.wait_for_replication()
+    time.sleep(1)
+
+
+def _change_fields(changes: dict[str, list[Change]], trial: Trial) -> None:
+    deployment = trial.deployment
+    for kind in changes:
+        for entry in PREPARATIONS.get(kind, ()):
+            deployment.write(*entry)
     deployment.wait_for_replication()
     with trial.calls():
-        for change in CHANGES[kind]:
-            if change.ours_only and not deployment.ours:
-                continue
-            now = trial.step(change.title)
-            if change.redirects:
-                trial.facts.redirected = min(now, trial.facts.redirected)
-            text = json.dumps(change.fields).replace(
-                "$TLS", str(deployment.world.directory / "tls")
-            )
-            for name in change.names:
-                deployment.write(kind, name, json.loads(text.replace("$NAME", name)))
-            deployment.wait_for_replication()
-            time.sleep(1)
+        for kind, steps in changes.items():
+            for change in steps:
+                if deployment.ours or not change.ours_only:
+                    _apply(trial, kind, change)
         trial.step("restore")
         deployment.restore_entries()
         trial.linger()
@@ -298,10 +302,15 @@ _ALL = [
         Event(
             f"fields_{kind.replace('-', '_')}",
             f"The fields of `{kind}` change",
-            partial(_change_fields, kind),
+            partial(_change_fields, {kind: changes}),
             ours_only=all(change.ours_only for change in changes),
         )
         for kind, changes in CHANGES.items()
+    ),
+    Event(
+        "transparent",
+        "Running sidecars become transparent, and direct again",
+        partial(_change_fields, MODES),
     ),
     Event("rotate_gossip_key", "The gossip key is rotated", _rotate_gossip_key),
     Event("rotate_ca", "The root of the mesh's CA is rotated", _rotate_ca),

@@ -128,7 +128,7 @@ def drain(trial: Trial, target: Target) -> None:
             return
         flags = (f"-timeout={drain_s}s", f"-admin-addr={proxy.admin_address}")
         done = trial.command(proxy.host, proxy.token, "services", "drain", *flags, proxy.id)
-        trial.figures.setdefault("drains", []).append((done.returncode, done.stdout))
+        assert done.returncode == 0 or "is not drained after" in done.stdout, done.stdout
 
     trial.step("drain")
     if target.instance:
@@ -141,12 +141,16 @@ def _undrain(trial: Trial, target: Target) -> None:
     trial.step("undrain")
     if target.instance:
         set_maintenance(trial.deployment, target.instance, EXTERNAL, on=False)
-    for proxy in target.proxies:
+
+    def undrain_proxy(proxy: Proxy) -> None:
         if trial.deployment.ours:
             done = trial.command(proxy.host, proxy.token, "services", "undrain", proxy.id)
             assert done.returncode == 0, done.stdout
         else:
             _maintain(trial.deployment, proxy.host, proxy.id, on=False)
+
+    with ThreadPoolExecutor() as pool:
+        list(pool.map(undrain_proxy, target.proxies))
 
 
 def _start(deployment: Deployment, target: Target) -> None:

@@ -79,8 +79,8 @@ def _harm(result: Result) -> tuple[bool, int]:
 
 
 def _price(latest: Latest) -> Iterator[str]:
-    yield "These are the calls of one sidecar through two gateways, during the minute in which nothing happens."
-    yield "Latencies are the median, the mean and the 95th percentile of about 36 requests, in milliseconds."
+    yield "These are the calls of one sidecar through two gateways, in the minute when nothing happens."
+    yield "Latencies are the median, the mean and the 95th percentile of 30 requests, in milliseconds."
     yield ""
     yield from _header("")
     results = [latest.get(("nothing", *column)) for column in COLUMNS]

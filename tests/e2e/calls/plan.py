@@ -22,7 +22,7 @@ REQUESTS = {"HTTP/1": "api", "HTTP/2": "rpc", "gRPC call": "rpc", "new TCP": "db
 LONG_LIVED = {"gRPC stream": "rpc", "WebSocket": "api", "busy TCP": "db", "idle TCP": "db"}
 PROTOCOLS = REQUESTS | LONG_LIVED
 """The service that each protocol calls."""
-KINDS = ("fast", "slow", "fast", "failing", "slow")
+KINDS = ("fast", "slow", "failing", "slow")
 """The requests of each protocol of `REQUESTS`, in turn."""
 
 PATHS = ("local", "ingress", "one gateway", "two gateways", "terminating", "peered", "relayed")

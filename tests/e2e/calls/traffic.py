@@ -19,7 +19,7 @@ from tests.e2e.calls.clients import Client
 from tests.e2e.calls.plan import KINDS, REQUESTS
 from tests.e2e.calls.verdict import Call
 
-INTERVAL_S = 1.0
+INTERVAL_S = 2.0
 IDLE_CONNECTIONS = 3
 Flow = tuple[str, str]
 """A path and a protocol."""
@@ -129,7 +129,14 @@ class Traffic:
         self, flow: Flow, kind: str, delay_s: float = 0, connected_to: str = ""
     ) -> AsyncIterator[Call]:
         """Records a call and its error. An open connection may stall for as long as the event lasts."""
-        call = Call(next(_numbers), *flow, kind, time.monotonic(), connected_to=connected_to)
+        call = Call(
+            next(_numbers),
+            *flow,
+            kind,
+            time.monotonic(),
+            delay_s=delay_s,
+            connected_to=connected_to,
+        )
         self.calls.append(call)
         limit = asyncio.timeout(self._timeout_s + delay_s)
         try:

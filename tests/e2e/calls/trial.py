@@ -22,13 +22,13 @@ from proconsul.testing.datacenters.waiting import Missing, until
 from proconsul.testing.worlds import Host, Software, WorldError, Worlds
 from tests.e2e.calls.deployment import ROOT, Deployment, deployed
 from tests.e2e.calls.plan import REQUESTS, Layout
-from tests.e2e.calls.traffic import Traffic
+from tests.e2e.calls.traffic import INTERVAL_S, Traffic
 from tests.e2e.calls.verdict import COUNTERS, RECOVERY_S, Call, Facts, Fault, failing_s, find_faults
 
 Result = dict[str, Any]
 RESULTS = ROOT / "build" / "calls.jsonl"
-SLOW_S = 3.0
-"""How long a slow request takes. One is in flight on every path at all times."""
+SLOW_S = 2 * INTERVAL_S
+"""How long a slow request takes. One is in flight in every flow at all times."""
 WATCH_S = 2 * RECOVERY_S
 
 
@@ -68,7 +68,7 @@ class Trial:
                 raise Missing(str({flow: errors.get(flow) for flow in flows}))
 
         with traffic.running():
-            time.sleep(2)
+            time.sleep(2 * INTERVAL_S)
             self.expect(all_work, "calls work before the event", 40)
             self.facts.began = self.step("begin")
             yield traffic
@@ -88,7 +88,7 @@ class Trial:
 
     def linger(self) -> None:
         """Keeps calling until a change has reached all proxies, and the requests of that time have ended."""
-        time.sleep(SLOW_S + 1 + 4 * self.deployment.layout.link.round_trip_s)
+        time.sleep(SLOW_S + 4 * self.deployment.layout.link.round_trip_s)
 
     def command(self, host: Host, token: str, *arguments: str) -> subprocess.CompletedProcess[str]:
         """Runs `proconsul` on a host."""
@@ -121,13 +121,12 @@ class Trial:
         }
 
     def _latency_ms(self, protocol: str) -> dict[str, int]:
-        """Of the requests through two gateways to which the application responded without delay."""
+        """Returns the time that requests through two gateways spent outside of the application."""
         times = sorted(
-            1000 * (call.ended - call.started)
+            1000 * (call.ended - call.started - call.delay_s)
             for call in self._calls
             if (call.path, call.protocol) == ("two gateways", protocol)
             and call.started >= self.facts.began
-            and call.kind != "slow"
             and not call.error
         )
         if not times:

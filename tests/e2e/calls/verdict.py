@@ -27,6 +27,8 @@ class Call:
     kind: str
     started: float
     ended: float = math.inf
+    delay_s: float = 0.0
+    """How long the application takes."""
     connected_to: str = ""
     """The instance that has responded earlier on the same long-lived connection."""
     instance: str = ""

@@ -47,7 +47,8 @@ def agent_config(
             config["bootstrap_expect"] = host.datacenter.servers
     if spec.acl is not None:
         config["acl"] = _acl(spec.acl, host)
-    return {**config, **spec.agent_config, **host.datacenter.agent_config}
+    config |= {**spec.agent_config, **host.datacenter.agent_config}
+    return {key: value for key, value in config.items() if value is not None}
 
 
 def _tls(spec: WorldSpec, host: Host, pki: Pki, data: Path) -> Mapping[str, object]:

@@ -97,7 +97,10 @@ class DatacenterSpec:
     Without gateways they federate through these. A datacenter with gateways always federates through them.
     """
     agent_config: Mapping[str, object] = field(default_factory=dict)
-    """Settings that are added to the configuration of all its agents. They override the world's."""
+    """Settings that are added to the configuration of all its agents. They override the world's.
+
+    None restores the program's default.
+    """
     joins_later: bool = False
     """Its hosts exist only after `World.add_datacenter`. Start such a world with `ready_s=0`."""
 
