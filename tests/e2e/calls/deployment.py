@@ -42,7 +42,15 @@ from proconsul.testing.worlds import (
     Worlds,
 )
 from tests.e2e.calls import application
-from tests.e2e.calls.entries import BASELINE, CALLERS, INGRESS_PORTS, PEER, SHARED, Fields
+from tests.e2e.calls.entries import (
+    BASELINE,
+    CALLERS,
+    INGRESS_PORTS,
+    PEER,
+    PROXY_DEFAULTS,
+    SHARED,
+    Fields,
+)
 from tests.e2e.calls.plan import (
     ALL_SERVICES,
     EXTERNAL,
@@ -287,9 +295,9 @@ def deployed(worlds: Worlds, software: Software, layout: Layout) -> Iterator[Dep
     """Starts everything. Consul has no relays, so it gets the layout without one."""
     peers.namespaces()
     layout = replace(layout, relay=layout.relay and software is Software.PROCONSUL)
-    datacenter = partial(
-        DatacenterSpec, software=software, agent_config={"leave_on_terminate": None}
-    )
+    defaults = {"Kind": "proxy-defaults", "Name": "global", **PROXY_DEFAULTS}
+    config = {"leave_on_terminate": None, "config_entries": {"bootstrap": [defaults]}}
+    datacenter = partial(DatacenterSpec, software=software, agent_config=config)
     datacenters = [
         datacenter("dc1", gateways=2, clients=3),
         datacenter("dc2", gateways=2, clients=1),

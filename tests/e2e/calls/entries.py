@@ -45,9 +45,12 @@ def listeners(**settings: object) -> list[Fields]:
     ]
 
 
+UNTAGGED = {"envoy_stats_config_json": '{"use_all_default_tags": false}'}
+"""Tagging the statistics of new clusters would take most of the processor that twenty Envoys share."""
+PROXY_DEFAULTS = {"MeshGateway": {"Mode": "local"}, "Config": UNTAGGED}
 SHARED: dict[tuple[str, str], Fields] = {
     ("mesh", "mesh"): {"Peering": {"PeerThroughMeshGateways": True}},
-    ("proxy-defaults", "global"): {"MeshGateway": {"Mode": "local"}},
+    ("proxy-defaults", "global"): PROXY_DEFAULTS,
 }
 """The entries that the peer has too, by kind and name."""
 BASELINE: dict[tuple[str, str], Fields] = {
