@@ -1,7 +1,8 @@
 """A new value for every field of every config entry. A unit test compares them with the structs.
 
 Each change is applied to the baseline, so it also undoes the previous change of the same entry. None forbids
-the calls of the test. `$NAME` stands for the entry's name, and `$TLS` for a directory of certificates.
+the calls of the test. `$NAME` stands for the entry's name, `$TWIN` for its twin, and `$TLS` for a directory
+of certificates.
 """
 
 from __future__ import annotations
@@ -14,7 +15,7 @@ from dataclasses import dataclass
 from proconsul.pki import certs
 from tests.e2e.calls.clients import HOST, URL_PREFIX
 from tests.e2e.calls.entries import EXPORTS, LINKED, PEER, Fields, listeners, sources
-from tests.e2e.calls.plan import ALL_SERVICES, EXTERNAL, SERVICES, SPARE
+from tests.e2e.calls.plan import ALL_SERVICES, CANARY, EXTERNAL, SERVICES, SPARE, TWINS
 
 LEFT_OUT = {
     r".*\.(Kind|CreateIndex|ModifyIndex|Precedence|ParsedFromCheck|Legacy\w+)|[\w-]+\.Name": (
@@ -52,6 +53,7 @@ def _each(names: Collection[str], *, ours_only: bool = False, **fields: object) 
 
 
 HTTP = [name for name, protocol in ALL_SERVICES.items() if protocol != "tcp"]
+_HTTP_TWINS = ("api", "ext-rpc")
 _CALLERS = ("web", "shop")
 _META = {"Meta": {"owner": "operations"}}
 _LIMITS = {"MaxConnections": 900, "MaxPendingRequests": 900, "MaxConcurrentRequests": 900}
@@ -211,7 +213,7 @@ def _resolver() -> list[Change]:
     least = {"Policy": "least_request", "LeastRequestConfig": {"ChoiceCount": 3}}
     subset = {"Service": "$NAME", "ServiceSubset": "all"}
     targets = [subset, {"Datacenter": "dc2"}, {"Peer": PEER}]
-    twin = {"Service": "ext-$NAME", "ServiceSubset": "all"}
+    twin = {"Service": "$TWIN", "ServiceSubset": "all"}
     return [
         *_each(
             ALL_SERVICES, **_META, ConnectTimeout="9s", RequestTimeout="60s", LoadBalancer=least
@@ -222,15 +224,15 @@ def _resolver() -> list[Change]:
         ),
         # An exported service may not fail over to another datacenter or to a peer.
         Change("Failover.Datacenters", EXTERNAL, {"Failover": {"*": {"Datacenters": ["dc2"]}}}),
-        Change("Subsets", ALL_SERVICES, _SUBSETS),
+        Change("Subsets", [*ALL_SERVICES, CANARY], _SUBSETS),
         Change("Failover.Targets", EXTERNAL, _SUBSETS | {"Failover": {"*": {"Targets": targets}}}),
         Change("Failover.Service", ALL_SERVICES, _SUBSETS | {"Failover": {"*": subset}}),
         Change("DefaultSubset", ALL_SERVICES, _SUBSETS | {"DefaultSubset": "all"}),
         Change("no DefaultSubset", ALL_SERVICES, _SUBSETS),
         Change("Redirect.Peer", [SPARE], {"Redirect": {"Service": "imported", "Peer": PEER}}),
         Change("Redirect.Datacenter", [SPARE], {"Redirect": {"Datacenter": "dc2"}}),
-        Change("Redirect", SERVICES, {"Redirect": twin}, redirects=True),
-        Change("no Redirect", SERVICES, {}),
+        Change("Redirect", ["api", "ext-db", "ext-rpc"], {"Redirect": twin}, redirects=True),
+        Change("no Redirect", TWINS, _SUBSETS),
     ]
 
 
@@ -242,7 +244,7 @@ def _splitter() -> list[Change]:
         Change("one split", HTTP, {"Splits": [{"Weight": 100}], **_META}),
         Change("ServiceSubset", HTTP, split(50, ServiceSubset="all")),
         Change("Weight and headers", HTTP, split(90, ServiceSubset="all", **_HEADERS)),
-        Change("Service", ["api", "rpc"], split(50, Service="ext-$NAME"), redirects=True),
+        Change("Service", _HTTP_TWINS, split(50, Service="$TWIN"), redirects=True),
         Change("one split again", HTTP, {"Splits": [{"Weight": 100}]}),
     ]
 
@@ -272,7 +274,7 @@ def _router() -> list[Change]:
         Change("timeouts", HTTP, route(RequestTimeout="60s", IdleTimeout="90s")),
         Change("retries", HTTP, retries),
         Change("ServiceSubset", HTTP, route(ServiceSubset="all")),
-        Change("Service", ["api", "rpc"], route(Service="ext-$NAME"), redirects=True),
+        Change("Service", _HTTP_TWINS, route(Service="$TWIN"), redirects=True),
         Change("no destination", HTTP, route()),
     ]
 

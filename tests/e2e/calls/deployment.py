@@ -2,7 +2,7 @@
 
     dc1    c1, c2   an instance of every service, with sidecars
            g1, g2   a mesh gateway and a terminating gateway
-           c3       the local caller and the ingress gateway
+           c3       the local caller, the ingress gateway and the canary
     dc2    g1, g2   a mesh gateway, which is also the relay
            c1       the callers through one gateway, two gateways and the terminating gateways
     dc3    g1       a spoke's gateway and caller, if the layout has a relay
@@ -53,6 +53,7 @@ from tests.e2e.calls.entries import (
 )
 from tests.e2e.calls.plan import (
     ALL_SERVICES,
+    CANARY,
     EXTERNAL,
     PROTOCOLS,
     SERVICES,
@@ -128,6 +129,7 @@ class Deployment:
         self.terminating = [
             self._gateway(host, "terminating") for host in self.world.gateways("dc1")
         ]
+        self._start_canary()
         self._start_peering()
         if self.layout.relay:
             self.make_spoke()
@@ -148,8 +150,7 @@ class Deployment:
         name = f"v{next(self._serials)}"
         ports = {service: self._mesh.port() for service in ALL_SERVICES}
         listeners = [f"{service}:{ALL_SERVICES[service]}:{port}" for service, port in ports.items()]
-        argv = [sys.executable, "-m", application.__name__, name, str(self.ledger), *listeners]
-        process = self.world.run(host, name, argv, {"PYTHONPATH": str(ROOT)})
+        process = self._start_application(host, name, *listeners)
         check = {
             "HTTP": f"http://127.0.0.1:{ports['api']}/health",
             "Interval": "5s",
@@ -231,6 +232,16 @@ class Deployment:
                         raise Missing(f"{proxy.envoy.name}: {line}")
 
         until(check, "the deployment is healthy", 180, 1.0)
+
+    def _start_application(self, host: Host, name: str, *listeners: str) -> Process:
+        argv = [sys.executable, "-m", application.__name__, name, str(self.ledger), *listeners]
+        return self.world.run(host, name, argv, {"PYTHONPATH": str(ROOT)})
+
+    def _start_canary(self) -> None:
+        host = self.world.host("dc1-c3")
+        service = {"Name": CANARY, "ID": CANARY, "Port": self._mesh.port()}
+        self._start_application(host, CANARY, f"{CANARY}:http:{service['Port']}")
+        _sidecar(self._mesh, host, service, [], self._mesh.token(CANARY))
 
     def _start_peering(self) -> None:
         gateways_pass(self.world)

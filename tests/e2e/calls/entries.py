@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import Any
 
 from tests.e2e.calls.clients import HOST
-from tests.e2e.calls.plan import ALL_SERVICES, EXTERNAL, SERVICES, SPARE
+from tests.e2e.calls.plan import ALL_SERVICES, CANARY, EXTERNAL, SERVICES, SPARE
 
 Fields = dict[str, Any]
 PEER = "partner"
@@ -58,6 +58,8 @@ BASELINE: dict[tuple[str, str], Fields] = {
     **{("service-defaults", name): {"Protocol": value} for name, value in ALL_SERVICES.items()},
     ("service-defaults", SPARE): {"Protocol": "http"},
     **{("service-intentions", name): {"Sources": sources(Action="allow")} for name in ALL_SERVICES},
+    ("service-defaults", CANARY): {"Protocol": "http"},
+    ("service-intentions", CANARY): {"Sources": sources(Action="allow")},
     ("terminating-gateway", "terminating"): {"Services": LINKED},
     ("ingress-gateway", "ingress"): {"Listeners": listeners()},
     ("exported-services", "default"): {"Services": EXPORTS},

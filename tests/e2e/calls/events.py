@@ -19,7 +19,7 @@ from tests.e2e.calls.clients import URL_PREFIX
 from tests.e2e.calls.config_changes import CHANGES, HTTP, MODES, PREPARATIONS, Change
 from tests.e2e.calls.deployment import Deployment, Proxy, wait
 from tests.e2e.calls.entries import CALLERS, PEER, Fields, sources
-from tests.e2e.calls.plan import ALL_SERVICES, REQUESTS, SERVICES
+from tests.e2e.calls.plan import ALL_SERVICES, REQUESTS, SERVICES, TWINS
 from tests.e2e.calls.trial import WATCH_S, Event, Trial
 from tests.e2e.calls.verdict import RECOVERY_S, Stop
 
@@ -156,10 +156,11 @@ def _revoke(paths: Sequence[str], trial: Trial) -> None:
 
 def _add_failover(trial: Trial) -> None:
     with trial.calls():
-        for service in SERVICES:
-            for name, target in ((service, f"ext-{service}"), (f"ext-{service}", service)):
-                failover = {"*": {"Targets": [{"Service": target}]}}
-                trial.deployment.write("service-resolver", name, {"Failover": failover})
+        for name in ALL_SERVICES:
+            # An exported service of TCP may fail over only to its own subsets.
+            target = {"Service": TWINS[name]} if name in TWINS else {"ServiceSubset": "all"}
+            fields = {"Subsets": {"all": {}}, "Failover": {"*": {"Targets": [target]}}}
+            trial.deployment.write("service-resolver", name, fields)
         trial.deployment.wait_for_replication()
         trial.linger()
         trial.step("remove")
@@ -174,7 +175,8 @@ def _apply(trial: Trial, kind: str, change: Change) -> None:
         trial.facts.redirected = min(now, trial.facts.redirected)
     text = json.dumps(change.fields).replace("$TLS", str(deployment.world.directory / "tls"))
     for name in change.names:
-        deployment.write(kind, name, json.loads(text.replace("$NAME", name)))
+        fields = text.replace("$NAME", name).replace("$TWIN", TWINS.get(name, ""))
+        deployment.write(kind, name, json.loads(fields))
     deployment.wait_for_replication()
     time.sleep(1)
 

@@ -15,6 +15,9 @@ SERVICES = {"db": "tcp", "api": "http", "rpc": "grpc"}
 EXTERNAL = {f"ext-{name}": protocol for name, protocol in SERVICES.items()}
 """The services behind the terminating gateways."""
 ALL_SERVICES = SERVICES | EXTERNAL
+CANARY = "canary"
+TWINS = {"api": CANARY} | {f"ext-{name}": name for name in SERVICES}
+"""Where redirects, splits and routes send a service's calls. A peer cannot call an external service."""
 SPARE = "spare"
 """An upstream of the callers that gets no calls. It takes the settings that no call could survive."""
 

@@ -11,7 +11,7 @@ from collections import defaultdict
 from collections.abc import Collection, Iterator, Sequence
 from dataclasses import dataclass, field
 
-from tests.e2e.calls.plan import PATHS, service_of
+from tests.e2e.calls.plan import PATHS, TWINS, service_of
 
 RECOVERY_S = 10.0
 COUNTERS = ("lost", "cut", "repeated", "misdirected")
@@ -60,7 +60,7 @@ class Facts:
     forbidden: dict[str, float] = field(default_factory=dict)
     """Since when the caller of a path is denied."""
     redirected: float = math.inf
-    """Since when the configuration sends calls to the external twin of their service."""
+    """Since when the configuration sends calls to the twin of their service."""
     unreachable: Collection[str] = ()
     """The paths that have no route left."""
 
@@ -105,7 +105,7 @@ def failing_s(faults: Sequence[Fault], facts: Facts) -> float:
 
 def _is_misdirected(call: Call, instance: str, service: str, facts: Facts) -> bool:
     wanted = service_of(call.path, call.protocol)
-    if service != wanted and not (service == f"ext-{wanted}" and call.ended >= facts.redirected):
+    if service != wanted and not (service == TWINS.get(wanted) and call.ended >= facts.redirected):
         return True
     since = facts.forbidden.get(call.path, math.inf)
     if not call.connected_to:

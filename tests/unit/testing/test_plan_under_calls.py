@@ -81,7 +81,7 @@ CUT = replace(MESSAGE, instance="", error="closed")
         (WORKED, "1 v1 api", Facts(0), []),
         (WORKED, "1 v1 api\n1 v2 api", Facts(0, accident=20), ["repeated"]),
         (WORKED, "1 v1 ext-api", Facts(0), ["misdirected"]),
-        (WORKED, "1 v1 ext-api", Facts(0, redirected=19), []),
+        (WORKED, "1 v1 canary", Facts(0, redirected=19), []),
         (WORKED, "1 v1 api", Facts(0, withdrawn={"v1": 9}), ["misdirected"]),
         (WORKED, "1 v1 api", Facts(0, withdrawn={"v1": 11}), []),
         (MESSAGE, "1 v1 api", Facts(0, withdrawn={"v1": 9}), []),
