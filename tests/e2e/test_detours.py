@@ -10,8 +10,9 @@ from contextlib import ExitStack
 
 import pytest
 
+from proconsul.testing.datacenters import netns
 from proconsul.testing.datacenters.detour_proof import RELAYS_PATH, wait_for_route
-from proconsul.testing.datacenters.waiting import Missing
+from proconsul.testing.datacenters.waiting import Missing, until
 from proconsul.testing.worlds import AclSpec, DatacenterSpec, WanLink, Worlds, WorldSpec, world_spec
 from tests.e2e.detours import BOTH_WAYS, CALLS, ONE_WAY, Link
 from tests.e2e.e2e_support import measured
@@ -35,8 +36,33 @@ def test_traffic_takes_a_detour_and_returns_without_closing_a_connection(link: L
         with link.cut(ONE_WAY):
             link.detours("dc3")
             call_again = stack.enter_context(link.open_connection())
-        link.returns("dc3", ("tcp", "rpc", "replication"))  # pooled HTTP connections take 40 s
+        link.returns("dc3")
         call_again()
+
+
+@pytest.mark.extended
+@pytest.mark.timeout(400)
+@pytest.mark.parametrize("direction", BOTH_WAYS, ids="-".join)
+def test_a_link_that_drops_large_packets_is_named_and_gets_a_detour(
+    worlds: Worlds, direction: tuple[str, str]
+) -> None:
+    with worlds(world_spec(3, acl=AclSpec())) as world:
+        link = Link(world)
+
+        def names_the_mtu(*command: str) -> None:
+            output = run_cli(world, link.web.host, *command).stdout
+            if "drops large ones" not in " ".join(output.split()) or "restart" in output:
+                raise Missing(output)
+
+        drop = link.network.cut_link_command(*direction, on=True)
+        netns.run([*drop, "-m", "length", "--length", "1401:65535"])
+        until(lambda: names_the_mtu("federation", "status"), "the status names the MTU")
+        until(lambda: names_the_mtu("mesh", "why", "web", "http"), "mesh why names the MTU")
+        link.mesh.primary.put(RELAYS_PATH, {"Relays": ["dc3"]})
+        for here, there in BOTH_WAYS:
+            wait_for_route(world, here, there, "dc3")
+        link.detours("dc3")
+        until(lambda: names_the_mtu("federation", "status"), "the detour names the MTU")
 
 
 @pytest.mark.soak

@@ -33,6 +33,7 @@ from proconsul.domain.federation.states import ServerReportRequest
 from proconsul.domain.mesh.discovery_chain.types import DiscoveryTarget
 from proconsul.domain.mesh.rules import first_gateways
 from proconsul.domain.options import DCSpecificRequest
+from proconsul.federation.status.causes import Cause
 from proconsul.federation.status.faults import clock_skew
 from proconsul.federation.status.overview.findings import Problem
 from proconsul.federation.status.reports import ProbeReport
@@ -67,6 +68,11 @@ def measure(
             causes += _federation(facts, here, there)
         if is_silent and not causes and facts.home != here:
             causes += _federation(facts, facts.home, there)
+    elif here != there and facts.misses == misses and first_gateways(target, here):
+        # A handshake may fit into small packets.
+        causes += (
+            hop for hop in _federation(facts, here, there) if hop.cause == Cause.PATH_MTU.value
+        )
     # A cause comes before its symptoms, and is as certain as they are.
     verdict = worst((Verdict.UNKNOWN, _verdict(hops)))
     found = [replace(hop, verdict=verdict) for hop in causes if hop.hop != "probes"]

@@ -23,6 +23,10 @@ ROUTE_NODE = f"route.{BANNER_NODE}"
 datacenter, so the caller learns the route that Envoy has chosen. Either text may come as the `Server` header
 of an HTTP response."""
 ADMITTED = "caller admitted"
+PADDED_PROTOCOL = "proconsul-padded"
+"""With this ALPN name, a gateway pads its banner before the end of the line. Older gateways ignore it."""
+PADDING_BYTES = 1500
+"""It fills a whole packet of Ethernet, so a padded message does not pass a link that drops those."""
 
 
 class Admission(StrEnum):
@@ -48,16 +52,20 @@ def banner_node_at(host: str, port: int) -> str:
     return f"{label}.{BANNER_NODE}"
 
 
-def client_hello(name: str) -> bytes:
+def client_hello(name: str, *, is_padded: bool = False) -> bytes:
     """Returns the smallest ClientHello that asks for a name (RFC 5246, 7.4.1.2; RFC 6066, 3).
 
     It has no random bytes, because it is a part of Envoy's configuration, and no handshake follows.
+    With `is_padded`, it is large (RFC 7685), and asks for a large banner.
     """
 
     def vector(length_bytes: int, data: bytes) -> bytes:
         return len(data).to_bytes(length_bytes) + data
 
-    server_name = b"\0\0" + vector(2, vector(2, b"\0" + vector(2, name.encode())))
+    extensions = b"\0\0" + vector(2, vector(2, b"\0" + vector(2, name.encode())))
+    if is_padded:
+        extensions += b"\0\x10" + vector(2, vector(2, vector(1, PADDED_PROTOCOL.encode())))
+        extensions += b"\0\x15" + vector(2, bytes(PADDING_BYTES))
     session, suites, compression = vector(1, b""), vector(2, b"\xc0\x2b"), vector(1, b"\0")
-    body = b"\3\3" + bytes(32) + session + suites + compression + vector(2, server_name)
+    body = b"\3\3" + bytes(32) + session + suites + compression + vector(2, extensions)
     return b"\x16\3\1" + vector(2, b"\1" + vector(3, body))

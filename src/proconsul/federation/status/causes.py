@@ -72,6 +72,7 @@ class Cause(Enum):
     NO_RETURN_ROUTE = "no-return-route"
     GOSSIP_KEY = "gossip-key"
     CLOCK_SKEW = "clock-skew"
+    PATH_MTU = "path-mtu"
     DETOUR = "detour"
     RELAY_UNREACHABLE = "relay-unreachable"
     GATEWAY_IGNORES_RELAYS = "gateway-ignores-relays"
@@ -104,6 +105,7 @@ _PARTS = {
     Cause.NO_RETURN_ROUTE: "return route",
     Cause.GOSSIP_KEY: "gossip",
     Cause.CLOCK_SKEW: "clock",
+    Cause.PATH_MTU: "link",
     Cause.DETOUR: "link",
     Cause.RELAY_UNREACHABLE: "relay",
     Cause.GATEWAY_IGNORES_RELAYS: "gateway",

@@ -14,6 +14,7 @@ from msgspec.structs import replace
 
 from proconsul.domain.error_decoder import GossipEncryptionError, is_error
 from proconsul.domain.errors import NoLeaderError
+from proconsul.domain.federation.gateway_banner import banner_node_at
 from proconsul.domain.federation.remedies import (
     investigate,
     look_there,
@@ -32,6 +33,7 @@ from proconsul.federation.status.diagnosis import (
     registered_fault,
 )
 from proconsul.federation.status.health.verdict import inspect_all, with_findings
+from proconsul.federation.status.packet_size import mtu_failure
 from proconsul.federation.status.probe import GATEWAYS_MAX, FederationProber, ProbeOutcome
 from proconsul.federation.status.relays import ObservedRoute, RelayDiagnosis
 from proconsul.federation.status.reports import Probe
@@ -76,6 +78,7 @@ class DatacenterStatus:
             found = sorted([*server.locator.unused(), *self._used], key=lambda g: not _is_local(g))
             self._gateways = found[:GATEWAYS_MAX]
         self._leader, self._whole_route = "", ProbeOutcome()
+        self._has_low_mtu = False
         self._refusal: Failure | None = None
         self._through: dict[Gateway, ProbeOutcome] = {}
         self._servers: list[ProbeOutcome] = []
@@ -90,13 +93,16 @@ class DatacenterStatus:
             ),
             prober.permissions(self._server, name),
             prober.route_banners(ours, name),
+            prober.has_low_mtu([] if self._is_own else self._leading_gateways, name),
             *(prober.gateway(gateway, name) for gateway in self._gateways),
             *(
                 prober.server(Destination(name, m.node, m.address), reads_clock=m.serves_reports)
                 for m in self._members
             ),
         ]
-        first, self._refusal, banners, *rest = await run_concurrently("federation-status", calls)
+        first, self._refusal, banners, self._has_low_mtu, *rest = await run_concurrently(
+            "federation-status", calls
+        )
         self.route = self.route.with_banners(banners, topology)
         self._leader, self._whole_route = first[0] or "", first[1]
         self._through = dict(zip(self._gateways, rest, strict=False))
@@ -124,16 +130,19 @@ class DatacenterStatus:
             self._ask_directly(),
             self._return_route(home),
             self._unreached(home),
+            self._detour(relays),
         ]
-        direct, inbound, unreached = await run_concurrently("federation-status", calls)
+        direct, inbound, unreached, detour = await run_concurrently("federation-status", calls)
         self._diagnose(home, direct, relays.outage(self._name))
-        if unreached and all(member.status == "alive" for member in self._members):
+        mtu = mtu_failure(home._name, self._name) if self._has_low_mtu else None
+        unreached = mtu or unreached
+        if unreached and (mtu or all(member.status == "alive" for member in self._members)):
             self._explain_timeouts(unreached)
-        failure = self._verdict(home) or self._refusal
+        failure = mtu or self._verdict(home) or self._refusal
         problems = {p.cause: p for p in (*self._problems(home), inbound) if p and not failure}
         describe = partial(self._describe, home)
         rows = [(ProblemRow(inbound=p is inbound), ProbeOutcome(p)) for p in problems.values()]
-        warnings = unreached, None if failure else relays.detour(self._name)
+        warnings = None if mtu else unreached, None if failure else detour
         row = replace(
             self._members_row(home),
             problems=tuple(describe(*pair) for pair in rows),
@@ -178,6 +187,20 @@ class DatacenterStatus:
         """False if servers were reached directly. Only connections through gateways use ALPN."""
         is_direct = self._is_own or any(o.peer and not o.peer.alpn for o in self._servers)
         return self._server.locator is not None and not is_direct
+
+    @property
+    def _leading_gateways(self) -> list[Gateway]:
+        """Our own gateways that are in use, or else the remote ones that this server dials itself."""
+        return ([*filter(_is_local, self._used)] or self._used)[:GATEWAYS_MAX]
+
+    async def _detour(self, relays: RelayDiagnosis) -> Failure | None:
+        """Returns the warning about a detour, after a probe of the direct link with large packets."""
+        remote = addresses(usable(self._group.rows), wan=True)
+        if self.route.via and self.route.has_link and remote:
+            node = banner_node_at(*remote[0])
+            if await self._prober.has_low_mtu(self._leading_gateways, self._name, node):
+                return relays.detour(self._name, mtu_failure(self._server.datacenter, self._name))
+        return relays.detour(self._name)
 
     async def _ask_directly(self) -> list[tuple[Gateway, ProbeOutcome]]:
         """Probes the datacenter's gateways, or its last ones, if nothing came back through ours."""

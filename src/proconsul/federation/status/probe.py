@@ -25,6 +25,7 @@ from proconsul.domain.federation.server_names import server_name
 from proconsul.domain.federation.states import DialBackRequest, FederationStateQuery, ServerClock
 from proconsul.domain.options import DCSpecificRequest
 from proconsul.federation.status.causes import Cause, Failure, ProbeT, denied, failure_of, is_silent
+from proconsul.federation.status.packet_size import drops_large_packets
 from proconsul.federation.status.reports import Peer
 from proconsul.federation.status.vantage import Vantage
 from proconsul.federation.transport.dialer import TlsConnect
@@ -138,6 +139,16 @@ class FederationProber:
         if not any(banners) or asyncio.get_running_loop().time() >= self.deadline:
             return []
         return [address for address, banner in zip(remote, banners, strict=True) if not banner]
+
+    async def has_low_mtu(
+        self, gateways: Sequence[Gateway], datacenter: str, node: str = BANNER_NODE
+    ) -> bool:
+        """Returns True if large packets get lost between each of our gateways and the sender of a banner."""
+        name = server_name(datacenter, self._domain, node)
+        async with self._slots:
+            until = self._until(min(PROBE_S, 2 * self._timeout_s(datacenter)))
+            calls = [drops_large_packets(g.address, name, until) for g in gateways]
+            return bool(calls) and all(await run_concurrently("federation-status", calls))
 
     async def dial_back(
         self, gateway: Gateway, datacenter: str, node: str, our_datacenter: str, our_node: str

@@ -61,12 +61,12 @@ class RelayDiagnosis:
     here: str
     routes: Mapping[str, ObservedRoute]
 
-    def detour(self, there: str) -> Failure | None:
+    def detour(self, there: str, cause: Failure | None = None) -> Failure | None:
         """Returns the warning if calls do not take the first choice. A spoke's first relay is no detour."""
         route = self.routes[there]
         if route.via in ("", route.next_hops[0]):
             return None
-        broken = self._broken_hop(route.next_hops[0], there)
+        broken = cause or self._broken_hop(route.next_hops[0], there)
         reason = f"calls to {there} take a detour through {route.via}, because {broken.reason}"
         return replace(broken, cause=Cause.DETOUR, reason=reason)
 

@@ -18,6 +18,8 @@ from msgspec import structs
 from proconsul.domain.federation.gateway_banner import (
     ADMITTED,
     BANNER_NODE,
+    PADDED_PROTOCOL,
+    PADDING_BYTES,
     RELAY_PREFIX,
     ROUTE_NODE,
     Admission,
@@ -93,7 +95,7 @@ def transit_resources(
     for route in routes:
         name = f"{relays.TRANSIT}~{route.cluster}"
         cluster = clusters.new_cluster(name, route.connect_timeout_s, for_servers=route.for_servers)
-        _add_checks(cluster, route, is_binding=True)
+        _add_checks(cluster, route, is_transit=True)
         yield from clusters.with_endpoints(
             cluster, (checked_priority(route.endpoints),), is_dns_logical=is_dns_logical
         )
@@ -116,7 +118,7 @@ def route_clusters(
     if not route.for_servers:
         clusters.set_limits(cluster, Settings(limits))
     if route.detours:
-        _add_checks(cluster, route, is_binding=route.for_servers)
+        _add_checks(cluster, route, is_transit=False)
     if route.is_remote:
         relays.mark_detours(cluster)
     priorities = route.detours or (Priority(route.endpoints),)
@@ -125,7 +127,8 @@ def route_clusters(
         ((row.name or row.host).lower(), row.port): row.host.lower()
         for row in sorted(route.endpoints)
     }
-    if route.has_banners and len(addresses) > 1:  # load balancing would hide one that fails
+    # Load balancing or a detour would hide one that fails.
+    if route.has_banners and (len(addresses) > 1 or len(route.detours) > 1):
         for (registered, port), host in sorted(addresses.items()):
             name = f"{banner_node_at(registered, port)}.{route.cluster}"
             yield clusters.local_cluster(
@@ -133,8 +136,15 @@ def route_clusters(
             )
 
 
-def _add_checks(cluster: Cluster, route: GatewayRoute, *, is_binding: bool) -> None:
-    relays.check_routes(cluster, route.check_name, route.round_trip_ms, is_binding=is_binding)
+def _add_checks(cluster: Cluster, route: GatewayRoute, *, is_transit: bool) -> None:
+    """Checks are padded only if there is another route, because that multiplies their traffic."""
+    relays.check_routes(
+        cluster,
+        route.check_name,
+        route.round_trip_ms,
+        is_binding=is_transit or route.for_servers,
+        is_padded=not is_transit and len(route.detours) > 1,
+    )
     # Servers reconnect by the detour. A service's connection cannot move, but may outlast the outage.
     cluster.close_connections_on_host_health_failure = route.for_servers
 
@@ -171,17 +181,20 @@ def route_listeners(
         proxy = listeners.tcp_filter("mesh_gateway.banners", "unknown", attempts=2)
         chains.append(_chain("remote-banners", remote, *guarded(PROXY_CALLERS, by_name, proxy)))
     if banner is not None:
-        name, text = banner
-        response = direct_response_pb2.Config(response={"inline_string": text})
-        chains.append(
-            _chain(
-                "banner", [name, f"*.{name}"], listeners.network_filter("direct_response", response)
-            )
-        )
-        if any(route.check_name for route in routes):
-            checks = [f"{label}.{name}" for label in ("route", "servers", "services")]
-            chains.append(_chain("checks", checks, relays.reliable_banner(text.strip())))
+        chains += _banner_chains(*banner, has_relays=any(route.check_name for route in routes))
     return listeners.gateway_listeners(binds, "mesh_gateway", chains)
+
+
+def _banner_chains(name: str, text: str, *, has_relays: bool) -> Iterable[bytes]:
+    names = [name, f"*.{name}"]
+    response = direct_response_pb2.Config(response={"inline_string": text})
+    yield _chain("banner", names, listeners.network_filter("direct_response", response))
+    if has_relays:
+        checks = [f"{label}.{name}" for label in ("route", "servers", "services")]
+        yield _chain("checks", checks, relays.reliable_banner(text.strip()))
+        names += checks
+    padded = relays.reliable_banner(f"{text.strip()} {'.' * PADDING_BYTES}")
+    yield _chain("padded-banner", names, padded, protocols=[PADDED_PROTOCOL])
 
 
 def _route_chains(route: GatewayRoute) -> Iterable[bytes]:

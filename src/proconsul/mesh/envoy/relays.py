@@ -41,12 +41,14 @@ CHECKS_RESERVED = 1024
 
 
 def check_routes(
-    cluster: Cluster, server_name: str, round_trip_ms: int, *, is_binding: bool
+    cluster: Cluster, server_name: str, round_trip_ms: int, *, is_binding: bool, is_padded: bool
 ) -> None:
     """Makes a gateway use those endpoints through which this name yields a banner.
 
     If there is none, it refuses connections if the checks are binding, and otherwise tries all endpoints.
+    Padded checks also fail on a link that drops large packets.
     """
+    hello = client_hello(server_name, is_padded=is_padded)
     cluster.health_checks.add(
         timeout=duration(timeouts.check_timeout_s(round_trip_ms, is_binding=is_binding)),
         interval=duration(CHECK_INTERVAL_S),
@@ -58,7 +60,7 @@ def check_routes(
         healthy_threshold={"value": 2},
         reuse_connection={"value": False},  # a firewall may keep only established connections
         tcp_health_check={
-            "send": {"text": client_hello(server_name).hex()},  # Envoy would not send "binary"
+            "send": {"text": hello.hex()},  # Envoy would not send "binary"
             "receive": [{"text": part.encode().hex()} for part in BANNER_PATTERN],
         },
     )
