@@ -20,7 +20,8 @@ from proconsul.testing.worlds import Api, DatacenterSpec, Host, NetnsNetwork, Wo
 from tests.e2e.mesh_cases import GRPC_PING, HTTP, becomes
 
 PROTOCOLS, MODES = ("tcp", "http"), ("local", "remote")
-CALL_TIMEOUT_S = 2.0
+CALL_TIMEOUT_S = 10.0
+"""A call may wait for two connect timeouts before it fails over."""
 
 
 class Services:

@@ -15,7 +15,7 @@ from proconsul.testing.datacenters.detour_proof import RELAYS_PATH, wait_for_rou
 from proconsul.testing.datacenters.waiting import Missing, until
 from proconsul.testing.worlds import AclSpec, DatacenterSpec, WanLink, Worlds, WorldSpec, world_spec
 from tests.e2e.detours import BOTH_WAYS, CALLS, ONE_WAY, Link
-from tests.e2e.e2e_support import measured
+from tests.e2e.e2e_support import command, measured
 from tests.e2e.nearest_deployment import PORTS, Deployment
 from tests.e2e.role_changes import hosts_of
 
@@ -46,13 +46,16 @@ def test_traffic_takes_a_detour_and_returns_without_closing_a_connection(link: L
 def test_a_link_that_drops_large_packets_is_named_and_gets_a_detour(
     worlds: Worlds, direction: tuple[str, str]
 ) -> None:
-    with worlds(world_spec(3, acl=AclSpec())) as world:
+    acl = AclSpec()
+    with worlds(world_spec(3, acl=acl)) as world:
         link = Link(world)
 
-        def names_the_mtu(*command: str) -> None:
-            output = run_cli(world, link.web.host, *command).stdout
-            if "drops large ones" not in " ".join(output.split()) or "restart" in output:
+        def names_the_mtu(*arguments: str) -> None:
+            _, output = command(world, link.web.host, *arguments, f"-token={acl.master}")
+            if "drops large ones" not in " ".join(output.split()):
                 raise Missing(output)
+            print(output)
+            assert "systemctl restart" not in output or "why" in arguments
 
         drop = link.network.cut_link_command(*direction, on=True)
         netns.run([*drop, "-m", "length", "--length", "1401:65535"])

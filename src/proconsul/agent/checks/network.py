@@ -10,6 +10,7 @@ import os
 import socket
 import ssl
 from collections.abc import Mapping, Sequence
+from contextlib import suppress
 from typing import TYPE_CHECKING
 from urllib.parse import urlsplit
 
@@ -26,6 +27,8 @@ from proconsul.util.redact import redact_password
 if TYPE_CHECKING:
     from proconsul.net.http.client import ClientResponse
 
+PROXY_REACTION_S = 10.0
+"""It is longer than callers wait, so that a busy proxy stays in use."""
 REDIRECTS_MAX = 10
 HTTP_ALPN = "h2,http/1.1"
 _REDIRECTS_AS_IS = frozenset({307, 308})
@@ -50,6 +53,33 @@ async def tcp_probe(
             await converse(host, port, context, server_name, lambda *_: asyncio.sleep(0))
     except TimeoutError:
         raise ProbeError(f"dial tcp {target}: i/o timeout") from None
+    except OSError as error:
+        raise ProbeError(_dial_failure(target, error)) from error
+
+
+async def proxy_probe(host: str, port: int, timeout_s: float) -> None:
+    """Connects, sends an end of file, and waits until the proxy reacts. Raises `ProbeError`.
+
+    The kernel accepts connections for a frozen proxy, too, and gateways would go on using it.
+    """
+    target = host_port((host, port))
+    limit = asyncio.timeout(timeout_s)
+    problem = f"dial tcp {target}: i/o timeout"
+
+    async def await_close(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+        nonlocal problem
+        problem = f"the proxy at {target} does not handle connections: it hangs or is overloaded"
+        limit.reschedule(asyncio.get_running_loop().time() + PROXY_REACTION_S)
+        with suppress(OSError):
+            if not writer.is_closing():
+                writer.write_eof()
+            await reader.read(1)
+
+    try:
+        async with limit:
+            await converse(host, port, None, "", await_close)
+    except TimeoutError:
+        raise ProbeError(problem) from None
     except OSError as error:
         raise ProbeError(_dial_failure(target, error)) from error
 

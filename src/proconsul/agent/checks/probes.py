@@ -16,6 +16,7 @@ from proconsul.agent.checks.network import (
     ProbeError,
     http2_ping,
     http_probe,
+    proxy_probe,
     tcp_probe,
     udp_probe,
 )
@@ -92,10 +93,12 @@ class Probes:
         routed: Callable[[CheckSpec], CheckSpec] = lambda spec: spec,
         admin_ports: AdminPorts | None = None,
         is_switching: Callable[[str], bool] = lambda _check_id: False,
+        is_of_proxy: Callable[[CheckSpec], bool] = lambda _spec: False,
     ) -> None:
         """`routed` may give a check another address. While it `is_switching`, its own counts, too."""
         self._is_switching = is_switching
         self._tls, self._routed, self._admin_ports = tls, routed, admin_ports
+        self._is_of_proxy = is_of_proxy
 
     async def probe(self, spec: CheckSpec) -> tuple[str, str]:
         """Runs a check once. Returns its status and output, also for failures."""
@@ -125,6 +128,9 @@ class Probes:
         return WARNING, "checks with os_service work on Windows only"  # as in Consul
 
     async def _tcp(self, spec: CheckSpec) -> tuple[str, str]:
+        if not spec.how.tcp_use_tls and self._is_of_proxy(spec):
+            await proxy_probe(*parse_host_port(spec.how.tcp), spec.timeout_s or TIMEOUT_S)
+            return PASSING, f"TCP connect {spec.how.tcp}: Success"
         await tcp_probe(
             *parse_host_port(spec.how.tcp),
             spec.timeout_s or TIMEOUT_S,

@@ -10,6 +10,7 @@ import asyncio
 import logging
 from collections.abc import Awaitable, Callable, Iterable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
+from functools import partial
 
 import msgspec
 
@@ -31,7 +32,7 @@ from proconsul.agent.services.definitions import (
 from proconsul.agent.services.maintenance import Maintenance
 from proconsul.agent.services.persisted import Persisted, Registration
 from proconsul.agent.services.resumption import Resumed
-from proconsul.agent.services.sidecars import expand_sidecar, sidecar_id
+from proconsul.agent.services.sidecars import checks_proxy_port, expand_sidecar, sidecar_id
 from proconsul.agent.services.stored import LOCAL, StoredCheck, StoredReport, StoredService
 from proconsul.agent.tokens import AgentTokens
 from proconsul.config.runtime import RuntimeConfig
@@ -85,7 +86,9 @@ class Registrations:
         self.exposed = ExposedChecks(state, self._spec, settings.ports.expose_range)
         is_protected = settings.acl.enabled and not settings.acl.allows_by_default
         self.admin_ports = AdminPorts(settings.addresses.advertise) if is_protected else None
-        self._probes = Probes(tls, self.exposed.routed, self.admin_ports, self.exposed.is_switching)
+        self._probes = Probes(
+            tls, self.exposed.routed, self.admin_ports, self.exposed.is_switching, partial(checks_proxy_port, state)
+        )
         datacenter = settings.identity.datacenter
         aliases = AliasChecks(datacenter, state, caller, tokens, self._result, resolve)
         self.runner = CheckRunner(self._result, scope, rng, self._probes, aliases.follow)

@@ -10,6 +10,8 @@ from collections.abc import Callable, Mapping
 
 from msgspec.structs import replace
 
+from proconsul.agent.checks.probes import CheckSpec
+from proconsul.agent.local_state import LocalState
 from proconsul.domain.api.json_decode import decode_service_definition
 from proconsul.domain.catalog.definitions import (
     CheckType,
@@ -17,7 +19,13 @@ from proconsul.domain.catalog.definitions import (
     ServiceDefinition,
     multierror,
 )
-from proconsul.domain.catalog.types import CONNECT_PROXY, SIDECAR_SUFFIX, NodeService
+from proconsul.domain.catalog.types import (
+    CONNECT_PROXY,
+    MESH_GATEWAY,
+    SIDECAR_SUFFIX,
+    TERMINATING_GATEWAY,
+    NodeService,
+)
 from proconsul.domain.catalog.validate import check_service, check_service_meta
 from proconsul.domain.fields import Tag, tagged
 from proconsul.util.address import host_port
@@ -29,6 +37,16 @@ _LOCALHOST = "127.0.0.1"
 def sidecar_id(service_id: str) -> str:
     """The id of a service's sidecar."""
     return service_id + SIDECAR_SUFFIX
+
+
+def checks_proxy_port(state: LocalState, spec: CheckSpec) -> bool:
+    """Returns True for the TCP check of a sidecar's or gateway's own port, unless its listener is custom."""
+    check = state.check(spec.check_id)
+    service = state.service(check.service_id) if check else None
+    if service is None or service.kind not in (CONNECT_PROXY, MESH_GATEWAY, TERMINATING_GATEWAY):
+        return False
+    is_custom = "envoy_public_listener_json" in (service.proxy.config or {})
+    return spec.how.tcp.endswith(f":{service.port}") and not is_custom
 
 
 def expand_sidecar(

@@ -30,6 +30,7 @@ _BEFORE_ANY_ANSWER = {
     Cause.GATEWAY_LACKS_ROUTE.value,
     Cause.REMOTE_GATEWAY_UNREACHABLE.value,
     Cause.REMOTE_SERVERS_UNREACHABLE.value,
+    Cause.PATH_MTU.value,
     Cause.RELAY_UNREACHABLE.value,
     Cause.GATEWAY_IGNORES_RELAYS.value,
 }

@@ -29,8 +29,9 @@ async def drops_large_packets(gateway: Address, name: str, deadline: float) -> b
         await asyncio.wait(large, timeout=HEDGE_S)
         if large[0].done():
             return False
-        for _ in range(2):
-            large.append(scope.spawn("large", _ask(gateway, name, deadline, is_padded=True)))
+        large += [
+            scope.spawn("large", _ask(gateway, name, deadline, is_padded=True)) for _ in range(2)
+        ]
         if not await _ask(gateway, name, deadline - LEAD_S, is_padded=False):
             return False
         for probe in asyncio.as_completed(large):

@@ -2,7 +2,8 @@
 
 It answers every HTTP request with its name and the request, as JSON. To the mesh it is a TCP service, unless
 a setting says otherwise. It imports only the standard library, so that it starts quickly. The headers
-`x-respond-status` and `x-respond-after-ms` ask it for an error or a delay.
+`x-respond-status` and `x-respond-after-ms` ask it for an error or a delay, and
+`x-respond-header` for a header.
 """
 
 from __future__ import annotations
@@ -36,9 +37,8 @@ def _respond(name: str, connection: socket.socket) -> None:
             if delay_ms := int(headers.get("x-respond-after-ms", 0)):
                 time.sleep(delay_ms / 1000)
             status = http.HTTPStatus(int(headers.get("x-respond-status", 200)))
-            respond = (
-                f"HTTP/1.1 {status} {status.phrase}\r\nContent-Length: {len(echo)}\r\n\r\n{echo}"
-            )
+            extra = f"{asked}: 1\r\n" if (asked := headers.get("x-respond-header")) else ""
+            respond = f"HTTP/1.1 {status} {status.phrase}\r\n{extra}Content-Length: {len(echo)}\r\n\r\n{echo}"
             connection.sendall(respond.encode())
 
 

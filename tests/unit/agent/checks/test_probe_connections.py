@@ -9,6 +9,7 @@ from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 
+from proconsul.agent.checks import network
 from proconsul.agent.checks.network import ProbeError, http_probe, tcp_probe
 from proconsul.net import outbound as probe_connections
 
@@ -50,3 +51,12 @@ async def test_the_systems_authorities_are_read_only_for_https_and_on_a_thread(
             await http_probe(f"{scheme}://127.0.0.1:1/")
         assert len(threads) == count
     assert threading.main_thread() not in threads
+
+
+async def test_a_proxy_that_accepts_nothing_is_critical(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(network, "PROXY_REACTION_S", 0.01)
+    with (
+        socket.create_server(("127.0.0.1", 0)) as frozen,
+        pytest.raises(ProbeError, match="it hangs"),
+    ):
+        await network.proxy_probe("127.0.0.1", frozen.getsockname()[1], 10)

@@ -1,0 +1,124 @@
+"""What real Envoys repeat, eject and fail over by default (ADR 50). No check watches the applications."""
+
+from __future__ import annotations
+
+import signal
+import time
+from collections.abc import Iterator
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import ExitStack
+from functools import partial
+
+import pytest
+
+from proconsul.mesh.envoy.names import UNREACHED_HEADER
+from proconsul.testing.datacenters.detour_proof import RELAYS_PATH
+from proconsul.testing.datacenters.mesh import Mesh, upstream
+from proconsul.testing.worlds import Worlds, world_spec
+from tests.e2e.mesh_cases import becomes
+
+pytestmark = [pytest.mark.netns, pytest.mark.peer, pytest.mark.extended, pytest.mark.timeout(360)]
+POOLED = "cluster.local_app.upstream_cx_active"
+TO_DC2 = {"Failover": {"*": {"Datacenters": ["dc2"]}}}
+
+
+class Site:
+    """`web` calls `api`, which has two instances beside it and a spare one behind the gateways."""
+
+    def __init__(self, mesh: Mesh) -> None:
+        self.mesh = mesh
+        here = mesh.world.host("dc1-g1")
+        self.configure("http", "local", **TO_DC2)
+        self.home = [mesh.service(here, "api", instance=name) for name in "ab"]
+        mesh.service(mesh.world.host("dc2-g1"), "api", instance="spare")
+        self.web = mesh.service(here, "web", upstream("api"))
+
+    def configure(self, protocol: str, mode: str, **resolver: object) -> None:
+        self.mesh.configure(
+            "service-defaults", "api", Protocol=protocol, MeshGateway={"Mode": mode}
+        )
+        self.mesh.configure("service-resolver", "api", **resolver)
+
+    def answering(self) -> set[str]:
+        return {self.web.call("api") for _ in range(8)}
+
+    def status(self, headers: dict[str, str]) -> int:
+        return self.web.upstreams["api"].request("GET", "/", headers=headers)[0]
+
+
+@pytest.fixture(scope="module")
+def running(worlds: Worlds) -> Iterator[Site]:
+    with worlds(world_spec(2)) as world:
+        site = Site(Mesh(world))
+        for mode in ("remote", "local"):
+            site.configure("http", mode, Redirect={"Datacenter": "dc2"})
+            becomes(site.answering, {"spare"})
+        yield site
+
+
+@pytest.fixture
+def site(running: Site) -> Site:
+    running.configure("http", "local", **TO_DC2, RequestTimeout="4s")
+    becomes(running.answering, {"a", "b"})
+    return running
+
+
+def test_errors_of_an_application_eject_nothing(site: Site) -> None:
+    assert {site.status({"x-respond-status": "500"}) for _ in range(24)} == {500}
+    assert site.answering() == {"a", "b"}
+
+
+def test_an_application_cannot_have_a_request_repeated(site: Site) -> None:
+    retries = site.web.admin.stats("upstream_rq_retry$")
+    assert site.status({"x-respond-status": "503", "x-respond-header": UNREACHED_HEADER}) == 503
+    assert site.web.admin.stats("upstream_rq_retry$") == retries
+
+
+def test_requests_that_time_out_together_cause_no_failover(site: Site) -> None:
+    with ThreadPoolExecutor(16) as pool:
+        assert set(pool.map(site.status, [{"x-respond-after-ms": "9000"}] * 16)) == {504}
+    assert "spare" not in site.answering()
+
+
+def test_no_call_is_lost_to_dead_applications(site: Site) -> None:
+    with ExitStack() as stack:
+        for instance, remaining in zip(site.home, ("b", "spare"), strict=True):
+            stack.callback(instance.application.start)
+            instance.application.kill()
+            becomes(partial(instance.admin.stats, POOLED), {POOLED: 0})
+            assert site.answering() == {remaining}
+
+
+def test_a_frozen_sidecar_becomes_critical(site: Site) -> None:
+    with ExitStack() as stack:
+        stack.callback(site.home[0].envoy.signal, signal.SIGCONT)
+        site.home[0].envoy.signal(signal.SIGSTOP)
+        becomes(lambda: "it hangs" in str(site.mesh.primary.get("/v1/health/state/critical")), True)
+
+
+@pytest.mark.parametrize("protocol", ["http", "tcp"])
+def test_no_new_call_fails_while_clusters_are_replaced(site: Site, protocol: str) -> None:
+    redirect = {"Redirect": {"Datacenter": "dc2"}}
+    changes: list[tuple[str, dict[str, object]]] = [
+        ("local", {}),
+        ("local", {**TO_DC2}),
+        ("remote", {**TO_DC2, "ConnectTimeout": "7s"}),
+        ("remote", {**redirect}),
+        ("local", {**redirect}),
+        ("remote", {**redirect}),
+        ("local", {**redirect}),
+    ]
+
+    def change() -> None:
+        for mode, resolver in changes:
+            site.configure(protocol, mode, **resolver)
+            time.sleep(1)
+        for relays in (["dc1"], []):
+            site.mesh.primary.put(RELAYS_PATH, {"Relays": relays})
+            time.sleep(2)
+
+    with ThreadPoolExecutor() as pool:
+        changing = pool.submit(change)
+        while not changing.done():
+            site.web.call("api")
+        changing.result()
