@@ -51,7 +51,7 @@ def test_a_link_that_drops_large_packets_is_named_and_gets_a_detour(
         link = Link(world)
 
         def names_the_mtu(*arguments: str) -> None:
-            _, output = command(world, link.web.host, *arguments, f"-token={acl.master}")
+            _, output = command(world, world.host("dc2-s1"), *arguments, f"-token={acl.master}")
             if "drops large ones" not in " ".join(output.split()):
                 raise Missing(output)
             print(output)
@@ -161,3 +161,20 @@ def test_the_nearest_datacenter_is_that_with_the_shortest_route_in_use(worlds: W
         prefers("dc1", "dc3")
         deployment.network.cut_link("dc2", "dc3", on=False)
         prefers("dc3", "dc1")
+
+
+@pytest.mark.extended
+@pytest.mark.timeout(400)
+def test_calls_work_when_a_link_slows_down_and_timeouts_follow(worlds: Worlds) -> None:
+    with worlds(
+        WorldSpec((DatacenterSpec("dc1"), DatacenterSpec("dc2")), acl=AclSpec(), wan=WanLink(0.01))
+    ) as world:
+        link = Link(world)
+        link.network.shape_wan(WanLink(0.8))
+        assert [link.web.call(name) for name in CALLS] == [*CALLS]
+
+        def has_followed() -> None:
+            if (timeout := link.web.admin.cluster("http.")["connect_timeout"]) == "5s":
+                raise Missing(f"the timeout is {timeout}")
+
+        measured("the timeout follows the link", has_followed, 180)

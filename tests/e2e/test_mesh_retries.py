@@ -12,6 +12,7 @@ from functools import partial
 import pytest
 
 from proconsul.mesh.envoy.names import UNREACHED_HEADER
+from proconsul.testing.datacenters import proof
 from proconsul.testing.datacenters.detour_proof import RELAYS_PATH
 from proconsul.testing.datacenters.mesh import Mesh, upstream
 from proconsul.testing.worlds import Worlds, world_spec
@@ -49,6 +50,7 @@ class Site:
 @pytest.fixture(scope="module")
 def running(worlds: Worlds) -> Iterator[Site]:
     with worlds(world_spec(2)) as world:
+        proof.whole(world)
         site = Site(Mesh(world))
         for mode in ("remote", "local"):
             site.configure("http", mode, Redirect={"Datacenter": "dc2"})
