@@ -54,7 +54,6 @@ def test_a_link_that_drops_large_packets_is_named_and_gets_a_detour(
             _, output = command(world, world.host("dc2-s1"), *arguments, f"-token={acl.master}")
             if "drops large ones" not in " ".join(output.split()):
                 raise Missing(output)
-            print(output)
             assert "systemctl restart" not in output or "why" in arguments
 
         drop = link.network.cut_link_command(*direction, on=True)
@@ -174,7 +173,10 @@ def test_calls_work_when_a_link_slows_down_and_timeouts_follow(worlds: Worlds) -
         assert [link.web.call(name) for name in CALLS] == [*CALLS]
 
         def has_followed() -> None:
-            if (timeout := link.web.admin.cluster("http.")["connect_timeout"]) == "5s":
-                raise Missing(f"the timeout is {timeout}")
+            dump = link.web.admin.api.get("/config_dump", resource="dynamic_active_clusters")
+            if "6s" not in (
+                found := [row["cluster"]["connect_timeout"] for row in dump["configs"]]
+            ):
+                raise Missing(f"the timeouts are {found}")
 
         measured("the timeout follows the link", has_followed, 180)
