@@ -5,6 +5,7 @@ ACLs deny by default, all timers have their defaults, and the firewalls admit on
 
 from __future__ import annotations
 
+import signal
 from collections.abc import Iterator
 from contextlib import ExitStack
 
@@ -15,7 +16,8 @@ from proconsul.testing.datacenters.detour_proof import RELAYS_PATH, wait_for_rou
 from proconsul.testing.datacenters.waiting import Missing, until
 from proconsul.testing.worlds import AclSpec, DatacenterSpec, WanLink, Worlds, WorldSpec, world_spec
 from tests.e2e.detours import BOTH_WAYS, CALLS, ONE_WAY, Link
-from tests.e2e.e2e_support import command, measured
+from tests.e2e.e2e_support import cluster_stat, command, measured
+from tests.e2e.mesh_cases import becomes
 from tests.e2e.nearest_deployment import PORTS, Deployment
 from tests.e2e.role_changes import hosts_of
 
@@ -180,3 +182,19 @@ def test_calls_work_when_a_link_slows_down_and_timeouts_follow(worlds: Worlds) -
                 raise Missing(f"the timeouts are {found}")
 
         measured("the timeout follows the link", has_followed, 180)
+
+
+@pytest.mark.extended
+def test_a_gateway_leaves_a_frozen_remote_gateway_without_the_catalog(worlds: Worlds) -> None:
+    datacenters = (DatacenterSpec("dc1", gateways=2), DatacenterSpec("dc2"))
+    with worlds(WorldSpec(datacenters, acl=AclSpec())) as world:
+        link = Link(world)
+        ours, theirs = world.host("dc2-g1"), world.host("dc1-g2")
+        pattern = r"^cluster\.dc1\.internal.*health_check\.healthy"
+        becomes(lambda: cluster_stat(world, ours, pattern), 2)
+        world.agent(ours).kill()
+        world.envoy(theirs).signal(signal.SIGSTOP)
+        becomes(lambda: cluster_stat(world, ours, pattern), 1)
+        timeouts = link.web.admin.stats("upstream_cx_connect_timeout")
+        assert {link.web.call("tcp") for _ in range(8)} == {"tcp"}
+        assert link.web.admin.stats("upstream_cx_connect_timeout") == timeouts

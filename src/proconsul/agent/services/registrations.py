@@ -87,7 +87,11 @@ class Registrations:
         is_protected = settings.acl.enabled and not settings.acl.allows_by_default
         self.admin_ports = AdminPorts(settings.addresses.advertise) if is_protected else None
         self._probes = Probes(
-            tls, self.exposed.routed, self.admin_ports, self.exposed.is_switching, partial(checks_proxy_port, state)
+            tls,
+            self.exposed.routed,
+            self.admin_ports,
+            self.exposed.is_switching,
+            partial(checks_proxy_port, state),
         )
         datacenter = settings.identity.datacenter
         aliases = AliasChecks(datacenter, state, caller, tokens, self._result, resolve)

@@ -623,6 +623,8 @@ class ServiceDump(IndexedCheckServiceNodes, frozen=True, gc=False):
 
 class DatacenterIndexedCheckServiceNodes(QueryMeta, frozen=True, gc=False):
     datacenter_nodes: dict[str, list[CheckServiceNode] | None] | None = None
+    checked: tuple[str, ...] | UnsetType = UNSET
+    """Only ours: the datacenters with several gateways that send banners."""
     next_hops: dict[str, tuple[str, ...]] | UnsetType = UNSET
     """With relays: the datacenters whose gateways lead to each datacenter, in order (ADR 45)."""
     is_relay: bool | UnsetType = UNSET

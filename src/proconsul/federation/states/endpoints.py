@@ -84,6 +84,9 @@ class FederationStateEndpoints:
                 if rows:
                     found[state.datacenter] = rows
             response = c.DatacenterIndexedCheckServiceNodes(datacenter_nodes=found)
+            several = (name for name, rows in found.items() if len(f.exposed(rows or ())) > 1)
+            if checked := tuple(name for name in several if not self._routes.runs_consul(name)):
+                response = replace(response, checked=checked)
             metadata = self._context.store.metadata
             roles = metadata.get(ROLES)
             if roles.value and (topology := roles.value.topology).relays:

@@ -157,6 +157,13 @@ class GatewayLocator:
         self._replication_failures += 1
         self._explain()
 
+    def end_bypass(self, datacenter: str) -> None:
+        """Reports that our own gateways lead to a datacenter again, so that they are tried first."""
+        self.bypassed.discard(datacenter)
+        if datacenter == self.primary:
+            self._replication_failures = 0
+            self._explain()
+
     def failed(self, gateway: Gateway, datacenter: str, now: float, reason: str) -> None:
         """Reports that a dial through `gateway` towards `datacenter` failed, so that it is tried last."""
         key = (gateway.address, datacenter)

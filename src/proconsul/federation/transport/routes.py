@@ -132,12 +132,13 @@ class RouteMonitor:
         """While our gateways had no route, this server may have dialled a relay's gateway itself."""
         locator, now = self._locator, asyncio.get_running_loop().time()
         ours = [row for row in locator.known(name) if row.source is GatewaySource.CATALOG]
-        if ours and locator.in_normal_state:
+        # A direct dial may succeed on a link that drops large packets, so a detour ends the bypass, too.
+        if ours and (locator.in_normal_state or self._detours.get(name)):
             gateway = ours[int(now / INTERVAL_S) % len(ours)]
             sni = server_name(name, self._context.config.identity.domain, BANNER_NODE)
             with suppress(ProconsulError, OSError, ValueError):
                 if await read_banner(gateway.address, sni, now + TIMEOUT_S):
-                    locator.bypassed.discard(name)
+                    locator.end_bypass(name)
                     locator.worked(gateway, name)
                     self._retire(name)
 

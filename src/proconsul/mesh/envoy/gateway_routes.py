@@ -58,6 +58,8 @@ class GatewayRoute:
     has_transit: bool = False
     round_trip_ms: int = 0
     """The step for the slowest of the routes there."""
+    direct_check_name: str = ""
+    """Without `detours`: the server name by which Envoy checks each of several gateways."""
 
     @property
     def is_public(self) -> bool:
@@ -119,6 +121,8 @@ def route_clusters(
         clusters.set_limits(cluster, Settings(limits))
     if route.detours:
         _add_checks(cluster, route, is_transit=False)
+    elif route.direct_check_name:
+        relays.check_gateways(cluster, route.direct_check_name, route.round_trip_ms)
     if route.is_remote:
         relays.mark_detours(cluster)
     priorities = route.detours or (Priority(route.endpoints),)
@@ -189,12 +193,11 @@ def _banner_chains(name: str, text: str, *, has_relays: bool) -> Iterable[bytes]
     names = [name, f"*.{name}"]
     response = direct_response_pb2.Config(response={"inline_string": text})
     yield _chain("banner", names, listeners.network_filter("direct_response", response))
-    if has_relays:
-        checks = [f"{label}.{name}" for label in ("route", "servers", "services")]
-        yield _chain("checks", checks, relays.reliable_banner(text.strip()))
-        names += checks
+    labels = ("route", "servers", "services") if has_relays else ("services",)
+    checks = [f"{label}.{name}" for label in labels]
+    yield _chain("checks", checks, relays.reliable_banner(text.strip()))
     padded = relays.reliable_banner(f"{text.strip()} {'.' * PADDING_BYTES}")
-    yield _chain("padded-banner", names, padded, protocols=[PADDED_PROTOCOL])
+    yield _chain("padded-banner", names + checks, padded, protocols=[PADDED_PROTOCOL])
 
 
 def _route_chains(route: GatewayRoute) -> Iterable[bytes]:

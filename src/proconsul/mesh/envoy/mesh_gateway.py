@@ -67,6 +67,8 @@ class RemoteDatacenter:
     """True if this gateway relays the streams of others to it."""
     round_trip_ms: int = 0
     """The step of `domain.federation.round_trips` for the slowest route there."""
+    is_checked: bool = False
+    """True if checks choose among its gateways even without a detour, since a frozen one accepts TCP."""
 
 
 @dataclass(frozen=True, slots=True, order=True)
@@ -204,6 +206,9 @@ def _routes(snapshot: MeshGatewaySnapshot) -> Iterable[GatewayRoute]:
         route = GatewayRoute(
             suffix, (f"*.{suffix}",), datacenter.gateways, timeout_s, for_servers=False
         )
+        if datacenter.is_checked:
+            check = server_sni(datacenter.name, snapshot.domain, f"services.{BANNER_NODE}")
+            route = replace(route, direct_check_name=check)
         yield _with_relays(route, datacenter, snapshot)
         if snapshot.wan_federation:
             servers = server_sni(datacenter.name, snapshot.domain)

@@ -36,6 +36,8 @@ UNLOGGED = frozenset({CHECKS, f"mesh_gateway.{TRANSIT}"})
 """The statistics prefixes of filters without access logs. The transit listener logs each relayed stream."""
 CHECK_INTERVAL_S = 1.5
 """Two checks in a row must fail, which takes at most 7.2 s on a near link."""
+UNUSED_INTERVAL_S = 15.0
+"""The interval for a datacenter without detours, until its first call."""
 CHECKS_RESERVED = 1024
 """The number of connections that a relay's circuit breaker for a destination reserves for checks."""
 
@@ -67,6 +69,12 @@ def check_routes(
     if is_binding:
         cluster.ClearField("outlier_detection")  # one lost packet would leave no route
         cluster.common_lb_config.healthy_panic_threshold.value = 0
+
+
+def check_gateways(cluster: Cluster, server_name: str, round_trip_ms: int) -> None:
+    """Makes a gateway prefer those gateways of another datacenter that respond."""
+    check_routes(cluster, server_name, round_trip_ms, is_binding=False, is_padded=False)
+    cluster.health_checks[0].no_traffic_healthy_interval.CopyFrom(duration(UNUSED_INTERVAL_S))
 
 
 def reliable_banner(text: str) -> Filter:

@@ -340,7 +340,12 @@ async def remote_datacenters(query: ProxyQuery) -> dict[str, RemoteDatacenter]:
             for_servers = endpoints_of(exposing, wan=True)
             hops = (response.next_hops or {}).get(name, ())
             found[name] = RemoteDatacenter(
-                name, gateways, for_servers, hops, bool(hops and response.is_relay)
+                name,
+                gateways,
+                for_servers,
+                hops,
+                bool(hops and response.is_relay),
+                is_checked=name in (response.checked or ()),
             )
     return found
 

@@ -121,6 +121,7 @@ def _remote(
         datacenter.next_hops,
         datacenter.has_transit,
         slowest_route_ms(steps_ms, datacenter.name, datacenter.next_hops),
+        datacenter.is_checked,
     )
 
 
