@@ -36,6 +36,7 @@ def three_sites(federation: Federation) -> None:
 
 
 @pytest.mark.extended
+@pytest.mark.timeout(600)
 @starts_from(three_sites)
 @pytest.mark.parametrize(
     ("caller", "called"), [("c1", "c3"), ("s1", "u2"), ("u1", "t1"), ("t1", "c1")]

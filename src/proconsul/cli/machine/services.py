@@ -2,22 +2,19 @@
 
 from __future__ import annotations
 
-import json
-import re
 import shlex
 import time
 from collections.abc import Callable
-from contextlib import suppress
 from dataclasses import replace
 from functools import partial
 from pathlib import Path
 
 from proconsul.agent.tokens import AgentTokenKind
-from proconsul.cli.client import ApiError, Client
+from proconsul.cli.client import ApiError
 from proconsul.cli.command import command, out
 from proconsul.cli.errors import CommandError, UsageError
-from proconsul.cli.machine import definition, service_options, service_tokens, sidecar
-from proconsul.cli.machine.definition import LOOPBACK, Definition, Upstream
+from proconsul.cli.machine import definition, planning, service_options, service_tokens, sidecar
+from proconsul.cli.machine.definition import LOOPBACK, Definition
 from proconsul.cli.machine.proxies import drain_for_removal
 from proconsul.cli.machine.support import DIR_FLAG, directory_of, machine_errors
 from proconsul.cli.mesh.envoy.bootstrap import find_envoy
@@ -86,7 +83,7 @@ def add(parsed: Parsed) -> None:
                 f"The agent has no Unix sockets for sidecars yet: first run {machine.command('setup')}"
             )
         with host.locked(machine.folder):
-            service = _plan(machine, name, parsed)
+            service = planning.plan(machine, name, parsed)
             settings = service_options.requested(machine, service, parsed)
             if parsed["dry-run"]:
                 for path, text in _preview(machine, service).items():
@@ -120,7 +117,7 @@ def remove(parsed: Parsed) -> None:
         )
         with host.locked(machine.folder):
             if not ((service := definition.read(path)) or token_path.exists()):
-                _refuse_name_of_instances(machine, name)
+                planning.refuse_name_of_instances(machine, name)
                 raise CommandError(
                     f"{name} was not added to this machine: see {machine.command('status')}"
                 )
@@ -150,16 +147,6 @@ def _name(parsed: Parsed) -> str:
     return name
 
 
-def _instances(machine: Installed, name: str) -> list[Definition]:
-    return [row for row in definition.read_all(machine.folder) if row.name == name]
-
-
-def _refuse_name_of_instances(machine: Installed, name: str) -> None:
-    """A name does not stand for another ID, or repeating a removal would hit the new version."""
-    if ids := ", ".join(row.id for row in _instances(machine, name)):
-        raise CommandError(f"No instance has the ID {name}. Give the ID of one of these: {ids}")
-
-
 def _enrolled(parsed: Parsed) -> Installed:
     machine = Installed.load(directory_of(parsed))
     if not machine.config.agent_ca.enabled:
@@ -169,77 +156,6 @@ def _enrolled(parsed: Parsed) -> Installed:
     if not machine.config.addresses.grpc:
         raise CommandError(f"Sidecars need ports.grpc, which a file in {machine.folder} disables")
     return machine
-
-
-def _plan(machine: Installed, name: str, parsed: Parsed) -> Definition:
-    service_id = parsed["id"] or name
-    if problem := name_problem(service_id):
-        raise UsageError(f'-id "{service_id}" {problem}')
-    path = definition.path_of(machine.folder, service_id)
-    old = definition.read(path)
-    if old and old.name != name:
-        raise CommandError(
-            f"The ID {service_id} belongs to an instance of {old.name}: choose another with -id,"
-            f" or run {machine.command(f'services add {old.arguments}')}"
-        )
-    if path.exists() and not (old and json.loads(old.encode()) == json.loads(host.read(path))):
-        raise CommandError(
-            f"{path} was written or edited by hand, and would be replaced: first move it away"
-        )
-    if old and not parsed.given.keys() & {"port", "check", "upstream"}:
-        return old
-    if not (old or parsed["id"] or parsed["port"]):
-        _refuse_name_of_instances(machine, name)
-    wanted = _from_flags(name, service_id, parsed)
-    for other in _instances(machine, name):
-        if other.port == wanted.port and other.id != service_id:
-            raise CommandError(
-                f"The instance {other.id} has the port {other.port}: give {service_id} its own -port"
-            )
-    ports = machine.config.ports
-    if wanted.port in (ports.http, ports.grpc, ports.server):
-        raise CommandError(
-            f"The port {wanted.port} is the agent's own: give that of the application"
-        )
-    for row in wanted.upstreams:
-        _warn_of_unknown_place(machine.agent(AgentTokenKind.DNS), row)
-    others = machine.agent(AgentTokenKind.DNS).get("/v1/agent/services")
-    own = [others.pop(service_id + suffix, None) for suffix in ("", SIDECAR_SUFFIX)]
-    if any(own) and not (old or sidecar.token_path(machine, service_id).exists()):
-        raise CommandError(
-            f"This agent has a service {service_id} that was registered in another way: first deregister it"
-        )
-    first, last = ports.sidecar_range
-    service = wanted.with_ports(old, definition.ports_of(others.values()), range(first, last + 1))
-    return replace(service, token=old.token if old else "")
-
-
-def _warn_of_unknown_place(agent: Client, row: Upstream) -> None:
-    """A machine's tokens may read the imported services, but not the peerings."""
-    if row.datacenter and row.datacenter not in agent.get("/v1/catalog/datacenters"):
-        out(
-            f"==> Warning: there is no datacenter {row.datacenter} yet."
-            f" For a peer, write {row.label}.peer"
-        )
-    with suppress(ApiError):  # older servers lack peering
-        if row.peer and not agent.get("/v1/catalog/services", {"peer": row.peer}):
-            out(
-                f"==> Warning: there is no peering {row.peer} yet, or nothing is imported from it."
-                " Check the name with `proconsul peering list`"
-            )
-
-
-def _from_flags(name: str, service_id: str, parsed: Parsed) -> Definition:
-    if not 0 < parsed["port"] < 1 << 16:
-        raise UsageError("Give the application's port with -port, from 1 to 65535")
-    if not re.fullmatch(r"(/[!-~]*)?", parsed["check"]):
-        raise UsageError("-check must be a path without spaces, such as /health")
-    upstreams = tuple(
-        Upstream.parse(text) for value in parsed["upstream"] for text in value.split(",")
-    )
-    if len({row.label for row in upstreams}) < len(upstreams):
-        raise UsageError("Give each -upstream only once")
-    return Definition(name, service_id, parsed["port"], parsed["check"], upstreams)
 
 
 def _preview(machine: Installed, service: Definition) -> dict[Path, str]:
@@ -260,7 +176,7 @@ def _install(machine: Installed, service: Definition, settings: ServiceSettings)
     token_path = sidecar.token_path(machine, service.id)
     earlier = host.read(token_path).strip()
     # The instances of a service share one token, so that a deployment needs no primary.
-    known = [earlier, *(row.token for row in _instances(machine, service.name))]
+    known = [earlier, *(row.token for row in planning.instances_of(machine, service.name))]
     token = service_tokens.obtain(machine, settings, known)
     if token != earlier:
         if machine.has_units:
