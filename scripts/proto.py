@@ -51,14 +51,15 @@ def _write_envoy_stubs(stubs: Path) -> None:
     for file in files:  # the list grows by the dependencies
         files += [other for other in file.dependencies if other not in files]
         descriptors.file.add().MergeFromString(file.serialized_pb)
-    names = [file.name for file in files if re.match("envoy/(?!annotations)", file.name)]
+    names = [file.name for file in files if re.match("(envoy|xds)/(?!annotations)", file.name)]
     with tempfile.NamedTemporaryFile(buffering=0) as encoded:
         encoded.write(descriptors.SerializeToString())
         _protoc(f"--descriptor_set_in={encoded.name}", f"--pyi_out={stubs}", *names)
     for path in stubs.rglob("*.pyi"):
         path.write_text(_HEADER + "\n".join(_tighten(path.read_text())) + "\n")
     # Without this file, mypy would prefer the installed package, which has no types.
-    (stubs / "envoy/__init__.pyi").touch()
+    for package in ("envoy", "xds"):
+        (stubs / package / "__init__.pyi").touch()
 
 
 def _imported_files() -> Iterator[FileDescriptor]:
@@ -68,7 +69,7 @@ def _imported_files() -> Iterator[FileDescriptor]:
             continue
         for node in ast.walk(ast.parse(code)):
             if isinstance(node, ast.ImportFrom) and (module := node.module or "").startswith(
-                "envoy."
+                ("envoy.", "xds.")
             ):
                 for alias in node.names:
                     name = module if module.endswith("_pb2") else f"{module}.{alias.name}"

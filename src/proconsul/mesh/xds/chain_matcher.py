@@ -8,7 +8,6 @@ backtracking. If a client offers the protocols of several chains, the first chai
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Sequence
-from functools import cache
 from typing import NamedTuple
 
 from envoy.config.core.v3.address_pb2 import CidrRange
@@ -75,7 +74,7 @@ def _select(
 def _by_value(
     source: TypedExtensionConfig, branches: _Branches, others: Matcher.OnMatch
 ) -> Matcher:
-    tree = {"input": source, "exact_match_map": {"map": branches}}
+    tree = Matcher.MatcherTree(input=source, exact_match_map={"map": branches})
     return Matcher(matcher_tree=tree if branches else None, on_no_match=others)
 
 
@@ -85,9 +84,10 @@ def _by_network(
     networks = IPMatcher()
     for network, branch in branches.items():
         address, _, length = network.partition("/")
-        block = {"address_prefix": address, "prefix_len": {"value": int(length)}}
-        networks.range_matchers.add(ranges=[block], on_match=branch)
-    tree = {"input": source, "custom_match": {"name": "networks", "typed_config": pack(networks)}}
+        ranges = networks.range_matchers.add(on_match=branch).ranges
+        ranges.add(address_prefix=address, prefix_len={"value": int(length)})
+    extension = TypedExtensionConfig(name="networks", typed_config=pack(networks))
+    tree = Matcher.MatcherTree(input=source, custom_match=extension)
     return Matcher(matcher_tree=tree, on_no_match=others)
 
 
@@ -113,8 +113,9 @@ def _in_order(
 ) -> Matcher:
     matcher = Matcher(on_no_match=others)
     for value, branch in branches.items():
-        predicate = {"single_predicate": {"input": source, "value_match": {comparison: value}}}
-        matcher.matcher_list.matchers.add(predicate=predicate, on_match=branch)
+        predicate = matcher.matcher_list.matchers.add(on_match=branch).predicate.single_predicate
+        predicate.input.CopyFrom(source)
+        setattr(predicate.value_match, comparison, value)
     return matcher
 
 
@@ -122,7 +123,6 @@ def _action(chain: str) -> Matcher.OnMatch:
     return Matcher.OnMatch(action={"name": "chain", "typed_config": pack(StringValue(value=chain))})
 
 
-@cache
 def _input(source: type[Message]) -> TypedExtensionConfig:
     return TypedExtensionConfig(name="input", typed_config=pack(source()))
 

@@ -8,7 +8,7 @@ leases are renewed, but gets no new connections. This module is pure. `listener_
 from __future__ import annotations
 
 from collections.abc import Iterable, Iterator, Sequence
-from typing import Annotated, NamedTuple
+from typing import Annotated, Final, NamedTuple
 
 from envoy.config.listener.v3.listener_components_pb2 import FilterChain
 from envoy.config.listener.v3.listener_pb2 import Listener
@@ -23,7 +23,7 @@ from proconsul.mesh.xds.chain_matcher import select_by_name
 RETIRED_MAX = 512
 RETIRED_BYTES_MAX = 1 << 20
 """A listener may have this many retired chains of this total size, plus as much as its current chains."""
-DEFERRED_FIELDS = ("access_log", "connection_balance_config", "socket_options")
+DEFERRED_FIELDS: Final = ("access_log", "connection_balance_config", "socket_options")
 """These neither route nor protect calls. A running Envoy keeps them, as a change closes all connections."""
 _DIGEST_BYTES = 8
 _NEVER_RENEWED = {"": -1}

@@ -44,6 +44,8 @@ HALVES_MAX = 128
 """Bounds the memory for a peer that refuses everything. One response needs 17 at most."""
 ENTRANCE_WAIT_S_MAX = 1.0
 """So long listeners and routes wait for their destinations."""
+NEW_CLUSTER_WAIT_S_MAX = 15.0
+"""They wait this long while Envoy is still building a new cluster, since calls for it would fail."""
 _REFERRED = frozenset(SENDING_ORDER) - ROOTS
 
 
@@ -91,6 +93,7 @@ class Subscriptions:
         """The versions of the listeners that are replaced by their fallbacks."""
         self._last_nonce = 0
         self._entrance_deadline: float | None = None
+        self._entrances_wait_since = 0.0
 
     def update(self, target: ResourceSet) -> None:
         """Sets the resources that the proxy should have from now on."""
@@ -246,11 +249,22 @@ class Subscriptions:
         if any(name in clusters.target and name not in clusters.sent for name in clusters.deferred):
             return False  # the next acknowledgement sends more of them
         if deadline is None:
-            deadline = now + ENTRANCE_WAIT_S_MAX
+            self._entrances_wait_since = now
+        limit_s = NEW_CLUSTER_WAIT_S_MAX if self._awaits_new_cluster() else ENTRANCE_WAIT_S_MAX
+        deadline = self._entrances_wait_since + limit_s
         if now >= deadline:
             return True
         self._entrance_deadline = deadline
         return False
+
+    def _awaits_new_cluster(self) -> bool:
+        """True until Envoy has acknowledged all new clusters and their first endpoints."""
+        states = filter(None, map(self._types.get, (CLUSTER, ENDPOINT)))
+        return any(
+            state.unaccepted - state.refused
+            or any(new.name not in state.sent for new in state.owed())
+            for state in states
+        )
 
     def _destinations_known(self, target: ResourceSet) -> bool:
         clusters, endpoints = self._types.get(CLUSTER), self._types.get(ENDPOINT)

@@ -154,6 +154,14 @@ def test_listeners_do_not_wait_for_ever() -> None:
     assert names(subscriptions.poll(1.5)) == [("Listener", ["listener"], [])]
 
 
+def test_listeners_wait_longer_for_a_busy_envoy_that_is_building_a_new_cluster() -> None:
+    subscriptions = connected({"old": "1"})
+    subscriptions.update(target({"new": "1"}, "2"))
+    assert names(subscriptions.poll(0)) == [("Cluster", ["new"], [])]
+    assert subscriptions.poll(14) == []
+    assert names(subscriptions.poll(15)) == [("Listener", ["listener"], [])]
+
+
 def test_changed_cluster_gets_its_endpoints_again() -> None:
     subscriptions = connected({"a": "1", "b": "1"})
     subscriptions.update(target({"a": "2", "b": "1"}, "1", {"a": "1e", "b": "1e"}))
