@@ -101,8 +101,8 @@ class AgentConfig(SettingGroup, frozen=True):
     """After a graceful leave, the next start still contacts the former members."""
     leave_on_terminate: Annotated[bool, Setting(debug="LeaveOnTerm")] = True
     """On SIGTERM, the agent leaves the cluster before it exits. Otherwise it appears as failed. Unless this
-    is set, a client whose proxies still run leaves only if it does not return within about 30 s. Default: true
-    on clients, false on servers."""
+    is set, a client whose proxies still run leaves only if it does not return within about 30 s. Default:
+    true on clients, false on servers."""
     may_postpone_leave: Annotated[bool, derived()] = True
     """False if `leave_on_terminate` is explicitly true."""
     skip_leave_on_interrupt: Annotated[bool, Setting(debug="SkipLeaveOnInt")] = False

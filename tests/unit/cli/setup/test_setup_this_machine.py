@@ -312,12 +312,12 @@ def test_the_secrets_of_the_first_start_are_deleted_only_when_the_agent_is_ready
 
 
 def test_a_rejected_service_definition_is_rolled_back() -> None:
-    machine, web = Mock(folder=CONFIG), definition.Definition("web", 80, "", ())
+    machine, web = Mock(folder=CONFIG), definition.Definition("web", "web", 80, "", ())
     _register(machine, web)
     machine.agent().put.side_effect = ApiError("invalid")
     for name in ("web", "new"):
         with pytest.raises(ApiError):
-            _register(machine, definition.Definition(name, 81, "", ()))
+            _register(machine, definition.Definition(name, name, 81, "", ()))
     assert written() == {CONFIG / "service-web.json": web.encode().encode()}
 
 
