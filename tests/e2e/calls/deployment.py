@@ -47,9 +47,9 @@ from tests.e2e.calls.entries import (
     CALLERS,
     INGRESS_PORTS,
     PEER,
-    PROXY_DEFAULTS,
     SHARED,
     Fields,
+    entry,
 )
 from tests.e2e.calls.plan import (
     ALL_SERVICES,
@@ -117,8 +117,10 @@ class Deployment:
     def start(self) -> None:
         for mesh, entries in ((self._mesh, BASELINE), (self._peer, SHARED)):
             proof.ready(mesh.world, 240)
-            for (kind, name), fields in entries.items():
-                wait(partial(mesh.configure, kind, name, **fields), f"{kind} is written")
+            for kind, name in entries:
+                wait(
+                    partial(mesh.primary.put, "/v1/config", entry(kind, name)), f"{kind} is written"
+                )
         self._tokens = {
             name: self._mesh.token(name) for name in (*SERVICES, "web", "shop", "ingress")
         }
@@ -186,8 +188,7 @@ class Deployment:
 
     def write(self, kind: str, name: str, fields: Fields) -> None:
         """Writes the entry of the baseline, with these fields in place of its own."""
-        entry = {"Kind": kind, "Name": name} | BASELINE.get((kind, name), {}) | fields
-        self.api.put("/v1/config", entry)
+        self.api.put("/v1/config", entry(kind, name) | fields)
         if (kind, name) not in self._changed:
             self._changed.append((kind, name))
 
@@ -306,7 +307,7 @@ def deployed(worlds: Worlds, software: Software, layout: Layout) -> Iterator[Dep
     """Starts everything. Consul has no relays, so it gets the layout without one."""
     peers.namespaces()
     layout = replace(layout, relay=layout.relay and software is Software.PROCONSUL)
-    defaults = {"Kind": "proxy-defaults", "Name": "global", **PROXY_DEFAULTS}
+    defaults = entry("proxy-defaults", "global")
     config = {"leave_on_terminate": None, "config_entries": {"bootstrap": [defaults]}}
     datacenter = partial(DatacenterSpec, software=software, agent_config=config)
     datacenters = [

@@ -47,10 +47,9 @@ def listeners(**settings: object) -> list[Fields]:
 
 UNTAGGED = {"envoy_stats_config_json": '{"use_all_default_tags": false}'}
 """Tagging the statistics of new clusters would take most of the processor that twenty Envoys share."""
-PROXY_DEFAULTS = {"MeshGateway": {"Mode": "local"}, "Config": UNTAGGED}
 SHARED: dict[tuple[str, str], Fields] = {
     ("mesh", "mesh"): {"Peering": {"PeerThroughMeshGateways": True}},
-    ("proxy-defaults", "global"): PROXY_DEFAULTS,
+    ("proxy-defaults", "global"): {"MeshGateway": {"Mode": "local"}, "Config": UNTAGGED},
 }
 """The entries that the peer has too, by kind and name."""
 BASELINE: dict[tuple[str, str], Fields] = {
@@ -64,3 +63,9 @@ BASELINE: dict[tuple[str, str], Fields] = {
     ("ingress-gateway", "ingress"): {"Listeners": listeners()},
     ("exported-services", "default"): {"Services": EXPORTS},
 }
+
+
+def entry(kind: str, name: str) -> Fields:
+    """Returns the entry of the baseline, or an empty one. Consul refuses a name for the kind `mesh`."""
+    named = {} if kind == "mesh" else {"Name": name}
+    return {"Kind": kind, **named, **BASELINE.get((kind, name), {})}
