@@ -60,6 +60,7 @@ from tests.e2e.calls.plan import (
     SPARE,
     Layout,
     service_of,
+    works_on_consul,
 )
 from tests.e2e.calls.traffic import Flow
 from tests.e2e.e2e_support import gateways_pass
@@ -278,7 +279,8 @@ class Deployment:
             self.callers[path] = _sidecar(mesh, host, definition, upstreams, token)
         namespace = mesh.world.network.namespace(host)
         for protocol in PROTOCOLS:
-            self.ports[path, protocol] = (namespace, ports[service_of(path, protocol)])
+            if self.ours or works_on_consul(path, protocol):
+                self.ports[path, protocol] = (namespace, ports[service_of(path, protocol)])
 
     def _gateway(self, host: Host, kind: str) -> Proxy:
         address = "127.0.0.1" if kind == "ingress" else host.lan

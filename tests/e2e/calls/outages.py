@@ -17,6 +17,9 @@ from tests.e2e.calls.plan import ACROSS_THE_WAN, ALL_SERVICES, EXTERNAL, PATHS
 from tests.e2e.calls.trial import WATCH_S, Event, Trial
 from tests.e2e.calls.verdict import Stop
 
+DETECTION_S = 22
+"""A little more than the interval and the timeout of a proxy's check."""
+
 
 @dataclass(frozen=True, slots=True)
 class Target:
@@ -198,6 +201,20 @@ def wait_for_verdict(trial: Trial, instance: Instance) -> float:
     return trial.step("verdict")
 
 
+def _watch_frozen(trial: Trial, proxies: Sequence[Proxy]) -> None:
+    """Notes when the checks of the proxies fail. It takes the same time if they never do."""
+    api = trial.deployment.world.api(proxies[0].host)
+    while (elapsed_s := time.monotonic() - trial.facts.accident) < DETECTION_S:
+        failing = [
+            row for row in api.get("/v1/agent/checks").values() if row["Status"] == "critical"
+        ]
+        ids = {row["ServiceID"].removesuffix("-sidecar-proxy") for row in failing}
+        if ids >= {proxy.id for proxy in proxies} and not trial.facts.detection_s:
+            trial.step("verdict")
+            trial.facts.detection_s = elapsed_s
+        time.sleep(0.5)
+
+
 def _stopped(select: Select, trial: Trial) -> None:
     with trial.calls():
         restart(trial, select(trial.deployment))
@@ -213,6 +230,8 @@ def _fails(fail: Callable[[Trial, Target], None], select: Select, trial: Trial) 
         trial.facts.accident = trial.step("failed")
         if target.needs_check:
             trial.facts.accident = wait_for_verdict(trial, target.instance)
+        elif fail is _silence and target.proxies and not target.machine:
+            _watch_frozen(trial, target.proxies)
         time.sleep(WATCH_S)
 
 

@@ -14,6 +14,7 @@ from tests.e2e.calls.config_changes import LEFT_OUT
 from tests.e2e.calls.deployment import ROOT
 from tests.e2e.calls.events import EVENTS
 from tests.e2e.calls.plan import REQUESTS
+from tests.e2e.calls.traffic import INTERVAL_S
 from tests.e2e.calls.trial import RESULTS, Event, Result
 from tests.e2e.calls.verdict import COUNTERS
 
@@ -66,16 +67,20 @@ def _cell(latest: Latest, event: Event, link: str, software: str) -> str:
     if result["lost"]:
         parts[0] += f" in {result['seconds']:.0f} s"
     parts += sorted({f'fails "{problem.partition(":")[0]}"' for problem in result["problems"]})
-    text = ", ".join(parts) or ("0" if result["kept"] else "only relayed calls")
+    text = ", ".join(parts) or ("0" if result["kept"] else "only calls that Consul lacks")
     if not result["kept"]:
         text = f"**{text}**"
     consul = latest.get((event.name, link, CONSUL), result)
-    return f"{text} †" if _harm(result) > _harm(consul) else text
+    return f"{text} †" if _is_worse(result, consul) else text
 
 
-def _harm(result: Result) -> tuple[bool, int]:
-    """Leaves out cuts within the promises, since chance decides which connections pass a process."""
-    return not result["kept"], result["lost"] + result["repeated"] + result["misdirected"]
+def _is_worse(ours: Result, consul: Result) -> bool:
+    """Chance decides how many calls and connections a process carries when it stops."""
+    if ours["kept"] != consul["kept"]:
+        return consul["kept"]
+    if ours["accident"]:
+        return ours["seconds"] > consul["seconds"] + INTERVAL_S
+    return not ours["kept"] and any(ours[name] > consul[name] for name in COUNTERS)
 
 
 def _price(latest: Latest) -> Iterator[str]:

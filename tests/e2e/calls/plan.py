@@ -17,7 +17,7 @@ EXTERNAL = {f"ext-{name}": protocol for name, protocol in SERVICES.items()}
 ALL_SERVICES = SERVICES | EXTERNAL
 CANARY = "canary"
 TWINS = {"api": CANARY} | {f"ext-{name}": name for name in SERVICES}
-"""Where redirects, splits and routes send a service's calls. A peer cannot call an external service."""
+"""Where redirects, splits and routes send a service's calls."""
 SPARE = "spare"
 """An upstream of the callers that gets no calls. It takes the settings that no call could survive."""
 
@@ -73,3 +73,8 @@ def layouts_of(event: str, *, needs_relay: bool = False) -> list[Layout]:
 
 def service_of(path: str, protocol: str) -> str:
     return ("ext-" if path == "terminating" else "") + PROTOCOLS[protocol]
+
+
+def works_on_consul(path: str, protocol: str) -> bool:
+    """Consul 1.16 has no relays, and its intentions deny a peer's calls to a service of gRPC."""
+    return path != "relayed" and (path, PROTOCOLS[protocol]) != ("peered", "rpc")

@@ -21,7 +21,7 @@ from typing import Any
 from proconsul.testing.datacenters.waiting import Missing, until
 from proconsul.testing.worlds import Host, Software, WorldError, Worlds
 from tests.e2e.calls.deployment import ROOT, Deployment, deployed
-from tests.e2e.calls.plan import REQUESTS, Layout
+from tests.e2e.calls.plan import REQUESTS, Layout, works_on_consul
 from tests.e2e.calls.traffic import INTERVAL_S, Traffic
 from tests.e2e.calls.verdict import COUNTERS, RECOVERY_S, Call, Facts, Fault, failing_s, find_faults
 
@@ -105,8 +105,10 @@ class Trial:
 
     def result(self) -> Result:
         faults = list(find_faults(self._calls, self.deployment.ledger.read_text(), self.facts))
-        # Consul lacks the relayed path, so the figures that are compared leave it out. The verdict does not.
-        compared = [fault for fault in faults if fault.call.path != "relayed"]
+        # The figures are compared with those of Consul. The verdict covers all calls.
+        compared = [
+            fault for fault in faults if works_on_consul(fault.call.path, fault.call.protocol)
+        ]
         return {
             "accident": self.facts.accident is not None,
             "kept": not self.problems and not any(fault.breaks_promise for fault in faults),

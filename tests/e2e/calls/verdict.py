@@ -53,7 +53,9 @@ class Stop:
 class Facts:
     began: float = math.inf
     accident: float | None = None
-    """The time of the failure, or of the check's verdict. None for planned work."""
+    """The time of the failure, or of the verdict of an application's check. None for planned work."""
+    detection_s: float = 0.0
+    """How much later its check reported a frozen proxy. The promise counts from then."""
     stops: list[Stop] = field(default_factory=list)
     withdrawn: dict[str, float] = field(default_factory=dict)
     """Since when an instance should get no new calls."""
@@ -91,7 +93,8 @@ def find_faults(calls: Sequence[Call], ledger: str, facts: Facts) -> Iterator[Fa
         if call.connected_to:
             yield Fault("cut", call, not any(stop.explains(call) for stop in facts.stops))
         else:
-            excused = facts.accident is not None and call.started <= facts.accident + RECOVERY_S
+            allowed_s = facts.detection_s + RECOVERY_S
+            excused = facts.accident is not None and call.started <= facts.accident + allowed_s
             yield Fault("lost", call, not excused)
 
 

@@ -90,6 +90,7 @@ CUT = replace(MESSAGE, instance="", error="closed")
         (LOST, "", Facts(0, stops=[Stop(1)]), ["lost"]),
         (LOST, "", Facts(0, accident=11), []),
         (LOST, "", Facts(0, accident=9), ["lost"]),
+        (LOST, "", Facts(0, accident=9, detection_s=2), []),
         (CUT, "", Facts(0, forbidden={"local": 19}), []),
         (CUT, "", Facts(0, forbidden={"peered": 19}), ["cut"]),
         (CUT, "", Facts(0, accident=19), ["cut"]),
