@@ -54,7 +54,15 @@ def test_calls_go_on_and_fail_over_without_servers_and_agents(services: Services
 
 
 @pytest.mark.parametrize(
-    "failure", [dead_applications, dead_instances, dead_gateway, silent_gateway, dead_datacenter]
+    "failure",
+    [
+        # Calls go home only after an ejection of 20 s.
+        pytest.param(dead_applications, marks=pytest.mark.extended),
+        dead_instances,
+        pytest.param(dead_gateway, marks=pytest.mark.extended),
+        silent_gateway,
+        pytest.param(dead_datacenter, marks=pytest.mark.extended),
+    ],
 )
 def test_calls_fail_over_and_go_home(
     services: Services, failure: Callable[[Services], Failure]

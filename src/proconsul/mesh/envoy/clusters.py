@@ -37,8 +37,10 @@ HTTP_FAILURES = 5
 resets the count, so slow requests reach this number only if they all end together."""
 POOLED_S_MAX = 5.0
 """After this time, a proxy sends new HTTP requests on a new connection. Running ones are not cut."""
-ENDPOINTS_WAIT_S = 2.0
-"""A new cluster starts without endpoints after this time, for example if their datacenter is down."""
+ENDPOINTS_WAIT_S = 15.0
+"""As in Consul, a new cluster starts without endpoints after this time. A busy Envoy may need seconds."""
+UNCERTAIN_ENDPOINTS_WAIT_S = 2.0
+"""The same for endpoints that may never come, for example because their datacenter is down."""
 DURATION_S_MAX = 2**31 - 1
 """This is 68 years. Envoy rejects a whole resource for Go's longest duration."""
 HTTP2_PROTOCOLS = frozenset({"http2", "grpc"})
@@ -140,7 +142,11 @@ def _set_http_options(cluster: Cluster, protocol: str, age_s_max: float = 0.0) -
 
 
 def with_endpoints(
-    cluster: Cluster, priorities: tuple[Priority, ...], *, is_dns_logical: bool = False
+    cluster: Cluster,
+    priorities: tuple[Priority, ...],
+    *,
+    is_dns_logical: bool = False,
+    wait_s: float = ENDPOINTS_WAIT_S,
 ) -> list[XdsResource]:
     """Returns the cluster, and then its endpoints.
 
@@ -157,7 +163,7 @@ def with_endpoints(
     cluster.type = Cluster.EDS
     source = cluster.eds_cluster_config.eds_config
     source.CopyFrom(FROM_AGENT)
-    source.initial_fetch_timeout.CopyFrom(duration(ENDPOINTS_WAIT_S))
+    source.initial_fetch_timeout.CopyFrom(duration(wait_s))
     return [XdsResource.of(cluster.name, cluster), endpoints]
 
 

@@ -193,9 +193,10 @@ def _banner_chains(name: str, text: str, *, has_relays: bool) -> Iterable[bytes]
     names = [name, f"*.{name}"]
     response = direct_response_pb2.Config(response={"inline_string": text})
     yield _chain("banner", names, listeners.network_filter("direct_response", response))
-    labels = ("route", "servers", "services") if has_relays else ("services",)
-    checks = [f"{label}.{name}" for label in labels]
+    checks = [f"{label}.{name}" for label in ("servers", "services")]
     yield _chain("checks", checks, relays.reliable_banner(text.strip()))
+    if has_relays:
+        yield _chain("route", [f"route.{name}"], relays.reliable_banner(text.strip()))
     padded = relays.reliable_banner(f"{text.strip()} {'.' * PADDING_BYTES}")
     yield _chain("padded-banner", names + checks, padded, protocols=[PADDED_PROTOCOL])
 

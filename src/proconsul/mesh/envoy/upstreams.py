@@ -66,6 +66,8 @@ class UpstreamTarget(Struct, frozen=True):
     """These roots replace ours. Such a target is routed by SNI, and so shares no cluster with another."""
     is_remote: bool = False
     """True if it is in another datacenter than the proxy."""
+    has_local_endpoints: bool = False
+    """True if the endpoints come from our own catalog, so that no outage elsewhere withholds them."""
 
     @property
     def is_healthy(self) -> bool:
@@ -114,6 +116,7 @@ class _Cluster(Struct, frozen=True):
     protocol: str
     connect_timeout_s: float
     ejection: Ejection
+    endpoints_wait_s: float
     has_other_instances: bool
     """True if a second attempt leads to another instance, and not only through another gateway."""
     config: Mapping[str, Any] | None
@@ -185,6 +188,7 @@ def _add_stage(
         is_remote=used.is_remote or bool(used.peer),
         has_fallback=has_fallback,
     )
+    is_certain = any(row.has_local_endpoints and row.endpoints is not None for row in targets)
     cluster = _Cluster(
         name=name,
         statistics=_statistics(name, upstream.chain, resolver, targets),
@@ -199,6 +203,9 @@ def _add_stage(
         protocol=upstream.chain.protocol,
         connect_timeout_s=_connect_timeout_s(resolver, targets, has_choice=has_choice),
         ejection=ejection,
+        endpoints_wait_s=clusters.ENDPOINTS_WAIT_S
+        if is_certain
+        else clusters.UNCERTAIN_ENDPOINTS_WAIT_S,
         has_other_instances=has_fallback or (has_choice and not targets[0].is_routed_by_sni),
         config=upstream.config,
         is_plain=upstream.is_plain,
@@ -285,7 +292,7 @@ def _cluster(wanted: _Cluster, targets: Sequence[UpstreamTarget]) -> Part:
     detection = outlier_detection(wanted.ejection, check, is_peer=bool(wanted.peer))
     cluster.outlier_detection.CopyFrom(detection)
     clusters.set_limits(cluster, settings.block("limits"))
-    resources = clusters.with_endpoints(cluster, priorities)
+    resources = clusters.with_endpoints(cluster, priorities, wait_s=wanted.endpoints_wait_s)
     is_known = any(target.endpoints is not None for target in targets)
     yield from resources if is_known else resources[:1]
 

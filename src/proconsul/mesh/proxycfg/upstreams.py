@@ -241,6 +241,7 @@ class Upstreams:
                 is_routed,
                 aliases=aliases,
                 round_trip_ms=UNMEASURED_ROUND_TRIP_MS if is_remote else 0,
+                has_local_endpoints=not is_remote and not target.subset.filter,
                 is_remote=is_remote,
             )
         if gateways := self._gateways(through):
@@ -256,6 +257,7 @@ class Upstreams:
             is_routed_by_sni=True,
             aliases=aliases,
             round_trip_ms=self._round_trip_ms(target),
+            has_local_endpoints=through == self._datacenter,
             is_remote=is_remote,
         )
 
