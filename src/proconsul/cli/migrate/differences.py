@@ -146,6 +146,8 @@ DIFFERENCES = (
         "An intention that restricts a source denies its other spellings", d.sources_in_another_case
     ),
     Difference("Calls fail over as soon as a connection fails", _PROXIES),
+    Difference("Proxies renew their pooled HTTP connections", _PROXIES),
+    Difference("The TCP check of a proxy's own port", _PROXIES),
     Difference("A gRPC call ends at its own deadline", d.with_protocol("grpc")),
     Difference(
         "Prepared queries as upstreams run every 2 s instead of 30 s",
