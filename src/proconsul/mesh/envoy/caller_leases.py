@@ -1,7 +1,8 @@
 """Derives the leases of inbound filter chains from intentions, and from `intention disconnect` (ADR 49).
 
 A caller's own chain lasts while the caller may send any request. The chain that callers share lasts while
-any of them may, because Envoy cannot close only some of its connections.
+any of them may, because Envoy cannot close only some of its connections. A TCP chain cannot enforce
+permissions, so only callers without any count for it, also after the service has changed to HTTP.
 """
 
 from __future__ import annotations
@@ -9,6 +10,7 @@ from __future__ import annotations
 from collections.abc import Iterable
 
 from msgspec import Struct
+from msgspec.structs import replace
 
 from proconsul.domain.mesh.intentions.disconnects import Disconnect
 from proconsul.domain.mesh.intentions.types import WILDCARD, folded
@@ -24,6 +26,7 @@ class CallerLeases(Struct, frozen=True):
     peer: str
     access: ServiceAccess
     disconnects: tuple[Disconnect, ...]
+    is_http: bool
 
     def of_sources(self, sources: Iterable[str]) -> Leases:
         """Returns the leases of a chain that admits only these callers."""
@@ -32,14 +35,18 @@ class CallerLeases(Struct, frozen=True):
     def of_shared_chain(self) -> Leases:
         """Returns the leases of the chain for all callers.
 
-        It renews those of single callers, whose chains are absent under a wildcard or a connection limit.
+        It renews those of the other protocol, and of single callers, whose chains are absent under a
+        wildcard or a connection limit.
         """
-        generation = max((row.generation for row in self._disconnects()), default=0)
-        held = self._name("shared" if _admits_anybody(self.access) else "closed")
-        return Leases({held: generation}, {self._name("closed"): generation, **self._callers()})
+        other = replace(self, access=self.access.without_permissions(), is_http=not self.is_http)
+        return Leases(self._shared(), other._renewed() | self._renewed())
 
-    def _callers(self) -> dict[str, int | None]:
-        renewed: dict[str, int | None] = {}
+    def _shared(self, kind: str = "") -> dict[str, int]:
+        kind = kind or ("shared" if _admits_anybody(self.access) else "closed")
+        return {self._name(kind): max((row.generation for row in self._disconnects()), default=0)}
+
+    def _renewed(self) -> dict[str, int | None]:
+        renewed: dict[str, int | None] = {**self._shared(), **self._shared("closed")}
         if allows_something(self.access.others):
             renewed[f"{self._name('caller')}/{ANY}"] = self._generation(WILDCARD)
             for row in self._disconnects():
@@ -66,7 +73,7 @@ class CallerLeases(Struct, frozen=True):
         return f"{self._name('caller', folded(source))}/{ANY}"
 
     def _name(self, *parts: str) -> str:
-        return lease_name(self.service, self.peer, *parts)
+        return lease_name(self.service, self.peer, "http" if self.is_http else "tcp", *parts)
 
 
 def _admits_anybody(access: ServiceAccess) -> bool:

@@ -134,8 +134,11 @@ def _set_http_options(cluster: Cluster, protocol: str, age_s_max: float = 0.0) -
     options = http_protocol_options_pb2.HttpProtocolOptions()
     if protocol in HTTP2_PROTOCOLS:
         options.explicit_http_config.http2_protocol_options.SetInParent()
-    else:
+    elif protocol in HTTP_PROTOCOLS:
         options.explicit_http_config.http_protocol_options.SetInParent()
+    else:
+        options.use_downstream_protocol_config.http_protocol_options.SetInParent()
+        options.use_downstream_protocol_config.http2_protocol_options.SetInParent()
     if age_s_max:
         options.common_http_protocol_options.max_connection_duration.CopyFrom(duration(age_s_max))
     cluster.typed_extension_protocol_options[options.DESCRIPTOR.full_name].CopyFrom(pack(options))

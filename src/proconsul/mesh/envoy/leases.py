@@ -10,6 +10,7 @@ from collections.abc import Mapping
 from urllib.parse import quote
 
 from envoy.config.listener.v3.listener_components_pb2 import FilterChain
+from envoy.config.listener.v3.listener_pb2 import Listener
 from msgspec import Struct, json
 
 ANY = "*"
@@ -59,6 +60,18 @@ def pop_leases(chain: FilterChain) -> Leases:
     if not chain.metadata.ByteSize():
         chain.ClearField("metadata")
     return json.decode(noted, type=Leases)
+
+
+def allow_earlier_inspection(listener: Listener) -> None:
+    """Notes that the chains also work with the listener filters of any earlier version of the listener."""
+    listener.metadata.filter_metadata[_KEY]["allows_earlier_inspection"] = True
+
+
+def pop_allows_earlier_inspection(listener: Listener) -> bool:
+    """Removes the note of `allow_earlier_inspection`, and returns True if there was one."""
+    if is_noted := _KEY in listener.metadata.filter_metadata:
+        listener.ClearField("metadata")
+    return is_noted
 
 
 def are_renewed(held: Mapping[str, int], renewed: Mapping[str, int | None]) -> bool:

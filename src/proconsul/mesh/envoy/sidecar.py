@@ -30,7 +30,7 @@ from proconsul.mesh.envoy.escape_hatches import parse_resource
 from proconsul.mesh.envoy.http import http_filter, routes_resource, single_route, upstream_filter
 from proconsul.mesh.envoy.inbound import Inbound, caller_check, caller_leases, connection_guard
 from proconsul.mesh.envoy.jwt import with_keyless_fallback
-from proconsul.mesh.envoy.leases import Leases, set_leases
+from proconsul.mesh.envoy.leases import Leases, allow_earlier_inspection, set_leases
 from proconsul.mesh.envoy.listeners import (
     Bind,
     connect_after_handshake,
@@ -241,6 +241,8 @@ def _public_listener(
     listener = inspecting_listener(bind, chains)
     if interception and 0 < interception.port < 65536 and interception.port != bind.port:
         intercept(listener, interception, LOCAL_APP)
+    if not (interception and interception.is_permissive):
+        allow_earlier_inspection(listener)
     if connections_max:
         limit = ConnectionLimit(
             stat_prefix="inbound_connection_limit", max_connections={"value": connections_max}

@@ -8,23 +8,31 @@ leases are renewed, but gets no new connections. This module is pure. `listener_
 from __future__ import annotations
 
 from collections.abc import Iterable, Iterator, Sequence
-from typing import Annotated, Final, NamedTuple
+from typing import Annotated, NamedTuple
 
 from envoy.config.listener.v3.listener_components_pb2 import FilterChain
 from envoy.config.listener.v3.listener_pb2 import Listener
 from google.protobuf.field_mask_pb2 import FieldMask
+from google.protobuf.message import Message
 from msgspec import Meta, Struct, json
 from msgspec.structs import replace
 
-from proconsul.mesh.envoy.leases import are_renewed, has_leases, pop_leases
+from proconsul.mesh.envoy.leases import (
+    are_renewed,
+    has_leases,
+    pop_allows_earlier_inspection,
+    pop_leases,
+)
 from proconsul.mesh.envoy.resources import digest_of, encode
 from proconsul.mesh.xds.chain_matcher import select_by_name
 
 RETIRED_MAX = 512
 RETIRED_BYTES_MAX = 1 << 20
 """A listener may have this many retired chains of this total size, plus as much as its current chains."""
-DEFERRED_FIELDS: Final = ("access_log", "connection_balance_config", "socket_options")
+DEFERRED_FIELDS = ("access_log", "connection_balance_config", "socket_options")
 """These neither route nor protect calls. A running Envoy keeps them, as a change closes all connections."""
+INSPECTION_FIELDS = ("listener_filters", "continue_on_listener_filters_timeout")
+"""A running Envoy keeps these if the builder allows it."""
 _DIGEST_BYTES = 8
 _NEVER_RENEWED = {"": -1}
 
@@ -46,9 +54,11 @@ class ListenerRecord(Struct, frozen=True, array_like=True):
     """A listener that Envoy has. It may come from the peer, so its protobuf messages are never parsed."""
 
     digest: str
-    """It covers all fields except for the chains and `DEFERRED_FIELDS`."""
+    """It covers all fields except for the chains and the next two groups."""
     deferred: bytes
     """An encoded listener with only `DEFERRED_FIELDS`."""
+    inspection: bytes
+    """An encoded listener with only `INSPECTION_FIELDS`."""
     chains: Annotated[list[ChainRecord], Meta(max_length=1 << 16)]
 
 
@@ -72,18 +82,22 @@ def next_listener(wanted: bytes, previous: ListenerRecord | None, now: int) -> L
         raise ValueError("it has its own filter_chain_matcher")
     chains, default = _pop_chains(listener)
     current, renewed = _name_chains([*chains, *default], now)
-    deferred = _pop_deferred(listener)
-    record = ListenerRecord(_digest(listener), deferred, current)
+    deferred = _pop_fields(listener, DEFERRED_FIELDS)
+    inspection = _pop_fields(listener, INSPECTION_FIELDS)
+    allows_earlier = pop_allows_earlier_inspection(listener)
+    record = ListenerRecord(_digest(listener), deferred, inspection, current)
     warnings: list[str] = []
-    if previous is not None and previous.digest != record.digest:
-        warnings.append(
-            "its connections are closed, because Envoy cannot make this change in place"
-        )
-    elif previous is not None:
-        record = _carry_over(previous, record, renewed, now, warnings)
+    if previous is not None:
+        if previous.digest == record.digest and (
+            allows_earlier or previous.inspection == inspection
+        ):
+            record = _carry_over(previous, record, renewed, now, warnings)
+        else:
+            warnings.append("its connections are closed, as Envoy cannot make this change in place")
     if has_matcher := len(record.chains) > len(chains):
         select_by_name(listener, chains, default[0].name if default else "")
-    parts = (encode(listener), record.deferred, *(chain.body for chain in record.chains))
+    parts = [encode(listener), record.deferred, record.inspection]
+    parts += (chain.body for chain in record.chains)
     return ListenerUpdate(b"".join(parts), record, warnings, has_matcher)
 
 
@@ -115,12 +129,12 @@ def _name_chains(
     return records, renewed
 
 
-def _pop_deferred(listener: Listener) -> bytes:
-    deferred = Listener()
-    FieldMask(paths=DEFERRED_FIELDS).MergeMessage(listener, deferred)
-    for field in DEFERRED_FIELDS:
+def _pop_fields(listener: Message, fields: Sequence[str]) -> bytes:
+    popped = Listener()
+    FieldMask(paths=fields).MergeMessage(listener, popped)
+    for field in fields:
         listener.ClearField(field)
-    return encode(deferred)
+    return encode(popped)
 
 
 def _digest(listener: Listener) -> str:

@@ -8,7 +8,9 @@ from base64 import b64encode
 from typing import Any
 
 import pytest
+from envoy.config.cluster.v3.cluster_pb2 import Cluster
 from envoy.config.listener.v3.listener_pb2 import Listener
+from envoy.extensions.upstreams.http.v3.http_protocol_options_pb2 import HttpProtocolOptions
 from google.protobuf.wrappers_pb2 import StringValue
 
 from proconsul.domain.mesh.config_entries.intention_permissions import (
@@ -27,9 +29,10 @@ from proconsul.mesh.envoy.endpoints import ClusterEndpoint
 from proconsul.mesh.envoy.listeners import Bind
 from proconsul.mesh.envoy.names import source_hint
 from proconsul.mesh.envoy.rbac import ServiceAccess, access_of
-from proconsul.mesh.envoy.resources import LISTENER, ResourceSet, XdsResource
+from proconsul.mesh.envoy.resources import CLUSTER, LISTENER, ResourceSet, XdsResource
 from proconsul.mesh.envoy.sidecar import SidecarSnapshot, sidecar_resources
 from proconsul.mesh.envoy.tls import Leaf, Trust
+from proconsul.mesh.envoy.transparent import Interception
 from proconsul.mesh.xds import listener_history, retirement
 from proconsul.mesh.xds.listener_history import ListenerHistory
 from proconsul.mesh.xds.subscriptions import DeltaRequest, Subscriptions
@@ -132,16 +135,19 @@ def test_a_connection_ends_exactly_when_all_callers_of_its_chain_are_forbidden(s
             "disconnects": disconnects_of(meta, "db"),
             "config": {"max_inbound_connections": rng.choice((0, 0, 0, 9))},
             "is_application_down": rng.random() < 0.2,
+            "interception": rng.choice((None, Interception(80, False, rng.random() < 0.5))),
         }
         proxy.now += 1
         access = access_of(intentions, default_allows=default_allows)
         proxy.update(sidecar(access, protocol, **settings))
         allowed = allowed_callers(intentions, protocol, default_allows)
+        unconditional = allowed_callers(intentions, "tcp", default_allows)
         for caller, chain in connections:
+            admitted = unconditional if b"tcp_proxy" in chain else allowed
             if source_hint(caller).encode() in chain:
-                stays = caller in allowed and disconnected not in ("*", caller.lower())
+                stays = caller in admitted and disconnected not in ("*", caller.lower())
             else:
-                stays = bool(allowed) and not disconnected
+                stays = bool(admitted) and not disconnected
             assert proxy.is_open(chain) == stays, (caller, intentions, protocol, disconnected)
         connections = {row for row in connections if proxy.is_open(row[1])}
         connections |= {(caller, proxy.connect(caller)) for caller in allowed}
@@ -155,6 +161,25 @@ def test_new_connections_reach_the_chains_of_a_proxy_that_has_just_started() -> 
         proxy.update(allowing("web", "cron", protocol="http"))
     assert len(old.listener.filter_chains) > len(new.listener.filter_chains)
     assert all(old.connect(name) == new.connect(name) for name in ("web", "api", "cron", ""))
+
+
+def test_permissive_mode_gets_its_listener_filters_and_its_end_closes_only_plaintext() -> None:
+    proxy = Proxy()
+    proxy.update(allowing("web"))
+    proxy.update(allowing("web", interception=Interception(80, True, False)))
+    assert proxy.listener.listener_filters[0].name.endswith("original_dst")
+    of_web = proxy.connect("web")
+    assert b"permissive" in proxy.listener.SerializeToString()
+    proxy.update(allowing("web"))
+    assert proxy.is_open(of_web)
+    assert b"permissive" not in proxy.listener.SerializeToString()
+
+
+def test_a_retired_grpc_chain_still_speaks_http2_to_a_tcp_application() -> None:
+    cluster = Cluster.FromString(allowing("web").of_type(CLUSTER)["local_app"].body)
+    (options,) = cluster.typed_extension_protocol_options.values()
+    kept = HttpProtocolOptions.FromString(options.value).use_downstream_protocol_config
+    assert kept.HasField("http2_protocol_options")
 
 
 def test_a_disconnect_concerns_only_its_destination_and_its_cluster() -> None:
