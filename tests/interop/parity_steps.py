@@ -1,3 +1,4 @@
+# ruff: noqa: E501 - a table of requests, one a line
 """One list of HTTP requests, good and bad, over every endpoint: `test_http_parity.py` sends it to two agents.
 
 A step is (method, target, body, save): `save` names the fields of the response that later steps use in braces.

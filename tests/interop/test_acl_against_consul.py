@@ -1,3 +1,4 @@
+# ruff: noqa: E501 - tables of requests, one a line
 """Management of ACLs: the same requests and commands to ours and to a real agent, default deny.
 
 Costs one agent of each kind, about 8 s.

@@ -15,6 +15,7 @@ from collections.abc import AsyncIterator
 from pathlib import Path
 
 import pytest
+from envoy.config.listener.v3.listener_pb2 import Listener
 
 from proconsul.mesh.envoy.assembly import Assembly
 from proconsul.mesh.envoy.endpoints import ClusterEndpoint
@@ -219,8 +220,9 @@ async def test_refused_configuration_is_logged_once_and_changes_nothing(
 ) -> None:
     def broken(snapshot: MeshGatewaySnapshot) -> ResourceSet:
         good = mesh_gateway_resources(snapshot, Assembly())
+        invalid = Listener(address={"socket_address": {"address": "no IP"}}).SerializeToString()
         listeners = {
-            name: dataclasses.replace(resource, version="broken", body=resource.body[:-4])
+            name: dataclasses.replace(resource, version="broken", body=resource.body + invalid)
             for name, resource in good.of_type(LISTENER).items()
         }
         return ResourceSet({**good.by_type, LISTENER: listeners})

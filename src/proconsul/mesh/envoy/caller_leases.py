@@ -39,13 +39,14 @@ class CallerLeases(Struct, frozen=True):
         wildcard or a connection limit.
         """
         other = replace(self, access=self.access.without_permissions(), is_http=not self.is_http)
-        return Leases(self._shared(), other._renewed() | self._renewed())
+        return Leases(self._shared(), other.renewed() | self.renewed())
 
     def _shared(self, kind: str = "") -> dict[str, int]:
         kind = kind or ("shared" if _admits_anybody(self.access) else "closed")
         return {self._name(kind): max((row.generation for row in self._disconnects()), default=0)}
 
-    def _renewed(self) -> dict[str, int | None]:
+    def renewed(self) -> dict[str, int | None]:
+        """Returns the leases of this protocol that earlier chains may go on holding."""
         renewed: dict[str, int | None] = {**self._shared(), **self._shared("closed")}
         if allows_something(self.access.others):
             renewed[f"{self._name('caller')}/{ANY}"] = self._generation(WILDCARD)

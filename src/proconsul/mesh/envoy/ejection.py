@@ -49,7 +49,7 @@ def default_ejection(
     percent = next(step for step in _PERCENT_STEPS if step * total < 100 * max(first, 1))
     if is_http and percent and first * CONSUL_PERCENT >= 100:
         return Ejection(failures, CONSUL_PERCENT, counts_responses=True)
-    return Ejection(failures, percent if first > 1 else 0)
+    return Ejection(failures, max(percent, 1) if first > 1 else 0)
 
 
 def outlier_detection(default: Ejection, check: Settings, *, is_peer: bool) -> OutlierDetection:
@@ -67,9 +67,11 @@ def outlier_detection(default: Ejection, check: Settings, *, is_peer: bool) -> O
         detection.max_ejection_percent.value = min(percent, 100)
     elif not detection.ListFields():
         if not default.counts_responses:
-            return clusters.eject_unreachable(
+            detection = clusters.eject_unreachable(
                 default.failures, default.percent_max, default.duration_s
             )
+            # Among many critical endpoints, the percentage may be less than one endpoint.
+            detection.always_eject_one_host.value = default.percent_max > 0
     elif is_peer or default.percent_max == 100:
         detection.max_ejection_percent.value = 100
     elif default.percent_max:

@@ -35,7 +35,8 @@ from proconsul.mesh.envoy.names import UNREACHED_HEADER, entry_cluster
 from proconsul.mesh.envoy.resources import pack, within_limit
 
 ATTEMPTS_PER_TARGET = 2
-"""After these, a request goes to the next failover target. Their timeouts fit into a route's 15 s."""
+"""After these, a request goes to the next failover target. Up to a round trip of 1 s, their timeouts fit
+into a route's 15 s."""
 _SELECTIONS_MAX = 8
 
 

@@ -67,8 +67,9 @@ def test_a_denied_name_with_a_slash_does_not_deny_its_prefix() -> None:
 @pytest.mark.slow
 def test_a_service_may_allow_ten_thousand_sources() -> None:
     resources = _sidecar("tcp", _allowing(10_000))
-    assert not resources.problems
-    assert len(_listener(resources).filter_chains) == 257
+    (shared,) = _listener(resources).filter_chains
+    assert shared.SerializeToString().count(b"/svc/") > 10_000
+    assert len(_listener(_sidecar("tcp", _allowing(2500))).filter_chains) == 2501
 
 
 def test_rules_that_are_too_large_deny_everybody() -> None:

@@ -49,6 +49,7 @@ def test_ejection_leaves_a_healthy_endpoint_and_counts_5xx_only_as_consul_does()
         )
         assert policy.percent_max * total // 100 < (first if is_http else first + spare)
         detection = outlier_detection(policy, Settings(None), is_peer=False)
+        assert first == 1 or policy.counts_responses or detection.always_eject_one_host.value
         assert detection == OutlierDetection() or (
             detection.HasField("enforcing_consecutive_5xx")
             and not detection.enforcing_consecutive_5xx.value

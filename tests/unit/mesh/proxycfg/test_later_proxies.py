@@ -80,6 +80,7 @@ async def test_an_application_gets_its_own_protocol_and_an_exposed_path_may_have
         await until(lambda: bool(seen))
         resources = seen[0]
     clusters = clusters_of(resources)
-    (packed,) = clusters["local_app"].typed_extension_protocol_options.values()
-    assert HttpProtocolOptions.FromString(packed.value).HasField("explicit_http_config")
-    assert not clusters["exposed_cluster_80"].typed_extension_protocol_options
+    for name, version in (("local_app", "http2"), ("exposed_cluster_80", "http")):
+        (packed,) = clusters[name].typed_extension_protocol_options.values()
+        explicit = HttpProtocolOptions.FromString(packed.value).explicit_http_config
+        assert explicit.HasField(f"{version}_protocol_options")
