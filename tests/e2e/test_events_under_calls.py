@@ -44,11 +44,11 @@ def sabotage(trial: Trial) -> None:
     with trial.calls():
         trial.deployment.write("service-router", "api", {"Routes": [route]})
         trial.deployment.wait_for_replication()
-        time.sleep(12)
+        time.sleep(18)  # one of five requests fails, and they are up to 3 s apart
         for instance in trial.deployment.instances:
             instance.application.kill()
             trial.cleanup.callback(instance.application.start)
-        time.sleep(3)
+        time.sleep(4)
 
 
 def test_every_counter_rises_when_calls_are_sabotaged(trials: Trials) -> None:

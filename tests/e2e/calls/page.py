@@ -85,7 +85,7 @@ def _is_worse(ours: Result, consul: Result) -> bool:
 
 def _price(latest: Latest) -> Iterator[str]:
     yield "These are the calls of one sidecar through two gateways, in the minute when nothing happens."
-    yield "Latencies are the median, the mean and the 95th percentile of 30 requests, in milliseconds."
+    yield "Latencies are the median, the mean and the 95th percentile of about 30 requests, in milliseconds."
     yield ""
     yield from _header("")
     results = [latest.get(("nothing", *column)) for column in COLUMNS]

@@ -25,8 +25,8 @@ REQUESTS = {"HTTP/1": "api", "HTTP/2": "rpc", "gRPC call": "rpc", "new TCP": "db
 LONG_LIVED = {"gRPC stream": "rpc", "WebSocket": "api", "busy TCP": "db", "idle TCP": "db"}
 PROTOCOLS = REQUESTS | LONG_LIVED
 """The service that each protocol calls."""
-KINDS = ("fast", "slow", "failing", "slow")
-"""The requests of each protocol of `REQUESTS`, in turn."""
+KINDS = ("fast", "slow", "failing", "slow", "slow")
+"""The requests of each protocol of `REQUESTS`, in turn. Their number is odd, so both instances get each."""
 
 PATHS = ("local", "ingress", "one gateway", "two gateways", "terminating", "peered", "relayed")
 ACROSS_THE_WAN = PATHS[2:]

@@ -1,6 +1,6 @@
 """Numbered requests of every protocol on every path, from one thread.
 
-Requests start at a fixed rate whether or not earlier ones have ended, so a hanging call hides nothing.
+Requests start at a steady rate whether or not earlier ones have ended, so a hanging call hides nothing.
 """
 
 from __future__ import annotations
@@ -101,7 +101,8 @@ class Traffic:
         await self._pause(random.uniform(0, INTERVAL_S))
         while not self._stopping.is_set():
             self._senders.create_task(self._request(flow, next(kinds)))
-            await self._pause(INTERVAL_S)
+            # Two flows in lockstep would each stay on one instance of a round robin.
+            await self._pause(INTERVAL_S * random.uniform(0.5, 1.5))
 
     async def _request(self, flow: Flow, kind: str) -> None:
         delay_s = self._slow_s if kind == "slow" else 0

@@ -28,7 +28,7 @@ from tests.e2e.calls.verdict import COUNTERS, RECOVERY_S, Call, Facts, Fault, fa
 Result = dict[str, Any]
 RESULTS = ROOT / "build" / "calls.jsonl"
 SLOW_S = 2 * INTERVAL_S
-"""How long a slow request takes. One is in flight in every flow at all times."""
+"""How long a slow request takes. One is in flight in every flow at almost all times."""
 WATCH_S = 2 * RECOVERY_S
 
 
