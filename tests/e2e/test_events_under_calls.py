@@ -22,6 +22,8 @@ SAMPLE = (
     "failing_url",
     "critical",
     "new_version",
+    "only_agent",
+    "gateway_machine_silenced",
 )
 
 
