@@ -68,7 +68,7 @@ class RestartGrace:
             self.forget(name)
 
     def _announcement(self, name: str) -> str:
-        """It comes from gossip even for a server, which may have stopped before it could confirm it."""
+        """Returns the tag `stopped` from unverified gossip, as a stopped server cannot confirm it."""
         hint = self._lan.member(name)
         return hint.tags.get(STOPPED_TAG, "") if hint else ""
 

@@ -28,7 +28,7 @@ if TYPE_CHECKING:
     from proconsul.net.http.client import ClientResponse
 
 PROXY_REACTION_S = 10.0
-"""It is longer than callers wait, so that a busy proxy stays in use."""
+"""How long a proxy may take to react. This exceeds its callers' timeouts, so a busy proxy stays in use."""
 REDIRECTS_MAX = 10
 HTTP_ALPN = "h2,http/1.1"
 _REDIRECTS_AS_IS = frozenset({307, 308})

@@ -95,9 +95,15 @@ class Probes:
         is_switching: Callable[[str], bool] = lambda _check_id: False,
         is_of_proxy: Callable[[CheckSpec], bool] = lambda _spec: False,
     ) -> None:
-        """`routed` may give a check another address. While it `is_switching`, its own counts, too."""
+        """`routed` may give a check another address before each run.
+
+        While `is_switching` is true for a check's ID, a failure there is retried at the original address.
+        `is_of_proxy` selects the TCP checks that also detect a frozen proxy.
+        """
         self._is_switching = is_switching
-        self._tls, self._routed, self._admin_ports = tls, routed, admin_ports
+        self._tls = tls
+        self._routed = routed
+        self._admin_ports = admin_ports
         self._is_of_proxy = is_of_proxy
 
     async def probe(self, spec: CheckSpec) -> tuple[str, str]:

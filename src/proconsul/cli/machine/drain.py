@@ -39,7 +39,7 @@ _FLAGS = (
     bool_flag(
         "hook",
         "For a service manager that stops the proxy next. The drain ends with `undrain -hook`, or"
-        " expires. The only instance keeps its calls. It needs the ID.",
+        " expires. The last healthy instance stays in use. Give an ID, not a name.",
     ),
     *_FLAGS,
     usage="[options] NAME|ID",
@@ -101,7 +101,9 @@ def undrain(parsed: Parsed) -> None:
     name = _name(parsed)
     if parsed["hook"]:
         if parsed["admin-addr"]:
-            raise UsageError("A new Envoy does not drain: leave out -admin-addr")
+            raise UsageError(
+                "undrain -hook does not use Envoy's admin interface: leave out -admin-addr"
+            )
         hooks.after_start(_connect(parsed), name, parsed["timeout"])
         return
     instance, address = _locate(parsed, name)

@@ -15,9 +15,7 @@ from proconsul.cli.machine import definition, sidecar
 from proconsul.cli.machine.definition import Definition, Upstream
 from proconsul.cli.setup import host
 from proconsul.cli.setup.installed import Installed
-from proconsul.config.goflags import (
-    Parsed,
-)
+from proconsul.config.goflags import Parsed
 from proconsul.domain.catalog.types import SIDECAR_SUFFIX
 from proconsul.domain.enrolment.grants import name_problem
 
@@ -72,7 +70,10 @@ def instances_of(machine: Installed, name: str) -> list[Definition]:
 
 
 def refuse_name_of_instances(machine: Installed, name: str) -> None:
-    """A name does not stand for another ID, or repeating a removal would hit the new version."""
+    """Raises `CommandError`, listing the IDs, if the machine has instances of this service.
+
+    If a name selected an instance with another ID, a repeated removal would remove the new version.
+    """
     if ids := ", ".join(row.id for row in instances_of(machine, name)):
         raise CommandError(f"No instance has the ID {name}. Give the ID of one of these: {ids}")
 

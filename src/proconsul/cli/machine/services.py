@@ -104,26 +104,24 @@ def add(parsed: Parsed) -> None:
 def remove(parsed: Parsed) -> None:
     """Drains and deregisters a service from "proconsul services add", stops its sidecar,
     and deletes its files and its token. The machine keeps its grant. Run it as root.
-    An instance that was added with -id is removed by that ID.
+    An instance that was added with -id is removed by that ID. Calls that are still open
+    after 30 s are cut. To wait longer, first run "proconsul services drain".
 
     $ proconsul services remove web
     """
     name = _name(parsed)
     with machine_errors(f"Error removing {name}"):
         machine = _enrolled(parsed)
-        path, token_path = (
-            definition.path_of(machine.folder, name),
-            sidecar.token_path(machine, name),
-        )
+        path = definition.path_of(machine.folder, name)
+        token_path = sidecar.token_path(machine, name)
         with host.locked(machine.folder):
             if not ((service := definition.read(path)) or token_path.exists()):
                 planning.refuse_name_of_instances(machine, name)
                 raise CommandError(
                     f"{name} was not added to this machine: see {machine.command('status')}"
                 )
-            machine.agent(AgentTokenKind.AGENT_MASTER).get(
-                "/v1/agent/self"
-            )  # it must run to deregister
+            # The agent must be running to deregister the service.
+            machine.agent(AgentTokenKind.AGENT_MASTER).get("/v1/agent/self")
             if service:
                 drain_for_removal(machine, name)
                 path.unlink()
@@ -195,10 +193,8 @@ def _install(machine: Installed, service: Definition, settings: ServiceSettings)
 
 def _register(machine: Installed, service: Definition) -> None:
     """Writes the definition and reloads. Rolls back a rejected file, which would prevent the next start."""
-    path, mode = (
-        definition.path_of(machine.folder, service.id),
-        0o600 if machine.directory else 0o640,
-    )
+    path = definition.path_of(machine.folder, service.id)
+    mode = 0o600 if machine.directory else 0o640
     before = host.read(path)
     atomic_file.write(path, service.encode(), mode)
     try:
@@ -255,7 +251,8 @@ def _problem(machine: Installed, service: Definition) -> str:
 
 
 def _describe(service: Definition) -> None:
-    name, address = service.name, f"{LOOPBACK}:{service.port}"
+    name = service.name
+    address = f"{LOOPBACK}:{service.port}"
     for row in service.upstreams:
         condition = (
             f"{row.peer} has exported it, and allowed {name} by an intention"

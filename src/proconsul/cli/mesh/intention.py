@@ -321,9 +321,10 @@ def delete(parsed: Parsed) -> None:
 
 @command(*NAMESPACED_FLAGS, usage="[options] SRC DST")
 def disconnect(parsed: Parsed) -> None:
-    """Closes the open connections from SRC to DST in all datacenters, and those to DST that
-    Envoy cannot tell from them. Either may be * for all services. Callers that intentions
-    allow can connect again immediately, so deny SRC first. It needs mesh = "write".
+    """Closes the open connections from SRC to DST in all datacenters. Connections of other
+    callers to DST close too if Envoy cannot tell them apart. SRC and DST may be * for all
+    services, which does not include those of peers. Allowed callers can connect again
+    immediately, so deny SRC first. The token needs mesh = "write".
 
     $ proconsul intention disconnect web db
     $ proconsul intention disconnect 'peer:acme/*' db

@@ -2,7 +2,7 @@
 
 A caller's own chain lasts while the caller may send any request. The chain that callers share lasts while
 any of them may, because Envoy cannot close only some of its connections. A TCP chain cannot enforce
-permissions, so only callers without any count for it, also after the service has changed to HTTP.
+permissions, so its leases need an intention without them, even after the service has changed to HTTP.
 """
 
 from __future__ import annotations

@@ -90,7 +90,7 @@ def callers_secret(trust: Trust) -> Part:
     """Yields the secret that verifies the callers of our own mesh.
 
     It accepts only our trust domains, since another cluster's CA may have the same root. The domains are
-    here and not in the rules, where a change would close connections. Envoy's SPIFFE validator needs a
+    here and not in the rules, where a change would replace filter chains. Envoy's SPIFFE validator needs a
     self-signed root. Without one the mesh's CA is the anchor, and it signs no other domain.
     """
     secret = secret_pb2.Secret(name=CALLERS_SECRET)

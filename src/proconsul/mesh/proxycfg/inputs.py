@@ -86,7 +86,7 @@ class ProxyInputs:
     def naming_domain(self, current: str) -> str:
         """Returns the trust domain for the names of clusters: the first one that this Envoy has seen.
 
-        Renaming a cluster would change the listeners that lead to it, which closes their connections.
+        Renaming a cluster would replace it, and all filter chains that lead to it.
         """
         self.envoy_domain = self.envoy_domain or current
         return self.envoy_domain

@@ -173,10 +173,10 @@ def _carry_over(
 def _within_limits(
     retired: Sequence[ChainRecord], current: Sequence[ChainRecord], now: int
 ) -> Iterator[ChainRecord]:
-    """Envoy does not report which chains have connections. Those are kept that most probably do.
+    """Yields the retired chains that fit the limits, preferring those that probably have connections.
 
-    That is a chain which was current for long, or until recently. A burst of changes thus mostly displaces
-    its own chains.
+    Envoy does not report which do, so a chain ranks higher if it was current for long, or until recently.
+    A rapid series of changes thus mostly displaces its own chains.
     """
 
     def likelihood(chain: ChainRecord) -> float:

@@ -43,7 +43,7 @@ TYPES_MAX = 16
 HALVES_MAX = 128
 """Bounds the memory for a peer that refuses everything. One response needs 17 at most."""
 ENTRANCE_WAIT_S_MAX = 1.0
-"""So long listeners and routes wait for their destinations."""
+"""How long listeners and routes wait for their destinations."""
 NEW_CLUSTER_WAIT_S_MAX = 15.0
 """They wait this long while Envoy is still building a new cluster, since calls for it would fail."""
 _REFERRED = frozenset(SENDING_ORDER) - ROOTS

@@ -194,7 +194,7 @@ def _shown_node(
 def _shown_failover(node: Node) -> t.DiscoveryFailover | None:
     if node.nearest is None:
         return t.DiscoveryFailover(list(node.failover)) if node.failover else None
-    # It stays even without targets. Otherwise Envoy's listener would change, and close its connections.
+    # It stays even without targets. Otherwise Envoy's listener would change with them.
     return t.DiscoveryFailover(
         targets=[key for key, neighbor in node.nearest if neighbor.reachable],
         nearest=True,
