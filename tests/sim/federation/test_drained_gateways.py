@@ -4,9 +4,12 @@ from __future__ import annotations
 
 import pytest
 
+from proconsul.cli.client import Client, ConnectionSettings
+from proconsul.cli.drain.instance import Instance
 from proconsul.domain.kv.types import KeyRequest
 from proconsul.rpc import methods
 from tests.sim.federation.layouts import starts_from
+from tests.support.simulation.commands import run_blocking
 from tests.support.simulation.federation import Federation
 
 STOPPING = {"ID": "_stopping:mesh-gateway", "Name": "stopping", "TTL": "45s"}
@@ -50,6 +53,39 @@ def test_a_blocking_query_outlasts_the_restart_of_every_gateway_and_ends_on_time
         assert not query.done(), (name, query.result())
     federation.until(query.done, 60)
     assert 99 < query.result() - began < 108
+
+
+def test_only_an_instance_that_callers_would_choose_is_a_replacement(
+    federation: Federation,
+) -> None:
+    machine = federation["s1"]
+    for host, tag, status in (
+        ("s1", "v1", "passing"),
+        ("g1", "v2", "warning"),
+        ("s2", "v1", "passing"),
+    ):
+        connect = {"SidecarService": {"Check": {"TTL": "1h", "Status": status}}}
+        service = {"Name": "api", "Port": 80, "Tags": [tag], "Connect": connect}
+        federation[host].put("/v1/agent/service/register", service)
+    subsets = {tag: {"Filter": f"{tag} in Service.Tags"} for tag in ("v1", "v2")}
+    resolver = {
+        "Kind": "service-resolver",
+        "Name": "api",
+        "Subsets": {**subsets, "strict": {"OnlyPassing": True}},
+    }
+    client = Client(ConnectionSettings(token=federation.token))
+
+    def has_replacement(subset: str, **failover: object) -> object:
+        settings = {"DefaultSubset": subset, "Failover": {"*": failover} if failover else None}
+        machine.put("/v1/config", resolver | settings)
+        return machine.wait(run_blocking(lambda: Instance.find(client, "api").has_replacement()))
+
+    assert has_replacement("")
+    assert has_replacement("v2")
+    assert not has_replacement("v1")
+    assert not has_replacement("strict")
+    assert has_replacement("v1", ServiceSubset="v2")
+    assert has_replacement("v1", Datacenters=["dc2"])
 
 
 def test_the_check_of_a_stop_expires_even_after_a_reboot_and_maintenance_does_not(

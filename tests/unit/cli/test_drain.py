@@ -148,6 +148,11 @@ def test_a_proxy_cannot_pose_as_that_of_another_service() -> None:
         find_proxy(services, "evil")
 
 
+def test_an_id_that_is_the_name_of_another_service_is_ambiguous() -> None:
+    with pytest.raises(CommandError, match="several instances"):
+        find_proxy(registered("api", "evil") | registered("api-v2", "api"), "api")
+
+
 def test_the_only_instance_is_neither_drained_nor_delayed(agent: Agent, clock: Clock) -> None:
     agent.responses["/v1/health/connect/api"] = (200, [listed("here"), listed("there", "critical")])
     assert main(["services", "drain", "api"]) == 1

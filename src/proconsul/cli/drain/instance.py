@@ -3,15 +3,16 @@
 from __future__ import annotations
 
 import socket
-from collections.abc import Iterator, Mapping
+from collections.abc import Mapping
 from contextlib import suppress
-from itertools import islice
 from typing import Any, NamedTuple
 
 from proconsul.cli.client import ApiError, Client
 from proconsul.cli.errors import CommandError
 from proconsul.cli.mesh.proxy_lookup import SIDECAR_KIND
-from proconsul.domain.catalog.types import CRITICAL, META_WAN_FEDERATION
+from proconsul.domain.catalog.types import CRITICAL, META_WAN_FEDERATION, PASSING, WARNING
+from proconsul.domain.mesh.config_entries.service_resolver import ServiceResolverSubset
+from proconsul.domain.mesh.rules import proxy_filter
 from proconsul.util.address import reachable_host
 
 FAILOVER_TARGETS_MAX = 3
@@ -28,11 +29,15 @@ def find_proxy(services: Mapping[str, Any], name: str) -> Any:
         row for row in services.values() if row.get("Kind") and not _is_foreign(row, services)
     ]
     found = [row for row in proxies if name in (row["ID"], _instance_id(row))]
-    found = found or [row for row in proxies if name == _service_name(row)]
+    # Any service can choose an ID that is the name of another, so such an ID does not decide.
+    if all(_service_name(row) != name for row in found):
+        found += [row for row in proxies if name == _service_name(row)]
     if len(found) > 1:
         ids = [_instance_id(row) for row in found]
-        choices = ids if len(set(ids)) == len(ids) else [row["ID"] for row in found]
-        raise CommandError(f"{name} runs several times here: name one of {', '.join(choices)}")
+        choices = (
+            ids if len(set(ids)) == len(ids) and name not in ids else [row["ID"] for row in found]
+        )
+        raise CommandError(f"{name} matches several instances: name one of {', '.join(choices)}")
     if found:
         return found[0]
     if name in services:
@@ -115,30 +120,57 @@ class Instance(NamedTuple):
         return next((_failures(row) for row in rows if self._is_own(row, node)), None)
 
     def has_replacement(self) -> bool:
-        """Returns True if its callers have another healthy instance or gateway, also by failover."""
+        """Returns True if each subset that has it also has another healthy instance, or a failover."""
         node = self.node()
-        path = f"/v1/health/{'connect' if self.is_sidecar else 'service'}/"
-        rows = self.agent.get(path + _service_name(self.proxy), _STALE)
-        healthy = [row for row in rows if not _failures(row) and self._can_replace(row["Service"])]
-        if any(not self._is_own(row, node) for row in healthy):
-            return True
-        if self.is_sidecar:
-            for target in islice(self._other_targets(), FAILOVER_TARGETS_MAX):
-                peer = target.get("Peer")
-                place = {"peer": peer} if peer else {"dc": target["Datacenter"]}
-                with suppress(ApiError):  # an unreachable datacenter takes no calls
-                    if not all(map(_failures, self.agent.get(path + target["Service"], place))):
-                        return True
+        name = _service_name(self.proxy)
+        if not self.is_sidecar:
+            return self._has_other(self.agent.get(f"/v1/health/service/{name}", _STALE), node, {})
+        chain = self.agent.get(f"/v1/discovery-chain/{name}", _STALE)["Chain"]
+        verdicts = []
+        for resolver in filter(None, (row.get("Resolver") for row in chain["Nodes"].values())):
+            target = chain["Targets"][resolver["Target"]]
+            if (target["Service"], target.get("Datacenter")) != (name, chain["Datacenter"]):
+                continue
+            rows = self._instances(target)
+            if any(self._is_own(row, node) for row in rows):
+                keys = (resolver.get("Failover") or {}).get("Targets") or []
+                failover = [chain["Targets"][key] for key in keys[:FAILOVER_TARGETS_MAX]]
+                verdicts.append(
+                    self._has_other(rows, node, target) or self._fails_over(failover, node)
+                )
+        if verdicts:
+            return all(verdicts)
+        return self._has_other(self._instances({"Service": name}), node, {})
+
+    def _instances(self, target: Any) -> Any:
+        """Returns the proxies of a discovery chain's target."""
+        subset = ServiceResolverSubset(filter=(target.get("Subset") or {}).get("Filter", ""))
+        query = {
+            "filter": proxy_filter(subset),
+            "peer": target.get("Peer"),
+            "dc": target.get("Datacenter"),
+        }
+        given = {key: value for key, value in query.items() if value}
+        return self.agent.get(f"/v1/health/connect/{target['Service']}", _STALE | given)
+
+    def _fails_over(self, targets: list[Any], node: str) -> bool:
+        for target in targets:
+            with suppress(ApiError):  # an unreachable datacenter takes no calls
+                # A peer may have the same names for its datacenter and its nodes.
+                if self._has_other(
+                    self._instances(target), "" if target.get("Peer") else node, target
+                ):
+                    return True
         return False
 
-    def _other_targets(self) -> Iterator[Any]:
-        name = _service_name(self.proxy)
-        chain = self.agent.get(f"/v1/discovery-chain/{name}", _STALE)["Chain"]
-        for node in chain["Nodes"].values():
-            for key in ((node.get("Resolver") or {}).get("Failover") or {}).get("Targets") or ():
-                target = chain["Targets"][key]
-                if (target["Service"], target.get("Datacenter")) != (name, chain["Datacenter"]):
-                    yield target
+    def _has_other(self, rows: Any, node: str, target: Any) -> bool:
+        only_passing = (target.get("Subset") or {}).get("OnlyPassing")
+        usable = {PASSING} if only_passing else {PASSING, WARNING}
+        return any(
+            {check["Status"] for check in row["Checks"]} <= usable
+            for row in rows
+            if not self._is_own(row, node) and self._can_replace(row["Service"])
+        )
 
     def _can_replace(self, other: Any) -> bool:
         """A gateway that exposes the servers needs another one that does."""
@@ -146,6 +178,8 @@ class Instance(NamedTuple):
         return own != "1" or (other.get("Meta") or {}).get(META_WAN_FEDERATION) == own
 
     def _is_own(self, row: Any, node: str) -> bool:
+        if (here := self.proxy.get("Datacenter")) and row["Node"]["Datacenter"] != here:
+            return False
         return bool(row["Node"]["Node"] == node and row["Service"]["ID"] == self.proxy["ID"])
 
 

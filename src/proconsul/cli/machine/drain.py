@@ -67,8 +67,8 @@ def drain(parsed: Parsed) -> None:
         is_needed = not (parsed["force"] or is_unused or instance.has_replacement())
     if is_needed:
         raise CommandError(
-            f"{name} is the only healthy instance, so its calls would fail. Nothing was changed:"
-            " start another one first, or add -force"
+            f"{name} is the only healthy instance of its service or subset, so calls would fail."
+            " Nothing was changed: start another one first, or add -force"
         )
     undo = f"`proconsul services undrain {instance.id}`"
     with error_prefix(f"Error draining {name}"):
