@@ -112,7 +112,7 @@ async def keep_local_namesakes(context: ServerContext) -> None:
         names = set()
         for entry in entries.value:
             choices = Choices.of(entry)
-            if not (choices and choices.shared) or choices.covers(context.datacenter):
+            if not (choices and choices.leaves_out(context.datacenter)):
                 continue
             found = await run_steps(store.catalog.check_service_nodes(entry.name, connect=True))
             if found.value or entry.name in before:

@@ -13,6 +13,7 @@ from typing import NamedTuple
 from msgspec.structs import replace
 
 from proconsul.domain.enrolment.grants import MANAGED_BY
+from proconsul.domain.enrolment.machines import DNS
 from proconsul.domain.enrolment.namesakes import SEPARATE, SHARED, Choices, listing
 from proconsul.domain.enrolment.token_claims import PROTOCOLS, ServiceSettings
 from proconsul.domain.errors import DomainError
@@ -46,46 +47,68 @@ class MeshInstance(NamedTuple):
     """The ID of the application, and not of its sidecar."""
 
 
-async def find_instances(context: ServerContext, service: str, token: str) -> list[MeshInstance]:
-    """Reads the catalogs of all datacenters concurrently, and skips those that do not respond."""
+Catalogs = dict[str, list[MeshInstance] | None]
+"""The instances of a service by datacenter, or None where the catalog could not be read."""
 
-    async def read(datacenter: str) -> list[MeshInstance]:
+
+def _reading_token(context: ServerContext) -> str:
+    """Returns the oldest DNS token of any machine, or "". It reads all catalogs, and no claim chooses it."""
+    tokens = (
+        context.store.acl.token_by_accessor(row.accessor_id).value
+        for row in context.membership.refresh().tokens.values()
+        if row.kind == DNS and context.membership.ledger.is_valid(row)
+    )
+    oldest = min(filter(None, tokens), key=lambda token: token.create_index, default=None)
+    return oldest.secret_id if oldest else ""
+
+
+async def find_instances(context: ServerContext, service: str) -> Catalogs:
+    """Reads the catalogs of all datacenters concurrently."""
+    token = _reading_token(context)
+
+    async def read(datacenter: str) -> list[MeshInstance] | None:
         request = ServiceSpecificRequest(
             datacenter=datacenter, service_name=service, connect=True, token=token, allow_stale=True
         )
         try:
             async with asyncio.timeout(LOOKUP_S):
-                rows = (await context.call(methods.HEALTH_SERVICE_NODES, request)).nodes or ()
+                response = await context.call(methods.HEALTH_SERVICE_NODES, request)
         except (ProconsulError, TimeoutError):
-            return []
+            return None
+        # The index is 0 if the token may not read the service.
+        if not (token and response.index) or response.is_filtered:
+            return None
         return [
             MeshInstance(
                 datacenter, row.node.node.lower(), row.service.proxy.destination_service_id
             )
-            for row in rows
+            for row in response.nodes or ()
         ]
 
     names = {context.datacenter, *(row.datacenter for row in context.store.federation.all().value)}
-    return [row for rows in await run_concurrently("catalogs", map(read, names)) for row in rows]
+    return dict(zip(names, await run_concurrently("catalogs", map(read, names)), strict=True))
 
 
 async def apply(
     context: ServerContext,
     machine: ListedMachine,
     settings: ServiceSettings,
-    instances: list[MeshInstance],
+    catalogs: Catalogs,
 ) -> None:
     """Writes the entries, before the machine gets its token. Raises `SettingsRefusedError`."""
     if settings.choice not in ("", SHARED, SEPARATE) or settings.protocol not in ("", *PROTOCOLS):
         raise SettingsRefusedError("The primary does not know these options: upgrade its servers")
     tokens = failover.service_tokens(context).get(settings.name, ())
     holders = {row.datacenter for row in tokens}
+    instances = [row for rows in catalogs.values() for row in rows or ()]
+    unread = {datacenter for datacenter, rows in catalogs.items() if rows is None}
     by_hand = {row.datacenter for row in instances} - holders
     own = MeshInstance(machine.datacenter, machine.node, settings.id)
     others = {f"{row.datacenter}/{row.node}" for row in tokens if not row.is_of(machine)}
     others |= {f"{row.datacenter}/{row.node}" for row in instances if row != own}
     chosen = _failover_entry(context, settings, machine.datacenter, holders, by_hand)
-    entries: Iterable[kinds.ConfigEntry | None] = _defaults(context, settings, others), chosen
+    defaults = _defaults(context, settings, others, unread)
+    entries: Iterable[kinds.ConfigEntry | None] = defaults, chosen
     requests = [failover.upsert(context, entry) for entry in entries if entry]
     for request in filter(None, requests):
         if await commit_entry(context, request) is False:
@@ -123,7 +146,8 @@ def _failover_entry(
             _refuse_namesake(name, here, holders, by_hand)
     if settings.choice:
         choices = _choose(context, choices, settings.choice, here, holders, by_hand)
-    elif not choices.covers(here):
+    elif here not in choices.separate:
+        # It may still be listed as shared because of a service that it has removed.
         _refuse_namesake(name, here, holders, by_hand)
     return choices.entry(name, {*holders, here})
 
@@ -137,7 +161,7 @@ def _choose(
     by_hand: Set[str],
 ) -> Choices:
     if problem := failover.older_server(context):
-        if choice == SHARED and choices == Choices(None):
+        if choice == SHARED and (choices == Choices(None) or here in (choices.shared or ())):
             return choices
         raise SettingsRefusedError(problem)
     return choices.sharing(here, holders, by_hand) if choice == SHARED else choices.separating(here)
@@ -154,7 +178,7 @@ def _refuse_namesake(name: str, here: str, holders: Set[str], by_hand: Set[str])
 
 
 def _defaults(
-    context: ServerContext, settings: ServiceSettings, other_machines: Set[str]
+    context: ServerContext, settings: ServiceSettings, other_machines: Set[str], unread: Set[str]
 ) -> kinds.ServiceConfigEntry | None:
     name = settings.name
     entries = ChainEntries.of(context.store.config_entries.find)
@@ -167,6 +191,8 @@ def _defaults(
         reason = "an operator has written its service-defaults"
     elif other_machines:
         reason = f"a change would also affect the instances on {listing(other_machines)}"
+    elif unread:
+        reason = f"the primary cannot check for other instances in {listing(unread)}"
     else:
         return replace(managed, protocol=settings.protocol)
     raise SettingsRefusedError(

@@ -6,7 +6,7 @@ import signal
 
 import pytest
 
-from proconsul.agent.services.resumption import AGE_S_MAX
+from proconsul.agent.services.resumption import AGE_S_MAX, REPORT_GRACE_S
 from proconsul.mesh.envoy.resources import ENDPOINT, FILTER, LISTENER, ResourceSet
 from proconsul.server.restart_grace import GRACE_S
 from tests.sim.federation.layouts import server_and_client, starts_from
@@ -152,3 +152,27 @@ def test_a_sidecar_from_a_file_keeps_its_port(federation: Federation) -> None:
     client.start("agent")
     federation.sleep(5)
     assert client.get("/v1/agent/service/db-sidecar-proxy")["Port"] == 21001
+
+
+@starts_from(server_and_client)
+def test_a_report_that_expired_during_a_restart_must_be_renewed_soon(
+    federation: Federation,
+) -> None:
+    client = client_with_sidecar(federation)
+
+    def critical() -> set[str]:
+        checks = client.get("/v1/agent/checks")
+        return {name for name, row in checks.items() if row["Status"] == "critical"}
+
+    for name, ttl in (("silent", "25s"), ("renewed", "25s"), ("valid", "5m")):
+        client.put("/v1/agent/check/register", {"Name": name, "TTL": ttl})
+        client.put(f"/v1/agent/check/pass/{name}")
+    federation.sleep(2)
+    terminate(client)
+    federation.sleep(25)
+    client.start("agent")
+    federation.sleep(4)
+    assert not critical()
+    client.put("/v1/agent/check/pass/renewed")
+    federation.sleep(REPORT_GRACE_S + 1)
+    assert critical() & {"silent", "renewed", "valid"} == {"silent"}

@@ -7,6 +7,7 @@ from unittest import mock
 import pytest
 
 from proconsul.domain.enrolment.grants import MANAGED_BY
+from proconsul.domain.enrolment.namesakes import Choices
 from tests.sim.federation.layouts import starts_from, two_datacenters
 from tests.support.simulation.commands import run_command
 from tests.support.simulation.federation import Federation
@@ -128,6 +129,11 @@ def test_a_pair_from_an_earlier_build_keeps_its_failover_until_the_choice(
         assert "without a choice in dc2, dc3" in result.output
         assert f"services add db -{choice}" in " ".join(result.output.split())
     assert u1.as_root(f"services add db -{choice}")
+    if choice == "shared":
+        assert not failovers(federation)["dc2"]
+        for result in (s1.status(), t1.as_root("status")):
+            assert "without a choice in dc2," in result.output
+        assert t1.as_root("services add db -shared")
     assert ("dc3" in failovers(federation)["dc2"]) == (choice == "shared")
     assert "without a choice" not in s1.status().output + t1.as_root("status").output
 
@@ -167,3 +173,48 @@ def test_dns_follows_the_choice_under_a_default_of_nearest(federation: Federatio
     s1.put("/v1/config", FAILOVER | {"Separate": ["dc3"]})
     federation.sleep(6)
     assert s1.dig("db.service.consul") == [t1.address] != u1.dig("db.service.consul")
+
+
+@pytest.mark.parametrize(
+    ("holders", "by_hand", "shared"),
+    [
+        ({"dc1", "dc2", "dc3"}, set(), {"dc1"}),
+        ({"dc2", "dc3"}, set(), {"dc1"}),
+        ({"dc1", "dc2"}, {"dc3"}, {"dc1"}),
+        (set(), {"dc2", "dc3"}, {"dc1"}),
+        ({"dc2"}, set(), {"dc1", "dc2"}),
+        (set(), {"dc2"}, {"dc1", "dc2"}),
+    ],
+)
+def test_sharing_decides_nothing_for_undecided_datacenters(
+    holders: set[str], by_hand: set[str], shared: set[str]
+) -> None:
+    choices = Choices(None).sharing("dc1", holders, by_hand)
+    assert choices.shared == shared
+    assert choices.undecided(holders) == holders - shared
+
+
+@starts_from(two_datacenters)
+def test_a_datacenter_chooses_again_after_it_has_removed_the_service(
+    federation: Federation,
+) -> None:
+    s1, t1 = federation.machines.values()
+    s1.run("machines grant dc2/t1 db")
+    assert t1.as_root(ADD)
+    assert "in dc1, dc2" in s1.as_root(f"{ADD} -shared").output
+    assert s1.as_root("services remove db")
+    assert "already a service db in dc2" in s1.as_root(ADD).output
+    assert s1.as_root(f"{ADD} -separate")
+
+
+@starts_from(two_datacenters)
+def test_neither_a_claim_without_a_token_nor_an_outage_hides_an_instance(
+    federation: Federation,
+) -> None:
+    s1, t1 = federation.machines.values()
+    Service(t1, "db")
+    command = f"{ADD} -separate -protocol http"
+    assert "instances on dc2/t1" in s1.as_root(command).output
+    t1.power_off()
+    assert "cannot check for other instances in dc2" in s1.as_root(command).output
+    assert not s1.http("GET", DEFAULTS)

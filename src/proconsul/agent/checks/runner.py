@@ -60,7 +60,7 @@ class CheckRunner:
         self.stop(spec.check_id)
         self._specs[spec.check_id] = spec
         if spec.ttl_s > 0:
-            self._arm(spec)
+            self._arm(spec, spec.ttl_s)
         else:
             run: Callable[[], Coroutine[Any, Any, None]] = _Probing(
                 spec, self._probes, self._update, self._rng
@@ -96,9 +96,15 @@ class CheckRunner:
             )
         self._ttl_output[check_id] = output
         self._update(check_id, status, output)
-        self._arm(spec)
+        self._arm(spec, spec.ttl_s)
 
-    def _arm(self, spec: CheckSpec) -> None:
+    def expect_report(self, check_id: str, within_s: float) -> None:
+        """Shortens the time for the next report of a TTL check. Other IDs are ignored."""
+        spec = self._specs.get(check_id)
+        if spec is not None and within_s < spec.ttl_s:
+            self._arm(spec, within_s)
+
+    def _arm(self, spec: CheckSpec, delay_s: float) -> None:
         timer = self._ttl.pop(spec.check_id, None)
         if timer is not None:
             timer.cancel()
@@ -109,7 +115,7 @@ class CheckRunner:
                 self._expire(spec)
 
         armed = self._ttl[spec.check_id] = loop.call_later(
-            spec.ttl_s, running_scheduler().defer, expire, "checks"
+            delay_s, running_scheduler().defer, expire, "checks"
         )
 
     def _expire(self, spec: CheckSpec) -> None:

@@ -31,7 +31,7 @@ from proconsul.agent.services.definitions import (
 )
 from proconsul.agent.services.maintenance import Maintenance
 from proconsul.agent.services.persisted import Persisted, Registration
-from proconsul.agent.services.resumption import Resumed
+from proconsul.agent.services.resumption import REPORT_GRACE_S, Resumed
 from proconsul.agent.services.sidecars import checks_proxy_port, expand_sidecar, sidecar_id
 from proconsul.agent.services.stored import LOCAL, StoredCheck, StoredReport, StoredService
 from proconsul.agent.tokens import AgentTokens
@@ -313,6 +313,10 @@ class Registrations:
             yield
         finally:
             self._resumed = Resumed()
+        for check_id in resumed.statuses:
+            report = self._files.report(check_id)
+            if report is not None and report.expires <= self._clock.wall():
+                self.runner.expect_report(check_id, REPORT_GRACE_S)
 
     def restore(self) -> None:
         """Register again what was registered over HTTP before a restart."""

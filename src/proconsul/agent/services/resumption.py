@@ -28,6 +28,8 @@ AGE_S_MAX = 60.0
 REFRESH_S = 20.0
 """The file is written this often, so that it is also recent if the agent is killed."""
 PAUSE_S = 1.0
+REPORT_GRACE_S = 10.0
+"""The time for an application to renew a TTL report that expired while no agent could take a new one."""
 
 
 class Resumed(msgspec.Struct, frozen=True):

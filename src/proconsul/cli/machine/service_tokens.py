@@ -37,11 +37,8 @@ def obtain(machine: Installed, settings: ServiceSettings, known: list[str]) -> s
         return valid  # so that a service can change while the primary is down
     service = settings.name
     kind = service_kind(service)
-    reader = machine.token(AgentTokenKind.DNS)
     for secret in (valid,) if valid else (*secrets, new_token()):
-        claim = TokenClaim(
-            held=(HeldToken(kind, secret, is_own=True),), service=settings, token=reader
-        )
+        claim = TokenClaim(held=(HeldToken(kind, secret, is_own=True),), service=settings)
         if (result := _send(machine, claim)).ungranted:
             _grant(machine, service)
             result = _send(machine, claim)

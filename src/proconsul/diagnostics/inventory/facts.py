@@ -13,6 +13,7 @@ from proconsul.diagnostics.inventory.client import Gap
 from proconsul.domain.acl.authorizer import Authorizer
 from proconsul.domain.catalog import types as catalog
 from proconsul.domain.catalog.nearest import Neighbor
+from proconsul.domain.enrolment.namesakes import Choices
 from proconsul.domain.errors import OverBudgetError
 from proconsul.domain.mesh.config_entries.kinds import WILDCARD, ConfigEntry
 from proconsul.domain.mesh.gateways import services_behind
@@ -60,6 +61,8 @@ class DatacenterFacts:
     """With relays: the datacenters that its gateways may dial for each other one, the preferred first."""
     used_hops: dict[str, tuple[str, float | None]] = field(default_factory=dict)
     """With relays: the one that they dial now, and the round-trip time in milliseconds."""
+    undecided: set[str] = field(default_factory=set)
+    """The services that do not fail over, because they have an instance here but no choice (ADR 53)."""
 
     def fill(
         self,
@@ -77,6 +80,11 @@ class DatacenterFacts:
                 if link.gateway_kind == catalog.TERMINATING_GATEWAY:
                     gateways = self.services.get(go_lower(entry.name), ())
                     self.terminating.setdefault(go_lower(link.service.name), []).extend(gateways)
+        for entry in entries:
+            choices = Choices.of(entry)
+            is_left_out = choices and choices.leaves_out(self.name)
+            if is_left_out and self.instances(entry.name, connect=True):
+                self.undecided.add(entry.name)
         for query in queries:
             if query.is_template:
                 self.templates[go_lower(query.name)] = query

@@ -14,7 +14,7 @@ from proconsul.domain.catalog import types as catalog
 from proconsul.domain.mesh.config_entries.kinds import SERVICE_DEFAULTS, WILDCARD
 from proconsul.domain.mesh.config_entries.resolve import central_upstreams
 from proconsul.domain.mesh.discovery_chain.compile import compile_chain
-from proconsul.domain.mesh.discovery_chain.nearest import dns_failover
+from proconsul.domain.mesh.discovery_chain.nearest import dns_failover, without_failover
 from proconsul.domain.mesh.discovery_chain.types import (
     ChainEntries,
     CompileRequest,
@@ -230,7 +230,8 @@ def _by_chain(origin: DatacenterFacts, route: CallRoute) -> CallRoute:
         override_protocol=route.wanted.protocol,
         ranking=origin.ranking,
     )
-    chain = compile_chain(request, ChainEntries.of(origin.entry))
+    entries = without_failover(ChainEntries.of(origin.entry), origin.undecided)
+    chain = compile_chain(request, entries)
     nodes, targets = chain.nodes or {}, chain.targets or {}
     reached = {chain.start_node}
     for node in nodes.values():

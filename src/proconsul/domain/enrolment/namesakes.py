@@ -65,8 +65,12 @@ class Choices:
         )
 
     def covers(self, datacenter: str) -> bool:
-        """Returns True if the datacenter needs no further choice."""
+        """Returns True if the datacenter is listed as shared or as separate."""
         return datacenter in self.separate or datacenter in (self.shared or ())
+
+    def leaves_out(self, datacenter: str) -> bool:
+        """Returns True if others share the name, and an instance in this datacenter would be undecided."""
+        return bool(self.shared) and not self.covers(datacenter)
 
     def undecided(self, holders: Set[str]) -> set[str]:
         """Returns the holders that have yet to choose."""
@@ -74,12 +78,17 @@ class Choices:
         return set() if self.shared is None and len(unlisted) < 2 else unlisted
 
     def sharing(self, datacenter: str, holders: Set[str], by_hand: Set[str]) -> Choices:
-        """Adds a datacenter to the service, and also those that cannot choose as they have no holder."""
+        """Adds a datacenter to the service. Those that have yet to choose stay undecided.
+
+        No command runs in the datacenters `by_hand`, so one of them joins if no other can be meant.
+        """
         if datacenter in holders and datacenter in (self.shared or ()):
             return self  # Repeating a command must not take in a namesake that has appeared since.
-        members = holders if self.shared is None else self.shared
+        members = holders - self.undecided(holders) if self.shared is None else self.shared
         separate = self.separate - {datacenter}
-        return Choices(frozenset({*members, *by_hand, datacenter}) - separate, separate)
+        if len({*holders, *by_hand} - separate - {datacenter}) == 1:
+            members = members | by_hand
+        return Choices(frozenset({*members, datacenter}) - separate, separate)
 
     def separating(self, datacenter: str) -> Choices:
         """Takes a datacenter out of the service."""

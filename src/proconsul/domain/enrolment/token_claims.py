@@ -60,7 +60,7 @@ class TokenClaim(WriteRequest, frozen=True):
     certificate: str = ""
     signature: str = ""
     service: ServiceSettings | None = None
-    """Set by `services add`. The primary then looks for the name in all catalogs, with `token`."""
+    """Set by `services add`. The primary then looks for the name in all catalogs."""
 
 
 class ClaimResult(GoStruct, frozen=True):

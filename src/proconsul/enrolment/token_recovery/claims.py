@@ -90,11 +90,10 @@ class TokenClaims:
         machine = await authenticate(self._context, request)
         machine_name = f"{machine.datacenter}/{machine.node}"
         settings = request.service
-        instances = []
+        # A name that is granted while the claim waits for the lock has not been looked up.
+        catalogs: service_settings.Catalogs = {machine.datacenter: None}
         if settings and self._is_entitled(machine, service_kind(settings.name)):
-            instances = await service_settings.find_instances(
-                self._context, settings.name, request.token
-            )
+            catalogs = await service_settings.find_instances(self._context, settings.name)
         async with self._lock:
             machine = self._context.membership.current.machines[
                 machine.id
@@ -106,7 +105,7 @@ class TokenClaims:
             }
             if settings and any(row.kind == service_kind(settings.name) for row in rows.values()):
                 try:
-                    await service_settings.apply(self._context, machine, settings, instances)
+                    await service_settings.apply(self._context, machine, settings, catalogs)
                 except service_settings.SettingsRefusedError as error:
                     return c.ClaimResult(machine_name, {}, (), objection=str(error))
             await tokens.create_tokens(self._context, rows)

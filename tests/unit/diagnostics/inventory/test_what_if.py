@@ -13,6 +13,7 @@ from proconsul.diagnostics.inventory.what_if import Prediction, UnknownPartError
 from proconsul.domain.acl.authorizer import AllowAll
 from proconsul.domain.catalog import types as catalog
 from proconsul.domain.catalog.nearest import Neighbor
+from proconsul.domain.enrolment.namesakes import Choices
 from proconsul.domain.errors import OverBudgetError
 from proconsul.domain.mesh.config_entries.forms import from_map
 from proconsul.domain.mesh.intentions.types import Intention
@@ -301,3 +302,21 @@ def test_calls_fail_over_to_a_peer_if_it_exports_the_service() -> None:
     after = federation.without(datacenters="dc1").routes[0].after
     assert after is not None
     assert (after.service, after.healthy) == ("api.acme.peer", 1)
+
+
+@pytest.mark.parametrize(("shared", "fails_over"), [({"dc1"}, False), ({"dc1", "dc3"}, True)])
+def test_a_datacenter_without_a_choice_does_not_fail_over(
+    shared: set[str], fails_over: bool
+) -> None:
+    federation = Federation()
+    federation.service("dc1", "db")
+    federation.service("dc3", "shop", catalog.Upstream(destination_name="db"))
+    proxy = catalog.ConnectProxyConfig("db")
+    federation.register(
+        "dc3", "db-proxy", "n2", "critical", kind=catalog.CONNECT_PROXY, proxy=proxy
+    )
+    facts = federation.facts["dc3"]
+    facts.ranking = [Neighbor("dc1", reachable=True)]
+    facts.fill((), [Choices(frozenset(shared)).entry("db", shared)], (), ())
+    routes = federation.without(datacenters="dc1").routes
+    assert any("shop" in route.callers for route in routes) == fails_over
