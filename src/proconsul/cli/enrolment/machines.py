@@ -132,7 +132,7 @@ def _show_names(parsed: Parsed, response: bytes) -> None:
 
 @command(*_REVOKE_FLAGS, usage="[options] [DATACENTER/]NODE")
 def revoke(parsed: Parsed) -> int:
-    """Ends the connections, renewals and tokens of a stolen or retired machine, and closes its
+    """Ends the RPCs, renewals and tokens of a stolen or retired machine, and closes its
     invitation. The report lists the shared secrets that it still knows. Run it on another machine,
     in any datacenter that has a leader. The exit status is 2 if a datacenter has not confirmed.
     It needs operator = "write" and acl = "write".

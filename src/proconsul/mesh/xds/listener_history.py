@@ -121,6 +121,8 @@ class ListenerHistory:
             suffix = f".{ticket.record_bytes}.{ticket.compressed}" if free_bytes >= 0 else ""
             resources.append(replace(resource, body=update.body, version=resource.version + suffix))
             warnings += (f"{resource.name}: {warning}" for warning in update.warnings)
+        if free_bytes < 0:
+            warnings.append("sizes are so large that a change after a reconnect closes connections")
         self._response = response
         return structs.replace(response, resources=tuple(resources)), warnings
 
