@@ -12,7 +12,7 @@ import pytest
 
 from proconsul.cli.drain import hooks, waiting
 from proconsul.cli.drain.envoy import Load, parse_load
-from proconsul.cli.drain.instance import find_proxy
+from proconsul.cli.drain.instance import Instance, find_proxy
 from proconsul.cli.errors import CommandError
 from proconsul.cli.machine import drain
 from proconsul.cli.main import main
@@ -166,6 +166,27 @@ def test_the_envoy_of_another_proxy_is_left_alone(agent: Agent, options: list[st
     agent.responses["/server_info"] = (200, {"node": {"id": "other"}})
     assert main(["services", "drain", *options, "api"]) == 1
     assert not changes(agent)
+
+
+@pytest.mark.parametrize(
+    ("options", "status", "undo"), [([], 1, "enable=false"), (["-hook"], 0, "check/deregister")]
+)
+def test_a_drain_gives_up_if_the_other_instance_is_drained_concurrently(
+    agent: Agent, monkeypatch: pytest.MonkeyPatch, options: list[str], status: int, undo: str
+) -> None:
+    monkeypatch.setattr(Instance, "has_replacement", lambda _: not changes(agent))
+    assert main(["services", "drain", *options, "api"]) == status
+    assert undo in [path for method, path, _, _ in agent.requests if method != "GET"][-1]
+
+
+def test_undrain_waits_until_the_applications_check_has_run_again(
+    agent: Agent, clock: Clock
+) -> None:
+    stale = check("http", "passing") | {"ServiceID": "api", "Interval": "8s"}
+    agent.responses["/v1/agent/checks"] = (200, {"stale": stale})
+    agent.responses[f"/v1/health/service/{PROXY}"] = (200, [listed("here")])
+    assert main(["services", "undrain", "api"]) == 0
+    assert clock.now > 8 + waiting.QUIET_S
 
 
 def test_a_drain_that_the_catalog_lacks_fails(agent: Agent) -> None:

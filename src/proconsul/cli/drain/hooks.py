@@ -34,11 +34,11 @@ def before_stop(agent: Client, name: str, admin_address: str, timeout_s: float) 
     try:
         instance = _find_by_id(agent, name)
         envoy.require_proxy(instance.proxy["ID"])
-        if not (has_replacement := instance.has_replacement()):
+        has_replacement = instance.has_replacement()
+        if not (has_replacement and _announce_stop(instance, timeout_s)):
             out(f"==> No other instance is healthy, so {name} takes calls until it stops")
             waiting.wait_while(lambda: envoy.load().calls, min(deadline, time.monotonic() + GAP_S))
             return
-        _announce_stop(instance, timeout_s)
     except UnknownInstanceError:
         envoy.require_proxy(name, name + SIDECAR_SUFFIX)
         out(f"==> {name} is no longer registered")
@@ -71,8 +71,11 @@ def _refuse_calls(envoy: Envoy, deadline: float) -> None:
     waiting.wait_while(lambda: (load := envoy.load()).calls or load.pooled, deadline)
 
 
-def _announce_stop(instance: Instance, timeout_s: float) -> None:
-    """Takes the proxy out of use, for somewhat longer than a drain of this length. Raises `ApiError`."""
+def _announce_stop(instance: Instance, timeout_s: float) -> bool:
+    """Takes the proxy out of use, for somewhat longer than a drain of this length. Raises `ApiError`.
+
+    Undoes that and returns False if the other instances have stopped concurrently.
+    """
     check = {
         "ID": STOPPING_PREFIX + instance.proxy["ID"],
         "Name": "Proxy is stopping",
@@ -83,6 +86,9 @@ def _announce_stop(instance: Instance, timeout_s: float) -> None:
     instance.agent.put_json("/v1/agent/check/register", check)
     deadline = time.monotonic() + timeout_s / 3
     waiting.wait_for_catalog(instance, instance.node(), deadline, is_healthy=False)
+    if not (has_replacement := instance.has_replacement()):
+        instance.agent.put(f"/v1/agent/check/deregister/{check['ID']}")
+    return has_replacement
 
 
 def after_start(agent: Client, name: str, timeout_s: float) -> None:

@@ -14,6 +14,7 @@ from proconsul.domain.catalog.types import CRITICAL, META_WAN_FEDERATION, PASSIN
 from proconsul.domain.mesh.config_entries.service_resolver import ServiceResolverSubset
 from proconsul.domain.mesh.rules import proxy_filter
 from proconsul.util.address import reachable_host
+from proconsul.util.goduration import parse_duration
 
 FAILOVER_TARGETS_MAX = 3
 _STALE = {"stale": ""}
@@ -104,6 +105,12 @@ class Instance(NamedTuple):
             return True
         host = proxy.get("LocalServiceAddress") or "127.0.0.1"
         return not _refuses(host, proxy["LocalServicePort"])
+
+    def passing_interval_s(self) -> float:
+        """Returns the longest interval of the application's passing checks, except for TCP, or 0."""
+        own = (row for row in self.checks().values() if row["ServiceID"] == self.id)
+        passing = (row for row in own if row["Status"] != CRITICAL and row["Type"] != "tcp")
+        return max((parse_duration(row.get("Interval") or "0s") for row in passing), default=0)
 
     def checks(self) -> dict[str, Any]:
         """Returns the agent's checks of the application, the proxy and the node, by ID."""

@@ -65,10 +65,13 @@ def wait_while(condition: Callable[[], object], deadline: float) -> None:
         time.sleep(POLL_S)
 
 
-def wait_for_ports(instance: Instance, deadline: float) -> None:
+def wait_for_fresh_checks(instance: Instance, deadline: float) -> None:
     """Waits for a process that has just restarted, since its check may still show the earlier result."""
-    deadline = min(deadline, time.monotonic() + CHECK_S)
-    wait_while(lambda: not (instance.listens() and instance.application_listens()), deadline)
+    listening_by = min(deadline, time.monotonic() + CHECK_S)
+    wait_while(lambda: not (instance.listens() and instance.application_listens()), listening_by)
+    # An application may listen before it is ready. A check that fails in this time takes over.
+    checked_by = time.monotonic() + min(instance.passing_interval_s() + 1, CHECK_S)
+    wait_while(instance.passing_interval_s, min(deadline, checked_by))
 
 
 def wait_for_catalog(instance: Instance, node: str, deadline: float, *, is_healthy: bool) -> None:

@@ -64,7 +64,8 @@ def drain(parsed: Parsed) -> None:
     envoy = _running_envoy(instance, address or USUAL_ADMIN)
     with error_prefix("Nothing was changed, since the other instances are unknown"):
         is_unused = any(row["Status"] == CRITICAL for row in instance.checks().values())
-        is_needed = not (parsed["force"] or is_unused or instance.has_replacement())
+        needs_replacement = not (parsed["force"] or is_unused)
+        is_needed = needs_replacement and not instance.has_replacement()
     if is_needed:
         raise CommandError(
             f"{name} is the only healthy instance of its service or subset, so calls would fail."
@@ -75,13 +76,20 @@ def drain(parsed: Parsed) -> None:
         _set_maintenance(instance, enable="true", reason=f"{_REASON} at {address or USUAL_ADMIN}")
     try:
         waiting.wait_for_catalog(instance, instance.node(), deadline, is_healthy=False)
-        if envoy:
+        is_needed = needs_replacement and not instance.has_replacement()
+        if envoy and not is_needed:
             _empty(instance, envoy, deadline)
     except CommandError as error:
         raise CommandError(
             f"{name} is not drained after {parsed['timeout']:g} s: {error}\n"
             f"It stays out of use. Repeat the command to wait longer, or run {undo}"
         ) from None
+    if is_needed:
+        _set_maintenance(instance, enable="false")
+        raise CommandError(
+            f"The other instances were drained or failed meanwhile, so {name} takes calls again:"
+            " drain one at a time"
+        )
     out(f"==> {name} has no calls. It stays out of use until {undo}")
 
 
@@ -117,7 +125,7 @@ def undrain(parsed: Parsed) -> None:
             if envoy := _running_envoy(instance, _noted_address(instance)):
                 envoy.set_draining(False)
     with error_prefix(f"{name} stays drained"):
-        waiting.wait_for_ports(instance, deadline)
+        waiting.wait_for_fresh_checks(instance, deadline)
         _set_maintenance(instance, enable="false")
     with error_prefix(f"{name} is no longer drained, but takes no calls yet"):
         waiting.wait_for_catalog(instance, node, deadline, is_healthy=True)
