@@ -215,7 +215,7 @@ class Deployment:
 
         until(check, "the entries are replicated", interval_s=0.2)
 
-    def settle(self) -> None:
+    def settle(self, timeout_s: float = 180) -> None:
         """Waits until all checks pass and all endpoints are in use, so that the next event hits calls."""
 
         def check() -> None:
@@ -233,7 +233,7 @@ class Deployment:
                     if avoided and SPARE not in line:
                         raise Missing(f"{proxy.envoy.name}: {line}")
 
-        until(check, "the deployment is healthy", 180, 1.0)
+        until(check, "the deployment is healthy", timeout_s, 1.0)
 
     def _start_application(self, host: Host, name: str, *listeners: str) -> Process:
         argv = [sys.executable, "-m", application.__name__, name, str(self.ledger), *listeners]

@@ -221,19 +221,19 @@ def _rotate_ca(trial: Trial) -> None:
         rows = proxy.admin.api.get("/certs")["certificates"]
         return {leaf["serial_number"] for row in rows for leaf in row.get("cert_chain", ())}
 
-    def is_renewed(proxy: Proxy, old: set[str]) -> None:
-        if serials(proxy) <= old:
-            raise Missing(proxy.envoy.name)
+    def are_renewed() -> None:
+        for proxy, old in before:
+            if serials(proxy) <= old:
+                raise Missing(proxy.envoy.name)
 
     proxies = [proxy for path, proxy in deployment.callers.items() if path != "peered"]
     proxies += [proxy for instance in deployment.instances for proxy in instance.sidecars]
-    conditions = [partial(is_renewed, proxy, serials(proxy)) for proxy in proxies]
+    before = [(proxy, serials(proxy)) for proxy in proxies]
     config = deployment.api.get("/v1/connect/ca/configuration")
     config["Config"] |= {"PrivateKey": certs.create_ca().key.decode(), "RootCert": ""}
     with trial.calls():
         deployment.api.put("/v1/connect/ca/configuration", config)
-        for condition in conditions:
-            trial.expect(condition, "proxies get new certificates", 90)
+        trial.expect(are_renewed, "proxies get new certificates", 120)
         trial.linger()
 
 

@@ -119,6 +119,13 @@ def _maintain(deployment: Deployment, host: Host, service_id: str, *, on: bool) 
     deployment.world.api(host).put(path, enable=str(on).lower())
 
 
+def _maintain_proxy(deployment: Deployment, proxy: Proxy, *, on: bool) -> None:
+    """Includes the sidecar's own registration, as `services drain` does."""
+    registered = deployment.world.api(proxy.host).get("/v1/agent/services")
+    for service_id in registered.keys() & {proxy.id, f"{proxy.id}-sidecar-proxy"}:
+        _maintain(deployment, proxy.host, service_id, on=on)
+
+
 def drain(trial: Trial, target: Target) -> None:
     """Consul cannot drain, so it gets maintenance and the same time. So do external services."""
     deployment = trial.deployment
@@ -126,7 +133,7 @@ def drain(trial: Trial, target: Target) -> None:
 
     def drain_proxy(proxy: Proxy) -> None:
         if not deployment.ours:
-            _maintain(deployment, proxy.host, proxy.id, on=True)
+            _maintain_proxy(deployment, proxy, on=True)
             time.sleep(drain_s)
             return
         flags = (f"-timeout={drain_s}s", f"-admin-addr={proxy.admin_address}")
@@ -150,7 +157,7 @@ def _undrain(trial: Trial, target: Target) -> None:
             done = trial.command(proxy.host, proxy.token, "services", "undrain", proxy.id)
             assert done.returncode == 0, done.stdout
         else:
-            _maintain(trial.deployment, proxy.host, proxy.id, on=False)
+            _maintain_proxy(trial.deployment, proxy, on=False)
 
     with ThreadPoolExecutor() as pool:
         list(pool.map(undrain_proxy, target.proxies))

@@ -166,6 +166,11 @@ class Trials:
 
     def run(self, layout: Layout, event: Event) -> Result:
         deployment = self._running.pop(layout, None)
+        if deployment is not None and not deployment.ours:
+            try:
+                deployment.settle(60)
+            except WorldError:  # Consul's repeated ejections last up to five minutes
+                deployment = None
         if deployment is None:
             self.close()
             deployment = self._stack.enter_context(self._deploy(layout))
