@@ -41,6 +41,36 @@ class CallerLeases(Struct, frozen=True):
         other = replace(self, access=self.access.without_permissions(), is_http=not self.is_http)
         return Leases(self._shared(), other.renewed() | self.renewed())
 
+    def of_forwarded(self, peer: str) -> Leases:
+        """Returns the leases of the chain on which our gateways forward a peer's requests."""
+        generation = self._forwarded_generation(peer)
+        if generation is None:
+            return Leases({self._name("refused", peer): 0})
+        return Leases({self._name("forwarded", peer): generation})
+
+    def renew_forwarded(self) -> Leases:
+        """Renews those leases for all peers that the intentions admit, even without an export.
+
+        The requests in flight thus finish when a route of an exported service stops leading here. If the
+        export or the peering itself ends, the gateway closes them.
+        """
+        if not self.access.may_have_peers:
+            return Leases()
+        named = {*self.access.peers, *(row.peer for row in self.disconnects if row.peer)}
+        renewed = {
+            self._name("forwarded", peer): self._forwarded_generation(peer) for peer in named
+        }
+        if self.access.other_peers:
+            renewed[f"{self._name('forwarded')}/{ANY}"] = 0
+        return Leases(renewed=renewed)
+
+    def _forwarded_generation(self, peer: str) -> int | None:
+        """Returns None if no service of the peer may call."""
+        access = self.access.peers.get(peer)
+        if not (_admits_anybody(access) if access else self.access.other_peers):
+            return None
+        return max((row.generation for row in self.disconnects if row.peer == peer), default=0)
+
     def _shared(self, kind: str = "") -> dict[str, int]:
         kind = kind or ("shared" if _admits_anybody(self.access) else "closed")
         return {self._name(kind): max((row.generation for row in self._disconnects()), default=0)}

@@ -73,6 +73,8 @@ class Inbound(Struct, frozen=True):
     """True if the header `Host` becomes the name of the endpoint, in clusters that Envoy resolves by DNS."""
     peer: str = ""
     """The cluster peer whose roots verify the callers, instead of ours."""
+    full_access: ServiceAccess | None = None
+    """The access of all peers, if `access` has only those to which the service is exported."""
     variant: str = ""
     """Tells apart the filter chains and routes of several inbounds with one cluster."""
     disconnects: tuple[Disconnect, ...] = ()
@@ -215,7 +217,7 @@ def _chains(
     callers = caller_leases(inbound)
     chains, size = [], 0
     for guard in guards:
-        chains.append(_chain(inbound, guard, proxy, _leases(callers, guard, inbound.variant)))
+        chains.append(_chain(inbound, guard, proxy, _leases(callers, guard, inbound)))
         size += len(chains[-1])
         if size > inbound.bytes_max:
             if len(chains) == 1:
@@ -240,12 +242,15 @@ def _guarded_filter(inbound: Inbound) -> Filter:
     return proxy
 
 
-def _leases(callers: CallerLeases, guard: _Guard, variant: str) -> Leases:
+def _leases(callers: CallerLeases, guard: _Guard, inbound: Inbound) -> Leases:
     if guard.peer:
-        forwarded = replace(callers, peer=guard.peer, access=callers.access.peers[guard.peer])
-        return Leases(forwarded.of_shared_chain().held)
+        return callers.of_forwarded(guard.peer)
     leases = callers.of_sources(guard.sources) if guard.sources else callers.of_shared_chain()
-    return leases | holding(variant) if callers.peer else leases  # the variant names the export
+    if callers.peer:
+        return leases | holding(inbound.variant)  # the variant names the export
+    if guard.sources or not callers.is_http:
+        return leases
+    return leases | replace(callers, access=inbound.full_access or inbound.access).renew_forwarded()
 
 
 def _chain(inbound: Inbound, guard: _Guard, proxy: Filter, leases: Leases) -> bytes:

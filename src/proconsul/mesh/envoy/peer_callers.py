@@ -33,7 +33,8 @@ def add_local(
         return chains
     bound = {peer.name: inbound.access.of_peer(peer) for peer in peers}
     access = replace(inbound.access, peers=bound, gateway_datacenter=datacenter)
-    forwarded = add_inbound(assembly, replace(inbound, access=access, variant="gateways"))
+    gateways = replace(inbound, access=access, full_access=inbound.access, variant="gateways")
+    forwarded = add_inbound(assembly, gateways)
     return [*forwarded[:1], *chains[1:], *forwarded[1:]]
 
 
