@@ -384,6 +384,12 @@ CHANGES = {
     "service-failover": [
         Change("Mode", ALL_SERVICES, {"Mode": "nearest", **_META}, ours_only=True),
         Change("MeshOnly", ALL_SERVICES, {"Mode": "nearest", "MeshOnly": True}, ours_only=True),
+        Change(
+            "lists",
+            ALL_SERVICES,
+            {"Mode": "nearest", "Datacenters": ["dc1", "dc2"], "Separate": ["dc3"]},
+            ours_only=True,
+        ),
     ],
     "service-intentions": _intentions(),
     "jwt-provider": _jwt_provider(),

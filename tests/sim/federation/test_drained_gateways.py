@@ -15,6 +15,10 @@ from tests.support.simulation.federation import Federation
 STOPPING = {"ID": "_stopping:mesh-gateway", "Name": "stopping", "TTL": "45s"}
 
 
+async def find_replacement(client: Client) -> object:
+    return await run_blocking(lambda: Instance.find(client, "api").has_replacement())
+
+
 def two_gateways_each(federation: Federation) -> None:
     federation.add_datacenter("dc1", s1="server,gateway", g1="gateway")
     federation.add_datacenter("dc2", s2="server,gateway", g2="gateway")
@@ -78,7 +82,7 @@ def test_only_an_instance_that_callers_would_choose_is_a_replacement(
     def has_replacement(subset: str, **failover: object) -> object:
         settings = {"DefaultSubset": subset, "Failover": {"*": failover} if failover else None}
         machine.put("/v1/config", resolver | settings)
-        return machine.wait(run_blocking(lambda: Instance.find(client, "api").has_replacement()))
+        return machine.wait(find_replacement(client))
 
     assert has_replacement("")
     assert has_replacement("v2")
