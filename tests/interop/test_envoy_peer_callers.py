@@ -6,6 +6,7 @@ import asyncio
 from contextlib import suppress
 from functools import partial
 from pathlib import Path
+from typing import Any
 
 import pytest
 from msgspec.structs import replace
@@ -14,6 +15,7 @@ from proconsul.domain.catalog import types as c
 from proconsul.domain.mesh.ca.types import IssuedCert
 from proconsul.domain.mesh.config_entries.messages import ConfigEntryResponse, IndexedConfigEntries
 from proconsul.domain.mesh.gateways import GatewayService, IndexedGatewayServices
+from proconsul.domain.peering.requests import IndexedTrustBundles
 from proconsul.mesh.envoy.names import service_sni, source_hint
 from proconsul.mesh.proxycfg import callers
 from proconsul.rpc import methods
@@ -125,6 +127,32 @@ async def test_the_default_policy_allows_only_what_is_exported_and_not_denied(
             assert (
                 await cluster.status(gateway, LOCAL_API, x_forwarded_client_cert=described) == 403
             )
+
+
+async def test_a_request_waits_for_a_sidecar_that_learns_of_the_export_after_the_gateway(
+    tmp_path: Path,
+) -> None:
+    informed = asyncio.Event()
+
+    def prepare(cluster: Exporter) -> None:
+        call = cluster.servers.call
+
+        async def late_for_sidecars(method: str, request: Any) -> Any:
+            if method == methods.PEERING_TRUST_BUNDLES and not request.kind:
+                if not request.min_query_index:
+                    return IndexedTrustBundles(index=1)
+                await informed.wait()
+            return await call(method, request)
+
+        cluster.servers.call = late_for_sidecars
+        cluster.intend(allow("web"), allow("web", "acme"))
+
+    async with exporting(tmp_path, prepare=prepare, proxies=("gateway", "api")) as cluster:
+        request = partial(cluster.status, cluster.acme.leaf("web"), sni("api", "acme"))
+        await cluster.until(partial(cluster.status, cluster.ours.leaf("web"), LOCAL_API), 200)
+        await cluster.until(request, 503)
+        asyncio.get_running_loop().call_later(0.7, informed.set)
+        assert await request() == 200
 
 
 async def test_only_our_gateway_says_which_peer_has_called(tmp_path: Path) -> None:

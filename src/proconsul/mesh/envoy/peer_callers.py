@@ -11,13 +11,23 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Sequence
 
+from envoy.config.listener.v3.listener_components_pb2 import FilterChain
+from envoy.extensions.filters.network.rbac.v3.rbac_pb2 import RBAC
 from msgspec.structs import replace
 
 from proconsul.domain.mesh.discovery_chain.graph import HTTP_PROTOCOLS
 from proconsul.domain.peering.service_names import exported_sni
 from proconsul.mesh.envoy import tls
 from proconsul.mesh.envoy.assembly import Assembly
+from proconsul.mesh.envoy.clusters import duration
+from proconsul.mesh.envoy.forwarding import gateway_hint
 from proconsul.mesh.envoy.inbound import Inbound, add_inbound
+from proconsul.mesh.envoy.listeners import connect_after_data, network_filter, tcp_filter
+from proconsul.mesh.envoy.names import is_valid_sni
+from proconsul.mesh.envoy.resources import encode
+
+EXPORT_WAIT_S = 1.0
+"""A gateway makes four attempts, so a proxy may learn of an export three times this much later."""
 
 
 def add_local(
@@ -29,13 +39,32 @@ def add_local(
     header that those rules read, would get them.
     """
     chains = add_inbound(assembly, inbound)
-    if not peers or inbound.protocol not in HTTP_PROTOCOLS:
+    if not chains or inbound.protocol not in HTTP_PROTOCOLS:
+        return chains
+    if awaited := set(filter(is_valid_sni, inbound.access.peers)) - {peer.name for peer in peers}:
+        chains = [*chains, _delaying_chain(inbound, awaited)]
+    if not peers:
         return chains
     bound = {peer.name: inbound.access.of_peer(peer) for peer in peers}
     access = replace(inbound.access, peers=bound, gateway_datacenter=datacenter)
     gateways = replace(inbound, access=access, full_access=inbound.access, variant="gateways")
     forwarded = add_inbound(assembly, gateways)
     return [*forwarded[:1], *chains[1:], *forwarded[1:]]
+
+
+def _delaying_chain(inbound: Inbound, peers: Iterable[str]) -> bytes:
+    """Returns a chain that slowly refuses our gateways' connections for peers without an export.
+
+    A gateway may learn of a new route before this proxy does. It repeats a refused connection, but not a
+    request that got 403.
+    """
+    denial = RBAC(stat_prefix="unexported.", rules={}, delay_deny=duration(EXPORT_WAIT_S))
+    filters = [network_filter("rbac", denial), tcp_filter("unexported", "unknown", attempts=1)]
+    connect_after_data(filters)
+    chain = FilterChain(name=f"{inbound.key}~unexported", filters=filters)
+    chain.filter_chain_match.server_names.extend(inbound.server_names)
+    chain.filter_chain_match.application_protocols.extend(sorted(map(gateway_hint, peers)))
+    return encode(chain)
 
 
 def add_peer(
