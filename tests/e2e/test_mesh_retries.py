@@ -11,8 +11,10 @@ from functools import partial
 
 import pytest
 
+from proconsul.mesh.envoy.clusters import POOLED_S_MAX
 from proconsul.mesh.envoy.names import UNREACHED_HEADER
 from proconsul.testing.datacenters import proof
+from proconsul.testing.datacenters.api import Api
 from proconsul.testing.datacenters.detour_proof import RELAYS_PATH
 from proconsul.testing.datacenters.mesh import Mesh, upstream
 from proconsul.testing.worlds import Worlds, world_spec
@@ -74,6 +76,32 @@ def test_an_application_cannot_have_a_request_repeated(site: Site) -> None:
     retries = site.web.admin.stats("upstream_rq_retry$")
     assert site.status({"x-respond-status": "503", "x-respond-header": UNREACHED_HEADER}) == 503
     assert site.web.admin.stats("upstream_rq_retry$") == retries
+
+
+def test_the_default_timeout_begins_after_the_handshake_and_repeats_nothing(site: Site) -> None:
+    site.configure("http", "local")
+    becomes(lambda: "per_try_timeout" in str(site.web.admin.api.get("/config_dump")), True)
+    address = ("127.0.0.1", site.web.upstream_ports["api"])
+    client = Api(lambda limit: site.mesh.world.network.connect(site.web.host, address, limit), 40)
+
+    def status(delay_ms: int) -> int:
+        return client.request("GET", "/", headers={"x-respond-after-ms": str(delay_ms)})[0]
+
+    def arrivals() -> int:
+        counts = (row.admin.stats("local_app.upstream_rq_total") for row in site.home)
+        return sum(sum(count.values()) for count in counts)
+
+    time.sleep(POOLED_S_MAX + 1)
+    before = arrivals()
+    with ThreadPoolExecutor() as pool, ExitStack() as frozen:
+        for instance in site.home:
+            instance.envoy.signal(signal.SIGSTOP)
+            frozen.callback(instance.envoy.signal, signal.SIGCONT)
+        statuses = pool.map(status, (13_000, 18_000))
+        time.sleep(2.5)
+        frozen.close()
+        assert list(statuses) == [200, 504]
+    assert arrivals() == before + 2
 
 
 def test_requests_that_time_out_together_cause_no_failover(site: Site) -> None:

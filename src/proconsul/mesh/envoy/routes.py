@@ -35,9 +35,13 @@ from proconsul.mesh.envoy.names import UNREACHED_HEADER, entry_cluster
 from proconsul.mesh.envoy.resources import pack, within_limit
 
 ATTEMPTS_PER_TARGET = 2
-"""After these, a request goes to the next failover target. Up to a round trip of 1 s, their timeouts fit
-into a route's 15 s."""
+"""After these, a request goes to the next failover target."""
+REQUEST_TIMEOUT_S = 15.0
+"""Envoy's default for a route."""
+HANDSHAKES_S = 15.0
+"""The further time for a request's attempts to connect."""
 _SELECTIONS_MAX = 8
+_UNSENT = "connect-failure,refused-stream,reset-before-request,retriable-headers"
 
 
 def virtual_host(chain: CompiledDiscoveryChain, domains: Sequence[str]) -> VirtualHost:
@@ -55,6 +59,7 @@ def _routes(chain: CompiledDiscoveryChain) -> Iterator[Route]:
         message = _route(chain, route, attempts)
         if chain.protocol in HTTP2_PROTOCOLS and not message.route.HasField("timeout"):
             yield _for_grpc(message)
+        _exempt_handshakes(message.route)
         yield message
 
 
@@ -116,6 +121,17 @@ def change_headers(
                     append_action=action,
                     keep_empty_value=True,
                 )
+
+
+def _exempt_handshakes(action: RouteAction) -> None:
+    """Makes the default timeout begin when the request has a connection, as Envoy's timeout per try does.
+
+    Renewing connections must not cost a slow request its time. Other retry conditions would repeat a try that
+    has timed out.
+    """
+    if not action.HasField("timeout") and action.retry_policy.retry_on == _UNSENT:
+        action.timeout.CopyFrom(duration(HANDSHAKES_S + REQUEST_TIMEOUT_S))
+        action.retry_policy.per_try_timeout.CopyFrom(duration(REQUEST_TIMEOUT_S))
 
 
 def _for_grpc(route: Route) -> Route:
@@ -191,7 +207,7 @@ def _set_retries(
     ends: list[DiscoveryGraphNode],
 ) -> None:
     # A request that has reached no instance can always be sent again, and failover depends on that.
-    retries.retry_on = "connect-failure,refused-stream,reset-before-request,retriable-headers"
+    retries.retry_on = _UNSENT
     retries.retriable_headers.add(name=UNREACHED_HEADER, present_match=True)
     retries.num_retries.value = destination.num_retries or attempts - 1
     retries.retry_back_off.base_interval.CopyFrom(duration(CONNECT_BACKOFF_S[0]))
