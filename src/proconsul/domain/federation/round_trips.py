@@ -14,7 +14,7 @@ INTERVAL_S = 10.0
 NEAR_MS = 150
 """Shorter round trips have the step 0."""
 STEPS_MS = (250, 500, 1000, 2000)
-HYSTERESIS = 1.5
+HYSTERESIS = 1.2
 """A step is lowered only if this multiple of the round-trip time fits the lower one."""
 
 

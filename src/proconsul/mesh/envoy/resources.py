@@ -73,6 +73,8 @@ class ResourceSet:
     """Type URL -> name -> resource."""
     problems: tuple[str, ...] = ()
     """What had to be left out, and why. For the log."""
+    cluster_grace_s: float = 0.0
+    """How long Envoy keeps a cluster that this set lacks, for the calls that are already on their way."""
 
     @classmethod
     def of(cls, resources: Iterable[XdsResource], problems: tuple[str, ...] = ()) -> ResourceSet:

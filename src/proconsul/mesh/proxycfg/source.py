@@ -61,6 +61,8 @@ TOKEN_RECHECK_S = 300.0
 """A token is checked again after this time even if nothing changes: it may have been revoked."""
 BANNER_RECHECK_S = 3.0
 """How often a mesh gateway's banner is compared with the cached permissions of its token."""
+CLUSTER_GRACE_S = 10.0
+"""It covers a failed attempt to connect on the slowest link, after which a call needs its cluster again."""
 LAST_PUSH_S = 0.2
 """The time that a stream gets to send a gateway its last banner."""
 
@@ -111,10 +113,13 @@ class _Builder:
         self.snapshot, self.options = snapshot, options
         build = partial(KINDS[proxy.kind].resources, snapshot, self._parts)
         if options != ProxyOptions():
-            return await compute(lambda: apply_options(build(), options, self._parts_with_options))
-        if has_resources(proxy.proxy) or not _is_small(snapshot):
-            return await compute(build)
-        return build()
+            built = await compute(lambda: apply_options(build(), options, self._parts_with_options))
+        elif has_resources(proxy.proxy) or not _is_small(snapshot):
+            built = await compute(build)
+        else:
+            built = build()
+        # A mesh gateway selects clusters by the server name, so it would send new calls to a removed one.
+        return replace(built, cluster_grace_s=0 if proxy.kind == MESH_GATEWAY else CLUSTER_GRACE_S)
 
 
 def _is_small(snapshot: Any) -> bool:

@@ -94,9 +94,14 @@ class Subscriptions:
         self._last_nonce = 0
         self._entrance_deadline: float | None = None
         self._entrances_wait_since = 0.0
+        self._in_grace: dict[str, float | None] = {}
+        """Clusters that have left the target, with the end of their grace period once that has begun."""
 
     def update(self, target: ResourceSet) -> None:
         """Sets the resources that the proxy should have from now on."""
+        if target.cluster_grace_s and self._target:
+            clusters = target.of_type(CLUSTER)
+            self._in_grace |= dict.fromkeys(self._target.of_type(CLUSTER).keys() - clusters.keys())
         self._target = target
         for url, state in self._types.items():
             resources = target.of_type(url)
@@ -182,13 +187,19 @@ class Subscriptions:
 
     def get_timer(self) -> float | None:
         """Returns when `poll` has to be called again even if nothing happens."""
-        return self._entrance_deadline
+        deadlines = (self._entrance_deadline, *self._in_grace.values())
+        return min((deadline for deadline in deadlines if deadline is not None), default=None)
 
     def poll(self, now: float) -> list[DeltaResponse]:
         """Returns what can be sent now, in this order."""
         target, unsent = self._target, self._unsent
         if target is None:
             return []
+        self._in_grace = {
+            name: now + target.cluster_grace_s if end is None else end
+            for name, end in self._in_grace.items()
+            if end is None or now < end
+        }
         offers = [self._offer(url) for url in DESTINATIONS if url in unsent]
         if self._entrances_may_go(target, now):
             # A listener may take over the address of one that goes, so both are in one response.
@@ -209,7 +220,7 @@ class Subscriptions:
         # A listener may take over the address of a removed one, so such a response is not split.
         is_whole = type_url == LISTENER and bool(state.missing)
         owed = state.next_owed(is_whole=is_whole) or state.next_half()
-        gone = state.gone() if removals else []
+        gone = state.gone(self._in_grace if type_url == CLUSTER else ()) if removals else []
         if not owed and not gone and (state.has_responded or not state.wildcard):
             return None
         if type_url == CLUSTER:

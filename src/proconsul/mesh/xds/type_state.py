@@ -7,7 +7,7 @@ those. All others take time in proportion to the resources that exist.
 from __future__ import annotations
 
 from bisect import bisect_right
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Container, Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
 from itertools import accumulate, islice
 
@@ -108,9 +108,10 @@ class TypeState:
                 return [target[name] for name in names]
         return []
 
-    def gone(self) -> list[str]:
-        """Returns the next names that Envoy has or has asked for, and that do not exist."""
-        names = list(islice(self.missing, REMOVALS_MAX))  # the peer has chosen their lengths
+    def gone(self, kept: Container[str] = ()) -> list[str]:
+        """Returns the next names that Envoy has or has asked for, and that do not exist, except `kept`."""
+        removable = (name for name in self.missing if name not in kept)
+        names = list(islice(removable, REMOVALS_MAX))  # the peer has chosen their lengths
         return sorted(names[: _fitting(map(len, names), RESPONSE_BYTES_MAX)])
 
     def has_more(self) -> bool:

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from dataclasses import replace
+
 import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
@@ -144,6 +146,16 @@ def test_make_before_break() -> None:
     ack(subscriptions, *gone)
     handle(subscriptions, DeltaRequest(ENDPOINT, unsubscribe=("old",)))
     assert subscriptions.poll(0.5) == []
+
+
+def test_a_cluster_stays_for_the_calls_that_are_on_their_way() -> None:
+    subscriptions = connected({"a": "1", "old": "1"})
+    subscriptions.update(replace(target({"a": "1"}, "2"), cluster_grace_s=10))
+    ack(subscriptions, *subscriptions.poll(1))
+    assert subscriptions.poll(2) == []
+    assert subscriptions.get_timer() == 11
+    assert names(subscriptions.poll(11)) == [("Cluster", [], ["old"])]
+    assert subscriptions.get_timer() is None
 
 
 def test_listeners_do_not_wait_for_ever() -> None:
