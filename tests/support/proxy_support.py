@@ -89,8 +89,8 @@ class Servers:
 
     def set(self, name: str, response: Any) -> None:
         self.index += 1
-        is_error = isinstance(response, Exception)
-        self.responses[name] = response if is_error else replace(response, index=self.index)
+        can_block = not isinstance(response, Exception | RoundTrips)
+        self.responses[name] = replace(response, index=self.index) if can_block else response
         self._changed.set()
         self._changed = asyncio.Event()
 
@@ -113,7 +113,7 @@ class Servers:
                 raise AclNotFoundError
             if isinstance(response := self.responses.get(name), Exception):
                 raise response
-            if response is not None and response.index != request.min_query_index:
+            if response is not None and getattr(response, "index", None) != request.min_query_index:
                 return response
             await self._changed.wait()
 

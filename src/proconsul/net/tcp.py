@@ -6,6 +6,7 @@ import asyncio
 import os
 import socket
 from collections.abc import Callable
+from contextlib import suppress
 from contextvars import Context, copy_context
 from functools import partial
 from typing import cast
@@ -355,7 +356,8 @@ class TcpStream(asyncio.BufferedProtocol):
         if self._is_throttled:
             transport.pause_reading()
         elif was_throttled:
-            transport.resume_reading()
+            with suppress(RuntimeError):  # after a reset, uvloop closes it without `is_closing`
+                transport.resume_reading()
         has_work = not self._read_paused and (size > 0 or self._eof_waits)
         if has_work and not self._is_queued:
             self._is_queued = True

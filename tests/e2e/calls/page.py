@@ -6,6 +6,7 @@ If an event ran several times with the same program and link, the last result co
 from __future__ import annotations
 
 import json
+import statistics
 import sys
 from collections.abc import Iterable, Iterator
 from pathlib import Path
@@ -49,6 +50,8 @@ def _summary(latest: Latest) -> Iterator[str]:
     for name in (*titles, *COUNTERS):
         totals = (f"{sum(row[name] for row in rows):,}" for rows in columns)
         yield _row(titles.get(name, name.capitalize()), *totals)
+    loads = (statistics.median([row.get("load", 0) for row in rows] or [0]) for rows in columns)
+    yield _row("Median load average of the test's machine", *map(round, loads))
 
 
 def _events(latest: Latest, names: list[str]) -> Iterator[str]:

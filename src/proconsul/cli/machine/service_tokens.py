@@ -22,8 +22,9 @@ from proconsul.domain.enrolment.token_claims import (
     ServiceSettings,
     TokenClaim,
 )
+from proconsul.domain.error_decoder import ClaimSignatureError
 from proconsul.domain.federation.token_ledger import token_hash
-from proconsul.pki.token_claims import WRONG_SIGNATURE, sign_claim
+from proconsul.pki.token_claims import sign_claim
 
 
 def obtain(machine: Installed, settings: ServiceSettings, known: list[str]) -> str:
@@ -91,8 +92,8 @@ def _send(machine: Installed, claim: TokenClaim) -> ClaimResult:
         response = machine.agent(AgentTokenKind.AGENT_MASTER).put(
             "/v1/internal/machine-tokens", body
         )
-    except ApiError as error:
-        if claim.service and claim.service.has_options and WRONG_SIGNATURE in str(error):
+    except ClaimSignatureError:
+        if claim.service and claim.service.has_options:
             raise CommandError(
                 "For -protocol, -shared and -separate, first upgrade this agent and all servers"
             ) from None

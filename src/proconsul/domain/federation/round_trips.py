@@ -7,7 +7,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Mapping
 
-from proconsul.domain.options import QueryMeta
+from proconsul.domain.base import GoStruct
 
 INTERVAL_S = 10.0
 """How often agents ask for the steps."""
@@ -18,7 +18,7 @@ HYSTERESIS = 1.2
 """A step is lowered only if this multiple of the round-trip time fits the lower one."""
 
 
-class RoundTrips(QueryMeta, frozen=True):
+class RoundTrips(GoStruct, frozen=True):
     """The response to `Internal.RoundTrips`: the step of each datacenter, unless it is 0."""
 
     steps_ms: dict[str, int] | None = None
