@@ -245,6 +245,7 @@ def _splitter() -> list[Change]:
         Change("ServiceSubset", HTTP, split(50, ServiceSubset="all")),
         Change("Weight and headers", HTTP, split(90, ServiceSubset="all", **_HEADERS)),
         Change("Service", _HTTP_TWINS, split(50, Service="$TWIN"), redirects=True),
+        Change("external Service", ["api"], split(50, Service="ext-api"), redirects=True),
         Change("one split again", HTTP, {"Splits": [{"Weight": 100}]}),
     ]
 
@@ -275,6 +276,7 @@ def _router() -> list[Change]:
         Change("retries", HTTP, retries),
         Change("ServiceSubset", HTTP, route(ServiceSubset="all")),
         Change("Service", _HTTP_TWINS, route(Service="$TWIN"), redirects=True),
+        Change("external Service", ["api"], route(Service="ext-api"), redirects=True),
         Change("no destination", HTTP, route()),
     ]
 

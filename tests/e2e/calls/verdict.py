@@ -108,7 +108,8 @@ def failing_s(faults: Sequence[Fault], facts: Facts) -> float:
 
 def _is_misdirected(call: Call, instance: str, service: str, facts: Facts) -> bool:
     wanted = service_of(call.path, call.protocol)
-    if service != wanted and not (service == TWINS.get(wanted) and call.ended >= facts.redirected):
+    is_target = service == TWINS.get(wanted) or (wanted, service) == ("api", "ext-api")
+    if service != wanted and not (is_target and call.ended >= facts.redirected):
         return True
     since = facts.forbidden.get(call.path, math.inf)
     if not call.connected_to:

@@ -44,6 +44,7 @@ from proconsul.mesh.envoy.rbac import ServiceAccess, access_of
 from proconsul.mesh.envoy.registrations import endpoint_of, endpoints_of, exposes_servers
 from proconsul.mesh.envoy.settings import Settings
 from proconsul.mesh.envoy.tls import Leaf, Trust
+from proconsul.mesh.proxycfg.deleted_subsets import GRACE_S, with_deleted_subsets
 from proconsul.mesh.proxycfg.patterns import usable_chain
 from proconsul.mesh.proxycfg.queries import WAIT_NS, ProxyQuery
 from proconsul.rpc import methods
@@ -188,14 +189,17 @@ async def destinations(query: ProxyQuery) -> dict[str, DestinationConfig]:
 
 
 async def resolvers(query: ProxyQuery) -> dict[str, kinds.ServiceResolverConfigEntry]:
-    """Returns all resolvers, by the name of their service in lower case."""
+    """Returns all resolvers, by the name of their service in lower case, with recently deleted subsets."""
     request = mesh_requests.ConfigEntryQuery(kind=kinds.SERVICE_RESOLVER)
+    query.wait_ns = int(GRACE_S * 1e9) if query.deadlines else WAIT_NS
     response = await query.next(methods.CONFIG_ENTRY_LIST, request)
-    return {
+    stored = {
         go_lower(entry.name): entry
         for entry in response.entries
         if isinstance(entry, kinds.ServiceResolverConfigEntry)
     }
+    now = asyncio.get_running_loop().time()
+    return with_deleted_subsets(stored, query.value or {}, query.deadlines, now)
 
 
 async def ingress_entry(query: ProxyQuery, gateway: str) -> kinds.IngressGatewayConfigEntry:

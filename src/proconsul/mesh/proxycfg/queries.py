@@ -124,6 +124,8 @@ class ProxyQuery:
         """The index of the newest result; 0 if the next request must not block."""
         self.cursor = ""
         """The position of `value`, for a query that fetches only changes."""
+        self.deadlines: dict[tuple[str, str], float] = {}
+        """When parts of `value` expire, for a query that keeps deleted parts for a while."""
         self.wait_ns = WAIT_NS
         """How long the next request may block."""
         self.is_settled = False

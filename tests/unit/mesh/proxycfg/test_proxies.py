@@ -298,6 +298,19 @@ async def test_a_service_cannot_take_the_name_of_a_subset_in_a_gateway(agent: Ag
         assert seen[-1].problems[0].startswith("blue.db is left out: a subset")
 
 
+@pytest.mark.parametrize("kind", [c.MESH_GATEWAY, c.TERMINATING_GATEWAY])
+async def test_a_gateway_serves_a_deleted_subset_for_half_a_minute(agent: Agent, kind: str) -> None:
+    agent.servers.set(DUMP, c.ServiceDump(nodes=[DB]))
+    link_services(agent, "db")
+    seen = agent.serve(replace(GATEWAY, kind=kind))
+    served = []
+    for entries in ([BLUE_DB], [], [], [], []):
+        agent.servers.set(methods.CONFIG_ENTRY_LIST, IndexedConfigEntries(entries=entries))
+        await asyncio.sleep(11)
+        served.append(BLUE_CLUSTER in seen[-1].of_type(ENDPOINT))
+    assert served == [True, True, True, True, False]
+
+
 async def test_a_sidecar_keeps_a_subset_apart_from_a_service_of_the_same_name(agent: Agent) -> None:
     agent.servers.set(
         methods.DISCOVERY_CHAIN_GET, DiscoveryChainResponse(chain=chain_of("db", BLUE_DB))
