@@ -15,7 +15,9 @@ from tests.sim.federation.layouts import (
     three_servers,
     two_datacenters,
 )
+from tests.support.simulation.commands import run_blocking
 from tests.support.simulation.federation import Federation
+from tests.support.simulation.machine import Machine
 from tests.support.simulation.services import Service
 from tests.support.simulation.templates import Layout, Template
 from tests.support.simulation.thief import Thief
@@ -94,6 +96,25 @@ def test_the_attacks_of_a_thief_succeed_until_somebody_revokes_the_keys(
     assert thief.valid_tokens(s1) == list(thief.tokens) != []
     assert list(thief.attack(s1)) == ["makes an RPC as t1.dc2", "gets a CA certificate as t1.dc2"]
     assert "renews the certificate of t1.dc2" in thief.attack(t1)
+
+
+@starts_from(one_server)
+def test_an_earlier_disk_has_its_inodes_only_after_a_block_level_copy(
+    federation: Federation,
+) -> None:
+    def inode(machine: Machine) -> int:
+        return machine.wait(run_blocking((machine.data / "node-id").stat)).st_ino
+
+    s1 = federation["s1"]
+    original = inode(s1)
+    s1.put("/v1/kv/a", b"1")
+    image = s1.save_disk()
+    s1.put("/v1/kv/a", b"2")
+    assert inode(s1.clone()) == original != inode(s1.clone(by_block=False))
+    s1.return_disk(image, by_block=True)
+    s1.power_on()
+    assert inode(s1) == original
+    assert federation.until(lambda: s1.get("/v1/kv/a?raw")) == 1
 
 
 def test_forks_share_neither_memory_nor_files(templates: Callable[[Layout], Template]) -> None:

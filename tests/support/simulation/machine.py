@@ -13,8 +13,11 @@ import os
 import re
 import shlex
 import shutil
+import tempfile
 from collections.abc import Coroutine, Mapping
+from copy import deepcopy
 from dataclasses import dataclass
+from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
 import dns.message
@@ -23,6 +26,7 @@ import dns.rcode
 from proconsul.net import tcp
 from proconsul.util.errors import ProconsulError
 from tests.support.simulation.commands import Result, run_blocking, run_command
+from tests.support.simulation.disks import DiskImage
 from tests.support.simulation.kernel import Process
 from tests.support.simulation.network import Host
 
@@ -294,3 +298,39 @@ class Machine(Host):
         self.network.hosts[self.address] = self
         if was_on:
             self.power_on()
+
+    def swap_addresses(self, other: Machine) -> None:
+        """Reboots both machines, each with the private address of the other."""
+        powered = [machine for machine in (self, other) if machine.is_on]
+        self.power_off()
+        other.power_off()
+        self.address, other.address = other.address, self.address
+        self.network.hosts.update({self.address: self, other.address: other})
+        for machine in powered:
+            machine.power_on()
+
+    def save_disk(self) -> DiskImage:
+        """Takes an image of the disk. The machine keeps running."""
+        path = Path(tempfile.mkdtemp(prefix="image-", dir=self.federation.directory))
+        self.network.disks.copy(self.directory, path, by_block=True)
+        return DiskImage(path, deepcopy(self.units), tuple(self.roles))
+
+    def return_disk(self, image: DiskImage, *, by_block: bool) -> None:
+        """Powers off, and replaces the disk by an earlier image of it."""
+        self.power_off()
+        self.network.disks.copy(image.path, self.directory, by_block=by_block)
+        self.units = deepcopy(image.units)
+        self.roles = list(image.roles)
+
+    def clone(self, image: DiskImage | None = None, *, by_block: bool = True) -> Machine:
+        """Returns a copy with a new address. It is off, and not in `federation.machines`."""
+        image = image or self.save_disk()
+        twin = Machine(self.federation, self.name, self.datacenter, ",".join(image.roles))
+        twin.return_disk(image, by_block=by_block)
+        twin.reboots = self.reboots + 1000  # It has another boot ID.
+        old, new = str(self.directory), str(twin.directory)  # Real copies have the same paths.
+        for path in twin.config.rglob("*.hcl"):
+            path.write_text(path.read_text().replace(old, new))
+        for words in twin.units.values():
+            words[:] = [word.replace(old, new) for word in words]
+        return twin

@@ -19,6 +19,7 @@ from typing import Any, NamedTuple
 
 from proconsul.net.tcp import KEEPALIVE_IDLE_S, UNACKED_S_MAX
 from proconsul.util.address import Address, is_ip
+from tests.support.simulation.disks import Disks
 from tests.support.simulation.kernel import Kernel, Process
 
 LAN_DELAY_S, WAN_DELAY_S = 0.0005, 0.01
@@ -47,6 +48,7 @@ class Network:
         """`firewall` gets the source, the destination and the dialled address. False drops the packet."""
         self.kernel, self.firewall = Kernel(), firewall
         self.started_at = int(time.time())
+        self.disks = Disks()
         self.hosts: dict[str, Host] = {}
         """By private and by public IP address."""
         self.cuts: set[tuple[Host, Host]] = set()

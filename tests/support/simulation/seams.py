@@ -16,6 +16,7 @@ import os
 import random
 import socket
 import ssl
+import stat
 import sys
 import time
 import uuid
@@ -246,6 +247,18 @@ def _disks(patch: pytest.MonkeyPatch) -> None:
         free = 0 if process.host.is_disk_full else DISK_BLOCKS // 2
         return os.statvfs_result((4096, 4096, DISK_BLOCKS, free, free, 0, 0, 0, 0, 255))
 
+    def stat_path(process: Process, *args: Any, **options: Any) -> os.stat_result:
+        return process.host.network.disks.translate(real_stat(*args, **options))
+
+    def stat_descriptor(process: Process, descriptor: int) -> os.stat_result:
+        status = real_stat(descriptor)
+        if stat.S_ISDIR(status.st_mode):  # `rmtree` compares it with the result of `scandir`.
+            return status
+        return process.host.network.disks.translate(status)
+
+    real_stat = os.stat
+    _replace(patch, os, "stat", stat_path)
+    _replace(patch, os, "fstat", stat_descriptor)
     patch.setattr(LmdbStore, "__init__", open_until_exit)
     patch.setattr(LmdbStore, "write", write)
     patch.setattr(LmdbStore, "_probe", _nothing)  # it forks

@@ -9,7 +9,6 @@ from __future__ import annotations
 import fcntl
 import os
 import random
-import shutil
 import signal
 import sys
 import tempfile
@@ -55,7 +54,7 @@ class Template:
         for log in self._logs:
             LmdbStore.close(log)  # An LMDB environment must not be used across a fork.
         self._open_files = _open_files(self.federation.directory)
-        shutil.copytree(self.federation.directory, self._backup, symlinks=True)
+        self.federation.network.disks.copy(self.federation.directory, self._backup, by_block=True)
 
     def run(self, scenario: Callable[[], object]) -> None:
         """Calls `scenario` in a child process, where `federation` runs. Its failure fails the test."""
@@ -82,8 +81,7 @@ class Template:
             yield
 
     def _restore_files(self) -> None:
-        shutil.rmtree(self.federation.directory)
-        shutil.copytree(self._backup, self.federation.directory, symlinks=True)
+        self.federation.network.disks.copy(self._backup, self.federation.directory, by_block=True)
         for descriptor, path in self._open_files.items():
             copy = os.open(path, fcntl.fcntl(descriptor, fcntl.F_GETFL))
             os.lseek(copy, os.lseek(descriptor, 0, os.SEEK_CUR), os.SEEK_SET)
