@@ -2,10 +2,13 @@
 
 from __future__ import annotations
 
+from pathlib import Path
+
 import pytest
 
+from proconsul.testing.datacenters.waiting import until
 from proconsul.testing.worlds import AclSpec, Worlds, world_spec
-from tests.e2e.e2e_support import settles
+from tests.e2e.e2e_support import command, settles
 from tests.e2e.role_changes import CallingMesh, promote
 
 pytestmark = [pytest.mark.netns, pytest.mark.peer, pytest.mark.timeout(300)]
@@ -27,3 +30,31 @@ def test_no_call_is_lost_until_all_sidecars_use_the_new_primarys_root(worlds: Wo
             settles(root_has_changed)
             mesh.new_sidecar_works("dc1", "dc1", "dc2")
             mesh.leaves_follow("dc2", "dc1", "dc2")
+
+
+@pytest.mark.extended
+def test_snapshots_from_before_a_promotion_cost_no_call(worlds: Worlds, tmp_path: Path) -> None:
+    acl = AclSpec()
+    with worlds(world_spec(2, acl=acl)) as world:
+
+        def snapshot(verb: str, name: str) -> None:
+            arguments = ("snapshot", verb, f"-token={acl.master}", str(tmp_path / f"{name}.snap"))
+            status, output = command(world, world.gateways(name)[0], *arguments)
+            assert status == 0, output
+
+        mesh = CallingMesh(world)
+        mesh.start("dc1", "dc2")
+        settles(lambda: promote(world, "dc2", "-dry-run"))
+        old_root = mesh.active_root("dc1")
+        snapshot("save", "dc1")
+        snapshot("save", "dc2")
+        promote(world, "dc2")
+        until(lambda: mesh.active_root("dc1") != old_root, "the root has changed")
+        mesh.leaves_follow("dc2", "dc1", "dc2")
+        root = mesh.active_root("dc2")
+
+        with mesh.losing_no_call(mesh.routes("dc1", "dc2")):
+            for name in ("dc2", "dc1"):
+                snapshot("restore", name)
+                assert mesh.active_root(name) == root
+                mesh.new_sidecar_works(name, "dc1", "dc2")

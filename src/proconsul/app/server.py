@@ -9,7 +9,7 @@ from __future__ import annotations
 import asyncio
 import logging
 import random
-from collections.abc import Callable, Coroutine
+from collections.abc import Callable, Coroutine, Iterator
 from functools import partial
 from typing import TYPE_CHECKING, Any
 
@@ -71,6 +71,7 @@ from proconsul.server.streaming.publisher import EventPublisher
 from proconsul.server.subsystem import replicators_of
 from proconsul.server.takeover import Takeover, pending_digest, raft_directory
 from proconsul.server.usage_metrics import measure_usage
+from proconsul.state.amendment import Amendment
 from proconsul.telemetry.metrics import Metrics
 from proconsul.telemetry.timing import Saturation
 from proconsul.util.address import host_port, parse_host_port
@@ -216,10 +217,7 @@ class Server:
             self.routes,
             self.leadership,
             network.dialer,
-            lambda: (
-                amendment(self.context),
-                peering_amendment(self.store, self.context.unix_ns()),
-            ),
+            self._amendments,
         )
         self.scheduled_snapshots = ScheduledSnapshots(self.context, self.raft, self.snapshots)
         self.recovery_gate = RecoveryGate(self.context, self.lan, self.membership_exchange)
@@ -296,6 +294,15 @@ class Server:
 
     async def _peering_methods(self) -> list[GrpcMethod]:
         return [(await self.peer_acceptor()).exchange_method()]
+
+    def _amendments(self) -> Iterator[Amendment | None]:
+        # The order matters: the first two recognise our own snapshots by the rows that later ones replace.
+        yield peering_amendment(self.store, self.context.unix_ns())
+        if self.config.connect.enabled:
+            from proconsul.mesh.ca.restore import mesh_amendment  # it loads the X.509 library
+
+            yield mesh_amendment(self.context)
+        yield amendment(self.context)
 
     def _leader_routines(self) -> LeaderRoutines:
         return LeaderRoutines(

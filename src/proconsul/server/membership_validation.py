@@ -23,6 +23,7 @@ from proconsul.domain.federation.membership import (
     Membership,
     Revocation,
 )
+from proconsul.domain.federation.mesh_trust import MeshTrust
 from proconsul.domain.federation.roles import Roles
 from proconsul.domain.federation.topology import RELAYS_MAX, Topology
 from proconsul.server.context import ServerContext
@@ -72,6 +73,7 @@ class _Validator:
             _where(rows.endorsements, self._is_valid_endorsement),
             _where(rows.tokens, _is_storable),
             _where(rows.grants, self._is_valid_grant),
+            rows.mesh if self._is_valid_mesh(rows.mesh) else MeshTrust(),
         )
 
     def _is_count(self, number: int) -> bool:
@@ -108,6 +110,17 @@ class _Validator:
             and all(self._is_count(root.generation) and _is_readable(root) for root in trust.roots)
         )
 
+    def _is_valid_mesh(self, mesh: MeshTrust) -> bool:
+        return (
+            self._is_count(mesh.version)
+            and self._fits(MeshTrust(), mesh, TRUST_BYTES_MAX)
+            and any(root.id == mesh.active_id for root in mesh.roots)
+            and all(
+                root.id and 0 <= root.rotated_out_ns < 1 << 63 and _is_certificate(root.certificate)
+                for root in mesh.roots
+            )
+        )
+
     def _is_valid_grant(self, row: Grant) -> bool:
         return _is_id(row.id) and not name_problem(row.service) and self._is_count(row.changes)
 
@@ -141,6 +154,16 @@ def _is_valid_machine(row: ListedMachine, roles: Roles) -> bool:
         and all(map(_is_id, (row.node, row.key_id, row.enrolment_id, row.invitation, *row.roles)))
         and 0 <= row.enrolled_s <= UNIX_S_MAX
     )
+
+
+def _is_certificate(pem: str) -> bool:
+    from proconsul.pki.certificates import CertificateError, facts_of  # it loads the X.509 library
+
+    try:
+        facts_of(pem)
+    except CertificateError:
+        return False
+    return True
 
 
 def _is_readable(root: Root) -> bool:

@@ -39,6 +39,7 @@ from proconsul.enrolment.validation import is_gossip_key
 from proconsul.federation.membership import restore
 from proconsul.federation.membership.protocol import Hello
 from proconsul.gossip import keyring_file
+from proconsul.mesh.ca.restore import recorded_commands
 from proconsul.server.replication.fingerprint import federation_fingerprint
 from proconsul.settings.agent import AgentConfig
 from proconsul.util import defaults
@@ -281,6 +282,7 @@ class Rebuild:
         }
         ca = AgentCaState(record.trust.pruned(), saved.ca.signers)
         fingerprint = federation_fingerprint(saved.store)
+        saved.apply(recorded_commands(record.mesh, saved.store))
         saved.apply(restore.merging_commands(record, ca, fingerprint, saved.store))
         saved.apply(restore.metadata_commands(rows, saved.store))
         if awaited:

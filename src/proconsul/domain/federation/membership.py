@@ -16,6 +16,7 @@ from msgspec.structs import replace
 from proconsul.domain.enrolment.agent_ca import KnownSigner, Trust
 from proconsul.domain.enrolment.grants import Grant
 from proconsul.domain.enrolment.machines import SERVER
+from proconsul.domain.federation.mesh_trust import MeshTrust
 from proconsul.domain.federation.roles import ROLES, Roles
 from proconsul.domain.system_metadata import Record
 
@@ -172,7 +173,15 @@ class Endorsement(Struct, frozen=True):
 
 
 Row: TypeAlias = (
-    Roles | Trust | Endorsement | Datacenter | ListedMachine | ListedToken | Grant | Revocation
+    Roles
+    | Trust
+    | Endorsement
+    | Datacenter
+    | ListedMachine
+    | ListedToken
+    | Grant
+    | Revocation
+    | MeshTrust
 )
 
 TRUST = Record("trust", Trust)
@@ -182,6 +191,7 @@ MACHINES = Record("machine", ListedMachine)
 TOKENS = Record("machine-token", ListedToken)
 GRANTS = Record("grant", Grant)
 REVOCATIONS = Record("revocation", Revocation)
+MESH_TRUST = Record("mesh-trust", MeshTrust)
 _RECORDS: tuple[Record[Any], ...] = (
     ROLES,
     TRUST,
@@ -191,6 +201,7 @@ _RECORDS: tuple[Record[Any], ...] = (
     TOKENS,
     GRANTS,
     REVOCATIONS,
+    MESH_TRUST,
 )
 KEY_PREFIXES = tuple(record.key() for record in _RECORDS)
 """Each row of the record is a row of the system metadata, whose key begins with one of these."""
@@ -207,6 +218,7 @@ class Membership(Struct, frozen=True):
     endorsements: Mapping[str, Endorsement] = field(default_factory=dict)
     tokens: Mapping[str, ListedToken] = field(default_factory=dict)
     grants: Mapping[str, Grant] = field(default_factory=dict)
+    mesh: MeshTrust = field(default_factory=MeshTrust)
 
     @classmethod
     def of(cls, *rows: Row) -> Membership:
@@ -226,6 +238,7 @@ class Membership(Struct, frozen=True):
             _union({}, (row for row in rows if isinstance(row, Endorsement))),
             _union({}, (row for row in rows if isinstance(row, ListedToken))),
             _union({}, (row for row in rows if isinstance(row, Grant))),
+            max((row for row in rows if isinstance(row, MeshTrust)), default=MeshTrust()),
         )
 
     @classmethod
@@ -246,6 +259,8 @@ class Membership(Struct, frozen=True):
         rows |= _encode(REVOCATIONS, self.revocations) | _encode(ENDORSEMENTS, self.endorsements)
         if self.trust.roots:
             rows[TRUST.key()] = TRUST.encode(self.trust)
+        if self.mesh.roots:
+            rows[MESH_TRUST.key()] = MESH_TRUST.encode(self.mesh)
         rows |= _encode(MACHINES, self.machines) | _encode(TOKENS, self.tokens)
         return rows | _encode(GRANTS, self.grants) | _encode(DATACENTERS, self.datacenters)
 
@@ -260,6 +275,7 @@ class Membership(Struct, frozen=True):
             _union(self.endorsements, other.endorsements.values()),
             _union(self.tokens, other.tokens.values()),
             _union(self.grants, other.grants.values()),
+            max(self.mesh, other.mesh),
         )
 
     @property

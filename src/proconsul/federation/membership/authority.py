@@ -64,7 +64,7 @@ def credible(context: ServerContext, sender: Hello, rows: Membership) -> Members
     The servers of this datacenter and of primaries are believed. That includes a former one, which may have
     acted during a split. Any other speaks for its own machines and signers, and needs a primary's signature
     for the rest. Revocations and the hashes of new tokens grant nothing, and always count. So do grants of
-    service names, which every server could also request with its replication token.
+    service names and the mesh's roots, which every server could also change with its replication token.
     """
     if not context.config.agent_ca.enabled:
         return Membership(datacenters=rows.datacenters)

@@ -106,6 +106,8 @@ class CertificateAuthority:
         """Returns the signer if it is from an earlier role or root, so that a handover is pending."""
         if (signer := self.signer()) is None:
             return None
+        if signer.is_retired:
+            return signer
         if self.is_primary and (signer.is_delegated or not signer.in_vault):
             return signer if signer.is_delegated else None
         root = self.context.store.connect.active_root().value

@@ -23,6 +23,7 @@ from proconsul.mesh.ca.authority import CertificateAuthority
 from proconsul.mesh.ca.handover import hand_over_forever
 from proconsul.mesh.ca.primary import sign_with_root
 from proconsul.mesh.ca.provider import CaError
+from proconsul.mesh.ca.recorded import record_roots_forever
 from proconsul.mesh.ca.renewal import renew_forever, renew_root
 from proconsul.mesh.ca.secondary import SecondaryCa
 from proconsul.mesh.ca.signing import LeafSigner
@@ -204,14 +205,17 @@ def certificate_authority(context: ServerContext, tls: TlsContexts | None) -> Su
         context.config.auto_encrypt.allow_tls or context.config.auto_config.rules
     ) and tls is not None:
         loops["auto-encrypt"] = partial(trust_mesh_roots, context.store, tls)
+    routines: dict[str, Work] = {
+        "ca-pruning": authority.prune_forever,
+        "ca-vault-tokens": partial(repeat, authority, renew_tokens),
+        "ca-vault-keys": partial(repeat, authority, maintain_keys),
+    }
+    if context.config.agent_ca.enabled:
+        routines["ca-record"] = partial(record_roots_forever, authority)
     return Subsystem(
         endpoints,
         prepare=prepare,
-        leader_routines={
-            "ca-pruning": authority.prune_forever,
-            "ca-vault-tokens": partial(repeat, authority, renew_tokens),
-            "ca-vault-keys": partial(repeat, authority, maintain_keys),
-        },
+        leader_routines=routines,
         primary_routines={
             "ca-renewal": partial(renew_forever, authority, partial(renew_root, authority)),
             "ca-handover": partial(hand_over, partial(sign_with_root, authority)),

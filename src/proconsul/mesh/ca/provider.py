@@ -216,11 +216,12 @@ class CaProvider(Struct, frozen=True):
         await self.delete_state(self.id)
 
     async def forget_previous(self) -> None:
-        """Deletes the keys of the other role, and those that a change from or to Vault has replaced."""
+        """Deletes the keys of the other role, retired ones, and those from before a change of provider."""
         states = self.context.store.connect.signing_states()
         has_vault = any(state.in_vault for state in states)
         for state in states:
-            if state.id != self.id and (has_vault or state.is_delegated == self.is_primary):
+            is_previous = has_vault or state.is_retired or state.is_delegated == self.is_primary
+            if state.id != self.id and is_previous:
                 await self.delete_state(state.id)
 
     async def delete_state(self, state_id: str) -> None:
@@ -298,21 +299,22 @@ def cross_signed(root: ca.CARoot) -> list[str]:
 
 async def root_row(pem: str, cluster_id: str) -> ca.CARoot:
     """Returns the row of an active root for the state. Raises `CertificateError`."""
+    return await asyncio.to_thread(read_root, pem, cluster_id)
 
-    def read() -> ca.CARoot:
-        found = facts_of(pem)
-        return ca.CARoot(
-            id=found.fingerprint,
-            name="Consul CA Root Cert",
-            serial_number=found.serial & ((1 << 64) - 1),
-            signing_key_id=found.subject_key_id,
-            external_trust_domain=cluster_id,
-            raw_not_before=raw_time(int(found.not_before.timestamp()) * 1_000_000_000),
-            raw_not_after=raw_time(int(found.not_after.timestamp()) * 1_000_000_000),
-            root_cert=pem,
-            active=True,
-            private_key_type=found.key_type,
-            private_key_bits=found.key_bits,
-        )
 
-    return await asyncio.to_thread(read)
+def read_root(pem: str, cluster_id: str) -> ca.CARoot:
+    """Parses a certificate into the row of an active root. It blocks, and raises `CertificateError`."""
+    found = facts_of(pem)
+    return ca.CARoot(
+        id=found.fingerprint,
+        name="Consul CA Root Cert",
+        serial_number=found.serial & ((1 << 64) - 1),
+        signing_key_id=found.subject_key_id,
+        external_trust_domain=cluster_id,
+        raw_not_before=raw_time(int(found.not_before.timestamp()) * 1_000_000_000),
+        raw_not_after=raw_time(int(found.not_after.timestamp()) * 1_000_000_000),
+        root_cert=pem,
+        active=True,
+        private_key_type=found.key_type,
+        private_key_bits=found.key_bits,
+    )

@@ -112,6 +112,9 @@ class LeafSigner:
             if (signer := authority.signer()) is None:
                 raise UninitializedCaError(NOT_INITIALIZED)
             root = signer.root_in(authority.context.store.connect.roots().value) or ca.CARoot()
+            if not root.id and authority.previous_signer():
+                # The key is from a snapshot, and its root was pruned since. Agents keep their leaves.
+                raise UninitializedCaError(NOT_INITIALIZED)
             subject = Subject(identity.common_name, identity.uri, names.dns, names.addresses)
             leaf = await provider.sign_leaf(request_pem, subject, signer)
 

@@ -22,6 +22,8 @@ CA_INCREMENT_PROVIDER_SERIAL = "increment-provider-serial"
 CA_LEAF_INCREMENT_INDEX = "increment-index"
 VAULT_STATE, VAULT_PRIMARY_STATE = "vault:", "vault:primary:"
 """The prefixes of the IDs of provider states whose key is in Vault."""
+RETIRED_STATE = "retired:"
+"""The prefix for the key of a root that was replaced after the snapshot from which the key comes."""
 
 
 class CARoot(GoStruct, frozen=True, gc=False):
@@ -100,6 +102,11 @@ class CAConsulProviderState(GoStruct, frozen=True, gc=False):
     def is_delegated(self) -> bool:
         """True if the datacenter got this certificate as a secondary."""
         return bool(self.intermediate_cert) and not self.id.startswith(VAULT_PRIMARY_STATE)
+
+    @property
+    def is_retired(self) -> bool:
+        """True for the key of a former root, which signs only until a handover ends."""
+        return self.id.startswith(RETIRED_STATE)
 
     def root_in(self, roots: list[CARoot]) -> CARoot | None:
         """Returns the one of `roots` under which this key signs."""
