@@ -11,6 +11,7 @@ import logging
 import random
 from collections.abc import Callable, Coroutine, Iterator
 from functools import partial
+from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
 from proconsul.app.build import raft_config
@@ -37,8 +38,9 @@ from proconsul.peering.status.reporter import PeeringReporter
 from proconsul.peering.streams import Streams
 from proconsul.peering.tracker import StreamTracker
 from proconsul.raft.node import NodeConfig, RaftNode
+from proconsul.raft.recovery import has_state
 from proconsul.raft.snapshots import FileSnapshotStore, MemorySnapshotStore
-from proconsul.raft.store import LmdbStore, MemoryStore
+from proconsul.raft.store import LmdbStore, MemoryStore, RaftStore
 from proconsul.raft.transport import Transport as RaftTransport
 from proconsul.reads.tags import ConditionalReads
 from proconsul.rpc.client.direct_dialer import DirectDialer
@@ -67,6 +69,9 @@ from proconsul.server.readiness import Readiness
 from proconsul.server.replicas import ReplicaTracker
 from proconsul.server.routes import ServerRoutes
 from proconsul.server.scheduled_snapshots.schedule import ScheduledSnapshots
+from proconsul.server.standing.disk import set_aside_if_marked
+from proconsul.server.standing.keeper import Standing
+from proconsul.server.standing.poll import ServerPoll
 from proconsul.server.streaming.publisher import EventPublisher
 from proconsul.server.subsystem import replicators_of
 from proconsul.server.takeover import Takeover, pending_digest, raft_directory
@@ -124,8 +129,11 @@ class Server:
         fsm = RaftFsm(metrics)
         self.store = fsm.store
         self.store.wake_by(partial(start_steps, internal=True))
-        self._recovery: Callable[[], None] | None = None
-        self.raft = self._raft_node(fsm, on_failure)
+        self._prepare_disk: Callable[[], bool] = bool
+        """Obeys `peers.json`, and returns True if there is any state. It blocks."""
+        directory = raft_directory(config.state_dir) if config.state_dir else None
+        self._has_set_aside = directory is not None and set_aside_if_marked(directory)
+        self.raft = self._raft_node(fsm, directory)
         self.readiness = Readiness(self.raft, self._became_whole)
         replicas = ReplicaTracker(
             identity,
@@ -162,10 +170,13 @@ class Server:
             self._verified_event,
         )
         self.lan, self.wan = network.gossip.lan, network.gossip.wan
+        poll = ServerPoll(config, network)
+        self.standing = Standing(self.context, self.raft, poll, directory, self._fail)
         self._bootstrapper = Bootstrapper(
             identity,
             config.bootstrap_expect,
             self.raft,
+            self.standing.bootstrap,
             network.connections,
             network.gossip.lan_servers,
             lambda: network.gossip.verified_lan.is_settled,
@@ -309,13 +320,12 @@ class Server:
             self.context, self.raft, self.network.gossip, self.readiness, self.subsystems
         )
 
-    def _raft_node(self, fsm: RaftFsm, on_failure: Callable[[Exception], None] | None) -> RaftNode:
+    def _raft_node(self, fsm: RaftFsm, directory: Path | None) -> RaftNode:
         config = self.config
-        directory = raft_directory(config.state_dir) if config.state_dir else None
         store = LmdbStore(directory) if directory else MemoryStore()
         snapshots = FileSnapshotStore(directory) if directory else MemorySnapshotStore()
         if directory is not None:
-            self._recovery = partial(peers_file.obey, directory, store, snapshots)
+            self._prepare_disk = partial(_prepare_disk, directory, store, snapshots)
         return RaftNode(
             NodeConfig(
                 config.identity.node_id,
@@ -329,7 +339,9 @@ class Server:
             snapshots,
             on_leadership=self._leadership_changed,
             on_leader=self._leader_changed,
-            on_failure=on_failure,
+            on_failure=self._fail,
+            on_fork=self._forked,
+            on_contact=lambda address: self.standing.look_again(address),  # noqa: PLW0108 - it is made later
             metrics=self.metrics,
             own=self._protocols,
         )
@@ -361,16 +373,19 @@ class Server:
             membership.learn(await asyncio.to_thread(membership_file.read, data_dir))
             _ = self._scope.supervise("membership-file", partial(membership.keep_file, data_dir))
         await self.port.start()
-        if self._recovery is not None:
-            await asyncio.to_thread(self._recovery)
+        has_log = await asyncio.to_thread(self._prepare_disk)
+        await self.standing.load(has_state=has_log and takeover is None)
         await self.raft.start()
-        await bootstrap_alone(self.config, self.raft, self._scope)
+        if not self._has_set_aside:
+            await bootstrap_alone(self.config, self.raft, self.standing.bootstrap, self._scope)
         await self.network.start(self._scope)
         if self.federation is not None:
             self.federation.start(self._scope, self.network.connections, self.port.limiter)
         _ = self._scope.supervise("membership", membership.follow_log)
         _ = self._scope.supervise("membership-exchange", self.membership_exchange.run)
-        if takeover is not None:
+        if takeover is None:
+            self._keep_standing()
+        else:
             _ = self._scope.spawn("takeover", self._take_over(takeover, digest))
         _ = self._scope.spawn("quorum", self._leave_if_refused())
         _ = self._scope.supervise("guards", partial(snapshot_at_first_use, self.store, self.raft))
@@ -385,18 +400,23 @@ class Server:
                 _ = self._scope.supervise(name, loop)
         self.leadership.begin()
 
+    def _keep_standing(self) -> None:
+        _ = self._scope.supervise("standing", self.standing.run)
+
+    def _fail(self, error: Exception) -> None:
+        if self._on_failure is not None:
+            self._on_failure(error)
+
     async def _take_over(self, takeover: Takeover, digest: str) -> None:
         try:
-            await takeover.run(digest, self._guard.declines_vote)
+            await takeover.run(digest, self._keep_standing, self._guard.declines_vote)
         except (ProconsulError, OSError) as error:
-            if self._on_failure is not None:
-                self._on_failure(error)
+            self._fail(error)
 
     async def _leave_if_refused(self) -> None:
         reason = await self._guard.until_refused()
         await self.leave()
-        if self._on_failure is not None:
-            self._on_failure(ProconsulError(reason))
+        self._fail(ProconsulError(reason))
 
     async def _measure(self) -> None:
         saturation = Saturation(self.metrics, "consul.raft.thread.fsm.saturation")
@@ -437,7 +457,14 @@ class Server:
             self.federation.locator.set_leader(is_leader)
         self.leadership.changed(is_leader)
 
+    def _forked(self, index: int) -> None:
+        self.standing.set_aside(
+            f"its committed entries from {index} on are unknown to the leader, whose voters must have been"
+            " restored from older disks"
+        )
+
     def _leader_changed(self, server_id: str, address: str) -> None:
+        self.standing.look_again()
         self._forwarder.leader_changed()
         if address:
             self.readiness.leader_appeared()
@@ -477,6 +504,7 @@ class Server:
         is_alive = event.kind in (MemberEventKind.JOIN, MemberEventKind.UPDATE)
         if is_alive and any(map(server_of, event.members)):
             self._bootstrapper.server_joined()
+            self.standing.look_again()
 
     def _wan_members_changed(self, event: MemberEvent) -> None:
         identity = self.config.identity
@@ -544,6 +572,11 @@ class Server:
         if self.wan is not None:
             stats["serf_wan"] = self.wan.stats()
         return stats
+
+
+def _prepare_disk(directory: Path, store: RaftStore, snapshots: FileSnapshotStore) -> bool:
+    peers_file.obey(directory, store, snapshots)
+    return has_state(store, snapshots)
 
 
 def _tls_contexts(config: ServerConfig) -> TlsContexts | None:

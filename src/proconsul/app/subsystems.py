@@ -53,7 +53,7 @@ def subsystems(server: Server) -> list[Subsystem]:
     locator = server.federation.locator if server.federation else None
     found = [
         access_control(context, server.acl),
-        operator(context, server.raft, server.views, network),
+        operator(context, server.raft, server.views, network, server.standing),
         certificate_authority(context, server.tls),
         agent_ca(context, server.raft, network, server.tls),
         enrolment(context, network.gossip, network.router, server.tls),

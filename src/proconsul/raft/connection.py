@@ -33,6 +33,7 @@ from proconsul.wire.raft import (
     RaftResponse,
     RpcType,
     decode_append_response,
+    decode_lineage,
     decode_request,
     decode_responder_id,
     decode_response,
@@ -74,6 +75,8 @@ class Connection:
         self.stream, self._inbound = stream, inbound
         self._check_responder = check_responder
         self._decoder = StreamDecoder(MESSAGE_BYTES_MAX, _ITEMS_MAX, _STRING_BYTES_MAX, ENTRIES_MAX)
+        self.lineage = b""
+        """The lineage that the latest request has named."""
         self._last_request: tuple[bytes, RaftRequest] | None = None
         self._last_response: tuple[bytes, bytes, AppendEntriesResponse] | None = None
         """The encoded response, the ID of its sender, and the decoded response."""
@@ -106,7 +109,9 @@ class Connection:
         if not found:
             async with asyncio.timeout(timeout_s):
                 value = await self._rest(partial(decoder.next_map, b"Entries"))
-        return decode_request(kind, value)
+        request = decode_request(kind, value)
+        self.lineage = decode_lineage(value)
+        return request
 
     def _offer_request(self, try_handle: Callable[[RaftRequest], bool], data: bytes) -> bool:
         if self._last_request is not None and self._last_request[0] == data:
@@ -114,6 +119,7 @@ class Connection:
         if (fields := _single_value(data, _APPEND)) is None:
             return False
         request = decode_request(RpcType.APPEND_ENTRIES, fields)
+        self.lineage = decode_lineage(fields)
         if len(data) <= _REPEATED_BYTES_MAX:
             self._last_request = data, request
         return try_handle(request)

@@ -17,6 +17,7 @@ from proconsul.raft.applier import Applier
 from proconsul.raft.core.machine import Raft
 from proconsul.raft.core.types import (
     Diverged,
+    Forked,
     LeaderChanged,
     RaftError,
     RaftEvent,
@@ -66,6 +67,7 @@ class Hooks(Struct):
     on_leadership: Callable[[bool], None] | None = None
     on_leader: Callable[[str, str], None] | None = None
     on_failure: Callable[[Exception], None] | None = None
+    on_fork: Callable[[int], None] | None = None
 
 
 class Engine:
@@ -202,6 +204,7 @@ class Engine:
         error: Exception | None = None
         try:
             self._store.write(batch)
+            self._store.note_committed(self.applier.index, self.applier.term)
         except Exception as failure:  # noqa: BLE001 - handled on Raft's loop
             error = failure
         loop.post(self._after_write, error, batch, started)
@@ -303,6 +306,8 @@ class Engine:
                     "want it", index, term,
                 )  # fmt: skip
                 self.applier.rebuild(event)
+            case Forked(index) if self._hooks.on_fork is not None:
+                self._main_loop.post(self._hooks.on_fork, index)
             case Verified(token, ok):
                 for future in cast("Sequence[asyncio.Future[bool]]", token):
                     settle(future, ok)

@@ -46,6 +46,8 @@ from proconsul.wire.raft import (
 )
 
 if TYPE_CHECKING:
+    from proconsul.domain.operator.lineage import Lineage
+    from proconsul.domain.operator.standing import Position, ServerReport
     from proconsul.raft.core.log import Log
     from proconsul.raft.core.types import HardState, SnapshotMeta
 
@@ -77,7 +79,8 @@ class RaftNode:
     `on_leadership(True)` is called after a won election. Use `barrier` before you rely on the state.
     `on_leader(id, address)` is called when the leader changes, with empty strings if there is none.
     `on_failure(error)` is called if the disk or the state machine fails. After that, every call raises
-    `Halted`.
+    `Halted`. `on_fork(index)` is called if a leader contradicts a committed entry. `on_contact(address)` is
+    called for a server that connects, asks for a vote, or names another lineage.
     """
 
     def __init__(
@@ -91,6 +94,8 @@ class RaftNode:
         on_leadership: Callable[[bool], None] | None = None,
         on_leader: Callable[[str, str], None] | None = None,
         on_failure: Callable[[Exception], None] | None = None,
+        on_fork: Callable[[int], None] | None = None,
+        on_contact: Callable[[str], None] | None = None,
         metrics: Metrics | None = None,
         seed: int | None = None,
         own: EventLoop | None = None,
@@ -107,10 +112,13 @@ class RaftNode:
         self._leads = False
         """The last argument of `on_leadership`. `is_leader` must not change earlier."""
         self._on_leadership = on_leadership
-        hooks = Hooks(self._leadership_changed, on_leader, on_failure)
+        hooks = Hooks(self._leadership_changed, on_leader, on_failure, on_fork)
         self._may_elect = config.may_elect
-        self.refuses_connections = self.abstains = False
-        """For a server that has lost its log. While it abstains, it neither votes nor campaigns."""
+        self.abstains = False
+        """True while this server takes over from Consul. It then neither votes, campaigns nor bootstraps."""
+        self._vote_floor = (0, 0)
+        if on_contact is not None:
+            transport.gate.on_contact = partial(main_loop.post, on_contact)
         transport.identity = RaftIdentity(
             config.server_id.encode(), config.address.encode(), lambda: self.configuration()[0]
         )
@@ -148,6 +156,9 @@ class RaftNode:
         me = self._config
         core = Raft(me.raft, me.server_id, me.address, raft_log, hard, meta, self._rng)
         core.abstains = lambda: self.abstains
+        core.state.vote_floor = self._vote_floor
+        if raft_log.contains(*(committed := self._store.committed())):
+            core.state.committed_earlier = committed[0]
         self._engine.start(core)
         _ = self._engine.scope.supervise("snapshots", self._snapshotter.loop)
 
@@ -244,6 +255,31 @@ class RaftNode:
     def is_disk_full(self) -> bool:
         """True while a write to the log waits for space."""
         return self._engine.full is not None
+
+    @property
+    def lineage(self) -> Lineage:
+        """The cluster and the generation that this log belongs to."""
+        return self._engine.transport.gate.lineage
+
+    async def restrict(
+        self, lineage: Lineage, floor: Position, term: int, *, responds: bool
+    ) -> None:
+        """Limits this server's part in Raft (ADR 54). It may be called before `start`, with `term` 0.
+
+        It talks only to its `lineage`, and holds requests back unless it `responds`. It votes only in terms
+        after `term`, and only for logs that have reached `floor`.
+        """
+        self._vote_floor = floor
+        await self._raft_loop.run(self._requests.restrict(lineage, floor, term, responds=responds))
+
+    async def report(self) -> ServerReport:
+        """Returns the fields of the report that describe the log. Raises `Halted`."""
+        return await self._raft_loop.run(self._requests.report())
+
+    async def is_durable(self, position: Position, term: int) -> bool:
+        """Returns True if the disk has reached that position and that term. Raises `Halted`."""
+        reached = await self._raft_loop.run(self._requests.durable_position())
+        return reached >= position and self._store.hard_state().term >= term
 
     def tune_compaction(self, threshold: int, interval_s: float, trailing: int) -> None:
         """Changes when Raft's log is compacted, and how many entries remain."""
@@ -363,9 +399,6 @@ class RaftNode:
 
     async def serve(self, stream: PushStream) -> None:
         """Serves another server's connection until it ends."""
-        if self.refuses_connections:
-            stream.abort()
-            return
         await self._engine.transport.serve(stream, self)
 
     def handle(self, request: RaftRequest) -> asyncio.Future[tuple[RaftResponse | None, str]]:

@@ -9,6 +9,7 @@ from collections.abc import Awaitable, Callable
 
 from proconsul.net.stream import PushStream, StreamError
 from proconsul.raft.connection import Connection
+from proconsul.raft.gate import RequestGate
 from proconsul.runtime.scope import TaskScope
 from proconsul.util.errors import ProconsulError, RemoteError, WireError
 from proconsul.wire.raft import AppendEntriesRequest, RaftResponse, encode_request
@@ -21,13 +22,15 @@ _UNSOLICITED = "a response arrived without a request"
 class RequestEncoder:
     """Encodes an AppendEntries only once if several followers get the same."""
 
-    def __init__(self) -> None:
-        self._last: tuple[AppendEntriesRequest, bytes] | None = None
+    def __init__(self, gate: RequestGate) -> None:
+        self._gate = gate
+        self._last: tuple[tuple[AppendEntriesRequest, bytes], bytes] | None = None
 
     def encode(self, request: AppendEntriesRequest) -> bytes:
         """Returns the encoded request."""
-        if self._last is None or self._last[0] != request:
-            self._last = request, encode_request(request)
+        tagged = request, self._gate.tag
+        if self._last is None or self._last[0] != tagged:
+            self._last = tagged, encode_request(*tagged)
         return self._last[1]
 
 

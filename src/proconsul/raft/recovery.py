@@ -73,11 +73,15 @@ def recover(
 
 
 def seed(
-    store: RaftStore, snapshots: FileSnapshotStore, meta: SnapshotMeta, state: Iterable[bytes]
+    store: RaftStore,
+    snapshots: FileSnapshotStore,
+    meta: SnapshotMeta,
+    state: Iterable[bytes],
+    term: int,
 ) -> None:
-    """Gives a server without state its first snapshot, and the members in `meta`. Raises `RaftError`."""
+    """Gives a server without state a snapshot, a term, and the members in `meta`. Raises `RaftError`."""
     check(meta.configuration)
-    store.write([RaftOutput(1, hard_state=HardState(meta.term))])
+    store.write([RaftOutput(1, hard_state=HardState(term))])
     _save(snapshots, meta, state)
 
 

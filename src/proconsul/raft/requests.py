@@ -14,11 +14,13 @@ from typing import TYPE_CHECKING, Any
 from msgspec import Struct
 from msgspec.structs import replace
 
+from proconsul.domain.operator.lineage import Lineage
+from proconsul.domain.operator.standing import ListedServer, Position, ServerReport
 from proconsul.raft.core.types import ChangePending, RaftError
 from proconsul.raft.errors import ApplyTimeout
 from proconsul.runtime.loops import settle
 from proconsul.telemetry.timing import Saturation
-from proconsul.wire.raft import Configuration, LogType, RaftPeer
+from proconsul.wire.raft import Configuration, LogType, RaftPeer, Suffrage
 
 if TYPE_CHECKING:
     from proconsul.raft.core.membership import Change
@@ -71,6 +73,39 @@ class Requests:
         engine = self._engine
         engine.running().bootstrap(Configuration(tuple(servers)), engine.now())
         engine.pump()
+
+    async def restrict(
+        self, lineage: Lineage, floor: Position, term: int, *, responds: bool
+    ) -> None:
+        """Changes the limits of the machine and of the gate together."""
+        engine = self._engine
+        if engine.core is not None and not engine.stopped:
+            engine.core.restrict(floor, term, engine.now())
+        engine.transport.gate.change(lineage, is_open=responds)
+        engine.pump()
+
+    async def report(self) -> ServerReport:
+        """Returns the log's part of the report, all from one moment."""
+        state = self._engine.running().state
+        return ServerReport(
+            id=state.local_id,
+            address=state.local_address,
+            term=state.term,
+            last_term=state.acknowledged[0],
+            last_index=state.acknowledged[1],
+            commit_index=state.commit_index,
+            leader=state.leader[1] if state.leader else "",
+            servers=_listed(state.members.latest),
+            servers_index=state.members.latest_index,
+            committed_servers=_listed(state.members.committed),
+            committed_servers_index=state.members.committed_index,
+        )
+
+    async def durable_position(self) -> Position:
+        """Returns the term and the index of the last entry on disk."""
+        raft_log = self._engine.running().state.log
+        index = max(raft_log.durable_index, raft_log.snapshot_index)
+        return raft_log.term(index), index
 
     def propose(self, proposals: Sequence[Proposal]) -> None:
         """Appends all entries or none. They share one sync and one AppendEntries."""
@@ -135,6 +170,13 @@ class Requests:
             return core.change(change, server_id, address, prev_index, now)
         except ChangePending:
             return None
+
+
+def _listed(configuration: Configuration) -> tuple[ListedServer, ...]:
+    return tuple(
+        ListedServer(row.id, row.address, row.suffrage is Suffrage.VOTER)
+        for row in configuration.servers
+    )
 
 
 class Deadlines:

@@ -13,6 +13,7 @@ import errno
 import fcntl
 import os
 import shutil
+import struct
 import threading
 from collections.abc import Sequence
 from contextlib import contextmanager
@@ -47,6 +48,8 @@ if TYPE_CHECKING:
     from collections.abc import Iterator
 
 _INDEX_MAX = (1 << 64) - 1
+_COMMITTED, _COMMITTED_AT = struct.Struct(">QQ"), 16
+"""The index and term of a committed entry, and their offset in the lock file."""
 _REMEDY = (
     "restore the raft directory from a backup, or move it away to let this server fetch its state "
     "from the other servers"
@@ -75,6 +78,8 @@ class RaftStore(Protocol):
     def get(self, index: int) -> Entry | None: ...
     def hard_state(self) -> HardState: ...
     def write(self, outputs: Sequence[RaftOutput]) -> None: ...
+    def note_committed(self, index: int, term: int) -> None: ...
+    def committed(self) -> tuple[int, int]: ...
     def close(self) -> None: ...
 
 
@@ -100,6 +105,13 @@ class MemoryStore(MemoryLogStore):
             self.append(out.append)
             if out.delete_to:
                 self.delete(0, out.delete_to)
+
+    def note_committed(self, index: int, term: int) -> None:
+        """Does nothing, because there is no later run."""
+
+    def committed(self) -> tuple[int, int]:
+        """Returns (0, 0), because there was no earlier run."""
+        return 0, 0
 
     def close(self) -> None:
         """Does nothing."""
@@ -129,6 +141,7 @@ class LmdbStore:
             self._conf = self._env.open_db(b"conf")
             self._check_format()
             self._journal = self._open_journal()
+            self._noted = self.committed()[0]
         except (lmdb.Error, OSError, WireError, DamagedError) as error:
             os.close(self._lock_fd)
             if _is_full(error, self._path):
@@ -333,6 +346,19 @@ class LmdbStore:
             except OSError as error:
                 raise self._unwritable(error) from error
         self._write_all(outputs)
+
+    def note_committed(self, index: int, term: int) -> None:
+        """Remembers a committed entry for the next start. It is not synced, so a power loss may rewind it."""
+        if index > self._noted:
+            self._noted = index
+            with contextlib.suppress(OSError):
+                os.pwrite(self._lock_fd, _COMMITTED.pack(index, term), _COMMITTED_AT)
+
+    def committed(self) -> tuple[int, int]:
+        """Returns the noted (index, term), or (0, 0). It counts only if the log has that entry."""
+        data = os.pread(self._lock_fd, _COMMITTED.size, _COMMITTED_AT)
+        index, term = _COMMITTED.unpack(data.ljust(_COMMITTED.size, b"\0"))
+        return index, term
 
     def _write_all(self, outputs: Sequence[RaftOutput]) -> None:
         """Writes the journal's entries and the changes of the outputs to LMDB, in one transaction."""

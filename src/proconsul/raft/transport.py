@@ -20,6 +20,7 @@ from proconsul.net.stream import (
 )
 from proconsul.raft.connection import Connection, ResponseWriter
 from proconsul.raft.core.pre_vote import liveness_probe
+from proconsul.raft.gate import RequestGate
 from proconsul.raft.identity import RaftIdentity, WrongServerError
 from proconsul.raft.pipeline import Pipeline, RequestEncoder
 from proconsul.runtime.budget import ByteBudget
@@ -72,13 +73,14 @@ class Transport:
     def __init__(self, open_stream: StreamOpener, timeout_s: float = TIMEOUT_S) -> None:
         self.identity = RaftIdentity()
         """The node that owns this transport sets it."""
+        self.gate = RequestGate()
         self._open = open_stream
         self._timeout_s = timeout_s
         self._idle: dict[tuple[str, str], list[Connection]] = {}
         self._unaware: dict[tuple[str, str], Connection] = {}
         """Idle connections to processes that do not know pre-votes."""
         self._pipelines: dict[tuple[str, str], Pipeline] = {}
-        self._encoder = RequestEncoder()
+        self._encoder = RequestEncoder(self.gate)
         self._serving: set[PushStream] = set()
         self._inbound = ByteBudget[Holder](UNFINISHED_BYTES_MAX)
         self._warnings = LogDeduplicator()
@@ -166,7 +168,7 @@ class Transport:
         """
         probe = liveness_probe(request)
         try:
-            await connection.stream.write(encode_request(probe))
+            await connection.stream.write(encode_request(probe, self.gate.tag))
             response = await connection.read_response(probe)
         except BaseException:
             connection.stream.abort()
@@ -182,7 +184,7 @@ class Transport:
     ) -> RaftResponse | None:
         reusable = False
         try:
-            await connection.stream.write(encode_request(request))
+            await connection.stream.write(encode_request(request, self.gate.tag))
             response = await connection.read_response(request)
             reusable = True
         except RemoteError:
@@ -243,9 +245,9 @@ class Transport:
         async with asyncio.timeout(self._timeout_s * factor):
             connection = await self._connect((server_id, address), self._deadline())
             try:
-                await connection.stream.write(encode_request(heartbeat))
+                await connection.stream.write(encode_request(heartbeat, self.gate.tag))
                 await connection.read_response(heartbeat)
-                await connection.stream.write(encode_request(request))
+                await connection.stream.write(encode_request(request, self.gate.tag))
                 async for chunk in chunks:
                     await connection.stream.write(chunk)
                 return await connection.read_response(request)
@@ -271,7 +273,8 @@ class Transport:
         """Serves an accepted stream until either side closes it."""
         self._serving.add(stream)
         try:
-            await _read(Connection(stream, self._inbound), handler, self.identity, self._timeout_s)
+            connection = Connection(stream, self._inbound)
+            await _read(connection, handler, self.identity, self.gate, self._timeout_s)
         finally:
             self._serving.discard(stream)
             stream.abort()
@@ -288,7 +291,11 @@ class Transport:
 
 
 async def _read(
-    connection: Connection, handler: RaftHandler, identity: RaftIdentity, timeout_s: float
+    connection: Connection,
+    handler: RaftHandler,
+    identity: RaftIdentity,
+    gate: RequestGate,
+    timeout_s: float,
 ) -> None:
     responses, leader = ResponseWriter(connection.stream, identity.server_id), b""
 
@@ -299,13 +306,18 @@ async def _read(
             leader = request.leader
         responses.add(handler.handle(request))
 
+    def is_admitted() -> bool:
+        return bool(leader) and gate.passes(connection.lineage)
+
     def try_handle(request: RaftRequest) -> bool:
-        if has_capacity := not responses.is_full:
+        if is_ready := is_admitted() and not responses.is_full:
             handle(request)
-        return has_capacity
+        return is_ready
 
     try:
         while (request := await connection.request(REQUEST_S, try_handle)) is not None:
+            if not is_admitted():
+                await gate.admit(request, connection.lineage)
             if isinstance(request, InstallSnapshotRequest):
                 result = asyncio.get_running_loop().create_future()
                 chunks = connection.raw(request.size, timeout_s)

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import logging
-from collections.abc import Callable, Sequence
+from collections.abc import Awaitable, Callable, Sequence
 from pathlib import Path
 
 from proconsul.cluster.identity import Identity
@@ -31,8 +31,13 @@ PEER_QUERY_S = 5.0
 COMMIT_POLL_S = 0.01
 UNVERIFIED_S, UNVERIFIED_POLL_S = 12.0, 0.05
 
+Bootstrap = Callable[[Sequence[RaftPeer]], Awaitable[None]]
+"""Founds a cluster of these servers. Raises `ConfigurationError` if this server has one."""
 
-async def bootstrap_alone(config: ServerConfig, raft: RaftNode, scope: TaskScope) -> None:
+
+async def bootstrap_alone(
+    config: ServerConfig, raft: RaftNode, bootstrap: Bootstrap, scope: TaskScope
+) -> None:
     """Begins a cluster of one server in dev mode, with `bootstrap`, or if the data directory asks for it.
 
     Unlike the setting, the file cannot start a second cluster after the server has lost its state.
@@ -45,7 +50,7 @@ async def bootstrap_alone(config: ServerConfig, raft: RaftNode, scope: TaskScope
             _ = scope.spawn("bootstrap-once", _delete_after_commit(marker, raft))
     if is_wanted and not raft.has_state:
         address = host_port(config.addresses.rpc_advertise)
-        await raft.bootstrap([RaftPeer(Suffrage.VOTER, config.identity.node_id, address)])
+        await bootstrap([RaftPeer(Suffrage.VOTER, config.identity.node_id, address)])
 
 
 async def _delete_after_commit(marker: Path, raft: RaftNode) -> None:
@@ -105,13 +110,14 @@ class Bootstrapper:
         identity: Identity,
         expect: int,
         raft: RaftNode,
+        bootstrap: Bootstrap,
         pool: ConnectionPool,
         servers: Callable[[], list[ServerMeta] | None],
         is_settled: Callable[[], bool],
         scope: TaskScope,
         has_had_leader: Callable[[], bool] = lambda: False,
     ) -> None:
-        self._has_had_leader = has_had_leader
+        self._bootstrap, self._has_had_leader = bootstrap, has_had_leader
         self._identity, self._expect = identity, expect
         self._raft, self._pool, self._servers = raft, pool, servers
         self._is_settled, self._scope = is_settled, scope
@@ -142,8 +148,12 @@ class Bootstrapper:
             return
         if not may_bootstrap(servers, self._expect, datacenter):
             return
-        for server in servers:
-            if server.id != self._identity.node_id and await self._has_peers(server):
+        for server in [row for row in servers if row.id != self._identity.node_id]:
+            remaining = [row for row in servers if row is not server]
+            is_needed = not may_bootstrap(remaining, self._expect, datacenter)
+            if (has_peers := await self._has_peers(server, is_needed=is_needed)) is None:
+                servers = remaining
+            elif has_peers:
                 log.info(
                     "Existing Raft peers reported by server, disabling bootstrap mode: server=%s",
                     server.name,
@@ -159,7 +169,7 @@ class Bootstrapper:
             self.waiting = False
             log.info("Found expected number of peers, attempting bootstrap: peers=%d", len(servers))
             try:
-                await self._raft.bootstrap(first_configuration(servers, datacenter))
+                await self._bootstrap(first_configuration(servers, datacenter))
             except ConfigurationError:
                 log.info("Another server has begun the cluster already")
 
@@ -170,8 +180,8 @@ class Bootstrapper:
         while not self._is_settled() and clock() < deadline:  # noqa: ASYNC110 - only before the first election
             await asyncio.sleep(UNVERIFIED_POLL_S)
 
-    async def _has_peers(self, server: ServerMeta) -> bool:
-        """Returns True if a server belongs to a cluster. If it does not answer, it counts as new.
+    async def _has_peers(self, server: ServerMeta, *, is_needed: bool) -> bool | None:
+        """Returns True if a server belongs to a cluster; None if it is silent and not needed.
 
         A server that may not vote writes a first configuration by itself, but we never elect it. It belongs
         to a cluster only if a leader has added to its log.
@@ -179,7 +189,7 @@ class Bootstrapper:
         method = "Status.Peers" if may_vote(server) else "Status.RaftStats"
         body = encode(DCSpecificRequest(datacenter=self._identity.datacenter))
         loop, backoff = asyncio.get_running_loop(), Backoff(first_s=0.2, max_s=5.0, jitter=0)
-        while backoff.failures < PEER_QUERIES_MAX:
+        while (is_needed and not self._raft.has_state) or backoff.failures < PEER_QUERIES_MAX:
             try:
                 response = await self._pool.rpc(
                     server.destination, method, body, loop.time() + PEER_QUERY_S
@@ -195,4 +205,4 @@ class Bootstrapper:
                 if not may_vote(server):
                     return decode(response, RaftStats).last_index > 1
                 return bool(decode(response, list[str] | None))  # type: ignore[arg-type]
-        return False
+        return None

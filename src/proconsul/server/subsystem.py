@@ -31,6 +31,8 @@ class Subsystem(Struct, frozen=True):
     """Further leader routines, while this datacenter is the primary."""
     secondary_routines: Mapping[str, Work] = field(default_factory=dict)
     """Further leader routines, while it is a secondary."""
+    check_joining: Callable[[ServerMeta], Awaitable[None]] | None = None
+    """Raises `ProconsulError` if the leader must not add a server to Raft, or change its address."""
     before_consul_joins: Callable[[ServerMeta], Awaitable[None]] | None = None
     """Converts the state to the form that this server of Consul expects, before it is added to Raft."""
     prepare_restore: Work | None = None

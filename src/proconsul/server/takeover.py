@@ -1,9 +1,9 @@
 """Starts a server in a data directory that has Consul's Raft log, which we neither read nor change (ADR 2).
 
-The server has Consul's ID without its term, vote and entries. It recovers much like a replica without a disk
-(Liskov and Cowling, "Viewstamped Replication Revisited", section 4.3):
+The server has Consul's ID without its term, vote and entries, so `standing` treats its disk as empty. Consul
+does not report terms and voters, and can simply be started again, so the conditions are stricter here:
 
-1. It refuses Raft's connections until all other servers follow one leader. Then no election or deposed
+1. It answers none of Raft's requests until all other servers follow one leader. Then no election or deposed
    leader is left that could count on Consul's promises.
 2. It neither votes nor campaigns until it has that leader's log, and so all that Consul acknowledged.
 """
@@ -81,12 +81,17 @@ class Takeover:
         assert config.state_dir is not None
         self._config, self._raft, self._network = config, raft, network
         self._data_dir = config.state_dir
-        raft.refuses_connections = raft.abstains = True
+        raft.abstains = True
 
-    async def run(self, digest: str, declines_vote: Callable[[], bool]) -> None:
-        """Returns once the server may vote. Raises `ProconsulError` with the remedy, or `OSError`."""
+    async def run(
+        self, digest: str, follow: Callable[[], None], declines_vote: Callable[[], bool]
+    ) -> None:
+        """Calls `follow` when Raft may answer the leader, and returns once the server may vote.
+
+        Raises `ProconsulError` with the remedy, or `OSError`.
+        """
         raft, index = self._raft, await self._wait_for_leader()
-        raft.refuses_connections = False
+        follow()
         while min(raft.applied_index, raft.durable_index) < index or declines_vote():  # noqa: ASYNC110 - it happens once
             await asyncio.sleep(POLL_S)
         await asyncio.to_thread(atomic_file.write, self._data_dir / BESIDE_CONSUL / _MARKER, digest)

@@ -245,9 +245,12 @@ _RESPONSES: Final[dict[type[RaftRequest], type[RaftResponse]]] = {
 }
 
 
-def encode_request(request: RaftRequest) -> bytes:
-    """Returns type byte and body. The caller sends the raw bytes after an InstallSnapshot."""
-    return _TYPE_BYTES[type(request)] + _encode(request)
+def encode_request(request: RaftRequest, lineage: bytes = b"") -> bytes:
+    """Returns type byte and body. The caller sends the raw bytes after an InstallSnapshot.
+
+    `lineage` is a field of our own (ADR 54), which hashicorp/raft ignores.
+    """
+    return _TYPE_BYTES[type(request)] + _encode(request, "Lineage", lineage)
 
 
 @lru_cache(maxsize=1)  # an idle follower gives the same response again and again
@@ -258,7 +261,7 @@ def encode_response(
 
     `server_id` is the responder's, for the header of version 1.3.7. Earlier versions ignore it.
     """
-    return pack(error) + (pack(None) if response is None else _encode(response, server_id))
+    return pack(error) + (pack(None) if response is None else _encode(response, "ID", server_id))
 
 
 def decode_request(rpc_type: int, value: Any) -> RaftRequest:
@@ -283,16 +286,21 @@ def decode_responder_id(value: Any) -> bytes:
     return b"" if value is None else short_bytes(_fields(value).get(b"ID"))
 
 
+def decode_lineage(value: Any) -> bytes:
+    """Returns the lineage in the unpacked body of a request; empty if it has none. Raises `WireError`."""
+    return short_bytes(_fields(value).get(b"Lineage"))
+
+
 @cache
 def _layout(type_: type[RaftRequest | RaftResponse]) -> tuple[tuple[str, str], ...]:
     """Returns Go's and our names of the fields, in the order in which Go writes them."""
     return tuple(sorted(zip(type_.__struct_encode_fields__, type_.__struct_fields__, strict=True)))
 
 
-def _encode(message: RaftRequest | RaftResponse, server_id: bytes = b"") -> bytes:
+def _encode(message: RaftRequest | RaftResponse, header: str, value: bytes) -> bytes:
     fields = {key: getattr(message, name) for key, name in _layout(type(message))}
-    if server_id:
-        fields["ID"] = server_id
+    if value:
+        fields[header] = value
     if entries := fields.get("Entries"):
         fields["Entries"] = [_entry_fields(entry) for entry in entries]
     return pack(fields)

@@ -7,6 +7,7 @@ import asyncio
 import pytest
 
 from proconsul.raft.connection import Connection
+from proconsul.raft.gate import RequestGate
 from proconsul.raft.pipeline import Pipeline, RequestEncoder
 from proconsul.wire.raft import (
     AppendEntriesRequest,
@@ -29,7 +30,7 @@ class Leader:
     def __init__(self) -> None:
         ours, self.follower = memory_pair()
         self.responses: list[RaftResponse | None] = []
-        self._pipeline = Pipeline(TIMEOUT_S, RequestEncoder())
+        self._pipeline = Pipeline(TIMEOUT_S, RequestEncoder(RequestGate()))
         self.running = asyncio.create_task(self._pipeline.run(Connection(ours)))
 
     async def send(self, count: int = 1) -> None:

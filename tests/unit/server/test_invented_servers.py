@@ -20,7 +20,7 @@ async def test_servers_that_join_together_are_examined_only_once_and_too_many_be
     raft: Any = SimpleNamespace(has_state=False)
     async with TaskScope("test") as scope:
         bootstrapper = Bootstrapper(
-            identity("s1"), 3, raft, raft, lambda: looks.append(None), lambda: True, scope
+            identity("s1"), 3, raft, raft, raft, lambda: looks.append(None), lambda: True, scope
         )
         for _ in range(1000):
             bootstrapper.server_joined()

@@ -4,6 +4,8 @@ from __future__ import annotations
 
 import shutil
 import tempfile
+import time
+import uuid
 from collections.abc import Iterable
 from contextlib import closing
 from functools import partial
@@ -17,6 +19,7 @@ from proconsul.domain.enrolment.agent_ca import AGENT_CA
 from proconsul.domain.errors import RestoreError
 from proconsul.domain.federation import states
 from proconsul.domain.federation.membership import KEY_PREFIXES, Membership
+from proconsul.domain.operator.lineage import Lineage
 from proconsul.enrolment.agent_ca.upgrade import imported_rows
 from proconsul.federation.states.recorded import recorded_state
 from proconsul.raft import recovery
@@ -25,6 +28,7 @@ from proconsul.raft.snapshot_archive import read_archive
 from proconsul.raft.snapshots import FileSnapshotStore
 from proconsul.raft.store import LmdbStore
 from proconsul.runtime.atomic_file import sync_directory
+from proconsul.server.standing import disk
 from proconsul.state.errors import StateError
 from proconsul.state.fsm import Fsm
 from proconsul.state.table import TOKENS
@@ -109,8 +113,11 @@ class SavedState:
             if path.exists():
                 shutil.rmtree(path)
         meta = SnapshotMeta(self._meta.index + 1, self._meta.term, Configuration((server,)), 1)
+        lineage = Lineage().successor(str(uuid.uuid4()), meta.term, time.time_ns() // 1_000_000)
         with closing(LmdbStore(staged)) as log:
-            recovery.seed(log, FileSnapshotStore(staged), meta, self._fsm.snapshot())
+            state = self._fsm.snapshot()
+            recovery.seed(log, FileSnapshotStore(staged), meta, state, lineage.first_term)
+        disk.write(staged, disk.DiskRecord(lineage, disk.log_inode(staged)))
         staged.rename(final)
         sync_directory(data_dir)
 

@@ -9,7 +9,7 @@ from __future__ import annotations
 from typing import TYPE_CHECKING
 
 from proconsul.raft.core.log import Compacted
-from proconsul.raft.core.types import HardState, Role
+from proconsul.raft.core.types import Forked, HardState, Role
 from proconsul.wire.raft import (
     AppendEntriesRequest,
     AppendEntriesResponse,
@@ -65,6 +65,9 @@ def _append(state: RaftState, request: AppendEntriesRequest) -> tuple[bool, bool
             entry.index <= log.last_index and log.term(entry.index) == entry.term
         ):
             continue
+        if entry.index <= max(state.commit_index, state.committed_earlier):
+            state.out.events.append(Forked(entry.index))
+            return False, False
         if entry.index <= log.last_index:
             state.truncate(entry.index)
         state.append(entries[i:])

@@ -59,6 +59,8 @@ TERM_MAX, TERMS_AHEAD_MAX = 1 << 62, 1 << 32
 """Above the first limit, terms more than the second ahead are refused. 2^32 elections take a century. Terms
 have 64 bits, and a server that accepted the last one could never hold another election."""
 IMPOSSIBLE_TERM = "no election can have led to this term"
+_FORGOTTEN = b"unknown"
+"""The candidate of a vote that this server may have given before it lost its state."""
 
 
 class _Candidacy(Struct):
@@ -115,8 +117,22 @@ class Raft:
         state.election_at = now + state.rng.uniform(0, state.config.heartbeat_timeout_s)
         self._elect_if_alone(now)
 
+    def restrict(self, floor: tuple[int, int], term: int, now: float) -> None:
+        """Votes and campaigns only for logs that reach the (term, index) `floor`, and only after `term`."""
+        state = self.state
+        if term > state.term:
+            self._step_down(term, now)
+        if term == state.term > state.hard.vote_term:
+            state.set_hard(HardState(term, term, _FORGOTTEN))
+        is_lower, state.vote_floor = floor < state.vote_floor, floor
+        if is_lower and state.role is Role.FOLLOWER and state.leader is None:
+            state.election_at = state.election_at or now
+            self._elect_if_alone(now)
+
     def _elect_if_alone(self, now: float) -> None:
-        if [s.id for s in voters(self.state.members.latest)] == [self.state.local_id]:
+        state = self.state
+        is_alone = [s.id for s in voters(state.members.latest)] == [state.local_id]
+        if is_alone and (state.log.last_term, state.log.last_index) >= state.vote_floor:
             self._campaign(now)
 
     def silences_s(self, now: float) -> list[float]:

@@ -52,6 +52,10 @@ class RaftState:
         self.role = Role.FOLLOWER
         self.leader: tuple[str, str] | None = None
         self.commit_index = log.snapshot_index
+        self.committed_earlier = 0
+        """An entry of the log that an earlier run of this server knew to be committed."""
+        self.vote_floor = (0, 0)
+        """The (term, index) up to which this server may have acknowledged entries that it has lost."""
         self.leader_commit = 0
         """The highest commit index that a leader has sent since the start. Our log may end earlier."""
         self.last_contact: float | None = None
@@ -131,9 +135,14 @@ class RaftState:
         self.out.events.append(Diverged(index, term))
 
     @property
+    def acknowledged(self) -> tuple[int, int]:
+        """The greatest (term, index) that this server remembers having."""
+        return max((self.log.last_term, self.log.last_index), self._abandoned)
+
+    @property
     def vote_position(self) -> tuple[int, int]:
         """The (term, index) that a candidate's log must have reached to get this server's vote."""
-        return max((self.log.last_term, self.log.last_index), self._abandoned)
+        return max(self.acknowledged, self.vote_floor)
 
     def append(self, entries: Sequence[Entry]) -> bool:
         """Appends to the log. Returns True if that changed the members."""
@@ -171,6 +180,7 @@ class RaftState:
         if self.log.last_index >= self.log.first_index:
             self.out.truncate_from = self.log.first_index
         self.out.append.clear()
+        self.committed_earlier = 0
         self.log.restore(meta.index, meta.term)
         self.members.restored(meta.configuration, meta.configuration_index)
         self.commit_index = meta.index

@@ -191,7 +191,16 @@ class Diverged(Struct, frozen=True):
     term: int
 
 
-RaftEvent = Verified | Transferred | RoleChanged | LeaderChanged | Diverged
+class Forked(Struct, frozen=True):
+    """A leader has another entry at `index`, where ours was committed. The log is unchanged.
+
+    That leader was elected by servers whose disks had forgotten the entry (ADR 54).
+    """
+
+    index: int
+
+
+RaftEvent = Verified | Transferred | RoleChanged | LeaderChanged | Diverged | Forked
 
 
 class RaftOutput(Struct):

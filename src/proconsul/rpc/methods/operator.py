@@ -9,6 +9,7 @@ from proconsul.domain.base import GoStruct
 from proconsul.domain.federation import states as f
 from proconsul.domain.operator import autopilot as ap
 from proconsul.domain.operator import types as op
+from proconsul.domain.operator.standing import ServerReport
 from proconsul.rpc.table import Empty, Method, Owner, Routing, write
 
 
@@ -17,6 +18,8 @@ class RaftStatsRequest(GoStruct, frozen=True, gc=False):
 
     describe: str | UnsetType = UNSET
     """The gossip pool for `RaftStats.description`: `lan` or `wan`."""
+    report: bool | UnsetType = UNSET
+    """True asks for `RaftStats.report`."""
 
 
 class SelfDescription(GoStruct, frozen=True):
@@ -38,6 +41,7 @@ class RaftStats(GoStruct, frozen=True, gc=False):
     capabilities: str | UnsetType = UNSET
     """Our own field, in the form of the Serf tag."""
     description: SelfDescription | UnsetType = UNSET
+    report: ServerReport | UnsetType = UNSET
 
 
 # fmt: off

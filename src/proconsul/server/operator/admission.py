@@ -24,6 +24,7 @@ from proconsul.server.verification.members import VerifiedMembers
 from proconsul.state import peerings
 from proconsul.state.portability import unshareable
 from proconsul.state.tables import GUARDED_COMMANDS
+from proconsul.util.address import host_port
 from proconsul.util.errors import ProconsulError
 from proconsul.wire.raft import RaftPeer
 
@@ -42,9 +43,11 @@ async def admit(
     add: Callable[[ServerMeta], Awaitable[None]],
 ) -> None:
     """Calls `add`, unless a new server of another release could not share the state. Raises Raft's errors."""
-    if server.release is THIS_BUILD or any(
-        peer.id == server.id for peer in raft.configuration()[0].servers
-    ):
+    listed = {peer.id: peer.address for peer in raft.configuration()[0].servers}
+    if listed.get(server.id) != host_port(server.address):
+        for check in filter(None, (subsystem.check_joining for subsystem in subsystems)):
+            await check(server)
+    if server.release is THIS_BUILD or server.id in listed:
         await add(server)
         return
     if not await _fits(context, server):

@@ -21,6 +21,7 @@ from proconsul.server.operator.census import CertificateCensus
 from proconsul.server.operator.gossip_ops import GossipOps
 from proconsul.server.operator.status import RaftViews, StatusEndpoints
 from proconsul.server.reads import RequestError, read
+from proconsul.server.standing.keeper import Standing
 from proconsul.server.subsystem import Subsystem
 from proconsul.state.usage import usage
 from proconsul.util.errors import ProconsulError
@@ -139,6 +140,7 @@ def operator(
     raft: RaftNode,
     views: RaftViews,
     network: ServerNetwork,
+    standing: Standing,
 ) -> Subsystem:
     """All of `Operator` and `Status`, gossip keys and user events. Autopilot runs on the leader."""
     gossip = network.gossip
@@ -156,7 +158,7 @@ def operator(
         Endpoint(methods.OPERATOR_SERVER_HEALTH, Cost.POINT, operator.health),
         Endpoint(methods.OPERATOR_AUTOPILOT_STATE, Cost.POINT, operator.state),
         Endpoint(methods.OPERATOR_USAGE, Cost.ROWS, operator.usage),
-        *StatusEndpoints(views, gossip.describe).endpoints(),
+        *StatusEndpoints(views, gossip.describe, standing.report).endpoints(),
         *CertificateCensus(gossip.lan, context.spawn).endpoints(network.router),
         *GossipOps(context, gossip.lan, gossip.wan, network.router.datacenters).endpoints(),
     ]
@@ -165,4 +167,5 @@ def operator(
         operator.prepare,
         leader_routines={"autopilot": autopilot.run},
         loops={"autopilot-health": autopilot.observe},
+        check_joining=standing.check_joining,
     )

@@ -8,16 +8,19 @@ from __future__ import annotations
 
 import json
 import logging
+import time
+import uuid
 from pathlib import Path
 from typing import Any
 
 from proconsul.raft.core.membership import check
-from proconsul.raft.core.types import RaftError
+from proconsul.raft.core.types import HardState, RaftError, RaftOutput, SnapshotMeta
 from proconsul.raft.recovery import last_members, recover
 from proconsul.raft.snapshots import FileSnapshotStore
 from proconsul.raft.store import RaftStore
 from proconsul.runtime.atomic_file import sync_directory
 from proconsul.server.fsm import RaftFsm
+from proconsul.server.standing import disk
 from proconsul.util.errors import ConfigError, ProconsulError
 from proconsul.wire.raft import Configuration, RaftPeer, Suffrage
 
@@ -67,7 +70,9 @@ def obey(directory: Path, store: RaftStore, snapshots: FileSnapshotStore) -> Non
         log.info("found peers.json file, recovering Raft configuration...")
         configuration = _read(peers, store, snapshots)
         try:
+            record = disk.read(directory) or disk.DiskRecord()
             index = recover(RaftFsm(), store, snapshots, configuration)
+            _begin_generation(directory, record, store, snapshots.list()[0].meta)
         except ProconsulError as error:
             raise ConfigError(f"recovery from {peers} failed: {error}") from error
         _delete(peers)
@@ -78,6 +83,22 @@ def obey(directory: Path, store: RaftStore, snapshots: FileSnapshotStore) -> Non
         len(configuration.servers),
         index,
     )
+
+
+def _begin_generation(
+    directory: Path, record: disk.DiskRecord, store: RaftStore, meta: SnapshotMeta
+) -> None:
+    """Servers that get the same file compute the same history, however often each of them has tried."""
+    has_had_leader = meta.term > record.lineage.first_term
+    parent = record.lineage if has_had_leader else record.recovered_from or record.lineage
+    ids = sorted(server.id for server in meta.configuration.servers)
+    shared = uuid.uuid5(uuid.NAMESPACE_OID, " ".join((parent.history, *ids)))
+    history = str(shared if len(ids) > 1 else uuid.uuid4())
+    unix_ms = max(time.time_ns() // 1_000_000, record.lineage.generation + 1)
+    lineage = parent.successor(history, meta.term, unix_ms)
+    if store.hard_state().term < lineage.first_term:
+        store.write([RaftOutput(1, hard_state=HardState(lineage.first_term))])
+    disk.write(directory, disk.DiskRecord(lineage, disk.log_inode(directory), parent))
 
 
 def _delete(peers: Path) -> None:

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable
+from collections.abc import Awaitable, Callable, Iterable
 
 from msgspec.structs import replace
 
@@ -10,6 +10,7 @@ from proconsul.cluster.server_meta import ServerMeta
 from proconsul.compat.releases import THIS_BUILD
 from proconsul.domain import options as o
 from proconsul.domain.operator import types as op
+from proconsul.domain.operator.standing import ServerReport
 from proconsul.raft.node import RaftNode
 from proconsul.raft.stats import contact_text
 from proconsul.rpc import methods
@@ -84,8 +85,13 @@ class RaftViews:
 class StatusEndpoints:
     """Every server answers these calls itself."""
 
-    def __init__(self, views: RaftViews, describe: Callable[[str], SelfDescription]) -> None:
-        self._views, self._describe = views, describe
+    def __init__(
+        self,
+        views: RaftViews,
+        describe: Callable[[str], SelfDescription],
+        report: Callable[[], Awaitable[ServerReport]],
+    ) -> None:
+        self._views, self._describe, self._report = views, describe, report
 
     async def ping(self, _request: Empty | None, _call: Call) -> Empty:
         return Empty()
@@ -98,6 +104,8 @@ class StatusEndpoints:
 
     async def raft_stats(self, request: RaftStatsRequest | None, _call: Call) -> RaftStats:
         stats = self._views.log_position()
+        if request is not None and request.report:
+            stats = replace(stats, report=await self._report())
         if request is not None and request.describe:
             return replace(stats, description=self._describe(request.describe))
         return stats

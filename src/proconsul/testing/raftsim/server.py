@@ -17,6 +17,7 @@ from proconsul.raft.core.machine import Raft
 from proconsul.raft.core.membership import of_entry
 from proconsul.raft.core.types import (
     Diverged,
+    Forked,
     RaftError,
     RaftOutput,
     Role,
@@ -119,6 +120,7 @@ class SimServer:
             if out.commit_index:
                 self._apply(out.commit_index)
             for event in out.events:
+                assert not isinstance(event, Forked), "a committed entry would be deleted"
                 if isinstance(event, RoleChanged):
                     self._role_changed(event)
                 elif isinstance(event, Diverged):

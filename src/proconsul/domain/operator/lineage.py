@@ -1,0 +1,63 @@
+"""Says which cluster a Raft log belongs to, and which of its generations (ADR 54).
+
+Terms and indexes identify an entry only within one lineage, because a recovery uses them again.
+"""
+
+from __future__ import annotations
+
+from proconsul.domain.base import GoStruct
+
+TERMS_PER_GENERATION = 100_000
+"""A generation begins at the next multiple of this term. Servers without lineages then prefer its log."""
+
+
+class Lineage(GoStruct, frozen=True):
+    """The default is that of a log from before lineages."""
+
+    cluster: str = ""
+    """A random ID. It is empty until a leader has found that all servers can keep one."""
+    generation: int = 0
+    """0 until the first recovery. Then its time in Unix milliseconds, but above every known generation."""
+    history: str = ""
+    """The ID of that recovery. Servers that recover together share it, although their clocks differ."""
+    first_term: int = 0
+    """All leaders of this generation have later terms."""
+
+    def successor(self, history: str, term: int, unix_ms: int) -> Lineage:
+        """Returns the lineage after a recovery at `unix_ms`, from a state that had reached `term`."""
+        passed = max(term, self.first_term) // TERMS_PER_GENERATION
+        generation = max(unix_ms, self.generation + 1)
+        return Lineage(self.cluster, generation, history, (passed + 1) * TERMS_PER_GENERATION)
+
+    def is_unrelated(self, other: Lineage) -> bool:
+        """Returns True if both name a cluster, and not the same."""
+        return bool(self.cluster and other.cluster) and self.cluster != other.cluster
+
+    def matches(self, other: Lineage) -> bool:
+        """Returns True if logs of the two may be compared and replicated."""
+        return self.history == other.history and not self.is_unrelated(other)
+
+    def supersedes(self, other: Lineage) -> bool:
+        """Returns True if this is a later generation of a cluster that may be the same."""
+        if self.is_unrelated(other) or self.history == other.history:
+            return False
+        return (self.generation, self.history) > (other.generation, other.history)
+
+    def merged(self, other: Lineage) -> Lineage:
+        """Returns all that two lineages know, which must match."""
+        return Lineage(
+            self.cluster or other.cluster,
+            max(self.generation, other.generation),
+            self.history,
+            min(self.first_term, other.first_term),
+        )
+
+    def to_tag(self) -> bytes:
+        """Returns the part that `matches` compares, for Raft's requests. It is never empty."""
+        return f"{self.cluster}/{self.history}".encode()
+
+    @classmethod
+    def from_tag(cls, tag: bytes) -> Lineage:
+        """Returns a lineage that matches the same others as the one whose `to_tag` gave `tag`."""
+        cluster, _, history = tag.decode("utf-8", "replace").partition("/")
+        return cls(cluster, history=history)

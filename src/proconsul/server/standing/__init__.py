@@ -1,0 +1,1 @@
+"""A disk proves its past before it votes (ADR 54)."""

@@ -1,0 +1,96 @@
+"""The file in Raft's directory that says whose log this is, and whether it is complete (ADR 54).
+
+All functions block, and raise `OSError`.
+"""
+
+from __future__ import annotations
+
+import fcntl
+import logging
+import os
+import time
+from itertools import count
+from pathlib import Path
+
+import msgspec
+from msgspec import Struct, field
+
+from proconsul.domain.operator.lineage import Lineage
+from proconsul.runtime import atomic_file
+from proconsul.util.errors import ConfigError
+
+log = logging.getLogger("proconsul.server")
+
+FILE = "standing.json"
+SET_ASIDE = ".set-aside-"
+"""Follows the name of Raft's directory, and is followed by the time."""
+_FS_IOC_GETVERSION = 0x80087601
+"""From linux/fs.h. ext4 and XFS reuse the number of an inode, but not its generation."""
+
+
+class DiskRecord(Struct, frozen=True):
+    """A directory with a log and without this record counts as intact, since older builds write none."""
+
+    lineage: Lineage = field(default_factory=Lineage)
+    inode: str = ""
+    """The result of `log_inode` when the log was last known to be complete; empty if it never was."""
+    recovered_from: Lineage | None = None
+    """The lineage before the last `peers.json`."""
+    set_aside: str = ""
+    """The reason why this directory must not be used again."""
+
+
+def log_inode(directory: Path) -> str:
+    """Returns a value that changes when the log's file is replaced by a copy, but not when it is moved."""
+    with (directory / "data.mdb").open("rb") as file:
+        try:
+            generation = fcntl.ioctl(file, _FS_IOC_GETVERSION, bytes(8)).hex()
+        except OSError:
+            generation = ""
+        return f"{os.fstat(file.fileno()).st_ino}-{generation}"
+
+
+def read(directory: Path) -> DiskRecord | None:
+    """Returns None if there is no record. Raises `ConfigError` if it is damaged."""
+    try:
+        return msgspec.json.decode((directory / FILE).read_bytes(), type=DiskRecord)
+    except (FileNotFoundError, NotADirectoryError):
+        return None
+    except ValueError as error:
+        raise ConfigError(
+            f"{directory / FILE} is damaged ({error}): move {directory} away to let this server fetch its"
+            " state from the others. If it is the only server, delete only that file"
+        ) from None
+
+
+def write(directory: Path, record: DiskRecord) -> None:
+    """Replaces the record durably."""
+    atomic_file.replace(directory / FILE, msgspec.json.encode(record).decode() + "\n")
+
+
+def set_aside(directory: Path) -> Path:
+    """Renames Raft's directory, which must not be in use. Returns its new path."""
+    stem = directory.name + SET_ASIDE + time.strftime("%Y%m%dT%H%M%SZ", time.gmtime(time.time()))
+    paths = (directory.with_name(f"{stem}-{number}" if number else stem) for number in count())
+    target = directory.rename(next(path for path in paths if not path.exists()))
+    atomic_file.sync_directory(directory.parent)
+    return target
+
+
+def set_aside_if_marked(directory: Path) -> bool:
+    """Does what an earlier run has decided, unless the operator recovers from this very log.
+
+    Returns True if the directory was renamed. Raises `ConfigError`.
+    """
+    record = read(directory)
+    if record is None or not record.set_aside or (directory / "peers.json").exists():
+        return False
+    try:
+        target = set_aside(directory)
+    except OSError as error:
+        raise ConfigError(
+            f"{directory} cannot be renamed ({error}), and must not be used, because {record.set_aside}."
+            " Move its content elsewhere"
+        ) from None
+    log.warning("the earlier state of this server is kept in %s: %s", target, record.set_aside)
+    return True
