@@ -80,7 +80,7 @@ def test_the_whole_log_becomes_a_snapshot_with_the_new_members(tmp_path: Path) -
         peers_file.obey(tmp_path, store, snapshots)
         assert not (tmp_path / "peers.json").exists()
         assert store.last_index() == 0
-        assert store.hard_state().term == 2
+        assert store.hard_state().term == 100_000
         meta = snapshots.list()[0].meta
         assert (meta.index, meta.term, meta.configuration_index) == (4, 2, 1)
         assert [(s.id, s.address, s.suffrage) for s in meta.configuration.servers] == [
