@@ -7,6 +7,7 @@ import random
 from collections.abc import Callable
 from types import MethodType, SimpleNamespace
 from typing import Any
+from unittest import mock
 
 from msgspec.structs import asdict
 
@@ -123,7 +124,7 @@ class ServerInMemory:
             "catalog": catalog(context, None, list),
             "kv": key_value_store(context),
             "sessions": sessions(context),
-            "operator": operator(context, self.raft, views, network),
+            "operator": operator(context, self.raft, views, network, mock.AsyncMock()),
             "federation": federation_states(
                 context, context, FederationStateAntiEntropy(context), None
             ),

@@ -45,7 +45,9 @@ class ProxyReads:
             self._context,
             request,
             self._store.peerings.bundles if request.kind == MESH_GATEWAY else of_service,
-            lambda rows: pr.IndexedTrustBundles(bundles=rows),
+            lambda rows: pr.IndexedTrustBundles(
+                bundles=rows, exports_version=self._store.exports.version()
+            ),
             until_changed=True,
         )
 

@@ -123,6 +123,11 @@ class ExportQueries:
         ]
         return QueryResult(max(index, entries_index), allowed, watch.merged(entries_watch))
 
+    def version(self) -> str:
+        """Returns a value that changes with the entry and with the peerings; "" without an entry."""
+        entry = self._entry().value
+        return f"{entry.modify_index}/{self._peerings.bundles().index}" if entry else ""
+
     def _entry(self) -> QueryResult[ExportedServicesConfigEntry | None]:
         """Its watch is that of all config entries, so it covers the chains too."""
         index, entry, watch = self._entries.of_type(ExportedServicesConfigEntry, EXPORTS_NAME)

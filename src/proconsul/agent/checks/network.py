@@ -18,6 +18,7 @@ from proconsul.mesh.admin_ports import HARMLESS_PATHS, REFUSAL, AdminPorts
 from proconsul.net.http.fetch import REDIRECTS, fetch, redirect_target, with_defaults, without
 from proconsul.net.outbound import addresses_of, converse, tls_context
 from proconsul.runtime.scheduler import checkpoint
+from proconsul.runtime.workers import load
 from proconsul.settings.services import Checks
 from proconsul.util.address import host_port
 from proconsul.util.errors import ProconsulError
@@ -137,6 +138,8 @@ async def http_probe(
     """
     headers, chunks = headers or {}, [body.encode()] if isinstance(body, str) else body
     usual = {"User-Agent": USER_AGENT, "Accept": "text/plain, text/*, */*"}
+    # At a start, this waits for other imports, which must not count against the target.
+    await load("proconsul.net.http.client")
     try:
         async with asyncio.timeout(timeout_s):
             target = parse_url(url)

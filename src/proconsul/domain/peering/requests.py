@@ -66,6 +66,8 @@ class IndexedTrustBundle(QueryMeta, frozen=True, gc=False):
 
 class IndexedTrustBundles(QueryMeta, frozen=True, gc=False):
     bundles: list[TrustBundle] | None = None
+    exports_version: str = ""
+    """Our own field. It changes with the exports and the peerings, but not with routes."""
 
 
 class IndexedExportedServices(QueryMeta, frozen=True, gc=False):

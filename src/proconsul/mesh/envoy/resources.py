@@ -75,6 +75,8 @@ class ResourceSet:
     """What had to be left out, and why. For the log."""
     cluster_grace_s: float = 0.0
     """How long Envoy keeps a cluster that this set lacks, for the calls that are already on their way."""
+    grace_prefix: str = ""
+    """Only clusters whose names begin with this are kept."""
 
     @classmethod
     def of(cls, resources: Iterable[XdsResource], problems: tuple[str, ...] = ()) -> ResourceSet:

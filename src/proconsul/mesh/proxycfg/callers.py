@@ -21,7 +21,7 @@ from proconsul.mesh.envoy.names import is_valid_sni
 from proconsul.mesh.envoy.tls import PeerTrust, Trust
 from proconsul.mesh.proxycfg import fetch
 from proconsul.mesh.proxycfg.inputs import ProxyInputs
-from proconsul.mesh.proxycfg.queries import RETRY_S_MAX, ProxyQuery
+from proconsul.mesh.proxycfg.queries import RETRY_S_MAX, WAIT_NS, ProxyQuery
 from proconsul.pki.certificates import readable_certificates
 from proconsul.rpc import methods
 from proconsul.runtime.workers import compute
@@ -30,6 +30,8 @@ from proconsul.util.gocase import go_lower
 FIRST_RESULT_S = 5.0
 """How long the first configuration of a proxy waits for a query about peers. Without the result, a running
 Envoy loses its connections from peers. Servers without peering refuse the query immediately."""
+REROUTED_S = 10.0
+"""How much later than this proxy a gateway may learn that a route has changed."""
 WITHOUT_PEERING = (errors.UnknownMethodError, errors.PeeringDisabledError)
 """The errors of servers that have no peers."""
 
@@ -73,13 +75,27 @@ async def _callers(
         )
         found, retry_s = _Callers(left_out=(("every peer", reason),)), RETRY_S_MAX
     else:
-        if not response.bundles:
-            return _Callers()
-        return await compute(partial(_evaluate, response.bundles, own_domains))
+        found = _Callers()
+        if response.bundles:
+            found = await compute(partial(_evaluate, response.bundles, own_domains))
+        return _with_rerouted(query, found, response.exports_version)
     if query.value == found:
         await asyncio.sleep(retry_s)
     query.index = 0
     return found
+
+
+def _with_rerouted(query: ProxyQuery, found: _Callers, exports_version: str) -> _Callers:
+    """Keeps a peer for a while if only a route has stopped leading here, since gateways may still use it."""
+    is_same = query.value and exports_version and exports_version == query.cursor
+    names, now = {peer.name for peer in found.trusted}, asyncio.get_running_loop().time()
+    gone = [peer for peer in query.value.trusted if peer.name not in names] if is_same else []
+    ends = {peer.name: query.deadlines.get(peer.name, now + REROUTED_S) for peer in gone}
+    query.deadlines = {name: end for name, end in ends.items() if now < end}
+    query.cursor = exports_version
+    query.wait_ns = int(REROUTED_S * 1e9) if query.deadlines else WAIT_NS
+    kept = (peer for peer in gone if peer.name in query.deadlines)
+    return replace(found, trusted=(*found.trusted, *kept))
 
 
 def _evaluate(bundles: list[TrustBundle], own_domains: Collection[str]) -> _Callers:

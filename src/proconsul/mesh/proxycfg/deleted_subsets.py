@@ -5,7 +5,7 @@ A subset only selects instances, so serving it for longer allows no further call
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Hashable, Mapping
 
 from msgspec.structs import replace
 
@@ -20,7 +20,7 @@ KEPT_MAX = 64
 
 
 def with_deleted_subsets(
-    stored: Resolvers, served: Resolvers, deadlines: dict[tuple[str, str], float], now: float
+    stored: Resolvers, served: Resolvers, deadlines: dict[Hashable, float], now: float
 ) -> dict[str, ServiceResolverConfigEntry]:
     """Returns the `stored` resolvers, plus those subsets of `served` whose grace period has not ended.
 

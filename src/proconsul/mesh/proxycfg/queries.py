@@ -124,7 +124,7 @@ class ProxyQuery:
         """The index of the newest result; 0 if the next request must not block."""
         self.cursor = ""
         """The position of `value`, for a query that fetches only changes."""
-        self.deadlines: dict[tuple[str, str], float] = {}
+        self.deadlines: dict[Hashable, float] = {}
         """When parts of `value` expire, for a query that keeps deleted parts for a while."""
         self.wait_ns = WAIT_NS
         """How long the next request may block."""

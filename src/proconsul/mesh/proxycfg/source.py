@@ -29,6 +29,7 @@ from proconsul.domain.mesh.config_entries.mesh import MeshConfigEntry
 from proconsul.mesh.envoy.assembly import Assembly, SharedParts
 from proconsul.mesh.envoy.errors import ProxyDeniedError, UnknownProxyError
 from proconsul.mesh.envoy.escape_hatches import has_resources
+from proconsul.mesh.envoy.exported import CLUSTER_PREFIX
 from proconsul.mesh.envoy.ingress_gateway import ingress_gateway_resources
 from proconsul.mesh.envoy.mesh_gateway import MeshGatewaySnapshot, mesh_gateway_resources
 from proconsul.mesh.envoy.options import ProxyOptions, apply_options
@@ -118,8 +119,9 @@ class _Builder:
             built = await compute(build)
         else:
             built = build()
-        # A mesh gateway selects clusters by the server name, so it would send new calls to a removed one.
-        return replace(built, cluster_grace_s=0 if proxy.kind == MESH_GATEWAY else CLUSTER_GRACE_S)
+        # A mesh gateway selects its other clusters by server name, so a removed one would get new calls.
+        prefix = CLUSTER_PREFIX if proxy.kind == MESH_GATEWAY else ""
+        return replace(built, cluster_grace_s=CLUSTER_GRACE_S, grace_prefix=prefix)
 
 
 def _is_small(snapshot: Any) -> bool:

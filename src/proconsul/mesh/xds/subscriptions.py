@@ -100,8 +100,10 @@ class Subscriptions:
     def update(self, target: ResourceSet) -> None:
         """Sets the resources that the proxy should have from now on."""
         if target.cluster_grace_s and self._target:
-            clusters = target.of_type(CLUSTER)
-            self._in_grace |= dict.fromkeys(self._target.of_type(CLUSTER).keys() - clusters.keys())
+            removed = self._target.of_type(CLUSTER).keys() - target.of_type(CLUSTER).keys()
+            self._in_grace |= {
+                name: None for name in removed if name.startswith(target.grace_prefix)
+            }
         self._target = target
         for url, state in self._types.items():
             resources = target.of_type(url)

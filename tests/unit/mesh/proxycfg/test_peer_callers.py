@@ -102,6 +102,20 @@ async def test_servers_without_peering_delay_no_proxy_and_are_asked_once_a_minut
         )
 
 
+@pytest.mark.parametrize(("version", "is_kept"), [("1", True), ("2", False), ("", False)])
+async def test_a_peer_stays_for_ten_seconds_if_only_a_route_has_changed(
+    version: str, is_kept: bool
+) -> None:
+    async with running_agent() as agent:
+        seen, accepted = agent.serve(DB), []
+        for bundles, current in (([ACME], "1"), *[([], version)] * 3):
+            response = IndexedTrustBundles(bundles=bundles, exports_version=current)
+            agent.servers.set(methods.PEERING_TRUST_BUNDLES, response)
+            await settle()
+            accepted.append(bool(server_names(seen[-1])))
+        assert accepted == [True, is_kept, is_kept, False]
+
+
 async def test_a_sidecar_sends_no_query_for_peers_in_a_datacenter_without_any() -> None:
     async with running_agent() as agent:
         agent.servers.set(
