@@ -21,6 +21,8 @@ from proconsul.cluster.router import Router
 from proconsul.cluster.server_members import server_of
 from proconsul.cluster.server_meta import ServerMeta
 from proconsul.cluster.versions import may_vote
+from proconsul.domain.federation.generations import latest_lineage
+from proconsul.domain.operator.lineage import Lineage
 from proconsul.federation.membership.enforcement import admit_by, keep_out
 from proconsul.federation.membership.exchange import MembershipExchange
 from proconsul.federation.membership.recovery import RecoveryGate
@@ -129,7 +131,7 @@ class Server:
         fsm = RaftFsm(metrics)
         self.store = fsm.store
         self.store.wake_by(partial(start_steps, internal=True))
-        self._prepare_disk: Callable[[], bool] = bool
+        self._prepare_disk: Callable[[Lineage], bool] = lambda _known: False
         """Obeys `peers.json`, and returns True if there is any state. It blocks."""
         directory = raft_directory(config.state_dir) if config.state_dir else None
         self._has_set_aside = directory is not None and set_aside_if_marked(directory)
@@ -373,11 +375,13 @@ class Server:
             membership.learn(await asyncio.to_thread(membership_file.read, data_dir))
             _ = self._scope.supervise("membership-file", partial(membership.keep_file, data_dir))
         await self.port.start()
-        has_log = await asyncio.to_thread(self._prepare_disk)
+        known = latest_lineage(membership.current, self.context.datacenter)
+        has_log = await asyncio.to_thread(self._prepare_disk, known)
         await self.standing.load(has_state=has_log and takeover is None)
         await self.raft.start()
         if not self._has_set_aside:
-            await bootstrap_alone(self.config, self.raft, self.standing.bootstrap, self._scope)
+            begin = partial(lost_state.begin_alone, self.context, self.standing, self._scope)
+            await bootstrap_alone(self.config, self.raft, begin, self._scope)
         await self.network.start(self._scope)
         if self.federation is not None:
             self.federation.start(self._scope, self.network.connections, self.port.limiter)
@@ -574,8 +578,10 @@ class Server:
         return stats
 
 
-def _prepare_disk(directory: Path, store: RaftStore, snapshots: FileSnapshotStore) -> bool:
-    peers_file.obey(directory, store, snapshots)
+def _prepare_disk(
+    directory: Path, store: RaftStore, snapshots: FileSnapshotStore, known: Lineage
+) -> bool:
+    peers_file.obey(directory, store, snapshots, known)
     return has_state(store, snapshots)
 
 

@@ -12,6 +12,7 @@ from proconsul.compat.capabilities import Capability
 from proconsul.enrolment.agent_ca.endpoints import agent_ca
 from proconsul.enrolment.endpoints import enrolment
 from proconsul.enrolment.gossip_keys import gossip_keys
+from proconsul.federation.membership.generations import generations
 from proconsul.federation.membership.machines import machines
 from proconsul.federation.primary.following import replication
 from proconsul.federation.primary.promotion.endpoints import Promotions, promotion
@@ -95,6 +96,7 @@ def subsystems(server: Server) -> list[Subsystem]:
         replication(context, replicators),
         gossip_keys(context, server.lan, server.routes),
         server.recovery_gate.subsystem(),
+        generations(context, server.raft, server.standing, server.tls),
         server.scheduled_snapshots.subsystem(),
         reports(
             context,

@@ -166,8 +166,8 @@ def _check_usable(
         )
     recovery = context.store.metadata.get(RECOVERY).value
     is_founding = SERVER in roles and not (site.has_started or request.servers)
-    if is_founding and recovery and recovery.is_recent(context.unix_ns()):
-        # Two Raft clusters that meet in one datacenter corrupt each other's logs.
+    if is_founding and recovery and not recovery.is_confirmed:
+        # Neither of two founded clusters is a later generation, so both would serve.
         raise DomainError(
             f"{primary} was set up from a snapshot, and has not heard from {name} since. If {name} has"
             " servers, first let them reach this datacenter, or the new one would begin a second cluster."

@@ -136,14 +136,10 @@ def plan(
 
 
 def _begins_anew(applicant: Applicant, site: Site, others: Collection[str]) -> bool:
-    """Raises `EnrolmentRefusedError` for a server that would never get a leader, or would be a second one."""
+    """Raises `EnrolmentRefusedError` for a server that would never get a leader, or would depose one."""
     name, is_lost = site.datacenter, bool(site.problem) and not others
-    if applicant.start == STARTS_EMPTY and not is_lost:
-        raise EnrolmentRefusedError(
-            f"{name} still has a leader or listed servers"
-            f" ({', '.join(sorted(others)) or applicant.node}): leave"
-            " -start-empty out. If they are lost, first revoke each with `proconsul machines revoke -force`"
-        )
+    if applicant.start == STARTS_EMPTY and not site.problem:
+        raise EnrolmentRefusedError(f"{name} still has a leader: leave -start-empty out")
     if applicant.start == NEEDS_STATE and is_lost and site.has_started:
         raise EnrolmentRefusedError(
             f"{name} has no other server from which {applicant.node} could get its state. Add"

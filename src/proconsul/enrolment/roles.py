@@ -9,7 +9,7 @@ from __future__ import annotations
 import asyncio
 
 from proconsul.domain.enrolment.invitations import RedeemRequest
-from proconsul.domain.enrolment.machines import CLIENT, GATEWAY, SERVER, Machine, token_kinds
+from proconsul.domain.enrolment.machines import CLIENT, GATEWAY, SERVER, Machine
 from proconsul.domain.errors import EnrolmentRefusedError
 from proconsul.domain.federation.machines import RevokeRequest
 from proconsul.domain.federation.membership import ListedMachine, Revocation, Revoked
@@ -82,13 +82,7 @@ async def commit(
             context, datacenter, old.node, old.key_id, planned.roles,
             enrolment_id=old.enrolment_id, invitation=old.invitation, earliest_s=old.enrolled_s + 1,
         )  # fmt: skip
-        ended = set(token_kinds(old.roles)).difference(token_kinds(row.roles))
-        revocations = (
-            Revocation(Revoked.TOKEN, token.id, row.enrolled_s, "its role was removed")
-            for token in membership.ledger.rows_of(old)
-            if token.kind in ended
-        )
-        await membership.commit(row, *revocations)
+        await membership.commit(row, *listing.ended_tokens(context, old, row))
         spent = f"{invitation}/{row.enrolment_id}"
         await membership.commit(
             Revocation(Revoked.INVITATION, spent, row.enrolled_s, "changed roles")

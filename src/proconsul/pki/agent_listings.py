@@ -13,22 +13,36 @@ from msgspec import json
 from msgspec.structs import replace
 
 from proconsul.domain.enrolment.agent_ca import Signer
-from proconsul.domain.federation.membership import Endorsement, ListedMachine, Membership
+from proconsul.domain.federation.membership import (
+    Endorsement,
+    Generation,
+    ListedMachine,
+    Membership,
+)
 from proconsul.domain.federation.roles import Roles
 from proconsul.pki.certificates import key_id, load_key
 
-RowT = TypeVar("RowT", ListedMachine, Endorsement)
+RowT = TypeVar("RowT", ListedMachine, Endorsement, Generation)
 
 
 def sign_listing(signer: Signer, row: RowT) -> RowT:
     """Returns the row with the signer's public key and signature."""
-    private = load_key(signer.key)
+    return _signed(signer.key, row)
+
+
+def sign_generation(key_pem: str, row: Generation) -> Generation:
+    """Returns the row with the ID, the public key and the signature of a server's own key."""
+    return _signed(key_pem, replace(row, key_id=key_id(load_key(key_pem).public_key()).hex()))
+
+
+def _signed(key_pem: str, row: RowT) -> RowT:
+    private = load_key(key_pem)
     assert isinstance(private, ec.EllipticCurvePrivateKey)
     signature = private.sign(_signed_bytes(row), ec.ECDSA(hashes.SHA256()))
     return replace(row, signer=_encoded(private.public_key()), signature=signature.hex())
 
 
-def signer_of(row: ListedMachine | Endorsement) -> str:
+def signer_of(row: ListedMachine | Endorsement | Generation) -> str:
     """Returns the ID of the key that has signed the row, or "" if it has no valid signature.
 
     Anybody can sign a row. The caller decides whether that key counts. Only one spelling of the key and
@@ -78,7 +92,11 @@ def vouched(record: Membership, rows: Membership, issuers: Container[str] | None
     return found.merged(Membership.of(*machines, *roles))
 
 
-def _signed_bytes(row: ListedMachine | Endorsement) -> bytes:
+def _signed_bytes(row: ListedMachine | Endorsement | Generation) -> bytes:
+    if isinstance(row, Generation):
+        lineage = row.lineage
+        fields = lineage.cluster, lineage.generation, lineage.history, lineage.first_term
+        return json.encode(("proconsul generation 1", row.datacenter, row.node, row.at_ns, *fields))
     if isinstance(row, Endorsement):
         return json.encode(("proconsul endorsed trust 1", row.trust))
     identity = row.datacenter, row.incarnation, row.node, row.roles, row.key_id

@@ -18,6 +18,7 @@ from proconsul.domain.enrolment.agent_ca import Root, Trust
 from proconsul.domain.enrolment.grants import Grant, name_problem
 from proconsul.domain.federation.membership import (
     Endorsement,
+    Generation,
     ListedMachine,
     ListedToken,
     Membership,
@@ -54,6 +55,27 @@ def well_formed(context: ServerContext, sender: str, rows: Membership) -> Member
     return valid
 
 
+def valid_generations(record: Membership, rows: Membership, now_ns: int) -> dict[str, Generation]:
+    """Returns the generations in `rows` that a machine of their own datacenter has signed."""
+    if not rows.generations:
+        return {}
+    from proconsul.pki.agent_listings import signer_of  # it loads the X.509 library
+
+    # The limit grows with time, so that the greatest accepted numbers soon have successors.
+    limit = (1 << 48) + now_ns // 1000
+    return _where(
+        rows.generations,
+        lambda row: (
+            (row.id in record.machines or row.id in rows.machines)
+            and _is_storable(row)
+            and 0 <= row.lineage.generation <= limit
+            and 0 <= row.lineage.first_term <= limit
+            and "/" not in row.lineage.cluster + row.datacenter
+            and signer_of(row) == row.key_id != ""
+        ),
+    )
+
+
 @dataclass(frozen=True)
 class _Validator:
     record: Membership
@@ -74,6 +96,7 @@ class _Validator:
             _where(rows.tokens, _is_storable),
             _where(rows.grants, self._is_valid_grant),
             rows.mesh if self._is_valid_mesh(rows.mesh) else MeshTrust(),
+            valid_generations(self.record, rows, self.now_ns),
         )
 
     def _is_count(self, number: int) -> bool:
@@ -137,7 +160,7 @@ def _is_id(text: str, length_max: int = 255) -> bool:
     return len(text) <= length_max and text.isprintable() and text == go_lower(text)
 
 
-def _is_storable(row: ListedMachine | ListedToken | Revocation) -> bool:
+def _is_storable(row: ListedMachine | ListedToken | Revocation | Generation) -> bool:
     return _is_id(row.id, ROW_BYTES_MAX) and len(json.encode(row)) <= ROW_BYTES_MAX
 
 

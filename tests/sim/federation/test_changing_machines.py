@@ -264,14 +264,11 @@ def test_the_status_reports_a_replacement_that_a_lost_primary_has_forgotten(
     until_whole(federation)
 
 
-def test_no_server_starts_empty_beside_another(federation: Federation) -> None:
+def test_no_server_starts_empty_beside_a_leader(federation: Federation) -> None:
     new, options = (
         federation.machine("dc2", "t2", S),
         f"-start-empty -join {federation.invite('dc2')}",
     )
-    assert "leave -start-empty out" in new.set_up(options).output
-    federation["t1"].power_off()
-    federation.sleep(90)
     assert "leave -start-empty out" in new.set_up(options).output
 
 

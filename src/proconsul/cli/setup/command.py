@@ -31,7 +31,7 @@ _FOR_OTHER_MACHINES = {"server", "client", "output"}
     ),
     bool_flag(
         "start-empty",
-        "With -join, replace the lost only server of a secondary although there is no snapshot.",
+        "With -join, replace the lost servers of a secondary although there is no snapshot.",
     ),
     bool_flag(
         "host-dns",

@@ -7,7 +7,6 @@ interrupted restart.
 from __future__ import annotations
 
 import json
-import shutil
 import tempfile
 from collections.abc import Iterator, Mapping
 from dataclasses import replace
@@ -27,6 +26,7 @@ from proconsul.config.sources import read_paths
 from proconsul.domain.enrolment.invitations import InvitationLine
 from proconsul.domain.enrolment.machines import GATEWAY, GATEWAY_SERVICE, SERVER
 from proconsul.domain.enrolment.syntax import require_valid
+from proconsul.server.standing import disk
 from proconsul.settings.agent import AgentConfig
 from proconsul.util import defaults
 from proconsul.util.address import host_port
@@ -114,7 +114,8 @@ def _change_roles(plan: Plan, saved: Stamp, preview: AgentConfig) -> Datacenter:
     with host.as_owner(plan.directory):
         files.write_data(plan, obtained)
         if SERVER not in plan.roles:
-            shutil.rmtree(plan.data / "raft", ignore_errors=True)
+            if (plan.data / "raft").exists():
+                disk.set_aside(plan.data / "raft")
             for path in plan.data.glob("serf/remote.*"):
                 path.unlink()
         if GATEWAY in saved.roles and GATEWAY not in plan.roles:
@@ -122,9 +123,8 @@ def _change_roles(plan: Plan, saved: Stamp, preview: AgentConfig) -> Datacenter:
     files.write_secrets(plan, obtained)
     if SERVER in saved.roles and SERVER not in plan.roles:
         out(
-            "==> Deleted the server's state. Its snapshots and any tokens/management"
-            " still have the federation's"
-            " secrets: move them away"
+            f"==> The server's state is now in {plan.data}/raft{disk.SET_ASIDE}*. It has the federation's"
+            " secrets, as do its snapshots and any tokens/management: delete them, or move them away"
         )
     return obtained.datacenter
 

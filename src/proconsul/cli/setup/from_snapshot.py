@@ -31,9 +31,11 @@ from proconsul.config.sources import read_paths
 from proconsul.domain.enrolment import syntax
 from proconsul.domain.enrolment.agent_ca import AgentCaState
 from proconsul.domain.enrolment.machines import GATEWAY, token_kinds
+from proconsul.domain.federation.generations import latest_lineage
 from proconsul.domain.federation.membership import Membership
 from proconsul.domain.federation.promotion import RolesResponse
 from proconsul.domain.federation.recovery import GOSSIP_KEYS, RECOVERY, GossipKeys, Recovery
+from proconsul.domain.operator.lineage import Lineage
 from proconsul.enrolment.token_recovery import token_file
 from proconsul.enrolment.validation import is_gossip_key
 from proconsul.federation.membership import restore
@@ -62,6 +64,7 @@ class Rebuild:
             )
             raise CommandError(f"The snapshot is of {owner}: {remedy}")
         self._has_key = not plan.invitation and (plan.data / defaults.AGENT_CERT_FILE).exists()
+        self._parent = Lineage()
 
     def prepare(self) -> Credentials:
         """Finds the server's identity, asks the survivors, and merges all into the state in memory."""
@@ -84,13 +87,14 @@ class Rebuild:
         # An invitation brings the primary's copy.
         awaited = set() if enrolled else saved.datacenters(record) - heard - {plan.datacenter}
         self._amend(record, keys, sorted(awaited))
+        self._parent = latest_lineage(record, plan.datacenter)
         return self._credentials(identity, keys, enrolled)
 
     def write_state(self) -> None:
         """Writes Raft's directory. Call it last, since a server with state is not set up again."""
         address = host_port(self._config.addresses.rpc_advertise)
         server = RaftPeer(Suffrage.VOTER, resolve_node_id(self._config), address)
-        self._saved.install(self._plan.data, server)
+        self._saved.install(self._plan.data, server, self._parent)
 
     def _credentials(
         self, identity: ServerIdentity, keys: GossipKeys, enrolled: Credentials | None
@@ -178,14 +182,14 @@ class Rebuild:
     def _check(
         self, identity: ServerIdentity, survivors: Sequence[Survivor], *, is_enrolled: bool
     ) -> None:
-        """Raises `CommandError` if the server would start a second cluster, or would be locked out."""
+        """Raises `CommandError` if the server would supersede later data, or would be locked out."""
         name, primary = self._plan.datacenter, self._saved.primary(identity.record)
         for row in survivors:
             if row.route.datacenter == name and row.has_state:
                 raise CommandError(
-                    f"A server of {row.route.describe()} still has state. If it has a leader, use"
-                    " `proconsul snapshot restore`. Otherwise recover its quorum with peers.json, or"
-                    " stop it and move its directory raft away"
+                    f"A server of {row.route.describe()} still has state, which may be newer."
+                    " If it has no leader, follow docs/how-to/runbooks/lost-quorum.md. To return to the"
+                    " snapshot, then use `proconsul snapshot restore`"
                 )
         accepting = {row.route.datacenter for row in survivors if row.record}
         if is_enrolled or self._force or primary in accepting - {name}:

@@ -106,14 +106,15 @@ class SavedState:
             if isinstance(result := self._fsm.apply(self._meta.index + 1, command), StateError):
                 raise RestoreError(f"failed to restore snapshot: {result}")
 
-    def install(self, data_dir: Path, server: RaftPeer) -> None:
-        """Makes it the state of a cluster with only this server. Raft's directory appears atomically."""
+    def install(self, data_dir: Path, server: RaftPeer, parent: Lineage) -> None:
+        """Begins the successor of `parent` on this server alone. Raft's directory appears atomically."""
         staged, final = data_dir / _STAGED, data_dir / "raft"
-        for path in (staged, final):
-            if path.exists():
-                shutil.rmtree(path)
+        if staged.exists():  # an interrupted run has left it, and no server has used it
+            shutil.rmtree(staged)
+        if final.exists():
+            disk.set_aside(final)
         meta = SnapshotMeta(self._meta.index + 1, self._meta.term, Configuration((server,)), 1)
-        lineage = Lineage().successor(str(uuid.uuid4()), meta.term, time.time_ns() // 1_000_000)
+        lineage = parent.successor(str(uuid.uuid4()), meta.term, time.time_ns() // 1_000_000)
         with closing(LmdbStore(staged)) as log:
             state = self._fsm.snapshot()
             recovery.seed(log, FileSnapshotStore(staged), meta, state, lineage.first_term)

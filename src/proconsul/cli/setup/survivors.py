@@ -6,10 +6,13 @@ The snapshot's record is not sent, since the command may still fail.
 from __future__ import annotations
 
 import asyncio
+import time
 from collections.abc import Iterable, Sequence
 from contextlib import aclosing, suppress
 from dataclasses import dataclass, field
 from typing import Any, NamedTuple
+
+from msgspec.structs import replace
 
 from proconsul.domain.base import encode
 from proconsul.domain.federation.membership import Membership
@@ -26,6 +29,7 @@ from proconsul.rpc.client.connection import RpcClientStream
 from proconsul.rpc.dialer import HopError, Purpose
 from proconsul.rpc.table import Empty, Method, ResponseT
 from proconsul.runtime.scope import run_concurrently
+from proconsul.server.membership_validation import valid_generations
 from proconsul.util.address import Address, host_port
 from proconsul.util.errors import ProconsulError
 
@@ -68,6 +72,10 @@ def credible(survivors: Sequence[Survivor], known: Membership) -> list[Survivor]
     return [survivor for survivor in left if not any(map(survivor.is_excluded_by, copies))]
 
 
+def _verified(copy: Membership) -> Membership:
+    return replace(copy, generations=valid_generations(copy, copy, time.time_ns()))
+
+
 class Search:
     """Calls servers with the certificate in `tls`, as the server that `hello` describes."""
 
@@ -103,7 +111,7 @@ class Search:
             with suppress(ProconsulError):  # a server closes the connection of one that it refuses
                 await session.greet(self._hello, lambda _: None)
                 await session.reconcile(Summary(sent), copies.append)
-            return Survivor(route, stream.peer.key_id, copies[0] if copies else None)
+            return Survivor(route, stream.peer.key_id, _verified(copies[0]) if copies else None)
 
     async def _call(self, route: Route, method: Method[Any, ResponseT]) -> ResponseT:
         async with (

@@ -110,7 +110,7 @@ def _check_former_agent(plan: Plan, *, force: bool) -> None:
     if (plan.snapshot or plan.starts_empty) and has_raft_state(plan):
         raise CommandError(
             f"This server has state. If {plan.datacenter} has a leader, use `proconsul snapshot restore`."
-            f" Otherwise stop all its servers, and move {plan.data / 'raft'} away on each"
+            f" Otherwise follow docs/how-to/runbooks/lost-quorum.md, or move {plan.data / 'raft'} away"
         )
     has_state = (plan.data / "raft").exists()
     if not (has_state or (plan.config / AGENT_FILE).exists() or (plan.data / "node-id").exists()):

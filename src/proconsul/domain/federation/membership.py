@@ -18,6 +18,7 @@ from proconsul.domain.enrolment.grants import Grant
 from proconsul.domain.enrolment.machines import SERVER
 from proconsul.domain.federation.mesh_trust import MeshTrust
 from proconsul.domain.federation.roles import ROLES, Roles
+from proconsul.domain.operator.lineage import Lineage
 from proconsul.domain.system_metadata import Record
 
 
@@ -172,6 +173,34 @@ class Endorsement(Struct, frozen=True):
         return max(self, other, key=lambda row: (row.rank, json.encode(row)))
 
 
+class Generation(Struct, frozen=True):
+    """The lineage in which a server has led its datacenter. It signs the row with its own key."""
+
+    datacenter: str
+    node: str
+    key_id: str
+    lineage: Lineage
+    at_ns: int = 0
+    signer: str = ""
+    """The public key that made `signature`. Its hash is `key_id`."""
+    signature: str = ""
+
+    @property
+    def id(self) -> str:
+        """The same as that of the server's `ListedMachine`."""
+        return f"{self.datacenter}/{self.node}/{self.key_id}"
+
+    @property
+    def rank(self) -> tuple[int, str, bool, int]:
+        """Grows with each recovery, and when the cluster gets its ID."""
+        lineage = self.lineage
+        return lineage.generation, lineage.history, bool(lineage.cluster), self.at_ns
+
+    def merged(self, other: Generation) -> Generation:
+        """Returns the later one."""
+        return max(self, other, key=lambda row: (row.rank, json.encode(row)))
+
+
 Row: TypeAlias = (
     Roles
     | Trust
@@ -182,6 +211,7 @@ Row: TypeAlias = (
     | Grant
     | Revocation
     | MeshTrust
+    | Generation
 )
 
 TRUST = Record("trust", Trust)
@@ -192,6 +222,7 @@ TOKENS = Record("machine-token", ListedToken)
 GRANTS = Record("grant", Grant)
 REVOCATIONS = Record("revocation", Revocation)
 MESH_TRUST = Record("mesh-trust", MeshTrust)
+GENERATIONS = Record("generation", Generation)
 _RECORDS: tuple[Record[Any], ...] = (
     ROLES,
     TRUST,
@@ -202,6 +233,7 @@ _RECORDS: tuple[Record[Any], ...] = (
     GRANTS,
     REVOCATIONS,
     MESH_TRUST,
+    GENERATIONS,
 )
 KEY_PREFIXES = tuple(record.key() for record in _RECORDS)
 """Each row of the record is a row of the system metadata, whose key begins with one of these."""
@@ -219,6 +251,7 @@ class Membership(Struct, frozen=True):
     tokens: Mapping[str, ListedToken] = field(default_factory=dict)
     grants: Mapping[str, Grant] = field(default_factory=dict)
     mesh: MeshTrust = field(default_factory=MeshTrust)
+    generations: Mapping[str, Generation] = field(default_factory=dict)
 
     @classmethod
     def of(cls, *rows: Row) -> Membership:
@@ -239,6 +272,7 @@ class Membership(Struct, frozen=True):
             _union({}, (row for row in rows if isinstance(row, ListedToken))),
             _union({}, (row for row in rows if isinstance(row, Grant))),
             max((row for row in rows if isinstance(row, MeshTrust)), default=MeshTrust()),
+            _union({}, (row for row in rows if isinstance(row, Generation))),
         )
 
     @classmethod
@@ -262,6 +296,7 @@ class Membership(Struct, frozen=True):
         if self.mesh.roots:
             rows[MESH_TRUST.key()] = MESH_TRUST.encode(self.mesh)
         rows |= _encode(MACHINES, self.machines) | _encode(TOKENS, self.tokens)
+        rows |= _encode(GENERATIONS, self.generations)
         return rows | _encode(GRANTS, self.grants) | _encode(DATACENTERS, self.datacenters)
 
     def merged(self, other: Membership) -> Membership:
@@ -276,6 +311,7 @@ class Membership(Struct, frozen=True):
             _union(self.tokens, other.tokens.values()),
             _union(self.grants, other.grants.values()),
             max(self.mesh, other.mesh),
+            _union(self.generations, other.generations.values()),
         )
 
     @property

@@ -8,22 +8,17 @@ from typing_extensions import override
 from proconsul.domain.base import GoStruct
 from proconsul.domain.system_metadata import Record
 
-RECENT_NS = 72 * 3600 * 10**9
-"""As long as gossip looks for a failed member."""
-
 
 class Recovery(Struct, frozen=True):
-    """What `setup -from-snapshot` has left to the servers. A leader deletes it once it is done and old."""
+    """What `setup -from-snapshot` has left to the servers. A leader deletes it once all is done."""
 
     awaited: tuple[str, ...]
     """The datacenters whose copy of the membership record has not been merged yet."""
     missing: dict[str, str]
     """By node: the last address of each agent that gossip has not found yet."""
     started_ns: int
-
-    def is_recent(self, now_ns: int) -> bool:
-        """Returns True while agents and datacenters that the snapshot lacks may still turn up."""
-        return now_ns < self.started_ns + RECENT_NS
+    is_confirmed: bool = False
+    """True once the datacenters from before the recovery have shown which others exist."""
 
 
 class GossipKeys(GoStruct, frozen=True):

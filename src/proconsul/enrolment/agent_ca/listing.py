@@ -7,6 +7,7 @@ import logging
 from proconsul.cluster.client_view import client_view
 from proconsul.cluster.peer_admission import PeerAdmission
 from proconsul.domain.enrolment.agent_ca import KnownSigner, SignedRequest
+from proconsul.domain.enrolment.machines import token_kinds
 from proconsul.domain.errors import DomainError, ReplacedError
 from proconsul.domain.federation.membership import (
     MACHINES,
@@ -75,12 +76,14 @@ async def recognise(
 ) -> ListedMachine:
     """Returns the row of a key whose possession is proved. Raises `DomainError` unless it belongs.
 
-    If the record lacks the row, the leader commits the one in `listing`, provided a primary has signed it.
+    If the record lacks the row or has earlier roles, the leader commits the one in `listing`, provided a
+    primary has signed it.
     """
     membership, identity, name = context.membership, context.config.identity, held.name
     record, key = membership.refresh(), (name.datacenter, name.node, held.key_id)
-    if record.machine(*key) is None:
-        rows = Membership.of(MACHINES.decode(listing)) if listing else Membership()
+    rows = Membership.of(MACHINES.decode(listing)) if listing else Membership()
+    known, shown = record.machine(*key), rows.machine(*key)
+    if known is None or (shown and known.merged(shown) != known):
         rows = vouched(record, rows, record.roles.issuers(identity.primary_datacenter))
         row = well_formed(context, name.datacenter, rows).machine(*key)
         if (
@@ -90,7 +93,7 @@ async def recognise(
         ):
             row = await upgrade.earlier_listing(context, held)
         if row is not None:
-            await membership.commit(row)
+            await membership.commit(row, *(ended_tokens(context, known, row) if known else ()))
             log.info(
                 "listed a machine that the record lacked: node=%s datacenter=%s",
                 row.node,
@@ -107,6 +110,18 @@ async def recognise(
             f" `proconsul federation invite {name.datacenter[:63]}` and `proconsul setup -join`"
         )
     return row
+
+
+def ended_tokens(
+    context: ServerContext, old: ListedMachine, new: ListedMachine
+) -> list[Revocation]:
+    """Returns the rows that revoke the tokens of the roles that a machine has dropped."""
+    ended = set(token_kinds(old.roles)).difference(token_kinds(new.roles))
+    return [
+        Revocation(Revoked.TOKEN, token.id, new.enrolled_s, "its role was removed")
+        for token in context.membership.ledger.rows_of(old)
+        if token.kind in ended
+    ]
 
 
 def revocations_of(

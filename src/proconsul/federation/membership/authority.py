@@ -27,7 +27,8 @@ def authenticate(context: ServerContext, peer: PeerInfo, hello: Hello) -> None:
     if not context.config.agent_ca.enabled:
         return
     membership, identity = context.membership, context.config.identity
-    if membership.refresh().machine(name, hello.node, peer.key_id) is None:
+    known = membership.refresh().machine(name, hello.node, peer.key_id)
+    if known is None or not known.is_server:  # it may have become a server since
         membership.learn(well_formed(context, name, _introduced(context, peer, hello)))
     if reason := PeerAdmission(membership.current, identity).refusal(peer):
         raise DomainError(f"it comes from {reason}")
@@ -65,6 +66,7 @@ def credible(context: ServerContext, sender: Hello, rows: Membership) -> Members
     acted during a split. Any other speaks for its own machines and signers, and needs a primary's signature
     for the rest. Revocations and the hashes of new tokens grant nothing, and always count. So do grants of
     service names and the mesh's roots, which every server could also change with its replication token.
+    A generation needs the signature of its own datacenter from every sender, which `well_formed` checks.
     """
     if not context.config.agent_ca.enabled:
         return Membership(datacenters=rows.datacenters)
@@ -86,4 +88,9 @@ def credible(context: ServerContext, sender: Hello, rows: Membership) -> Members
             if row.datacenter == name and row.incarnation <= incarnation
         },
     )
-    return own.merged(vouched(record.merged(own), rows, issuers))
+    found = own.merged(vouched(record.merged(own), rows, issuers))
+    # The row of a server that nobody has vouched for yet arrives with a later exchange.
+    listed = record.machines.keys() | found.machines.keys()
+    return replace(
+        found, generations={row.id: row for row in rows.generations.values() if row.id in listed}
+    )

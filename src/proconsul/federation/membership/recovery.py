@@ -4,7 +4,7 @@
 reachable only through this datacenter's gateways, which need a server. Those are therefore served first.
 All other callers see a datacenter without a leader, and keep their cached data.
 
-A sole server also withholds some writes after each start, since it may have been replaced (ADR 42).
+A leader that has just started also withholds some writes, since its generation may be superseded (ADR 42).
 """
 
 from __future__ import annotations
@@ -46,7 +46,7 @@ _ENROLMENT = (
 _WITHHELD = (methods.INTENTION_MATCH, methods.INTENTION_CHECK)
 """A sidecar accepts no calls without its intentions, and a mesh gateway needs none."""
 CONFIRM_S = 15.0
-"""How long a sole server waits for another datacenter after its start. It must also work without any."""
+"""How long a leader waits for another datacenter after its start. It must also work without any."""
 _UNREPEATED = frozenset(
     method.name
     for method in (
@@ -86,7 +86,7 @@ class RecoveryGate:
         is_empty, name = self._context.is_empty, self._context.datacenter
         if method and method.name in _UNREPEATED and self._may_be_replaced():
             raise NoLeaderError(
-                f"the only server of {name} has just started, and waits up to {CONFIRM_S:g} s for"
+                f"this server of {name} has just started, and waits up to {CONFIRM_S:g} s for"
                 " another datacenter to confirm that it was not replaced: try again"
             )
         if not (is_empty or self._awaited) or (method and not method.needs_state):
@@ -101,12 +101,19 @@ class RecoveryGate:
             )
 
     def _may_be_replaced(self) -> bool:
-        """A sole server elects itself, so no quorum keeps it from competing with a successor."""
-        if self._exchange.exchanged_at or asyncio.get_running_loop().time() > self._confirm_until:
+        """Lost servers that return as a quorum elect a leader, and only others know of their successor."""
+        context = self._context
+        if asyncio.get_running_loop().time() > self._confirm_until:
             return False
-        record = self._context.membership.current
-        places = [row.datacenter for row in record.members() if row.is_server]
-        return record.is_strict and places.count(self._context.datacenter) == 1 < len(places)
+        knows_leader, _ = context.contact()
+        if (knows_leader and not context.is_leader) or self._exchange.exchanged_at.keys() - {
+            context.datacenter
+        }:
+            return False
+        record = context.membership.current
+        return record.is_strict and any(
+            row.is_server and row.datacenter != context.datacenter for row in record.members()
+        )
 
     def _require_listed(self, peer: PeerInfo) -> None:
         """During an upgrade, a connection needs only a certificate, which a revoked machine may have."""
@@ -128,7 +135,7 @@ class RecoveryGate:
             await next_change((found.watch,))
 
     async def _merge_copies(self) -> None:
-        if not self._context.store.metadata.get(RECOVERY).value:
+        if not (recovery := self._context.store.metadata.get(RECOVERY).value):
             return
         if unheard := self._unheard():
             log.warning("waiting up to %g s for the membership record of %s", WAIT_S, unheard)
@@ -144,6 +151,19 @@ class RecoveryGate:
             )  # fmt: skip
         await self._context.membership.commit()
         await self._update(awaited=())
+        while not (recovery.is_confirmed or self._has_all_copies(recovery)):
+            await self._context.membership.changed.wait(SEARCH_PAUSE_S_MAX)
+        await self._context.membership.commit()
+        await self._update(is_confirmed=True)
+
+    def _has_all_copies(self, recovery: Recovery) -> bool:
+        """A datacenter that was founded after the recovery knows no more than this one."""
+        members = self._context.membership.current.members()
+        earlier = {
+            row.datacenter for row in members if row.enrolled_s < recovery.started_ns // 10**9
+        }
+        earlier.discard(self._context.datacenter)
+        return bool(earlier) and earlier <= self._exchange.exchanged_at.keys()
 
     def _unheard(self) -> str:
         recovery = self._context.store.metadata.get(RECOVERY).value
@@ -156,12 +176,15 @@ class RecoveryGate:
         """Joins the agents of the snapshot, which may know only the addresses of the lost servers."""
         context, lan, backoff = self._context, self._lan, Backoff(RETRY_S, SEARCH_PAUSE_S_MAX)
         while (recovery := context.store.metadata.get(RECOVERY).value) and recovery.missing:
-            is_recent = recovery.is_recent(context.unix_ns())
+            listed = {row.node for row in context.membership.current.members(context.datacenter)}
             missing = {
-                node: host for node, host in recovery.missing.items() if not lan.member(node)
+                node: host
+                for node, host in recovery.missing.items()
+                if not lan.member(node)
+                and (node.lower() in listed or context.store.catalog.node_row(node))
             }
-            await self._update(missing=missing if is_recent else {})
-            if is_recent:
+            await self._update(missing=missing)
+            if missing:
                 with suppress(ProconsulError):
                     await lan.join(
                         context.rng.sample([*missing.values()], min(len(missing), JOINS_MAX))
@@ -171,8 +194,7 @@ class RecoveryGate:
     async def _update(self, **changes: object) -> None:
         def change(old: Recovery | None) -> Recovery | None:
             new = old and replace(old, **changes)
-            now_ns = self._context.unix_ns()
-            return new if new and (new.awaited or new.missing or new.is_recent(now_ns)) else None
+            return new if new and (new.awaited or new.missing or not new.is_confirmed) else None
 
         await self._context.update_record(RECOVERY, change)
 

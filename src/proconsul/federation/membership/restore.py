@@ -38,7 +38,14 @@ def amendment(context: ServerContext) -> Callable[[Store], Iterator[bytes]] | No
     if not (store.metadata.has_records() or context.config.agent_ca.enabled):
         return None  # a server of Consul is in Raft, and the roles stay in memory
     ca = store.metadata.get(AGENT_CA).value
-    return partial(merging_commands, Membership.decode(rows), ca, federation_fingerprint(store))
+    record, fingerprint = Membership.decode(rows), federation_fingerprint(store)
+    recovery = {RECOVERY.key(): RECOVERY.encode(store.metadata.get(RECOVERY).value)}
+
+    def commands(restored: Store) -> Iterator[bytes]:
+        yield from merging_commands(record, ca, fingerprint, restored)
+        yield from metadata_commands(recovery, restored)  # it describes the record, not the data
+
+    return commands
 
 
 def _recovering(

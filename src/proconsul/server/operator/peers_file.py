@@ -13,6 +13,9 @@ import uuid
 from pathlib import Path
 from typing import Any
 
+from msgspec.structs import replace
+
+from proconsul.domain.operator.lineage import Lineage
 from proconsul.raft.core.membership import check
 from proconsul.raft.core.types import HardState, RaftError, RaftOutput, SnapshotMeta
 from proconsul.raft.recovery import last_members, recover
@@ -55,8 +58,13 @@ committed, and deletes it. The node id is in the file node-id of the data direct
 """
 
 
-def obey(directory: Path, store: RaftStore, snapshots: FileSnapshotStore) -> None:
-    """Obeys `peers.json`, if it exists. Blocks. Raises `ConfigError`, and then keeps the file."""
+def obey(
+    directory: Path, store: RaftStore, snapshots: FileSnapshotStore, known: Lineage | None = None
+) -> None:
+    """Obeys `peers.json`, if it exists. Blocks. Raises `ConfigError`, and then keeps the file.
+
+    The new generation also follows `known`, the latest lineage in the membership record.
+    """
     peers, info = directory / "peers.json", directory / "peers.info"
     try:
         if not info.exists():
@@ -72,7 +80,9 @@ def obey(directory: Path, store: RaftStore, snapshots: FileSnapshotStore) -> Non
         try:
             record = disk.read(directory) or disk.DiskRecord()
             index = recover(RaftFsm(), store, snapshots, configuration)
-            _begin_generation(directory, record, store, snapshots.list()[0].meta)
+            _begin_generation(
+                directory, record, store, snapshots.list()[0].meta, known or Lineage()
+            )
         except ProconsulError as error:
             raise ConfigError(f"recovery from {peers} failed: {error}") from error
         _delete(peers)
@@ -86,7 +96,7 @@ def obey(directory: Path, store: RaftStore, snapshots: FileSnapshotStore) -> Non
 
 
 def _begin_generation(
-    directory: Path, record: disk.DiskRecord, store: RaftStore, meta: SnapshotMeta
+    directory: Path, record: disk.DiskRecord, store: RaftStore, meta: SnapshotMeta, known: Lineage
 ) -> None:
     """Servers that get the same file compute the same history, however often each of them has tried."""
     has_had_leader = meta.term > record.lineage.first_term
@@ -94,8 +104,9 @@ def _begin_generation(
     ids = sorted(server.id for server in meta.configuration.servers)
     shared = uuid.uuid5(uuid.NAMESPACE_OID, " ".join((parent.history, *ids)))
     history = str(shared if len(ids) > 1 else uuid.uuid4())
-    unix_ms = max(time.time_ns() // 1_000_000, record.lineage.generation + 1)
-    lineage = parent.successor(history, meta.term, unix_ms)
+    unix_ms = max(time.time_ns() // 1_000_000, record.lineage.generation + 1, known.generation + 1)
+    lineage = parent.successor(history, max(meta.term, known.first_term), unix_ms)
+    lineage = replace(lineage, cluster=lineage.cluster or known.cluster)
     if store.hard_state().term < lineage.first_term:
         store.write([RaftOutput(1, hard_state=HardState(lineage.first_term))])
     disk.write(directory, disk.DiskRecord(lineage, disk.log_inode(directory), parent))

@@ -8,8 +8,11 @@ from collections.abc import Awaitable, Callable
 from functools import partial
 from typing import TYPE_CHECKING
 
-from proconsul.domain.errors import ForeignPrimaryError
+from proconsul.domain.errors import ForeignPrimaryError, NoLeaderError
+from proconsul.domain.federation.generations import latest_lineage, superseding
+from proconsul.rpc import methods
 from proconsul.rpc.caller import with_options
+from proconsul.rpc.methods.operator import RaftStatsRequest
 from proconsul.rpc.table import Method, RequestT, ResponseT
 from proconsul.runtime.scope import gather_in_order
 from proconsul.server.replication.fingerprint import (
@@ -85,8 +88,24 @@ class Primary:
             require_read_all(self.read, self.datacenter, token, filtered_by),
         )
 
+    async def _verify_generation(self) -> None:
+        """The servers from before a recovery have the same fingerprint, and may not know of it yet."""
+        context, name = self._context, self.datacenter
+        record = context.membership.current
+        if not latest_lineage(record, name).generation:
+            return
+        request = RaftStatsRequest(report=True)
+        report = (await context.call_datacenter(methods.STATUS_RAFT_STATS, name, request)).report
+        if (
+            report
+            and report.lineage
+            and superseding(record, name, report.lineage, report.last_term)
+        ):
+            raise NoLeaderError(f"{report.name} has the state from before {name} was recovered")
+
     async def _verify_cluster(self, token: str) -> int:
         context = self._context
+        await self._verify_generation()
         while True:
             known = stored_fingerprint(context.store)
             seen = await fetch_fingerprint(self.read, known, token)

@@ -115,8 +115,10 @@ class Standing:
             new = Lineage(str(uuid.uuid4()) if len(servers) == 1 else "")
             await self._save(DiskRecord(lineage or new, self._inode))
             self._defer_until, self.waiting = 0.0, None
-            await self._restrict(_ANY_VOTE)
+            await self._restrict(_NO_VOTE if lineage else _ANY_VOTE)
             await self._raft.bootstrap(servers)
+            if lineage:  # Its first leader must have a later term than `first_term`.
+                await self._raft.restrict(lineage, _ANY_VOTE, lineage.first_term, responds=True)
 
     def look_again(self, address: str = "") -> None:
         """Causes a poll soon, which includes the server at "ip:port"."""

@@ -16,6 +16,7 @@ from proconsul.cli.setup.survivors import Route, Search, Survivor
 from proconsul.domain.federation.membership import Membership
 from proconsul.domain.federation.recovery import GOSSIP_KEYS, GossipKeys
 from proconsul.domain.federation.roles import Promotion, Roles
+from proconsul.domain.operator.lineage import Lineage
 from proconsul.federation.membership.restore import metadata_commands
 from proconsul.raft.snapshot_archive import ArchiveMeta, write_archive
 from proconsul.state.chunking import ChunkAssembler
@@ -88,8 +89,9 @@ async def test_a_snapshot_replaces_leftovers_but_never_the_state_of_a_server(
         (data / name / "old").touch()
     assert not has_raft_state(data)
     state = SavedState(io.BytesIO(snapshot.read_bytes()))
-    state.install(data, RaftPeer(Suffrage.VOTER, "id", f"{ADDRESS}:8300"))
-    assert list(data.rglob("old")) == [data / "services/old"]
+    state.install(data, RaftPeer(Suffrage.VOTER, "id", f"{ADDRESS}:8300"), Lineage())
+    (aside,) = data.glob("raft.set-aside-*")
+    assert sorted(data.rglob("old")) == [aside / "old", data / "services/old"]
     assert has_raft_state(data)
 
     (data / "raft/kept").touch()

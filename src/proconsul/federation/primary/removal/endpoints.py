@@ -12,9 +12,11 @@ from msgspec.structs import replace
 from proconsul.cluster.server_meta import ServerMeta
 from proconsul.compat.capabilities import Capability
 from proconsul.domain.enrolment.invitations import OPEN
+from proconsul.domain.enrolment.syntax import is_datacenter
 from proconsul.domain.errors import DomainError, PermissionDeniedError
 from proconsul.domain.federation.membership import Membership
 from proconsul.domain.federation.promotion import PromoteRequest, RolesRequest
+from proconsul.domain.federation.recovery import RECOVERY
 from proconsul.domain.federation.removal import Removal, RemovalRequest
 from proconsul.domain.federation.roles import ROLES
 from proconsul.enrolment.invitations import invitations_to, summarize
@@ -77,7 +79,10 @@ class _Removals:
         stored, invitations = await stored_rows(context), invitations_to(context, target)
         tokens = tuple(accessor for accessor, row in stored.items() if row.datacenter == target)
         record, known = context.membership.refresh(), self._datacenters()
-        if not (tokens or invitations or target in known | _named_in(record)):
+        # A datacenter that joined after a recovered primary's snapshot can still prove that it belongs.
+        recovery = context.store.metadata.get(RECOVERY).value
+        may_exist = recovery and not recovery.is_confirmed and is_datacenter(target)
+        if not (may_exist or tokens or invitations or target in known | _named_in(record)):
             return Removal(
                 f"there is no datacenter {target[:64]!r}: choose one of {_listed(known)}"
             )

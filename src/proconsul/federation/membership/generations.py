@@ -1,0 +1,62 @@
+"""Publishes this datacenter's lineage in the membership record, and yields to a later one there (ADR 40).
+
+`server.standing` does the same among the servers that reach each other. The record also reaches a server or
+a whole quorum that returns in another network than its successors.
+"""
+
+from __future__ import annotations
+
+from proconsul.domain.federation.generations import attested, superseding
+from proconsul.domain.federation.membership import Generation
+from proconsul.net.tls_config import TlsContexts
+from proconsul.raft.node import RaftNode
+from proconsul.server.context import ServerContext
+from proconsul.server.standing.keeper import Standing
+from proconsul.server.subsystem import Subsystem
+
+UNNAMED_RECHECK_S, RECHECK_S = 2.0, 30.0
+"""A lineage changes without a restart only when its cluster gets an ID, or when an empty server joins."""
+
+
+def generations(
+    context: ServerContext, raft: RaftNode, standing: Standing, tls: TlsContexts | None
+) -> Subsystem:
+    """Returns the loops. There are none without the managed CA."""
+    if tls is None or not context.config.agent_ca.enabled:
+        return Subsystem([])
+    return Subsystem(
+        [],
+        leader_routines={"generation": lambda: _publish(context, raft, tls)},
+        loops={"generations": lambda: _yield_to_successor(context, standing)},
+    )
+
+
+async def _publish(context: ServerContext, raft: RaftNode, tls: TlsContexts) -> None:
+    """A leader adds a row only if no present server has, so elections cause no traffic."""
+    from proconsul.pki.agent_listings import sign_generation  # it loads the X.509 library
+
+    name, node = context.datacenter, context.config.identity.node_name.lower()
+    while True:
+        record, lineage = context.membership.refresh(), raft.lineage
+        is_known = any(row.lineage == lineage for row in attested(record, name))
+        if (lineage.cluster or lineage.history) and not is_known:
+            row = sign_generation(
+                tls.key_pem, Generation(name, node, "", lineage, context.unix_ns())
+            )
+            earlier = record.generations.get(row.id)
+            if row.id in record.machines and not (earlier and earlier.lineage == lineage):
+                await context.membership.commit(row)
+        pause_s = RECHECK_S if lineage.cluster else UNNAMED_RECHECK_S
+        await context.membership.next_change(record, pause_s)
+
+
+async def _yield_to_successor(context: ServerContext, standing: Standing) -> None:
+    name = context.datacenter
+    while True:
+        record, own = context.membership.current, await standing.report()
+        if own.lineage and (later := superseding(record, name, own.lineage, own.last_term)):
+            standing.set_aside(
+                f"{name} was recovered without it: the membership record has the generation"
+                f" {later.lineage.generation} from {later.node}"
+            )
+        await context.membership.next_change(record, RECHECK_S)

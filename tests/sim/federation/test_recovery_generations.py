@@ -1,0 +1,225 @@
+"""The membership record carries each datacenter's generation to those that its servers cannot reach."""
+
+from __future__ import annotations
+
+import json
+
+import pytest
+from msgspec.structs import replace
+
+from proconsul.domain.errors import NoLeaderError
+from proconsul.domain.federation.generations import latest_lineage, superseding
+from proconsul.domain.federation.membership import Generation, Membership, Revocation, Revoked
+from proconsul.domain.operator.lineage import Lineage
+from proconsul.pki.agent_listings import sign_generation
+from proconsul.server.context import ServerContext
+from tests.sim.federation.layouts import only_primary, starts_from, three_servers, two_datacenters
+from tests.support.simulation.federation import Federation
+from tests.support.simulation.machine import Machine
+
+YEAR_MS = 365 * 86_400_000
+
+
+def context_of(server: Machine) -> ServerContext:
+    return server.agent.core.server.context
+
+
+def lineage_of(server: Machine) -> Lineage:
+    return server.agent.core.server.raft.lineage
+
+
+def next_generation(server: Machine, signer: Machine) -> Generation:
+    """Returns the row of a recovery on `server` whose clock was far ahead."""
+    unix_ms = 100 * YEAR_MS
+    row = Generation(
+        server.datacenter, server.name, "", lineage_of(server).successor("next", 1, unix_ms)
+    )
+    return sign_generation(signer.agent.core.server.tls.key_pem, row)
+
+
+def learn(server: Machine, *rows: Generation) -> None:
+    server.wait(context_of(server).membership.commit(*rows), unit="agent")
+
+
+def has_set_aside(server: Machine) -> bool:
+    return any(server.data.glob("raft.set-aside-*/data.mdb"))
+
+
+@pytest.mark.parametrize(
+    ("name", "has_snapshot"),
+    [
+        pytest.param("dc2", False, marks=pytest.mark.slow),
+        pytest.param("dc2", True, marks=pytest.mark.extended),
+        pytest.param("dc1", True, marks=pytest.mark.extended),
+    ],
+)
+@starts_from(two_datacenters)
+def test_a_lost_server_that_reaches_only_another_datacenter_accepts_no_write(
+    federation: Federation, name: str, has_snapshot: bool
+) -> None:
+    old, snapshot = federation.server(name), federation.snapshot(name)
+    before, new = lineage_of(old), federation.machine(name, "new", "server,gateway")
+    old.power_off()
+    federation.cut([old], [new])
+    federation.cut([new], [old])
+    federation.sleep(60)
+    if has_snapshot:
+        federation.rebuild(new, snapshot)
+    else:
+        federation.join(new, options="-start-empty")
+    federation.until(lambda: new.put("/v1/kv/later", b"1"))
+    federation.sleep(20)
+    assert lineage_of(new).cluster == before.cluster
+    assert lineage_of(new).supersedes(before)
+
+    old.power_on()
+    for _ in range(10):
+        assert not old.http("PUT", "/v1/kv/lost", b"1")
+        federation.sleep(1)
+    assert has_set_aside(old)
+
+    federation.heal()
+    assert old.converge(f"-via {new.address}")
+    assert federation.until(lambda: old.get("/v1/kv/later?raw&stale")) == 1
+
+
+@pytest.mark.extended
+@starts_from(two_datacenters)
+def test_a_lost_quorum_accepts_no_write_before_it_hears_of_its_successor(
+    federation: Federation,
+) -> None:
+    s1, old = federation["s1"], [federation["t1"], federation.add("dc2", "t2", "server")]
+    federation.until(lambda: federation.has_all_voters("dc2"))
+    new = federation.machine("dc2", "new", "server,gateway")
+    for server in old:
+        server.power_off()
+    federation.cut(old, [new, s1])
+    federation.cut([new, s1], old)
+    federation.sleep(60)
+    federation.join(new, options="-start-empty")
+    federation.sleep(5)
+
+    for server in old:
+        server.power_on()
+    federation.sleep(2)
+    assert not old[0].http("PUT", "/v1/kv/lost", b"1")
+    federation.network.cuts -= {(server, s1) for server in old}
+    federation.until(lambda: all(map(has_set_aside, old)), 60)
+
+
+@pytest.mark.extended
+@pytest.mark.parametrize("recovery", ["snapshot", "bootstrap-once", "peers.json"])
+@starts_from(two_datacenters)
+def test_a_recovery_follows_a_generation_from_the_future(
+    federation: Federation, recovery: str
+) -> None:
+    s1, t1, snapshot = federation["s1"], federation["t1"], federation.snapshot("dc2")
+    learn(s1, row := next_generation(t1, signer=t1))
+    federation.until(lambda: has_set_aside(t1))
+    federation.sleep(2)
+    t1.lose_state()
+    if recovery == "snapshot":
+        federation.rebuild(t1, snapshot)
+    elif recovery == "bootstrap-once":
+        (t1.data / recovery).touch()
+    else:
+        next(t1.data.glob("raft.set-aside-*")).rename(t1.data / "raft")
+        (t1.data / "raft/peers.json").write_text(json.dumps([f"{t1.address}:8300"]))
+    t1.power_on()
+    federation.until(t1.is_ready)
+    assert lineage_of(t1).cluster == row.lineage.cluster
+    assert lineage_of(t1).generation == row.lineage.generation + 1
+    federation.until(
+        lambda: latest_lineage(context_of(s1).membership.current, "dc2") == lineage_of(t1)
+    )
+
+
+@starts_from(two_datacenters)
+def test_only_a_present_server_of_a_datacenter_raises_its_generation(
+    federation: Federation,
+) -> None:
+    s1, t1 = federation["s1"], federation["t1"]
+    genuine, forged = next_generation(s1, signer=s1), next_generation(s1, signer=t1)
+    learn(t1, forged, replace(forged, key_id=genuine.key_id))
+    federation.sleep(2)
+    record = context_of(s1).membership.current
+    assert latest_lineage(record, "dc1") == lineage_of(s1)
+
+    record = record.merged(Membership.of(genuine))
+    assert superseding(record, "dc1", lineage_of(s1), last_term=2) == genuine
+    assert not superseding(record, "dc1", Lineage(), genuine.lineage.first_term + 1)
+    record = record.merged(Membership.of(Revocation(Revoked.KEY, genuine.key_id)))
+    assert not superseding(record, "dc1", lineage_of(s1), last_term=2)
+
+
+@starts_from(two_datacenters)
+def test_a_secondary_replicates_nothing_from_a_superseded_primary(federation: Federation) -> None:
+    s1, t1 = federation["s1"], federation["t1"]
+    s1.agent.core.server.standing.set_aside = lambda _reason: None
+    learn(t1, next_generation(s1, signer=s1))
+    s1.run("intention create web api")
+    federation.sleep(3)
+    assert not context_of(t1).store.config_entries.get("service-intentions", "api").value
+    with pytest.raises(NoLeaderError, match="from before dc1 was recovered"):
+        t1.wait(context_of(t1).primary.check(""), unit="agent")
+
+
+@starts_from(three_servers)
+def test_bootstrap_once_supersedes_no_server_that_responds(federation: Federation) -> None:
+    s1, s2, s3 = federation.of("dc1")
+    s1.put("/v1/kv/kept", b"1")
+    s3.lose_state()
+    (s3.data / "bootstrap-once").touch()
+    s3.power_on()
+    federation.sleep(15)
+    assert s3.get("/v1/kv/kept?raw&stale") == 1
+    assert not any(map(has_set_aside, (s1, s2)))
+    assert not (s3.data / "bootstrap-once").exists()
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    ("before", "after"),
+    [
+        ("server", "client"),
+        pytest.param("client", "server", marks=pytest.mark.extended),
+        pytest.param("client", "gateway", marks=pytest.mark.extended),
+    ],
+)
+@starts_from(only_primary)
+def test_a_machine_proves_a_change_of_roles_that_every_server_has_lost(
+    federation: Federation, before: str, after: str
+) -> None:
+    s1, changed = federation["s1"], federation.add("dc1", "changed", before)
+    federation.until(lambda: federation.has_all_voters("dc1"))
+    snapshot = federation.snapshot("dc1")
+    assert changed.change_roles(after, token=federation.token)
+    federation.until(changed.is_ready)
+    assert has_set_aside(changed) == (before == "server")
+    changed.power_off()
+    s1.lose_disk()
+    federation.rebuild(s1, snapshot)
+    changed.power_on()
+    federation.until(changed.is_ready)
+    federation.until(s1.status)
+    membership = context_of(s1).membership
+    (row,) = membership.current.members("dc1", "changed")
+    assert row.roles == (after,)
+    valid = filter(membership.ledger.is_valid, membership.ledger.rows_of(row))
+    assert any(token.kind == "replication" for token in valid) == (after == "server")
+
+
+@starts_from(only_primary)
+def test_only_a_recovered_primary_removes_a_datacenter_that_it_does_not_know(
+    federation: Federation,
+) -> None:
+    s1, snapshot = federation["s1"], federation.snapshot("dc1")
+    assert "there is no datacenter" in s1.try_run("federation remove dc2").output
+    s1.lose_state()
+    federation.rebuild(s1, snapshot)
+    federation.until(s1.is_ready)
+    s1.run(f"snapshot restore {snapshot}")
+    s1.run("federation remove dc2")
+    assert context_of(s1).membership.roles.removed == {"dc2"}
+    s1.clock_offset_s = 4 * 86400
+    assert "second cluster" in s1.try_run("federation invite dc3").output
