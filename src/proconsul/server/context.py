@@ -178,6 +178,11 @@ class ServerContext:
         """Returns the time of the wall clock, in nanoseconds since 1970."""
         return time.time_ns()
 
+    @property
+    def recovered_ms(self) -> int:
+        """The generation: the Unix time of this cluster's last recovery, or a later one. 0 without any."""
+        return self._raft.lineage.generation
+
     def contact(self) -> tuple[bool, int]:
         """Returns whether the state follows a leader, and its age in nanoseconds (0 on the leader)."""
         age_s = self._raft.state_age_s or 0.0

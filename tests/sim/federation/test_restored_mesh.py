@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 from collections.abc import Callable
 from pathlib import Path
 
@@ -131,6 +132,22 @@ def test_a_replaced_root_does_not_become_active_again(
         restore(s1, snapshot)
     assert roots_of(s1).keys() >= before.keys()
     assert not roots_of(s1)[first]
+
+
+@pytest.mark.extended
+@starts_from(separate_gateways)
+def test_a_quorum_that_is_recovered_from_an_old_log_keeps_the_roots(federation: Federation) -> None:
+    s1, t1 = federation["s1"], federation["t1"]
+    (first,), image = roots_of(s1), s1.save_disk()
+    rotation(federation)
+    federation.sleep(5)
+    before = roots_of(s1)
+    s1.return_disk(image, by_block=True)
+    (s1.data / "raft/peers.json").write_text(json.dumps([f"{s1.address}:8300"]))
+    s1.power_on()
+    federation.sleep(40)
+    assert roots_of(s1).keys() > before.keys()
+    assert not roots_of(t1)[first]
 
 
 @pytest.mark.extended

@@ -1,4 +1,4 @@
-"""The mesh's roots as a row of the membership record. Only a recovery from a snapshot reads it (ADR 23)."""
+"""The mesh's roots as a row of the membership record. Only a recovery reads it (ADR 23)."""
 
 from __future__ import annotations
 

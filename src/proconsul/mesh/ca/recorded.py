@@ -16,7 +16,7 @@ from proconsul.server.context import ServerContext
 
 
 async def record_roots_forever(authority: CertificateAuthority) -> None:
-    """Publishes a primary's roots. After a recovery, it first adopts those that `setup` could not learn.
+    """Publishes a primary's roots. After a recovery, it first adopts those that its state lacks.
 
     At any other time the primary overwrites a row that differs, so a forged one has no effect.
     """
@@ -25,7 +25,9 @@ async def record_roots_forever(authority: CertificateAuthority) -> None:
         async with authority.changing:
             recovery = store.metadata.get(RECOVERY).value
             is_waiting = bool(recovery and recovery.awaited)
-            if is_waiting or (recovery and authority.is_primary):
+            # `peers.json` may have continued a log that lacks the last rotation.
+            is_earlier = context.membership.refresh().mesh.version * 1000 < context.recovered_ms
+            if is_waiting or ((recovery or is_earlier) and authority.is_primary):
                 await _catch_up(authority, is_waiting=is_waiting)
             if authority.is_primary and not is_waiting and await _publish(context):
                 continue
