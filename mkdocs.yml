@@ -78,6 +78,7 @@ nav:
           - Expired certificates: how-to/runbooks/expired-certificates.md
           - A peering does not work: how-to/runbooks/broken-peering.md
           - Full disk: how-to/runbooks/full-disk.md
+          - States differ: how-to/runbooks/replicas-differ.md
           - A server does not start: how-to/runbooks/damaged-data.md
       - Federate:
           - Add and remove datacenters: how-to/federation.md

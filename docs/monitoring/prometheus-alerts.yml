@@ -28,6 +28,13 @@ groups:
           summary: "The datacenter of {{ $labels.instance }} has an unhealthy server"
           action: "/v1/operator/autopilot/health says which one, and why."
 
+      - alert: ConsulStateDiffers
+        expr: '{__name__=~"consul_(.+_)?server_integrity_alerts"} > 0'
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $labels.instance }} has found replicas that differ, or a damaged snapshot"
+          action: "Run `proconsul federation status`, and follow docs/how-to/runbooks/replicas-differ.md."
+
       - alert: ConsulNoLeader
         expr: increase(consul_raft_state_candidate[2m]) > 4
         for: 1m

@@ -195,6 +195,16 @@ def test_a_failing_audit_log_and_lost_events_are_reported(host: str, tmp_path: P
 
 
 @pytest.mark.parametrize("host", ["", "host_"])
+def test_a_differing_state_is_reported(host: str, tmp_path: Path) -> None:
+    series = {
+        f'consul_{host}server_integrity_alerts{{instance="{instance}"}}': [value] * SCRAPES
+        for instance, value in {"good": "0", "bad": "1"}.items()
+    }
+    fired = re.findall(r'alertname="(\w+)", instance="(\w+)"', _alerts(series, tmp_path))
+    assert fired == [("ConsulStateDiffers", "bad")]
+
+
+@pytest.mark.parametrize("host", ["", "host_"])
 def test_a_detour_is_reported(host: str, tmp_path: Path) -> None:
     series = {
         f'consul_{host}federation_detour{{instance="{instance}",datacenter="dc3"}}': [value]

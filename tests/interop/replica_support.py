@@ -144,6 +144,8 @@ def _row(type_: int, record: Any) -> Any:
     if type_ in peerings.ROW_TYPES:  # Go writes the keys of a map in any order
         message = getattr(peering_pb2, peerings.ROW_TYPES[type_].__name__).FromString(record)
         return message.SerializeToString(deterministic=True)
+    if type_ == MessageType.CHUNKING_STATE:
+        return record | {b"Derived": None}  # Consul does not save these
     if type_ == MessageType.INDEX:
         return [_index_key(record[b"Key"]), record[b"Value"]]
     if type_ == MessageType.REGISTER and record[b"Service"]:

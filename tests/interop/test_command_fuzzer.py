@@ -73,6 +73,7 @@ from tests.interop.replica_support import (
     saved_state,
 )
 from tests.support import protobuf_wire
+from tests.support.digest_support import digests, restored
 
 _SECONDS = float(os.environ.get("FUZZ_SECONDS", "0")) / 4
 pytestmark = [*needs_consul, pytest.mark.timeout(300 + 2 * _SECONDS), pytest.mark.extended]
@@ -236,6 +237,9 @@ def _assert_same_effect(follower: ConsulFollower, base: bytes, commands: list[by
     ours, theirs = b"".join(fsm.snapshot()), follower.state()
     assert not (found := differences(ours, theirs)), "\n".join(found)
     _assert_mutual_restore(follower, ours, theirs)
+    # Consul 1.8.7 writes only its first auth method into a snapshot.
+    lost = {} if follower.is_current else {"acl-auth-methods": ""}
+    assert digests(fsm) | lost == digests(restored(theirs)) | lost
 
 
 def test_every_command_type_that_consul_knows_has_a_sample() -> None:

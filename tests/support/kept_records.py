@@ -50,6 +50,8 @@ def records_in(state: bytes) -> set[str]:
             row = unpack_large(body)
         if type_ is MessageType.ACL_TOKEN_SET and row.get(b"Policies"):
             row.pop(b"Type", None)  # only the legacy API of Consul 1.8 shows it
+        if type_ is MessageType.CHUNKING_STATE:
+            row.pop(b"Derived", None)  # Consul does not save these
         if type_ is not MessageType.INDEX:
             found.add(f"{type_.name} {_sparse(row)}")
     return found

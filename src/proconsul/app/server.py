@@ -60,6 +60,7 @@ from proconsul.server.config import ServerConfig
 from proconsul.server.context import ServerContext
 from proconsul.server.downgrade import snapshot_at_first_use, snapshot_before_stop
 from proconsul.server.fsm import RaftFsm
+from proconsul.server.integrity.comparison import ReplicaComparison
 from proconsul.server.leader import LeaderRoutines, ServerLeadership
 from proconsul.server.network import ServerNetwork
 from proconsul.server.operator import peers_file
@@ -234,6 +235,9 @@ class Server:
         )
         self.scheduled_snapshots = ScheduledSnapshots(self.context, self.raft, self.snapshots)
         self.recovery_gate = RecoveryGate(self.context, self.lan, self.membership_exchange)
+        self.comparison = ReplicaComparison(
+            self.context, self.raft, self.readiness, network, self.standing
+        )
         self.subsystems = subsystems(self)
         self._forwarder = self._make_forwarder()
         self._forwarder.gate = self.recovery_gate.check if config.agent_ca.enabled else None

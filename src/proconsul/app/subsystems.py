@@ -98,6 +98,7 @@ def subsystems(server: Server) -> list[Subsystem]:
         server.recovery_gate.subsystem(),
         generations(context, server.raft, server.standing, server.tls),
         server.scheduled_snapshots.subsystem(),
+        server.comparison.subsystem(),
         reports(
             context,
             relay,

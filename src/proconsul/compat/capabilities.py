@@ -80,6 +80,8 @@ class Capability(Flag):
     PEERING = 1 << 24
     """Maintains cluster peerings, and protects the chains of exported services (ADR 46)."""
 
+    DIGESTS = 1 << 25
+    """Serves digests of its state at checkpoints (ADR 55)."""
     RESTARTS = 1 << 27
     """Waits for an agent that has stopped while its proxies run (ADR 52)."""
     FAILOVER_LISTS = 1 << 28

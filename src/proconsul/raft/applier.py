@@ -78,6 +78,10 @@ class Applier:
         """The term of the last applied entry."""
         return self._machine.term
 
+    def watch_barriers(self, callback: Callable[[int, bytes], None]) -> None:
+        """Makes the state machine call `callback(index, data)` at each barrier."""
+        self._machine.on_barrier = callback
+
     async def load(self, reader: BinaryIO) -> Replace:
         """Reads a snapshot without changing the state. `restore` puts it in place."""
         return await self._main_loop.run(self._machine.load(reader))

@@ -12,6 +12,7 @@ import asyncio
 import random
 from collections.abc import AsyncIterator, Callable, Coroutine, Sequence
 from functools import partial
+from pathlib import Path
 from typing import TYPE_CHECKING, Any, BinaryIO, TypeVar
 
 from msgspec import Struct, field
@@ -116,6 +117,8 @@ class RaftNode:
         self._may_elect = config.may_elect
         self.abstains = False
         """True while this server takes over from Consul. It then neither votes, campaigns nor bootstraps."""
+        self.is_quarantined = False
+        """True while the state is known to be wrong. The server neither votes nor campaigns."""
         self._vote_floor = (0, 0)
         if on_contact is not None:
             transport.gate.on_contact = partial(main_loop.post, on_contact)
@@ -155,7 +158,7 @@ class RaftNode:
         self._applier.start(raft_log)
         me = self._config
         core = Raft(me.raft, me.server_id, me.address, raft_log, hard, meta, self._rng)
-        core.abstains = lambda: self.abstains
+        core.abstains = lambda: self.abstains or self.is_quarantined
         core.state.vote_floor = self._vote_floor
         if raft_log.contains(*(committed := self._store.committed())):
             core.state.committed_earlier = committed[0]
@@ -317,9 +320,16 @@ class RaftNode:
         """
         return self._propose(LogType.COMMAND, data, deadline, "apply")
 
-    async def barrier(self, deadline: float) -> None:
-        """Waits until everything committed so far is applied here. Raises the same errors as `apply`."""
-        await self._propose(LogType.BARRIER, b"", deadline, "barrier")
+    async def barrier(self, deadline: float, data: bytes = b"") -> None:
+        """Waits until everything committed so far is applied here. Raises the same errors as `apply`.
+
+        The entry carries `data` to all servers. Their state machines never see it, nor do those of Consul.
+        """
+        await self._propose(LogType.BARRIER, data, deadline, "barrier")
+
+    def watch_barriers(self, callback: Callable[[int, bytes], None]) -> None:
+        """Calls `callback(index, data)` whenever the state is exactly at a barrier. It must not raise."""
+        self._applier.watch_barriers(callback)
 
     async def verify_leader(self, deadline: float) -> None:
         """Checks with a quorum that this server leads now. Raises `NotLeader` or `ApplyTimeout`."""
@@ -373,6 +383,10 @@ class RaftNode:
     async def snapshot(self, *, keep_trailing: bool = True) -> Snapshot | None:
         """Writes a snapshot now and truncates the log. Returns None if there is nothing new."""
         return await self._raft_loop.run(self._snapshotter.take(keep_trailing=keep_trailing))
+
+    async def damaged_snapshots(self) -> list[Path]:
+        """Reads all snapshots, and returns the directories of the damaged ones. Raises `OSError`."""
+        return await asyncio.to_thread(self._snapshots.damaged)
 
     async def open_snapshot(self) -> tuple[Snapshot, BinaryIO]:
         """Returns a snapshot that is not older than this call. Takes a new one if necessary.

@@ -9,6 +9,7 @@ names are ignored. All calls block, so use worker threads.
 from __future__ import annotations
 
 import contextlib
+import errno
 import json
 import logging
 import os
@@ -121,6 +122,7 @@ class FileSink:
                 file.flush()
                 os.fsync(file.fileno())
             sync_directory(self._tmp)
+            self._store.checksums[self._final] = self._crc
             self._tmp.rename(self._final)
         except OSError as error:
             raise SnapshotError(f"snapshot {self._final} cannot be written: {error}") from error
@@ -144,6 +146,8 @@ class FileSnapshotStore:
     def __init__(self, base: str | os.PathLike[str], retain: int = 2) -> None:
         self.path = Path(base) / "snapshots"
         self._retain = retain
+        self.checksums: dict[Path, int] = {}
+        """The CRC of each snapshot when this process wrote or first verified it."""
         try:
             make_directory(self.path)
             for leftover in self.path.glob("*" + _TMP):
@@ -166,6 +170,30 @@ class FileSnapshotStore:
         newest = max(map(_milliseconds, taken), default=0)
         return f"{prefix}{max(time.time_ns() // 1_000_000, newest + 1)}"
 
+    def damaged(self) -> list[Path]:
+        """Returns the directories of the snapshots that have changed. Raises `OSError`."""
+        paths = sorted(snapshot_directories(self.path)) if self.path.exists() else []
+        # A snapshot may be deleted while it is read.
+        return [path for path in paths if not self._verify(path) and path.exists()]
+
+    def _verify(self, directory: Path) -> bool:
+        """Returns True if a snapshot is intact. Raises `OSError` if the fault is not that of its files."""
+        try:
+            fields = _fields(directory)
+            crc = size = 0
+            with open(directory / "state.bin", "rb") as file:
+                while chunk := file.read(_READ_BYTES):
+                    crc = zlib.crc32(chunk, crc)
+                    size += len(chunk)
+        except ValueError:
+            return False
+        except OSError as error:
+            if error.errno in (errno.EMFILE, errno.ENFILE, errno.ENOMEM):
+                raise
+            return False
+        matches = (crc, size) == (fields.get("CRC32"), fields.get("Size"))
+        return matches and crc == self.checksums.setdefault(directory, crc)
+
     def list(self) -> list[Snapshot]:
         """Returns all complete snapshots, the newest first. Logs and skips unreadable ones."""
         found: list[Snapshot] = []
@@ -180,7 +208,11 @@ class FileSnapshotStore:
     def intact(self) -> Iterator[Snapshot]:
         """Yields the snapshots with correct checksums, the newest first. Reads each one only when needed."""
         for snapshot in self.list():
-            if _intact(snapshot):
+            try:
+                is_intact = self._verify(snapshot.path)
+            except OSError:
+                is_intact = False
+            if is_intact:
                 yield snapshot
             else:
                 log.error("snapshot %s is damaged, trying the one before", snapshot.path)
@@ -209,6 +241,7 @@ class FileSnapshotStore:
                 f"snapshot {snapshot.path} is invalid, and cannot be deleted ({error}): delete "
                 "it, then restart"
             ) from error
+        self.checksums.pop(snapshot.path, None)
         shutil.rmtree(gone, ignore_errors=True)
 
     def close(self) -> None:
@@ -235,6 +268,7 @@ class MemorySnapshotStore(FileSnapshotStore):
     def __init__(self) -> None:
         self.path = Path(tempfile.gettempdir(), f"proconsul-snapshots-{os.urandom(16).hex()}")
         self._retain = 1
+        self.checksums = {}
 
     @override
     def create(self, meta: SnapshotMeta) -> Sink:
@@ -282,19 +316,6 @@ def _fields(directory: Path) -> dict[str, Any]:
 
 def _crc(fields: dict[str, Any]) -> int:
     return zlib.crc32(json.dumps(fields, sort_keys=True).encode())
-
-
-def _intact(snapshot: Snapshot) -> bool:
-    try:
-        fields = _fields(snapshot.path)
-        crc = size = 0
-        with open(snapshot.path / "state.bin", "rb") as file:
-            while chunk := file.read(_READ_BYTES):
-                crc = zlib.crc32(chunk, crc)
-                size += len(chunk)
-    except (OSError, ValueError):
-        return False
-    return bool(crc == fields.get("CRC32") and size == snapshot.size)
 
 
 def snapshot_directories(path: Path) -> list[Path]:

@@ -92,6 +92,8 @@ class StateMachine:
         self._failure: Exception | None = None
         self.on_progress: Callable[[], None] | None = None
         """Called once when everything is applied, and then removed."""
+        self.on_barrier: Callable[[int, bytes], None] | None = None
+        """Gets the index and the data of each barrier, before any later entry is applied."""
         self.index = self.term = 0
         """The index of the last applied entry."""
         self._configuration, self._configuration_index = Configuration(), 0
@@ -161,6 +163,8 @@ class StateMachine:
                 result = self._fsm.apply(entry.index, entry.data, entry.extensions, entry.term)
             except Exception as error:
                 raise EntryNotApplied(entry.index, error) from error
+        elif entry.type is LogType.BARRIER and self.on_barrier is not None:
+            self.on_barrier(entry.index, entry.data)
         elif (configuration := of_entry(entry)) is not None:
             self._configuration, self._configuration_index = configuration, entry.index
         self.index, self.term = entry.index, entry.term

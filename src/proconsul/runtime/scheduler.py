@@ -281,6 +281,17 @@ async def run_steps(steps: Steps[T], *, internal: bool = False) -> T:
         del result  # an error refers to this frame, which would form a cycle
 
 
+async def run_in_background(steps: Steps[T]) -> T:
+    """Runs `steps` with a checkpoint after each. It may take seconds, and no computation queues behind it."""
+    while True:
+        try:
+            next(steps)
+        except StopIteration as done:
+            value: T = done.value
+            return value
+        await checkpoint()
+
+
 def start_steps(steps: Steps[T], *, internal: bool = False) -> asyncio.Future[T]:
     """Does the same as `run_steps`, but returns a future. Cancelling it stops the computation."""
     try:

@@ -36,6 +36,7 @@ from proconsul.runtime.shield import WriteShield
 from proconsul.runtime.wakeup import Signal
 from proconsul.server.freed_addresses import ADDRESS_COMMANDS, FreedAddresses
 from proconsul.server.in_flight import AWAITED_ONLY_WITH_ACLS, WritesInFlight, rows_of, rows_of_peer
+from proconsul.server.integrity.alerts import IntegrityAlerts
 from proconsul.server.membership import MembershipTracker
 from proconsul.server.replication.source import Primary
 from proconsul.server.stall import STALL_S
@@ -127,6 +128,7 @@ class ServerContext:
         """Completes the writes of callers that have gone. Only dispatchers use it."""
         self._raft, self._readiness, self._scope = raft, readiness, scope
         self.replicas, self.stall = replicas, readiness.stall
+        self.integrity = IntegrityAlerts(config.state_dir, metrics)
         self._clock = asyncio.get_running_loop().time
         self._in_flight = WritesInFlight(self.barrier)
         self.writers = Writers(self._in_flight)

@@ -19,6 +19,7 @@ log = logging.getLogger("proconsul.server")
 CHECK_S = 1.0
 STALL_S = 3.0
 DISK_FULL = "its disk is full"
+QUARANTINED = "its state differs from that of the majority"
 
 
 class _Index:
@@ -41,13 +42,15 @@ class StallMonitor:
         self.reason = ""
         """Why the server is stalled; empty if it is not."""
         self.duration_s = 0.0
+        self.is_quarantined = False
+        """True while the state is known to be wrong. That has the same effects as being behind."""
         self._late_checks = 0
         self._durable, self._applied = _Index(), _Index()
 
     @property
     def is_behind(self) -> bool:
         """True if the leader has a newer state. It takes two checks, since this loop may have been busy."""
-        return self._late_checks > 1 and not self._raft.is_leader
+        return (self._late_checks > 1 or self.is_quarantined) and not self._raft.is_leader
 
     @property
     def stops_writes(self) -> bool:
@@ -77,6 +80,7 @@ class StallMonitor:
         raft, end = self._raft, self._raft.last_index
         self._late_checks = self._late_checks + 1 if raft.behind_s > STALL_S else 0
         faults = {
+            QUARANTINED: self.is_quarantined,
             DISK_FULL: raft.is_disk_full,
             "its disk completes no writes": self._durable.is_stuck(raft.durable_index, end),
             "it does not keep up with the leader's log": self.is_behind,

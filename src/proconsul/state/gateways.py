@@ -44,7 +44,7 @@ from proconsul.state.tables import (
 from proconsul.state.transaction import Transaction
 from proconsul.util.gocase import go_lower
 
-_KINDS = (INGRESS_GATEWAY, TERMINATING_GATEWAY)
+KINDS = (INGRESS_GATEWAY, TERMINATING_GATEWAY)
 """The kinds of config entries from which this table is derived."""
 _SERVICE, _DESTINATION = "service", "destination"
 
@@ -55,7 +55,7 @@ def entry_written(
     """Must be called before a config entry is written. The gateway's services get `index`."""
     t = tx.t
     if bool(_destination(entry)) != bool(_destination(existing)):
-        _wake_links(tx, go_lower(entry.name), *_KINDS)
+        _wake_links(tx, go_lower(entry.name), *KINDS)
     if _destination(entry):
         _destination_written(tx, entry.name, index)
     elif _destination(existing) and not t.rules.links_gateways_by_kind:
@@ -80,7 +80,7 @@ def entry_written(
 def changes_links(t: Tables, existing: ConfigEntry | None, entry: ConfigEntry) -> bool:
     """Returns True if the entry is that of a gateway, and its rows have to be derived anew."""
     links = attrgetter("listeners" if entry.KIND == INGRESS_GATEWAY else "services")
-    return entry.KIND in _KINDS and (
+    return entry.KIND in KINDS and (
         existing is None
         or not deep_equal(links(existing), links(entry), is_exact=t.rules.tells_nil_from_empty)
     )
@@ -165,9 +165,9 @@ def _is_destination(t: Tables, name: str) -> bool:
 def entry_deleted(tx: Transaction, kind: str, name: str) -> None:
     """Must be called before a config entry is deleted."""
     if kind == SERVICE_DEFAULTS and _is_destination(tx.t, name):
-        _wake_links(tx, go_lower(name), *_KINDS)
+        _wake_links(tx, go_lower(name), *KINDS)
         _destination_vanished(tx, tx.t.config_entries[entry_key(kind, name)].name)
-    if kind in _KINDS:
+    if kind in KINDS:
         _drop(tx, name)
         _changed(tx, tx.index)
 
@@ -221,7 +221,7 @@ def service_deleted(tx: Transaction, service: NodeService) -> None:
             _prune(tx, mesh_name(service), is_destination=_is_destination(t, mesh_name(service)))
         _prune(tx, name, is_destination=_is_destination(t, name))
     elif go_lower(name) not in t.service_names:
-        _unlink_wildcards(tx, name, (INGRESS_GATEWAY,) if _is_destination(t, name) else _KINDS)
+        _unlink_wildcards(tx, name, (INGRESS_GATEWAY,) if _is_destination(t, name) else KINDS)
 
 
 def _prune(tx: Transaction, name: str, *, is_destination: bool) -> None:
@@ -289,7 +289,7 @@ def _destination_vanished(tx: Transaction, name: str) -> None:
         _prune(tx, name, is_destination=False)
         _set_service_kind(tx, name, kind, tx.index)
     elif not has_instances:
-        _unlink_wildcards(tx, name, _KINDS)
+        _unlink_wildcards(tx, name, KINDS)
 
 
 def _typical_names(tx: Transaction) -> set[str]:
@@ -326,6 +326,16 @@ def _put(tx: Transaction, row: GatewayService, index: int) -> None:
     tx.put(tx.group(tx.t.gateway_names, key[1]), key, None)
     tx.touch(("gateways-of", key[1]))
     _changed(tx, index)
+
+
+def restore(tx: Transaction, rows: Iterable[GatewayService]) -> None:
+    """Replaces the table by the rows of a snapshot, which have their indexes."""
+    for key in list(tx.t.gateway_services):
+        _remove(tx, key)
+    for row in rows:
+        key = (go_lower(row.gateway.name), go_lower(row.service.name), row.port)
+        tx.put(tx.t.gateway_services, key, row)
+        tx.put(tx.group(tx.t.gateway_names, key[1]), key, None)
 
 
 def _drop(tx: Transaction, gateway: str) -> None:

@@ -30,6 +30,7 @@ from proconsul.state import (
     config_entries,
     connect,
     coordinates,
+    derived,
     federation,
     kept,
     kv,
@@ -81,6 +82,7 @@ def _load(batches: Iterator[list[bytes]]) -> tuple[Tables, ChunkAssembler]:
     tables, chunker = Tables(), ChunkAssembler()
     index = decode_large(next(batches)[0], SnapshotHeader).last_index
     entries, indexes = list[bytes](), dict[str, int]()
+    derived_records: list[memoryview] = []
     for records in batches:
         tx = Transaction(tables, index, preserve=True)
         _keys(tx, [record for record in records if record[0] == MessageType.KVS])
@@ -91,11 +93,16 @@ def _load(batches: Iterator[list[bytes]]) -> tuple[Tables, ChunkAssembler]:
             elif record[0] == MessageType.INDEX:
                 row = decode_large(memoryview(cut_deep_values(record))[1:], IndexEntry)
                 indexes[go_lower(row.key)] = row.value
+            elif record[0] == MessageType.CHUNKING_STATE:
+                body = memoryview(cut_deep_values(record))[1:]
+                chunker.load(body)
+                derived_records.append(body)
             else:
-                _restore(tx, chunker, record[0], memoryview(cut_deep_values(record))[1:])
+                _restore(tx, record[0], memoryview(cut_deep_values(record))[1:])
     for record in entries:
         tx = Transaction(tables, index, preserve=True)
         config_entries.restore(tx, memoryview(cut_deep_values(record))[1:])
+    derived.restore(Transaction(tables, index), derived_records)
     restore_indexes(Transaction(tables, index), indexes)
     return tables, chunker
 
@@ -171,7 +178,7 @@ def _keys(tx: Transaction, records: list[bytes]) -> None:
     tx.t.kvs.extend(rows)
 
 
-def _restore(tx: Transaction, chunker: ChunkAssembler, number: int, body: memoryview) -> None:
+def _restore(tx: Transaction, number: int, body: memoryview) -> None:
     try:
         type_ = MessageType(number)
     except ValueError:
@@ -186,8 +193,6 @@ def _restore(tx: Transaction, chunker: ChunkAssembler, number: int, body: memory
         tx.raise_to(COORDINATES, tx.index)
     elif type_ in TABLES:
         TABLES[type_].restore(tx, body)
-    elif type_ is MessageType.CHUNKING_STATE:
-        chunker.load(body)
     elif type_ is MessageType.GUARD:
         tx.t.needed = decode_large(body, Guard).check()
     elif type_ in peerings.ROW_TYPES:

@@ -27,6 +27,7 @@ from proconsul.domain.requirements import guarded_needs, guarded_requirements, m
 from proconsul.state import config_entries, kept, peerings, records, table
 from proconsul.state.catalog.indexes import for_snapshot
 from proconsul.state.chunking import ChunkAssembler
+from proconsul.state.derived import DerivedRows
 from proconsul.state.intention_migration import adapt_records, hide_from_consul, hide_own_kind
 from proconsul.state.read_snapshots import ReadSnapshot
 from proconsul.state.sorted_rows import SortedRows
@@ -108,12 +109,13 @@ def _records(
     ]
     index = (IndexEntry(*item) for item in for_snapshot(t, indexes))
     chunks, guard = chunker.dump(), _GuardCollector()
+    derived = DerivedRows(t)
     return [
         guard.encode(MessageType.SERVICE_VIRTUAL_IP, list(t.virtual_ips.values())),
         guard.encode(MessageType.FREE_VIRTUAL_IP, list(t.free_virtual_ips.values())),
-        _registrations(t.node_keys.part(), t.node_snapshots.take(), guard),
+        _registrations(t.node_keys.part(), t.node_snapshots.take(), guard, derived),
         *(
-            _registrations(of.node_keys.part(), of.node_snapshots.take(), guard)
+            _registrations(of.node_keys.part(), of.node_snapshots.take(), guard, derived)
             for of in t.imported.values()
         ),
         guard.encode(
@@ -137,6 +139,7 @@ def _records(
         peerings.dump(t),
         kept.dump(t),
         guard.encode(MessageType.INDEX, index),
+        derived.records(),
         iter([(MessageType.CHUNKING_STATE, chunks)]),
         guard.record(),
     ]
@@ -148,11 +151,15 @@ def _tombstones(indexes: SortedRows[int]) -> Iterator[tuple[MessageType, bytes]]
 
 
 def _registrations(
-    keys: Iterable[str], snapshot: ReadSnapshot[NodeRows], guard: _GuardCollector
+    keys: Iterable[str],
+    snapshot: ReadSnapshot[NodeRows],
+    guard: _GuardCollector,
+    derived: DerivedRows,
 ) -> Iterator[tuple[MessageType, bytes]]:
     for node, own_services, own_checks, _ in filter(None, map(snapshot.get, keys)):
         # They are copied before the first record, since the read snapshot's rows are only valid until then.
         services, checks = own_services.copy(), own_checks.copy()
+        derived.note_node(node.peer_name or "", node.node, services, checks)
         request = _node_request(node)
         yield MessageType.REGISTER, encode(guard.note(request))
         strings = chain(

@@ -30,6 +30,7 @@ from proconsul.domain.operator import types as operator
 from proconsul.domain.queries import types as prepared_query
 from proconsul.state.fsm import Fsm
 from proconsul.wire.raft import Entry, LogType, decode_entry, encode_entry
+from tests.support.digest_support import without_derived_rows
 
 HERE = Path(__file__).parent
 
@@ -138,7 +139,7 @@ def _apply() -> tuple[Fsm, dict[int, object]]:
 
 def _records(data: bytes) -> Counter[str]:
     unpacker = msgpack.Unpacker(raw=True, strict_map_key=False)
-    unpacker.feed(data)
+    unpacker.feed(data := without_derived_rows(data))
     unpacker.unpack()
     found: Counter[str] = Counter()
     while unpacker.tell() < len(data):

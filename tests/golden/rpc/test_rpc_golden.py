@@ -35,6 +35,7 @@ ELSEWHERE = {
     "Subscription.Poll",
     "Status.DialBack",
     "Status.Inspect",
+    "Status.StateDigest",
     "Internal.PeerStreams",
     "Internal.PeeringStatus",
     "Internal.UnfilteredPeeringStatus",

@@ -31,6 +31,7 @@ from proconsul.domain.catalog.types import (
 from proconsul.domain.enrolment import namesakes
 from proconsul.domain.enrolment.machines import CLIENT, GATEWAY, GATEWAY_SERVICE, SERVER
 from proconsul.domain.federation.remedies import remedy_text
+from proconsul.domain.operator import incidents
 from proconsul.domain.operator.scheduled_snapshots import parse_name
 from proconsul.federation.status.overview.server_rows import Overview
 from proconsul.federation.status.status_report import FederationStatus
@@ -72,6 +73,7 @@ class Inspection:
         parts: list[tuple[str, Callable[[], Iterator[Finding]]]] = [
             ("Machine", self._identity),
             ("Ports", self._ports),
+            ("Data", self._incidents),
             ("Agent", self._agent),
             ("Leader", self._leader),
             ("Certificate", self._certificate),
@@ -132,6 +134,19 @@ class Inspection:
                     f"is held by the user {min(others)}, and not by the agent",
                     "stop that program, which `ss -ltnp` shows, and replace tokens that were sent there",
                 )
+
+    def _incidents(self) -> Iterator[Finding]:
+        """Reads the reports from disk, because the agent may have stopped on their account."""
+        for incident in incidents.Incident:
+            path = Path(self._config.data_dir, incidents.DIRECTORY, incident)
+            try:
+                with host.as_owner(self._machine.directory):
+                    report = regular_file.read_text(path).strip()
+            except FileNotFoundError:
+                continue
+            except (OSError, ValueError, ProconsulError):
+                report = f"{path} cannot be read"
+            yield Finding("Data", report, f"follow {incidents.RUNBOOK}, and then delete {path}")
 
     def _agent(self) -> Iterator[Finding]:
         try:

@@ -10,7 +10,7 @@ from proconsul.domain.federation import states as f
 from proconsul.domain.operator import autopilot as ap
 from proconsul.domain.operator import types as op
 from proconsul.domain.operator.standing import ServerReport
-from proconsul.rpc.table import Empty, Method, Owner, Routing, write
+from proconsul.rpc.table import Access, Empty, Method, Owner, Routing, write
 
 
 class RaftStatsRequest(GoStruct, frozen=True, gc=False):
@@ -44,6 +44,23 @@ class RaftStats(GoStruct, frozen=True, gc=False):
     report: ServerReport | UnsetType = UNSET
 
 
+class StateDigestRequest(GoStruct, frozen=True, gc=False):
+    """`checkpoint` is the SHA-256 of a checkpoint's data, which only servers with that log entry know."""
+
+    checkpoint: str = ""
+
+
+class StateDigest(GoStruct, frozen=True):
+    """The response of `Status.StateDigest` (ADR 55)."""
+
+    server_id: str = ""
+    scheme: str = ""
+    """Digests of different schemes cannot be compared."""
+    tables: dict[str, str] | None = None
+    """The digests by table. None if the server has not computed them for this checkpoint."""
+    can_vote: bool = False
+
+
 # fmt: off
 # Operators must be able to repair an overloaded cluster, so most calls here have no rate limit.
 STATUS_PING = Method("Status.Ping", Empty | None, Empty, Routing.HERE, is_rate_limited=False,
@@ -54,6 +71,8 @@ STATUS_PEERS = Method("Status.Peers", o.DCSpecificRequest, list[str] | None, Rou
     is_rate_limited=False, needs_state=False)
 STATUS_RAFT_STATS = Method("Status.RaftStats", RaftStatsRequest | None, RaftStats, Routing.HERE,
     is_rate_limited=False, needs_state=False)
+STATUS_STATE_DIGEST = Method("Status.StateDigest", StateDigestRequest, StateDigest, Routing.HERE,
+    access=Access.SERVERS, is_rate_limited=False, needs_state=False)
 STATUS_CLOCK = Method("Status.Clock", o.DCSpecificRequest, f.ServerClock, Routing.DATACENTER,
     is_rate_limited=False, needs_state=False)
 STATUS_DIAL_BACK = Method("Status.DialBack", f.DialBackRequest, str, Routing.HERE, is_rate_limited=False,

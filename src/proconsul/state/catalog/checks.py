@@ -87,6 +87,15 @@ def ensure_check(tx: Transaction, check: HealthCheck) -> None:
         tx.touch(CHECKS, ("node-checks", node), ("check-service", go_lower(check.service_name)))
 
 
+def restore_check(tx: Transaction, existing: HealthCheck, row: HealthCheck) -> None:
+    """Replaces a check during a restore, without taking the name and the tags from its instance."""
+    key = (go_lower(row.node), go_lower(row.check_id))
+    _unlink_check(tx, existing)
+    tx.put(tx.t.checks[key[0]], key[1], row)
+    if row.service_name:
+        tx.put(tx.group(tx.t.check_services, go_lower(row.service_name)), key, None)
+
+
 def _is_unchanged(t: Tables, old: HealthCheck, new: HealthCheck) -> bool:
     return same_node_name(t, old.node, new.node) and old.is_same(replace(new, node=old.node))
 

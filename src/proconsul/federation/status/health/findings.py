@@ -13,6 +13,7 @@ class Finding(StrEnum):
     """The values are causes in the JSON output."""
 
     STALLED = "server-stalled"
+    STATE_DIFFERS = "state-differs"
     REPLICATION = "replication"
     AUTHORITY_INVALID = "authority-invalid"
     MACHINE_NAMESAKE = "machine-namesake"

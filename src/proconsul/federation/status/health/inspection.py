@@ -14,6 +14,7 @@ from proconsul.domain.federation import remedies
 from proconsul.domain.federation.remedies import NO_HELP, Action, Step, provided, wait
 from proconsul.domain.federation.states import addresses, usable
 from proconsul.domain.mesh.config_entries.exported_services import EXPORTED_SERVICES, EXPORTS_NAME
+from proconsul.domain.operator import incidents
 from proconsul.federation.primary.following import by_reason, problems
 from proconsul.federation.status.health.findings import Finding
 from proconsul.federation.status.health.roll_call import roll_call
@@ -26,7 +27,7 @@ from proconsul.server.context import ServerContext
 from proconsul.server.operator.census import AGENTS_PER_S
 from proconsul.server.replication.fingerprint import federation_fingerprint
 from proconsul.server.replication.replicator import Replicator, remedy_for
-from proconsul.server.stall import DISK_FULL
+from proconsul.server.stall import DISK_FULL, QUARANTINED
 from proconsul.util.address import host_port
 
 if TYPE_CHECKING:
@@ -56,6 +57,7 @@ class Inspector:
     async def inspect(self, *, is_quiet: bool) -> Inspection:
         """The leader also checks its datacenter's CAs, machines and replication. Raises `ProconsulError`."""
         context, found = self._context, list(self._stall())
+        found += self._integrity()
         if is_leader := context.is_leader:
             machines, replication = await gather_in_order(
                 self._machines(is_quiet), self._replication(is_quiet)
@@ -106,7 +108,7 @@ class Inspector:
 
     def _stall(self) -> Iterator[Probe]:
         context, node = self._context, self._context.config.identity.node_name
-        if reason := context.stall.reason:
+        if (reason := context.stall.reason) and reason != QUARANTINED:
             restart = provided(NO_HELP, remedies.restart_agent(context.datacenter, [node]))
             yield Finding.STALLED.row(
                 f"the server {node} has been stalled for {context.stall.duration_s:.0f} s: {reason}",
@@ -114,6 +116,11 @@ class Inspector:
                 if reason == DISK_FULL
                 else remedies.investigate("check the servers' disks, load and logs") + restart,
             )
+
+    def _integrity(self) -> Iterator[Probe]:
+        remedy = remedies.investigate(f"follow {incidents.RUNBOOK}")
+        for message in self._context.integrity.messages():
+            yield Finding.STATE_DIFFERS.row(message, remedy)
 
     def _authorities(self) -> Iterator[Probe]:
         context, signer = self._context, self._authority.signer()

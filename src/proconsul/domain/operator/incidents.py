@@ -1,0 +1,16 @@
+"""The names of the files in which a server reports damage to its data (ADR 55)."""
+
+from __future__ import annotations
+
+from enum import StrEnum
+
+DIRECTORY = "incidents"
+"""The folder in the data directory."""
+RUNBOOK = "docs/how-to/runbooks/replicas-differ.md"
+
+
+class Incident(StrEnum):
+    """Each file has one line of text."""
+
+    STATE_DIFFERED = "state-differed.txt"
+    SNAPSHOT_DAMAGED = "snapshot-damaged.txt"

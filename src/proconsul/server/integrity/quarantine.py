@@ -1,0 +1,49 @@
+"""Takes this server out of service when a quorum has another state than it has (ADR 55)."""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+from collections.abc import Callable
+
+from proconsul.domain.operator.incidents import RUNBOOK, Incident
+from proconsul.raft.node import RaftNode
+from proconsul.server import departure
+from proconsul.server.context import ServerContext
+
+log = logging.getLogger("proconsul.server")
+
+LINGER_S = 6.0
+"""The time for the others to fetch our digests, so that they report the difference while we are down."""
+
+
+class Quarantine:
+    """`set_aside(reason)` stops the agent, whose next start keeps the data and fetches the state anew."""
+
+    def __init__(
+        self, context: ServerContext, raft: RaftNode, set_aside: Callable[[str], None]
+    ) -> None:
+        self._context = context
+        self._raft = raft
+        self._set_aside = set_aside
+
+    async def enter(self, reason: str) -> None:
+        """Stops serving and voting. Sets the data aside, unless the last incident is unacknowledged."""
+        self._raft.is_quarantined = True
+        self._context.stall.is_quarantined = True
+        is_first = await self._context.integrity.record(Incident.STATE_DIFFERED, reason)
+        await departure.hand_over(self._raft)
+        if not is_first:
+            log.error("this server neither serves nor votes until it is repaired. See %s", RUNBOOK)
+            return
+        try:
+            await self._raft.snapshot()  # the difference may be only in memory
+        except Exception:  # a damaged row can make any encoder fail
+            log.exception("failed to save the differing state")
+        await asyncio.sleep(LINGER_S)
+        self._set_aside(reason)
+
+    def lift(self) -> None:
+        """Resumes serving and voting, because the state equals that of a quorum."""
+        self._raft.is_quarantined = False
+        self._context.stall.is_quarantined = False
