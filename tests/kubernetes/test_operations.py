@@ -40,15 +40,25 @@ def test_rotations_of_the_agents_ca_and_the_gossip_key_need_nothing(
     check_new_pods(release, machine)
 
 
-def test_a_server_that_has_lost_its_volume_joins_with_a_new_invitation(
+def test_a_server_that_has_lost_its_volume_rejoins_by_itself(
     release: Release, machine: Machine
 ) -> None:
+    """The rotation in the previous test has voided the invitation in the Secret."""
     scale_servers(release, 2)
     shutil.rmtree(release.cluster.directory / "claims/data-consul-consul-server-2")
-    release.invite(machine)
     scale_servers(release, 3)
     release.wait_for_three_voters()
     print(machines.succeeds(machine, "proconsul federation status && proconsul machines list"))
+
+
+def test_scaling_to_five_servers_and_back_leaves_status_green(
+    release: Release, machine: Machine
+) -> None:
+    scale_servers(release, 5)
+    machines.succeeds(machine, "proconsul machines list | grep consul-server-4")
+    scale_servers(release, 3)
+    release.wait_for_three_voters()
+    machines.succeeds(machine, "proconsul federation status")
 
 
 def test_after_a_promotion_of_another_datacenter_helm_is_given_its_name(

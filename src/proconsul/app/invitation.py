@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import json
 import logging
+import time
 from pathlib import Path
 
 from proconsul.cluster import tls_files
@@ -19,6 +20,7 @@ from proconsul.domain.enrolment.machines import (
 )
 from proconsul.domain.errors import DomainError
 from proconsul.enrolment.client import enrol
+from proconsul.enrolment.pod_invitations import LIFETIME_S, request_invitation
 from proconsul.enrolment.token_recovery import token_file
 from proconsul.pki import agent_ca
 from proconsul.runtime import atomic_file
@@ -28,6 +30,7 @@ from proconsul.util.errors import ConfigError, ProconsulError
 
 log = logging.getLogger("proconsul.enrolment")
 
+RETRY_S = 5.0
 PENDING_KEY_FILE = "tls/join-key.pem"
 """Exists while an enrolment is unfinished. The same key costs no second use of the invitation."""
 
@@ -59,17 +62,30 @@ def enrol_once(config: AgentConfig) -> None:
         NEEDS_STATE,
         cluster_token=config.acl.tokens.replication,
     )
-    _save(data, key, _redeem(line, applicant))
+    _save(data, key, _redeem(config, line, applicant))
     pending.unlink()
     log.info("enrolled this server: datacenter=%s node=%s", line.datacenter, config.node_name)
 
 
-def _redeem(line: InvitationLine, applicant: Applicant) -> Enrolment:
+def _redeem(config: AgentConfig, configured: InvitationLine, applicant: Applicant) -> Enrolment:
+    """Prefers an invitation from the running servers, because the configured one may be outdated."""
+    renewed = None
+    expiry = 0.0
     while True:
+        if renewed is None or time.monotonic() > expiry:
+            renewed = asyncio.run(request_invitation(config))
+            expiry = time.monotonic() + LIFETIME_S
         try:
-            enrolment = asyncio.run(enrol(line, applicant))
+            enrolment = asyncio.run(enrol(renewed or configured, applicant))
         except DomainError as error:
-            raise ConfigError(f"{error}. On Kubernetes, see docs/how-to/kubernetes.md") from None
+            if renewed is None:
+                raise ConfigError(
+                    f"{error}. On Kubernetes, see docs/how-to/kubernetes.md"
+                ) from None
+            # The name is taken until gossip notices that the previous pod is dead.
+            log.warning("trying again, because %s", error)
+            time.sleep(RETRY_S)
+            continue
         except ProconsulError as error:
             # The last line has advice for `setup`.
             log.warning("trying again, because %s", " ".join(str(error).rsplit("\n", 1)[0].split()))

@@ -12,6 +12,8 @@ from collections.abc import Awaitable, Callable, Sequence
 from contextlib import closing
 
 from proconsul.cluster.server_members import server_of
+from proconsul.domain.catalog import kubernetes as k8s
+from proconsul.domain.catalog.types import PASSING
 from proconsul.domain.log.messages import MessageType
 from proconsul.gossip.core.serf import Member, MemberStatus
 from proconsul.raft.node import RaftNode
@@ -190,6 +192,8 @@ class MemberReconciler:
         if meta is not None:
             await admit(context, self._raft, self._subsystems, meta, self._raft_members.joined)
             self._replacements.note(meta)
+            if context.store.metadata.get(k8s.DEPARTED_PODS, member.name).value:
+                await context.put_record(k8s.DEPARTED_PODS, None, member.name)
         if (request := reconcile.succeeded(member, context.store, context.datacenter)) is not None:
             log.info(
                 "member has a new node ID and takes over its name: member=%s old_id=%s id=%s",
@@ -207,7 +211,19 @@ class MemberReconciler:
             return
         # A server that died before this one could verify it appears as a client.
         await self._raft_members.gone(member.tags.get("id", ""))
+        await self._guarded(self._record_departed_pod, member.name)
         await self._deregister(member.name, reason)
+
+    async def _record_departed_pod(self, node: str) -> None:
+        """Autopilot makes failed servers leave too, but their check has become critical before."""
+        context = self._context
+        if (
+            context.config.agent_ca.enabled
+            and k8s.namespace_of_server(context.config.join_lan.retry_join)
+            and k8s.is_chart_node(node)
+            and reconcile.serf_status(context.store, node) == PASSING
+        ):
+            await context.put_record(k8s.DEPARTED_PODS, True, node)
 
     async def _reaped(self, node: str) -> None:
         """Removes a node that gossip forgot while there was no leader. It may have been a server."""

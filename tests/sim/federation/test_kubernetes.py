@@ -8,6 +8,9 @@ from __future__ import annotations
 import json
 import re
 from dataclasses import dataclass
+from functools import cached_property
+from pathlib import Path
+from tempfile import mkdtemp
 from typing import Any
 
 import pytest
@@ -28,9 +31,14 @@ class Release:
     secret: dict[str, str]
     values: dict[str, Any]
 
+    @cached_property
+    def certificate(self) -> Any:
+        """The chart gives all servers the same one."""
+        return TestAuthority(Path(mkdtemp(dir=self.federation.directory))).server("any", "dc2")
+
     @classmethod
-    def invited(cls, federation: Federation) -> Release:
-        script = federation.server().run(INVITE)
+    def invited(cls, federation: Federation, ttl: str = "1h") -> Release:
+        script = federation.server().run(INVITE.replace("-servers", f"-ttl {ttl} -servers"))
         assert "PRIVATE KEY" not in script
         objects, values = re.findall(r"(?s)<<'EOF'\n(.*?)\nEOF", script)
         return cls(
@@ -45,14 +53,14 @@ class Release:
         """Starts a server with the settings that the chart derives from the values."""
         others, pod = self.federation.servers("dc2"), self.federation.machine("dc2", name, "server")
         pod.config.mkdir(parents=True)
-        files, wan = (
-            TestAuthority(pod.directory).server("any", "dc2"),
-            self.values["global"]["federation"],
-        )
+        files = self.certificate
+        wan = self.values["global"]["federation"]
+        self.federation.lan_ports.add(8501)
         settings = {
             "server": True, "node_name": name, "datacenter": "dc2", "bind_addr": pod.address,
             "data_dir": str(pod.data), "bootstrap_expect": 3 if others else 1,
             "retry_join": ["consul-server.mesh.svc:8301", *(other.address for other in others)],
+            "ports": {"https": 8501}, "addresses": {"https": pod.address},
             "primary_datacenter": wan["primaryDatacenter"], "primary_gateways": wan["primaryGateways"],
             "connect": {"enabled": True, "enable_mesh_gateway_wan_federation": True},
             "tls": {"defaults": {"ca_file": files.ca, "cert_file": files.certificate, "key_file": files.key}},
@@ -73,6 +81,12 @@ class Release:
         self.federation.add("dc2", "gw2", "gateway")
         self.federation.until(pod.status)
         return pod
+
+    def add_pods(self, *ordinals: int) -> list[Machine]:
+        pods = [self.start_pod(f"consul-server-{ordinal}") for ordinal in ordinals]
+        self.federation.until(lambda: all(pod.is_ready() for pod in pods))
+        self.federation.until(lambda: self.federation.has_all_voters("dc2"))
+        return pods
 
 
 @pytest.fixture
@@ -185,3 +199,64 @@ def test_a_former_primary_deletes_the_auth_method_of_a_removed_cluster(
     federation.until(lambda: federation.promote("dc3"))
     federation.until(lambda: u1.try_run("federation remove dc2"))
     federation.until(lambda: not s1.get("/v1/acl/auth-methods"))
+
+
+def test_without_its_invitation_a_pod_needs_the_charts_token_and_ca(
+    federation: Federation, release: Release
+) -> None:
+    s1 = federation["s1"]
+    release.install()
+    s1.run(f"federation revoke {s1.get('/v1/operator/federation/invitations')[0]['ID']}")
+    guessed = {**release.secret, "replicationToken": "9d1b5a3e-0000-4000-8000-000000000000"}
+    other_token = Release(federation, guessed, release.values)
+    other_token.certificate = release.certificate
+    other_ca = Release(federation, release.secret, release.values)
+    pods = [
+        each.start_pod(f"consul-server-{ordinal}")
+        for ordinal, each in enumerate((other_token, other_ca, release), 1)
+    ]
+    federation.sleep(3)
+    assert [(pod.data / "tls/agent.pem").exists() for pod in pods] == [False, False, True]
+
+
+@pytest.mark.extended
+def test_a_pod_without_its_volume_rejoins_after_expiry_and_rotations(
+    federation: Federation,
+) -> None:
+    (s1,) = federation.add_datacenter("dc1", s1="server,gateway")
+    release = Release.invited(federation, ttl="10s")
+    first = release.install()
+    release.add_pods(1, 2)
+    first.put("/v1/kv/kept", b"1")
+    federation.until(s1.status)
+    s1.run("tls ca rotate")
+    s1.run("keyring -rotate")
+    assert s1.get("/v1/operator/federation/invitations")[0]["Status"] == "expired"
+    first.lose_disk()
+    (successor,) = release.add_pods(0)
+    federation.until(s1.status)
+    assert successor.get("/v1/kv/kept?stale&raw") == 1
+
+
+@pytest.mark.extended
+def test_scaling_from_five_to_three_is_no_fault_but_a_crash_is(
+    federation: Federation, release: Release
+) -> None:
+    s1 = federation["s1"]
+    first = release.install()
+    *_, fourth, fifth = release.add_pods(1, 2, 3, 4)
+    for pod in fifth, fourth:
+        pod.run("leave")
+        pod.power_off()
+    federation.until(lambda: s1.status() and first.status(), 15)
+    s1.run("tls ca rotate")
+    first.restart()
+    federation.until(lambda: s1.status() and first.status(), 30)
+    fourth.power_on()
+    federation.until(fourth.is_ready)
+    fourth.power_off()
+    federation.until(lambda: fourth.name not in first.run("operator raft list-peers"))
+    federation.sleep(2)
+    output = " ".join(first.status().output.split())
+    assert "consul-server-3 is listed, but" in output
+    assert "consul-server-4" not in output

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import asyncio
 import logging
+from asyncio.sslproto import SSLProtocol
 from collections import deque
 from collections.abc import Callable, Coroutine
 from contextlib import ExitStack, suppress
@@ -180,8 +181,16 @@ class Process(asyncio.AbstractEventLoop):
         return self.host.listen(self, "tcp", (host, port), factory)
 
     async def create_connection(self, factory: Any, host: str, port: int, **options: Any) -> Any:
-        assert not options.get("ssl"), "the simulation does not have asyncio's own TLS"
-        return await self.host.connect(self, (host, port), factory)
+        if not options.get("ssl"):
+            return await self.host.connect(self, (host, port), factory)
+        protocol = factory()
+        handshake = self.create_future()
+        name = options["server_hostname"]
+        tls = SSLProtocol(self, protocol, options["ssl"], handshake, server_hostname=name)
+        transport = tls._app_transport
+        await self.host.connect(self, (host, port), lambda: tls)
+        await handshake
+        return transport, protocol
 
     async def create_datagram_endpoint(self, factory: Any, local_addr: Any) -> Any:
         protocol = factory()

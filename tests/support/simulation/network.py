@@ -203,6 +203,10 @@ class Connection(asyncio.Transport):
 
     abort = close
 
+    def _force_close(self, _error: Exception | None) -> None:
+        """The TLS of asyncio calls this."""
+        self.close()
+
     def _end(self, error: OSError | None) -> None:
         if not self._is_closed:
             self._is_closed = True

@@ -167,6 +167,7 @@ def _threads(patch: pytest.MonkeyPatch) -> None:
     patch.setattr(LoopThread, "_start", _nothing)
     patch.setattr(LoopThread, "stop", _no_work)
     patch.setattr(LoopThread, "has_ended", False)
+    patch.setattr("proconsul.net.outbound._tls_loop", lambda: LoopThread("tls"))
     runtime = "proconsul.runtime"
     patch.setattr(f"{runtime}.workers.WorkerPool.post", lambda _, call: current().call_soon(call))
     patch.setattr(f"{runtime}.workers.WorkerPool.drain", lambda pool: pool.run(_nothing))

@@ -18,6 +18,7 @@ from proconsul.config.goflags import (
     strings_flag,
     uint_flag,
 )
+from proconsul.domain.catalog.kubernetes import SERVERS
 from proconsul.domain.enrolment.invitations import (
     CreatedInvitation,
     InvitationLine,
@@ -100,7 +101,7 @@ def invite(parsed: Parsed) -> None:
 
 def _print_for_cluster(parsed: Parsed, created: CreatedInvitation, namespace: str) -> None:
     if created.servers:
-        servers = parsed["servers"] or kubernetes.SERVERS
+        servers = parsed["servers"] or SERVERS
         out(kubernetes.install_script(created.line, parsed["kubernetes"], namespace, servers))
         err("==> Run this script with `sh` where kubectl reaches the cluster, and then:")
         err(f"    {kubernetes.install_command(created.datacenter, namespace)}")

@@ -13,7 +13,6 @@ from proconsul.util.address import host_port
 
 CHART_VERSION = "1.9.3"
 SECRET = "consul-federation"
-SERVERS = 3
 
 
 def check_cluster(api_server: str, namespace: str) -> None:

@@ -4,9 +4,10 @@ from __future__ import annotations
 
 import re
 import shlex
-from collections.abc import Iterable
+from collections.abc import Iterable, Set
 
 from proconsul.domain.catalog.types import NodeService
+from proconsul.domain.system_metadata import Record
 
 CLUSTER = "kubernetes"
 """The key of the cluster's token in an enrolment, and the name of its additional policy."""
@@ -16,6 +17,10 @@ NAMESPACE_TAG = "k8s"
 """The Serf tag of a server in a pod. It only chooses the wording of remedies, so it is not verified."""
 HOST_TAG = "host_ip"
 """The Serf tag, and the key in the service `consul`, with the address of the node of a server's pod."""
+DEPARTED_PODS = Record("departed-pod", bool)
+"""The server pods that left gracefully and have not returned, by name."""
+SERVERS = 3
+"""The usual number of servers, and the smallest that tolerates a failure."""
 _NAMESPACE = "[a-z0-9][a-z0-9-]{0,62}"
 _COMPONENT_METHOD = "-k8s-component-auth-method-"
 
@@ -38,6 +43,23 @@ def is_namespace(name: str) -> bool:
 def is_chart_node(node: str) -> bool:
     """Returns True for the names that consul-k8s gives its servers and the nodes of its pods."""
     return re.search(r"-(virtual|server-\d+)\Z", node) is not None
+
+
+def ordinal_of(node: str) -> int:
+    """Returns the position of a server in its StatefulSet, or -1 for any other name."""
+    match = re.search(r"-server-([0-9]{1,9})\Z", node)
+    return int(match[1]) if match else -1
+
+
+def scaled_away(nodes: Set[str], departed: Set[str], bootstrap_expect: int) -> set[str]:
+    """Returns the `departed` pods among a datacenter's `nodes` that a smaller StatefulSet explains.
+
+    Kubernetes removes the highest ordinals. Fewer than three servers count as intended only if
+    `bootstrap_expect`, which is the chart's `server.replicas`, says so.
+    """
+    replicas = max(map(ordinal_of, nodes - departed), default=-1) + 1
+    replicas = max(replicas, min(SERVERS, bootstrap_expect))
+    return {node for node in departed if ordinal_of(node) >= replicas}
 
 
 def namespace_of(service: NodeService) -> str:

@@ -105,7 +105,7 @@ _KUBERNETES_TEXTS: dict[str, str] = {
     "-l component=mesh-gateway --all-containers --ignore-errors`",
     Action.SET_PRIMARY_GATEWAYS: "set `global.federation.primaryGateways` to {command} and "
     "`primaryDatacenter` to the present primary with {upgrade}",
-    Action.ENROL: f"renew the invitation, and delete the volume and the pod of {{where}} ({_GUIDE})",
+    Action.ENROL: f"delete the volume and the pod of {{where}} ({_GUIDE})",
     Action.INSTALL_CERTIFICATE: "run {upgrade}, which issues a new certificate, and `kubectl rollout "
     "restart statefulset -n {namespace} -l component=server`",
     Action.SET_GOSSIP_KEY: "put that key into the Secret of `global.gossipEncryption`, delete "

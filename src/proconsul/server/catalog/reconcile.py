@@ -151,7 +151,7 @@ def alive(member: Member, store: Store, datacenter: str) -> RegisterRequest | No
         service_right = service is None or (
             current is not None and current.meta == service.meta and current.port == service.port
         )
-        if service_right and _serf_status(store, member.name) == PASSING:
+        if service_right and serf_status(store, member.name) == PASSING:
             return None
     return RegisterRequest(
         datacenter=datacenter,
@@ -177,7 +177,7 @@ def succeeded(member: Member, store: Store, datacenter: str) -> RegisterRequest 
     node = store.catalog.node(member.name).value
     if node is None or not _is_another(node, member):
         return None
-    if _serf_status(store, member.name) in ("", CRITICAL):
+    if serf_status(store, member.name) in ("", CRITICAL):
         return None
     return RegisterRequest(
         datacenter=datacenter,
@@ -194,7 +194,7 @@ def failed(member: Member, store: Store, datacenter: str) -> RegisterRequest | N
     node = store.catalog.node(member.name).value
     if node is None:
         return None
-    if node.address == member.address[0] and _serf_status(store, member.name) == CRITICAL:
+    if node.address == member.address[0] and serf_status(store, member.name) == CRITICAL:
         return None
     return RegisterRequest(
         datacenter=datacenter,
@@ -226,6 +226,7 @@ def _is_another(node: Node, member: Member) -> bool:
     return bool(node_id and node.id) and go_lower(node.id) != go_lower(node_id)
 
 
-def _serf_status(store: Store, node: str) -> str:
+def serf_status(store: Store, node: str) -> str:
+    """Returns the status of a node's gossip check in the catalog, or "" if it has none."""
     check = store.catalog.check(node, SERF_CHECK_ID)
     return check.status if check is not None and check.check_id == SERF_CHECK_ID else ""

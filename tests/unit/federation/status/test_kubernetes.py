@@ -6,6 +6,7 @@ import re
 
 import pytest
 
+from proconsul.domain.catalog.kubernetes import scaled_away
 from proconsul.domain.catalog.types import CheckServiceNode, Node, NodeService
 from proconsul.domain.federation.remedies import Action, Machines, Step, remedy_text
 from proconsul.domain.federation.states import FederationState
@@ -40,3 +41,16 @@ def test_gateways_in_pods_do_not_make_pods_of_the_servers() -> None:
         clusters, Step(Action.RESTART_GATEWAY, "dc2", machines=Machines.THE_GATEWAY)
     )
     assert "systemctl" in adapted(clusters, Step(Action.RESTART_AGENT, "dc2"))
+
+
+@pytest.mark.parametrize(
+    ("departed", "expect", "excused"),
+    [("34", 5, "34"), ("3", 5, ""), ("14", 3, "4"), ("234", 5, "34"), ("1234", 1, "1234")],
+)
+def test_only_the_highest_pods_count_as_scaled_away(
+    departed: str, expect: int, excused: str
+) -> None:
+    def pods(ordinals: str) -> set[str]:
+        return {f"consul-server-{ordinal}" for ordinal in ordinals}
+
+    assert scaled_away(pods("01234") | {"gw"}, pods(departed), expect) == pods(excused)

@@ -10,6 +10,7 @@ import msgspec
 from proconsul.compat import capabilities
 from proconsul.compat.capabilities import Capability
 from proconsul.domain.base import prepared
+from proconsul.domain.catalog.kubernetes import DEPARTED_PODS, scaled_away
 from proconsul.domain.catalog.types import CheckServiceNode
 from proconsul.domain.enrolment.machines import GATEWAY
 from proconsul.domain.federation import remedies
@@ -44,6 +45,10 @@ async def roll_call(context: ServerContext, lan: GossipPool) -> list[Probe]:
     gateways = context.store.catalog.mesh_gateways().value
     found = [_namesake(row) for row in members if row.enrolment_id != listed[row.node].enrolment_id]
     leader, now_s = context.config.identity.node_name, context.unix_ns() / 1e9
+    absent = listed.keys() - alive.keys()
+    departed = {node for node in absent if context.store.metadata.get(DEPARTED_PODS, node).value}
+    for node in scaled_away(listed.keys(), departed, context.config.bootstrap_expect):
+        del listed[node]
     for node, machine in listed.items():
         if check := checks.get(node):
             rows = list(_evaluate(machine, check, leader, now_s))
