@@ -43,6 +43,29 @@ groups:
           summary: "{{ $labels.instance }} calls elections that nobody wins"
           action: "Look whether a majority of the datacenter's servers runs and can be reached."
 
+      - alert: ConsulServerAwaited
+        expr: '{__name__=~"consul_(.+_)?raft_waiting"} == 1'
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $labels.instance }} has lost its state, and waits for a server that has the latest writes"
+          action: "`proconsul federation status` names that server. See runbooks/lost-quorum.md."
+
+      - alert: ConsulHistoriesDiffer
+        expr: '{__name__=~"consul_(.+_)?raft_other_histories"} > 0'
+        for: 2m
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $labels.instance }} sees a server of another cluster or generation"
+          action: "Run `proconsul federation status` on that server. It names the other one."
+
+      - alert: ConsulDataSetAside
+        expr: '{__name__=~"consul_(.+_)?raft_set_aside"} > 0'
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} keeps data that may have writes which the datacenter lacks"
+          action: "Review and delete raft.set-aside-* in its data directory. See runbooks/damaged-data.md."
+
       - alert: ConsulLeaderChangesOften
         expr: increase(consul_raft_state_leader[15m]) > 2
         labels: {severity: warning}

@@ -30,7 +30,7 @@ class Node:
 
     def __init__(self, shell: Machine, datacenter: str, name: str, roles: str) -> None:
         self.shell, self.datacenter, self.name, self.roles = shell, datacenter, name, roles
-        self._commands: dict[str, str] = {}
+        self.commands: dict[str, str] = {}
 
     def run(self, command: str) -> str:
         return self.shell.types(command, SLOW_S)
@@ -50,18 +50,18 @@ class Node:
         )
         if status:
             return output
-        self._commands = dict(re.findall(r"(?m)^ +\S+ (agent|connect) (.*)", output))
-        self.start(*self._commands)
+        self.commands = dict(re.findall(r"(?m)^ +\S+ (agent|connect) (.*)", output))
+        self.start(*self.commands)
         return ""
 
     def start(self, *units: str) -> None:
         """The units are `agent` and `connect`. Like systemd, the shell restarts them."""
-        for unit in units or self._commands:
-            command = f"until proconsul {unit} {self._commands[unit]}; do sleep 2; done"
+        for unit in units or self.commands:
+            command = f"until proconsul {unit} {self.commands[unit]}; do sleep 2; done"
             self.run(f"(unset CONSUL_HTTP_TOKEN; {command}) >> {unit}.log 2>&1 & {unit}=$!; disown")
 
     def stop(self, *units: str, signal: str = "KILL") -> None:
-        for unit in units or self._commands:
+        for unit in units or self.commands:
             self.run(
                 f"kill -{signal} -- -${unit}; while pgrep -g ${unit} -r RSD; do sleep 0.1; done"
             )

@@ -78,11 +78,11 @@ def test_lost_quorum(machines: list[Machine]) -> None:
     power_off(s1)
     power_off(s3)
     until_seen(s2, "proconsul kv put a b", "No cluster leader")
-    until_seen(s2, steps["diagnose"], f"{THREE_VOTERS}failed.*alive.*failed")
+    until_seen(s2, steps["diagnose"], "s2 +intact.*(no response.*){2}Nothing was changed\\.$")
     assert s2.types("proconsul kv get -stale kept") == "yes"
     assert s2.types("dig @127.0.0.1 -p 8600 +short s2.node.consul") == s2.address
 
-    s2.types(steps["stop"] + steps["recover"], SLOW_S)
+    s2.types(steps["recover"], SLOW_S)
     until_seen(s2, LOG, "deleted peers.json file after successful recovery")
     until_seen(s2, "proconsul kv get kept", "^yes$")
     _enrol(s2, steps, *replacements)

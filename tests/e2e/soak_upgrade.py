@@ -2,13 +2,14 @@
 
 from __future__ import annotations
 
+import json
 import re
 from pathlib import Path
 
 import pytest
 
 from tests.e2e.setup_federation import CALL, GET, Node, SetupFederation, setup_federation
-from tests.support.previous_build import extract_previous
+from tests.support.previous_build import BEFORE_SOCKETS, extract_previous
 
 pytestmark = [pytest.mark.netns, pytest.mark.peer, pytest.mark.timeout(1200)]
 
@@ -87,6 +88,45 @@ def test_after_an_upgrade_under_calls_machines_are_listed_revoked_and_rotated(
             assert server.run("proconsul kv get kept") == "yes"
         _assert_listed(federation)
         stolen.run("! proconsul kv get kept")
+
+
+def test_an_upgrade_under_writes_loses_none_and_gives_each_datacenter_one_cluster_id(
+    tmp_path: Path,
+) -> None:
+    dc1 = {"s1": BOTH, "s2": "server", "s3": "server"}
+    dc2 = {"t1": BOTH, "t2": "server", "t3": "server"}
+    build = extract_previous(tmp_path, commit=BEFORE_SOCKETS)
+    with setup_federation(tmp_path, dc1, dc2, build) as federation:
+        s1, s2, s3, t1, t2, t3 = nodes = federation.nodes
+        for node in nodes:
+            node.until(f"{GET}/operator/autopilot/health", '"FailureTolerance":1')
+            write = f'[ "$({GET}/kv/$key -X PUT -d value)" = true ] && echo $key >> acknowledged'
+            loop = f"until [ -e stop ]; do key={node.name}-$((++n)); {write}; sleep 0.2; done"
+            node.run(f"{loop} 2> /dev/null & writer=$!")
+        for node in (
+            s3,
+            t1,
+            s2,
+            t2,
+            s1,
+            t3,
+        ):  # The first leader goes last in dc1, and first in dc2.
+            node.stop("agent", signal="TERM")
+            node.run("BUILD= before=$(wc -l < acknowledged)")
+            node.start("agent")
+            node.until("[ $(wc -l < acknowledged) -gt $((before + 5)) ]")
+            node.until(f"{GET}/operator/autopilot/health", '^{"Healthy":true,"FailureTolerance":1')
+        clusters = set()
+        for node in nodes:
+            cluster = node.until(f"""{GET}/agent/self | grep -Eo '"cluster":"[0-9a-f-]{{36}}"'""")
+            clusters.add((node.datacenter, cluster))
+        assert len(clusters) == len({cluster for _, cluster in clusters}) == 2
+        for node in nodes:
+            node.run("touch stop; wait $writer; ! ls own/data/raft.set-aside-*")
+            acknowledged = set(node.run("cat acknowledged").split())
+            print(f"[measured] {node.name}: {len(acknowledged)} acknowledged writes")
+            assert acknowledged <= set(json.loads(node.run(f"{GET}/kv/'?keys&consistent'")))
+        federation.assert_whole()
 
 
 def test_snapshots_of_the_previous_build_recover_lost_datacenters(tmp_path: Path) -> None:

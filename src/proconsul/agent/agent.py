@@ -313,13 +313,19 @@ class Agent:
         """Raises a `PermissionDeniedError` that says why, if no server can check the token.
 
         The caller is not authenticated, so it learns the name of the cause, but no nodes or addresses.
+        The exception is an awaited server, without which no token may ever be checked again.
         """
         if not await self.access.is_unverifiable(token):
             return
         identity, cause = self.settings.identity, ""
+        awaited = ""
         with suppress(ProconsulError):  # only servers make the report
             rows = (await self.core.federation_status(token, NOBODY)).datacenters
             cause = "".join(f" ({row.cause})" for row in rows if row.primary and row.cause)
+            found = next((row.awaited for row in rows if row.local), None)
+            awaited = f"{found.reason}. What to do: {found.remedy}" if found else ""
+        if awaited:
+            raise PermissionDeniedError(f"no token can be checked, because {awaited}")
         raise PermissionDeniedError(
             f"no token can be checked, because the servers of {identity.primary_datacenter} are not "
             f"reachable{cause}. For the remedy: on a server of {identity.datacenter}, run `proconsul "

@@ -72,9 +72,11 @@ from proconsul.server.readiness import Readiness
 from proconsul.server.replicas import ReplicaTracker
 from proconsul.server.routes import ServerRoutes
 from proconsul.server.scheduled_snapshots.schedule import ScheduledSnapshots
+from proconsul.server.standing import overview
 from proconsul.server.standing.disk import set_aside_if_marked
 from proconsul.server.standing.keeper import Standing
 from proconsul.server.standing.poll import ServerPoll
+from proconsul.server.standing.recovery_requests import serve_recovery_requests
 from proconsul.server.streaming.publisher import EventPublisher
 from proconsul.server.subsystem import replicators_of
 from proconsul.server.takeover import Takeover, pending_digest, raft_directory
@@ -173,7 +175,7 @@ class Server:
             self._verified_event,
         )
         self.lan, self.wan = network.gossip.lan, network.gossip.wan
-        poll = ServerPoll(config, network)
+        self._poll = poll = ServerPoll(config, network)
         self.standing = Standing(self.context, self.raft, poll, directory, self._fail)
         self._bootstrapper = Bootstrapper(
             identity,
@@ -224,6 +226,7 @@ class Server:
             self.gateway_publisher,
             self.membership_exchange.with_other_gossip_key,
             lambda: replicators_of(self.subsystems),
+            self.standing,
         )
         self.snapshots = Snapshots(
             self.context,
@@ -410,6 +413,9 @@ class Server:
 
     def _keep_standing(self) -> None:
         _ = self._scope.supervise("standing", self.standing.run)
+        if data_dir := self.config.state_dir:
+            arguments = raft_directory(data_dir), self.standing, self._poll, self._fail
+            _ = self._scope.supervise("recovery", partial(serve_recovery_requests, *arguments))
 
     def _fail(self, error: Exception) -> None:
         if self._on_failure is not None:
@@ -433,6 +439,7 @@ class Server:
             if self.readiness.has_caught_up():
                 measure_usage(self.context, self.network.gossip.verified_lan.members())
             self.raft.measure()
+            await overview.measure(self.context, self.standing)
             self.metrics.gauge("consul.server.isLeader", int(self.is_leader))
             self.network.gossip.measure()
             self.scheduled_snapshots.measure()
@@ -574,7 +581,7 @@ class Server:
                 "leader_addr": self.views.leader_address(),
                 "server": "true",
             },
-            "raft": self.raft.stats(),
+            "raft": self.raft.stats() | overview.stats(self.standing),
             "serf_lan": self.lan.stats(),
         }
         if self.wan is not None:

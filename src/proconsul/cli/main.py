@@ -151,6 +151,10 @@ COMMANDS: dict[str, tuple[str, str]] = {
         ".operator.commands:list_peers",
         "Display the current Raft peer configuration",
     ),
+    "operator raft recover": (
+        ".operator.recover:run",
+        "Gives up on lost servers, and continues from this one",
+    ),
     "operator raft remove-peer": (
         ".operator.commands:remove_peer",
         "Remove a Consul server from the Raft configuration",

@@ -4,7 +4,8 @@ from __future__ import annotations
 
 import os
 from collections.abc import Iterator
-from contextlib import ExitStack, contextmanager
+from contextlib import AbstractContextManager, ExitStack, contextmanager
+from pathlib import Path
 
 
 @contextmanager
@@ -21,3 +22,11 @@ def as_user(uid: int, gid: int) -> Iterator[None]:
             os.seteuid(uid)
             restore.callback(os.seteuid, 0)
         yield
+
+
+def as_owner_of_raft(directory: Path) -> AbstractContextManager[None]:
+    """Acts as the user of the agent that has this Raft directory. Raises `OSError`."""
+    owner = directory.parent.stat()
+    if owner.st_uid == 0:  # a volume may belong to root, and only its content to the agent
+        owner = directory.lstat()
+    return as_user(owner.st_uid, owner.st_gid)

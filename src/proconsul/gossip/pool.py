@@ -111,6 +111,8 @@ class GossipPool:
         self.left = False
         self.refresh_keys: Callable[[str, Address], Awaitable[bool]] | None = None
         """Gets a member that has refused our keys. If it returns True, the join is repeated."""
+        self.former_members: dict[str, str] = {}
+        """The "ip:port" of the members that were alive when this agent last ran, by name."""
 
     # --- start and stop -----------------------------------------------------------------------
 
@@ -124,6 +126,8 @@ class GossipPool:
 
     async def _start(self) -> None:
         previous = await self._file.load() if self._file is not None else None
+        if previous is not None:
+            self.former_members = dict(previous.alive)
         await self._transport.start(self._packet, self._accept)
         memberlist = self._config.memberlist
         host, port = memberlist.advertise

@@ -10,7 +10,7 @@ from __future__ import annotations
 import logging
 
 from proconsul.raft.core.log import Log, LogStore
-from proconsul.raft.core.types import HardState, SnapshotMeta
+from proconsul.raft.core.types import REFETCH, HardState, SnapshotMeta
 from proconsul.raft.snapshots import (
     FileSnapshotStore,
     Snapshot,
@@ -33,8 +33,7 @@ def load(store: RaftStore, snapshots: FileSnapshotStore) -> tuple[Snapshot | Non
     if hard.term < term:
         raise StoreError(
             f"the raft log beside {snapshots.path} is older than the latest snapshot, this "
-            "server's term and vote are lost: restore the raft directory from a backup, or move "
-            "it away to let this server fetch its state from the other servers"
+            f"server's term and vote are lost: {REFETCH}"
         )
     return snapshot, hard, Log(store, index, term)
 
@@ -58,10 +57,7 @@ def _choose(store: RaftStore, snapshots: FileSnapshotStore) -> Snapshot | None:
         and snapshot_directories(snapshots.path)
     ):
         # Starting without a snapshot would lose committed state.
-        raise SnapshotError(
-            f"no snapshot in {snapshots.path} is intact: restore the directory from a backup, or "
-            "move the raft directory away to let this server fetch its state from the others"
-        )
+        raise SnapshotError(f"no snapshot in {snapshots.path} is intact: {REFETCH}")
     return None
 
 

@@ -24,7 +24,7 @@ import lmdb
 
 from proconsul.raft import journal
 from proconsul.raft.core.log import MemoryLogStore
-from proconsul.raft.core.types import HardState, RaftError, RaftOutput
+from proconsul.raft.core.types import REFETCH, HardState, RaftError, RaftOutput
 from proconsul.raft.records import (
     FORMAT,
     FORMAT_KEY,
@@ -47,13 +47,10 @@ from proconsul.wire.raft import Entry, decode_entry, encode_entry
 if TYPE_CHECKING:
     from collections.abc import Iterator
 
+LOCK_FILE = "in-use.lock"
 _INDEX_MAX = (1 << 64) - 1
 _COMMITTED, _COMMITTED_AT = struct.Struct(">QQ"), 16
 """The index and term of a committed entry, and their offset in the lock file."""
-_REMEDY = (
-    "restore the raft directory from a backup, or move it away to let this server fetch its state "
-    "from the other servers"
-)
 _FULL = tuple(os.strerror(code) for code in (errno.ENOSPC, errno.EDQUOT))
 _FULL_BYTES = 1 << 20
 """With less free space, LMDB's EIO means that a full disk interrupted the write."""
@@ -150,7 +147,7 @@ class LmdbStore:
                 ) from error
             raise StoreError(
                 f"raft log in {self._path} cannot be opened ({error}): it is damaged or not a raft "
-                f"log; {_REMEDY}"
+                f"log; {REFETCH}"
             ) from error
         except StoreError:
             os.close(self._lock_fd)
@@ -161,14 +158,14 @@ class LmdbStore:
         path = self._path / "data.mdb"
         if path.exists():
             if path.stat().st_size == 0:
-                raise StoreError(f"raft log {path} is empty, its content is lost: {_REMEDY}")
+                raise StoreError(f"raft log {path} is empty, its content is lost: {REFETCH}")
             self._note_log()
             return
         snapshots = self._path / "snapshots"
         if os.fstat(self._lock_fd).st_size or (
             snapshots.is_dir() and snapshot_directories(snapshots)
         ):
-            raise StoreError(f"raft log {path} is missing, although there was one: {_REMEDY}")
+            raise StoreError(f"raft log {path} is missing, although there was one: {REFETCH}")
         new = self._path / "new"
         shutil.rmtree(new, ignore_errors=True)
         new.mkdir(mode=0o700)
@@ -212,7 +209,7 @@ class LmdbStore:
         if status:
             raise StoreError(
                 f"raft log in {self._path} is damaged or not a raft log"
-                f" ({reason or f'reading it ended by signal {os.WTERMSIG(status)}'}): {_REMEDY}"
+                f" ({reason or f'reading it ended by signal {os.WTERMSIG(status)}'}): {REFETCH}"
             )
 
     def _check_format(self) -> None:
@@ -231,8 +228,7 @@ class LmdbStore:
         if number != FORMAT:
             raise StoreError(
                 f"raft log in {self._path} has format {number}, but this version needs {FORMAT}: run "
-                "the version that wrote it, or move the raft directory away to let this server fetch "
-                "its state from the other servers"
+                f"the version that wrote it, or {REFETCH}"
             )
 
     def _upgrade(self, txn: Any) -> None:
@@ -282,7 +278,7 @@ class LmdbStore:
                     f"{self._path} has a raft log of HashiCorp Consul (raft.db), which cannot be "
                     "read: use another data directory and let this server join the others"
                 )
-            fd = os.open(self._path / "in-use.lock", os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, 0o600)
+            fd = os.open(self._path / LOCK_FILE, os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, 0o600)
         except OSError as error:
             raise StoreError(f"raft directory {self._path} is not usable: {error}") from error
         try:
@@ -302,7 +298,7 @@ class LmdbStore:
                 yield txn
         except (lmdb.Error, WireError, DamagedError) as error:
             raise StoreError(
-                f"raft log in {self._path} cannot be read ({error}): {_REMEDY}"
+                f"raft log in {self._path} cannot be read ({error}): {REFETCH}"
             ) from error
 
     def first_index(self) -> int:

@@ -14,7 +14,7 @@ from functools import partial
 from itertools import count
 from typing import Any
 
-from proconsul.domain.federation.remedies import GONE, NO_HELP, UNHEARD
+from proconsul.domain.federation.remedies import GIVEN_UP, GONE, NO_HELP, UNHEARD
 from tests.support.histories.ledger import Expulsion, Ledger, Snapshot
 from tests.support.histories.routes import Routes
 from tests.support.simulation.machine import Machine
@@ -236,7 +236,9 @@ class Operator:
             return step["Condition"] == UNHEARD and step["Datacenter"] in self._rebuilt
         if step["Action"] == "restore-anew":
             return step["Datacenter"] in self._outdated
-        return step["Condition"] != GONE and not (is_first and step["Condition"] == NO_HELP)
+        return step["Condition"] not in (GONE, GIVEN_UP) and not (
+            is_first and step["Condition"] == NO_HELP
+        )
 
     def _machines_of(self, step: Any) -> list[Machine]:
         machines = self._federation.of(step["Datacenter"] or self._federation.primary)

@@ -23,6 +23,7 @@ _RUN_OTHERS = {"lock", "exec", "watch"}
 _NOT_ALONE = (
     "agent",
     "dev",
+    "operator raft recover",
     "operator raft skip-entry",
     "connect envoy",
     "connect proxy",

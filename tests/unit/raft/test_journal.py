@@ -127,17 +127,17 @@ def test_damage_to_an_earlier_batch_is_no_end_of_the_log(tmp_path: Path) -> None
     with open(tmp_path / "journal", "r+b") as file:
         file.seek(_PAGE + 40)
         file.write(b"\xff" * 8)
-    with pytest.raises(StoreError, match=r"record 1 of the journal is damaged.*from a backup"):
+    with pytest.raises(StoreError, match=r"record 1 of the journal is damaged.*away and keep it"):
         LmdbStore(tmp_path)
 
 
 def test_a_lost_journal_is_not_replaced_by_an_empty_one(tmp_path: Path) -> None:
     _three_batches(tmp_path)
     os.truncate(tmp_path / "journal", _PAGE)
-    with pytest.raises(StoreError, match=r"the journal has 4096 bytes.*from a backup"):
+    with pytest.raises(StoreError, match=r"the journal has 4096 bytes.*away and keep it"):
         LmdbStore(tmp_path)
     (tmp_path / "journal").unlink()
-    with pytest.raises(StoreError, match=r"journal.*from a backup"):
+    with pytest.raises(StoreError, match=r"journal.*away and keep it"):
         LmdbStore(tmp_path)
 
 

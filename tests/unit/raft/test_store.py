@@ -68,7 +68,7 @@ def test_unusable_directories_are_named(tmp_path: Path) -> None:
     damaged = tmp_path / "damaged"
     damaged.mkdir()
     (damaged / "data.mdb").write_bytes(b"not a database" * 1000)
-    with pytest.raises(StoreError, match=r"damaged.*restore the raft directory from a backup"):
+    with pytest.raises(StoreError, match=r"damaged.*move the raft directory away"):
         LmdbStore(damaged)
 
 
@@ -76,11 +76,11 @@ def test_lost_logs_are_not_replaced_by_empty_ones(tmp_path: Path) -> None:
     LmdbStore(tmp_path).close()
     (tmp_path / "data.mdb").unlink()
     with pytest.raises(
-        StoreError, match=r"data.mdb is missing, although there was one.*from a backup"
+        StoreError, match=r"data.mdb is missing, although there was one.*away and keep it"
     ):
         LmdbStore(tmp_path)
     (tmp_path / "data.mdb").touch()
-    with pytest.raises(StoreError, match=r"data.mdb is empty.*from a backup"):
+    with pytest.raises(StoreError, match=r"data.mdb is empty.*away and keep it"):
         LmdbStore(tmp_path)
 
     beside = tmp_path / "beside"
@@ -194,10 +194,10 @@ def test_a_gap_in_a_log_is_noticed(tmp_path: Path) -> None:
     store.close()
     shutil.copytree(tmp_path / "log", tmp_path / "copy")
     _conf(tmp_path / "log", without_vote)
-    with pytest.raises(StoreError, match=r"term and vote are missing.*from a backup"):
+    with pytest.raises(StoreError, match=r"term and vote are missing.*away and keep it"):
         LmdbStore(tmp_path / "log")
     _conf(tmp_path / "copy", without_entry)
-    with pytest.raises(StoreError, match=r"entry 7 is missing, 8 follows.*from a backup"):
+    with pytest.raises(StoreError, match=r"entry 7 is missing, 8 follows.*away and keep it"):
         LmdbStore(tmp_path / "copy")
 
 
@@ -219,5 +219,5 @@ def test_log_that_lost_its_end_is_an_error_not_the_end_of_the_process(
             damaged.close()
 
     for _ in range(2):  # the first start must not make the second one trust the file
-        with pytest.raises(StoreError, match=r"from a backup"):
+        with pytest.raises(StoreError, match=r"away and keep it"):
             read_all()

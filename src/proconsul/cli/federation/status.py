@@ -12,6 +12,7 @@ from proconsul.cli.reports import decode_report, failing_part, topology_lines
 from proconsul.config.goflags import Parsed, bool_flag
 from proconsul.domain.enrolment import namesakes
 from proconsul.domain.federation.promotion import PrimaryStatus
+from proconsul.federation.status.blame import HEALTH
 from proconsul.federation.status.reports import Probe
 from proconsul.federation.status.status_report import (
     DatacenterRow,
@@ -66,6 +67,9 @@ def render(report: FederationStatus) -> Iterator[str]:
     leader = "leader" if report.leader else "follower"
     yield f"Seen from {report.node} in {report.datacenter} ({role}, {leader})"
     yield f"Route: {report.route}"
+    yield from (
+        f"Raft: {row.lineage.describe()}" for row in report.datacenters if row.local and row.lineage
+    )
     yield from topology_lines(report.relays, report.spokes)
     if promotion := report.promotion:
         yield from _promotion(promotion)
@@ -215,8 +219,8 @@ def _details(row: DatacenterRow, elsewhere: dict[str, str]) -> Iterator[str]:
     failures = [row, *row.problems, *findings, *row.warnings]
     lines: list[str] = []
     for failure in failures:
-        if failure is row.detour:
-            lines.append(f"  WARNING (detour): {failure.reason}")
+        if failure is row.detour or (failure in row.warnings and failure.part == HEALTH):
+            lines.append(f"  WARNING ({failure.cause}): {failure.reason}")
             lines += () if failure.fault in elsewhere else _remedy(failure, "  ")
         elif other := elsewhere.get(failure.fault):
             lines.append(f"  {failing_part(failure)} fails ({failure.cause}): see {other}")

@@ -33,6 +33,7 @@ from proconsul.domain.enrolment.machines import CLIENT, GATEWAY, GATEWAY_SERVICE
 from proconsul.domain.federation.remedies import remedy_text
 from proconsul.domain.operator import incidents
 from proconsul.domain.operator.scheduled_snapshots import parse_name
+from proconsul.federation.status.blame import HEALTH
 from proconsul.federation.status.overview.server_rows import Overview
 from proconsul.federation.status.status_report import FederationStatus
 from proconsul.peering.status.report import DEGRADED, PeerRow
@@ -177,7 +178,7 @@ class Inspection:
             if leader := self._get("/v1/status/leader"):
                 yield Finding("Leader", leader)
                 return
-            state, remedy = "none", f"start the other servers, or follow {RUNBOOKS}/lost-quorum.md"
+            state, remedy = self._without_leader()
         except ApiError as error:
             if self._blocker:
                 raise
@@ -190,6 +191,15 @@ class Inspection:
             )
         self._blocker = remedy
         yield Finding("Leader", state, remedy)
+
+    def _without_leader(self) -> tuple[str, str]:
+        """Returns the state and the remedy."""
+        runbook = f"{RUNBOOKS}/lost-quorum.md"
+        with suppress(ApiError):
+            for row in self._federation_status().datacenters if self._config.server else ():
+                if row.local and row.awaited:
+                    return f"none: {row.awaited.reason}", f"{row.awaited.remedy}. See {runbook}"
+        return "none", f"start the other servers, or follow {runbook}"
 
     def _certificate(self) -> Iterator[Finding]:
         remedy, path = (
@@ -356,11 +366,20 @@ class Inspection:
             has_proxy = services[name].get("Kind") or name + SIDECAR_SUFFIX in services
             yield (self._drained(name) if has_proxy else None) or finding
 
-    def _links(self) -> Iterator[Finding]:
+    def _federation_status(self) -> FederationStatus:
         document = self._get(
             "/v1/internal/federation-status", None, AgentTokenKind.AGENT_MASTER, REPORT_S
         )
-        report = decode_report(document, FederationStatus)
+        return decode_report(document, FederationStatus)
+
+    def _links(self) -> Iterator[Finding]:
+        report = self._federation_status()
+        for row in (row for row in report.datacenters if row.local):
+            if row.lineage:
+                yield Finding("Raft", row.lineage.describe())
+            yield from (
+                Finding("Warning", each.reason) for each in row.warnings if each.part == HEALTH
+            )
         remedy = ". ".join(
             [
                 *map(remedy_text, report.remedies[:1]),

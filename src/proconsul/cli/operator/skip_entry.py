@@ -10,7 +10,7 @@ from typing import Any
 
 from proconsul.cli.command import columnize, command, out
 from proconsul.cli.errors import CommandError
-from proconsul.cli.privileges import as_user
+from proconsul.cli.privileges import as_owner_of_raft
 from proconsul.config.goflags import Parsed, bool_flag, string_flag, uint_flag
 from proconsul.domain.base import bytes_of, decode
 from proconsul.domain.log.guard import Guard
@@ -49,10 +49,7 @@ def run(parsed: Parsed) -> None:
     try:
         if not (directory / "data.mdb").exists():
             raise CommandError(f"There is no raft log in {directory}: check -data-dir")
-        owner = directory.parent.stat()
-        if owner.st_uid == 0:  # a volume may belong to root, and only its content to the agent
-            owner = directory.lstat()
-        with as_user(owner.st_uid, owner.st_gid), closing(LmdbStore(directory)) as store:
+        with as_owner_of_raft(directory), closing(LmdbStore(directory)) as store:
             _skip(store, directory, parsed["index"], replace=parsed["replace"])
     except (RaftError, OSError) as error:
         raise CommandError(f"Error! {error}") from None

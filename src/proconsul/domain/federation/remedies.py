@@ -14,6 +14,7 @@ from itertools import groupby
 from msgspec.structs import replace
 
 from proconsul.domain.base import ReportRecord
+from proconsul.domain.operator import quorum_recovery
 
 WAN_ADDRESS, LAN_ADDRESS = "<WAN address>:<port>", "<LAN address>:<port>"
 SECRET, SECRET_FILE = "<SecretID>", "<file with the SecretID>"
@@ -22,6 +23,7 @@ _PLACEHOLDERS = WAN_ADDRESS, LAN_ADDRESS, SECRET, SECRET_FILE, OUR_NAME, PEERING
 """The arguments that only the operator knows. `SECRET` and the token are printed by the preceding step."""
 NO_HELP, GONE = "that does not help", "it is gone for good"
 """The conditions of a second attempt, and of giving up a machine or a datacenter."""
+GIVEN_UP = "that is impossible, and you accept the loss of the latest writes"
 UNHEARD = "this datacenter has not reached the others since it was set up from a snapshot"
 OLD_SNAPSHOT = "that datacenter was set up from a snapshot from before the last rotation of the CA"
 
@@ -189,6 +191,25 @@ def wait(note: str) -> Remedy:
 def restart_agent(datacenter: str, nodes: Sequence[str]) -> Remedy:
     """Returns the remedy for agents that are dead or hang; for all servers if `nodes` is empty."""
     return (Step(Action.RESTART_AGENT, datacenter, tuple(nodes), machines=Machines.EVERY_SERVER),)
+
+
+def recover_quorum(datacenter: str, nodes: Sequence[str] = ()) -> Remedy:
+    """Returns the last resort without a leader. `nodes` has the server with the best log, if it is known."""
+    return (
+        Step(Action.RUN, datacenter, tuple(nodes), quorum_recovery.COMMAND, condition=GIVEN_UP),
+    )
+
+
+def before_return(datacenter: str, node: str) -> Remedy:
+    """Returns the first step for a server that a recovery may have left behind.
+
+    Such servers learn of it only from the new ones. Until then, a majority of them elects its own leader.
+    """
+    note = (
+        f"if {node} has not run since {datacenter} was recovered, first move its raft directory away and"
+        " keep it, because its data is from an earlier generation"
+    )
+    return (Step(Action.INVESTIGATE, datacenter, (node,), note=note),)
 
 
 def look_there(datacenter: str) -> Remedy:

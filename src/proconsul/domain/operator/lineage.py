@@ -52,6 +52,10 @@ class Lineage(GoStruct, frozen=True):
             min(self.first_term, other.first_term),
         )
 
+    def describe(self) -> str:
+        """Returns the cluster and the generation for operators."""
+        return f"cluster {self.cluster or '(no ID yet)'}, generation {self.generation}"
+
     def to_tag(self) -> bytes:
         """Returns the part that `matches` compares, for Raft's requests. It is never empty."""
         return f"{self.cluster}/{self.history}".encode()

@@ -303,7 +303,10 @@ def _of_rpc(error: BaseException, hop: DialStage, reason: str, gateway: str) -> 
             DialStage.RPC,
             Cause.NO_LEADER,
             reason,
-            investigate("the datacenter has no leader: look at its servers"),
+            investigate(
+                "the datacenter has no leader: start its servers. On one that runs, `proconsul operator raft"
+                " recover -dry-run` shows which are missing"
+            ),
         )
     if isinstance(error, DeadlineError | TimeoutError):
         return Failure(

@@ -18,6 +18,7 @@ from proconsul.domain.federation.gateway_banner import banner_node_at
 from proconsul.domain.federation.remedies import (
     investigate,
     look_there,
+    recover_quorum,
     restart_agent,
     wait,
 )
@@ -324,7 +325,9 @@ class DatacenterStatus:
         failure = failure or failure_of(NoLeaderError())
         down = [m.node for m, o in zip(self._members, self._servers, strict=True) if not o.is_ok]
         if failure.cause is Cause.NO_LEADER and down:
-            return replace(failure, remedy=restart_agent(self._name, down))
+            return replace(
+                failure, remedy=restart_agent(self._name, down) + recover_quorum(self._name)
+            )
         if failure.cause in (Cause.ACL, Cause.NO_LEADER) or self._is_own:
             return failure
         join_error = server.join_errors.get(self._name, "")

@@ -17,12 +17,14 @@ from proconsul.domain.federation.states import ServerReport
 from proconsul.domain.golang.json import to_json
 from proconsul.domain.operator.scheduled_snapshots import SnapshotsReport
 from proconsul.federation.status import reports
+from proconsul.federation.status.health import standing as standing_findings
 from proconsul.federation.status.probe import GATEWAYS_MAX
 from proconsul.federation.status.status_report import FederationStatus
 from proconsul.raft.node import RaftNode
 from proconsul.server.context import ServerContext
 from proconsul.server.operator.status import RaftViews
 from proconsul.server.replication.replicator import ReplicationStatus, Replicator
+from proconsul.server.standing.keeper import Standing
 from proconsul.server.takeover import raft_directory
 from proconsul.telemetry.metrics import INTERVAL_S, Interval
 from proconsul.util.address import host_port
@@ -83,6 +85,7 @@ async def details(
     raft: RaftNode,
     views: RaftViews,
     snapshots: SnapshotsReport | None,
+    standing: Standing,
 ) -> reports.ServerDetails:
     """Returns what only this server knows about itself."""
     data_dir = context.config.state_dir
@@ -95,10 +98,14 @@ async def details(
         commit_index=int(stats["commit_index"]),
         applied_index=int(stats["applied_index"]),
         snapshot_index=int(stats["last_snapshot_index"]),
+        cluster=standing.lineage.cluster,
+        generation=standing.lineage.generation,
     )
+    faults = standing_findings.faults(context.datacenter, await standing.report(), standing)
+    findings = *faults, *await standing_findings.warnings(context)
     charts = tuple(_series(intervals, *chart) for chart in _CHARTS)
     return reports.ServerDetails(
-        VERSION, views.peers().servers or [], progress, disk, charts, snapshots
+        VERSION, views.peers().servers or [], progress, disk, charts, snapshots, findings
     )
 
 

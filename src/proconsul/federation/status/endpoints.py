@@ -122,7 +122,8 @@ def reports(
     async def make_details() -> ServerReport:
         from proconsul.federation.status import documents
 
-        return documents.encoded(await documents.details(context, raft, views, snapshots.report()))
+        found = await documents.details(context, raft, views, snapshots.report(), reporter.standing)
+        return documents.encoded(found)
 
     async def clock(_request: DCSpecificRequest, _call: Call) -> ServerClock:  # noqa: ASYNC124 - as all handlers
         return ServerClock(context.config.identity.node_name, context.unix_ns() / 1e9)

@@ -41,6 +41,7 @@ from proconsul.server.context import ServerContext
 from proconsul.server.network import ServerNetwork
 from proconsul.server.replication.replicator import Replicator, remedy_for
 from proconsul.server.routes import ServerRoutes
+from proconsul.server.standing.keeper import Standing
 from proconsul.util.defaults import STATUS_S
 from proconsul.util.errors import ProconsulError
 
@@ -64,7 +65,9 @@ class StatusReporter:
         publisher: FederationStateAntiEntropy,
         with_other_gossip_key: Callable[[], set[str]],
         replicators: Callable[[], Mapping[str, Replicator]],
+        standing: Standing,
     ) -> None:
+        self.standing = standing
         self._context, self._network, self._routes = context, network, routes
         self._federation, self._publisher, self._replicators = federation, publisher, replicators
         self._with_other_gossip_key = with_other_gossip_key
@@ -112,7 +115,7 @@ class StatusReporter:
         from proconsul.federation.status.health.inspection import Inspector
 
         locator = self._federation.locator if self._federation else None
-        return Inspector(self._context, self._network, locator, self._replicators)
+        return Inspector(self._context, self._network, locator, self._replicators, self.standing)
 
     async def dial_back(self, request: DialBackRequest, _call: Call) -> str:
         """Returns the cause for which our gateways do not lead to the requesting server, or "".

@@ -12,6 +12,7 @@ from proconsul.domain.base import ReportRecord
 from proconsul.domain.federation.remedies import (
     Remedy,
 )
+from proconsul.domain.operator.lineage import Lineage
 from proconsul.domain.operator.scheduled_snapshots import SnapshotsReport
 from proconsul.domain.operator.types import RaftServer
 
@@ -86,6 +87,11 @@ class DatacenterProbe(Probe, frozen=True):
         return next((row for row in self.warnings if row.cause == "detour"), None)
 
     @property
+    def awaited(self) -> Probe | None:
+        """The finding that a server with the latest writes is missing."""
+        return next((row for row in self.findings if row.cause == "server-awaited"), None)
+
+    @property
     def is_direct(self) -> bool:
         """True if servers were reached without gateways. Only connections through gateways use ALPN."""
         return any(server.peer and not server.peer.alpn for server in self.servers)
@@ -139,6 +145,10 @@ class Inspection(ReportRecord, frozen=True):
     is_leader: bool
     findings: tuple[Probe, ...]
     has_peers: bool = False
+    warnings: tuple[Probe, ...] = ()
+    lineage: Lineage | None = None
+    left_behind: tuple[str, ...] = ()
+    """The servers that may have data from before the last recovery. Only a leader names them."""
 
 
 class RegisteredGateway(ReportRecord, frozen=True):
@@ -174,6 +184,8 @@ class RaftProgress(ReportRecord, frozen=True):
     commit_index: int
     applied_index: int
     snapshot_index: int
+    cluster: str = ""
+    generation: int = 0
 
 
 class Disk(ReportRecord, frozen=True):
@@ -200,3 +212,5 @@ class ServerDetails(ReportRecord, frozen=True):
     disk: Disk | None = None
     metrics: tuple[MetricSeries, ...] = ()
     snapshots: SnapshotsReport | None = None
+    findings: tuple[Probe, ...] = ()
+    """About awaited servers, other histories, and data that was set aside."""

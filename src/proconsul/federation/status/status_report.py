@@ -18,6 +18,7 @@ from proconsul.domain.federation.promotion import PrimaryStatus
 from proconsul.domain.federation.remedies import (
     Remedy,
 )
+from proconsul.domain.operator.lineage import Lineage
 from proconsul.federation.status.reports import (
     DatacenterProbe,
     GatewayProbe,
@@ -29,7 +30,7 @@ from proconsul.peering.status.report import PeeringReport
 
 _FIRST = ("datacenter", "node", "address")
 _OPTIONAL = frozenset(
-    {*Probe.__struct_fields__, "gateway_of", "remote_gateways", "via", "has_peers"}
+    {*Probe.__struct_fields__, "gateway_of", "remote_gateways", "via", "has_peers", "lineage"}
 )
 _IF_USED = "relays", "spokes", "peering", "peer", "namesakes"
 
@@ -80,6 +81,7 @@ class DatacenterRow(DatacenterProbe, frozen=True):
     primary: bool = False
     local: bool = False
     leader: str = ""
+    lineage: Lineage | None = None
     alive_servers: int = 0
     failed_servers: int = 0
     federation_state: StateSummary | None = None

@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections import deque
 from typing import TYPE_CHECKING, Protocol
 
-from proconsul.raft.core.types import RaftError
+from proconsul.raft.core.types import REFETCH, RaftError
 
 if TYPE_CHECKING:
     from collections.abc import Iterable, Iterator, Sequence
@@ -51,8 +51,7 @@ class Log:
         elif self.first_index > snapshot_index + 1 and not self._is_older():
             raise Compacted(
                 f"raft log starts at {self.first_index}, the latest intact snapshot ends at "
-                f"{snapshot_index}: what was between is lost; restore the raft directory from a "
-                "backup, or move it away to let this server fetch its state from the other servers"
+                f"{snapshot_index}: what was between is lost; {REFETCH}"
             )
         self.last_term = self.term(self.last_index)
 

@@ -17,6 +17,12 @@ from proconsul.util.errors import ProconsulError
 if TYPE_CHECKING:
     from proconsul.wire.raft import Configuration, Entry, RaftRequest, RaftResponse
 
+REFETCH = (
+    "move the raft directory away and keep it, to let this server fetch its state from the other servers."
+    " If they have no leader, first read docs/how-to/runbooks/damaged-data.md"
+)
+"""The remedy for a log that cannot be used."""
+
 
 class RaftError(ProconsulError):
     """Base of Raft's errors. Clients see some of the messages, which are those of hashicorp/raft."""

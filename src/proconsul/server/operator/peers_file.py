@@ -21,7 +21,7 @@ from proconsul.raft.core.types import HardState, RaftError, RaftOutput, Snapshot
 from proconsul.raft.recovery import last_members, recover
 from proconsul.raft.snapshots import FileSnapshotStore
 from proconsul.raft.store import RaftStore
-from proconsul.runtime.atomic_file import sync_directory
+from proconsul.runtime import atomic_file
 from proconsul.server.fsm import RaftFsm
 from proconsul.server.standing import disk
 from proconsul.util.errors import ConfigError, ProconsulError
@@ -56,6 +56,14 @@ understood for servers whose ids this one knows by their addresses.
 Then start the servers. Each takes the file over, with all entries of its log as if they were
 committed, and deletes it. The node id is in the file node-id of the data directory.
 """
+
+
+def write_alone(directory: Path, server_id: str, address: str) -> None:
+    """Writes the file that makes one server the only voter. Blocks. Raises `OSError`."""
+    atomic_file.replace(directory / "peers.info", INFO)
+    atomic_file.replace(
+        directory / "peers.json", json.dumps([{"id": server_id, "address": address}])
+    )
 
 
 def obey(
@@ -115,7 +123,7 @@ def _begin_generation(
 def _delete(peers: Path) -> None:
     """Deletes the file durably. Obeyed twice, it would undo all later changes of the members."""
     peers.unlink()
-    sync_directory(peers.parent)
+    atomic_file.sync_directory(peers.parent)
 
 
 def _read(path: Path, store: RaftStore, snapshots: FileSnapshotStore) -> Configuration:

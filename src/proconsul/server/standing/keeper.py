@@ -85,6 +85,11 @@ class Standing:
         """`INTACT`, `COPIED` or `EMPTY`."""
         return {self._inode: INTACT, "": EMPTY}.get(self._record.inode, COPIED)
 
+    @property
+    def lineage(self) -> Lineage:
+        """The cluster and the generation of this server's log."""
+        return self._record.lineage
+
     async def load(self, *, has_state: bool) -> None:
         """Reads the record, and keeps Raft from voting. Raises `ConfigError` and `OSError`."""
         if self._directory is not None:

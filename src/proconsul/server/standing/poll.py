@@ -54,9 +54,14 @@ class ServerPoll:
         return None
 
     def name_of(self, server: ListedServer) -> str:
-        """Returns a server's name if gossip knows it, and otherwise its address."""
+        """Returns a server's name if gossip knows it or knew it before the start, and otherwise its address."""
         members = self._network.gossip.verified_lan.servers()
-        return next((row.meta.node for row in members if row.meta.id == server.id), server.address)
+        if name := next((row.meta.node for row in members if row.meta.id == server.id), ""):
+            return name
+        prefix = server.address.rpartition(":")[0] + ":"
+        former = self._network.gossip.lan.former_members
+        names = [name for name, address in former.items() if address.startswith(prefix)]
+        return names[0] if len(names) == 1 else server.address
 
     async def _ask(self, address: str) -> ServerReport:
         members = (row.meta for row in self._network.gossip.verified_lan.servers() if row.is_alive)

@@ -284,7 +284,9 @@ def test_a_leader_steps_down_when_its_lease_expires() -> None:
 
 def test_a_log_that_does_not_reach_back_to_its_snapshot_names_the_remedy() -> None:
     store = MemoryLogStore([Entry(i, 1, LogType.COMMAND, b"") for i in range(124, 130)])
-    with pytest.raises(Compacted, match=r"starts at 124.*ends at 100.*from a backup, or move it"):
+    with pytest.raises(
+        Compacted, match=r"starts at 124.*ends at 100.*move the raft directory away"
+    ):
         Log(store, 100, 1)
     assert Log(store, 123, 1).last_index == 129
 

@@ -9,13 +9,16 @@ import hashlib
 from collections.abc import Callable, Iterator, Mapping
 from typing import TYPE_CHECKING
 
+from proconsul.cluster.server_members import servers_of
 from proconsul.domain.enrolment.agent_ca import AGENT_CA
 from proconsul.domain.federation import remedies
 from proconsul.domain.federation.remedies import NO_HELP, Action, Step, provided, wait
 from proconsul.domain.federation.states import addresses, usable
 from proconsul.domain.mesh.config_entries.exported_services import EXPORTED_SERVICES, EXPORTS_NAME
 from proconsul.domain.operator import incidents
+from proconsul.domain.operator.standing import ServerReport
 from proconsul.federation.primary.following import by_reason, problems
+from proconsul.federation.status.health import standing as standing_findings
 from proconsul.federation.status.health.findings import Finding
 from proconsul.federation.status.health.roll_call import roll_call
 from proconsul.federation.status.reports import Beliefs, Inspection, Probe, TrustedKeys
@@ -28,6 +31,7 @@ from proconsul.server.operator.census import AGENTS_PER_S
 from proconsul.server.replication.fingerprint import federation_fingerprint
 from proconsul.server.replication.replicator import Replicator, remedy_for
 from proconsul.server.stall import DISK_FULL, QUARANTINED
+from proconsul.server.standing.keeper import Standing
 from proconsul.util.address import host_port
 
 if TYPE_CHECKING:
@@ -47,7 +51,9 @@ class Inspector:
         network: ServerNetwork,
         locator: GatewayLocator | None,
         replicators: Callable[[], Mapping[str, Replicator]],
+        standing: Standing,
     ) -> None:
+        self._standing = standing
         self._context, self._network, self._locator = context, network, locator
         self._replicators, self._authority = replicators, CertificateAuthority(context)
         self._roll_call = SingleFlight.of_task(
@@ -65,7 +71,32 @@ class Inspector:
             found += (*self._authorities(), *replication, *machines)
         exports = context.store.config_entries.get(EXPORTED_SERVICES, EXPORTS_NAME).value
         has_peers = bool(context.store.peerings.all().value or exports)
-        return Inspection(self.beliefs(), is_leader, tuple(found), has_peers)
+        own = await self._standing.report()
+        found += standing_findings.faults(context.datacenter, own, self._standing)
+        warnings = await standing_findings.warnings(context)
+        return Inspection(
+            self.beliefs(),
+            is_leader,
+            tuple(found),
+            has_peers,
+            tuple(warnings),
+            lineage=own.lineage if own.last_index else None,
+            left_behind=self._left_behind(own) if is_leader else (),
+        )
+
+    def _left_behind(self, own: ServerReport) -> tuple[str, ...]:
+        """Returns the servers that are not in Raft, and may still have the data from before a recovery."""
+        context = self._context
+        if not (recovered_ms := self._standing.lineage.generation):
+            return ()
+        listed = context.membership.current.members(context.datacenter)
+        names = {
+            row.node for row in listed if row.is_server and row.enrolled_s * 1000 <= recovered_ms
+        }
+        ids = {row.id for row in own.servers}
+        members = [server for _, server in servers_of(self._network.gossip.lan.members())]
+        names.update(server.node for server in members)
+        return tuple(sorted(names - {server.node for server in members if server.id in ids}))
 
     def beliefs(self) -> Beliefs:
         """Returns what this server would act on."""

@@ -5,13 +5,23 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Awaitable, Callable, Iterator, Sequence
 from functools import partial
+from typing import TypeVar
 
 import msgspec
-from msgspec.structs import replace
+from msgspec.structs import asdict, replace
 
 from proconsul.domain.base import decode, encode, prepared
 from proconsul.domain.errors import UnknownMethodError
-from proconsul.domain.federation.remedies import GONE, look_there, provided, remedy_text, run
+from proconsul.domain.federation.remedies import (
+    GONE,
+    Action,
+    Step,
+    before_return,
+    look_there,
+    provided,
+    remedy_text,
+    run,
+)
 from proconsul.domain.federation.states import InspectRequest, ServerReport
 from proconsul.federation.status import blame
 from proconsul.federation.status.causes import Cause
@@ -19,13 +29,15 @@ from proconsul.federation.status.health.agreement import dials_old_address, diff
 from proconsul.federation.status.health.findings import Finding
 from proconsul.federation.status.probe import FederationProber
 from proconsul.federation.status.reports import Beliefs, Inspection, Probe
-from proconsul.federation.status.status_report import DatacenterRow, ProblemRow
+from proconsul.federation.status.status_report import DatacenterRow, ProblemRow, WarningRow
 from proconsul.federation.status.vantage import Vantage, WanServer
 from proconsul.federation.transport.locator import Gateway
 from proconsul.rpc import methods
 from proconsul.rpc.dialer import Destination
 from proconsul.runtime.scope import run_concurrently
 from proconsul.util.errors import ProconsulError
+
+ProbeT = TypeVar("ProbeT", bound=Probe)
 
 
 async def inspect_all(
@@ -87,7 +99,37 @@ def with_findings(
     if moved and any(dials_old_address(found.beliefs, ours) for found in inspections):
         row = replace(row, problems=tuple(_explained(problem, moved) for problem in row.problems))
     has_peers = any(found.has_peers for found in inspections)
-    return replace(row, findings=tuple(findings), has_peers=has_peers)
+    distinct = {warning.reason: warning for found in inspections for warning in found.warnings}
+    warnings = *row.warnings, *(WarningRow(**asdict(warning)) for warning in distinct.values())
+    row = replace(row, findings=tuple(findings), warnings=warnings, has_peers=has_peers)
+    return _with_standing(row, inspections)
+
+
+def _with_standing(row: DatacenterRow, inspections: Sequence[Inspection]) -> DatacenterRow:
+    """Adds the lineage, and corrects the remedies that were chosen without knowing the servers' disks."""
+    if (awaited := row.awaited) and row.cause == Cause.NO_LEADER.value:
+        row = replace(row, steps=awaited.steps, remedy=awaited.remedy)
+    best = max(inspections, key=lambda found: (found.is_leader, bool(found.lineage)), default=None)
+    if best is None:
+        return row
+    return replace(
+        row,
+        lineage=best.lineage,
+        findings=tuple(_cautioned(found, best) for found in dict.fromkeys(row.findings)),
+        servers=tuple(_cautioned(server, best) for server in row.servers),
+    )
+
+
+def _cautioned(probe: ProbeT, leader: Inspection) -> ProbeT:
+    steps: list[Step] = []
+    for step in probe.steps:
+        if step.action == Action.RESTART_AGENT and step.datacenter == leader.beliefs.datacenter:
+            for node in sorted(set(step.nodes).intersection(leader.left_behind)):
+                steps += provided(step.condition, before_return(step.datacenter, node))
+        steps.append(step)
+    if len(steps) == len(probe.steps):
+        return probe
+    return replace(probe, steps=tuple(steps), remedy=remedy_text(tuple(steps)))
 
 
 def _findings(

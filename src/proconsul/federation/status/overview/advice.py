@@ -2,10 +2,12 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 
+from proconsul.federation.status.health.findings import Finding
 from proconsul.federation.status.overview.findings import State
 from proconsul.federation.status.overview.server_rows import Advice, Overview, ServerRow, Severity
+from proconsul.federation.status.reports import Probe
 from proconsul.runtime.disk_space import RESERVE_BYTES
 
 DISK_LOW_BYTES = 1 << 30
@@ -13,15 +15,28 @@ UNAPPLIED_MAX = 1000
 SNAPSHOT_GRACE_S = 60
 
 
-def advise(overview: Overview) -> list[Advice]:
-    """Returns all advice, the most urgent first."""
+def advise(overview: Overview, findings: Sequence[Probe] = ()) -> list[Advice]:
+    """Returns all advice, the most urgent first. `findings` are the servers' own."""
     found = [advice for server in overview.servers for advice in _about_server(server)]
     found = [*_about_quorum(overview), *found, *_about_snapshots(overview)]
+    if any(row.cause == Finding.SERVER_AWAITED for row in findings) and not overview.leader:
+        found = [
+            row
+            for row in found
+            if row.cause not in {"not-bootstrapped", "no-leader", "server-down"}
+        ]
+    found += map(_about_finding, dict.fromkeys(findings))
     if len(versions := {server.version for server in overview.servers} - {""}) > 1:
         reason = f"The servers run different versions: {', '.join(sorted(versions))}."
         remedy = "Finish the upgrade one server at a time, and the leader last."
         found.append(Advice(Severity.NOTE, "versions-differ", reason, remedy))
     return sorted(found, key=lambda advice: list(Severity).index(advice.severity))
+
+
+def _about_finding(finding: Probe) -> Advice:
+    severity = Severity.NOTE if finding.cause == Finding.DATA_SET_ASIDE else Severity.CRITICAL
+    reason, remedy = (f"{text[:1].upper()}{text[1:]}." for text in (finding.reason, finding.remedy))
+    return Advice(severity, finding.cause, reason, remedy)
 
 
 def _about_quorum(overview: Overview) -> Iterator[Advice]:
@@ -33,7 +48,8 @@ def _about_quorum(overview: Overview) -> Iterator[Advice]:
         reason = f"There is no leader, so writes fail. It takes {quorum} of {voters} voters to elect one."
         remedy = (
             "Start the missing servers, and check that they reach each other's RPC port. "
-            "Only if they are lost for good, recover with peers.json (docs/how-to/runbooks/lost-quorum.md)."
+            "Only if they are lost for good, run `proconsul operator raft recover` on a survivor "
+            "(docs/how-to/runbooks/lost-quorum.md)."
         )
         yield Advice(Severity.CRITICAL, "no-leader", reason, remedy)
     elif voters < 3:

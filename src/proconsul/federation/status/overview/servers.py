@@ -27,7 +27,7 @@ from proconsul.federation.status.overview.server_rows import (
     ServerRow,
     Severity,
 )
-from proconsul.federation.status.reports import ServerDetails
+from proconsul.federation.status.reports import Probe, ServerDetails
 from proconsul.rpc import methods
 from proconsul.runtime.scope import run_concurrently
 from proconsul.util.clock import rfc3339
@@ -50,23 +50,28 @@ class ServerOverviews:
     async def get(self, datacenter: str) -> Overview:
         """Returns the present overview, or the last one with its age if the datacenter is silent."""
         peers = await self._client.peers(datacenter)
+        findings: list[Probe] = []
         if peers.problem:
             # A server that has seen no leader since its start refuses even stale reads.
             details = (await self._client.details(datacenter, "")).value
             if details is None:
                 return self._last_known(datacenter, peers.problem)
             peers = ProbeResult(details.peers[:SERVERS_MAX])
-        overview = await self._collect(datacenter, peers.value or [])
+            findings += details.findings
+        overview, reported = await self._collect(datacenter, peers.value or [])
         rows = sorted(overview.servers, key=lambda row: not row.leader)
         snapshots = next((row.snapshots for row in rows if row.snapshots), None)
         overview = replace(overview, snapshots=snapshots)
-        advice = advise(overview)
+        advice = advise(overview, [*findings, *reported])
         state = worst(_STATES[item.severity] for item in advice)
         overview = replace(overview, state=state, advice=advice)
         self._last[datacenter] = self._wall(), overview
         return overview
 
-    async def _collect(self, datacenter: str, peers: list[RaftServer]) -> Overview:
+    async def _collect(
+        self, datacenter: str, peers: list[RaftServer]
+    ) -> tuple[Overview, list[Probe]]:
+        """Returns the overview without advice, and the servers' own findings."""
         calls: list[Coroutine[Any, Any, Any]] = [
             self._client.read(methods.OPERATOR_SERVER_HEALTH, datacenter, stale=False),
             self._client.read(methods.OPERATOR_AUTOPILOT_GET_CONFIGURATION, datacenter),
@@ -75,7 +80,7 @@ class ServerOverviews:
         health, settings, *details = await run_concurrently("server-overview", calls)
         voters = sum(peer.voter for peer in peers)
         has_health = health.value and health.value.servers  # a new leader needs a moment
-        return Overview(
+        overview = Overview(
             datacenter,
             seen_at=rfc3339(self._wall()),
             age_seconds=0,
@@ -91,6 +96,7 @@ class ServerOverviews:
                 )
             ],
         )
+        return overview, [row for own in details if own.value for row in own.value.findings]
 
     def _last_known(self, datacenter: str, problem: Problem) -> Overview:
         if problem.view is Freshness.DENIED:

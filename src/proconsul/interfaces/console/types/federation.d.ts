@@ -111,7 +111,14 @@ export interface Server extends Member {
   Voter: boolean;
   Version: string;
   Health: { Healthy: boolean; LastContactMS: number | null; StableSince: string } | null;
-  Raft: { Term: number; CommitIndex: number; AppliedIndex: number; SnapshotIndex: number } | null;
+  Raft: {
+    Term: number;
+    CommitIndex: number;
+    AppliedIndex: number;
+    SnapshotIndex: number;
+    Cluster: string;
+    Generation: number;
+  } | null;
   Disk: { TotalBytes: number; FreeBytes: number; RaftBytes: number } | null;
   Metrics: Metric[];
 }

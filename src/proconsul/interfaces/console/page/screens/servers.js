@@ -91,6 +91,7 @@ function serverCard(server, dc, isLive) {
       ["Version", server.Version],
       ["Autopilot", Health && (Health.Healthy ? status("good", "Healthy") : status("bad", "Unhealthy"))],
       ["Raft", Raft && `Term ${Raft.Term}, ${number(Raft.AppliedIndex)} of ${number(Raft.CommitIndex)} applied`],
+      ["Cluster", Raft?.Cluster && `${Raft.Cluster.slice(0, 8)}, generation ${Raft.Generation}`],
       ["Raft snapshot", Raft && (Raft.SnapshotIndex ? `At index ${number(Raft.SnapshotIndex)}` : "None yet")],
       ["Disk", Disk && disk(Disk)],
     ]),

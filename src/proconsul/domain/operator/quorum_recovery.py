@@ -1,0 +1,75 @@
+"""Decides whether one server may go on without the others, for `operator raft recover` (ADR 54).
+
+The command and the server exchange files in the data directory, because no token can be checked without a
+leader. Write access to that directory is the permission, as it is for `peers.json`.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+
+from msgspec import Struct
+
+from proconsul.domain.errors import DomainError
+from proconsul.domain.operator.lineage import Lineage
+from proconsul.domain.operator.standing import INTACT, ListedServer, ServerReport
+
+REQUEST_FILE = "recovery-request.json"
+RESPONSE_FILE = "recovery-response.json"
+COMMAND = ("proconsul", "operator", "raft", "recover")
+NO_STATE = (
+    "this server has no state to recover from. Run the command on a server that has some, or follow"
+    " docs/how-to/runbooks/lost-datacenter.md"
+)
+
+
+class RecoveryRequest(Struct, frozen=True):
+    expires_s: float
+    """A Unix time. A request that a killed command has left behind must not be obeyed later."""
+    is_forced: bool = False
+    is_dry_run: bool = False
+
+
+class RecoveryResponse(Struct, frozen=True):
+    """Without a refusal, and except in a dry run, the server has written `peers.json` and stops."""
+
+    own: ServerReport
+    others: tuple[ServerReport, ...] = ()
+    silent: tuple[str, ...] = ()
+    """The names or addresses of the voters that did not respond."""
+    refusal: str | None = None
+
+
+def silent_voters(own: ServerReport, others: Sequence[ServerReport]) -> list[ListedServer]:
+    """Returns the voters of this server's configuration from which there is no report."""
+    responding = {row.place_in(own.servers) for row in (own, *others)}
+    return [row for row in own.servers if row.is_voter and row not in responding]
+
+
+def check_recovery(own: ServerReport, others: Sequence[ServerReport], *, is_forced: bool) -> None:
+    """Raises `DomainError` if a recovery from `own` is impossible, needless, or loses more than it must."""
+    if not own.last_index:
+        raise DomainError(NO_STATE)
+    if is_forced:
+        return
+    lineage = own.lineage or Lineage()
+    related = [row for row in (own, *others) if not lineage.is_unrelated(row.lineage or lineage)]
+    if leader := next((row.leader for row in related if row.leader), ""):
+        raise DomainError(
+            f"the datacenter has a leader at {leader}, so it needs no recovery. To replace its state with"
+            " that of this server, add -force"
+        )
+    peers = [row for row in related if row.shares_history(own)]
+    later = (row for row in related if row.lineage and row.lineage.supersedes(lineage))
+    best = next(later, None) or max(peers, key=lambda row: row.position)
+    if best is not own:
+        raise DomainError(
+            f"{best.name} has later writes. Run the command there, or add -force to give them up"
+        )
+    voters = {row for row in own.servers if row.is_voter}
+    intact = {row.place_in(own.servers) for row in peers if row.disk == INTACT}
+    if 2 * len(intact & voters) > len(voters):
+        raise DomainError(
+            "a majority of the voters responds and has its state, so it can elect a leader. If it does not"
+            " within a minute, read their logs, or add -force"
+        )

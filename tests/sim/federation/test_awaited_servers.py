@@ -1,0 +1,100 @@
+"""What operators see and do when the server with the latest writes is missing."""
+
+from __future__ import annotations
+
+import json
+
+import pytest
+
+from proconsul.domain.operator.quorum_recovery import REQUEST_FILE
+from tests.sim.federation.layouts import one_server, only_primary, starts_from, three_servers
+from tests.support.simulation.commands import Result
+from tests.support.simulation.federation import Federation
+from tests.support.simulation.machine import Machine
+
+RECOVER = "operator raft recover"
+
+
+def text(result: Result) -> str:
+    return " ".join(result.output.split())
+
+
+def reboot_without(intact: Machine, emptied: Machine, behind: Machine) -> None:
+    """Leaves the key `late` only on `intact`, which stays off."""
+    intact.put("/v1/kv/early")
+    intact.federation.sleep(1)
+    behind.power_off()
+    intact.put("/v1/kv/late")
+    intact.power_off()
+    emptied.lose_state()
+    emptied.power_on()
+    behind.power_on()
+    intact.federation.sleep(20)
+
+
+def gauge(server: Machine, name: str) -> float:
+    token = (server.config / "tokens/recovery").read_text().strip()
+    rows = server.get("/v1/agent/metrics", token)["Gauges"]
+    return sum(row["Value"] for row in rows if row["Name"].endswith(name))
+
+
+@pytest.mark.slow
+@starts_from(three_servers)
+def test_status_names_the_awaited_server_and_the_command_gives_it_up(
+    federation: Federation,
+) -> None:
+    s1, s2, s3 = federation.servers("dc1")
+    reboot_without(s1, s2, s3)
+    for server in s2, s3:
+        console = server.http("GET", "/v1/internal/federation/servers").body.decode()
+        for output in text(server.as_root("status")), text(server.status()), console:
+            assert "dc1 waits for s1" in output, output
+            assert f"on s3, run `proconsul {RECOVER}`" in output, output
+    assert gauge(s2, "raft.waiting") == 1
+    assert "no state" in text(s2.as_root(f"{RECOVER} -force"))
+    assert "Such writes may be on s1" in text(s3.as_root(f"{RECOVER} -dry-run"))
+    federation.sleep(5)
+    assert not s3.get("/v1/status/leader")
+
+    assert s3.as_root(RECOVER)
+    federation.until(s2.is_ready)
+    assert "if s1 has not run since dc1 was recovered, first move" in text(s3.status())
+    s1.power_on()
+    assert "WARNING (data-set-aside): the server s1" in text(federation.until(s3.status))
+    federation.until(lambda: s1.get("/v1/kv/?keys&stale") == ["early"])
+    federation.until(lambda: gauge(s1, "raft.set_aside") == 1)
+    assert s3.agent.core.server.standing.lineage.describe() in text(s1.as_root("status"))
+    advice = s3.get("/v1/internal/federation/servers")["Advice"]
+    assert "data-set-aside" in [row["Cause"] for row in advice]
+
+
+@pytest.mark.extended
+@starts_from(only_primary)
+def test_another_datacenter_names_the_awaited_server(federation: Federation) -> None:
+    s1 = federation["s1"]
+    t1, _, t2, t3 = federation.add_datacenter(
+        "dc2", t1="server", gw="gateway", t2="server", t3="server"
+    )
+    reboot_without(t1, t2, t3)
+    console = s1.http("GET", "/v1/internal/federation/servers?dc=dc2").body.decode()
+    for output in text(s1.status()), text(t2.status()), text(t3.as_root("status")), console:
+        assert "dc2 waits for t1" in output, output
+        assert f"on t3, run `proconsul {RECOVER}`" in output, output
+    federation["gw"].power_off()
+    federation["gw"].power_on()
+    federation.sleep(20)
+    print(s1.status().output)
+    t1.power_on()
+    federation.until(s1.status)
+    assert t2.get("/v1/kv/?keys") == ["early", "late"]
+
+
+@starts_from(one_server)
+def test_a_leader_is_recovered_only_by_a_current_forced_request(federation: Federation) -> None:
+    s1 = federation["s1"]
+    assert "has a leader" in text(s1.as_root(RECOVER))
+    (s1.data / REQUEST_FILE).write_text(json.dumps({"expires_s": s1.wall() - 1, "is_forced": True}))
+    federation.sleep(6)
+    assert "generation = 0" in s1.run("info")
+    s1.run(f"{RECOVER} -force -data-dir {s1.data}", token="")
+    federation.until(lambda: "generation = 0" not in s1.run("info"), 20)

@@ -1,0 +1,65 @@
+"""When `operator raft recover` may give up the writes of other servers."""
+
+from __future__ import annotations
+
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+from proconsul.cli.main import main
+from proconsul.domain.errors import DomainError
+from proconsul.domain.operator.lineage import Lineage
+from proconsul.domain.operator.quorum_recovery import check_recovery
+from proconsul.domain.operator.standing import COPIED, EMPTY, ListedServer, ServerReport
+from proconsul.raft.store import LmdbStore
+
+VOTERS = tuple(ListedServer(name, f"{name}:8300") for name in ("s1", "s2", "s3"))
+
+
+def report(name: str, **fields: Any) -> ServerReport:
+    usual = {"lineage": Lineage("ours"), "last_term": 2, "last_index": 10, "servers": VOTERS}
+    return ServerReport(name, name, f"{name}:8300", **usual | fields)
+
+
+@pytest.mark.parametrize(
+    ("other", "refusal"),
+    [
+        (report("s2", leader="s3:8300"), "has a leader at s3"),
+        (report("s2", last_index=11, disk=COPIED), "s2 has later writes"),
+        (report("s2", last_term=3, last_index=9), "s2 has later writes"),
+        (report("s2", last_index=1, lineage=Lineage("ours", 1, "new")), "s2 has later writes"),
+        (report("s2"), "can elect a leader"),
+    ],
+)
+def test_a_needless_loss_has_to_be_forced(other: ServerReport, refusal: str) -> None:
+    with pytest.raises(DomainError, match=refusal):
+        check_recovery(report("s1"), [other], is_forced=False)
+    check_recovery(report("s1"), [other], is_forced=True)
+
+
+@pytest.mark.parametrize(
+    "other",
+    [
+        report("s2", disk=EMPTY, last_term=0, last_index=0),
+        report("s2", disk=COPIED),
+        report("s2", leader="s2:8300", last_index=99, lineage=Lineage("theirs")),
+    ],
+)
+def test_the_best_log_of_a_cluster_without_a_quorum_is_recovered(other: ServerReport) -> None:
+    check_recovery(report("s1"), [other], is_forced=False)
+
+
+def test_an_empty_server_is_not_even_recovered_by_force() -> None:
+    with pytest.raises(DomainError, match="no state"):
+        check_recovery(report("s1", last_index=0), [], is_forced=True)
+
+
+@pytest.mark.parametrize(("flags", "refusal"), [([], "agent is stopped"), (["-force"], "no state")])
+def test_a_stopped_server_needs_force_and_state(
+    tmp_path: Path, capsys: pytest.CaptureFixture[str], flags: list[str], refusal: str
+) -> None:
+    LmdbStore(tmp_path / "raft").close()
+    assert main(["operator", "raft", "recover", f"-data-dir={tmp_path}", *flags]) == 1
+    assert refusal in capsys.readouterr().err
+    assert not (tmp_path / "raft/peers.json").exists()
