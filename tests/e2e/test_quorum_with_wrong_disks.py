@@ -59,21 +59,24 @@ def _configure(nodes: list[Node], directory: Path) -> str:
         tls = {"ca_file": files.ca, "cert_file": files.certificate, "key_file": files.key}
         checks = {"verify_incoming": True, "verify_server_hostname": True}
         tokens = {"initial_management": token, "agent": token}
-        settings = {
-            "server": True,
-            "node_name": node.name,
-            "bind_addr": node.shell.address,
-            "data_dir": "own/data",
-            "bootstrap_expect": 3,
-            "retry_join": [other.shell.address for other in nodes],
-            "retry_interval": "1s",
-            "tls": {"internal_rpc": tls | checks},
-            "acl": {"enabled": True, "default_policy": "deny", "tokens": tokens},
-        }
-        node.run(f"echo '{json.dumps(settings)}' > agent.json")
-        node.commands["agent"] = "-config-file agent.json"
-        node.start()
+        acl = {"enabled": True, "default_policy": "deny", "tokens": tokens}
+        _start_by_hand(node, nodes, {"tls": {"internal_rpc": tls | checks}, "acl": acl})
     return token
+
+
+def _start_by_hand(node: Node, nodes: list[Node], settings: dict[str, object]) -> None:
+    usual = {
+        "server": True,
+        "node_name": node.name,
+        "bind_addr": node.shell.address,
+        "data_dir": "own/data",
+        "bootstrap_expect": 3,
+        "retry_join": [other.shell.address for other in nodes],
+        "retry_interval": "1s",
+    }
+    node.run(f"echo '{json.dumps(usual | settings)}' > agent.json")
+    node.commands["agent"] = "-config-file agent.json"
+    node.start()
 
 
 def _wait_for_voters(node: Node, count: int) -> None:
@@ -163,3 +166,36 @@ def test_a_lost_server_that_boots_after_a_rebuild_takes_the_new_history(
     s2.start()
     _assert_keys(servers, early | new)
     s2.run("ls own/data/raft.set-aside-*/data.mdb")
+
+
+def test_a_server_with_the_charts_settings_rejoins_without_volume_or_invitation(
+    tmp_path: Path,
+) -> None:
+    peers.namespaces()
+    with some_machines(tmp_path, range(1, 4)) as shells:
+        nodes = [Node(shell, "dc1", f"consul-server-{shell.number}", "server") for shell in shells]
+        first, *pods = nodes
+        token = _set_up(first)
+        for node in nodes:
+            node.run(f"export CONSUL_HTTP_TOKEN={token}")
+        output = first.run("proconsul federation invite -role server -uses 2 dc1")
+        files = TestAuthority(tmp_path).server("any", "dc1")
+        tls = {"ca_file": files.ca, "cert_file": files.certificate, "key_file": files.key}
+        tokens = {"replication": str(uuid.uuid4())}
+        settings = {
+            "client_addr": "0.0.0.0",
+            "ports": {"https": 8501},
+            "tls": {"defaults": tls},
+            "acl": {"enabled": True, "default_policy": "deny", "tokens": tokens},
+            "agent_ca": {"enabled": True, "invitation": re.findall(r"proconsul1_\S+", output)[0]},
+        }
+        for pod in pods:
+            _start_by_hand(pod, nodes, settings)
+        _wait_for_voters(first, 3)
+        keys = _write(first, "kept", 5)
+        first.run("proconsul federation revoke " + re.findall(r"Invitation (\w+)", output)[0])
+        pods[0].stop()
+        pods[0].run("rm -r own")
+        pods[0].start()
+        pods[0].wait_until_ready()
+        _assert_keys(nodes, keys)

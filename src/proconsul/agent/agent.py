@@ -40,7 +40,7 @@ from proconsul.config.reload import with_reloaded
 from proconsul.config.runtime import RuntimeConfig
 from proconsul.domain.acl.authorizer import NOBODY
 from proconsul.domain.catalog.definitions import CheckDefinition, ServiceDefinition
-from proconsul.domain.errors import PermissionDeniedError
+from proconsul.domain.errors import AclNotFoundError, PermissionDeniedError
 from proconsul.gossip.core.serf import MemberEvent, MemberEventKind, QueryEvent, UserEvent
 from proconsul.gossip.pool import PoolEvent
 from proconsul.mesh.ca.leaf import LeafManager
@@ -315,17 +315,15 @@ class Agent:
         The caller is not authenticated, so it learns the name of the cause, but no nodes or addresses.
         The exception is an awaited server, without which no token may ever be checked again.
         """
-        if not await self.access.is_unverifiable(token):
-            return
-        identity, cause = self.settings.identity, ""
-        awaited = ""
-        with suppress(ProconsulError):  # only servers make the report
-            rows = (await self.core.federation_status(token, NOBODY)).datacenters
-            cause = "".join(f" ({row.cause})" for row in rows if row.primary and row.cause)
-            found = next((row.awaited for row in rows if row.local), None)
-            awaited = f"{found.reason}. What to do: {found.remedy}" if found else ""
-        if awaited:
-            raise PermissionDeniedError(f"no token can be checked, because {awaited}")
+        try:
+            if not await self.access.is_unverifiable(token):
+                return
+        except AclNotFoundError:
+            if self.core.stats()["consul"].get("leader_addr") == "":  # Its state may be incomplete.
+                await self._diagnose_outage(token)
+            raise
+        identity = self.settings.identity
+        cause = await self._diagnose_outage(token)
         raise PermissionDeniedError(
             f"no token can be checked, because the servers of {identity.primary_datacenter} are not "
             f"reachable{cause}. For the remedy: on a server of {identity.datacenter}, run `proconsul "
@@ -333,6 +331,18 @@ class Agent:
             "configuration, which `setup` saves in /etc/proconsul/tokens/recovery. If there is none, "
             "set it to a random secret and restart the agent"
         )
+
+    async def _diagnose_outage(self, token: str) -> str:
+        """Returns " (CAUSE)" if the primary fails. Raises `PermissionDeniedError` for an awaited server."""
+        try:
+            rows = (await self.core.federation_status(token, NOBODY)).datacenters
+        except ProconsulError:  # only servers make the report
+            return ""
+        if awaited := next((row.awaited for row in rows if row.local), None):
+            raise PermissionDeniedError(
+                f"no token can be checked, because {awaited.reason}. What to do: {awaited.remedy}"
+            )
+        return "".join(f" ({row.cause})" for row in rows if row.primary and row.cause)
 
     async def federation_status(self, token: str) -> FederationStatus:
         """Returns the state of the federation. Raises `DefinitionError` on clients."""

@@ -35,7 +35,9 @@ async def request_invitation(config: AgentConfig) -> InvitationLine | None:
             return await _request_from(address, config)
         except ProconsulError as error:
             body = error.body[:300] if isinstance(error, RemoteApiError) else b""
-            log.warning("got no invitation from another server: %s %s", error, body or "")
+            log.warning(
+                "got no invitation from another server: %s %s", error, body.decode(errors="replace")
+            )
     return None
 
 

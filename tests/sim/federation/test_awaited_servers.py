@@ -83,7 +83,8 @@ def test_another_datacenter_names_the_awaited_server(federation: Federation) -> 
     federation["gw"].power_off()
     federation["gw"].power_on()
     federation.sleep(20)
-    print(s1.status().output)
+    # A gateway gets no configuration without a leader, so nothing leads to dc2 now.
+    assert "on a server of dc2, run `proconsul federation status`" in text(s1.status())
     t1.power_on()
     federation.until(s1.status)
     assert t2.get("/v1/kv/?keys") == ["early", "late"]

@@ -204,6 +204,9 @@ class Process(asyncio.AbstractEventLoop):
     def add_signal_handler(self, sig: int, callback: Any, *args: Any) -> None:
         self.signals[sig] = lambda: self.call_soon(callback, *args)
 
+    def set_exception_handler(self, handler: Any) -> None:
+        """Every error is logged, whatever the handler would do."""
+
     def call_exception_handler(self, context: dict[str, Any]) -> None:
         if self.is_alive:
             log.error("%s", context["message"], exc_info=context.get("exception"))

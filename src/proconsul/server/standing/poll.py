@@ -54,7 +54,7 @@ class ServerPoll:
         return None
 
     def name_of(self, server: ListedServer) -> str:
-        """Returns a server's name if gossip knows it or knew it before the start, and otherwise its address."""
+        """Returns a server's name if gossip knows or knew it, and otherwise its address."""
         members = self._network.gossip.verified_lan.servers()
         if name := next((row.meta.node for row in members if row.meta.id == server.id), ""):
             return name
