@@ -188,8 +188,12 @@ class Process(asyncio.AbstractEventLoop):
         name = options["server_hostname"]
         tls = SSLProtocol(self, protocol, options["ssl"], handshake, server_hostname=name)
         transport = tls._app_transport
-        await self.host.connect(self, (host, port), lambda: tls)
-        await handshake
+        try:
+            await self.host.connect(self, (host, port), lambda: tls)
+            await handshake
+        except BaseException:
+            transport.close()
+            raise
         return transport, protocol
 
     async def create_datagram_endpoint(self, factory: Any, local_addr: Any) -> Any:
