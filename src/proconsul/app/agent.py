@@ -24,6 +24,7 @@ from msgspec.structs import replace
 from proconsul.agent.agent import Agent
 from proconsul.agent.call_limit import CallLimit
 from proconsul.agent.client import ClientCore
+from proconsul.agent.copy_guard import CopyGuard, FencedError
 from proconsul.agent.core import AgentCore
 from proconsul.agent.tokens import AgentTokens
 from proconsul.app import build
@@ -117,6 +118,7 @@ class _Process:
         self._dns: DnsInterface | None = None
         self._audit: RpcAudit | None = None
         self._keeper: TokenKeeper | None = None
+        self._copies: CopyGuard | None = None
 
     async def run(self) -> int:
         config = self._config
@@ -127,13 +129,16 @@ class _Process:
         self._agent = agent
         self._handle_signals()
         try:
+            copies = self._copies = CopyGuard(config, core, self._scope)
             services, checks = build.definitions(config)
             await self._start_audit(agent)
             if config.auto_encrypt.tls and not await self._get_certificate(agent):
                 return self._exit_status
             renewer = self._renewer(agent)
+            await copies.check()
             await agent.start(services, checks)
             self._has_started = True
+            _ = self._scope.supervise("copies", partial(self._watch_copies, copies))
             if renewer is not None:
                 self._keep_credentials(agent, renewer)
             await self._serve_dns(agent)
@@ -147,6 +152,8 @@ class _Process:
             log.info("agent: Consul agent running! node=%s", config.node_name)
             memory.freeze_after_start()
             await self._until_end(agent)
+        except FencedError as error:
+            self._fail(str(error), os.EX_CONFIG)
         finally:
             await self._aclose(agent)
         log.info("Exit code: code=%d", self._exit_status)
@@ -159,6 +166,8 @@ class _Process:
             await self._dns.aclose()
         await self._scope.aclose()
         await agent.aclose()
+        if self._copies is not None:
+            await self._copies.announce_fence()
         if self._audit is not None:
             await self._audit.log.aclose()
         self._remove_pid()
@@ -227,6 +236,13 @@ class _Process:
             _ = self._scope.spawn(
                 "replacement", watch_replacement(self._config, agent, self._replaced)
             )
+
+    async def _watch_copies(self, copies: CopyGuard) -> None:
+        try:
+            # A copy from a partition may have written its address into the catalog.
+            await copies.watch(self._agent.anti_entropy.trigger_full)
+        except FencedError as error:
+            self._fail(str(error), os.EX_CONFIG)
 
     def _replaced(self) -> None:
         """The agent would otherwise compete with its successor for the name in gossip."""
@@ -304,6 +320,8 @@ class _Process:
 
     def _stop(self, number: signal.Signals) -> None:
         self._signals += 1
+        if self._copies is not None:
+            self._copies.is_stopping = True
         log.info("Caught: signal=%s", signal.Signals(number).name.lower())
         if self._has_started and self._signals == 1:
             _ = self._scope.spawn("stop", self._stop_in_order(number))

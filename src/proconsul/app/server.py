@@ -442,6 +442,7 @@ class Server:
             await overview.measure(self.context, self.standing)
             self.metrics.gauge("consul.server.isLeader", int(self.is_leader))
             self.network.gossip.measure()
+            self.metrics.gauge("consul.members.fenced", len(self.network.witness.fenced()))
             self.scheduled_snapshots.measure()
             await asyncio.sleep(MEASURE_S)
 

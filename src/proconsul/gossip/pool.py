@@ -19,6 +19,7 @@ from msgspec import Struct, field
 from msgspec.structs import replace
 
 from proconsul.domain.error_decoder import GossipKeyError, is_error
+from proconsul.gossip import requests
 from proconsul.gossip.core.memberlist import JoinDone, Keyring, LeaveDone
 from proconsul.gossip.core.serf import (
     Member,
@@ -113,6 +114,8 @@ class GossipPool:
         """Gets a member that has refused our keys. If it returns True, the join is repeated."""
         self.former_members: dict[str, str] = {}
         """The "ip:port" of the members that were alive when this agent last ran, by name."""
+        self.on_request: Callable[[bytes], bytes | None] = lambda _request: None
+        """Responds to the `request` of another agent, on the machine's loop. Set it before `start`."""
 
     # --- start and stop -----------------------------------------------------------------------
 
@@ -135,6 +138,7 @@ class GossipPool:
             memberlist,
             advertise=(host, port or self._transport.address[1]),
             random_bytes=memberlist.random_bytes or os.urandom,
+            respond=self.on_request,
         )
         config = replace(self._config, memberlist=memberlist, snapshot=self._file is not None)
         self._pump = Pump(
@@ -319,6 +323,13 @@ class GossipPool:
             finally:
                 del self._joins[sid]
 
+    async def request(self, to: Address, data: bytes, deadline: float) -> bytes:
+        """Returns the response of the agent at a gossip address. It also works before `start`.
+
+        Raises `TimeoutError`, or a `ProconsulError` if there is no response.
+        """
+        return await requests.request(self._config.memberlist, self._transport, to, data, deadline)
+
     async def force_leave(self, name: str, *, prune: bool = False) -> None:
         """Marks a failed member as left. `prune` also forgets it. Raises `SerfError`."""
         await self._submit(lambda serf, now: serf.force_leave(name, now, prune=prune))
@@ -432,6 +443,12 @@ class GossipPool:
         """Returns the addresses that have claimed members' names since the last call. They are hints."""
         node = self._machine().node
         found, node.namesakes = node.namesakes, {}
+        return found
+
+    def take_rival(self) -> Member | None:
+        """Returns a member that has claimed this node's name or ID since the last call. It is a hint."""
+        node = self._machine().node
+        found, node.rival = node.rival, None
         return found
 
     def local(self) -> Member:

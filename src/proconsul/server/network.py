@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Protocol
 
+from proconsul.cluster.copies.exchange import ClaimExchange
 from proconsul.cluster.router import Router
 from proconsul.gossip.core.serf import MemberEvent
 from proconsul.gossip.pool import PoolEvent
@@ -17,6 +18,7 @@ from proconsul.runtime.scope import TaskScope
 from proconsul.server.context import ServerContext
 from proconsul.server.gossip import ServerGossip
 from proconsul.server.verification.verifier import Verifier
+from proconsul.server.verification.witness import Witness
 
 PING_S = 5.0
 
@@ -82,6 +84,8 @@ class ServerNetwork:
             on_member_event,
             on_verified,
         )
+        exchange = ClaimExchange(context.datacenter, direct, self.gossip.lan)
+        self.witness = Witness(context, self.gossip.lan, self.gossip.verified_lan, exchange)
 
     async def start(self, scope: TaskScope) -> None:
         """Joins both gossip pools. Raises `ProconsulError`, `OSError`."""

@@ -44,6 +44,9 @@ from proconsul.wire.msgpack_stream import ValueSplitter
 
 STATE_BYTES_MAX = 20 << 20
 """The limit for a push/pull or user message on the wire (memberlist's own limit for encrypted ones)."""
+REQUEST = b"\xf0"
+"""The first byte of a user message that expects another one in response. It is our own addition."""
+REQUEST_BYTES_MAX = 4096
 PLAIN_BYTES_MAX = MessageCost.TABLE.value
 """The limit for the same after decompression."""
 NODES_MAX = 100_000
@@ -92,6 +95,11 @@ def join_push_pull(join: bool, rows: Sequence[bytes], user_state: bytes) -> byte
     """Does the same as `encode_push_pull` for rows that are already encoded."""
     header = pack({"Join": join, "Nodes": len(rows), "UserStateLen": len(user_state)})
     return b"".join((b"\x06", header, *rows, user_state))
+
+
+def encode_user_message(data: bytes) -> bytes:
+    """Returns a user message with its type byte, without compression or encryption."""
+    return bytes((MessageKind.USER,)) + pack({"UserMsgLen": len(data)}) + data
 
 
 def encode_error(text: str) -> bytes:

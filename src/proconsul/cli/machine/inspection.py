@@ -20,6 +20,7 @@ from proconsul.cli.mesh.envoy.gateway_addresses import can_bind
 from proconsul.cli.reports import decode_report
 from proconsul.cli.setup import host, sockets, texts, units
 from proconsul.cli.setup.installed import Installed
+from proconsul.cluster.copies import files as copies
 from proconsul.config.tls import tls_config
 from proconsul.domain.catalog.types import (
     NODE_MAINTENANCE,
@@ -148,8 +149,16 @@ class Inspection:
             except (OSError, ValueError, ProconsulError):
                 report = f"{path} cannot be read"
             yield Finding("Data", report, f"follow {incidents.RUNBOOK}, and then delete {path}")
+    def _fence(self) -> str | None:
+        with suppress(OSError), host.as_owner(self._machine.directory):
+            return copies.read_fence(Path(self._config.data_dir))
+        return None
 
     def _agent(self) -> Iterator[Finding]:
+        if (reason := self._fence()) is not None:
+            self._blocker = copies.remedy(self._config.data_path)
+            yield Finding("Agent", f"is fenced: {reason!r}", self._blocker)
+            return
         try:
             member = self._get("/v1/agent/self", kind=AgentTokenKind.AGENT_MASTER)["Member"]
         except ApiError as error:

@@ -36,7 +36,7 @@ _IF_USED = "relays", "spokes", "peering", "peer", "namesakes"
 
 
 class WarningRow(Probe, frozen=True):
-    """A failure that calls get around: some gateways of a datacenter cannot be reached, or a detour."""
+    """A failure that calls get around: some unreachable gateways, a detour, or a fenced copy of a machine."""
 
     gateway_of: str = ""
     """Here and below, the datacenter of the faulty gateway, for causes that occur at either end."""

@@ -11,6 +11,8 @@ from proconsul.domain.operator import autopilot as ap
 from proconsul.domain.operator import types as op
 from proconsul.domain.operator.standing import ServerReport
 from proconsul.rpc.table import Access, Empty, Method, Owner, Routing, write
+from proconsul.domain.operator.copies import SignedClaim
+from proconsul.rpc.table import Empty, Method, Owner, Routing, write
 
 
 class RaftStatsRequest(GoStruct, frozen=True, gc=False):
@@ -20,6 +22,10 @@ class RaftStatsRequest(GoStruct, frozen=True, gc=False):
     """The gossip pool for `RaftStats.description`: `lan` or `wan`."""
     report: bool | UnsetType = UNSET
     """True asks for `RaftStats.report`."""
+    claim: SignedClaim | UnsetType = UNSET
+    """Asks for `RaftStats.claims`: those of other processes with the sender's identity (ADR 56)."""
+    is_relayed: bool | UnsetType = UNSET
+    """True if a server passes the claim on, which happens only once."""
 
 
 class SelfDescription(GoStruct, frozen=True):
@@ -42,6 +48,7 @@ class RaftStats(GoStruct, frozen=True, gc=False):
     """Our own field, in the form of the Serf tag."""
     description: SelfDescription | UnsetType = UNSET
     report: ServerReport | UnsetType = UNSET
+    claims: tuple[SignedClaim, ...] | UnsetType = UNSET
 
 
 class StateDigestRequest(GoStruct, frozen=True, gc=False):

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import logging
+from functools import partial
 
 from msgspec.structs import replace
 
@@ -146,6 +147,7 @@ def operator(
     gossip = network.gossip
     autopilot = Autopilot(context, raft, views, gossip, network.connections)
     operator = OperatorEndpoints(context, raft, views, autopilot)
+    find_copies = partial(network.witness.respond, lambda: raft.configuration()[0])
     endpoints = [
         Endpoint(methods.OPERATOR_RAFT_GET_CONFIGURATION, Cost.POINT, operator.raft_configuration),
         Endpoint(
@@ -158,7 +160,7 @@ def operator(
         Endpoint(methods.OPERATOR_SERVER_HEALTH, Cost.POINT, operator.health),
         Endpoint(methods.OPERATOR_AUTOPILOT_STATE, Cost.POINT, operator.state),
         Endpoint(methods.OPERATOR_USAGE, Cost.ROWS, operator.usage),
-        *StatusEndpoints(views, gossip.describe, standing.report).endpoints(),
+        *StatusEndpoints(views, gossip.describe, standing.report, find_copies).endpoints(),
         *CertificateCensus(gossip.lan, context.spawn).endpoints(network.router),
         *GossipOps(context, gossip.lan, gossip.wan, network.router.datacenters).endpoints(),
     ]

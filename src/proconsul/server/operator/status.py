@@ -11,6 +11,7 @@ from proconsul.compat.releases import THIS_BUILD
 from proconsul.domain import options as o
 from proconsul.domain.operator import types as op
 from proconsul.domain.operator.standing import ServerReport
+from proconsul.domain.operator.copies import SignedClaim
 from proconsul.raft.node import RaftNode
 from proconsul.raft.stats import contact_text
 from proconsul.rpc import methods
@@ -90,8 +91,10 @@ class StatusEndpoints:
         views: RaftViews,
         describe: Callable[[str], SelfDescription],
         report: Callable[[], Awaitable[ServerReport]],
+        find_copies: Callable[[SignedClaim, bool], Awaitable[tuple[SignedClaim, ...]]],
     ) -> None:
         self._views, self._describe, self._report = views, describe, report
+        self._find_copies = find_copies
 
     async def ping(self, _request: Empty | None, _call: Call) -> Empty:
         return Empty()
@@ -108,6 +111,9 @@ class StatusEndpoints:
             stats = replace(stats, report=await self._report())
         if request is not None and request.describe:
             return replace(stats, description=self._describe(request.describe))
+        if request is not None and request.claim:
+            claims = await self._find_copies(request.claim, bool(request.is_relayed))
+            return replace(stats, claims=claims)
         return stats
 
     def endpoints(self) -> list[Endpoint]:

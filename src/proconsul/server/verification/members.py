@@ -25,7 +25,7 @@ from proconsul.gossip.pool import GossipPool
 from proconsul.rpc.dialer import Destination
 from proconsul.server.verification.queue import VerificationQueue
 from proconsul.server.verification.verifier import VerifiedServer, Verifier
-from proconsul.util.address import parse_host_port
+from proconsul.util.address import host_port, parse_host_port
 from proconsul.util.errors import ProconsulError
 from proconsul.util.gocase import go_lower
 from proconsul.util.throttle import Throttle
@@ -36,6 +36,8 @@ log = logging.getLogger("proconsul.server")
 REFUTED_S = 60.0
 """For this long after a server has refuted a hint that it is gone, silence marks it only as failed."""
 WARN_AFTER_FAILURES = 6
+INCUMBENT_S = 1.0
+"""How long a server at a new address waits for a response from its old one."""
 _GONE = {MemberStatus.FAILED: MemberEventKind.FAILED, MemberStatus.LEFT: MemberEventKind.LEAVE}
 
 
@@ -173,6 +175,8 @@ class VerifiedMembers:
                 problem = f"{found.member.name} responds at its address"
             elif not found.describes_itself and (owner := self._other_owner(found)):
                 problem = f"it claims the ID or name of {owner}"
+            elif incumbent := await self._incumbent(found):
+                problem = f"it is a copy of the server at {host_port(incumbent.meta.address)}"
             else:
                 return found
         is_due = self._queue.failures(hint.name) == WARN_AFTER_FAILURES
@@ -191,6 +195,19 @@ class VerifiedMembers:
                 found = await self._verifier.verify(known.meta.destination, None)
                 if (found.meta.name, found.meta.id) == (known.meta.name, known.meta.id):
                     return found
+        return None
+
+    async def _incumbent(self, claimant: VerifiedServer) -> VerifiedServer | None:
+        """Returns the server that still responds with the claimant's ID at another address (ADR 56)."""
+        meta = claimant.meta
+        with suppress(TimeoutError):
+            async with asyncio.timeout(INCUMBENT_S):
+                for known in self.servers():
+                    is_same = (known.meta.id, known.meta.datacenter) == (meta.id, meta.datacenter)
+                    if is_same and known.meta.address != meta.address:
+                        found = await self._ask_known(known)
+                        if found and found.is_alive and found.meta.address != meta.address:
+                            return found
         return None
 
     def _other_owner(self, claimant: VerifiedServer) -> str:

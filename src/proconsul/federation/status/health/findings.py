@@ -16,6 +16,7 @@ class Finding(StrEnum):
     STATE_DIFFERS = "state-differs"
     REPLICATION = "replication"
     AUTHORITY_INVALID = "authority-invalid"
+    MACHINE_COPY = "machine-copy"
     MACHINE_NAMESAKE = "machine-namesake"
     MACHINE_SILENT = "machine-silent"
     MACHINE_LOCKED_OUT = "machine-locked-out"

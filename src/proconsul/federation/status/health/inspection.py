@@ -10,6 +10,7 @@ from collections.abc import Callable, Iterator, Mapping
 from typing import TYPE_CHECKING
 
 from proconsul.cluster.server_members import servers_of
+from proconsul.cluster.copies.files import RUNBOOK
 from proconsul.domain.enrolment.agent_ca import AGENT_CA
 from proconsul.domain.federation import remedies
 from proconsul.domain.federation.remedies import NO_HELP, Action, Step, provided, wait
@@ -79,7 +80,7 @@ class Inspector:
             is_leader,
             tuple(found),
             has_peers,
-            tuple(warnings),
+            (*warnings, *self._copies()),
             lineage=own.lineage if own.last_index else None,
             left_behind=self._left_behind(own) if is_leader else (),
         )
@@ -152,6 +153,13 @@ class Inspector:
         remedy = remedies.investigate(f"follow {incidents.RUNBOOK}")
         for message in self._context.integrity.messages():
             yield Finding.STATE_DIFFERS.row(message, remedy)
+    def _copies(self) -> Iterator[Probe]:
+        for copy, original, _ in self._network.witness.fenced():
+            yield Finding.MACHINE_COPY.row(
+                f"a copy of the machine {original.node!r} started at {str(copy.address)!r}, and was"
+                f" fenced. The original runs at {str(original.address)!r}",
+                remedies.investigate(f"erase the copy, or follow {RUNBOOK}"),
+            )
 
     def _authorities(self) -> Iterator[Probe]:
         context, signer = self._context, self._authority.signer()

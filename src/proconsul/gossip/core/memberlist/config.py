@@ -77,6 +77,8 @@ class MemberlistConfig(Struct, frozen=True, kw_only=True):
     """Refuses to send to an address whose node name is unknown, as in a WAN through gateways."""
     address_allowed: Callable[[str], bool] | None = None
     """(IP address) -> True if a node with this address may be a member (allowed CIDRs)."""
+    respond: Callable[[bytes], bytes | None] | None = None
+    """(request in a stream) -> the response, or None to close the stream without one."""
     leave_timeout_s: float = 5.0
     """How long `leave` waits until its rumour has spread."""
     log_name: str = "memberlist"

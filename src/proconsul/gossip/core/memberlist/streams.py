@@ -26,6 +26,8 @@ from proconsul.util.errors import WireError
 from proconsul.util.steps import Steps, run_to_completion
 from proconsul.wire.memberlist import Ack, Ping, encode_ack, encode_ping
 from proconsul.wire.memberlist_stream import (
+    REQUEST,
+    REQUEST_BYTES_MAX,
     ErrorReply,
     PushPull,
     StreamMessage,
@@ -33,6 +35,7 @@ from proconsul.wire.memberlist_stream import (
     UserMessage,
     compress_message,
     encode_error,
+    encode_user_message,
     wrap_stream,
 )
 
@@ -324,7 +327,11 @@ class Streams:
     def _serve(self, sid: int, message: StreamMessage) -> str | None:
         """Handles a message on an accepted stream. Returns an error message or None."""
         if isinstance(message, UserMessage):
-            self._delegate.notify_message(message.data)
+            data, respond = message.data, self._config.respond
+            if respond is None or data[:1] != REQUEST or len(data) > REQUEST_BYTES_MAX:
+                self._delegate.notify_message(data)
+            elif (response := respond(data[1:])) is not None:
+                self._write(sid, encode_user_message(response))
             return None
         if isinstance(message, Ping):
             if message.node and message.node != self._config.name:

@@ -205,7 +205,16 @@ class SerfDelegate:
         hook: Callable[[Sequence[Member]], str | None] | None = self._serf.config.merge
         if hook is None:
             return None
-        return hook([member_of(peer, _GONE.get(peer.state, MemberStatus.NONE)) for peer in peers])
+        members = [member_of(peer, _GONE.get(peer.state, MemberStatus.NONE)) for peer in peers]
+        for member in filter(self._is_rival, members):
+            self._serf.rival = member
+        return hook(members)
+
+    def _is_rival(self, member: Member) -> bool:
+        config = self._serf.config
+        has_id = member.tags.get("id") == self._serf.tags.get("id", "")
+        is_elsewhere = member.address != config.memberlist.advertise
+        return is_elsewhere and (has_id or member.name == config.node_name)
 
     # --- coordinates ----------------------------------------------------------------------------
 

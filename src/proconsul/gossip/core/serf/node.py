@@ -33,6 +33,7 @@ from proconsul.gossip.core.serf.events import (
 )
 from proconsul.gossip.core.serf.internal import PREFIX, InternalQueries
 from proconsul.gossip.core.serf.lamport import LamportClock, RecentRing
+from proconsul.gossip.core.serf.member import Member
 from proconsul.gossip.core.serf.queries import Queries
 from proconsul.gossip.core.serf.roster import IntentVerdict, Roster
 from proconsul.gossip.core.serf.snapshot import SerfSnapshot
@@ -77,6 +78,8 @@ class SerfNode:
         self.snapshot = previous
         self.namesakes: dict[str, tuple[str, int]] = {}
         """By the name of a member, which may be this node: another address that has claimed it."""
+        self.rival: Member | None = None
+        """The last member at another address with this node's name, or with its tag `id`."""
         self._outputs: list[SerfOutput | LeaveDone] = []
         self._lines: list[str] = []
         self._durable = False

@@ -1,0 +1,195 @@
+"""Looks for another running copy of this machine, and fences this one if it is the later (ADR 56).
+
+It asks at the agent's former addresses, where gossip shows its name or ID, and through the servers.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+import random
+import secrets
+import time
+from collections.abc import Callable, Iterable
+from contextlib import suppress
+
+from msgspec.structs import replace
+
+from proconsul.agent.core import AgentCore
+from proconsul.cluster.copies import files
+from proconsul.cluster.copies.contest import Contest
+from proconsul.cluster.copies.exchange import ClaimExchange
+from proconsul.cluster.server_members import server_of
+from proconsul.domain.base import decode, encode
+from proconsul.domain.operator.copies import AgentAddress, IdentityClaim, SignedClaim
+from proconsul.gossip.core.serf import MemberStatus
+from proconsul.rpc.client.direct_dialer import DirectDialer
+from proconsul.runtime import atomic_file
+from proconsul.runtime.scope import TaskScope
+from proconsul.settings.agent import AgentConfig
+from proconsul.util.errors import ProconsulError, WireError
+
+log = logging.getLogger("proconsul.agent")
+
+TICK_S = 1.0
+UNMOVED_S = 1.0
+"""How long silent servers delay the start of an agent that has not moved."""
+SERVER_RETRY_S, CLIENT_RETRY_S = 5.0, 30.0
+FORMER_S = 72 * 3600.0
+"""A former address is asked for this long, as Serf tries a failed member."""
+SERVERS_MAX, SERVERS_OF_CLIENT_MAX = 8, 3
+
+
+class FencedError(ProconsulError):
+    """This machine is a copy. The agent has to exit without leaving, which would affect the original."""
+
+
+class CopyGuard:
+    """Await `check` before the core starts, and `watch` afterwards."""
+
+    def __init__(self, config: AgentConfig, core: AgentCore, scope: TaskScope) -> None:
+        """Reads the data directory. Raises `FencedError` if it has a fence, and `OSError`."""
+        self._config, self._core, self._scope = config, core, scope
+        self._data_dir = None if config.dev_mode else config.data_path
+        if self._data_dir and (reason := files.read_fence(self._data_dir)) is not None:
+            raise self._error(reason)
+        addresses = config.addresses
+        rpc_port = addresses.rpc_advertise[1] if config.server else 0
+        address = AgentAddress(*addresses.serf_lan_advertise, rpc_port)
+        own = IdentityClaim(config.node_name, config.node_id, address, secrets.token_hex(16))
+        self._record = files.load(self._data_dir, own)
+        self._saved: files.LastRun | None = None
+        is_enrolled = config.agent_ca.enabled
+        secret = core.tls.key_pem if is_enrolled and core.tls else self._record.secret
+        self._contest = Contest(own, secret.encode(), time.monotonic, is_enrolled=is_enrolled)
+        dialer = DirectDialer(core.tls, config.domain, addresses.rpc_bind[0])
+        self._exchange = ClaimExchange(config.datacenter, dialer, core.lan)
+        self._unasked = list(self._record.servers)
+        """The servers that have yet to respond. For a client, one response is enough."""
+        self.is_stopping = False
+        """An agent that stops makes no claim, so that a successor may start meanwhile."""
+        core.lan.on_request = self._respond
+
+    async def check(self) -> None:
+        """Returns within `ASK_S` unless an earlier copy responds. Then it raises `FencedError`."""
+        pending = set(self._ask(self._record.former))
+        unasked = len(self._unasked)
+        with suppress(TimeoutError):
+            async with asyncio.timeout(None if self._record.is_moved else UNMOVED_S):
+                while pending and (self._record.is_moved or len(self._unasked) == unasked):
+                    _, pending = await asyncio.wait(pending, return_when=asyncio.FIRST_COMPLETED)
+        await self._enforce()
+        self._contest.mark_started()
+        await self._save()
+
+    async def watch(self, on_copy_fenced: Callable[[], None]) -> None:
+        """Runs until it raises `FencedError`. Calls back when another copy has yielded."""
+        contest = self._contest
+        retry_s = SERVER_RETRY_S if self._config.server else CLIENT_RETRY_S
+        due_s = retry_s
+        while True:
+            await self._enforce()
+            if self._core.is_ready():
+                contest.mark_ready()
+            await self._save()
+            if contest.losers:
+                await self._outlast()
+                on_copy_fenced()
+            if suspects := self._take_suspects():
+                self._unasked = list(self._record.servers)
+            if (suspects or contest.running_s >= due_s) and self._is_staying():
+                due_s = contest.running_s + retry_s
+                _ = self._ask([*suspects, *self._record.former])
+            await asyncio.sleep(TICK_S)
+
+    async def announce_fence(self) -> None:
+        """Tells the original and the servers if this process has yielded. Call it after the core's end."""
+        if (winner := self._contest.winner) is not None:
+            self._unasked = list(self._record.servers)
+            async with TaskScope("fence") as self._scope:
+                await asyncio.wait(self._ask([winner.address]))
+
+    def _is_staying(self) -> bool:
+        return not self.is_stopping and self._core.lan.local().status is MemberStatus.ALIVE
+
+    def _respond(self, data: bytes) -> bytes | None:
+        with suppress(ProconsulError):  # a malformed request, or the pool does not run
+            if self._is_staying() and (own := self._contest.respond(decode(data, SignedClaim))):
+                return encode(own)
+        return None
+
+    def _take_suspects(self) -> list[AgentAddress]:
+        queue = self._contest.suspects
+        found = [queue.popleft() for _ in range(len(queue))]
+        if (member := self._core.lan.take_rival()) is not None:
+            server = server_of(member)
+            found.append(AgentAddress(*member.address, server.address[1] if server else 0))
+        return found
+
+    def _ask(self, suspects: Iterable[AgentAddress]) -> list[asyncio.Task[None]]:
+        """Starts to ask these agents, and the servers that have yet to respond."""
+        agents = dict.fromkeys(suspects)
+        servers = self._unasked
+        if not self._config.server and len(servers) > SERVERS_OF_CLIENT_MAX:
+            servers = random.sample(servers, SERVERS_OF_CLIENT_MAX)
+        calls = *map(self._ask_agent, agents), *map(self._ask_server, (*agents, *servers))
+        return [self._scope.spawn("copies", call) for call in calls]
+
+    async def _ask_agent(self, address: AgentAddress) -> None:
+        for claim in await self._exchange.ask_agent(address, self._contest.claim()) or ():
+            with suppress(WireError):
+                self._contest.receive(claim, is_from_server=False)
+
+    async def _ask_server(self, address: AgentAddress) -> None:
+        if (claims := await self._exchange.ask_server(address, self._contest.claim())) is None:
+            return
+        self._unasked = [row for row in self._unasked if row != address and self._config.server]
+        tls = self._core.tls
+        # Without the check of names, a client's certificate passes for a server's.
+        is_server = tls is None or tls.config.verify_server_hostname
+        for claim in claims:
+            with suppress(WireError):
+                self._contest.receive(claim, is_from_server=is_server)
+
+    async def _save(self) -> None:
+        config, record = self._config, self._record
+        known = self._core.router.servers(config.datacenter)
+        others = {row.address for row in known if row.is_proconsul and row.node != config.node_name}
+        servers = tuple(AgentAddress(host, 0, port) for host, port in sorted(others)[:SERVERS_MAX])
+        if not set(servers) <= set(record.servers):  # in a partition, the others are kept
+            record = replace(record, servers=servers)
+            self._unasked = list(servers) if self._unasked else []
+        if self._contest.running_s > FORMER_S:
+            record = replace(record, former=())
+            self._unasked = []
+        self._record = record
+        if self._data_dir and record != self._saved:
+            with suppress(OSError):  # a full disk is reported elsewhere, and the next tick retries
+                await asyncio.to_thread(files.save, self._data_dir, record)
+                self._saved = record
+
+    async def _enforce(self) -> None:
+        if (winner := self._contest.winner) is None:
+            return
+        reason = f"it is a copy of {winner.node}, which was already running at {winner.address}"
+        if self._data_dir:
+            try:
+                await asyncio.to_thread(
+                    atomic_file.write, self._data_dir / files.FENCE_FILE, reason
+                )
+            except OSError as error:
+                log.error("the fence will not outlast a restart, so keep this agent off: %s", error)
+        raise self._error(reason)
+
+    async def _outlast(self) -> None:
+        losers = self._contest.losers
+        for address in sorted({str(losers.popleft().address) for _ in range(len(losers))}):
+            log.warning("a copy of this machine was fenced, erase it: address=%s", address)
+        if self._data_dir:  # the other process may have been started in this very directory
+            with suppress(OSError):
+                await asyncio.to_thread((self._data_dir / files.FENCE_FILE).unlink)
+
+    def _error(self, reason: str) -> FencedError:
+        return FencedError(
+            f"this machine is fenced: {reason}. Remedy: {files.remedy(self._data_dir)}"
+        )

@@ -1,0 +1,1 @@
+"""Finds two running copies of one machine, and fences the later one (ADR 56)."""

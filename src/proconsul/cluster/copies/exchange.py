@@ -1,0 +1,66 @@
+"""Carries a claim to another agent, and its response back. It works before Raft and gossip have started.
+
+Each request has a new connection, since a pooled one may lead to an earlier owner of the address.
+"""
+
+from __future__ import annotations
+
+import asyncio
+
+from proconsul.domain.base import decode, encode
+from proconsul.domain.operator.copies import AgentAddress, SignedClaim
+from proconsul.gossip.pool import GossipPool
+from proconsul.rpc import methods
+from proconsul.rpc.client.connection import PooledConnection
+from proconsul.rpc.dialer import Destination, Dialer, Purpose
+from proconsul.rpc.methods.operator import RaftStats, RaftStatsRequest
+from proconsul.util.errors import ProconsulError
+
+ASK_S = 2.0
+RELAY_S = 1.5
+"""A server that passes a claim on has to respond within the sender's `ASK_S`."""
+_PORTS = range(1, 1 << 16)
+
+
+class ClaimExchange:
+    """Both methods return the claims of the copies that were found, or None without a response."""
+
+    def __init__(self, datacenter: str, dialer: Dialer, lan: GossipPool) -> None:
+        self._datacenter = datacenter
+        self._dialer = dialer
+        self._lan = lan
+
+    async def ask_server(
+        self, address: AgentAddress, claim: SignedClaim, *, is_relayed: bool = False
+    ) -> tuple[SignedClaim, ...] | None:
+        """Asks at the server port, where TLS proves that a server responds."""
+        if address.rpc_port not in _PORTS:
+            return None
+        now = asyncio.get_running_loop().time()
+        deadline = now + (RELAY_S if is_relayed else ASK_S)
+        to = Destination(self._datacenter, "", (address.host, address.rpc_port))
+        body = encode(RaftStatsRequest(claim=claim, is_relayed=is_relayed))
+        try:
+            stream = await self._dialer.dial(to, Purpose.RPC_MULTI, deadline)
+            connection = PooledConnection(stream, now, idle_streams_max=1)
+            try:
+                response = await connection.call(methods.STATUS_RAFT_STATS.name, body, deadline)
+                await connection.aclose()
+            finally:
+                connection.session.abort()
+            return decode(response, RaftStats).claims or ()
+        except (ProconsulError, TimeoutError, ValueError):
+            return None
+
+    async def ask_agent(
+        self, address: AgentAddress, claim: SignedClaim, *, is_relayed: bool = False
+    ) -> tuple[SignedClaim, ...] | None:
+        """Asks at the gossip port, which clients have too, and which needs no valid certificate."""
+        if address.gossip_port not in _PORTS:
+            return None
+        deadline = asyncio.get_running_loop().time() + (RELAY_S if is_relayed else ASK_S)
+        try:
+            to = address.host, address.gossip_port
+            return (decode(await self._lan.request(to, encode(claim), deadline), SignedClaim),)
+        except (ProconsulError, TimeoutError, ValueError):
+            return None

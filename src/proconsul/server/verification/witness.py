@@ -1,0 +1,117 @@
+"""Passes an agent's claim to the other addresses at which this server knows that agent (ADR 56).
+
+Two copies then find each other although they have no link. They decide by themselves which one yields.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+from collections.abc import Callable, Iterator
+from contextlib import suppress
+from itertools import islice
+from typing import NamedTuple
+
+from proconsul.cluster.copies.exchange import ClaimExchange
+from proconsul.domain.base import decode, encode
+from proconsul.domain.operator.copies import AgentAddress, IdentityClaim, SignedClaim
+from proconsul.gossip.pool import GossipPool
+from proconsul.runtime.scope import run_concurrently
+from proconsul.server.context import ServerContext
+from proconsul.server.verification.members import VerifiedMembers
+from proconsul.util.address import parse_host_port
+from proconsul.util.errors import WireError
+from proconsul.wire.memberlist_stream import REQUEST_BYTES_MAX
+from proconsul.wire.raft import Configuration
+
+log = logging.getLogger("proconsul.server")
+
+REPORTED_S = 24 * 3600.0
+"""How long status shows a fenced copy. It has exited, so nobody can tell when it is erased."""
+FENCED_MAX, RELAYS_MAX, ADDRESSES_MAX = 16, 64, 4
+"""These limit the work, since callers need no token."""
+
+
+class FencedCopy(NamedTuple):
+    copy: IdentityClaim
+    original: IdentityClaim
+    at: float
+
+
+class Witness:
+    """One server's part in the search for copies."""
+
+    def __init__(
+        self,
+        context: ServerContext,
+        pool: GossipPool,
+        members: VerifiedMembers,
+        exchange: ClaimExchange,
+    ) -> None:
+        self._context, self._pool, self._members = context, pool, members
+        self._exchange = exchange
+        self._slots = asyncio.Semaphore(RELAYS_MAX)
+        self._fenced: dict[AgentAddress, FencedCopy] = {}
+
+    def fenced(self) -> list[FencedCopy]:
+        """Returns the copies that were fenced within `REPORTED_S`, and have not started again."""
+        since = asyncio.get_running_loop().time() - REPORTED_S
+        return [row for row in self._fenced.values() if row.at > since]
+
+    async def respond(
+        self, peers: Callable[[], Configuration], signed: SignedClaim, is_relayed: bool
+    ) -> tuple[SignedClaim, ...]:
+        """Returns the claims of the sender's running copies. Raises `WireError`."""
+        if len(data := encode(signed)) > REQUEST_BYTES_MAX:
+            raise WireError(f"a claim exceeds {REQUEST_BYTES_MAX} bytes")
+        claim = decode(signed.body, IdentityClaim)
+        found: list[SignedClaim] = []
+        if (own := self._pool.on_request(data)) is not None:
+            found.append(decode(own, SignedClaim))
+        elif not is_relayed:
+            # A server believes what we return, so it gets only the responses of server ports.
+            is_server = bool(claim.address.rpc_port)
+            ask = self._exchange.ask_server if is_server else self._exchange.ask_agent
+            known = self._of_server(claim, peers()) if is_server else self._of_client(claim)
+            others = islice(dict.fromkeys(known), ADDRESSES_MAX)
+            async with self._slots:
+                calls = [ask(address, signed, is_relayed=True) for address in others]
+                for claims in await run_concurrently("witness", calls):
+                    found += claims or ()
+        self._note(claim, found)
+        return tuple(found)
+
+    def _of_server(self, claim: IdentityClaim, peers: Configuration) -> Iterator[AgentAddress]:
+        servers = (row.meta for row in self._members.servers())
+        known = [
+            row.address for row in servers if row.id == claim.node_id or row.node == claim.node
+        ]
+        with suppress(ValueError):
+            known += [parse_host_port(p.address) for p in peers.servers if p.id == claim.node_id]
+        for host, port in known:
+            is_placeholder = host == claim.node_id
+            if (host, port) != (claim.address.host, claim.address.rpc_port) and not is_placeholder:
+                yield AgentAddress(host, rpc_port=port)
+
+    def _of_client(self, claim: IdentityClaim) -> Iterator[AgentAddress]:
+        row = self._context.store.catalog.node_by_id(claim.node_id).value
+        for name in (claim.node, row.node if row else claim.node):
+            member = self._pool.member(name)
+            if member and (address := AgentAddress(*member.address)) != claim.address:
+                yield address
+
+    def _note(self, claim: IdentityClaim, found: list[SignedClaim]) -> None:
+        earlier = self._fenced.get(claim.address)
+        if earlier and earlier.copy.run_id == claim.run_id:
+            return
+        self._fenced.pop(claim.address, None)
+        if not (claim.is_fenced and found):
+            return
+        original = decode(found[0].body, IdentityClaim)
+        if len(self._fenced) >= FENCED_MAX:
+            del self._fenced[next(iter(self._fenced))]
+        self._fenced[claim.address] = FencedCopy(claim, original, asyncio.get_running_loop().time())
+        log.warning(
+            "a copy of a machine was fenced, erase it: node=%r original=%r copy=%r",
+            original.node, str(original.address), str(claim.address),
+        )  # fmt: skip

@@ -1,0 +1,165 @@
+"""Of two running copies of a machine, the later one is fenced (ADR 56)."""
+
+from __future__ import annotations
+
+import pytest
+
+from tests.sim.federation.layouts import (
+    one_server,
+    starts_from,
+    three_servers_and_client,
+    two_datacenters,
+)
+from tests.support.simulation.federation import Federation
+from tests.support.simulation.machine import Machine
+
+
+def is_fenced(machine: Machine) -> bool:
+    return (machine.data / "fenced").exists() and "agent" not in machine.running
+
+
+def separate(federation: Federation, left: list[Machine], right: list[Machine]) -> None:
+    federation.cut(left, right)
+    federation.cut(right, left)
+
+
+def follower(federation: Federation) -> Machine:
+    leader = federation.leader("dc1")
+    return next(server for server in federation.servers("dc1") if server is not leader)
+
+
+def choose(federation: Federation, role: str) -> Machine:
+    federation.sleep(2)
+    leader = federation.leader("dc1")
+    return {"leader": leader, "follower": follower(federation), "client": federation["c1"]}[role]
+
+
+def addresses(machine: Machine) -> object:
+    """Returns the catalog's nodes with their indexes, and Raft's configuration."""
+    return machine.get("/v1/catalog/nodes"), machine.get("/v1/operator/raft/configuration")
+
+
+@starts_from(one_server)
+def test_the_fence_outlasts_restarts_until_it_is_lifted(federation: Federation) -> None:
+    s1 = federation["s1"]
+    copy = s1.clone()
+    copy.clock_offset_s = -30 * 24 * 3600
+    copy.power_on()
+    federation.sleep(3)
+    assert is_fenced(copy)
+    s1.power_off()
+    copy.clock_offset_s = 0
+    copy.power_on()
+    federation.sleep(3)
+    status = copy.as_root("status")
+    assert is_fenced(copy)
+    assert not status
+    assert f"copy of s1, which was already running at {s1.address}" in status.output
+    assert str(copy.data / "fenced") in status.output
+
+    (copy.data / "fenced").unlink()
+    copy.power_on()
+    federation.until(copy.is_ready, 15)
+    s1.power_on()
+    federation.until(lambda: is_fenced(s1), 10)
+    assert copy.is_ready()
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("has_link", [True, False])
+@pytest.mark.parametrize("role", ["leader", "follower", "client"])
+@starts_from(three_servers_and_client)
+def test_a_copy_is_fenced_before_it_changes_anything(
+    federation: Federation, role: str, has_link: bool
+) -> None:
+    original = choose(federation, role)
+    before = addresses(original)
+    copy = original.clone()
+    if not has_link:
+        separate(federation, [copy], [original])
+    copy.power_on()
+    for _ in range(20):
+        federation.sleep(0.25)
+        assert copy.http("GET", "/v1/status/leader").status == 0
+    assert is_fenced(copy)
+    assert addresses(original) == before
+    status = federation["s1"].status()
+    assert status.output.count("WARNING (machine-copy)") == 1
+    assert copy.address in status.output
+    assert "erase the copy" in status.output
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("has_link", [True, False])
+@pytest.mark.parametrize("role", ["follower", "client"])
+@starts_from(three_servers_and_client)
+def test_a_copy_from_a_partition_yields_even_to_an_original_that_has_restarted_since(
+    federation: Federation, role: str, has_link: bool
+) -> None:
+    original = choose(federation, role)
+    copy = original.clone()
+    separate(federation, [copy], federation.of("dc1"))
+    copy.power_on()
+    federation.sleep(10)
+    original.restart()
+    federation.sleep(10)
+    assert not is_fenced(copy)
+    federation.heal()
+    if not has_link:
+        separate(federation, [copy], [original])
+    federation.until(lambda: is_fenced(copy), 35)
+    federation.sleep(5)
+    assert original.get(f"/v1/catalog/node/{original.name}")["Node"]["Address"] == original.address
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("role", ["follower", "client"])
+@starts_from(three_servers_and_client)
+def test_one_of_three_that_start_together_remains(federation: Federation, role: str) -> None:
+    original = choose(federation, role)
+    original.power_off()
+    copies = [original, original.clone(), original.clone()]
+    for machine in copies:
+        machine.power_on()
+    federation.sleep(20)
+    (survivor,) = (machine for machine in copies if not is_fenced(machine))
+    federation.until(survivor.is_ready)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("role", ["follower", "client"])
+@starts_from(three_servers_and_client)
+def test_the_old_machine_is_fenced_after_a_migration(federation: Federation, role: str) -> None:
+    old = choose(federation, role)
+    old.power_off()
+    new = old.clone()
+    new.power_on()
+    federation.sleep(20)
+    old.power_on()
+    federation.sleep(1)
+    assert is_fenced(old)
+    assert new.is_ready()
+
+
+@pytest.mark.slow
+@starts_from(three_servers_and_client)
+def test_machines_that_move_or_swap_addresses_are_not_fenced(federation: Federation) -> None:
+    federation["c1"].move()
+    federation["s2"].swap_addresses(federation["s3"])
+    federation.sleep(15)
+    assert not any(map(is_fenced, federation.of("dc1")))
+    assert "machine-copy" not in federation.until(federation["s1"].status).output
+
+
+@pytest.mark.slow
+@starts_from(two_datacenters)
+def test_another_datacenter_reports_the_copy_of_a_gateway(federation: Federation) -> None:
+    copy = federation["t1"].clone()
+    copy.power_on()
+    federation.sleep(6)
+    status = federation["s1"].status()
+    assert is_fenced(copy)
+    assert status
+    assert "WARNING (machine-copy)" in status.output
+    gauges = federation["t1"].get("/v1/agent/metrics")["Gauges"]
+    assert [row["Value"] for row in gauges if row["Name"].endswith("members.fenced")] == [1]
