@@ -75,6 +75,7 @@ nav:
           - Lost primary: how-to/runbooks/lost-primary.md
           - Lost datacenter: how-to/runbooks/lost-datacenter.md
           - Lost management token: how-to/runbooks/lost-token.md
+          - A machine was copied: how-to/runbooks/copied-machine.md
           - Expired certificates: how-to/runbooks/expired-certificates.md
           - A peering does not work: how-to/runbooks/broken-peering.md
           - Full disk: how-to/runbooks/full-disk.md

@@ -33,6 +33,7 @@ from proconsul.domain.federation.promotion import RolesRequest
 from proconsul.domain.federation.roles import Promotion
 from proconsul.domain.operator.types import SnapshotRequest, SnapshotResponse
 from proconsul.gossip.core.serf import MemberEvent, MemberEventKind
+from proconsul.gossip.core.serf.clusters import CLIENT_TAG, SERVER_TAG
 from proconsul.gossip.pool import GossipPool, PoolEvent
 from proconsul.gossip.transport import SocketTransport
 from proconsul.net.tls_config import TlsConfig, TlsContexts
@@ -120,6 +121,7 @@ class ClientCore:
             )
             self._hints["server-keys"] = keys.hints
         self._promotion = Promotion()
+        self._cluster = ""
         self.acl = self._token_resolver()
         self.views: HealthViews | None = None
         if config.use_streaming_backend:
@@ -249,11 +251,23 @@ class ClientCore:
                     self.router.add_server(AREA_LAN, server)
                     self.pool.moved(server.destination)
                     self._calls.servers_changed.set()
+                    self._follow_cluster(member.tags.get(SERVER_TAG, ""))
                 else:
                     log.info("removing server: server=%s", member.name)
                     self.router.remove_server(AREA_LAN, server)
                     self._calls.leader.failed(server)
         self.on_lan_event(event)
+
+    def _follow_cluster(self, cluster: str) -> None:
+        """Announces the servers' cluster, so that an unrelated one ignores rumours of this agent."""
+
+        async def announce() -> None:
+            with suppress(ProconsulError):  # the pool has stopped, or a forged tag is too long
+                await self.lan.update_tags({CLIENT_TAG: self._cluster})
+
+        if cluster not in ("", self._cluster) and not self._scope.closed:
+            self._cluster = cluster
+            _ = self._scope.spawn("cluster-tag", announce())
 
     def call(
         self, method: Method[RequestT, ResponseT], request: RequestT

@@ -21,6 +21,7 @@ from proconsul.gossip.core.memberlist import (
 )
 from proconsul.util.address import Address
 from proconsul.util.steps import Steps
+from proconsul.wire.memberlist import NodeRow
 
 
 class GossipMachine(Protocol):
@@ -102,6 +103,10 @@ class RecordingDelegate:
     def notify_merge(self, peers: Sequence[GossipNode]) -> str | None:
         """Returns `refuse_merge`."""
         return self.refuse_merge
+
+    def notify_table(self, rows: Sequence[NodeRow]) -> str | None:
+        """Accepts every table."""
+        return None
 
     def notify_alive(self, peer: GossipNode) -> str | None:
         """Returns `refuse_alive`."""

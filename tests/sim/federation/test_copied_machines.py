@@ -10,6 +10,7 @@ from tests.sim.federation.layouts import (
     three_servers_and_client,
     two_datacenters,
 )
+from tests.support.simulation.by_hand import add_cluster, configure
 from tests.support.simulation.federation import Federation
 from tests.support.simulation.machine import Machine
 
@@ -34,7 +35,7 @@ def choose(federation: Federation, role: str) -> Machine:
     return {"leader": leader, "follower": follower(federation), "client": federation["c1"]}[role]
 
 
-def addresses(machine: Machine) -> object:
+def addresses(machine: Machine) -> tuple[object, object]:
     """Returns the catalog's nodes with their indexes, and Raft's configuration."""
     return machine.get("/v1/catalog/nodes"), machine.get("/v1/operator/raft/configuration")
 
@@ -163,3 +164,52 @@ def test_another_datacenter_reports_the_copy_of_a_gateway(federation: Federation
     assert "WARNING (machine-copy)" in status.output
     gauges = federation["t1"].get("/v1/agent/metrics")["Gauges"]
     assert [row["Value"] for row in gauges if row["Name"].endswith("members.fenced")] == [1]
+
+
+def configured_by_hand(federation: Federation) -> None:
+    add_cluster(federation, "s", 3)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("has_link", [True, False])
+@pytest.mark.parametrize("name", ["s2", "sc"])
+@starts_from(configured_by_hand)
+def test_a_copy_with_a_new_name_is_fenced(
+    federation: Federation, name: str, has_link: bool
+) -> None:
+    original = federation[name]
+    before = addresses(original)
+    copy = original.clone()
+    if not has_link:
+        separate(federation, [copy], [original])
+    configure(copy, node_name="renamed")
+    federation.sleep(5)
+    assert is_fenced(copy)
+    assert addresses(original) == before
+    assert "WARNING (machine-copy)" in federation["s1"].status().output
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("name", ["s2", "renamed"])
+@starts_from(configured_by_hand)
+def test_a_new_server_with_a_used_id_is_fenced(federation: Federation, name: str) -> None:
+    s2 = federation["s2"]
+    before = addresses(s2)
+    copy = federation.machine("dc1", name, "server")
+    node_id = (s2.data / "node-id").read_text()
+    configure(copy, node_id=node_id, retry_join=[federation["s1"].address])
+    federation.until(lambda: is_fenced(copy), 5)
+    federation.sleep(30)
+    assert s2.get("/v1/operator/raft/configuration") == before[1]
+    assert s2.get("/v1/catalog/node/s2")["Node"]["Address"] == s2.address
+
+
+@pytest.mark.slow
+@starts_from(configured_by_hand)
+def test_an_image_with_a_new_name_and_id_is_another_machine(federation: Federation) -> None:
+    other = federation["sc"].clone()
+    other.name = "other"
+    (other.data / "node-id").unlink()
+    configure(other, node_name=other.name)
+    federation.sleep(10)
+    assert other.is_ready()

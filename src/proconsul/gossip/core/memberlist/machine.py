@@ -30,6 +30,7 @@ from proconsul.util.errors import WireError
 from proconsul.util.steps import Steps, run_to_completion
 from proconsul.util.throttle import Throttle
 from proconsul.wire.memberlist import (
+    Dead,
     MessageKind,
     NodeState,
     decode_ack,
@@ -178,6 +179,11 @@ class Memberlist:
         """Forgets and ignores the nodes whose names match."""
         self._now = now
         self._membership.exclude(matches, now)
+
+    def declare_dead(self, peer: GossipNode, now: float) -> None:
+        """Tells all that a member has failed, unless it has another address or a later incarnation."""
+        if (known := self.nodes.get(peer.name)) is not None and known.address == peer.address:
+            self._membership.dead(Dead(peer.incarnation, peer.name, self.config.name), now)
 
     def send_user(self, node: str, data: bytes, now: float, address: Address | None = None) -> bool:
         """Sends a user message in one datagram, which may get lost.

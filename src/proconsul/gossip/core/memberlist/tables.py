@@ -46,6 +46,7 @@ class TableExchange:
         error = yield from self._incompatible(message.rows)
         if error is None and join:
             error = yield from self._refusal(message.rows)
+        error = error or self._delegate.notify_table(message.rows)
         if error is not None:
             return error
         cost, solicited = 0, solicited and not self._membership.is_large_cluster
@@ -74,10 +75,7 @@ class TableExchange:
     def _refusal(self, rows: Sequence[NodeRow]) -> Steps[str | None]:
         """Returns why the delegate does not let these nodes join, or None."""
         for batch in batched(rows, _VALIDATE_BATCH):
-            nodes = [
-                GossipNode(r.name, r.addr, r.port, r.meta, r.versions, r.state, r.incarnation)
-                for r in batch
-            ]
+            nodes = [GossipNode.of(row) for row in batch]
             if (error := self._delegate.notify_merge(nodes)) is not None:
                 return error
             if len(batch) == _VALIDATE_BATCH:

@@ -12,7 +12,7 @@ from typing_extensions import override
 
 from proconsul.util.address import Address, host_port
 from proconsul.util.steps import Steps
-from proconsul.wire.memberlist import NodeState
+from proconsul.wire.memberlist import NodeRow, NodeState
 
 
 @lru_cache(maxsize=4096)
@@ -67,6 +67,11 @@ class GossipNode:
         self.state_change = state_change
         """The time of the last change of `state`, on the machine's clock."""
         self.set_address(addr, port)
+
+    @classmethod
+    def of(cls, row: NodeRow) -> GossipNode:
+        """Returns the node in a row of a peer's table."""
+        return cls(row.name, row.addr, row.port, row.meta, row.versions, row.state, row.incarnation)
 
     def set_address(self, addr: bytes, port: int) -> None:
         """Sets the address. `addr` keeps its packed form, because peers compare the bytes."""
@@ -183,6 +188,10 @@ class Delegate(Protocol):
 
     def notify_merge(self, peers: Sequence[GossipNode]) -> str | None:
         """Checks nodes before a join merges them. Returns a reason to refuse, or None."""
+        ...
+
+    def notify_table(self, rows: Sequence[NodeRow]) -> str | None:
+        """Checks a peer's whole table at every push/pull. Returns a reason to refuse, or None."""
         ...
 
     def notify_alive(self, peer: GossipNode) -> str | None:

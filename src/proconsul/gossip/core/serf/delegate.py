@@ -4,9 +4,11 @@ from __future__ import annotations
 
 import functools
 from collections.abc import Callable, Mapping, Sequence
+from itertools import islice
 from typing import TYPE_CHECKING
 
 from proconsul.gossip.core.memberlist.types import GossipNode
+from proconsul.gossip.core.serf import clusters
 from proconsul.gossip.core.serf.config import RECEIVED_BYTES_MAX
 from proconsul.gossip.core.serf.coordinate import CoordinateError, VivaldiCoordinate
 from proconsul.gossip.core.serf.member import Member, MemberStatus
@@ -15,7 +17,7 @@ from proconsul.util.errors import ProconsulError, WireError
 from proconsul.util.steps import Steps
 from proconsul.wire import serf as wire
 from proconsul.wire import serf_decode as decode
-from proconsul.wire.memberlist import NodeState
+from proconsul.wire.memberlist import NodeRow, NodeState
 from proconsul.wire.serf_state import decode_state, encode_state
 
 if TYPE_CHECKING:
@@ -199,7 +201,31 @@ class SerfDelegate:
 
     def notify_alive(self, peer: GossipNode) -> str | None:
         """Checks a node that is said to be alive. Returns a reason to refuse, or None."""
-        return self._call_merge_hook([peer])
+        return self._call_merge_hook([peer]) or self._check_cluster(peer)
+
+    def notify_table(self, rows: Sequence[NodeRow]) -> str | None:
+        """Checks a peer's table at every push/pull. Returns a reason to refuse, or None."""
+        tag, limit = clusters.SERVER_TAG.encode(), clusters.SERVERS_MAX
+        # Searching the bytes saves decoding the tags of thousands of clients.
+        tagged = (
+            row for row in rows if tag in row.meta and row.state not in _GONE and row.versions
+        )
+        live = [member_of(GossipNode.of(row), MemberStatus.NONE) for row in islice(tagged, limit)]
+        if (refusal := self._serf.boundary.table_refusal(live)) is not None:
+            known = (
+                row for row in rows if row.name in self._serf.memberlist.nodes and row.versions
+            )
+            for row in islice(known, limit):
+                self._check_cluster(GossipNode.of(row))
+        return refusal
+
+    def _check_cluster(self, peer: GossipNode) -> str | None:
+        serf, member = self._serf, member_of(peer, MemberStatus.NONE)
+        refusal = serf.boundary.member_refusal(member)
+        if refusal and serf.boundary.is_server and clusters.CLIENT_TAG in member.tags:
+            # It has joined two clusters concurrently and chosen the other, but still responds to probes.
+            serf.memberlist.declare_dead(peer, serf.now)
+        return refusal
 
     def _call_merge_hook(self, peers: Sequence[GossipNode]) -> str | None:
         hook: Callable[[Sequence[Member]], str | None] | None = self._serf.config.merge

@@ -14,6 +14,7 @@ from msgspec.structs import replace
 
 from proconsul.gossip.core.memberlist import LeaveDone, Memberlist
 from proconsul.gossip.core.memberlist.broadcast import BroadcastQueue
+from proconsul.gossip.core.serf.clusters import ClusterBoundary
 from proconsul.gossip.core.serf.config import (
     PROTOCOL_MAX,
     PROTOCOL_MIN,
@@ -62,6 +63,7 @@ class SerfNode:
         self.state = SerfState.ALIVE
         self.tags: Mapping[str, str] = {}
         self.set_tags(config.tags)
+        self.boundary = ClusterBoundary(config.node_name)
         self.roster = Roster(config, self.emit, self.log)
         self.clock, self.event_clock = LamportClock(1), LamportClock(1)
         self.recent_events: RecentRing[tuple[str, bytes]] = RecentRing(config.event_buffer)
@@ -116,6 +118,8 @@ class SerfNode:
         """Emits an output for the owner, and records in the snapshot what must survive a restart."""
         if self.config.snapshot and not self.snapshot.left:
             self._record(output)
+        if isinstance(output, MemberEvent):
+            self.boundary.changed(output)
         if isinstance(output, MemberEvent) and output.kind is MemberEventKind.REAP:
             for member in output.members:
                 self._forget_position(member.name)

@@ -1,0 +1,74 @@
+"""Keeps the pools of unrelated clusters apart, although they have the same name and keys (ADR 56).
+
+A server belongs to the cluster in its tag. Any other node belongs to that of the servers that it sees alive,
+so it can follow a recovery once those have failed. Members without tags are accepted, as in Serf.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+
+from proconsul.gossip.core.serf.events import MemberEvent, MemberEventKind
+from proconsul.gossip.core.serf.member import Member
+from proconsul.util.address import Address
+
+SERVER_TAG, CLIENT_TAG = "cluster", "client_of"
+SERVERS_MAX = 128
+
+
+class ClusterBoundary:
+    """The cluster of one node. A server that is alive may change its cluster, by a quick reinstallation."""
+
+    def __init__(self, own_name: str) -> None:
+        self._own_name = own_name
+        self._servers: dict[str, tuple[Address, str]] = {}
+        """The addresses and clusters of the live servers, by name."""
+
+    @property
+    def is_server(self) -> bool:
+        return self._own_name in self._servers
+
+    def changed(self, event: MemberEvent) -> None:
+        """Takes every event of the pool."""
+        is_alive = event.kind in (MemberEventKind.JOIN, MemberEventKind.UPDATE)
+        for member in event.members:
+            self._servers.pop(member.name, None)
+            cluster = member.tags.get(SERVER_TAG)
+            if is_alive and cluster and len(self._servers) < SERVERS_MAX:
+                self._servers[member.name] = member.address, cluster
+
+    def member_refusal(self, member: Member) -> str | None:
+        """Returns why a member that is said to be alive is ignored, or None."""
+        cluster = member.tags.get(SERVER_TAG) or member.tags.get(CLIENT_TAG)
+        is_followed = self._is_known(member) and not self.is_server
+        if not cluster or member.name == self._own_name or is_followed:
+            return None
+        ours = self._clusters(set())
+        return _explain(member.name, cluster, ours) if ours and cluster not in ours else None
+
+    def table_refusal(self, live: Sequence[Member]) -> str | None:
+        """Returns why a peer's table with these live servers is refused as a whole, or None."""
+        servers = [member for member in live if member.tags.get(SERVER_TAG)]
+        theirs = {member.tags[SERVER_TAG] for member in servers}
+        # One of the two tables may only be late about a server that both have.
+        shared = {member.name for member in servers if self._is_known(member)}
+        stranger = next((member for member in servers if member.name not in shared), None)
+        ours = self._clusters(shared)
+        if stranger is None or not ours or ours & theirs:
+            return None
+        return _explain(stranger.name, stranger.tags[SERVER_TAG], ours)
+
+    def _is_known(self, member: Member) -> bool:
+        return member.name in self._servers and self._servers[member.name][0] == member.address
+
+    def _clusters(self, ignored: set[str]) -> set[str]:
+        if self.is_server:
+            return {self._servers[self._own_name][1]}
+        return {cluster for name, (_, cluster) in self._servers.items() if name not in ignored}
+
+
+def _explain(name: str, cluster: str, ours: set[str]) -> str:
+    return (
+        f"Member {name!r} belongs to another cluster with the same datacenter name ({cluster!r}, not"
+        f" {min(ours)!r}). Check the address. To move an agent, stop it and empty its data_dir"
+    )

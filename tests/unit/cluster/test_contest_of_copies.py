@@ -1,0 +1,86 @@
+"""Which of several processes with one identity yields, and whose claims count (ADR 56)."""
+
+from __future__ import annotations
+
+import random
+from itertools import permutations
+
+import pytest
+from msgspec.structs import replace
+
+from proconsul.cluster.copies.contest import Contest
+from proconsul.domain.operator.copies import AgentAddress, IdentityClaim, SignedClaim
+
+
+class Process:
+    def __init__(
+        self, run: str, secret: bytes = b"disk", *, is_enrolled: bool = False, **fields: object
+    ) -> None:
+        self.now = 0.0
+        own = replace(IdentityClaim("s1", "id", AgentAddress(run, 8301, 8300), run), **fields)
+        self.contest = Contest(own, secret, lambda: self.now, is_enrolled=is_enrolled)
+        self.contest.mark_started()
+
+
+def senior_claim(secret: bytes = b"disk", seen: str = "b", **fields: object) -> SignedClaim:
+    senior = Process("a", secret, **fields)
+    senior.now = 100
+    return senior.contest.claim(seen)
+
+
+def test_exactly_one_remains_whatever_the_delays_and_clocks() -> None:
+    for seed in range(200):
+        rng = random.Random(seed)
+        processes = [Process(run) for run in "abc"]
+        in_flight: list[SignedClaim] = []
+        for _ in range(20):
+            process = rng.choice(processes)
+            process.now += rng.choice([0, 0.3, 5])
+            if rng.random() < 0.1:
+                process.contest.mark_ready()
+            in_flight.append(process.contest.claim("a", "b", "c"))
+            rng.choice(processes).contest.respond(rng.choice(in_flight))
+        for sender, receiver in permutations(processes, 2):
+            receiver.contest.respond(sender.contest.claim("a", "b", "c"))
+        assert sum(process.contest.winner is None for process in processes) == 1, seed
+
+
+@pytest.mark.parametrize(
+    ("claim", "is_from_server", "is_enrolled", "yields"),
+    [
+        pytest.param(senior_claim(), False, False, True, id="same disk"),
+        pytest.param(senior_claim(node="x"), False, False, True, id="new name"),
+        pytest.param(senior_claim(node_id="x"), False, False, True, id="new ID"),
+        pytest.param(senior_claim(node="x", node_id="x"), True, False, False, id="both new"),
+        pytest.param(senior_claim(node="x", node_id="x"), False, True, True, id="same key"),
+        pytest.param(senior_claim(b"other"), False, False, False, id="forged"),
+        pytest.param(senior_claim(b"other"), True, False, True, id="a server with the ID"),
+        pytest.param(senior_claim(b"other"), True, True, False, id="a replaced key"),
+        pytest.param(senior_claim(seen="earlier"), True, False, False, id="replayed"),
+        pytest.param(
+            senior_claim(address=AgentAddress("b", 8301, 8300)),
+            True,
+            False,
+            False,
+            id="same address",
+        ),
+    ],
+)
+def test_only_a_proven_and_concurrent_copy_fences(
+    claim: SignedClaim, is_from_server: bool, is_enrolled: bool, yields: bool
+) -> None:
+    contest = Process("b", is_enrolled=is_enrolled).contest
+    contest.receive(claim, is_from_server=is_from_server)
+    assert (contest.winner is not None) is yields
+
+
+def test_a_request_is_never_trusted_without_the_secret() -> None:
+    contest = Process("b").contest
+    contest.respond(senior_claim(b"other"))
+    assert contest.winner is None
+
+
+def test_a_client_does_not_trust_what_a_server_has_heard_at_a_gossip_port() -> None:
+    contest = Process("b", address=AgentAddress("b", 8301)).contest
+    contest.receive(senior_claim(b"other"), is_from_server=True)
+    assert contest.winner is None
