@@ -18,6 +18,7 @@ from proconsul.acl.token_rows import NothingKnown
 from proconsul.agent.call_limit import CallLimit
 from proconsul.agent.certificates import Use, agent_certificate
 from proconsul.agent.server_calls import ServerCalls
+from proconsul.cluster.copies.exchange import introduce
 from proconsul.cluster.pools import GossipSettings, make_pool
 from proconsul.cluster.role_hints import FETCH_S, RoleHints
 from proconsul.cluster.router import AREA_LAN, Router
@@ -54,7 +55,7 @@ from proconsul.runtime.loops import LoopThread
 from proconsul.runtime.scope import TaskScope
 from proconsul.settings.agent import AgentConfig
 from proconsul.telemetry.metrics import Metrics
-from proconsul.util.address import host_port
+from proconsul.util.address import Address, host_port
 from proconsul.util.errors import ProconsulError
 
 if TYPE_CHECKING:
@@ -185,19 +186,30 @@ class ClientCore:
         """
         while True:
             await asyncio.sleep(REJOIN_S)
-            await self._follow_successors()
+            if namesakes := self.lan.take_namesakes():
+                self._introduce_copies(namesakes)
+                await self._follow_successors(namesakes)
             if self.is_ready() or not self._failed_servers:
                 continue
             if self._rng.random() * self.lan.member_count() < REJOINS_MAX:
                 with suppress(ProconsulError):
                     await self.lan.join([self._rng.choice(list(self._failed_servers.values()))])
 
-    async def _follow_successors(self) -> None:
+    def _introduce_copies(self, namesakes: dict[str, Address]) -> None:
+        """Two copies of a sole server have no third server through which they could meet (ADR 56)."""
+        if self._rng.random() * self.lan.member_count() >= REJOINS_MAX:
+            return
+        for server in self.router.servers(self.config.identity.datacenter):
+            known, claimed = self.lan.member(server.name), namesakes.get(server.name)
+            if known and claimed and server.is_proconsul:
+                _ = self._scope.spawn("copies", introduce(self.lan, known.address, claimed))
+
+    async def _follow_successors(self, namesakes: dict[str, Address]) -> None:
         """Gossip ignores a second server of one name, which may prove that it has replaced the first.
 
         If the first one regains the name before the join, the join reports the conflict again.
         """
-        if not (namesakes := self.lan.take_namesakes()) or not self.server_keys:
+        if not self.server_keys:
             return
         for server in self.router.servers(self.config.identity.datacenter):
             claimed = namesakes.get(server.node)

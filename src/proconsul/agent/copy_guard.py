@@ -18,7 +18,7 @@ from msgspec.structs import replace
 from proconsul.agent.core import AgentCore
 from proconsul.cluster.copies import files
 from proconsul.cluster.copies.contest import Contest
-from proconsul.cluster.copies.exchange import ClaimExchange
+from proconsul.cluster.copies.exchange import ANY_CLAIM, ClaimExchange
 from proconsul.cluster.server_members import server_of
 from proconsul.domain.base import decode, encode
 from proconsul.domain.operator.copies import AgentAddress, IdentityClaim, SignedClaim
@@ -114,7 +114,11 @@ class CopyGuard:
 
     def _respond(self, data: bytes) -> bytes | None:
         with suppress(ProconsulError):  # a malformed request, or the pool does not run
-            if self._is_staying() and (own := self._contest.respond(decode(data, SignedClaim))):
+            if not self._is_staying():
+                return None
+            if data == ANY_CLAIM:
+                return encode(self._contest.claim())
+            if own := self._contest.respond(decode(data, SignedClaim)):
                 return encode(own)
         return None
 

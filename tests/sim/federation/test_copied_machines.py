@@ -6,6 +6,7 @@ import pytest
 
 from tests.sim.federation.layouts import (
     one_server,
+    server_and_client,
     starts_from,
     three_servers_and_client,
     two_datacenters,
@@ -164,6 +165,17 @@ def test_another_datacenter_reports_the_copy_of_a_gateway(federation: Federation
     assert "WARNING (machine-copy)" in status.output
     gauges = federation["t1"].get("/v1/agent/metrics")["Gauges"]
     assert [row["Value"] for row in gauges if row["Name"].endswith("members.fenced")] == [1]
+
+
+@pytest.mark.slow
+@starts_from(server_and_client)
+def test_a_client_that_sees_two_copies_of_its_server_is_enough(federation: Federation) -> None:
+    federation.sleep(2)
+    copy = federation["s1"].clone()
+    separate(federation, [copy], [federation["s1"]])
+    copy.power_on()
+    federation.until(lambda: is_fenced(copy), 10)
+    assert federation["c1"].put("/v1/kv/key")
 
 
 def configured_by_hand(federation: Federation) -> None:

@@ -6,6 +6,7 @@ Each request has a new connection, since a pooled one may lead to an earlier own
 from __future__ import annotations
 
 import asyncio
+from contextlib import suppress
 
 from proconsul.domain.base import decode, encode
 from proconsul.domain.operator.copies import AgentAddress, SignedClaim
@@ -14,11 +15,14 @@ from proconsul.rpc import methods
 from proconsul.rpc.client.connection import PooledConnection
 from proconsul.rpc.dialer import Destination, Dialer, Purpose
 from proconsul.rpc.methods.operator import RaftStats, RaftStatsRequest
+from proconsul.util.address import Address
 from proconsul.util.errors import ProconsulError
 
 ASK_S = 2.0
 RELAY_S = 1.5
 """A server that passes a claim on has to respond within the sender's `ASK_S`."""
+ANY_CLAIM = b""
+"""The request of a third agent, which has no claim to present."""
 _PORTS = range(1, 1 << 16)
 
 
@@ -64,3 +68,12 @@ class ClaimExchange:
             return (decode(await self._lan.request(to, encode(claim), deadline), SignedClaim),)
         except (ProconsulError, TimeoutError, ValueError):
             return None
+
+
+async def introduce(lan: GossipPool, first: Address, second: Address) -> None:
+    """Carries claims between two gossip addresses, until each agent has one that names its run."""
+    deadline = asyncio.get_running_loop().time() + 2 * ASK_S
+    data = ANY_CLAIM
+    with suppress(ProconsulError, TimeoutError):  # one of them is gone, or they are no copies
+        for address in (first, second, first, second):
+            data = await lan.request(address, data, deadline)
