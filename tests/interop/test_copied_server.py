@@ -10,8 +10,8 @@ from pathlib import Path
 
 import pytest
 from msgspec.structs import replace
-from proconsul.server.standing import disk
 
+from proconsul.server.standing import disk
 from tests.interop.agent_support import OURS, AgentProcess, Agents, until
 
 pytestmark = [

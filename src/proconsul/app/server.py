@@ -176,7 +176,9 @@ class Server:
         )
         self.lan, self.wan = network.gossip.lan, network.gossip.wan
         self._poll = poll = ServerPoll(config, network)
-        self.standing = Standing(self.context, self.raft, poll, directory, self._fail)
+        self.standing = Standing(
+            self.context, self.raft, poll, directory, self._fail, network.gossip.set_cluster
+        )
         self._bootstrapper = Bootstrapper(
             identity,
             config.bootstrap_expect,

@@ -343,7 +343,10 @@ class GossipPool:
         await self._submit(lambda serf, now: serf.set_tags(tags, now))
 
     async def update_tags(self, tags: Mapping[str, str]) -> None:
-        """Sets some tags atomically, and keeps the others. Raises `SerfError` if they are too long."""
+        """Sets some tags atomically, and keeps the others, also before `start`. Raises `SerfError`."""
+        if self._pump is None:
+            self._config = replace(self._config, tags={**self._config.tags, **tags})
+            return
         await self._submit(lambda serf, now: serf.set_tags({**serf.node.tags, **tags}, now))
 
     async def user_event(self, name: str, payload: bytes, *, coalesce: bool = False) -> None:

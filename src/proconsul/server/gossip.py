@@ -15,6 +15,7 @@ from proconsul.cluster.server_meta import ServerMeta
 from proconsul.cluster.tags import lan_merge, wan_merge
 from proconsul.cluster.versions import build_beside, explain_no_vote, may_vote
 from proconsul.gossip.core.serf import Member, MemberEvent, MemberEventKind, MemberStatus
+from proconsul.gossip.core.serf.clusters import SERVER_TAG
 from proconsul.gossip.pool import GossipPool, PoolEvent
 from proconsul.gossip.transport import GossipTransport, SocketTransport
 from proconsul.raft.node import RaftNode
@@ -35,6 +36,8 @@ log = logging.getLogger("proconsul.server")
 LAN_SNAPSHOT, WAN_SNAPSHOT = "serf/local.snapshot", "serf/remote.snapshot"
 
 PEERS_S = 5.0
+CLUSTER_CHARS = 8
+"""Tags have little space, so they carry only the beginning of the cluster's ID."""
 _REST_PER_MEMBER_S = 0.0002
 """About ten times what the search for missing servers costs."""
 
@@ -101,6 +104,7 @@ class ServerGossip:
                 self.wan, verifier, self._is_other_datacenter, partial(self._route, AREA_WAN)
             )
         self._lan_changed = asyncio.Event()
+        self._cluster = ""
         self._context, self._on_verified = context, on_verified
 
     # -- life ------------------------------------------------------------------------------
@@ -120,6 +124,12 @@ class ServerGossip:
         for pool in (self.wan, self.lan):
             if pool is not None:
                 await pool.shutdown()
+
+    async def set_cluster(self, cluster: str) -> None:
+        """Keeps other clusters out of the LAN pool, unless the membership record decides (ADR 56)."""
+        if cluster != self._cluster and not self._context.config.agent_ca.enabled:
+            await self.lan.update_tags({SERVER_TAG: cluster[:CLUSTER_CHARS]})
+            self._cluster = cluster
 
     def measure(self) -> None:
         """Reports the metrics of both pools."""

@@ -12,7 +12,7 @@ from proconsul.domain.operator import types as op
 from proconsul.domain.operator.standing import ServerReport
 from proconsul.rpc.table import Access, Empty, Method, Owner, Routing, write
 from proconsul.domain.operator.copies import SignedClaim
-from proconsul.rpc.table import Empty, Method, Owner, Routing, write
+from proconsul.domain.operator.standing import ServerReport
 
 
 class RaftStatsRequest(GoStruct, frozen=True, gc=False):

@@ -10,8 +10,8 @@ from proconsul.cluster.server_meta import ServerMeta
 from proconsul.compat.releases import THIS_BUILD
 from proconsul.domain import options as o
 from proconsul.domain.operator import types as op
-from proconsul.domain.operator.standing import ServerReport
 from proconsul.domain.operator.copies import SignedClaim
+from proconsul.domain.operator.standing import ServerReport
 from proconsul.raft.node import RaftNode
 from proconsul.raft.stats import contact_text
 from proconsul.rpc import methods

@@ -13,7 +13,7 @@ import asyncio
 import logging
 import math
 import uuid
-from collections.abc import Callable, Sequence
+from collections.abc import Awaitable, Callable, Sequence
 from contextlib import suppress
 from pathlib import Path
 
@@ -62,10 +62,12 @@ class Standing:
         poll: ServerPoll,
         directory: Path | None,
         stop: Callable[[Exception], None],
+        announce_cluster: Callable[[str], Awaitable[None]],
     ) -> None:
         """`directory` is Raft's, or None in dev mode. `stop` ends the agent with an error."""
         self._context, self._raft, self._poll = context, raft, poll
         self._directory, self._stop = directory, stop
+        self._announce_cluster = announce_cluster
         self._record = DiskRecord()
         self._stored: DiskRecord | None = None
         self._inode = "memory"
@@ -280,6 +282,7 @@ class Standing:
             proof.term if proof else 0,
             responds=not is_stopping and (self.disk == INTACT or proof is not None),
         )
+        await self._announce_cluster(self._record.lineage.cluster)
 
     async def _save(self, record: DiskRecord) -> None:
         if self._directory is not None and record != self._stored:

@@ -40,7 +40,7 @@ class ClusterBoundary:
     def member_refusal(self, member: Member) -> str | None:
         """Returns why a member that is said to be alive is ignored, or None."""
         cluster = member.tags.get(SERVER_TAG) or member.tags.get(CLIENT_TAG)
-        is_followed = self._is_known(member) and not self.is_server
+        is_followed = self.has_server(member) and not self.is_server
         if not cluster or member.name == self._own_name or is_followed:
             return None
         ours = self._clusters(set())
@@ -51,14 +51,15 @@ class ClusterBoundary:
         servers = [member for member in live if member.tags.get(SERVER_TAG)]
         theirs = {member.tags[SERVER_TAG] for member in servers}
         # One of the two tables may only be late about a server that both have.
-        shared = {member.name for member in servers if self._is_known(member)}
+        shared = {member.name for member in servers if self.has_server(member)}
         stranger = next((member for member in servers if member.name not in shared), None)
         ours = self._clusters(shared)
         if stranger is None or not ours or ours & theirs:
             return None
         return _explain(stranger.name, stranger.tags[SERVER_TAG], ours)
 
-    def _is_known(self, member: Member) -> bool:
+    def has_server(self, member: Member) -> bool:
+        """Returns True if a live server with a cluster has this name and address."""
         return member.name in self._servers and self._servers[member.name][0] == member.address
 
     def _clusters(self, ignored: set[str]) -> set[str]:

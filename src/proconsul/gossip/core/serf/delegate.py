@@ -222,7 +222,7 @@ class SerfDelegate:
     def _check_cluster(self, peer: GossipNode) -> str | None:
         serf, member = self._serf, member_of(peer, MemberStatus.NONE)
         refusal = serf.boundary.member_refusal(member)
-        if refusal and serf.boundary.is_server and clusters.CLIENT_TAG in member.tags:
+        if refusal and serf.boundary.is_server and not serf.boundary.has_server(member):
             # It has joined two clusters concurrently and chosen the other, but still responds to probes.
             serf.memberlist.declare_dead(peer, serf.now)
         return refusal
