@@ -454,6 +454,10 @@ class GossipPool:
         found, node.rival = node.rival, None
         return found
 
+    def cluster(self) -> str:
+        """Returns the cluster in this node's tag, or else that of the live servers, or ""."""
+        return self._machine().node.boundary.cluster
+
     def local(self) -> Member:
         """Returns this node."""
         member = self._machine().roster.get(self._config.node_name)

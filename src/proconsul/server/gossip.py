@@ -15,7 +15,7 @@ from proconsul.cluster.server_meta import ServerMeta
 from proconsul.cluster.tags import lan_merge, wan_merge
 from proconsul.cluster.versions import build_beside, explain_no_vote, may_vote
 from proconsul.gossip.core.serf import Member, MemberEvent, MemberEventKind, MemberStatus
-from proconsul.gossip.core.serf.clusters import SERVER_TAG
+from proconsul.gossip.core.serf.clusters import CLIENT_TAG, SERVER_TAG
 from proconsul.gossip.pool import GossipPool, PoolEvent
 from proconsul.gossip.transport import GossipTransport, SocketTransport
 from proconsul.raft.node import RaftNode
@@ -145,7 +145,10 @@ class ServerGossip:
             raise ProconsulError("this server has no WAN pool: check ports.serf_wan")
         own = pool.local()
         is_leaving = own.status is not MemberStatus.ALIVE
-        return SelfDescription(own.name, *own.address, dict(own.tags), is_leaving)
+        tags = dict(own.tags)
+        if SERVER_TAG not in tags and (cluster := pool.cluster()):
+            tags[CLIENT_TAG] = cluster  # if a new server has joined two clusters, only one adds it
+        return SelfDescription(own.name, *own.address, tags, is_leaving)
 
     def servers(self) -> dict[str, VerifiedServer]:
         """Returns the servers of all datacenters that have not left, by `node.datacenter`.

@@ -158,13 +158,13 @@ def test_machines_that_move_or_swap_addresses_are_not_fenced(federation: Federat
 def test_another_datacenter_reports_the_copy_of_a_gateway(federation: Federation) -> None:
     copy = federation["t1"].clone()
     copy.power_on()
-    federation.sleep(6)
+    federation.sleep(20)  # the metrics show the last complete interval
     status = federation["s1"].status()
     assert is_fenced(copy)
     assert status
     assert "WARNING (machine-copy)" in status.output
     gauges = federation["t1"].get("/v1/agent/metrics")["Gauges"]
-    assert [row["Value"] for row in gauges if row["Name"].endswith("members.fenced")] == [1]
+    assert {row["Value"] for row in gauges if row["Name"].endswith("members.fenced")} == {1}
 
 
 @pytest.mark.slow

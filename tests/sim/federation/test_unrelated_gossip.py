@@ -43,7 +43,7 @@ def test_join_is_refused_between_any_two_agents(federation: Federation) -> None:
 def test_an_agent_that_joins_both_ends_up_in_one(federation: Federation, role: str) -> None:
     servers = federation["a1"], federation["b1"]
     new = configure(federation.machine("dc1", "new", role), retry_join=[s.address for s in servers])
-    federation.sleep(120)
+    federation.sleep(70)
     assert_apart(federation)
     (chosen,) = (server for server in servers if "new" in alive(server))
     assert alive(new) == alive(chosen)

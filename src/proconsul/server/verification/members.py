@@ -21,6 +21,7 @@ from msgspec.structs import replace
 
 from proconsul.cluster.server_members import server_of
 from proconsul.gossip.core.serf import Member, MemberEvent, MemberEventKind, MemberStatus
+from proconsul.gossip.core.serf.clusters import SERVER_TAG, cluster_of
 from proconsul.gossip.pool import GossipPool
 from proconsul.rpc.dialer import Destination
 from proconsul.server.verification.queue import VerificationQueue
@@ -175,6 +176,8 @@ class VerifiedMembers:
                 problem = f"{found.member.name} responds at its address"
             elif not found.describes_itself and (owner := self._other_owner(found)):
                 problem = f"it claims the ID or name of {owner}"
+            elif self._is_foreign(found.member):
+                problem = "it belongs to another cluster"
             elif incumbent := await self._incumbent(found):
                 problem = f"it is a copy of the server at {host_port(incumbent.meta.address)}"
             else:
@@ -196,6 +199,10 @@ class VerifiedMembers:
                 if (found.meta.name, found.meta.id) == (known.meta.name, known.meta.id):
                     return found
         return None
+
+    def _is_foreign(self, member: Member) -> bool:
+        ours = self._pool.local().tags.get(SERVER_TAG)
+        return bool(ours) and cluster_of(member) not in ("", ours)
 
     async def _incumbent(self, claimant: VerifiedServer) -> VerifiedServer | None:
         """Returns the server that still responds with the claimant's ID at another address (ADR 56)."""

@@ -16,6 +16,11 @@ SERVER_TAG, CLIENT_TAG = "cluster", "client_of"
 SERVERS_MAX = 128
 
 
+def cluster_of(member: Member) -> str:
+    """Returns the cluster that a member announces, or ""."""
+    return member.tags.get(SERVER_TAG) or member.tags.get(CLIENT_TAG, "")
+
+
 class ClusterBoundary:
     """The cluster of one node. A server that is alive may change its cluster, by a quick reinstallation."""
 
@@ -23,6 +28,8 @@ class ClusterBoundary:
         self._own_name = own_name
         self._servers: dict[str, tuple[Address, str]] = {}
         """The addresses and clusters of the live servers, by name."""
+        self.cluster = ""
+        """This node's cluster, or "" unless there is exactly one. Other threads may read it."""
 
     @property
     def is_server(self) -> bool:
@@ -36,10 +43,12 @@ class ClusterBoundary:
             cluster = member.tags.get(SERVER_TAG)
             if is_alive and cluster and len(self._servers) < SERVERS_MAX:
                 self._servers[member.name] = member.address, cluster
+        ours = self._clusters(set())
+        self.cluster = min(ours) if len(ours) == 1 else ""
 
     def member_refusal(self, member: Member) -> str | None:
         """Returns why a member that is said to be alive is ignored, or None."""
-        cluster = member.tags.get(SERVER_TAG) or member.tags.get(CLIENT_TAG)
+        cluster = cluster_of(member)
         is_followed = self.has_server(member) and not self.is_server
         if not cluster or member.name == self._own_name or is_followed:
             return None
