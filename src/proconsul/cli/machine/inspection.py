@@ -149,6 +149,7 @@ class Inspection:
             except (OSError, ValueError, ProconsulError):
                 report = f"{path} cannot be read"
             yield Finding("Data", report, f"follow {incidents.RUNBOOK}, and then delete {path}")
+
     def _fence(self) -> str | None:
         with suppress(OSError), host.as_owner(self._machine.directory):
             return copies.read_fence(Path(self._config.data_dir))

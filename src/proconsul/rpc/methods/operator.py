@@ -9,10 +9,9 @@ from proconsul.domain.base import GoStruct
 from proconsul.domain.federation import states as f
 from proconsul.domain.operator import autopilot as ap
 from proconsul.domain.operator import types as op
-from proconsul.domain.operator.standing import ServerReport
-from proconsul.rpc.table import Access, Empty, Method, Owner, Routing, write
 from proconsul.domain.operator.copies import SignedClaim
 from proconsul.domain.operator.standing import ServerReport
+from proconsul.rpc.table import Access, Empty, Method, Owner, Routing, write
 
 
 class RaftStatsRequest(GoStruct, frozen=True, gc=False):

@@ -153,6 +153,7 @@ class Inspector:
         remedy = remedies.investigate(f"follow {incidents.RUNBOOK}")
         for message in self._context.integrity.messages():
             yield Finding.STATE_DIFFERS.row(message, remedy)
+
     def _copies(self) -> Iterator[Probe]:
         for copy, original, _ in self._network.witness.fenced():
             yield Finding.MACHINE_COPY.row(
