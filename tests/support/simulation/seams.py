@@ -259,6 +259,8 @@ def _disks(patch: pytest.MonkeyPatch) -> None:
 
     real_stat = os.stat
     _replace(patch, os, "stat", stat_path)
+    # LMDB refuses to open one inode twice in a process, which two block-level copies would seem to do.
+    patch.setattr("lmdb._envid.os", SimpleNamespace(**vars(os) | {"stat": real_stat}))
     _replace(patch, os, "fstat", stat_descriptor)
     patch.setattr(LmdbStore, "__init__", open_until_exit)
     patch.setattr(LmdbStore, "write", write)

@@ -9,8 +9,8 @@ import hashlib
 from collections.abc import Callable, Iterator, Mapping
 from typing import TYPE_CHECKING
 
-from proconsul.cluster.server_members import servers_of
 from proconsul.cluster.copies.files import RUNBOOK
+from proconsul.cluster.server_members import servers_of
 from proconsul.domain.enrolment.agent_ca import AGENT_CA
 from proconsul.domain.federation import remedies
 from proconsul.domain.federation.remedies import NO_HELP, Action, Step, provided, wait
