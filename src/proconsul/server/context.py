@@ -36,7 +36,7 @@ from proconsul.runtime.shield import WriteShield
 from proconsul.runtime.wakeup import Signal
 from proconsul.server.freed_addresses import ADDRESS_COMMANDS, FreedAddresses
 from proconsul.server.in_flight import AWAITED_ONLY_WITH_ACLS, WritesInFlight, rows_of, rows_of_peer
-from proconsul.server.integrity.alerts import IntegrityAlerts
+from proconsul.server.integrity_alerts import IntegrityAlerts
 from proconsul.server.membership import MembershipTracker
 from proconsul.server.replication.source import Primary
 from proconsul.server.stall import STALL_S
