@@ -86,7 +86,7 @@ def _odd_log(seed: int, is_current: bool, count: int) -> list[bytes]:
     rng = random.Random(seed)
     log = [_proposed(sample, sample.body)[0] for sample in (CURRENT_SETUP if is_current else SETUP)]
     for fields in rng.choices(rng.sample(_fields(is_current), count // 3), k=count):
-        proposed = _proposed(fields[0].sample, mutated(rng, fields, _SETUP_INDEXES))
+        proposed = _proposed(fields[0].sample, mutated(rng, fields, _SETUP_INDEXES), is_current)
         log += map(_imported, proposed) if rng.random() < 0.1 else proposed
     return log
 

@@ -90,6 +90,8 @@ def _freeze(t: Tables) -> dict[str, Iterable[bytes]]:
             if table is not TOKENS
         },
     }
+    # A restore drops a configuration without a provider, which Consul 1.3 could store.
+    rows["ca_config"] = [item for item in t.ca_config.items() if item[1].provider]
     # Consul 1.16 drops a token's type, which only repeats its link to the management policy.
     rows[TOKENS.index] = (
         (secret, replace(token, type="") if token.policies else token)
