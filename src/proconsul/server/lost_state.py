@@ -42,7 +42,11 @@ async def begin_alone(
 
     The setting `bootstrap` begins none, because it applies to every start and is not a decision to recover.
     """
-    if context.config.bootstrap or not has_had_leader(context):
+    config, record = context.config, context.membership.current
+    has_lost_record = config.agent_ca.enabled and not (
+        record.datacenters or await _is_first_server(context)
+    )
+    if config.bootstrap or not (has_had_leader(context) or has_lost_record):
         await standing.bootstrap(servers)
     else:
         _ = scope.spawn("begin-again", _begin_again(context, standing, servers))
@@ -81,15 +85,16 @@ async def is_empty_primary(context: ServerContext) -> bool:
     if not (config.agent_ca.enabled and config.acl.enabled and config.identity.is_primary):
         return False
     ca = store.metadata.get(AGENT_CA).value
-    if (
-        (ca and ca.signers)
-        or store.acl.token_by_secret(ANONYMOUS_SECRET).value
-        or not config.state_dir
-    ):
+    if (ca and ca.signers) or store.acl.token_by_secret(ANONYMOUS_SECRET).value:
         return False
+    return not await _is_first_server(context)
+
+
+async def _is_first_server(context: ServerContext) -> bool:
     from proconsul.cluster.tls_files import FIRST_CA_FILE  # it loads the X.509 library
 
-    return not await asyncio.to_thread((config.state_dir / FIRST_CA_FILE).exists)
+    directory = context.config.state_dir
+    return directory is None or await asyncio.to_thread((directory / FIRST_CA_FILE).exists)
 
 
 def refuse_if_empty(context: ServerContext) -> None:

@@ -7,7 +7,7 @@ import pytest
 from tests.support.histories.generator import LATER_WEIGHTS, WEIGHTS, History, generate
 from tests.support.histories.runner import play
 
-SEEDS = (1, 2, 3, 4, 7, 9, 13, 18, 22, 33, 117, 234, 248, 951, 1003, 1075, 1040)
+SEEDS = (1, 2, 3, 4, 7, 9, 13, 18, 22, 33, 117, 234, 248, 951, 1003, 1075, 5106, 1040)
 """All but the last have found a fault."""
 SEEDS_IN_CI = (2, 1003)
 SHRUNK = {

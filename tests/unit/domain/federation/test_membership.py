@@ -7,7 +7,9 @@ from hypothesis import strategies as st
 
 from proconsul.domain.enrolment.agent_ca import KnownSigner, Phase, Root, Trust
 from proconsul.domain.federation import membership as m
+from proconsul.domain.federation.mesh_trust import MeshRoot, MeshTrust
 from proconsul.domain.federation.roles import Promotion, Roles
+from proconsul.domain.operator.lineage import Lineage
 
 names, ids, numbers = st.sampled_from(["dc1", "dc2"]), st.sampled_from("ab"), st.integers(0, 2)
 trusts = st.builds(
@@ -26,6 +28,8 @@ rows = st.one_of(
     st.builds(m.ListedMachine, names, ids, ids, ids, st.just(("server",)), numbers, ids, numbers),
     st.builds(m.ListedToken, ids, ids, names, numbers, ids, ids, ids),
     st.builds(m.Revocation, st.sampled_from(m.Revoked), ids, numbers),
+    st.builds(MeshTrust, numbers, ids, ids, st.tuples(st.builds(MeshRoot, ids, ids, ids, numbers))),
+    st.builds(m.Generation, names, ids, ids, st.builds(Lineage, ids, numbers, ids, numbers)),
 )
 copies = st.lists(rows, max_size=20).map(lambda found: m.Membership.of(*found))
 
@@ -47,6 +51,7 @@ def test_merging_never_undoes_a_removal_a_revocation_or_an_epoch(
     assert merged.roles.latest >= a.roles.latest
     assert merged.trust.progress >= a.trust.progress
     assert merged.revocations.keys() >= a.revocations.keys()
+    assert all(merged.generations[key].rank >= row.rank for key, row in a.generations.items())
     for row in a.machines.values():
         if row.incarnation <= a.roles.incarnation(row.datacenter) and not a.belongs(row):
             assert not merged.belongs(row)
