@@ -17,8 +17,12 @@ class Recovery(Struct, frozen=True):
     missing: dict[str, str]
     """By node: the last address of each agent that gossip has not found yet."""
     started_ns: int
-    is_confirmed: bool = False
-    """True once the datacenters from before the recovery have shown which others exist."""
+    """The Unix time of the recovery, or 0 once it is confirmed."""
+
+    @property
+    def is_confirmed(self) -> bool:
+        """True once the datacenters from before the recovery have shown which others exist."""
+        return not self.started_ns
 
 
 class GossipKeys(GoStruct, frozen=True):

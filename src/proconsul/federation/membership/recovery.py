@@ -154,7 +154,7 @@ class RecoveryGate:
         while not (recovery.is_confirmed or self._has_all_copies(recovery)):
             await self._context.membership.changed.wait(SEARCH_PAUSE_S_MAX)
         await self._context.membership.commit()
-        await self._update(is_confirmed=True)
+        await self._update(started_ns=0)
 
     def _has_all_copies(self, recovery: Recovery) -> bool:
         """A datacenter that was founded after the recovery knows no more than this one."""
