@@ -11,6 +11,7 @@ from unittest.mock import Mock
 import pytest
 from typing_extensions import override
 
+from proconsul.domain.operator.lineage import Lineage
 from proconsul.net.buffer import StreamError
 from proconsul.net.stream import Holder, PeerInfo, PushStream
 from proconsul.raft import pipeline, transport
@@ -274,9 +275,9 @@ async def test_entries_leave_in_the_same_step_and_once_encoded(
     """For a single writer, every additional loop iteration adds latency."""
     encoded: list[RaftRequest] = []
 
-    def encode(request: RaftRequest) -> bytes:
+    def encode(request: RaftRequest, lineage: bytes) -> bytes:
         encoded.append(request)
-        return encode_request(request)
+        return encode_request(request, lineage)
 
     monkeypatch.setattr(pipeline, "encode_request", encode)
     far: dict[str, MemoryStream] = {}
@@ -391,7 +392,9 @@ async def test_short_requests_are_served_synchronously_but_only_so_many_may_wait
     (leader, stream), handler = memory_pair(), _Handler()
     counted = Mock(wraps=handler)
     serving = asyncio.create_task(Transport(_nowhere).serve(stream, counted))
-    await asyncio.sleep(0)
+    await leader.write(request)  # The first one has to pass the gate.
+    await leader.read()
+    counted.reset_mock()
     leader.write_nowait(request)
     assert leader.backlog() > 0
     handler.silent = True
@@ -399,6 +402,33 @@ async def test_short_requests_are_served_synchronously_but_only_so_many_may_wait
         leader.write_nowait(request)
         await asyncio.sleep(0)
     assert counted.handle.call_count == 2 + PENDING_RESPONSES_MAX
+    serving.cancel()
+
+
+@pytest.mark.parametrize(
+    ("tag", "is_handled"),
+    [
+        (b"c/h", True),
+        (b"/h", True),
+        (b"", True),
+        (b"other/h", False),
+        (b"c/", False),
+        (b"/", False),
+    ],
+)
+async def test_requests_wait_for_the_gate_and_need_its_lineage(
+    tag: bytes, is_handled: bool
+) -> None:
+    (leader, stream), transport = memory_pair(), Transport(_nowhere)
+    handler, lineage = Mock(wraps=_Handler()), Lineage("c", 1, "h")
+    transport.gate.change(lineage, is_open=False)
+    serving = asyncio.create_task(transport.serve(stream, handler))
+    await leader.write(encode_request(AppendEntriesRequest(1, b"a:1"), tag))
+    await asyncio.sleep(0.01)
+    assert not handler.handle.called
+    transport.gate.change(lineage, is_open=True)
+    await until(lambda: serving.done() or leader.backlog() > 0)
+    assert handler.handle.called == is_handled
     serving.cancel()
 
 

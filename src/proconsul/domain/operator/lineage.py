@@ -54,7 +54,7 @@ class Lineage(GoStruct, frozen=True):
 
     def describe(self) -> str:
         """Returns the cluster and the generation for operators."""
-        return f"cluster {self.cluster or '(no ID yet)'}, generation {self.generation}"
+        return f"cluster {self.cluster or '(no ID)'}, generation {self.generation}"
 
     def to_tag(self) -> bytes:
         """Returns the part that `matches` compares, for Raft's requests. It is never empty."""

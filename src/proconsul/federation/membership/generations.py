@@ -46,7 +46,7 @@ async def _publish(context: ServerContext, raft: RaftNode, tls: TlsContexts) -> 
             earlier = record.generations.get(row.id)
             if row.id in record.machines and not (earlier and earlier.lineage == lineage):
                 await context.membership.commit(row)
-        pause_s = RECHECK_S if lineage.cluster else UNNAMED_RECHECK_S
+        pause_s = RECHECK_S if lineage.cluster or lineage.history else UNNAMED_RECHECK_S
         await context.membership.next_change(record, pause_s)
 
 

@@ -239,7 +239,9 @@ class Standing:
     async def _keep(self, own: ServerReport) -> None:
         """An intact server defers to better logs at first, because its whole disk may have been reverted."""
         lineage, floor = rules.lineage_of(own), rules.best_candidate(own, self.others)
-        if rules.may_name_cluster(own, self.others):
+        # After a rebuild that did not learn the ID, a new one would make the lost servers look unrelated.
+        is_rebuilt = lineage.history and self._context.config.agent_ca.enabled
+        if not is_rebuilt and rules.may_name_cluster(own, self.others):
             lineage = replace(lineage, cluster=str(uuid.uuid4()))
         # Reports show the ID before it is durable, so that no later leader chooses another one.
         self._record = replace(self._record, lineage=lineage)

@@ -100,7 +100,7 @@ def knows_later_servers(other: ServerReport, own: ServerReport) -> bool:
     """
     ours = lineage_of(own)
     return (
-        bool(ours.cluster)
+        bool(ours.cluster or ours.history)
         and ours.to_tag() == lineage_of(other).to_tag()
         and 0 < own.servers_index < other.committed_servers_index
         and len(_voters(other.servers)) >= len(_voters(own.servers))

@@ -12,6 +12,7 @@ import pytest
 from proconsul.agent.checks import network
 from proconsul.agent.checks.network import ProbeError, http_probe, tcp_probe
 from proconsul.net import outbound as probe_connections
+from proconsul.runtime.workers import load
 
 
 async def test_lookups_that_hang_leave_the_agents_threads_free(
@@ -26,6 +27,15 @@ async def test_lookups_that_hang_leave_the_agents_threads_free(
         await asyncio.wait_for(asyncio.to_thread(int), 10)
     finally:
         free.set()
+
+
+async def test_a_slow_import_does_not_use_up_the_timeout(monkeypatch: pytest.MonkeyPatch) -> None:
+    await load("proconsul.net.http.client")
+    importing = asyncio.ensure_future(asyncio.sleep(0.6))
+    for module in ("agent.checks.network", "net.http.fetch"):
+        monkeypatch.setattr(f"proconsul.{module}.load", lambda _: importing)
+    with pytest.raises(ProbeError, match="connection refused"):
+        await http_probe("http://127.0.0.1:1/", timeout_s=0.5)
 
 
 async def test_the_next_address_of_a_name_is_tried(monkeypatch: pytest.MonkeyPatch) -> None:

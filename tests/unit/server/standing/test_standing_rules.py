@@ -1,0 +1,125 @@
+"""When a disk may vote, and when it has to yield (ADR 54)."""
+
+from __future__ import annotations
+
+import shutil
+from itertools import combinations, product
+from pathlib import Path
+from typing import Any
+
+import pytest
+from msgspec.structs import replace
+
+from proconsul.domain.operator.lineage import Lineage
+from proconsul.domain.operator.standing import COPIED, EMPTY, INTACT, ListedServer, ServerReport
+from proconsul.server.standing import disk, rules
+from proconsul.util.errors import ConfigError
+
+OURS = Lineage("ours")
+RECOVERED = OURS.successor("h", 7, 1000)
+COMMITTED = (2, 20)
+
+
+def report(name: str, voters: str = "abc", **changes: Any) -> ServerReport:
+    servers = tuple(ListedServer(voter, voter) for voter in voters)
+    row = ServerReport(name, name, name, OURS, term=2, last_term=2, last_index=10, servers=servers)
+    return replace(row, **changes)
+
+
+def emptied(name: str) -> ServerReport:
+    return report(name, "", disk=EMPTY, term=0, last_term=0, last_index=0)
+
+
+@pytest.mark.parametrize("voters", ["ab", "abc", "abcd", "abcde"])
+def test_a_proof_covers_the_commit_of_any_quorum_whatever_else_has_failed(voters: str) -> None:
+    quorums = combinations(voters, len(voters) // 2 + 1)
+    fates = product((INTACT, EMPTY, COPIED, "silent"), repeat=len(voters) - 1)
+    for quorum, fate in product(quorums, fates):
+        others = []
+        for name, state in zip(voters[1:], fate, strict=True):
+            if state == EMPTY:
+                others.append(emptied(name))
+            elif state != "silent":
+                index = COMMITTED[1] if state == INTACT and name in quorum else 10
+                others.append(report(name, voters, disk=state, last_index=index))
+        result = rules.prove(emptied("a"), others)
+        assert isinstance(result, rules.Proof) == (2 * fate.count(INTACT) >= len(voters))
+        if isinstance(result, rules.Proof):
+            assert result.position >= COMMITTED
+
+
+def test_a_proof_needs_the_leader_since_it_may_still_count_an_old_acknowledgement() -> None:
+    followers = [report(name, "abcde", leader="e") for name in "bcd"]
+    assert rules.prove(emptied("a"), followers).awaited == (ListedServer("e", "e"),)
+
+
+def test_copies_vote_once_all_voters_have_shown_a_log() -> None:
+    a, b, c = (report(name, disk=COPIED) for name in "abc")
+    assert rules.prove(a, [b, replace(c, last_index=20)]) == rules.Proof(2, COMMITTED)
+    assert isinstance(rules.prove(a, [b]), rules.Unproven)
+    assert isinstance(rules.prove(a, [b, emptied("c")]), rules.Unproven)
+
+
+def test_a_cluster_counts_as_new_only_if_all_voters_say_so() -> None:
+    founder = report("b", last_term=1, last_index=1)
+    assert rules.prove(emptied("a"), [founder, emptied("c")]) == rules.Proof(0, (0, 0))
+    assert isinstance(rules.prove(emptied("a"), [founder]), rules.Unproven)
+
+
+@pytest.mark.parametrize(
+    ("lineage", "last_term", "yields"),
+    [
+        (RECOVERED, 100_001, True),
+        (replace(RECOVERED, cluster=""), 100_001, True),
+        (RECOVERED, 7, False),
+        (replace(RECOVERED, cluster="theirs"), 100_001, False),
+        (OURS, 100_001, False),
+    ],
+)
+def test_only_a_later_generation_of_this_cluster_with_a_leader_sets_data_aside(
+    lineage: Lineage, last_term: int, yields: bool
+) -> None:
+    own, other = report("a"), report("b", "b", lineage=lineage, last_term=last_term)
+    assert bool(rules.successor(own, [other], has_managed_ca=False)) == yields
+    assert not rules.successor(other, [own], has_managed_ca=False)
+
+
+def test_a_cluster_without_an_id_does_not_yield_to_a_recovered_stranger() -> None:
+    stranger = report("x", "x", lineage=RECOVERED, last_term=100_001)
+    assert not rules.successor(report("a", lineage=Lineage()), [stranger], has_managed_ca=False)
+
+
+def test_an_upgraded_server_adopts_only_a_generation_that_it_has_followed() -> None:
+    others, own = [report("b", lineage=RECOVERED)], report("a", lineage=Lineage())
+    assert rules.learned_lineage(own, others) == Lineage()
+    assert rules.learned_lineage(replace(own, last_term=100_001), others) == RECOVERED
+
+
+def test_a_wiped_server_that_has_founded_a_cluster_stops_and_the_others_do_not() -> None:
+    founder = report("a", "a", lineage=Lineage("new"), leader="a")
+    member = report("b", leader="b")
+    assert rules.usurper(founder, [member])
+    assert not rules.usurper(member, [founder])
+
+
+def test_a_cluster_is_named_only_when_all_servers_can_keep_the_name() -> None:
+    a, b, c = (report(name, lineage=Lineage(), leader="a") for name in "abc")
+    assert rules.may_name_cluster(a, [b, c])
+    assert not rules.may_name_cluster(b, [a, c])
+    for third in ([], [replace(c, lineage=None)], [replace(c, term=3)], [report("c")]):
+        assert not rules.may_name_cluster(a, [b, *third])
+
+
+def test_a_copied_log_is_told_from_a_moved_one(tmp_path: Path) -> None:
+    (directory := tmp_path / "raft").mkdir()
+    (directory / "data.mdb").touch()
+    inode = disk.log_inode(directory)
+    moved = disk.set_aside(directory)
+    assert disk.log_inode(moved) == inode != disk.log_inode(shutil.copytree(moved, directory))
+    assert disk.set_aside(directory) != moved
+
+
+def test_a_damaged_record_stops_the_start_with_a_remedy(tmp_path: Path) -> None:
+    (tmp_path / disk.FILE).write_text("{")
+    with pytest.raises(ConfigError, match=r"is damaged .* move"):
+        disk.set_aside_if_marked(tmp_path)
