@@ -45,6 +45,8 @@ def main() -> int:
         print(
             f"seed {history.seed}: {'FAILED' if outcome.failure else 'passed'} in"
             f" {time.process_time() - started:.1f} s of CPU, {outcome.refused} steps refused,"
+            f" {outcome.impossible} impossible, {outcome.counts},"
+            f" excuses: {', '.join(outcome.excuses) or 'none'},"
             f" {outcome.switches} detours timed, {outcome.lasting} links left broken,"
             f" remedies: {', '.join(outcome.remedies) or 'none'}",
             flush=True,

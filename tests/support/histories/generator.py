@@ -1,6 +1,7 @@
 """Turns a seed into a history. A history is plain text, so that it can be edited, shrunk and kept as a test.
 
-Each step names a method of `steps.Steps`, and its arguments. The machines of dc1 are a1, a2, ..., those of
+Each step names a method of `Steps` or `DiskSteps`, and its arguments. Two operators act at once if " & "
+joins their steps. The machines of dc1 are a1, a2, ..., those of
 dc2 are b1, b2, ... A target is a machine, a datacenter or "all". The generator does not know whether a step
 will succeed, so later ones may be refused or have no effect.
 """
@@ -29,7 +30,20 @@ LATER_SEEDS = 1000
 RELAY_WEIGHTS = {"relays": 5, "spoke": 3, "no_spoke": 2, "cut_link": 12}
 RELAY_SEEDS = 100_000_000
 """From this seed on, histories have those steps too, and begin with relays and three or four datacenters."""
-FAULTS = ("force", "power_off", "lose_state", "lose_disk", "fill_disk", "cut", "jump")
+DISK_WEIGHTS = {
+    "return_disk": 8, "empty": 6, "clone": 5, "swap": 3, "meet": 2, "recover": 8, "recover_token": 1,
+    "isolate": 2, "power_on": 3, "elect": 3, "together": 6,
+}  # fmt: skip
+DISK_SEEDS = 100_000
+"""From this seed on, histories have those steps too. With relays, it counts from `RELAY_SEEDS`."""
+CONCURRENT = ("promote", "rotate", "rotate_mesh", "rotate_gossip", "invite", "revoke", "restore")
+RECOVERIES = ("snapshot", "peers", "command", "bootstrap")
+FAULTS = (
+    "force", "power_off", "lose_state", "lose_disk", "fill_disk", "cut", "jump", "empty", "clone",
+    "recover", "isolate",
+)  # fmt: skip
+"""Their effects last until a repair."""
+DATACENTERS = ("dc1", "dc2", "dc3", "dc4")
 PAUSES_S = (0, 1, 1, 5, 5, 5, 15, 40)
 JUMPS_H = (-4800, -48, -1, 1, 100, 4800, 4800)
 
@@ -75,12 +89,24 @@ def generate(seed: int, length: int = 12) -> History:
     weights = WEIGHTS | (LATER_WEIGHTS if seed >= LATER_SEEDS else {})
     if seed >= RELAY_SEEDS:
         shapes, weights = _shapes_with_relays(rng), weights | RELAY_WEIGHTS
+    if seed % RELAY_SEEDS >= DISK_SEEDS:
+        weights |= DISK_WEIGHTS | {"lose_state": 1, "lose_disk": 1}
+        if seed < RELAY_SEEDS:
+            shapes = _shapes_with_quorum(rng)
     generator = _Generator(rng, History(seed, shapes, ()))
     steps: list[str] = []
     while len(steps) < length:
         if step := generator.step(weights):
             steps.append(f"{step} +{rng.choice(PAUSES_S)}")
     return History(seed, shapes, tuple(steps))
+
+
+def _shapes_with_quorum(rng: random.Random) -> tuple[str, ...]:
+    """One of the datacenters has three servers."""
+    shapes = rng.choices(("three", "large"), (4, 1))
+    shapes += rng.choices(("single", "client", "gateway"), (4, 1, 1), k=rng.choice((1, 1, 1, 2)))
+    rng.shuffle(shapes)
+    return tuple(shapes)
 
 
 def _shapes_with_relays(rng: random.Random) -> tuple[str, ...]:
@@ -100,6 +126,13 @@ class _Generator:
         self._machines = {name: list(machines) for name, machines in start.layout().items()}
         self._relays, self._has_relays = start.declared("relay"), start.seed >= RELAY_SEEDS
         self._spokes = start.declared("spoke")
+        self._has_disks = start.seed % RELAY_SEEDS >= DISK_SEEDS
+        self._servers = {
+            name
+            for machines in start.layout().values()
+            for name, roles in machines.items()
+            if "server" in roles
+        }
         self._serial = max(map(len, SHAPES.values()))
 
     def step(self, weights: dict[str, int]) -> str:
@@ -108,6 +141,12 @@ class _Generator:
             self._faults = 0
             return "repair"
         (kind,) = self._rng.choices(list(weights), list(weights.values()))
+        if kind == "together":
+            kinds = self._rng.sample((*CONCURRENT, "promote", "rotate", "invite"), 2)
+            return " & ".join(filter(None, map(self._step_of, sorted(kinds))))
+        return self._step_of(kind)
+
+    def _step_of(self, kind: str) -> str:
         if (arguments := self._arguments(kind)) is None:
             return ""
         self._faults += kind in FAULTS
@@ -120,6 +159,10 @@ class _Generator:
         target = choice((datacenter, machine))
         if kind in ("promote", "force", "remove") and datacenter == self._primary:
             return None
+        if kind in DISK_WEIGHTS:
+            return self._disk_arguments(kind)
+        if kind in ("lose_state", "lose_disk") and self._has_disks:
+            return datacenter, age
         if kind in RELAY_WEIGHTS:
             return self._route_arguments(kind, datacenter)
         match kind:
@@ -148,6 +191,25 @@ class _Generator:
             "power_off": (target,),
             "jump": (choice((target, "all")), choice(JUMPS_H)),
         }.get(kind, ())
+
+    def _disk_arguments(self, kind: str) -> tuple[object, ...] | None:
+        choice = self._rng.choice
+        machine = choice([name for machines in self._machines.values() for name in machines])
+        datacenter = datacenter_of(machine)
+        neighbour = choice(self._machines[datacenter])
+        method = choice(("block", "file"))
+        if kind in ("recover", "elect") and machine not in self._servers:
+            return None
+        if kind in ("swap", "elect") and neighbour == machine:
+            return None
+        return {
+            "return_disk": (choice((*[machine] * 4, datacenter)), choice((1, 2, 4, 8, 99)), method),
+            "empty": (machine, choice(("state", "state", "disk"))),
+            "clone": (machine, method, *choice(((), (), (neighbour,)))),
+            "swap": (machine, neighbour),
+            "recover": (machine, choice(RECOVERIES), self._rng.randrange(4)),
+            "recover_token": (datacenter,),
+        }.get(kind, (machine,))
 
     def _route_arguments(self, kind: str, datacenter: str) -> tuple[object, ...] | None:
         rng, names = self._rng, [name for name, machines in self._machines.items() if machines]

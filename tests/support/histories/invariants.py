@@ -1,4 +1,7 @@
-"""What must hold in a federation. Each check raises `AssertionError`, and uses only public interfaces."""
+"""What must hold in a federation. The checks use only public interfaces.
+
+An `AssertionError` is about liveness, for which the runner may wait. A `SafetyViolation` ends the history.
+"""
 
 from __future__ import annotations
 
@@ -7,6 +10,7 @@ from itertools import product
 
 from tests.support.histories.ledger import Expulsion, Ledger
 from tests.support.simulation.machine import Machine
+from tests.support.simulation.safety import require
 
 INTENTION_S = 20
 """How long a changed intention may take to reach all sidecars."""
@@ -23,7 +27,7 @@ def agreed_primary(ledger: Ledger) -> str:
     assert all(own == (primary, epoch, None) for own in beliefs.values()), (
         f"no single primary: {beliefs}"
     )
-    assert primary in ledger.primaries, f"the primary went back to {primary}"
+    require(primary in ledger.primaries, f"the primary went back to {primary}")
     return primary
 
 
@@ -47,6 +51,18 @@ def rotation_ends(ledger: Ledger) -> None:
 
 
 def writes_survive(ledger: Ledger) -> None:
+    """A consistent read has all acknowledged writes at once. Only replicas may lag."""
+    for datacenter in ledger.datacenters:
+        server = ledger.federation.server(datacenter)
+        promised = ledger.keys[datacenter] | ledger.policies
+        found = set(server.get("/v1/kv/?keys&consistent"))
+        if datacenter == ledger.federation.primary:
+            found |= {row["Name"] for row in server.get("/v1/acl/policies?consistent")}
+        else:
+            found |= ledger.policies
+        assert ledger.is_binding(server), f"{server} follows a superseded leader"
+        lost = (promised - found) & (ledger.keys[datacenter] | ledger.policies)
+        require(not lost, f"{datacenter} has lost the acknowledged writes {sorted(lost)}")
     for server in (machine for machine in ledger.machines if machine.is_server):
         lost = ledger.keys[server.datacenter] - set(server.get("/v1/kv/?keys&stale"))
         assert not lost, f"{server} lacks the acknowledged keys {sorted(lost)}"
@@ -54,25 +70,24 @@ def writes_survive(ledger: Ledger) -> None:
         assert not lost, f"{server} lacks the acknowledged policies {sorted(lost)}"
 
 
-def calls_follow_intentions(ledger: Ledger) -> None:
-    """Between all datacenters, calls pass, fail after a new denial, and pass again."""
+def calls_follow(ledger: Ledger, action: str) -> None:
+    """Sets the intention to "allow" or "deny". The calls between all datacenters follow it in time."""
     federation, pairs = ledger.federation, list(product(ledger.services.values(), repeat=2))
 
-    def all_calls_are(action: str) -> bool:
+    def all_calls_follow() -> bool:
         for (web, _), (_, api) in pairs:
             is_right = web.calls(api) == (action == "allow")
             assert is_right, f"{web.label} -> {api.label} does not follow the intention '{action}'"
         return True
 
-    for action in ("allow", "deny", "allow"):
-        federation.server().run(f"intention create -replace -{action} web api")
-        federation.until(lambda action=action: all_calls_are(action), INTENTION_S)
+    federation.server().run(f"intention create -replace -{action} web api")
+    federation.until(all_calls_follow, INTENTION_S)
 
 
 def keys_stay_out(expulsion: Expulsion, servers: Iterable[Machine]) -> None:
     for thief, server in product(expulsion.thieves, servers):
         breaches = ", ".join(thief.attack(server))
-        assert not breaches, f"after `{expulsion.command}`, at {server} a thief {breaches}"
+        require(not breaches, f"after `{expulsion.command}`, at {server} a thief {breaches}")
 
 
 def calls_stay_out(ledger: Ledger, expulsion: Expulsion, datacenters: Iterable[str]) -> None:
@@ -83,7 +98,7 @@ def calls_stay_out(ledger: Ledger, expulsion: Expulsion, datacenters: Iterable[s
         for web, api in product(expulsion.callers, called):
             if web.calls(api):  # A sidecar whose token a restore has deleted gets no updates.
                 token = api.machine.http("GET", "/v1/acl/token/self?stale", token=api.token)
-                assert token.status == 403, f"the removed {web.label} calls {api.label}"
+                require(token.status == 403, f"the removed {web.label} calls {api.label}")
 
 
 def expelled_stay_out(ledger: Ledger) -> None:
@@ -92,14 +107,17 @@ def expelled_stay_out(ledger: Ledger) -> None:
         calls_stay_out(ledger, expulsion, ledger.datacenters)
         for thief, machine in product(expulsion.thieves, ledger.machines):
             valid = thief.valid_tokens(machine)
-            assert not valid, f"{machine} accepts the tokens {valid} of the expelled {thief.victim}"
+            require(
+                not valid, f"{machine} accepts the tokens {valid} of the expelled {thief.victim}"
+            )
 
 
 def withdrawals_hold(ledger: Ledger) -> None:
     for (service, witnesses), machine in product(ledger.withdrawn.items(), ledger.machines):
-        assert not (witnesses and service.is_accepted_by(machine)), (
-            f"{machine} accepts the withdrawn {service.label}"
-        )
+        if witnesses and service.is_accepted_by(machine):
+            message = f"{machine} accepts the withdrawn {service.label}"
+            require(machine not in witnesses, message)
+            raise AssertionError(message)  # The others may not know of it yet.
 
 
 def status_is_green(ledger: Ledger) -> None:

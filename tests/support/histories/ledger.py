@@ -4,9 +4,14 @@ from __future__ import annotations
 
 from collections import defaultdict
 from dataclasses import dataclass, field
+from functools import partial
 from itertools import count
 from pathlib import Path
 
+from tests.support.histories.copies import Copies
+from tests.support.histories.generator import DATACENTERS, datacenter_of
+from tests.support.histories.refusals import precondition
+from tests.support.histories.registers import Registers
 from tests.support.simulation.commands import run_command
 from tests.support.simulation.federation import Federation
 from tests.support.simulation.machine import Machine
@@ -21,6 +26,7 @@ class Snapshot:
     policies: frozenset[str]
     """Empty unless it is the primary's."""
     rotations: int
+    mesh_changes: int
 
 
 @dataclass
@@ -66,6 +72,12 @@ class Ledger:
         """The successors of only servers, until they are enrolled."""
         self.knows_setting: set[Machine] = set()
         """The servers that must have the latest relays and spokes."""
+        self.registers = {name: Registers(lambda: federation.now) for name in DATACENTERS}
+        self.copies = {
+            name: Copies(federation, name, partial(self._allow_loss, name)) for name in DATACENTERS
+        }
+        self.mesh_changes = 0
+        """How many steps may have changed the gateways or sidecars, or their health."""
         self._serials = count(1)
 
     @property
@@ -78,26 +90,67 @@ class Ledger:
         names = {machine.datacenter for machine in self.machines}
         return sorted(names, key=lambda name: (name != self.federation.primary, name))
 
+    def select(self, target: str) -> list[Machine]:
+        """Returns the machines that a step names. Raises `Impossible` if there are none."""
+        found = [m for m in self.machines if target in (m.name, m.datacenter, "all")]
+        if target.endswith("'"):
+            found = [m for m in self.copies[datacenter_of(target)].clones if f"{m}'" == target]
+        precondition(found, f"{target} does not belong to the federation")
+        return found
+
+    def agents(self, datacenter: str) -> list[Machine]:
+        """Returns the machines on which clients run, which includes clones."""
+        return [*self.federation.of(datacenter), *self.copies[datacenter].clones]
+
+    def is_binding(self, machine: Machine) -> bool:
+        """Returns True if the federation must stand by a response that this agent has just given."""
+        datacenter = machine.datacenter
+        return machine in self.agents(datacenter) and self.copies[datacenter].is_binding(machine)
+
+    def erase(self, machine: Machine, *, whole_disk: bool = False) -> None:
+        """Powers a machine off, and deletes Raft's directory or everything."""
+        self.copies[machine.datacenter].empty(machine)
+        machine.lose_state()
+        if whole_disk:
+            machine.lose_disk()
+            self.forget_copy(machine)
+
+    def _allow_loss(self, datacenter: str) -> None:
+        self.registers[datacenter].allow_loss()
+        self.keys[datacenter] = set()
+        if datacenter in self.primaries:
+            self.policies = set()
+
     def start_writes(self) -> None:
         """Starts a write to each datacenter and a global one, which run alongside the next step."""
 
-        async def write(command: str, acknowledged: set[str]) -> None:
+        async def write(machine: Machine, command: str, acknowledged: set[str]) -> None:
             name = f"w{next(self._serials)}"
-            if await run_command([*command.split(), name], self.federation.token):
+            result = await run_command([*command.split(), name], self.federation.token)
+            if result and self.is_binding(machine):
                 acknowledged.add(name)  # A restore replaces the set, which voids writes in flight.
 
         for datacenter in self.datacenters:
             running = [machine for machine in self.federation.of(datacenter) if machine.running]
             if running and datacenter not in self.lost:
-                running[-1].spawn(write("kv put", self.keys[datacenter]))
+                running[-1].spawn(write(running[-1], "kv put", self.keys[datacenter]))
                 if datacenter == self.federation.primary:
-                    running[-1].spawn(write("acl policy create -name", self.policies))
+                    running[-1].spawn(write(running[-1], "acl policy create -name", self.policies))
 
     def save(self, datacenter: str) -> None:
         keys = frozenset(self.keys[datacenter])
         policies = frozenset(self.policies if self.primaries == {datacenter} else ())
         path = self.federation.snapshot(datacenter)
-        self.snapshots[datacenter].append(Snapshot(path, keys, policies, self.rotations))
+        assert self.is_binding(self.federation.server(datacenter)), "a superseded server saved it"
+        keys &= self.keys[datacenter]  # A loss may have been excused in the meantime.
+        policies &= self.policies
+        snapshot = Snapshot(path, keys, policies, self.rotations, self.mesh_changes)
+        self.snapshots[datacenter].append(snapshot)
+
+    def has_present_mesh(self, datacenter: str, age: str) -> bool:
+        """Returns True if a snapshot has the present gateways, sidecars and intention."""
+        snapshots = self.snapshots[datacenter]
+        return snapshots[-1 - int(age) % len(snapshots)].mesh_changes == self.mesh_changes
 
     def rewind(self, datacenter: str, age: int) -> Snapshot:
         """Returns a snapshot to restore, the newest for the age 0, and gives up the writes that it lacks."""

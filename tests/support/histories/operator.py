@@ -16,6 +16,8 @@ from typing import Any
 
 from proconsul.domain.federation.remedies import GIVEN_UP, GONE, NO_HELP, UNHEARD
 from tests.support.histories.ledger import Expulsion, Ledger, Snapshot
+from tests.support.histories.recoveries import regain_quorum
+from tests.support.histories.registers import values_in
 from tests.support.histories.routes import Routes
 from tests.support.simulation.machine import Machine
 from tests.support.simulation.services import Service
@@ -49,7 +51,8 @@ class Operator:
         for other in others:
             if response := other.http("GET", path):
                 voters |= {peer["Node"] for peer in response.json()["Servers"] if peer["Voter"]}
-        intact = [o for o in others if o.name in voters and o.data.joinpath("raft").exists()]
+        emptied = self._ledger.copies[server.datacenter].emptied
+        intact = [other for other in others if other.name in voters and other not in emptied]
         return len(intact) == len(voters - {server.name}) > len(voters) / 2
 
     def revocation(self, machine: Machine) -> str:
@@ -98,7 +101,12 @@ class Operator:
             self._ledger.forget_copy(machine)
 
     def end_faults(self) -> None:
-        """Expelled machines get their power back, too."""
+        """Expelled machines get their power back, too. Clones are destroyed."""
+        for copies in self._ledger.copies.values():
+            for clone in list(copies.clones):
+                clone.lose_disk()
+                copies.remove_clone(clone)
+                self._ledger.forget_copy(clone)
         self._federation.heal()
         for machine in list(self._federation.network.hosts.values()):
             machine.is_disk_full, machine.clock_offset_s = False, 0.0
@@ -119,6 +127,7 @@ class Operator:
     def _outstanding(self) -> Iterator[Callable[[], object]]:
         ledger, federation = self._ledger, self._federation
         for datacenter in ledger.datacenters:
+            yield partial(regain_quorum, ledger, datacenter)
             if datacenter in ledger.lost:
                 yield partial(self.recover, datacenter)
             if not any(machine.is_gateway for machine in federation.of(datacenter)):
@@ -139,8 +148,11 @@ class Operator:
         assert result, result.output
         self._astray.remove(machine)
 
-    def recover(self, datacenter: str) -> None:
-        """Follows docs/how-to/runbooks/lost-datacenter.md, up to the invitations of the other machines."""
+    def recover(self, datacenter: str, only: Machine | None = None) -> None:
+        """Follows docs/how-to/runbooks/lost-datacenter.md, up to the invitations of the other machines.
+
+        The other servers keep their data. If `only` names the server to set up, they also stay off.
+        """
         ledger, federation, primary = self._ledger, self._federation, self._federation.primary
         snapshot, servers = (
             ledger.rewind(datacenter, ledger.lost[datacenter]),
@@ -148,25 +160,25 @@ class Operator:
         )
         ledger.lost[datacenter] = 0  # If this snapshot is refused, the newest one is tried next.
         for server in servers:
-            server.lose_state()
-        for thief in (thief for entry in ledger.expulsions for thief in entry.thieves):
-            if thief.victim.is_server and thief.victim.datacenter == datacenter:
-                thief.victim.lose_state()  # "Make sure that none returns with its old data."
-        first = max(servers, key=lambda server: (bool(server.units), server.is_gateway))
+            server.power_off()
+        first = only or max(servers, key=lambda server: (bool(server.units), server.is_gateway))
+        ledger.erase(first)
         gateways = [m for m in ledger.machines if m.is_gateway and m.datacenter != datacenter]
         routes = (f"-via {gateway.datacenter}={gateway.public_address}" for gateway in gateways)
         via = " ".join(routes) if self.has_moved else ""
         self.routes.given_by_via.update((first, gateway) for gateway in gateways if via)
         try:
-            if datacenter in self._to_invite:
-                others = [name for name in ledger.datacenters if name != datacenter]
-                federation.rebuild_invited(first, snapshot.path, via, others)
-            else:
-                federation.rebuild(first, snapshot.path, via)
+            with ledger.registers[datacenter].restoring(values_in(snapshot.path)):
+                if datacenter in self._to_invite:
+                    others = [name for name in ledger.datacenters if name != datacenter]
+                    federation.rebuild_invited(first, snapshot.path, via, others)
+                else:
+                    federation.rebuild(first, snapshot.path, via)
         finally:
             if federation.primary != primary:
                 ledger.primaries.add(federation.primary)
                 ledger.policies = set()
+        ledger.copies[datacenter].recover_on(first)
         del ledger.lost[datacenter]
         self._rebuilt.add(datacenter)
         if datacenter in self._to_invite:
@@ -175,7 +187,7 @@ class Operator:
         elif snapshot.rotations < ledger.rotations or datacenter in self._outdated:
             self._outdated[datacenter] = snapshot
         ledger.keys[datacenter] = set(snapshot.keys)
-        for machine in federation.of(datacenter):
+        for machine in () if only else federation.of(datacenter):
             machine.power_on()
         federation.until(lambda: first.get("/v1/status/leader"), 60)
 
@@ -187,9 +199,10 @@ class Operator:
             if not services or services[0].machine not in ledger.machines:
                 machine = self._federation.of(datacenter)[-1]
                 upstreams = [f"api.{name}" for name in ledger.snapshots]
+                denied = "web.dc2" if datacenter == "dc1" else "web.dc1"
                 ledger.services[datacenter] = (
                     self._service(machine, "web", upstreams),
-                    self._service(machine, "api"),
+                    self._service(machine, "api", [denied]),
                 )
             for service in services or ():
                 service.listen()
@@ -284,5 +297,4 @@ class Operator:
             self._to_invite.add(datacenter)
         ledger.lost[datacenter] = 0
         for server in self._federation.servers(datacenter):
-            server.lose_disk()
-            ledger.forget_copy(server)
+            ledger.erase(server, whole_disk=True)

@@ -3,18 +3,24 @@
 from __future__ import annotations
 
 import logging
+import re
 from collections.abc import Callable
 from contextlib import suppress
 from dataclasses import dataclass, field
 from functools import partial
 
 from tests.support.histories import invariants
+from tests.support.histories.budgets import OUTAGES_S, Budgets
+from tests.support.histories.clients import Clients
+from tests.support.histories.disk_steps import DiskSteps
 from tests.support.histories.generator import FAULTS, LATER_SEEDS, RELAY_SEEDS, History
 from tests.support.histories.ledger import Ledger
 from tests.support.histories.operator import Operator
+from tests.support.histories.refusals import Circumstances, Impossible, is_expected
 from tests.support.histories.routes import RETURN_S, SWITCH_S
 from tests.support.histories.steps import Steps
 from tests.support.simulation.federation import Federation, simulate
+from tests.support.simulation.safety import SafetyViolation, require, without_retry
 from tests.support.simulation.services import AddedService, Service
 
 log = logging.getLogger("proconsul.simulation")
@@ -35,7 +41,11 @@ class Outcome:
     transcript: list[str] = field(default_factory=list)
     warnings: str = ""
     refused: int = 0
-    """The number of steps that were refused or impossible."""
+    """The number of steps that were refused."""
+    impossible: int = 0
+    counts: dict[str, int] = field(default_factory=dict)
+    """Completed operations on keys, all calls, those that were due to pass, and those that failed."""
+    excuses: list[str] = field(default_factory=list)
     remedies: list[str] = field(default_factory=list)
     switches: int = 0
     """How many failures of links hit a working federation, so that their detours were timed."""
@@ -58,12 +68,10 @@ def play(history: History) -> Outcome:
             run.finish()
             if history.seed >= RELAY_SEEDS:
                 run.repair_last_links()
-            assert not federation.journal.crashes, federation.journal.crashes[0]
-        except AssertionError as error:
-            outcome.failure, outcome.warnings = (
-                str(error) or repr(error),
-                federation.journal.summary(),
-            )
+            run.verify()
+        except (AssertionError, SafetyViolation) as error:
+            run.failures.append(str(error) or repr(error))
+        run.summarise()
     return outcome
 
 
@@ -87,6 +95,33 @@ class _Run:
         self._steps = Steps(self._ledger, self._operator)
         self._has_faults, self._routes = False, self._operator.routes
         outcome.remedies = self._operator.remedies
+        self._disk_steps = DiskSteps(self._ledger, self._operator)
+        self._budgets = Budgets(self._ledger)
+        self._clients = Clients(self._ledger, self._budgets, outcome.history.seed)
+        self._circumstances = Circumstances(self._ledger)
+        self._returning = set(re.findall(r"return_disk (\w+)", str(outcome.history)))
+        self.failures: list[str] = []
+
+    def summarise(self) -> None:
+        outcome, ledger = self._outcome, self._ledger
+        if overruns := self._budgets.overruns:
+            self.failures.append(
+                f"{len(overruns)} calls failed beyond the budget, from {overruns[0]} to {overruns[-1]}"
+            )
+        outcome.failure = "\n".join(self.failures)
+        outcome.warnings = self._federation.journal.summary() if self.failures else ""
+        operations = [row for site in ledger.registers.values() for row in site.operations]
+        completed = sum(row.returned is not None for row in operations)
+        outcome.counts = {"operations": completed, **self._budgets.counts}
+        outcome.excuses = sorted({e.name for site in ledger.copies.values() for e in site.excuses})
+
+    def verify(self) -> None:
+        """Checks everything that was recorded so far."""
+        crashes = self._federation.journal.crashes
+        require(not crashes, "".join(crashes[:1]))
+        self._clients.verify()
+        with without_retry():
+            self._routes.streams_keep_to_routes()
 
     def _note(self, text: str) -> None:
         log.info("==== %s", text)
@@ -100,6 +135,7 @@ class _Run:
             is_spoke = relays and datacenter in history.declared("spoke")
             (federation.add_spoke if is_spoke else federation.add_datacenter)(datacenter, **roles)
             self._ledger.save(datacenter)
+            self._disk_steps.save_disks(self._returning)
             if datacenter in history.declared("relay"):
                 relays.append(datacenter)
                 self._steps.relays(*relays)
@@ -107,19 +143,26 @@ class _Run:
         self._federation.server().run("intention create web api")
         for datacenter in history.declared("spoke"):
             self._steps.spoke(datacenter)
+        self._ledger.mesh_changes += 1
         self._ledger.start_writes()
+        self._clients.start()
         self._federation.sleep(SPREAD_S)
+        self._clients.call_all()
         for datacenter in self._ledger.datacenters:
             self._ledger.save(datacenter)
 
     def take(self, step: str) -> None:
-        kind, *arguments, pause_s = step.split()
+        actions, _, pause_s = step.rpartition(" ")
+        commands = [action.split() for action in actions.split(" & ")]
         self._note(step)
-        self._has_faults = kind in FAULTS or (self._has_faults and kind != "repair")
-        is_timed = kind == "cut_link" and self._is_working()
-        if refusal := _problem(getattr(self._steps, kind), *arguments):
-            self._outcome.refused += 1
-            self._note(f"    refused: {' '.join(refusal.split()):.400}")
+        self._disk_steps.save_disks(self._returning)
+        self._clients.hurry()
+        is_timed = step.startswith("cut_link") and self._is_working()
+        for copies in self._ledger.copies.values():
+            copies.observe()
+        self._federation.network.kernel.run_concurrently(
+            *(partial(self._attempt, *words, is_alone=len(commands) == 1) for words in commands)
+        )
         if is_timed and self._routes.all_have_routes():
             self._federation.sleep(SWITCH_S)
             problem = _problem(self._routes.traffic_flows)
@@ -130,7 +173,28 @@ class _Run:
         self._federation.sleep(float(pause_s))
         self._note_agreement()
         self._routes.adjust_firewalls()
-        self._routes.streams_keep_to_routes()
+        self.verify()
+
+    def _attempt(self, kind: str, *arguments: str, is_alone: bool) -> None:
+        self._budgets.begin(kind, list(arguments), is_calm=not self._circumstances.unsettled)
+        self._has_faults = kind in FAULTS or (self._has_faults and kind != "repair")
+        known = self._circumstances.before(kind, arguments, is_alone=is_alone)
+        if OUTAGES_S[kind] or (kind == "restore" and not self._ledger.has_present_mesh(*arguments)):
+            self._circumstances.unsettled.add(kind)
+            self._ledger.mesh_changes += 1
+        step = getattr(self._steps, kind, None) or getattr(self._disk_steps, kind)
+        try:
+            refusal = " ".join(_problem(step, *arguments).split())
+        except Impossible as reason:
+            self._outcome.impossible += 1
+            self._note(f"    impossible: {reason}")
+            return
+        self._circumstances.note(kind)
+        if refusal:
+            self._outcome.refused += 1
+            self._note(f"    refused: {refusal:.400}")
+            if not is_expected(refusal, known):
+                self.failures.append(f"unexpected refusal of {kind} in {sorted(known)}: {refusal}")
 
     def _is_working(self) -> bool:
         routes = self._routes
@@ -151,12 +215,17 @@ class _Run:
         """A green status promises that all servers agree. From then on, none of them may forget."""
         ledger = self._ledger
         news = [entry for entry in ledger.expulsions if entry.witnesses and not entry.has_spread]
-        if self._has_faults or ledger.lost or not (news or len(ledger.primaries) > 1):
+        unsettled = self._circumstances.unsettled
+        if self._has_faults or ledger.lost or not (news or unsettled or len(ledger.primaries) > 1):
             return
         with suppress(AssertionError):
             invariants.status_is_green(ledger)
             self._learn_primary()
             self._federation.sleep(SPREAD_S if news else 0)
+            if unsettled:
+                unsettled.clear()
+                ledger.mesh_changes += 1
+                self._budgets.resume()
             for expulsion in news:
                 expulsion.has_spread = True
                 expulsion.witnesses = {machine for machine in ledger.machines if machine.is_server}
@@ -182,6 +251,13 @@ class _Run:
                 assert status, f"the status is green, but {problem}"
                 raise AssertionError(f"no remedy helps: {problem}\n{status.removeprefix(problem)}")
             rounds += 1
+        self._federation.sleep(SPREAD_S)
+        self._budgets.suspend()
+        with without_retry():
+            invariants.calls_follow(self._ledger, "deny")
+            invariants.calls_follow(self._ledger, "allow")
+            invariants.expelled_stay_out(self._ledger)
+        self._clients.read_all()
 
     def repair_last_links(self) -> None:
         self._note(f"the last links are repaired: {sorted(self._routes.lasting)}")
@@ -194,12 +270,12 @@ class _Run:
             return True
 
         self._federation.until(has_returned, RETURN_S)
-        self._routes.streams_keep_to_routes()
 
     def _wait_until_healthy(self) -> str:
         """Returns the problem that remains, or ""."""
         federation, started = self._federation, self._federation.now
         while True:
+            self.verify()
             waited_s = federation.now - started
             if not (problem := _problem(self._check)) or waited_s > HEALING_S:
                 return problem
@@ -218,6 +294,5 @@ class _Run:
         invariants.withdrawals_hold(ledger)
         self._operator.remove_withdrawn()
         self._operator.deploy_services()
-        invariants.calls_follow_intentions(ledger)
-        invariants.expelled_stay_out(ledger)
+        invariants.calls_follow(ledger, "allow")
         invariants.status_is_green(ledger)

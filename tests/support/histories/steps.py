@@ -1,4 +1,4 @@
-"""The steps of a history. One that is refused or impossible raises `AssertionError`."""
+"""The steps of a history. A refusal raises `AssertionError`, and an unmet precondition `Impossible`."""
 
 from __future__ import annotations
 
@@ -8,6 +8,8 @@ from proconsul.pki.agent_ca import new_key
 from tests.support.histories.generator import datacenter_of
 from tests.support.histories.ledger import Expulsion, Ledger
 from tests.support.histories.operator import Operator
+from tests.support.histories.recoveries import restore
+from tests.support.histories.refusals import precondition
 from tests.support.simulation.machine import Machine
 from tests.support.simulation.services import AddedService
 from tests.support.simulation.thief import Thief
@@ -16,11 +18,6 @@ from tests.support.simulation.thief import Thief
 class Steps:
     def __init__(self, ledger: Ledger, operator: Operator) -> None:
         self._ledger, self._operator, self._federation = ledger, operator, ledger.federation
-
-    def _select(self, target: str) -> list[Machine]:
-        found = [m for m in self._ledger.machines if target in (m.name, m.datacenter, "all")]
-        assert found, f"{target} does not belong to the federation"
-        return found
 
     # -- operations
 
@@ -39,17 +36,18 @@ class Steps:
         self._operator.enrol(federation.machine(datacenter, name, roles), invitation)
 
     def revoke(self, name: str) -> None:
-        (machine,) = self._select(name)
+        (machine,) = self._ledger.select(name)
         datacenter = machine.datacenter
-        assert machine.units, "it has no key"
-        assert not machine.is_server or self._operator.can_spare(machine), "its vote is needed"
+        precondition(machine.units, "it has no key")
+        precondition(
+            not machine.is_server or self._operator.can_spare(machine), "its vote is needed"
+        )
+        self._ledger.copies[datacenter].supersede(machine)
         self._expel(self._operator.revocation(machine), datacenter, [machine], [])
 
     def remove(self, datacenter: str) -> None:
-        ledger, machines = self._ledger, self._select(datacenter)
-        assert datacenter != self._federation.primary, "it is the primary"
-        ledger.keys.pop(datacenter, None)
-        ledger.lost.pop(datacenter, None)
+        ledger, machines = self._ledger, self._ledger.select(datacenter)
+        precondition(datacenter != self._federation.primary, "it is the primary")
         callers = list(ledger.services.pop(datacenter, ())[:1])
         ledger.expulsions = [e for e in ledger.expulsions if e.datacenter != datacenter]
         self._expel(f"federation remove {datacenter}", datacenter, machines, callers)
@@ -63,30 +61,39 @@ class Steps:
         for machine in machines:
             del self._federation.machines[machine.name]
             self._ledger.forget_copy(machine)
-        self._ledger.expulsions.append(
-            expulsion := Expulsion(command, datacenter, thieves, callers)
-        )
+        expulsion = Expulsion(command, datacenter, thieves, callers)
+        self._ledger.expulsions.append(expulsion)
+        if expulsion.is_removal:
+            self._ledger.keys.pop(datacenter, None)
+            self._ledger.lost.pop(datacenter, None)
+            self._ledger.registers[datacenter].clear()
+            self._ledger.copies[datacenter].dissolve()
         self._operator.expel(expulsion)
 
     def change_roles(self, name: str, roles: str) -> None:
-        (machine,) = self._select(name)
-        assert machine.running, "it is off"
-        assert ",".join(machine.roles) != roles, "it has these roles"
+        (machine,) = self._ledger.select(name)
+        precondition(machine.running, "it is off")
+        precondition(",".join(machine.roles) != roles, "it has these roles")
         self._operator.change_roles(machine, roles)
 
     def replace(self, name: str) -> None:
         """A machine dies, and one with another address gets its name. The old one returns at the repair."""
-        (old,), ledger, federation = self._select(name), self._ledger, self._federation
+        (old,), ledger, federation = self._ledger.select(name), self._ledger, self._federation
         datacenter = old.datacenter
-        assert old.units, "it has no key"
-        assert datacenter not in ledger.lost, "its datacenter is lost"
+        precondition(old.units, "it has no key")
+        precondition(datacenter not in ledger.lost, "its datacenter is lost")
         is_only = federation.servers(datacenter) == [old] and datacenter not in ledger.primaries
-        assert is_only or not old.is_server or self._operator.can_spare(old), "its vote is needed"
+        precondition(
+            is_only or not old.is_server or self._operator.can_spare(old), "its vote is needed"
+        )
         old.power_off()
         ledger.forget_copy(old)
+        ledger.copies[datacenter].supersede(old)
         new = federation.machine(datacenter, name, ",".join(old.roles))
         if is_only:
             ledger.keys[datacenter] = set()
+            ledger.registers[datacenter].clear()
+            ledger.copies[datacenter].recover_on(new)
             ledger.starting_empty.add(new)
         federation.sleep(20)
         try:
@@ -97,7 +104,11 @@ class Steps:
 
     def withdraw(self, name: str) -> None:
         """Adds a service, saves a snapshot that has its token, and withdraws its name."""
-        (machine,), ledger, primary = self._select(name), self._ledger, self._federation.primary
+        (machine,), ledger, primary = (
+            self._ledger.select(name),
+            self._ledger,
+            self._federation.primary,
+        )
         service = AddedService(machine, f"job{len(ledger.withdrawn)}")
         ledger.withdrawn[service] = set()
         self.snapshot(primary)
@@ -128,6 +139,7 @@ class Steps:
         server.put(path, {"Provider": "consul", "Config": config})
 
     def promote(self, datacenter: str) -> None:
+        self._ledger.select(datacenter)
         self._federation.server(datacenter)
         self._ledger.primaries.add(datacenter)
         self._federation.promote(datacenter)
@@ -137,7 +149,7 @@ class Steps:
         """The primary loses power or is cut off in both directions, and a secondary takes over."""
         federation = self._federation
         federation.server(datacenter)
-        assert datacenter != federation.primary, "it is the primary"
+        precondition(datacenter != federation.primary, "it is the primary")
         if accident == "off":
             self.power_off(federation.primary)
         else:
@@ -150,16 +162,12 @@ class Steps:
         self.snapshot(datacenter)
 
     def snapshot(self, datacenter: str) -> None:
-        assert datacenter not in self._ledger.lost, "it has no data"
+        precondition(datacenter not in self._ledger.lost, "it has no data")
         self._ledger.save(datacenter)
 
     def restore(self, datacenter: str, age: str) -> None:
-        server, snapshot = (
-            self._federation.server(datacenter),
-            self._ledger.rewind(datacenter, int(age)),
-        )
-        server.run(f"snapshot restore {snapshot.path}")
-        self._ledger.keys[datacenter] = set(snapshot.keys)
+        self._ledger.select(datacenter)
+        restore(self._ledger, self._federation.server(datacenter), int(age))
 
     def repair(self) -> None:
         self._operator.end_faults()
@@ -169,36 +177,36 @@ class Steps:
     # -- accidents
 
     def power_off(self, target: str) -> None:
-        for machine in self._select(target):
+        for machine in self._ledger.select(target):
             machine.power_off()
 
     def lose_state(self, target: str, age: str) -> None:
         """Servers lose Raft's directory. `age` selects the snapshot, if one is needed."""
-        for machine in self._select(target):
+        for machine in self._ledger.select(target):
             self._lose_vote(machine, int(age))
-            machine.lose_state()
+            self._ledger.erase(machine)
 
     def lose_disk(self, target: str, age: str) -> None:
         """Of a whole datacenter, only the servers lose their disks. The other machines lose power."""
-        for machine in self._select(target):
+        for machine in self._ledger.select(target):
             self._lose_vote(machine, int(age))
             machine.power_off()
             if machine.is_server or machine.name == target:
-                machine.lose_disk()
-                self._ledger.forget_copy(machine)
+                self._ledger.erase(machine, whole_disk=True)
 
     def _lose_vote(self, machine: Machine, age: int) -> None:
+        """An accident that costs the quorum hits all servers. The step `empty` spares the others."""
         if machine.is_server and machine.units and not self._operator.can_spare(machine):
             self._ledger.lost[machine.datacenter] = age
             for server in self._federation.servers(machine.datacenter):
-                server.lose_state()
+                self._ledger.erase(server)
 
     def fill_disk(self, target: str) -> None:
-        for machine in self._select(target):
+        for machine in self._ledger.select(target):
             machine.is_disk_full = True
 
     def cut(self, source: str, target: str) -> None:
-        self._federation.cut(self._select(source), self._select(target))
+        self._federation.cut(self._ledger.select(source), self._ledger.select(target))
 
     def cut_link(self, source: str, target: str, directions: str, duration: str) -> None:
         links = [(source, target), (target, source)][: 1 + (directions == "both")]
@@ -207,14 +215,14 @@ class Steps:
             self._operator.routes.lasting.update(links)
 
     def move_gateway(self, datacenter: str) -> None:
-        for machine in self._select(datacenter):
+        for machine in self._ledger.select(datacenter):
             if machine.is_gateway:
                 machine.move_gateway()
                 self._operator.has_moved = True
 
     def move(self, name: str) -> None:
-        self._select(name)[0].move()
+        self._ledger.select(name)[0].move()
 
     def jump(self, target: str, hours: str) -> None:
-        for machine in self._select(target):
+        for machine in self._ledger.select(target):
             machine.clock_offset_s = int(hours) * 3600.0

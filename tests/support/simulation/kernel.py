@@ -17,6 +17,10 @@ from heapq import heappop, heappush
 from itertools import count
 from typing import TYPE_CHECKING, Any
 
+from greenlet import getcurrent, greenlet
+
+from tests.support.simulation.safety import SafetyViolation
+
 if TYPE_CHECKING:
     from proconsul.raft.store import LmdbStore
     from tests.support.simulation.network import Host
@@ -50,6 +54,10 @@ class Handle:
         return self.at
 
 
+class _Scenario(greenlet):
+    """One of several scenarios that run concurrently."""
+
+
 class Kernel:
     """The clock and the queues that all processes share. `now` is the monotonic clock."""
 
@@ -66,6 +74,9 @@ class Kernel:
             "simulated code must await, and cannot call the scenario's methods"
         )
         deadline, timers = self.now + seconds, self.timers
+        if isinstance(scenario := getcurrent(), _Scenario):
+            scenario.parent.switch(deadline, is_done)
+            return
         try:
             while True:
                 self._run_ready()
@@ -81,6 +92,18 @@ class Kernel:
         finally:
             asyncio._set_running_loop(None)
 
+    def run_concurrently(self, *scenarios: Callable[[], object]) -> None:
+        """Calls blocking functions. Whenever one waits in `run`, the others continue."""
+        waiting = {_Scenario(scenario): (self.now, bool) for scenario in scenarios}
+        while waiting:
+            earliest = min(deadline for deadline, _ in waiting.values())
+            self.run(earliest - self.now, lambda: any(done() for _, done in waiting.values()))
+            for scenario, (deadline, is_done) in list(waiting.items()):
+                if deadline <= self.now + TICK_S or is_done():
+                    waiting[scenario] = scenario.switch()
+                    if scenario.dead:
+                        del waiting[scenario]
+
     def _run_ready(self) -> None:
         ready, running = self.ready, current()
         for _ in range(CALLBACKS_MAX):
@@ -95,7 +118,7 @@ class Kernel:
                 handle.context.run(handle.callback, *handle.args)
             except Exception:
                 log.exception("a callback failed")
-        raise AssertionError(f"livelock on {running.host.name}: {handle.callback}")
+        raise SafetyViolation(f"livelock on {running.host.name}: {handle.callback}")
 
     def close(self) -> None:
         """Unwinds all coroutines now, so that the collector does not do it during another test."""

@@ -8,6 +8,8 @@ import shlex
 import zlib
 from collections.abc import Sequence
 
+from proconsul.net import tcp
+from proconsul.util.errors import ProconsulError
 from tests.support.simulation.kernel import Process
 from tests.support.simulation.machine import Machine
 
@@ -42,10 +44,19 @@ class Service:
 
     def calls(self, other: Service, upstream: str = "") -> bool:
         """Returns True if a call through the sidecars and gateways reaches `other`."""
+        return self.machine.wait(self.call(other, upstream))
+
+    async def call(self, other: Service, upstream: str = "") -> bool:
+        """Makes one call from the running process, and returns True if it reaches `other`."""
         other.listen()
-        return (
-            self.machine.exchange(self._port(upstream or other.label), b"hello") == other.response
-        )
+        address = "127.0.0.1", self._port(upstream or other.label)
+        try:
+            async with asyncio.timeout(15) as timeout:
+                stream = await tcp.connect(address, timeout.when())
+                await stream.write(b"hello")
+                return await stream.read() == other.response
+        except (ProconsulError, TimeoutError):
+            return False
 
     def _port(self, upstream: str = "") -> int:
         return 22000 + zlib.crc32(f"{self.name}>{upstream}".encode()) % 10000

@@ -1,0 +1,66 @@
+"""Restores and recoveries of a quorum, with what each means for the acknowledged writes."""
+
+from __future__ import annotations
+
+import json
+from contextlib import suppress
+
+from tests.support.histories.copies import raft_of, voters_of
+from tests.support.histories.ledger import Ledger
+from tests.support.histories.registers import values_in
+from tests.support.simulation.machine import Machine
+
+ELECTION_S = 30
+"""How long the operator waits for a leader."""
+
+
+def restore(ledger: Ledger, server: Machine, age: int, token: str | None = None) -> None:
+    snapshot = ledger.rewind(server.datacenter, age)
+    with ledger.registers[server.datacenter].restoring(values_in(snapshot.path)):
+        server.run(f"snapshot restore {snapshot.path}", token=token)
+        assert ledger.is_binding(server), "a superseded server was restored"
+    ledger.keys[server.datacenter] = set(snapshot.keys)
+
+
+def recover_quorum(ledger: Ledger, server: Machine, *, by_command: bool) -> None:
+    """Follows docs/how-to/runbooks/lost-quorum.md with one survivor."""
+    server.power_on()
+    if by_command:
+        ledger.federation.sleep(10)
+        result = server.as_root("operator raft recover")
+        assert result, result.output
+    else:
+        peer = {"id": (server.data / "node-id").read_text(), "address": f"{server.address}:8300"}
+        (server.data / "raft/peers.json").write_text(json.dumps([peer]))
+    server.restart()
+    ledger.copies[server.datacenter].give_up_all_but(server)
+    _wait_for_leader(server)
+
+
+def regain_quorum(ledger: Ledger, datacenter: str) -> None:
+    """Gives up servers only if half of the voters have lost their state. All else must heal by itself."""
+    copies = ledger.copies[datacenter]
+    servers = ledger.federation.servers(datacenter)
+    if datacenter in ledger.lost or ledger.starting_empty & {*servers}:
+        return
+    if copies.emptied.isdisjoint(servers):
+        return
+    ledger.federation.sleep(3)
+    intact = [server for server in servers if server not in copies.emptied and raft_of(server)]
+    if not intact:
+        ledger.lost[datacenter] = 0
+        return
+    best = max(intact, key=lambda server: (server in copies.holders, raft_of(server).last_index))
+    if len(intact) > voters_of(best) / 2:
+        return
+    with suppress(AssertionError):
+        _wait_for_leader(best)
+        return
+    recover_quorum(ledger, best, by_command=False)
+
+
+def _wait_for_leader(server: Machine) -> None:
+    def has_leader() -> bool:
+        return bool(server.get("/v1/status/leader"))
+
+    server.federation.until(has_leader, ELECTION_S)

@@ -1,0 +1,77 @@
+"""The refusals that the model expects. Any other refusal fails the history."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Collection
+from typing import TYPE_CHECKING, NamedTuple
+
+if TYPE_CHECKING:
+    from tests.support.histories.ledger import Ledger
+
+RECENT_S = 30
+DISRUPTIVE = {"repair", "move", "move_gateway", "swap", "return_disk", "revoke", "change_roles"}
+"""For `RECENT_S` after these, a request may meet a dead connection although the status is green."""
+
+
+class Impossible(Exception):
+    """A step cannot be attempted, as when its machine is gone. The product was not asked."""
+
+
+def precondition(condition: object, reason: str) -> None:
+    if not condition:
+        raise Impossible(reason)
+
+
+class Refusal(NamedTuple):
+    circumstance: str
+    """What the model must know before the step: a fact, or the kind of a step whose effect lasts."""
+    message: str
+    """A regular expression."""
+
+
+EXPECTED = (
+    Refusal("disturbed", r"No cluster leader|[Ll]eadership lost|No known Consul servers"),
+    Refusal("disturbed", r"No path to datacenter|[Cc]onnection refused|timed out|deadline"),
+    Refusal("disturbed", r"no server of dc\d runs|[Cc]onnection reset|i/o timeout"),
+    Refusal("fill_disk", r"disk is full|No space left"),
+    Refusal("jump", r"expired|not yet valid|clock"),
+    Refusal("rotating", r"rotation"),
+    Refusal("last server", r"(last|only) server"),
+    Refusal("last gateway", r"(last|only) (mesh )?gateway"),
+)
+
+
+def is_expected(message: str, circumstances: Collection[str]) -> bool:
+    return any(
+        refusal.circumstance in circumstances and re.search(refusal.message, message)
+        for refusal in EXPECTED
+    )
+
+
+class Circumstances:
+    """What the model knows that may justify a refusal."""
+
+    def __init__(self, ledger: Ledger) -> None:
+        self._ledger = ledger
+        self.unsettled: set[str] = set()
+        """The kinds of the disruptive steps since the status was last green."""
+        self._ended_at: dict[str, float] = {}
+
+    def note(self, kind: str) -> None:
+        self._ended_at[kind] = self._ledger.federation.now
+
+    def before(self, kind: str, arguments: Collection[str], *, is_alone: bool) -> set[str]:
+        federation = self._ledger.federation
+        recent = {name for name, at in self._ended_at.items() if federation.now - at < RECENT_S}
+        facts = {
+            "disturbed": self.unsettled or recent & DISRUPTIVE or kind in ("force", "recover"),
+            "concurrent": not is_alone,
+            "rotating": self._ledger.rotations or not is_alone,
+        }
+        for machine in self._ledger.machines:
+            if machine.name in arguments:
+                others = [m for m in federation.of(machine.datacenter) if m.units and m != machine]
+                facts["last server"] = not any(other.is_server for other in others)
+                facts["last gateway"] = not any(other.is_gateway for other in others)
+        return self.unsettled | recent | {name for name, is_true in facts.items() if is_true}
