@@ -4,7 +4,17 @@ from __future__ import annotations
 
 import pytest
 
-from tests.support.histories.generator import LATER_WEIGHTS, WEIGHTS, History, generate
+from tests.support.histories.budgets import OUTAGES_S
+from tests.support.histories.generator import (
+    DISK_SEEDS,
+    DISK_WEIGHTS,
+    LATER_WEIGHTS,
+    RECOVERIES,
+    RELAY_WEIGHTS,
+    WEIGHTS,
+    History,
+    generate,
+)
 from tests.support.histories.runner import play
 
 SEEDS = (1, 2, 3, 4, 7, 9, 13, 18, 22, 33, 117, 234, 248, 951, 1003, 1075, 5106, 1040)
@@ -35,6 +45,35 @@ SHRUNK_FOR_SOAK = {
         "100000000 single single:relay single:spoke; move_gateway dc2 +0; move_gateway dc3 +1"
     ),
 }
+WRONG_PASTS = {
+    "a lost server returns after a rebuild from a snapshot": (
+        "0 three; elect a2 +5; recover a1 snapshot 0 +5; wait +15; power_on a3 +25; elect a3 +5"
+    ),
+    "an emptied server and an outdated one boot before the intact one": (
+        "0 three; power_off a3 +5; power_off dc1 +0; empty a2 state +0; power_on a3 +25; power_on a1 +5"
+    ),
+    "a follower and its clone are on different sides of a partition": (
+        "0 three; clone a2 block +40; isolate a2' a1 +15; wait +10"
+    ),
+    "a promoted datacenter restores an earlier snapshot": (
+        "0 single single; promote dc2 +50; restore dc2 1 +15"
+    ),
+}
+"""Each fails on the build 81b850b1."""
+
+
+@pytest.mark.parametrize(
+    "text",
+    [
+        pytest.param(text, id=name, marks=pytest.mark.slow if number < 2 else pytest.mark.extended)
+        for number, (name, text) in enumerate(WRONG_PASTS.items())
+    ],
+)
+def test_a_disk_with_the_wrong_past_costs_no_write_and_no_call(text: str) -> None:
+    outcome = play(History.parse(text))
+    if outcome.failure:
+        pytest.fail(outcome.report(), pytrace=False)
+    assert (outcome.excuses, outcome.refused, outcome.impossible) == ([], 0, 0)
 
 
 @pytest.mark.slow
@@ -54,6 +93,16 @@ def test_the_federation_is_whole_again_after_a_random_history(seed: int) -> None
 def test_these_histories_have_every_kind_of_step() -> None:
     kinds = {step.split()[0] for seed in SEEDS for step in generate(seed).steps}
     assert kinds == {*WEIGHTS, *LATER_WEIGHTS, "repair"}
+
+
+def test_new_seeds_have_all_steps_with_disks_and_every_recovery() -> None:
+    words = {word for n in range(50) for word in str(generate(DISK_SEEDS + n)).split()}
+    assert {*DISK_WEIGHTS, *RECOVERIES, "&", "block", "file"} - words == {"together"}
+
+
+def test_every_kind_of_step_has_a_budget() -> None:
+    kinds = WEIGHTS | LATER_WEIGHTS | RELAY_WEIGHTS | DISK_WEIGHTS
+    assert kinds.keys() - OUTAGES_S.keys() == {"together"}
 
 
 def test_the_text_in_a_report_repeats_the_history() -> None:

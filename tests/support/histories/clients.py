@@ -82,6 +82,9 @@ class Clients:
                 contenders = self._rng.choice((1, 1, 1, 2))
                 for machine in self._rng.choices(machines, k=contenders) if machines else ():
                     _launch(machine, self._use(machine, key))
+                if machines and second % 6 == 0:
+                    machine = self._rng.choice(machines)
+                    _launch(machine, self._list(machine))
             self._start_calls()
 
     # -- the mesh
@@ -141,6 +144,16 @@ class Clients:
         value = base64.b64decode(row.get("Value") or "").decode() or None
         registers.complete(number, value)
         return value, row
+
+    async def _list(self, machine: Machine) -> None:
+        """The ledger's keys are written only once, so they also show a gap in the middle of a log."""
+        promised = self._ledger.keys[machine.datacenter]
+        expected = set(promised)
+        found = await self._request(machine, "GET", "kv/w?keys&consistent") or ()
+        if promised is self._ledger.keys[machine.datacenter] and (lost := expected - {*found}):
+            self._breaches.append(
+                f"at {self._federation.now:.3f}, {machine} lacks the acknowledged {sorted(lost)}"
+            )
 
     async def _create_session(self, machine: Machine) -> str:
         body = json.dumps({"Node": LOCK_NODE["Node"], "Checks": [], "NodeChecks": []})

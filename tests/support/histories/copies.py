@@ -10,6 +10,7 @@ from collections.abc import Callable
 from enum import StrEnum
 from typing import Any
 
+from proconsul.util.errors import ProconsulError
 from tests.support.simulation.federation import Federation
 from tests.support.simulation.machine import Machine
 
@@ -32,7 +33,7 @@ def raft_of(machine: Machine) -> Any:
     try:
         raft = machine.agent.core.server.raft
         return raft if raft.has_state else None
-    except (KeyError, AttributeError):
+    except (KeyError, AttributeError, ProconsulError):
         return None
 
 

@@ -158,6 +158,7 @@ class DiskSteps:
         ledger.erase(server)
         ledger.copies[server.datacenter].recover_on(server)
         ledger.registers[server.datacenter].clear()
+        ledger.keys[server.datacenter] = set()
         server.data.joinpath("bootstrap-once").touch()
         server.power_on()
         self._federation.until(lambda: server.get("/v1/status/leader"), 60)

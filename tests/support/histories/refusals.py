@@ -34,6 +34,14 @@ EXPECTED = (
     Refusal("disturbed", r"No cluster leader|[Ll]eadership lost|No known Consul servers"),
     Refusal("disturbed", r"No path to datacenter|[Cc]onnection refused|timed out|deadline"),
     Refusal("disturbed", r"no server of dc\d runs|[Cc]onnection reset|i/o timeout"),
+    Refusal(
+        "disturbed", r"does not (answer|respond)|no server of \S+ responds|cannot be inspected"
+    ),
+    Refusal("disturbed", r"no server has enrolled this machine|has no mesh gateway"),
+    Refusal("disturbed", r"did not catch up|is not in sync|Raft peer that gossip does not know"),
+    Refusal("disturbed", r"has_leader is not true|a superseded server|quorum"),
+    Refusal("concurrent", r"is being promoted|meanwhile|the primary has moved|competing promotion"),
+    Refusal("concurrent", r"does not know this invitation|lost by a promotion or a restore"),
     Refusal("fill_disk", r"disk is full|No space left"),
     Refusal("jump", r"expired|not yet valid|clock"),
     Refusal("rotating", r"rotation"),
