@@ -172,6 +172,8 @@ class _Run:
         self._ledger.start_writes()
         self._federation.sleep(float(pause_s))
         self._note_agreement()
+        if float(pause_s) >= SPREAD_S:
+            self._settle()
         self._routes.adjust_firewalls()
         self.verify()
 
@@ -215,20 +217,30 @@ class _Run:
         """A green status promises that all servers agree. From then on, none of them may forget."""
         ledger = self._ledger
         news = [entry for entry in ledger.expulsions if entry.witnesses and not entry.has_spread]
-        unsettled = self._circumstances.unsettled
-        if self._has_faults or ledger.lost or not (news or unsettled or len(ledger.primaries) > 1):
+        if self._has_faults or ledger.lost or not (news or len(ledger.primaries) > 1):
             return
         with suppress(AssertionError):
             invariants.status_is_green(ledger)
             self._learn_primary()
             self._federation.sleep(SPREAD_S if news else 0)
-            if unsettled:
-                unsettled.clear()
-                ledger.mesh_changes += 1
-                self._budgets.resume()
             for expulsion in news:
                 expulsion.has_spread = True
                 expulsion.witnesses = {machine for machine in ledger.machines if machine.is_server}
+
+    def _settle(self) -> None:
+        """Repairs the services. If the status is then green, earlier steps excuse nothing any more."""
+        ledger, unsettled = self._ledger, self._circumstances.unsettled
+        if self._has_faults or ledger.lost or not unsettled:
+            return
+        with suppress(AssertionError):
+            assert all(machine.units and machine.is_ready() for machine in ledger.machines)
+            self._operator.deploy_services()
+            self._federation.server().run("intention create -replace web api")
+            invariants.status_is_green(ledger)
+            self._note("    settled")
+            unsettled.clear()
+            ledger.mesh_changes += 1
+            self._budgets.resume()
 
     def _learn_primary(self) -> None:
         primary = invariants.agreed_primary(self._ledger)
