@@ -103,8 +103,9 @@ class Operator:
     def end_faults(self) -> None:
         """Expelled machines get their power back, too. Clones are destroyed."""
         for copies in self._ledger.copies.values():
-            for clone in list(copies.clones):
+            for clone, original in list(copies.clones.items()):
                 clone.lose_disk()
+                original.data.joinpath("fenced").unlink(missing_ok=True)  # if it started later
                 copies.remove_clone(clone)
                 self._ledger.forget_copy(clone)
         self._federation.heal()

@@ -26,13 +26,13 @@ def recover_quorum(ledger: Ledger, server: Machine, *, by_command: bool) -> None
     """Follows docs/how-to/runbooks/lost-quorum.md with one survivor."""
     server.power_on()
     if by_command:
-        ledger.federation.sleep(10)
+        ledger.federation.sleep(10)  # until it has noticed that the leader is gone
         result = server.as_root("operator raft recover")
         assert result, result.output
     else:
         peer = {"id": (server.data / "node-id").read_text(), "address": f"{server.address}:8300"}
         (server.data / "raft/peers.json").write_text(json.dumps([peer]))
-    server.restart()
+        server.restart()
     ledger.copies[server.datacenter].give_up_all_but(server)
     _wait_for_leader(server)
 

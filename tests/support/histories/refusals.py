@@ -46,6 +46,7 @@ EXPECTED = (
     Refusal("jump", r"expired|not yet valid|clock"),
     Refusal("rotating", r"rotation"),
     Refusal("last server", r"(last|only) server"),
+    Refusal("last server", r"has a leader at \S+ so it needs no recovery"),
     Refusal("last gateway", r"(last|only) (mesh )?gateway"),
 )
 

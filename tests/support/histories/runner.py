@@ -20,6 +20,7 @@ from tests.support.histories.refusals import Circumstances, Impossible, is_expec
 from tests.support.histories.routes import RETURN_S, SWITCH_S
 from tests.support.histories.steps import Steps
 from tests.support.simulation.federation import Federation, simulate
+from tests.support.simulation.replicas import assert_equal_replicas
 from tests.support.simulation.safety import SafetyViolation, require, without_retry
 from tests.support.simulation.services import AddedService, Service
 
@@ -269,7 +270,9 @@ class _Run:
             invariants.calls_follow(self._ledger, "deny")
             invariants.calls_follow(self._ledger, "allow")
             invariants.expelled_stay_out(self._ledger)
-        self._clients.read_all()
+            self._clients.read_all()
+            self.verify()
+            assert_equal_replicas(self._federation)
 
     def repair_last_links(self) -> None:
         self._note(f"the last links are repaired: {sorted(self._routes.lasting)}")
