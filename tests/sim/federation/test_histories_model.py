@@ -84,4 +84,5 @@ def test_two_operators_wait_at_the_same_time(tmp_path: Path) -> None:
 @pytest.mark.extended
 def test_a_denied_call_that_passes_fails_the_history(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(envoy_rules, "allows", lambda *_: True)
+    monkeypatch.setattr(envoy_rules, "matches", lambda *_: True)
     assert "the denied api" in play(History.parse("0 single single; wait +15")).failure

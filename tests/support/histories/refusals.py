@@ -40,6 +40,8 @@ EXPECTED = (
     Refusal("disturbed", r"no server has enrolled this machine|has no mesh gateway"),
     Refusal("disturbed", r"did not catch up|is not in sync|Raft peer that gossip does not know"),
     Refusal("disturbed", r"has_leader is not true|a superseded server|quorum"),
+    Refusal("disturbed", r"session shutdown|failed towards datacenter|is silent|\bEOF\b"),
+    Refusal("disturbed", r"failed to get conn|may or may not have taken effect|no answer"),
     Refusal("concurrent", r"is being promoted|meanwhile|the primary has moved|competing promotion"),
     Refusal("concurrent", r"does not know this invitation|lost by a promotion or a restore"),
     Refusal("fill_disk", r"disk is full|No space left"),
