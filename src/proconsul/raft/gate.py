@@ -57,5 +57,5 @@ class RequestGate:
             await wait_for_event(self._opened, HOLD_S)
         if not self._opened.is_set():
             raise WrongServerError("this server has yet to prove its past")
-        if tag and not self.lineage.matches(Lineage.from_tag(tag)):
+        if tag and not self.lineage.matches_tag(tag):
             raise WrongServerError("the sender is of another cluster or generation")

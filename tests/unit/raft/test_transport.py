@@ -408,12 +408,12 @@ async def test_short_requests_are_served_synchronously_but_only_so_many_may_wait
 @pytest.mark.parametrize(
     ("tag", "is_handled"),
     [
-        (b"c/h", True),
-        (b"/h", True),
+        (b"c/1/h", True),
+        (b"/1/h", True),
         (b"", True),
-        (b"other/h", False),
-        (b"c/", False),
-        (b"/", False),
+        (b"other/1/h", False),
+        (b"c/2/h", False),
+        (b"/0/", False),
     ],
 )
 async def test_requests_wait_for_the_gate_and_need_its_lineage(

@@ -19,7 +19,7 @@ class Lineage(GoStruct, frozen=True):
     generation: int = 0
     """0 until the first recovery. Then its time in Unix milliseconds, but above every known generation."""
     history: str = ""
-    """The ID of that recovery. Servers that recover together share it, although their clocks differ."""
+    """The ID of that recovery. Servers that recover together share it, and agree on one generation."""
     first_term: int = 0
     """All leaders of this generation have later terms."""
 
@@ -35,22 +35,13 @@ class Lineage(GoStruct, frozen=True):
 
     def matches(self, other: Lineage) -> bool:
         """Returns True if logs of the two may be compared and replicated."""
-        return self.history == other.history and not self.is_unrelated(other)
+        return self.matches_tag(other.to_tag())
 
     def supersedes(self, other: Lineage) -> bool:
         """Returns True if this is a later generation of a cluster that may be the same."""
-        if self.is_unrelated(other) or self.history == other.history:
+        if self.is_unrelated(other):
             return False
         return (self.generation, self.history) > (other.generation, other.history)
-
-    def merged(self, other: Lineage) -> Lineage:
-        """Returns all that two lineages know, which must match."""
-        return Lineage(
-            self.cluster or other.cluster,
-            max(self.generation, other.generation),
-            self.history,
-            min(self.first_term, other.first_term),
-        )
 
     def describe(self) -> str:
         """Returns the cluster and the generation for operators."""
@@ -58,10 +49,10 @@ class Lineage(GoStruct, frozen=True):
 
     def to_tag(self) -> bytes:
         """Returns the part that `matches` compares, for Raft's requests. It is never empty."""
-        return f"{self.cluster}/{self.history}".encode()
+        return f"{self.cluster}/{self.generation}/{self.history}".encode()
 
-    @classmethod
-    def from_tag(cls, tag: bytes) -> Lineage:
-        """Returns a lineage that matches the same others as the one whose `to_tag` gave `tag`."""
-        cluster, _, history = tag.decode("utf-8", "replace").partition("/")
-        return cls(cluster, history=history)
+    def matches_tag(self, tag: bytes) -> bool:
+        """Does the same as `matches`, for the result of another lineage's `to_tag`."""
+        cluster, _, recovery = tag.decode("utf-8", "replace").partition("/")
+        is_same = recovery == f"{self.generation}/{self.history}"
+        return is_same and not self.is_unrelated(Lineage(cluster))

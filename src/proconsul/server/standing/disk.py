@@ -14,8 +14,10 @@ from pathlib import Path
 
 import msgspec
 from msgspec import Struct, field
+from msgspec.structs import replace
 
 from proconsul.domain.operator.lineage import Lineage
+from proconsul.domain.operator.standing import COPIED
 from proconsul.runtime import atomic_file
 from proconsul.util.errors import ConfigError
 
@@ -24,6 +26,8 @@ log = logging.getLogger("proconsul.server")
 FILE = "standing.json"
 SET_ASIDE = ".set-aside-"
 """Follows the name of Raft's directory, and is followed by the time."""
+_LATEST_FILE = "log-inode"
+"""It is beside Raft's directory, and reveals an earlier directory that was moved back."""
 _FS_IOC_GETVERSION = 0x80087601
 """From linux/fs.h. ext4 and XFS reuse the number of an inode, but not its generation."""
 
@@ -38,11 +42,17 @@ class DiskRecord(Struct, frozen=True):
     """The lineage before the last `peers.json`."""
     set_aside: str = ""
     """The reason why this directory must not be used again."""
+    own_inode: str = ""
+    """That of the record's file. Each write changes it, which reveals a restore into the existing files."""
 
 
 def log_inode(directory: Path) -> str:
     """Returns a value that changes when the log's file is replaced by a copy, but not when it is moved."""
-    with (directory / "data.mdb").open("rb") as file:
+    return _inode(directory / "data.mdb")
+
+
+def _inode(path: Path) -> str:
+    with path.open("rb") as file:
         try:
             generation = fcntl.ioctl(file, _FS_IOC_GETVERSION, bytes(8)).hex()
         except OSError:
@@ -51,9 +61,12 @@ def log_inode(directory: Path) -> str:
 
 
 def read(directory: Path) -> DiskRecord | None:
-    """Returns None if there is no record. Raises `ConfigError` if it is damaged."""
+    """Returns the record, or None. If it is not the latest one, its `inode` matches no log.
+
+    Raises `ConfigError` if it is damaged.
+    """
     try:
-        return msgspec.json.decode((directory / FILE).read_bytes(), type=DiskRecord)
+        record = msgspec.json.decode((directory / FILE).read_bytes(), type=DiskRecord)
     except (FileNotFoundError, NotADirectoryError):
         return None
     except ValueError as error:
@@ -61,11 +74,29 @@ def read(directory: Path) -> DiskRecord | None:
             f"{directory / FILE} is damaged ({error}): move {directory} away to let this server fetch its"
             " state from the others. If it is the only server, delete only that file"
         ) from None
+    is_current = record.own_inode == _inode(directory / FILE) and _latest(directory) in (
+        "",
+        record.inode,
+    )
+    return record if is_current or not record.inode else replace(record, inode=COPIED)
+
+
+def _latest(directory: Path) -> str:
+    path = directory.with_name(_LATEST_FILE)
+    return path.read_text(encoding="ascii", errors="replace") if path.exists() else ""
 
 
 def write(directory: Path, record: DiskRecord) -> None:
     """Replaces the record durably."""
-    atomic_file.replace(directory / FILE, msgspec.json.encode(record).decode() + "\n")
+    if record.inode == log_inode(directory) != _latest(directory):
+        atomic_file.replace(directory.with_name(_LATEST_FILE), record.inode)
+    new = directory / f"{FILE}.new"
+    with new.open("wb") as file:
+        file.write(msgspec.json.encode(replace(record, own_inode=_inode(new))))
+        file.flush()
+        os.fsync(file.fileno())
+    new.replace(directory / FILE)
+    atomic_file.sync_directory(directory)
 
 
 def set_aside(directory: Path) -> Path:

@@ -70,6 +70,7 @@ class Standing:
         self._announce_cluster = announce_cluster
         self._record = DiskRecord()
         self._stored: DiskRecord | None = None
+        self._renewed_at = 0
         self._inode = "memory"
         self._proof: rules.Proof | None = None
         self._defer_until = math.inf
@@ -148,7 +149,7 @@ class Standing:
                 f"{server.name} belongs to another cluster ({theirs.cluster}), and is not added to Raft."
                 " If it is to join this one, stop it and move its raft directory away"
             )
-        if theirs.supersedes(self._record.lineage) or rules.knows_later_servers(other, own):
+        if rules.is_ahead(other, own):
             self.look_again(address)
             raise ProconsulError(f"{server.name} has a later history, and is not added to Raft")
 
@@ -221,12 +222,16 @@ class Standing:
             self._stop(ProconsulError(
                 f"this server has the state of the cluster {rules.lineage_of(own).cluster}, but {other.name}"
                 f" has that of {rules.lineage_of(other).cluster}. To join {other.name}, move"
-                f" {self._directory} away, and start without `bootstrap`"
+                f" {self._directory} away, and start without `bootstrap`. To keep this state instead,"
+                " stop the other servers, move their raft directories away, and run `proconsul operator"
+                " raft recover -force` here"
             ))  # fmt: skip
 
     async def _bypassed(self, own: ServerReport) -> ServerReport | None:
         """Returns a server with a committed entry without which this one has gone on."""
-        for other in (row for row in self.others if rules.knows_later_servers(row, own)):
+        for other in self.others:
+            if not (rules.knows_later_servers(other, own) and rules.outweighs(other, own)):
+                continue
             if own.commit_index >= other.committed_servers_index:
                 return other
             if own.leads:
@@ -249,19 +254,24 @@ class Standing:
         if has_caught_up or asyncio.get_running_loop().time() > self._defer_until:
             self._defer_until, floor = 0.0, _ANY_VOTE
         await self._restrict(floor)
+        if (
+            own.last_index != self._renewed_at
+        ):  # Earlier copies of the record then have another inode.
+            self._renewed_at, self._stored = own.last_index, None
         await self._save(self._record)
 
     async def _recover(self, own: ServerReport) -> None:
         result = self._proof or rules.prove(own, self.others)
-        self._note_waiting(result if isinstance(result, rules.Unproven) else None)
         if not isinstance(result, rules.Proof):
+            self._note_waiting(result)
             return
+        self._note_waiting(rules.awaited_log(own, self.others, result))
         await self._save(replace(self._record, lineage=rules.lineage_of(own)))
         self._proof = result
         await self._restrict(result.position)
         if await self._raft.is_durable(result.position, result.term):
             await self._save(replace(self._record, inode=self._inode))
-            self._defer_until = 0.0
+            self._defer_until, self.waiting = 0.0, None
             log.info("this server has caught up, and may vote: index=%d", result.position[1])
 
     def _note_waiting(self, unproven: rules.Unproven | None) -> None:

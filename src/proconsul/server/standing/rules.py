@@ -8,6 +8,8 @@ from __future__ import annotations
 from collections.abc import Iterable, Sequence
 from typing import NamedTuple
 
+from msgspec.structs import replace
+
 from proconsul.domain.operator.lineage import Lineage
 from proconsul.domain.operator.standing import (
     COPIED,
@@ -41,16 +43,25 @@ def lineage_of(report: ServerReport) -> Lineage:
     return report.lineage or Lineage()
 
 
+def has_had_leader(report: ServerReport) -> bool:
+    """Returns True if the server's log has an entry of its present generation."""
+    return report.last_term > lineage_of(report).first_term
+
+
 def learned_lineage(own: ServerReport, others: Sequence[ServerReport]) -> Lineage:
     """Returns this server's lineage, completed by those of the servers that list it."""
     lineage = lineage_of(own)
-    for other in others:
-        if other.lineage is None or all(row.id != own.id for row in other.servers):
-            continue
-        if lineage.matches(other.lineage):
-            lineage = lineage.merged(other.lineage)
-        elif lineage == Lineage() and own.last_term > other.lineage.first_term:
-            lineage = other.lineage  # It has followed that generation with an older build.
+    listing = [other for other in others if any(row.id == own.id for row in other.servers)]
+    if lineage.history and not has_had_leader(own):
+        # The servers of one `peers.json` have read different times from their clocks.
+        together = (row for row in (own, *listing) if lineage_of(row).history == lineage.history)
+        first = max(together, key=lambda row: (has_had_leader(row), lineage_of(row).generation))
+        lineage = replace(lineage, generation=lineage_of(first).generation)
+    for theirs in map(lineage_of, listing):
+        if lineage.matches(theirs):
+            lineage = replace(lineage, cluster=lineage.cluster or theirs.cluster)
+        elif lineage == Lineage() and own.last_term > theirs.first_term:
+            lineage = theirs  # It has followed that generation with an older build.
     return lineage
 
 
@@ -62,7 +73,7 @@ def lineage_to_join(own: ServerReport, others: Sequence[ServerReport]) -> Lineag
         return Lineage()
     lineage = lineage_of(max(listing, key=lambda row: (bool(row.leader), row.position)))
     for row in known:
-        if lineage_of(row).supersedes(lineage):
+        if has_had_leader(row) and lineage_of(row).supersedes(lineage):
             lineage = lineage_of(row)
     return lineage
 
@@ -78,32 +89,52 @@ def successor(
     for other in others:
         theirs = lineage_of(other)
         is_related = has_managed_ca or (ours.cluster and theirs.cluster) or other.id in ids
-        if is_related and theirs.supersedes(ours) and other.last_term > theirs.first_term:
+        if is_related and theirs.supersedes(ours) and has_had_leader(other):
             return other
     return None
 
 
 def usurper(own: ServerReport, others: Sequence[ServerReport]) -> ServerReport | None:
-    """Returns a server of an unrelated cluster that works, and has this server or too many of its voters."""
+    """Returns a server of an unrelated cluster that works, and has this server or most of its voters."""
     foreign = [row for row in others if lineage_of(row).is_unrelated(lineage_of(own))]
-    blocks_quorum = _intersects_quorums(foreign, own.servers)
+    voters = {row.id for row in _voters(own.servers)}
+    has_majority = 2 * len(voters & {row.id for row in foreign}) > len(voters)
     for other in foreign:
-        if other.leader and (blocks_quorum or any(row.id == own.id for row in other.servers)):
+        if other.leader and (has_majority or any(row.id == own.id for row in other.servers)):
             return other
     return None
 
 
 def knows_later_servers(other: ServerReport, own: ServerReport) -> bool:
-    """Returns True if `other` has a committed configuration that this server lacks, and no smaller one.
+    """Returns True if `other` has a committed configuration that this server lacks.
 
-    A server that leads or commits without it has formed a second quorum from an old copy of its disk.
+    A server that leads or commits without it is in a second quorum, so one of the two is of old disks.
     """
     ours = lineage_of(own)
     return (
         bool(ours.cluster or ours.history)
         and ours.to_tag() == lineage_of(other).to_tag()
         and 0 < own.servers_index < other.committed_servers_index
-        and len(_voters(other.servers)) >= len(_voters(own.servers))
+    )
+
+
+def outweighs(other: ServerReport, own: ServerReport) -> bool:
+    """Chooses between two quorums of one lineage: the one with more voters, and then with more entries."""
+    return (len(_voters(other.servers)), other.last_index) > (
+        len(_voters(own.servers)),
+        own.last_index,
+    )
+
+
+def is_ahead(other: ServerReport, own: ServerReport) -> bool:
+    """Returns True if the log of the leader `own` could overwrite committed entries of `other`."""
+    follows_rival = (
+        other.leader and other.shares_history(own) and other.commit_index > own.last_index
+    )
+    return (
+        bool(follows_rival)
+        or lineage_of(other).supersedes(lineage_of(own))
+        or (knows_later_servers(other, own) and outweighs(other, own))
     )
 
 
@@ -147,6 +178,16 @@ def prove(own: ServerReport, others: Sequence[ServerReport]) -> Proof | Unproven
     if nobody_knows_more or _are_witnesses(peers, best):
         return Proof(max(row.term for row in (own, *peers)), best.position)
     return Unproven(silent, best)
+
+
+def awaited_log(own: ServerReport, others: Sequence[ServerReport], proof: Proof) -> Unproven | None:
+    """Returns the silent voters if no responding server has a log for which this one may vote."""
+    peers = [own, *(row for row in others if row.shares_history(own))]
+    best = max(peers, key=lambda row: row.position)
+    if best.position >= proof.position:
+        return None
+    responding = {row.place_in(best.servers) for row in peers}
+    return Unproven(tuple(row for row in _voters(best.servers) if row not in responding), best)
 
 
 def _are_witnesses(peers: Sequence[ServerReport], best: ServerReport) -> bool:

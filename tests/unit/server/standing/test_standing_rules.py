@@ -119,6 +119,45 @@ def test_a_copied_log_is_told_from_a_moved_one(tmp_path: Path) -> None:
     assert disk.set_aside(directory) != moved
 
 
+@pytest.mark.parametrize("how", ["into the existing files", "moved back"])
+def test_an_earlier_directory_is_noticed_although_its_log_has_the_inode(
+    tmp_path: Path, how: str
+) -> None:
+    directory, earlier = tmp_path / "raft", tmp_path / "earlier"
+
+    def run() -> None:
+        directory.mkdir(exist_ok=True)
+        (directory / "data.mdb").touch()
+        disk.write(directory, disk.DiskRecord(inode=disk.log_inode(directory)))
+        assert disk.read(directory).inode == disk.log_inode(directory)
+
+    run()
+    if how == "moved back":
+        directory.rename(earlier)
+        run()
+        disk.set_aside(directory)
+        earlier.rename(directory)
+    else:
+        shutil.copytree(directory, earlier)
+        run()
+        shutil.copytree(earlier, directory, dirs_exist_ok=True)
+    assert disk.read(directory).inode != disk.log_inode(directory)
+
+
+def test_the_same_recovery_from_the_same_backups_is_another_generation() -> None:
+    first = report("c", lineage=RECOVERED, last_term=100_001)
+    a, b = (
+        report(name, lineage=OURS.successor("h", 7, ms)) for name, ms in (("a", 5000), ("b", 6000))
+    )
+    assert rules.learned_lineage(a, [b]) == rules.learned_lineage(b, [a]) == b.lineage
+    assert rules.successor(first, [replace(b, last_term=100_001)], has_managed_ca=False)
+
+
+def test_an_empty_server_ignores_a_recovery_that_never_had_a_leader() -> None:
+    others = [report("b", lineage=RECOVERED), report("c", leader="c")]
+    assert rules.lineage_to_join(emptied("a"), others) == OURS
+
+
 def test_a_damaged_record_stops_the_start_with_a_remedy(tmp_path: Path) -> None:
     (tmp_path / disk.FILE).write_text("{")
     with pytest.raises(ConfigError, match=r"is damaged .* move"):
