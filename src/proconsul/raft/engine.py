@@ -306,8 +306,9 @@ class Engine:
                     "want it", index, term,
                 )  # fmt: skip
                 self.applier.rebuild(event)
-            case Forked(index) if self._hooks.on_fork is not None:
-                self._main_loop.post(self._hooks.on_fork, index)
+            case Forked(index):
+                if self._hooks.on_fork is not None:
+                    self._main_loop.post(self._hooks.on_fork, index)
             case Verified(token, ok):
                 for future in cast("Sequence[asyncio.Future[bool]]", token):
                     settle(future, ok)

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from typing_extensions import override
+
 from proconsul.domain.base import GoStruct
 from proconsul.util.address import host_port
 
@@ -13,6 +15,7 @@ class AgentAddress(GoStruct, frozen=True):
     gossip_port: int = 0
     rpc_port: int = 0
 
+    @override
     def __str__(self) -> str:
         return host_port((self.host, self.gossip_port or self.rpc_port))
 
