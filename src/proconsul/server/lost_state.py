@@ -10,6 +10,7 @@ import logging
 import uuid
 from collections.abc import Sequence
 from contextlib import suppress
+from pathlib import Path
 from typing import TYPE_CHECKING
 
 from proconsul.domain.enrolment.agent_ca import AGENT_CA
@@ -26,7 +27,8 @@ if TYPE_CHECKING:
 
 log = logging.getLogger("proconsul.server")
 
-SEARCH_S, SEARCH_PAUSE_S = 10.0, 0.25
+SEARCH_S_MIN, SEARCH_S_MAX, SEARCH_PAUSE_S = 3.0, 10.0, 0.5
+"""Gossip and the exchange of the record get the minimum, since our copy may not list all servers."""
 
 
 def has_had_leader(context: ServerContext) -> bool:
@@ -46,37 +48,55 @@ async def begin_alone(
     has_lost_record = config.agent_ca.enabled and not (
         record.datacenters or await _is_first_server(context)
     )
-    if config.bootstrap or not (has_had_leader(context) or has_lost_record):
+    if config.bootstrap or not config.state_dir or not (has_had_leader(context) or has_lost_record):
         await standing.bootstrap(servers)
     else:
-        _ = scope.spawn("begin-again", _begin_again(context, standing, servers))
+        marker = config.state_dir / BOOTSTRAP_ONCE_FILE
+        content = (await asyncio.to_thread(marker.read_bytes)).strip()
+        planned = int(content) if content.isdigit() else 0
+        _ = scope.spawn("begin-again", _begin_again(context, standing, servers, marker, planned))
 
 
 async def _begin_again(
-    context: ServerContext, standing: Standing, servers: Sequence[RaftPeer]
+    context: ServerContext,
+    standing: Standing,
+    servers: Sequence[RaftPeer],
+    marker: Path,
+    planned: int,
 ) -> None:
-    """An empty generation supersedes all data, so the other listed servers are asked first."""
-    name, config = context.datacenter, context.config
-    listed = {row.node for row in context.membership.current.members(name) if row.is_server}
-    listed.discard(config.identity.node_name.lower())
-    with suppress(TimeoutError):
-        async with asyncio.timeout(SEARCH_S):
-            while listed - {row.name.lower() for row in standing.others}:  # noqa: ASYNC110 - it is rare
-                await asyncio.sleep(SEARCH_PAUSE_S)
-    if holders := sorted(row.name for row in standing.others if row.last_index):
+    """`planned` is the generation that `setup` has chosen, or 0 if an operator has created the marker."""
+    holders = await _servers_with_state(context, standing)
+    parent = latest_lineage(context.membership.current, context.datacenter)
+    if holders or 0 < planned <= parent.generation:
         log.error(
-            "not beginning %s again, because its state is still on %s. If there is no leader, follow"
-            " docs/how-to/runbooks/lost-quorum.md", name, ", ".join(holders),
+            "not beginning %s again, because its state is on %s. If there is no leader, follow"
+            " docs/how-to/runbooks/lost-quorum.md", context.datacenter, ", ".join(holders) or "a later disk",
         )  # fmt: skip
-        if config.state_dir:
-            await asyncio.to_thread(
-                (config.state_dir / BOOTSTRAP_ONCE_FILE).unlink, missing_ok=True
-            )
+        await asyncio.to_thread(marker.unlink, missing_ok=True)
         return
-    parent = latest_lineage(context.membership.current, name)
-    lineage = parent.successor(str(uuid.uuid4()), 0, context.unix_ns() // 1_000_000)
+    now_ms = context.unix_ns() // 1_000_000
+    # The greater history wins within a generation. That has to be the first use of the marker.
+    history = f"{(1 << 48) - now_ms:012x}-{uuid.uuid4()}"
     with suppress(ConfigurationError):  # a leader has reached it meanwhile
-        await standing.bootstrap(servers, lineage)
+        await standing.bootstrap(servers, parent.successor(history, 0, planned or now_ms))
+
+
+async def _servers_with_state(context: ServerContext, standing: Standing) -> list[str]:
+    """An empty generation supersedes all data, so the other servers are asked first."""
+    clock, own = asyncio.get_running_loop().time, context.config.identity.node_name.lower()
+    deadline = clock() + SEARCH_S_MAX
+    await asyncio.sleep(SEARCH_S_MIN)
+    while True:
+        reports = await standing.poll()
+        members = context.membership.current.members(context.datacenter)
+        silent = {row.node for row in members if row.is_server} - {
+            own,
+            *(row.name.lower() for row in reports),
+        }
+        holders = sorted(row.name for row in reports if row.last_index)
+        if holders or not silent or clock() > deadline:
+            return holders
+        await asyncio.sleep(SEARCH_PAUSE_S)
 
 
 async def is_empty_primary(context: ServerContext) -> bool:

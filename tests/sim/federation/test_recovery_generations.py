@@ -164,11 +164,61 @@ def test_a_secondary_replicates_nothing_from_a_superseded_primary(federation: Fe
         t1.wait(context_of(t1).primary.check(""), unit="agent")
 
 
+@starts_from(only_primary)
+def test_a_restore_ignores_the_generation_of_a_rehearsal(federation: Federation) -> None:
+    s1, snapshot = federation["s1"], federation.snapshot("dc1")
+    image = s1.save_disk()
+    s1.lose_state()
+    federation.rebuild(s1, snapshot)
+    federation.until(s1.is_ready)
+    rehearsed = federation.snapshot("dc1")
+    s1.return_disk(image, by_block=True)
+    s1.power_on()
+    federation.until(s1.is_ready)
+    s1.run(f"snapshot restore {rehearsed}")
+    federation.sleep(10)
+    assert not has_set_aside(s1)
+    assert s1.put("/v1/kv/later", b"1")
+
+
+@pytest.mark.extended
+@pytest.mark.parametrize("is_alone", [False, True])
+@starts_from(two_datacenters)
+def test_an_image_from_before_an_empty_start_supersedes_nothing(
+    federation: Federation, is_alone: bool
+) -> None:
+    federation["t1"].lose_disk()
+    federation.sleep(60)
+    s1, t1 = federation["s1"], federation["t1"]
+    assert t1.set_up(f"-start-empty -join {federation.invite('dc2')}")
+    image = t1.save_disk()
+    federation.until(t1.is_ready)
+    federation.until(s1.status)
+    t2 = federation.add("dc2", "t2", "server")
+    federation.until(lambda: federation.has_all_voters("dc2"))
+    t2.put("/v1/kv/kept", b"1")
+
+    t1.return_disk(image, by_block=True)
+    if is_alone:
+        federation.cut([t1], [s1, t2])
+        federation.cut([s1, t2], [t1])
+    t1.power_on()
+    federation.sleep(12)
+    federation.heal()
+    assert federation.until(lambda: t1.get("/v1/kv/kept?raw")) == 1
+    assert not has_set_aside(t2)
+
+
+@pytest.mark.parametrize("has_record", [pytest.param(True, marks=pytest.mark.extended), False])
 @starts_from(three_servers)
-def test_bootstrap_once_supersedes_no_server_that_responds(federation: Federation) -> None:
+def test_bootstrap_once_supersedes_no_server_that_responds(
+    federation: Federation, has_record: bool
+) -> None:
     s1, s2, s3 = federation.of("dc1")
     s1.put("/v1/kv/kept", b"1")
     s3.lose_state()
+    if not has_record:
+        (s3.data / "membership.json").unlink()
     (s3.data / "bootstrap-once").touch()
     s3.power_on()
     federation.sleep(15)

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 import tempfile
+import time
 from collections.abc import Collection
 from pathlib import Path
 
@@ -14,9 +15,10 @@ from proconsul.cli.setup import host, texts
 from proconsul.cli.setup.credentials import Credentials, new_token
 from proconsul.cli.setup.plan import GATEWAY_PORT, Plan
 from proconsul.cli.setup.texts import AGENT_FILE, FIRST_START_FILE, SECRETS_FILE
-from proconsul.cluster import tls_files
+from proconsul.cluster import membership_file, tls_files
 from proconsul.config.load import load_config
 from proconsul.domain.enrolment.machines import GATEWAY, SERVER
+from proconsul.domain.federation.generations import latest_lineage
 from proconsul.domain.federation.token_ledger import token_hash
 from proconsul.enrolment.token_recovery import token_file
 from proconsul.pki.pins import pinned_roots
@@ -96,7 +98,15 @@ def write_data(plan: Plan, obtained: Credentials) -> None:
     for pool in ("local", "remote") if plan.machine.is_server else ("local",):
         atomic_file.write(plan.data / "serf" / f"{pool}.keyring", json.dumps(obtained.gossip_keys))
     if obtained.is_first_server:
-        atomic_file.write(plan.data / defaults.BOOTSTRAP_ONCE_FILE, "")
+        atomic_file.write(plan.data / defaults.BOOTSTRAP_ONCE_FILE, _planned_generation(plan))
+
+
+def _planned_generation(plan: Plan) -> str:
+    """It is fixed now, so that a copy of this disk that starts later cannot supersede the cluster."""
+    if not plan.starts_empty:
+        return ""
+    parent = latest_lineage(membership_file.read(plan.data), plan.datacenter)
+    return str(parent.successor("", 0, time.time_ns() // 1_000_000).generation)
 
 
 def write_for_service(plan: Plan, name: str, text: str) -> None:

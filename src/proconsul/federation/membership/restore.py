@@ -6,6 +6,8 @@ import logging
 from collections.abc import Callable, Iterator
 from functools import partial
 
+from msgspec.structs import replace
+
 from proconsul.domain.enrolment.agent_ca import AGENT_CA, AgentCaState
 from proconsul.domain.federation import states as f
 from proconsul.domain.federation.membership import KEY_PREFIXES, Membership
@@ -72,7 +74,8 @@ def merging_commands(
         or fingerprint.is_same_federation(federation_fingerprint(restored))
     )
     if is_ours:
-        record = record.merged(their_record)
+        # This cluster goes on, even if the snapshot is from a copy that was rebuilt for a rehearsal.
+        record = record.merged(replace(their_record, generations={}))
         if ca is None and record.trust.roots:
             ca = AgentCaState(record.trust.pruned())
         ca = ca.merged(their_ca) if ca and their_ca else ca or their_ca

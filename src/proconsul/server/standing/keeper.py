@@ -128,6 +128,10 @@ class Standing:
             if lineage:  # Its first leader must have a later term than `first_term`.
                 await self._raft.restrict(lineage, _ANY_VOTE, lineage.first_term, responds=True)
 
+    async def poll(self) -> list[ServerReport]:
+        """Returns new reports of all servers that gossip or Raft's connections have shown."""
+        return await self._poll.ask_all([*self._contacts, *(row.address for row in self.others)])
+
     def look_again(self, address: str = "") -> None:
         """Causes a poll soon, which includes the server at "ip:port"."""
         if address and len(self._contacts) < SERVERS_MAX:
