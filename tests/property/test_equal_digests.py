@@ -31,6 +31,7 @@ from tests.support.digest_support import digests, restored, without_derived_rows
 pytestmark = pytest.mark.slow
 
 HISTORIES = int(os.environ.get("DIGEST_HISTORIES", "20"))
+"""For a longer search, raise it and pass `--timeout=0`."""
 _FLAGS: list[Command] = [
     (Type.SYSTEM_METADATA, SystemMetadataRequest(op=UPSERT, entry=SystemMetadataEntry(key, "true")))
     for key in (ENABLED, ENABLED_FOR_GATEWAYS)

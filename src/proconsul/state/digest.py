@@ -166,8 +166,19 @@ def _fields(row: Struct) -> list[object]:
     for name, value in zip(row.__struct_encode_fields__, astuple(row), strict=True):
         if not value:
             continue
-        # Some of Go's fields are float32.
-        form = array("f", (value,))[0] if type(value) is float else _canonical(value)
+        form: object
+        if type(value) is float:
+            form = array("f", (value,))[0]  # some of Go's fields are float32
+        elif name == "SidecarService":
+            form = _canonical(_without_zeros(value))  # Go has a struct where we keep a map
+        else:
+            form = _canonical(value)
         if form:
             fields += name, form
     return fields
+
+
+def _without_zeros(value: Any) -> Any:
+    if isinstance(value, dict):
+        return {key: kept for key, item in value.items() if (kept := _without_zeros(item))}
+    return list(map(_without_zeros, value)) if isinstance(value, list) else value
