@@ -82,7 +82,9 @@ class CopyGuard:
         self._contest.mark_started()
         await self._save()
 
-    async def watch(self, on_copy_fenced: Callable[[], None]) -> None:
+    async def watch(
+        self, generation: Callable[[], int], on_copy_fenced: Callable[[], None]
+    ) -> None:
         """Runs until it raises `FencedError`. Calls back when another copy has yielded."""
         contest = self._contest
         retry_s = SERVER_RETRY_S if self._config.server else CLIENT_RETRY_S
@@ -90,7 +92,7 @@ class CopyGuard:
         while True:
             await self._enforce()
             if self._core.is_ready():
-                contest.mark_ready()
+                contest.mark_ready(generation())
             await self._save()
             if contest.losers:
                 await self._outlast()

@@ -13,7 +13,7 @@ import os
 import signal
 import threading
 import time
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING
@@ -119,6 +119,7 @@ class _Process:
         self._audit: RpcAudit | None = None
         self._keeper: TokenKeeper | None = None
         self._copies: CopyGuard | None = None
+        self._generation: Callable[[], int] = lambda: 0
 
     async def run(self) -> int:
         config = self._config
@@ -187,7 +188,9 @@ class _Process:
         if (data_dir := settings.state_dir) is not None:
             last_seen.refuse_stale_data(data_dir, config.server_rejoin_age_max_s)
             _ = self._scope.supervise("last-seen", partial(last_seen.record_forever, data_dir))
-        return ServerCore(settings, metrics, limit, self._core_failed)
+        core = ServerCore(settings, metrics, limit, self._core_failed)
+        self._generation = lambda: core.server.raft.lineage.generation
+        return core
 
     def _core_failed(self, error: Exception) -> None:
         """The disk or the state machine failed. A server that went on would diverge from the others."""
@@ -240,7 +243,7 @@ class _Process:
     async def _watch_copies(self, copies: CopyGuard) -> None:
         try:
             # A copy from a partition may have written its address into the catalog.
-            await copies.watch(self._agent.anti_entropy.trigger_full)
+            await copies.watch(self._generation, self._agent.anti_entropy.trigger_full)
         except FencedError as error:
             self._fail(str(error), os.EX_CONFIG)
 

@@ -178,6 +178,24 @@ def test_a_client_that_sees_two_copies_of_its_server_is_enough(federation: Feder
     assert federation["c1"].put("/v1/kv/key")
 
 
+@pytest.mark.slow
+@starts_from(three_servers_and_client)
+def test_one_link_ends_a_second_quorum_that_began_in_a_partition(federation: Federation) -> None:
+    original = choose(federation, "follower")
+    leader = federation.leader("dc1")
+    (other,) = set(federation.servers("dc1")) - {original, leader}
+    copy = original.clone()
+    separate(federation, [copy, other], [original, leader, federation["c1"]])
+    copy.power_on()
+    federation.sleep(40)
+    assert other.put("/v1/kv/lost"), "this limit is in the runbook"
+    federation.network.cuts -= {(other, original), (original, other)}
+    federation.until(lambda: is_fenced(copy), 30)
+    federation.heal()
+    federation.until(leader.status)
+    assert not is_fenced(original)
+
+
 def configured_by_hand(federation: Federation) -> None:
     add_cluster(federation, "s", 3)
 

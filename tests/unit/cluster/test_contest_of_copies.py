@@ -37,7 +37,7 @@ def test_exactly_one_remains_whatever_the_delays_and_clocks() -> None:
             process = rng.choice(processes)
             process.now += rng.choice([0, 0.3, 5])
             if rng.random() < 0.1:
-                process.contest.mark_ready()
+                process.contest.mark_ready(rng.randrange(2))
             in_flight.append(process.contest.claim("a", "b", "c"))
             rng.choice(processes).contest.respond(rng.choice(in_flight))
         for sender, receiver in permutations(processes, 2):
@@ -72,6 +72,16 @@ def test_only_a_proven_and_concurrent_copy_fences(
     contest = Process("b", is_enrolled=is_enrolled).contest
     contest.receive(claim, is_from_server=is_from_server)
     assert (contest.winner is not None) is yields
+
+
+def test_a_recovered_server_outranks_the_one_that_was_given_up() -> None:
+    contest = Process("b").contest
+    contest.mark_ready(generation=2)
+    senior = Process("a")
+    senior.contest.mark_ready(generation=1)
+    senior.now = 100
+    senior.contest.respond(contest.respond(senior.contest.claim("b")))
+    assert (contest.winner, senior.contest.winner.run_id) == (None, "b")
 
 
 def test_a_request_is_never_trusted_without_the_secret() -> None:

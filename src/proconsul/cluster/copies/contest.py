@@ -51,8 +51,9 @@ class Contest:
         """Notes that the agent has passed its first check. It then outranks a copy that has not."""
         self._started_at = self._clock()
 
-    def mark_ready(self) -> None:
+    def mark_ready(self, generation: int = 0) -> None:
         """Notes that the agent serves. It then outranks a copy that never reached the cluster."""
+        self.own = replace(self.own, generation=max(generation, self.own.generation))
         if self._ready_at is None:
             self._ready_at = self._clock()
 

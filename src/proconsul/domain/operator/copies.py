@@ -28,6 +28,8 @@ class IdentityClaim(GoStruct, frozen=True):
     address: AgentAddress
     run_id: str
     """Random for each start."""
+    generation: int = 0
+    """That of a running server. The others follow a recovery (ADR 54), so its server has to remain."""
     serving_s: int = 0
     """The seconds since the process was first ready, rounded up; 0 if it never was."""
     running_s: int = 0
@@ -37,9 +39,9 @@ class IdentityClaim(GoStruct, frozen=True):
     is_fenced: bool = False
 
     @property
-    def seniority(self) -> tuple[int, int, str]:
+    def seniority(self) -> tuple[int, int, int, str]:
         """It never decreases during a run, and differs between runs."""
-        return self.serving_s, self.running_s, self.run_id
+        return self.generation, self.serving_s, self.running_s, self.run_id
 
 
 class SignedClaim(GoStruct, frozen=True):
