@@ -12,7 +12,7 @@ from proconsul.cluster.server_members import server_of
 from proconsul.gossip.core.serf import Member, MemberEvent, MemberStatus
 from proconsul.gossip.core.serf import MemberEventKind as Kind
 from proconsul.rpc.dialer import Destination
-from proconsul.server.verification.members import REFUTED_S, VerifiedMembers
+from proconsul.server.verification.members import INCUMBENT_S, REFUTED_S, VerifiedMembers
 from proconsul.server.verification.queue import IN_FLIGHT_MAX
 from proconsul.server.verification.verifier import VerifiedServer
 from proconsul.util.errors import ProconsulError
@@ -105,7 +105,20 @@ async def test_a_peer_of_raft_is_found_without_gossip_if_it_has_that_id(lan: Lan
     assert lan.verified.member("s4") == s4
 
 
+@pytest.mark.parametrize("name", ["s2", "renamed"])
+async def test_a_copy_counts_only_once_the_original_is_silent(lan: Lan, name: str) -> None:
+    lan.hosts["10.0.0.7"] = copy = server(name, "10.0.0.7", id="id-s2")
+    await lan.gossip(copy)
+    assert [row.member for row in lan.verified.servers()] == [S2]
+    del lan.hosts["10.0.0.2"]
+    await asyncio.sleep(5)
+    assert lan.verified.member(name) == copy
+
+
 async def test_thousands_of_invented_servers_do_not_delay_a_known_one(lan: Lan) -> None:
+    del lan.hosts["10.0.0.2"]
     lan.hosts["10.0.0.7"] = moved = server("s2", "10.0.0.7")
-    await lan.gossip(*(server(f"x{n}", "10.0.0.9") for n in range(2000)), moved, wait_s=1)
-    assert (lan.verified.member("s2"), lan.dials) == (moved, 2 + IN_FLIGHT_MAX)
+    await lan.gossip(
+        *(server(f"x{n}", "10.0.0.9") for n in range(2000)), moved, wait_s=INCUMBENT_S + 0.1
+    )
+    assert (lan.verified.member("s2"), lan.dials) == (moved, 3 + IN_FLIGHT_MAX)
