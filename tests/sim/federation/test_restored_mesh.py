@@ -7,6 +7,7 @@ from collections.abc import Callable
 from pathlib import Path
 
 import pytest
+from msgspec.structs import replace
 
 from proconsul.mesh.ca.authority import CertificateAuthority
 from proconsul.pki.agent_ca import new_key
@@ -148,6 +149,27 @@ def test_a_quorum_that_is_recovered_from_an_old_log_keeps_the_roots(federation: 
     federation.sleep(40)
     assert roots_of(s1).keys() > before.keys()
     assert not roots_of(t1)[first]
+
+
+@starts_from(server_and_client)
+def test_a_primary_refutes_other_roots_once_its_recovery_is_over(
+    federation: Federation, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("proconsul.mesh.ca.recorded.ADOPTION_S", 1.0)
+    s1 = federation["s1"]
+    federation.sleep(5)
+    (s1.data / "raft/peers.json").write_text(json.dumps([f"{s1.address}:8300"]))
+    s1.restart()
+    federation.sleep(8)
+    context = s1.agent.core.server.context
+    own = context.membership.current.mesh
+    assert own.version * 1000 > context.recovered_ms > 0
+
+    root = replace(own.roots[0], id="forged")
+    forged = replace(own, version=own.version + 1, active_id=root.id, roots=(root,))
+    s1.wait(context.membership.commit(forged), unit="agent")
+    federation.sleep(1)
+    assert context.membership.current.mesh.roots == own.roots
 
 
 @pytest.mark.extended

@@ -139,7 +139,8 @@ def _row(root: MeshRoot) -> ca.CARoot:
 
 
 def _inactive(root: ca.CARoot, since_ns: int) -> ca.CARoot:
-    return replace(root, active=False, raw_rotated_out_at=raw_time(since_ns))
+    """A root without a time would never be pruned."""
+    return replace(root, active=False, raw_rotated_out_at=raw_time(max(1, since_ns)))
 
 
 def _command(request: ca.CARequest) -> bytes:
