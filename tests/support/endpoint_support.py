@@ -115,6 +115,7 @@ class ServerInMemory:
         self.membership = MembershipTracker(self)
         self.primary = Primary(context)
         network: Any = SimpleNamespace(
+            witness=mock.AsyncMock(),
             gossip=SimpleNamespace(lan=None, wan=None, describe=None),
             connections=None,
             router=Router("dc1", self.rng),
