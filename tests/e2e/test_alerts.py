@@ -238,3 +238,19 @@ def test_a_lost_primary_is_reported(world: World, tmp_path: Path) -> None:
             ), reported
 
     settles(alert_fires)
+
+
+@pytest.mark.extended
+def test_the_alerts_about_disks_fire_only_on_the_server_that_reports_them(tmp_path: Path) -> None:
+    alerts = {
+        "ConsulServerAwaited": "waiting",
+        "ConsulHistoriesDiffer": "other_histories",
+        "ConsulDataSetAside": "set_aside",
+    }
+    series = {
+        f'consul_raft_{gauge}{{instance="{server}"}}': [str(int(gauge == server))] * SCRAPES
+        for gauge in alerts.values()
+        for server in alerts.values()
+    }
+    fired = re.findall(r'alertname="(\w+)", instance="(\w+)"', _alerts(series, tmp_path))
+    assert sorted(fired) == sorted(alerts.items())

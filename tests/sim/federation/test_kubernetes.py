@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import json
 import re
+import signal
 from dataclasses import dataclass
 from functools import cached_property
 from pathlib import Path
@@ -60,7 +61,7 @@ class Release:
             "server": True, "node_name": name, "datacenter": "dc2", "bind_addr": pod.address,
             "data_dir": str(pod.data), "bootstrap_expect": 3 if others else 1,
             "retry_join": ["consul-server.mesh.svc:8301", *(other.address for other in others)],
-            "ports": {"https": 8501}, "addresses": {"https": pod.address},
+            "ports": {"https": 8501}, "addresses": {"https": pod.address}, "leave_on_terminate": True,
             "primary_datacenter": wan["primaryDatacenter"], "primary_gateways": wan["primaryGateways"],
             "connect": {"enabled": True, "enable_mesh_gateway_wan_federation": True},
             "tls": {"defaults": {"ca_file": files.ca, "cert_file": files.certificate, "key_file": files.key}},
@@ -245,12 +246,13 @@ def test_scaling_from_five_to_three_is_no_fault_but_a_crash_is(
     s1 = federation["s1"]
     first = release.install()
     *_, fourth, fifth = release.add_pods(1, 2, 3, 4)
+    first.run(f"operator raft transfer-leader -id {(fifth.data / 'node-id').read_text()}")
     for pod in fifth, fourth:
-        pod.run("leave")
-        pod.power_off()
+        pod.running["agent"].signals[signal.SIGTERM]()
+    federation.until(lambda: not (fifth.running or fourth.running), 30)
     federation.until(lambda: s1.status() and first.status(), 15)
     s1.run("tls ca rotate")
-    first.restart()
+    federation.leader("dc2").restart()
     federation.until(lambda: s1.status() and first.status(), 30)
     fourth.power_on()
     federation.until(fourth.is_ready)
@@ -260,3 +262,23 @@ def test_scaling_from_five_to_three_is_no_fault_but_a_crash_is(
     output = " ".join(first.status().output.split())
     assert "consul-server-3 is listed, but" in output
     assert "consul-server-4" not in output
+
+
+@pytest.mark.extended
+def test_two_pods_without_volumes_rejoin_once_the_third_is_recovered(
+    federation: Federation, release: Release
+) -> None:
+    s1 = federation["s1"]
+    first = release.install()
+    second, survivor = release.add_pods(1, 2)
+    first.put("/v1/kv/kept", b"1")
+    s1.run(f"federation revoke {s1.get('/v1/operator/federation/invitations')[0]['ID']}")
+    federation.sleep(1)
+    first.lose_disk()
+    second.lose_disk()
+    pods = [release.start_pod(pod.name) for pod in (first, second)]
+    federation.sleep(15)
+    survivor.run(f"operator raft recover -data-dir {survivor.data}", token="")
+    federation.until(lambda: all(pod.is_ready() for pod in pods))
+    federation.until(s1.status)
+    assert pods[0].get("/v1/kv/kept?raw") == 1
