@@ -65,6 +65,7 @@ from proconsul.server.leader import LeaderRoutines, ServerLeadership
 from proconsul.server.network import ServerNetwork
 from proconsul.server.operator import peers_file
 from proconsul.server.operator.admission import QuorumGuard
+from proconsul.server.operator.recovery_requests import serve_recovery_requests
 from proconsul.server.operator.snapshots import Snapshots
 from proconsul.server.operator.status import RaftViews
 from proconsul.server.port import ServerPort
@@ -76,7 +77,6 @@ from proconsul.server.standing import overview
 from proconsul.server.standing.disk import set_aside_if_marked
 from proconsul.server.standing.keeper import Standing
 from proconsul.server.standing.poll import ServerPoll
-from proconsul.server.standing.recovery_requests import serve_recovery_requests
 from proconsul.server.streaming.publisher import EventPublisher
 from proconsul.server.subsystem import replicators_of
 from proconsul.server.takeover import Takeover, pending_digest, raft_directory
