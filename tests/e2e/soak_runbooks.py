@@ -84,6 +84,8 @@ def test_lost_quorum(machines: list[Machine]) -> None:
 
     s2.types(steps["recover"], SLOW_S)
     until_seen(s2, LOG, "deleted peers.json file after successful recovery")
+    s2.types("systemctl stop proconsul", SLOW_S)
+    assert "has a leader" in s2.types("proconsul operator raft recover -force", SLOW_S)
     until_seen(s2, "proconsul kv get kept", "^yes$")
     _enrol(s2, steps, *replacements)
     assert "s1" not in until_seen(s2, steps["verify"], f"{THREE_VOTERS}Deleted", HEAL_S)

@@ -152,7 +152,7 @@ COMMANDS: dict[str, tuple[str, str]] = {
         "Display the current Raft peer configuration",
     ),
     "operator raft recover": (
-        ".operator.recover:run",
+        ".machine.recover_quorum:run",
         "Gives up on lost servers, and continues from this one",
     ),
     "operator raft remove-peer": (

@@ -3,9 +3,14 @@
 from __future__ import annotations
 
 import os
+import stat
 from collections.abc import Iterator
 from contextlib import AbstractContextManager, ExitStack, contextmanager
 from pathlib import Path
+
+from proconsul.cli.errors import CommandError
+
+_WRITABLE_BY_OTHERS = stat.S_IWGRP | stat.S_IWOTH
 
 
 @contextmanager
@@ -25,8 +30,14 @@ def as_user(uid: int, gid: int) -> Iterator[None]:
 
 
 def as_owner_of_raft(directory: Path) -> AbstractContextManager[None]:
-    """Acts as the user of the agent that has this Raft directory. Raises `OSError`."""
+    """Acts as the user of the agent that has this Raft directory. Raises `CommandError` and `OSError`."""
     owner = directory.parent.stat()
+    is_shared = owner.st_mode & _WRITABLE_BY_OTHERS
     if owner.st_uid == 0:  # a volume may belong to root, and only its content to the agent
         owner = directory.lstat()
+    if os.geteuid() == owner.st_uid == 0 and (is_shared or owner.st_mode & _WRITABLE_BY_OTHERS):
+        raise CommandError(
+            f"{directory} belongs to root, but other users could have put links there: run this as the"
+            " agent's user, or let only root write to it and to its parent"
+        )
     return as_user(owner.st_uid, owner.st_gid)

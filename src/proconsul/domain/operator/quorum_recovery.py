@@ -59,7 +59,12 @@ def check_recovery(own: ServerReport, others: Sequence[ServerReport], *, is_forc
             f"the datacenter has a leader at {leader}, so it needs no recovery. To replace its state with"
             " that of this server, add -force"
         )
-    peers = [row for row in related if row.shares_history(own)]
+    if own.is_quarantined:
+        raise DomainError(
+            "the state of this server differs from that of the others. Run the command on one of them, or"
+            " add -force"
+        )
+    peers = [row for row in related if row.shares_history(own) and not row.is_quarantined]
     later = (row for row in related if row.lineage and row.lineage.supersedes(lineage))
     best = next(later, None) or max(peers, key=lambda row: row.position)
     if best is not own:

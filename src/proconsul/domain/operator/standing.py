@@ -66,6 +66,8 @@ class ServerReport(GoStruct, frozen=True):
     """The latest configuration that it knows to be committed, in the entry `committed_servers_index`."""
     committed_servers_index: int = 0
     waiting: Waiting | None = None
+    is_quarantined: bool = False
+    """True if its state differs from that of the other replicas, so that it does not vote."""
 
     @property
     def position(self) -> Position:

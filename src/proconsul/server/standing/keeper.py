@@ -113,6 +113,7 @@ class Standing:
             lineage=self._record.lineage,
             disk=EMPTY if self._is_stopping else state,
             waiting=self.waiting,
+            is_quarantined=self._raft.is_quarantined,
         )
 
     async def bootstrap(self, servers: Sequence[RaftPeer], lineage: Lineage | None = None) -> None:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 from pathlib import Path
 from typing import Any
 
@@ -43,6 +44,7 @@ def test_a_needless_loss_has_to_be_forced(other: ServerReport, refusal: str) -> 
     [
         report("s2", disk=EMPTY, last_term=0, last_index=0),
         report("s2", disk=COPIED),
+        report("s2", last_index=11, is_quarantined=True),
         report("s2", leader="s2:8300", last_index=99, lineage=Lineage("theirs")),
     ],
 )
@@ -63,3 +65,18 @@ def test_a_stopped_server_needs_force_and_state(
     assert main(["operator", "raft", "recover", f"-data-dir={tmp_path}", *flags]) == 1
     assert refusal in capsys.readouterr().err
     assert not (tmp_path / "raft/peers.json").exists()
+
+
+def test_a_replica_that_differs_is_not_recovered() -> None:
+    with pytest.raises(DomainError, match="differs"):
+        check_recovery(report("s1", is_quarantined=True), [], is_forced=False)
+
+
+@pytest.mark.skipif(os.geteuid() != 0, reason="needs root")
+def test_root_does_not_work_in_a_directory_that_others_can_replace(
+    tmp_path: Path, capsys: pytest.CaptureFixture[str]
+) -> None:
+    LmdbStore(tmp_path / "raft").close()
+    tmp_path.chmod(0o770)
+    assert main(["operator", "raft", "recover", f"-data-dir={tmp_path}", "-force"]) == 1
+    assert "could have put links there" in capsys.readouterr().err

@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 import fcntl
+import os
+import subprocess
 import time
 from contextlib import closing, suppress
 from pathlib import Path
@@ -60,11 +62,7 @@ def run(parsed: Parsed) -> None:
         request = recovery.RecoveryRequest(
             time.time() + REQUEST_S, parsed["force"], parsed["dry-run"]
         )
-        with as_owner_of_raft(directory):
-            if _is_running(directory):
-                _show(_exchange(data_dir, request))
-            else:
-                _recover_stopped(directory, request)
+        _recover(directory, request)
         if request.is_dry_run:
             out("==> Nothing was changed.")
         elif machine and machine.has_units:
@@ -84,6 +82,43 @@ def _locate(parsed: Parsed) -> tuple[Installed | None, Path]:
     if not CONTAINER_DATA.exists():
         raise UsageError("`setup` has not configured this machine: name its data with -data-dir")
     return None, CONTAINER_DATA
+
+
+def _recover(directory: Path, request: recovery.RecoveryRequest) -> None:
+    with as_owner_of_raft(directory):
+        if _is_running(directory):
+            _show(_exchange(directory.parent, request))
+            return
+        uid, gid = os.geteuid(), os.getegid()
+    if not request.is_forced:
+        raise CommandError(
+            "Nothing was changed, because the agent is stopped and cannot compare its log with the others."
+            " Start it, or add -force"
+        )
+    if uid == os.getuid():
+        _recover_stopped(directory, request)
+    else:
+        _repeat_as(uid, gid, directory.parent, request)
+    out("==> A recovery loses all writes that this server lacks. No other server was asked.")
+
+
+def _repeat_as(uid: int, gid: int, data_dir: Path, request: recovery.RecoveryRequest) -> None:
+    """LMDB trusts its file, so a process that could become root again must not open the agent's."""
+    flags = ["-force", f"-data-dir={data_dir}", f"-dry-run={request.is_dry_run}"]
+    child = subprocess.run(
+        [host.program(), *recovery.COMMAND[1:], *flags],
+        user=uid,
+        group=gid,
+        extra_groups=(),
+        env={},
+        start_new_session=True,
+        stdin=subprocess.DEVNULL,
+        capture_output=True,
+        check=False,
+    )
+    if child.returncode:
+        reason = printable(child.stderr.decode(errors="replace").strip())
+        raise CommandError(reason or f"Reading the log failed with status {child.returncode}")
 
 
 def _is_running(directory: Path) -> bool:
@@ -139,11 +174,6 @@ def _show(response: recovery.RecoveryResponse) -> None:
 
 
 def _recover_stopped(directory: Path, request: recovery.RecoveryRequest) -> None:
-    if not request.is_forced:
-        raise CommandError(
-            "Nothing was changed, because the agent is stopped and cannot compare its log with the others."
-            " Start it, or add -force"
-        )
     with closing(LmdbStore(directory)) as store:
         servers = last_members(store, FileSnapshotStore(directory)).servers
         if not servers:
@@ -154,7 +184,6 @@ def _recover_stopped(directory: Path, request: recovery.RecoveryRequest) -> None
             raise CommandError(
                 f"The log does not list this server: start it, or follow {directory / 'peers.info'}"
             )
-        out("==> A recovery loses all writes that this server lacks. No other server was asked.")
         if not request.is_dry_run:
             peers_file.write_alone(directory, own.id, own.address)
 
