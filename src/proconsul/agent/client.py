@@ -34,7 +34,7 @@ from proconsul.domain.federation.promotion import RolesRequest
 from proconsul.domain.federation.roles import Promotion
 from proconsul.domain.operator.types import SnapshotRequest, SnapshotResponse
 from proconsul.gossip.core.serf import MemberEvent, MemberEventKind
-from proconsul.gossip.core.serf.clusters import CLIENT_TAG, SERVER_TAG
+from proconsul.gossip.core.serf.clusters import CLIENT_TAG
 from proconsul.gossip.pool import GossipPool, PoolEvent
 from proconsul.gossip.transport import SocketTransport
 from proconsul.net.tls_config import TlsConfig, TlsContexts
@@ -66,6 +66,8 @@ log = logging.getLogger("proconsul.client")
 
 PING_S = 3.0
 MEASURE_S = 5.0
+RETAG_S = 5.0
+"""Limits the broadcasts that forged tags of servers can cause."""
 REJOIN_S = 1.0
 REJOINS_MAX = 16
 """About this many clients of a datacenter try to rejoin a failed server in each `REJOIN_S`."""
@@ -122,7 +124,7 @@ class ClientCore:
             )
             self._hints["server-keys"] = keys.hints
         self._promotion = Promotion()
-        self._cluster = ""
+        self._server_changed = asyncio.Event()
         self.acl = self._token_resolver()
         self.views: HealthViews | None = None
         if config.use_streaming_backend:
@@ -167,6 +169,7 @@ class ClientCore:
         _ = self._scope.supervise("leader-route", self._calls.leader.run)
         _ = self._scope.supervise("metrics", self._measure)
         _ = self._scope.supervise("rejoin", self._rejoin)
+        _ = self._scope.supervise("cluster-tag", self._follow_cluster)
         _ = self._scope.supervise("acl-cache", self.acl.watch_remote_rows)
         for name, hints in self._hints.items():
             _ = self._scope.supervise(name, hints.run)
@@ -255,6 +258,7 @@ class ClientCore:
                 server = server_of(member)
                 if server is None or server.datacenter != self.config.identity.datacenter:
                     continue
+                self._server_changed.set()
                 self._failed_servers.pop(member.name, None)
                 if event.kind is MemberEventKind.FAILED:
                     self._failed_servers[member.name] = host_port(member.address)
@@ -263,23 +267,22 @@ class ClientCore:
                     self.router.add_server(AREA_LAN, server)
                     self.pool.moved(server.destination)
                     self._calls.servers_changed.set()
-                    self._follow_cluster(member.tags.get(SERVER_TAG, ""))
                 else:
                     log.info("removing server: server=%s", member.name)
                     self.router.remove_server(AREA_LAN, server)
                     self._calls.leader.failed(server)
         self.on_lan_event(event)
 
-    def _follow_cluster(self, cluster: str) -> None:
+    async def _follow_cluster(self) -> None:
         """Announces the servers' cluster, so that an unrelated one ignores rumours of this agent."""
-
-        async def announce() -> None:
-            with suppress(ProconsulError):  # the pool has stopped, or a forged tag is too long
-                await self.lan.update_tags({CLIENT_TAG: self._cluster})
-
-        if cluster not in ("", self._cluster) and not self._scope.closed:
-            self._cluster = cluster
-            _ = self._scope.spawn("cluster-tag", announce())
+        while True:
+            await self._server_changed.wait()
+            self._server_changed.clear()
+            cluster = self.lan.cluster()
+            if self.is_ready() and cluster != self.lan.local().tags.get(CLIENT_TAG, ""):
+                with suppress(ProconsulError):  # a forged tag may be too long
+                    await self.lan.update_tags({CLIENT_TAG: cluster})
+                await asyncio.sleep(RETAG_S)
 
     def call(
         self, method: Method[RequestT, ResponseT], request: RequestT

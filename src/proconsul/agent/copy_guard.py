@@ -37,7 +37,7 @@ UNMOVED_S = 1.0
 SERVER_RETRY_S, CLIENT_RETRY_S = 5.0, 30.0
 FORMER_S = 72 * 3600.0
 """A former address is asked for this long, as Serf tries a failed member."""
-SERVERS_MAX, SERVERS_OF_CLIENT_MAX = 8, 3
+SERVERS_MAX, SERVERS_OF_MOVED_CLIENT = 8, 3
 
 
 class FencedError(ProconsulError):
@@ -79,6 +79,8 @@ class CopyGuard:
                 while pending and (self._record.is_moved or len(self._unasked) == unasked):
                     _, pending = await asyncio.wait(pending, return_when=asyncio.FIRST_COMPLETED)
         await self._enforce()
+        if not (self._config.server or self._record.former):
+            self._unasked = []  # it is the copy that keeps asking, and gossip shows a conflict
         self._contest.mark_started()
         await self._save()
 
@@ -88,7 +90,7 @@ class CopyGuard:
         """Runs until it raises `FencedError`. Calls back when another copy has yielded."""
         contest = self._contest
         retry_s = SERVER_RETRY_S if self._config.server else CLIENT_RETRY_S
-        due_s = retry_s
+        due_s = random.uniform(retry_s / 2, retry_s)
         while True:
             await self._enforce()
             if self._core.is_ready():
@@ -136,8 +138,9 @@ class CopyGuard:
         """Starts to ask these agents, and the servers that have yet to respond."""
         agents = dict.fromkeys(suspects)
         servers = self._unasked
-        if not self._config.server and len(servers) > SERVERS_OF_CLIENT_MAX:
-            servers = random.sample(servers, SERVERS_OF_CLIENT_MAX)
+        if not self._config.server:  # thousands may start together after a power failure
+            count = SERVERS_OF_MOVED_CLIENT if agents else 1
+            servers = random.sample(servers, min(count, len(servers)))
         calls = *map(self._ask_agent, agents), *map(self._ask_server, (*agents, *servers))
         return [self._scope.spawn("copies", call) for call in calls]
 

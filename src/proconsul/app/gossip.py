@@ -68,9 +68,10 @@ def lan_settings(config: AgentConfig) -> GossipSettings:
     base = consul_lan_config(config.node_name, addresses.serf_lan_advertise)
     base = replace(base, log_name="memberlist.lan")
     keys = _keyring(config, keyring_file.LAN_FILE, "LAN")
-    return _settings(
+    settings = _settings(
         config, base, config.gossip_lan, config.join_lan, keys, addresses.serf_lan_bind
     )
+    return replace(settings, separates_clusters=not config.agent_ca.enabled)
 
 
 def wan_settings(config: AgentConfig) -> GossipSettings | None:

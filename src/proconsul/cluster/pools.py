@@ -41,6 +41,8 @@ class GossipSettings(Section, frozen=True):
     reconnect_timeout_s: float = 0.0
     """0 means Serf's default."""
     coordinates: bool = True
+    separates_clusters: bool = False
+    """True in the LAN pool, unless the membership record decides between clusters (ADR 56)."""
     keyring_file: Path | None = None
     """The file for changed gossip keys. None keeps them in memory."""
     encrypt: bytes | None = None
@@ -80,6 +82,7 @@ def make_pool(
         reconnect_timeout_s=settings.reconnect_timeout_s or SERF_RECONNECT_S,
         rejoin_after_leave=rejoin_after_leave,
         merge=merge,
+        separates_clusters=settings.separates_clusters,
         coordinates=settings.coordinates,
         save_keyring=save,
     )

@@ -127,7 +127,7 @@ class ServerGossip:
 
     async def set_cluster(self, cluster: str) -> None:
         """Keeps other clusters out of the LAN pool, unless the membership record decides (ADR 56)."""
-        if cluster != self._cluster and not self._context.config.agent_ca.enabled:
+        if cluster != self._cluster and self._context.config.lan.separates_clusters:
             await self.lan.update_tags({SERVER_TAG: cluster[:CLUSTER_CHARS]})
             self._cluster = cluster
 

@@ -6,7 +6,7 @@ import shutil
 
 import pytest
 
-from tests.sim.federation.layouts import starts_from
+from tests.sim.federation.layouts import server_and_client, starts_from
 from tests.support.simulation.by_hand import add_cluster, configure
 from tests.support.simulation.federation import Federation
 from tests.support.simulation.machine import Machine
@@ -79,6 +79,14 @@ def test_a_surviving_client_follows_a_new_cluster(
     for server in servers:
         server.power_on()
     federation.until(client.is_ready, 70)
-    federation.sleep(5)
+    federation.sleep(10)
     assert client.get("/v1/agent/self")["Member"]["Tags"]["client_of"] != before
     assert alive(client) == alive(servers[0]) == set(federation.machines)
+
+
+@starts_from(server_and_client)
+def test_a_forged_cluster_means_nothing_with_the_managed_ca(federation: Federation) -> None:
+    c1, lan = federation["c1"], federation["s1"].agent.core.lan
+    c1.wait(c1.agent.core.lan.update_tags({"cluster": "forged"}), unit="agent")
+    federation.sleep(2)
+    assert (lan.member("c1").tags["cluster"], lan.cluster()) == ("forged", "")

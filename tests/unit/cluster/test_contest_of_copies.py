@@ -4,10 +4,12 @@ from __future__ import annotations
 
 import random
 from itertools import permutations
+from pathlib import Path
 
 import pytest
 from msgspec.structs import replace
 
+from proconsul.cluster.copies import files
 from proconsul.cluster.copies.contest import Contest
 from proconsul.domain.operator.copies import AgentAddress, IdentityClaim, SignedClaim
 
@@ -94,3 +96,12 @@ def test_a_client_does_not_trust_what_a_server_has_heard_at_a_gossip_port() -> N
     contest = Process("b", address=AgentAddress("b", 8301)).contest
     contest.receive(senior_claim(b"other"), is_from_server=True)
     assert contest.winner is None
+
+
+def test_the_secret_of_an_image_ends_once_both_name_and_id_have_changed(tmp_path: Path) -> None:
+    secrets = []
+    for node, node_id in (("image", "1"), ("web", "1"), ("web", "2")):
+        record = files.load(tmp_path, IdentityClaim(node, node_id, AgentAddress("a"), "run"))
+        files.save(tmp_path, record)
+        secrets.append(record.secret)
+    assert secrets[0] == secrets[1] != secrets[2]

@@ -24,6 +24,7 @@ class LastRun(GoStruct, frozen=True):
     secret: str
     node: str
     node_id: str
+    """The name and the ID are those for which the secret was made."""
     address: AgentAddress
     former: tuple[AgentAddress, ...] = ()
     """The agent's earlier addresses, the latest first."""
@@ -45,8 +46,8 @@ def load(data_dir: Path | None, own: IdentityClaim) -> LastRun:
     former = tuple(row for row in (last.address, *last.former) if str(row) != str(own.address))
     is_same = last.node == own.node or last.node_id == own.node_id
     return replace(
-        fresh,
-        secret=last.secret if is_same else fresh.secret,
+        last if is_same else fresh,
+        address=own.address,
         former=former[:FORMER_MAX],
         servers=last.servers,
         is_moved=last.address in former,

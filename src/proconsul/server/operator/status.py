@@ -91,7 +91,7 @@ class StatusEndpoints:
         views: RaftViews,
         describe: Callable[[str], SelfDescription],
         report: Callable[[], Awaitable[ServerReport]],
-        find_copies: Callable[[SignedClaim, bool], Awaitable[tuple[SignedClaim, ...]]],
+        find_copies: Callable[[SignedClaim, bool, Call], Awaitable[tuple[SignedClaim, ...]]],
     ) -> None:
         self._views, self._describe, self._report = views, describe, report
         self._find_copies = find_copies
@@ -105,14 +105,14 @@ class StatusEndpoints:
     async def peers(self, _request: o.DCSpecificRequest, _call: Call) -> list[str]:
         return self._views.addresses()
 
-    async def raft_stats(self, request: RaftStatsRequest | None, _call: Call) -> RaftStats:
+    async def raft_stats(self, request: RaftStatsRequest | None, call: Call) -> RaftStats:
         stats = self._views.log_position()
         if request is not None and request.report:
             stats = replace(stats, report=await self._report())
         if request is not None and request.describe:
             return replace(stats, description=self._describe(request.describe))
         if request is not None and request.claim:
-            claims = await self._find_copies(request.claim, bool(request.is_relayed))
+            claims = await self._find_copies(request.claim, bool(request.is_relayed), call)
             return replace(stats, claims=claims)
         return stats
 

@@ -7,8 +7,9 @@ from __future__ import annotations
 
 import asyncio
 import logging
+from collections import Counter
 from collections.abc import Callable, Iterator
-from contextlib import suppress
+from contextlib import contextmanager, suppress
 from itertools import islice
 from typing import NamedTuple
 
@@ -16,11 +17,12 @@ from proconsul.cluster.copies.exchange import ClaimExchange
 from proconsul.domain.base import decode, encode
 from proconsul.domain.operator.copies import AgentAddress, IdentityClaim, SignedClaim
 from proconsul.gossip.pool import GossipPool
+from proconsul.rpc.table import Call
 from proconsul.runtime.scope import run_concurrently
 from proconsul.server.context import ServerContext
 from proconsul.server.verification.members import VerifiedMembers
 from proconsul.util.address import parse_host_port
-from proconsul.util.errors import WireError
+from proconsul.util.errors import ProconsulError, WireError
 from proconsul.wire.memberlist_stream import REQUEST_BYTES_MAX
 from proconsul.wire.raft import Configuration
 
@@ -28,7 +30,7 @@ log = logging.getLogger("proconsul.server")
 
 REPORTED_S = 24 * 3600.0
 """How long status shows a fenced copy. It has exited, so nobody can tell when it is erased."""
-FENCED_MAX, RELAYS_MAX, ADDRESSES_MAX = 16, 64, 4
+FENCED_MAX, RELAYS_PER_HOST_MAX, ADDRESSES_MAX = 16, 8, 4
 """These limit the work, since callers need no token."""
 
 
@@ -50,7 +52,8 @@ class Witness:
     ) -> None:
         self._context, self._pool, self._members = context, pool, members
         self._exchange = exchange
-        self._slots = asyncio.Semaphore(RELAYS_MAX)
+        self._relays: Counter[str] = Counter()
+        """The claims in flight by the caller's host, so that no caller can starve another."""
         self._fenced: dict[AgentAddress, FencedCopy] = {}
 
     def fenced(self) -> list[FencedCopy]:
@@ -59,9 +62,9 @@ class Witness:
         return [row for row in self._fenced.values() if row.at > since]
 
     async def respond(
-        self, peers: Callable[[], Configuration], signed: SignedClaim, is_relayed: bool
+        self, peers: Callable[[], Configuration], signed: SignedClaim, is_relayed: bool, call: Call
     ) -> tuple[SignedClaim, ...]:
-        """Returns the claims of the sender's running copies. Raises `WireError`."""
+        """Returns the claims of the sender's running copies. Raises `ProconsulError`."""
         if len(data := encode(signed)) > REQUEST_BYTES_MAX:
             raise WireError(f"a claim exceeds {REQUEST_BYTES_MAX} bytes")
         claim = decode(signed.body, IdentityClaim)
@@ -74,12 +77,24 @@ class Witness:
             ask = self._exchange.ask_server if is_server else self._exchange.ask_agent
             known = self._of_server(claim, peers()) if is_server else self._of_client(claim)
             others = islice(dict.fromkeys(known), ADDRESSES_MAX)
-            async with self._slots:
+            with self._slot(call.source[0] if call.source else ""):
                 calls = [ask(address, signed, is_relayed=True) for address in others]
                 for claims in await run_concurrently("witness", calls):
                     found += claims or ()
         self._note(claim, found)
         return tuple(found)
+
+    @contextmanager
+    def _slot(self, host: str) -> Iterator[None]:
+        if self._relays[host] >= RELAYS_PER_HOST_MAX:
+            raise ProconsulError(f"too many claims from {host} are in flight: try again")
+        self._relays[host] += 1
+        try:
+            yield
+        finally:
+            self._relays[host] -= 1
+            if not self._relays[host]:
+                del self._relays[host]
 
     def _of_server(self, claim: IdentityClaim, peers: Configuration) -> Iterator[AgentAddress]:
         servers = (row.meta for row in self._members.servers())

@@ -66,6 +66,8 @@ class SerfConfig(Struct, frozen=True, kw_only=True):
     snapshot: bool = False
     """True to emit `SnapshotAppend`."""
 
+    separates_clusters: bool = False
+    """True to refuse members whose tags name another cluster."""
     merge: MergeHook | None = None
     save_keyring: SaveKeyring | None = None
     """The driver calls it for `KeysChanged`. None keeps keys only in memory."""

@@ -118,7 +118,7 @@ class SerfNode:
         """Emits an output for the owner, and records in the snapshot what must survive a restart."""
         if self.config.snapshot and not self.snapshot.left:
             self._record(output)
-        if isinstance(output, MemberEvent):
+        if isinstance(output, MemberEvent) and self.config.separates_clusters:
             self.boundary.changed(output)
         if isinstance(output, MemberEvent) and output.kind is MemberEventKind.REAP:
             for member in output.members:
