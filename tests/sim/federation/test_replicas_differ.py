@@ -127,6 +127,12 @@ def test_a_server_that_differs_again_neither_restarts_nor_serves_nor_votes(
     compare(federation)
     assert len(set_aside(faulty)) == 2
 
+    federation.until(lambda: value_on(faulty) == b"correct")
+    corrupt(server_of(faulty).store, "k")
+    compare(federation)
+    faulty.restart()  # It must not end the quarantine with the same data.
+    federation.until(lambda: len(set_aside(faulty)) == 3, 10)
+
 
 @pytest.mark.slow
 @starts_from(three_servers)

@@ -75,7 +75,7 @@ class ReplicaComparison:
         self._readiness = readiness
         self._network = network
         self._standing = standing
-        self._quarantine = Quarantine(context, raft, standing.set_aside)
+        self._quarantine = Quarantine(context, raft, standing)
         self._clock = asyncio.get_running_loop().time
         self.due_at = self._clock() + INTERVAL_S
         """When this server proposes the next checkpoint if it leads."""

@@ -4,12 +4,12 @@ from __future__ import annotations
 
 import asyncio
 import logging
-from collections.abc import Callable
 
 from proconsul.domain.operator.incidents import RUNBOOK, Incident
 from proconsul.raft.node import RaftNode
 from proconsul.server import departure
 from proconsul.server.context import ServerContext
+from proconsul.server.standing.keeper import Standing
 
 log = logging.getLogger("proconsul.server")
 
@@ -18,19 +18,18 @@ LINGER_S = 6.0
 
 
 class Quarantine:
-    """`set_aside(reason)` stops the agent, whose next start keeps the data and fetches the state anew."""
+    """Any restart during a quarantine keeps the data for inspection, and fetches the state anew."""
 
-    def __init__(
-        self, context: ServerContext, raft: RaftNode, set_aside: Callable[[str], None]
-    ) -> None:
+    def __init__(self, context: ServerContext, raft: RaftNode, standing: Standing) -> None:
         self._context = context
         self._raft = raft
-        self._set_aside = set_aside
+        self._standing = standing
 
     async def enter(self, reason: str) -> None:
         """Stops serving and voting. Sets the data aside, unless the last incident is unacknowledged."""
         self._raft.is_quarantined = True
         self._context.stall.is_quarantined = True
+        await self._mark(reason)
         is_first = await self._context.integrity.record(Incident.STATE_DIFFERED, reason)
         await departure.hand_over(self._raft)
         if not is_first:
@@ -41,9 +40,17 @@ class Quarantine:
         except Exception:  # a damaged row can make any encoder fail
             log.exception("failed to save the differing state")
         await asyncio.sleep(LINGER_S)
-        self._set_aside(reason)
+        self._standing.set_aside(reason)
 
     def lift(self) -> None:
         """Resumes serving and voting, because the state equals that of a quorum."""
+        if self._raft.is_quarantined:
+            _ = self._context.spawn("quarantine", self._mark(""))
         self._raft.is_quarantined = False
         self._context.stall.is_quarantined = False
+
+    async def _mark(self, reason: str) -> None:
+        try:
+            await self._standing.mark(reason)
+        except OSError as error:
+            log.error("cannot record the quarantine for the next start: %s", error)

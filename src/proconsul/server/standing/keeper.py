@@ -164,12 +164,16 @@ class Standing:
             self._is_stopping = True
             _ = self._context.spawn("set-aside", self._set_aside(reason))
 
+    async def mark(self, reason: str) -> None:
+        """Makes the next start set the data aside. An empty reason undoes that. Raises `OSError`."""
+        async with self._deciding:
+            await self._save(replace(self._record, set_aside=reason))
+
     async def _set_aside(self, reason: str) -> None:
         await self._restrict(_NO_VOTE)
         remedy = "Start it again: it then sets its data aside, and fetches the current state"
         try:
-            async with self._deciding:
-                await self._save(replace(self._record, set_aside=reason))
+            await self.mark(reason)
         except OSError as error:
             remedy = f"Move {self._directory} away, and start it again ({error})"
         self._stop(
