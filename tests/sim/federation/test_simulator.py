@@ -98,13 +98,14 @@ def test_the_attacks_of_a_thief_succeed_until_somebody_revokes_the_keys(
     assert "renews the certificate of t1.dc2" in thief.attack(t1)
 
 
+def inode(machine: Machine) -> int:
+    return machine.wait(run_blocking((machine.data / "node-id").stat)).st_ino
+
+
 @starts_from(one_server)
 def test_an_earlier_disk_has_its_inodes_only_after_a_block_level_copy(
     federation: Federation,
 ) -> None:
-    def inode(machine: Machine) -> int:
-        return machine.wait(run_blocking((machine.data / "node-id").stat)).st_ino
-
     s1 = federation["s1"]
     original = inode(s1)
     s1.put("/v1/kv/a", b"1")

@@ -32,9 +32,10 @@ def raft_of(machine: Machine) -> Any:
     """Returns the Raft node of a running server, or None."""
     try:
         raft = machine.agent.core.server.raft
-        return raft if raft.has_state else None
+        _ = raft.durable_index  # It raises unless the node runs.
     except (KeyError, AttributeError, ProconsulError):
         return None
+    return raft
 
 
 def voters_of(server: Machine) -> int:
@@ -63,10 +64,14 @@ class Copies:
         """True for a block-level copy. An entry ends when the server has caught up."""
         self._position: tuple[Machine, int] | None = None
         self._is_split = False
+        self._is_orphaned = False
+        """True if all disks of the last recovery were lost. Older ones then rightly set their data aside."""
 
     # -- what the steps report
 
     def empty(self, server: Machine) -> None:
+        if self.recoveries and self.holders == {server}:
+            self._is_orphaned = True
         self.holders.discard(server)
         self.emptied.add(server)
         self.superseded.pop(server, None)
@@ -112,6 +117,7 @@ class Copies:
         self._rolled_back.clear()
         self.holders = {server}
         self.recoveries += 1
+        self._is_orphaned = False
 
     def give_up_all_but(self, server: Machine) -> None:
         if server not in self.holders:
@@ -134,6 +140,9 @@ class Copies:
     def observe(self) -> None:
         """Brings the model up to date. It runs before each step, and with each response to a client."""
         self._note_meetings()
+        for server in self._servers() if self._is_orphaned else ():
+            if (raft := raft_of(server)) and not raft.last_index:
+                self.empty(server)
         leaders = [leader for leader in self._leaders() if not self._is_uninformed(leader)]
         if self._unseen and len(leaders) > 1:
             self._is_split = True

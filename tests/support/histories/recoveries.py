@@ -47,6 +47,7 @@ def regain_quorum(ledger: Ledger, datacenter: str) -> None:
         return
     ledger.federation.sleep(3)
     intact = [server for server in servers if server not in copies.emptied and raft_of(server)]
+    intact = [server for server in intact if raft_of(server).last_index]
     if not intact:
         ledger.lost[datacenter] = 0
         return

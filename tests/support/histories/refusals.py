@@ -10,6 +10,8 @@ if TYPE_CHECKING:
     from tests.support.histories.ledger import Ledger
 
 RECENT_S = 30
+REWINDING = {"return_disk", "recover", "lose_state", "lose_disk", "empty", "restore", "force"}
+"""After these, a server may lack keys and tokens that the others have."""
 DISRUPTIVE = {"repair", "move", "move_gateway", "swap", "return_disk", "revoke", "change_roles"}
 """For `RECENT_S` after these, a request may meet a dead connection although the status is green."""
 
@@ -42,6 +44,8 @@ EXPECTED = (
     Refusal("disturbed", r"has_leader is not true|a superseded server|quorum"),
     Refusal("disturbed", r"session shutdown|failed towards datacenter|is silent|\bEOF\b"),
     Refusal("disturbed", r"failed to get conn|may or may not have taken effect|no answer"),
+    Refusal("disturbed", r"\d+/\d+ nodes reported (success|failure)"),
+    Refusal("rewound", r"is not listed|ACL not found|unknown ca|certificate verify failed"),
     Refusal("concurrent", r"is being promoted|meanwhile|the primary has moved|competing promotion"),
     Refusal("concurrent", r"does not know this invitation|lost by a promotion or a restore"),
     Refusal("fill_disk", r"disk is full|No space left"),
@@ -77,6 +81,7 @@ class Circumstances:
         recent = {name for name, at in self._ended_at.items() if federation.now - at < RECENT_S}
         facts = {
             "disturbed": self.unsettled or recent & DISRUPTIVE or kind in ("force", "recover"),
+            "rewound": self.unsettled & REWINDING,
             "concurrent": not is_alone,
             "rotating": self._ledger.rotations or not is_alone,
         }
