@@ -8,7 +8,7 @@ from typing import NamedTuple
 
 from tests.support.histories.ledger import Ledger
 from tests.support.histories.operator import Operator
-from tests.support.histories.recoveries import recover_quorum, restore
+from tests.support.histories.recoveries import recover_quorum, restore, roots_of
 from tests.support.histories.refusals import precondition
 from tests.support.simulation.disks import DiskImage
 from tests.support.simulation.machine import Machine
@@ -47,7 +47,10 @@ class DiskSteps:
             copies = ledger.copies[machine.datacenter]
             if machine.roles != list(backup.image.roles):
                 ledger.changing[machine] = ",".join(machine.roles)
+            roots = {roots_of(other) for other in ledger.machines if other.units}
             machine.return_disk(backup.image, by_block=method == "block")
+            if roots != {roots_of(machine)}:
+                ledger.earlier_roots[machine] = roots_of(machine)
             if words := machine.units.get("gateway"):  # The operator keeps the unit up to date.
                 words[words.index("-wan-address") + 1] = f"{machine.public_address}:8443"
             ledger.forget_copy(machine)

@@ -76,6 +76,8 @@ class Ledger:
         self.copies = {
             name: Copies(federation, name, partial(self._allow_loss, name)) for name in DATACENTERS
         }
+        self.earlier_roots: dict[Machine, str] = {}
+        """The agents' CA on each disk that has returned from before a rotation."""
         self.mesh_changes = 0
         """How many steps may have changed the gateways or sidecars, or their health."""
         self._serials = count(1)

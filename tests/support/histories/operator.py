@@ -16,7 +16,7 @@ from typing import Any
 
 from proconsul.domain.federation.remedies import GIVEN_UP, GONE, NO_HELP, UNHEARD
 from tests.support.histories.ledger import Expulsion, Ledger, Snapshot
-from tests.support.histories.recoveries import regain_quorum
+from tests.support.histories.recoveries import is_stranded, regain_quorum
 from tests.support.histories.registers import values_in
 from tests.support.histories.routes import Routes
 from tests.support.simulation.machine import Machine
@@ -230,6 +230,14 @@ class Operator:
                 if machine.units and machine.name not in {row["Node"] for row in rows}:
                     self.enrol(machine)
                     self.remedies.append(f"enrol the unlisted {machine}")
+
+    def rebuild_stranded(self) -> None:
+        """The runbook counts a datacenter as lost if all its disks are from before a rotation."""
+        for datacenter in self._ledger.datacenters:
+            if is_stranded(self._ledger, datacenter):
+                self._outdated[datacenter] = self._ledger.snapshots[datacenter][-1]
+                self._start_anew(datacenter)
+                self.remedies.append(f"rebuild the stranded {datacenter}")
 
     def follow_remedies(self, *, is_first: bool) -> None:
         """Carries out what the status of each datacenter names, with all alternatives that may apply."""

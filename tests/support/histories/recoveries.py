@@ -60,6 +60,17 @@ def regain_quorum(ledger: Ledger, datacenter: str) -> None:
     recover_quorum(ledger, best, by_command=False)
 
 
+def roots_of(machine: Machine) -> str:
+    return (machine.data / "tls/ca.pem").read_text()
+
+
+def is_stranded(ledger: Ledger, datacenter: str) -> bool:
+    """Returns True if all its servers have disks from before a rotation, and have not caught up."""
+    servers = [machine for machine in ledger.machines if machine.is_server and machine.units]
+    behind = {server for server in servers if ledger.earlier_roots.get(server) == roots_of(server)}
+    return {*ledger.federation.servers(datacenter)} <= behind and len({*map(roots_of, servers)}) > 1
+
+
 def _wait_for_leader(server: Machine) -> None:
     def has_leader() -> bool:
         return bool(server.get("/v1/status/leader"))
