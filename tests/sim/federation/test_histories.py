@@ -21,6 +21,7 @@ SEEDS = (1, 2, 3, 4, 7, 9, 13, 18, 22, 33, 117, 234, 248, 951, 1003, 1075, 5106,
 """All but the last have found a fault."""
 SEEDS_IN_CI = (2, 1003)
 SHRUNK = {
+    "the only disk of a recovery is replaced by an earlier one": str(generate(100050)),
     "a datacenter's first server is enrolled while the primary's clock is ahead": (
         "0 single single; remove dc2 +1; jump a1 100 +0; invite b5 server +5"
     ),
@@ -38,6 +39,7 @@ SHRUNK = {
     ),
 }
 SHRUNK_FOR_SOAK = {
+    "all disks of a datacenter are from before a rotation": str(generate(100006)),
     "a server's primary_gateways lead through a removed relay": (
         "100000021 single:spoke single:relay single; move_gateway dc3 +40; remove dc2 +0"
     ),

@@ -5,14 +5,17 @@ from __future__ import annotations
 import base64
 import json
 import secrets
+from collections.abc import Callable
+from functools import partial
 from typing import Any
 
-from proconsul.cli.client import Client
+from proconsul.cli.client import ApiError, Client
 from proconsul.cli.command import CLIENT_FLAGS, command, connect, err, out
 from proconsul.cli.errors import CommandError, error_prefix
 from proconsul.config.goflags import Parsed, bool_flag, int_flag, string_flag
 
 RELAY_FACTOR_MAX = 5
+ATTEMPTS_MAX = 3
 _CHANGES = {
     "install": "Installing new gossip encryption key...",
     "use": "Changing primary gossip encryption key...",
@@ -84,15 +87,27 @@ def run(parsed: Parsed) -> int:
 
 def _rotate(client: Client, query: dict[str, str]) -> None:
     """Each step begins only after all living members have saved the result of the previous one."""
-    pools, key = client.get("/v1/operator/keyring", query), new_gossip_key()
-    _change(client, "install", key, query)
-    _change(client, "use", key, query)
+    pools = _reach_all(partial(client.get, "/v1/operator/keyring", query))
+    key = new_gossip_key()
+    _reach_all(partial(_change, client, "install", key, query))
+    _reach_all(partial(_change, client, "use", key, query))
     for old in sorted({old for pool in pools for old in pool["Keys"] or ()}):
-        _change(client, "remove", old, query)
+        _reach_all(partial(_change, client, "remove", old, query))
     out(
         "==> Rotated the gossip key. Enrolled machines that are off fetch it when they return. With your own"
         "\n    CA, give new and absent agents the key from `proconsul keyring -list` as encrypt."
     )
+
+
+def _reach_all(request: Callable[[], Any]) -> Any:
+    """Repeats an idempotent request if a member was silent, since gossip can miss one by chance."""
+    for _ in range(ATTEMPTS_MAX - 1):
+        try:
+            return request()
+        except ApiError as error:
+            if "nodes reported success" not in str(error):
+                raise
+    return request()
 
 
 def new_gossip_key() -> str:

@@ -1,0 +1,29 @@
+"""`keyring -rotate` outlasts a query that gossip did not bring to every member."""
+
+from __future__ import annotations
+
+from unittest import mock
+
+import pytest
+
+from proconsul.cli.client import ApiError
+from proconsul.cli.main import main
+
+
+@pytest.mark.parametrize(
+    ("errors", "succeeds"),
+    [
+        (["4/5 nodes reported success"] * 2, True),
+        (["4/5 nodes reported success"] * 3, False),
+        (["1/5 nodes reported failure"], False),
+    ],
+)
+def test_the_old_key_is_removed_only_after_all_use_the_new_one(
+    monkeypatch: pytest.MonkeyPatch, errors: list[str], succeeds: bool
+) -> None:
+    client = mock.Mock()
+    client.get.return_value = [{"Keys": {"old": 5}}]
+    client.put.side_effect = [*map(ApiError, errors), None]
+    monkeypatch.setattr("proconsul.cli.operator.keyring.connect", lambda _: client)
+    assert (main(["keyring", "-rotate"]) == 0) is succeeds
+    assert client.delete.called is succeeds
