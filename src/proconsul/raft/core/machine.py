@@ -125,7 +125,7 @@ class Raft:
         if term == state.term > state.hard.vote_term:
             state.set_hard(HardState(term, term, _FORGOTTEN))
         is_lower, state.vote_floor = floor < state.vote_floor, floor
-        if is_lower and state.role is Role.FOLLOWER and state.leader is None:
+        if is_lower and state.leader is None:
             state.election_at = state.election_at or now
             self._elect_if_alone(now)
 

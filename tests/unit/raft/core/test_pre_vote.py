@@ -334,6 +334,16 @@ def test_a_server_that_abstains_neither_votes_nor_campaigns() -> None:
     assert _times_out(raft)[1]
 
 
+def test_a_candidate_that_has_deferred_to_a_longer_log_campaigns_again() -> None:
+    raft = _server()
+    now, _ = _times_out(raft)
+    raft.restrict((TERM, 99), 0, now)
+    raft.handle_timer(now + 50)
+    assert not _sends(raft, now + 50)
+    raft.restrict((0, 0), 0, now + 50)
+    assert _times_out(raft)[1]
+
+
 def test_a_server_without_a_leader_overtakes_an_unelectable_candidate() -> None:
     raft = _server()
     now, _ = _times_out(raft)
