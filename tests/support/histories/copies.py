@@ -64,14 +64,14 @@ class Copies:
         """True for a block-level copy. An entry ends when the server has caught up."""
         self._position: tuple[Machine, int] | None = None
         self._is_split = False
-        self._is_orphaned = False
-        """True if all disks of the last recovery were lost. Older ones then rightly set their data aside."""
+        self._may_set_aside = False
+        """True if a majority may rightly set its data aside: after two quorums, or a lost recovery."""
 
     # -- what the steps report
 
     def empty(self, server: Machine) -> None:
         if self.recoveries and self.holders == {server}:
-            self._is_orphaned = True
+            self._may_set_aside = True
         self.holders.discard(server)
         self.emptied.add(server)
         self.superseded.pop(server, None)
@@ -117,7 +117,7 @@ class Copies:
         self._rolled_back.clear()
         self.holders = {server}
         self.recoveries += 1
-        self._is_orphaned = False
+        self._may_set_aside = False
 
     def give_up_all_but(self, server: Machine) -> None:
         if server not in self.holders:
@@ -140,12 +140,13 @@ class Copies:
     def observe(self) -> None:
         """Brings the model up to date. It runs before each step, and with each response to a client."""
         self._note_meetings()
-        for server in self._servers() if self._is_orphaned else ():
+        for server in self._servers() if self._may_set_aside else ():
             if (raft := raft_of(server)) and not raft.last_index:
                 self.empty(server)
         leaders = [leader for leader in self._leaders() if not self._is_uninformed(leader)]
         if self._unseen and len(leaders) > 1:
             self._is_split = True
+            self._may_set_aside = True
         if len(leaders) != 1:
             return
         (leader,) = leaders
