@@ -147,6 +147,7 @@ class Clients:
 
     async def _list(self, machine: Machine) -> None:
         """The ledger's keys are written only once, so they also show a gap in the middle of a log."""
+        await self._read(machine, LOCK)  # Without permission, this fails, but a list is empty.
         promised = self._ledger.keys[machine.datacenter]
         expected = set(promised)
         found = await self._request(machine, "GET", "kv/w?keys&consistent") or ()
@@ -177,6 +178,8 @@ class Clients:
                     response += chunk
         head, _, content = response.partition(b"\r\n\r\n")
         if head[9:12] not in (b"200", b"404") or not self._ledger.is_binding(machine):
+            raise _UnknownOutcome
+        if b"results-filtered-by-acls: true" in head.lower():
             raise _UnknownOutcome
         return json.loads(content or "null")
 
