@@ -2,8 +2,11 @@
 
 from __future__ import annotations
 
+import re
+
 import pytest
 
+from proconsul.domain.federation.remedies import OLD_DISKS
 from proconsul.util import defaults
 from tests.sim.federation.layouts import (
     one_server,
@@ -166,3 +169,27 @@ def test_the_operator_restarts_a_rotation_whose_new_key_is_lost(federation: Fede
     federation.until(lambda: "proconsul tls ca rotate" in s1.status().output)
     s1.run("tls ca rotate")
     assert _settles(federation) != root
+
+
+@pytest.mark.extended
+@pytest.mark.parametrize("names", [("t1", "s1"), ("s1", "t1")], ids=["secondary", "primary"])
+@starts_from(two_datacenters)
+def test_the_status_names_the_commands_that_readmit_a_disk_from_before_a_rotation(
+    federation: Federation, names: tuple[str, str]
+) -> None:
+    stranded, other = (federation[name] for name in names)
+    stranded.run("kv put kept yes")
+    image = stranded.save_disk()
+    federation.server().run("tls ca rotate")
+    stranded.return_disk(image, by_block=False)
+    stranded.power_on()
+    federation.sleep(20)
+    output = " ".join(other.status().output.split())
+    assert OLD_DISKS in output
+    remedy = re.findall(f"{OLD_DISKS}(.*?-skip dc.`)", output)[0]
+    for command in re.findall("`proconsul (.*?)`", remedy):
+        other.run(command)
+    federation.primary = other.datacenter
+    _settles(federation)
+    federation.until(stranded.status)
+    assert stranded.run("kv get kept") == "yes\n"

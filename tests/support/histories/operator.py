@@ -14,9 +14,9 @@ from functools import partial
 from itertools import count
 from typing import Any
 
-from proconsul.domain.federation.remedies import GIVEN_UP, GONE, NO_HELP, UNHEARD
+from proconsul.domain.federation.remedies import GIVEN_UP, GONE, NO_HELP, OLD_DISKS, UNHEARD
 from tests.support.histories.ledger import Expulsion, Ledger, Snapshot
-from tests.support.histories.recoveries import is_stranded, regain_quorum
+from tests.support.histories.recoveries import readmit, regain_quorum
 from tests.support.histories.registers import values_in
 from tests.support.histories.routes import Routes
 from tests.support.simulation.machine import Machine
@@ -231,14 +231,6 @@ class Operator:
                     self.enrol(machine)
                     self.remedies.append(f"enrol the unlisted {machine}")
 
-    def rebuild_stranded(self) -> None:
-        """The runbook counts a datacenter as lost if all its disks are from before a rotation."""
-        for datacenter in self._ledger.datacenters:
-            if is_stranded(self._ledger, datacenter):
-                self._outdated[datacenter] = self._ledger.snapshots[datacenter][-1]
-                self._start_anew(datacenter)
-                self.remedies.append(f"rebuild the stranded {datacenter}")
-
     def follow_remedies(self, *, is_first: bool) -> None:
         """Carries out what the status of each datacenter names, with all alternatives that may apply."""
         steps: list[Any] = []
@@ -248,6 +240,7 @@ class Operator:
                 token = (server.config / "tokens/recovery").read_text().strip()
                 for remedy in server.get("/v1/internal/federation-status", token)["Remedies"] or ():
                     steps += [step for step in remedy if step not in steps]
+        self.remedies += readmit(self._ledger, [s for s in steps if s["Condition"] == OLD_DISKS])
         for step in steps:
             for machine in self._machines_of(step) if self._applies(step, is_first) else ():
                 with suppress(AssertionError):
@@ -258,7 +251,7 @@ class Operator:
             return step["Condition"] == UNHEARD and step["Datacenter"] in self._rebuilt
         if step["Action"] == "restore-anew":
             return step["Datacenter"] in self._outdated
-        return step["Condition"] not in (GONE, GIVEN_UP) and not (
+        return step["Condition"] not in (GONE, GIVEN_UP, OLD_DISKS) and not (
             is_first and step["Condition"] == NO_HELP
         )
 

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 from contextlib import suppress
+from typing import Any
 
 from tests.support.histories.copies import raft_of, voters_of
 from tests.support.histories.ledger import Ledger
@@ -64,7 +65,25 @@ def roots_of(machine: Machine) -> str:
     return (machine.data / "tls/ca.pem").read_text()
 
 
-def is_stranded(ledger: Ledger, datacenter: str) -> bool:
+def readmit(ledger: Ledger, steps: list[Any]) -> list[str]:
+    """Carries out the status's remedy for one datacenter that has old disks. Returns the commands."""
+    federation = ledger.federation
+    for step in steps:
+        words, successor = step["Argv"][1:], step["Datacenter"]
+        if "-skip" not in words or not _is_stranded(ledger, words[-1]):
+            continue
+        with suppress(AssertionError):
+            if successor:  # The step before this one promotes it.
+                ledger.primaries.add(successor)
+                ledger.policies = set()
+                federation.promote(successor, force=True)
+            federation.server().run(" ".join(words))
+            ledger.rotations += 1
+            return [" ".join(words)]
+    return []
+
+
+def _is_stranded(ledger: Ledger, datacenter: str) -> bool:
     """Returns True if all its servers have disks from before a rotation, and have not caught up."""
     servers = [machine for machine in ledger.machines if machine.is_server and machine.units]
     behind = {server for server in servers if ledger.earlier_roots.get(server) == roots_of(server)}

@@ -259,7 +259,6 @@ class _Run:
                 self._operator.follow_remedies(is_first=not rounds)
             if 0 < rounds < ROUNDS:
                 self._operator.enrol_unlisted()
-                self._operator.rebuild_stranded()
             self._note(f"{problem.splitlines()[0]:.200}; remedies: {remedies[before:]}")
             if rounds and len(remedies) == before:
                 assert status, f"the status is green, but {problem}"

@@ -26,6 +26,7 @@ NO_HELP, GONE = "that does not help", "it is gone for good"
 GIVEN_UP = "that is impossible, and you accept the loss of the latest writes"
 UNHEARD = "this datacenter has not reached the others since it was set up from a snapshot"
 OLD_SNAPSHOT = "that datacenter was set up from a snapshot from before the last rotation of the CA"
+OLD_DISKS = "the disks of all its servers are backups from before the last rotation of the CA"
 
 
 class Action(StrEnum):
@@ -210,6 +211,17 @@ def before_return(datacenter: str, node: str) -> Remedy:
         " keep it, because its data is from an earlier generation"
     )
     return (Step(Action.INVESTIGATE, datacenter, (node,), note=note),)
+
+
+def readmit(datacenter: str, new_primary: str = "") -> Remedy:
+    """Returns the remedy for servers under a retired root. It keeps their data.
+
+    A datacenter that the last rotation has skipped catches up by its listed keys (ADR 21). A primary cannot
+    be skipped, so `new_primary` takes over first.
+    """
+    promotion = run(new_primary, "federation", "promote", "-force", new_primary)
+    rotation = run(new_primary, "tls", "ca", "rotate", "-detach", "-skip", datacenter)
+    return provided(OLD_DISKS, promotion + rotation if new_primary else rotation)
 
 
 def look_there(datacenter: str) -> Remedy:

@@ -25,6 +25,7 @@ from proconsul.domain.federation.remedies import (
     investigate,
     look_there,
     provided,
+    readmit,
     restart_agent,
 )
 from proconsul.domain.federation.states import exposed
@@ -125,6 +126,7 @@ class Diagnosis:
     relayed: Failure | None = None
     """If there is no direct link: the explanation in case nothing comes back through the relays."""
     next_hops: tuple[str, ...] = ()
+    has_retired_root: bool = False
 
     def gateway(self, gateway: Gateway, outcome: ProbeOutcome) -> Failure | None:
         """Diagnoses the route through one of their gateways, or through one of ours that works locally."""
@@ -137,6 +139,7 @@ class Diagnosis:
             remedy = look_there(name) + self._rebuild(failure)
             if failure.cause is Cause.UNKNOWN_AUTHORITY:  # they may not even know of us
                 remedy += provided(OLD_SNAPSHOT, (Step(Action.RESTORE_ANEW, name),))
+                remedy += self._readmit()
             return replace(failure, remedy=remedy)
         if self.theirs.is_managed and failure.cause is Cause.RPC:
             # A server closes the connection of an unlisted key after the handshake.
@@ -186,6 +189,12 @@ class Diagnosis:
         if failure.cause in (Cause.EXPIRED, Cause.OUR_CERTIFICATE_EXPIRED, Cause.MISSING_NAME):
             return ()
         return provided(UNHEARD, (Step(Action.RESTORE, self.here),))
+
+    def _readmit(self) -> Remedy:
+        """Servers under a retired root may look silent, because their own gateways refuse them too."""
+        if not self.has_retired_root:
+            return ()
+        return readmit(self.theirs.datacenter, self.here if self.is_primary else "")
 
     def _first_contact(self, gateway: Gateway) -> Remedy:
         name = self.theirs.datacenter
@@ -262,6 +271,7 @@ class Diagnosis:
             condition = "the gateways of both datacenters have new addresses"
             step = replace(self._new_address(""), datacenter=theirs.datacenter, condition=condition)
             remedy += (step,)
+        remedy += self._readmit()
         cause = Cause.REMOTE_GATEWAY_UNREACHABLE
         return replace(failure, cause=cause, reason=reason, remedy=remedy, suspects=suspects)
 
@@ -275,6 +285,12 @@ class Diagnosis:
             return replace(failure, remedy=renew(name, node) + rebuild)
         if failure.cause in _THEIR_CERTIFICATE | _OUR_CERTIFICATE:
             holder = (self.here, self.node) if failure.cause in _OUR_CERTIFICATE else (name, node)
+            if (
+                failure.cause is Cause.UNKNOWN_AUTHORITY
+                and self.has_retired_root
+                and name != self.here
+            ):
+                return replace(failure, remedy=renew(*holder) + self._readmit())
             if self.theirs.is_managed:
                 return replace(failure, remedy=renew(*holder))
             return replace(failure, remedy=failure.remedy + reissue(*holder))

@@ -145,6 +145,7 @@ class StatusReporter:
         context, federation = self._context, self._federation
         identity, replicator = context.config.identity, self._replicators()["federation-states"]
         dialer = federation.probe_dialer() if federation and is_quiet else self._network.dialer
+        roots = context.membership.current.trust.roots
         return Vantage(
             node=identity.node_name,
             datacenter=identity.datacenter,
@@ -171,6 +172,7 @@ class StatusReporter:
             is_quiet=is_quiet,
             topology=context.membership.current.roles.topology,
             runs_consul=self._routes.runs_consul,
+            has_retired_root=bool(roots) and roots[0].generation > 1,
         )
 
     def _servers(self) -> Iterator[WanServer]:

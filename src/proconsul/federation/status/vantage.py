@@ -67,6 +67,8 @@ class Vantage:
     is_quiet: bool
     topology: Topology
     runs_consul: Callable[[str], bool]
+    has_retired_root: bool = False
+    """True if a rotation of the agents' CA has ended the trust in an earlier root."""
 
     def gateways_to(self, datacenter: str) -> list[Gateway]:
         """Returns the gateways to probe. Those of relays have their own rows, unless we have no others."""

@@ -75,6 +75,7 @@ class Looker:
     replication: ReplicationStatus | None = None
     fails_with: Exception | None = None
     has_managed_ca: bool = False
+    has_retired_root: bool = False
     has_replication_token: bool = False
     publishing_error: str = ""
     read_fails_with: Exception | None = None
