@@ -273,3 +273,24 @@ def test_only_a_recovered_primary_removes_a_datacenter_that_it_does_not_know(
     assert context_of(s1).membership.roles.removed == {"dc2"}
     s1.clock_offset_s = 4 * 86400
     assert "second cluster" in s1.try_run("federation invite dc3").output
+
+
+@pytest.mark.extended
+@starts_from(two_datacenters)
+def test_a_lost_server_that_was_revoked_acknowledges_no_write_after_its_return(
+    federation: Federation,
+) -> None:
+    """Its successor has another name, and it does not get the record with the later generation."""
+    s1, old = federation["s1"], federation.machines.pop("t1")
+    old.power_off()
+    federation.until(lambda: s1.try_run("members -wan -status failed"))
+    new = federation.machine("dc2", "t2", "server,gateway")
+    federation.join(new, options="-start-empty")
+    s1.try_run("machines revoke -force dc2/t1")
+    old.power_on()
+    federation.sleep(20)
+    assert "this server is revoked" in old.try_run("kv put lost yes").output
+    s1.power_off()
+    old.restart()
+    federation.sleep(20)
+    assert "this server is revoked" in old.try_run("kv put lost yes").output

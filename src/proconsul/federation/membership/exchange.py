@@ -16,7 +16,7 @@ from msgspec.structs import replace
 from proconsul.cluster.router import Router
 from proconsul.compat.capabilities import Capability
 from proconsul.domain.errors import DomainError
-from proconsul.domain.federation.membership import REPLACED, Membership
+from proconsul.domain.federation.membership import REPLACED, Membership, Revoked
 from proconsul.domain.federation.roles import Roles
 from proconsul.federation.membership import authority
 from proconsul.federation.membership.protocol import Hello, Session, Summary
@@ -191,13 +191,15 @@ class MembershipExchange:
             self._with_other_key.discard(hello.datacenter)
 
     async def _greet(self, session: Session, own: Hello, peer: PeerInfo) -> Hello:
-        """Notifies a server that it was replaced. Its datacenter may have no other server to do so."""
+        """Notifies a server that it was replaced or revoked. It may reach none of its own datacenter."""
         record = self._membership.current
         for row in (row for row in record.machines.values() if row.key_id == peer.key_id):
-            if ended := record.replacement(row.datacenter, row.node, row.key_id):
-                notice = replace(own, gossip_keys=(), ended=replace(ended, reason=REPLACED))
+            if ended := record.revocation(Revoked.MACHINE, row.enrolment_id):
+                is_replaced = record.replacement(row.datacenter, row.node, row.key_id)
+                reason = REPLACED if is_replaced else "revoked"  # The operator's text is private.
+                notice = replace(own, gossip_keys=(), ended=replace(ended, reason=reason))
                 await session.greet(notice, lambda _: None)
-                raise DomainError(f"{row.node} of {row.datacenter} was replaced")
+                raise DomainError(f"{row.node} of {row.datacenter} was {reason}")
         hello = await session.greet(own, partial(self._authenticate, peer))
         if hello.ended:
             self._learn(peer, hello, Membership.of(hello.ended))

@@ -46,7 +46,7 @@ class Hello(msgspec.Struct, frozen=True):
     gossip_keys: tuple[str, ...] = ()
     """The fingerprints of its keys for the WAN pool, the primary one first. Only diagnoses use them."""
     ended: Revocation | None = None
-    """The receiver's own revocation, if it was replaced. The exchange ends with this hello."""
+    """The receiver's own revocation. The exchange ends with this hello."""
 
 
 class Summary:

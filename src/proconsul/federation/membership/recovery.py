@@ -5,6 +5,7 @@ reachable only through this datacenter's gateways, which need a server. Those ar
 All other callers see a datacenter without a leader, and keep their cached data.
 
 A leader that has just started also withholds some writes, since its generation may be superseded (ADR 42).
+A revoked server refuses them for good, because nobody would show it a later generation.
 """
 
 from __future__ import annotations
@@ -18,6 +19,7 @@ from msgspec.structs import replace
 
 from proconsul.domain.enrolment.machines import CLIENT
 from proconsul.domain.errors import NoLeaderError, PermissionDeniedError
+from proconsul.domain.federation.membership import Revoked
 from proconsul.domain.federation.recovery import RECOVERY, Recovery
 from proconsul.federation.membership.exchange import MembershipExchange
 from proconsul.gossip.pool import GossipPool
@@ -68,13 +70,15 @@ class RecoveryGate:
         self._context, self._lan, self._exchange = context, lan, exchange
         self._awaited: tuple[str, ...] = ()
         self._confirm_until = math.inf
+        self._is_revoked = False
 
     def subsystem(self) -> Subsystem:
         """Returns the loops. There are none without the managed CA."""
         if not self._context.config.agent_ca.enabled:
             return Subsystem([])
         routines = {"recovery-copies": self._merge_copies, "recovery-agents": self._find_agents}
-        return Subsystem([], leader_routines=routines, loops={"recovery": self._follow_record})
+        loops = {"recovery": self._follow_record, "own-revocation": self._follow_revocation}
+        return Subsystem([], leader_routines=routines, loops=loops)
 
     def check(self, method: Method | None, peer: PeerInfo | None) -> None:
         """Raises `DomainError` for a call that is withheld.
@@ -84,6 +88,8 @@ class RecoveryGate:
         if peer and method is methods.ENROLMENT_GOSSIP_KEYS:
             self._require_listed(peer)
         is_empty, name = self._context.is_empty, self._context.datacenter
+        if self._is_revoked and method and method.name in _UNREPEATED:
+            raise NoLeaderError(f"this server is revoked: stop it, and use another one of {name}")
         if method and method.name in _UNREPEATED and self._may_be_replaced():
             raise NoLeaderError(
                 f"this server of {name} has just started, and waits up to {CONFIRM_S:g} s for"
@@ -133,6 +139,17 @@ class RecoveryGate:
             found = self._context.store.metadata.get(RECOVERY)
             self._awaited = found.value.awaited if found.value else ()
             await next_change((found.watch,))
+
+    async def _follow_revocation(self) -> None:
+        membership, identity = self._context.membership, self._context.config.identity
+        own = identity.datacenter, identity.node_name.lower()
+        while True:
+            record = membership.current
+            rows = [row for row in record.machines.values() if (row.datacenter, row.node) == own]
+            self._is_revoked = bool(record.is_strict and rows) and all(
+                record.revocation(Revoked.MACHINE, row.enrolment_id) for row in rows
+            )
+            await membership.next_change(record)
 
     async def _merge_copies(self) -> None:
         if not (recovery := self._context.store.metadata.get(RECOVERY).value):
