@@ -21,6 +21,9 @@ SEEDS = (1, 2, 3, 4, 7, 9, 13, 18, 22, 33, 117, 234, 248, 951, 1003, 1075, 5106,
 """All but the last have found a fault."""
 SEEDS_IN_CI = (2, 1003)
 SHRUNK = {
+    "one of two survivors in peers.json lacks the latest writes": (
+        "0 three; power_off a2 +15; recover a2 peers 1 +5"
+    ),
     "a clone is destroyed after it has led a second quorum": "0 three; clone a2 block a3 +25",
     "the only disk of a recovery is replaced by an earlier one": str(generate(100050)),
     "a datacenter's first server is enrolled while the primary's clock is ahead": (

@@ -190,12 +190,9 @@ class Copies:
         return leader in self.superseded and not is_last_hope
 
     def _note_meetings(self) -> None:
-        """A server that was replaced or revoked cannot authenticate, so it meets nobody."""
         now = self._federation.now
-        for server in self._federation.servers(self._datacenter):
-            if server not in self.superseded:
-                continue
-            if not any(self._can_talk(server, holder) for holder in self.holders):
+        for server in list(self.superseded):
+            if not self._can_be_informed(server):
                 self.superseded[server] = now
             elif now - self.superseded[server] > NOTICE_S:
                 del self.superseded[server]
@@ -204,6 +201,13 @@ class Copies:
                 self._unseen[clone] = now
             elif now - since > NOTICE_S:
                 del self._unseen[clone]
+
+    def _can_be_informed(self, server: Machine) -> bool:
+        """A replaced or revoked server may not know its successors, and then needs the other datacenters."""
+        members = self._federation.machines.values()
+        if server not in members and not all(self._can_talk(server, other) for other in members):
+            return False
+        return any(self._can_talk(server, holder) for holder in self.holders)
 
     def _can_talk(self, first: Machine, second: Machine) -> bool:
         """Certificates are not valid on both machines if a clock is wrong."""

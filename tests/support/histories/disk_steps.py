@@ -8,7 +8,7 @@ from typing import NamedTuple
 
 from tests.support.histories.ledger import Ledger
 from tests.support.histories.operator import Operator
-from tests.support.histories.recoveries import recover_quorum, restore, roots_of
+from tests.support.histories.recoveries import recover_quorum, recover_together, restore, roots_of
 from tests.support.histories.refusals import precondition
 from tests.support.simulation.disks import DiskImage
 from tests.support.simulation.machine import Machine
@@ -135,7 +135,8 @@ class DiskSteps:
         """The other servers lose power but keep their disks, and the operator recovers on this one.
 
         `method` is "peers" (peers.json), "command" (`operator raft recover`), "snapshot"
-        (`setup -from-snapshot`), or "bootstrap" (a restore into an empty cluster).
+        (`setup -from-snapshot`), or "bootstrap" (a restore into an empty cluster). With "peers", an `age`
+        other than 0 selects a second survivor, if another server has a log of the same generation.
         """
         ledger = self._ledger
         (server,) = ledger.select(name)
@@ -147,6 +148,13 @@ class DiskSteps:
         for other in ledger.agents(datacenter):
             if other.is_server and other is not server:
                 other.power_off()
+        copies = ledger.copies[datacenter]
+        unfit = {*copies.emptied, *copies.superseded}
+        partners = [m for m in self._federation.servers(datacenter) if m.units and m not in unfit]
+        if method == "peers" and int(age) and server in partners and len(partners) > 1:
+            partners.remove(server)
+            recover_together(ledger, [server, partners[int(age) % len(partners)]])
+            return
         if needs_state:
             recover_quorum(ledger, server, by_command=method == "command")
             return

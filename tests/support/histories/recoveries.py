@@ -31,11 +31,34 @@ def recover_quorum(ledger: Ledger, server: Machine, *, by_command: bool) -> None
         result = server.as_root("operator raft recover")
         assert result, result.output
     else:
-        peer = {"id": (server.data / "node-id").read_text(), "address": f"{server.address}:8300"}
-        (server.data / "raft/peers.json").write_text(json.dumps([peer]))
+        _write_peers([server])
         server.restart()
     ledger.copies[server.datacenter].give_up_all_but(server)
     _wait_for_leader(server)
+
+
+def recover_together(ledger: Ledger, survivors: list[Machine]) -> None:
+    """Follows raft/peers.info. No write may be lost that one of the survivors has."""
+    copies = ledger.copies[survivors[0].datacenter]
+    for server in survivors:
+        server.power_off()
+    _write_peers(survivors)
+    holders = copies.holders & {*survivors}
+    copies.give_up_all_but(max(survivors, key=lambda server: server in holders))
+    copies.holders |= holders
+    for server in survivors:
+        copies.superseded.pop(server, None)
+        server.power_on()
+    _wait_for_leader(survivors[0])
+
+
+def _write_peers(survivors: list[Machine]) -> None:
+    peers = [
+        {"id": (server.data / "node-id").read_text(), "address": f"{server.address}:8300"}
+        for server in survivors
+    ]
+    for server in survivors:
+        (server.data / "raft/peers.json").write_text(json.dumps(peers))
 
 
 def regain_quorum(ledger: Ledger, datacenter: str) -> None:
