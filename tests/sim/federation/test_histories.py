@@ -21,6 +21,9 @@ SEEDS = (1, 2, 3, 4, 7, 9, 13, 18, 22, 33, 117, 234, 248, 951, 1003, 1075, 5106,
 """All but the last have found a fault."""
 SEEDS_IN_CI = (2, 1003)
 SHRUNK = {
+    "a dead server is healthy in the snapshot that an empty primary restores": (
+        "0 three; empty a3 disk +15; recover a1 bootstrap 0 +0; repair +5"
+    ),
     "one of two survivors in peers.json lacks the latest writes": (
         "0 three; power_off a2 +15; recover a2 peers 1 +5"
     ),

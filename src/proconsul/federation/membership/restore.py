@@ -8,6 +8,7 @@ from functools import partial
 
 from msgspec.structs import replace
 
+from proconsul.domain.catalog.types import SERF_CHECK_ID
 from proconsul.domain.enrolment.agent_ca import AGENT_CA, AgentCaState
 from proconsul.domain.federation import states as f
 from proconsul.domain.federation.membership import KEY_PREFIXES, Membership
@@ -53,10 +54,12 @@ def amendment(context: ServerContext) -> Callable[[Store], Iterator[bytes]] | No
 def _recovering(
     datacenter: str, record: Membership, now_ns: int, restored: Store
 ) -> Iterator[bytes]:
-    """An empty primary has heard from nobody, so it then waits for the other copies (ADR 40)."""
+    """An empty primary has heard from nobody, so it awaits the other copies and seeks its agents (ADR 40)."""
     yield from merging_commands(record, None, Fingerprint(), restored)
     others = {state.datacenter for state in restored.federation.all().value} - {datacenter}
-    recovery = Recovery(tuple(sorted(others)), {}, now_ns)
+    nodes = map(restored.catalog.node_row, sorted(restored.catalog.nodes_with_check(SERF_CHECK_ID)))
+    agents = {row.node: row.address for row in nodes if row is not None}
+    recovery = Recovery(tuple(sorted(others)), agents, now_ns)
     yield from metadata_commands({RECOVERY.key(): RECOVERY.encode(recovery)}, restored)
 
 
