@@ -27,6 +27,7 @@ GIVEN_UP = "that is impossible, and you accept the loss of the latest writes"
 UNHEARD = "this datacenter has not reached the others since it was set up from a snapshot"
 OLD_SNAPSHOT = "that datacenter was set up from a snapshot from before the last rotation of the CA"
 OLD_DISKS = "the disks of all its servers are backups from before the last rotation of the CA"
+STILL_STRANDED = "it has such disks, and that rotation does not help"
 
 
 class Action(StrEnum):
@@ -214,14 +215,16 @@ def before_return(datacenter: str, node: str) -> Remedy:
 
 
 def readmit(datacenter: str, new_primary: str = "") -> Remedy:
-    """Returns the remedy for servers under a retired root. It keeps their data.
+    """Returns the remedy for servers under a retired root. Its first alternative keeps their data.
 
     A datacenter that the last rotation has skipped catches up by its listed keys (ADR 21). A primary cannot
-    be skipped, so `new_primary` takes over first.
+    be skipped, so `new_primary` takes over first. That fails if the disks list none of our servers, whose
+    rows have the signature of a retired signer.
     """
     promotion = run(new_primary, "federation", "promote", "-force", new_primary)
     rotation = run(new_primary, "tls", "ca", "rotate", "-detach", "-skip", datacenter)
-    return provided(OLD_DISKS, promotion + rotation if new_primary else rotation)
+    rebuild = Step(Action.RESTORE_ANEW, datacenter, condition=STILL_STRANDED)
+    return (*provided(OLD_DISKS, promotion + rotation if new_primary else rotation), rebuild)
 
 
 def look_there(datacenter: str) -> Remedy:
