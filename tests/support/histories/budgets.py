@@ -43,6 +43,8 @@ class Budgets:
         self._step = " ".join((kind, *arguments))
         targets = [m for m in ledger.machines if {m.name, m.datacenter, "all"} & {*arguments}]
         hit = {machine.datacenter for machine in targets}
+        if kind == "recover":  # The step powers the other servers off.
+            targets = [server for name in hit for server in ledger.federation.servers(name)]
         outage_s = OUTAGES_S[kind]
         if kind == "remove":
             self.suspend(*hit)

@@ -126,6 +126,11 @@ class Copies:
 
     # -- what follows from it
 
+    @property
+    def file_copies(self) -> set[Machine]:
+        """The servers that have an earlier disk and can know that, until they have caught up."""
+        return {server for server, by_block in self._rolled_back.items() if not by_block}
+
     def is_binding(self, machine: Machine) -> bool:
         """Returns False if a response that this agent has just given may be of a doomed history."""
         self.observe()

@@ -6,6 +6,8 @@ import re
 from collections import defaultdict
 from typing import NamedTuple
 
+from proconsul.pki.agent_proofs import claims_of
+from proconsul.util.defaults import AGENT_CERT_FILE
 from tests.support.histories.ledger import Ledger
 from tests.support.histories.operator import Operator
 from tests.support.histories.recoveries import recover_quorum, recover_together, restore, roots_of
@@ -19,6 +21,7 @@ class _Backup(NamedTuple):
     image: DiskImage
     primaries: frozenset[str]
     recoveries: int
+    key_id: str
 
 
 class DiskSteps:
@@ -34,7 +37,10 @@ class DiskSteps:
         for machine in ledger.machines:
             if machine.units and targets & {machine.name, machine.datacenter}:
                 recoveries = ledger.copies[machine.datacenter].recoveries
-                backup = _Backup(machine.save_disk(), frozenset(ledger.primaries), recoveries)
+                key_id = claims_of((machine.data / AGENT_CERT_FILE).read_text()).key_id
+                backup = _Backup(
+                    machine.save_disk(), frozenset(ledger.primaries), recoveries, key_id
+                )
                 self._backups[machine].append(backup)
 
     def return_disk(self, target: str, age: str, method: str) -> None:
@@ -47,6 +53,10 @@ class DiskSteps:
             copies = ledger.copies[machine.datacenter]
             if machine.roles != list(backup.image.roles):
                 ledger.changing[machine] = ",".join(machine.roles)
+            *earlier_keys, _ = dict.fromkeys(row.key_id for row in self._backups[machine])
+            ledger.replaced_disks.discard(machine)
+            if backup.key_id in earlier_keys:
+                ledger.replaced_disks.add(machine)
             roots = {roots_of(other) for other in ledger.machines if other.units}
             machine.return_disk(backup.image, by_block=method == "block")
             if roots != {roots_of(machine)}:
@@ -143,6 +153,7 @@ class DiskSteps:
         datacenter = server.datacenter
         precondition(server.is_server and server.units, "it is no server")
         precondition(datacenter not in ledger.lost, "its datacenter is lost")
+        precondition(server not in ledger.replaced_disks, "its key is revoked")
         needs_state = method in ("peers", "command")
         precondition(not (needs_state and server in ledger.copies[datacenter].emptied), "no state")
         for other in ledger.agents(datacenter):

@@ -78,6 +78,10 @@ class Ledger:
         }
         self.earlier_roots: dict[Machine, str] = {}
         """The agents' CA on each disk that has returned from before a rotation."""
+        self.skipped: set[str] = set()
+        """The datacenters that a rotation has skipped because of such disks."""
+        self.replaced_disks: set[Machine] = set()
+        """The machines whose disk has returned from before their last enrolment."""
         self.mesh_changes = 0
         """How many steps may have changed the gateways or sidecars, or their health."""
         self._serials = count(1)
@@ -115,6 +119,7 @@ class Ledger:
         machine.lose_state()
         if whole_disk:
             machine.lose_disk()
+            self.replaced_disks.discard(machine)
             self.forget_copy(machine)
 
     def _allow_loss(self, datacenter: str) -> None:

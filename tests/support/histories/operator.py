@@ -14,9 +14,16 @@ from functools import partial
 from itertools import count
 from typing import Any
 
-from proconsul.domain.federation.remedies import GIVEN_UP, GONE, NO_HELP, OLD_DISKS, UNHEARD
+from proconsul.domain.federation.remedies import (
+    GIVEN_UP,
+    GONE,
+    NO_HELP,
+    OLD_DISKS,
+    STILL_STRANDED,
+    UNHEARD,
+)
 from tests.support.histories.ledger import Expulsion, Ledger, Snapshot
-from tests.support.histories.recoveries import readmit, regain_quorum
+from tests.support.histories.recoveries import is_stranded, readmit, regain_quorum
 from tests.support.histories.registers import values_in
 from tests.support.histories.routes import Routes
 from tests.support.simulation.machine import Machine
@@ -88,6 +95,7 @@ class Operator:
             self._astray.update(self._federation.of(machine.datacenter) if result else ())
         assert result, result.output
         self._ledger.starting_empty.discard(machine)
+        self._ledger.replaced_disks.discard(machine)
 
     def change_roles(self, machine: Machine, roles: str) -> None:
         """A repair repeats the command, unless it was refused."""
@@ -127,6 +135,9 @@ class Operator:
 
     def _outstanding(self) -> Iterator[Callable[[], object]]:
         ledger, federation = self._ledger, self._federation
+        for machine in ledger.machines:
+            if machine in ledger.replaced_disks and "agent" not in machine.running:
+                ledger.erase(machine, whole_disk=True)  # Its agent has exited with that reason.
         for datacenter in ledger.datacenters:
             yield partial(regain_quorum, ledger, datacenter)
             if datacenter in ledger.lost:
@@ -180,6 +191,7 @@ class Operator:
                 ledger.primaries.add(federation.primary)
                 ledger.policies = set()
         ledger.copies[datacenter].recover_on(first)
+        ledger.replaced_disks.discard(first)
         del ledger.lost[datacenter]
         self._rebuilt.add(datacenter)
         if datacenter in self._to_invite:
@@ -240,7 +252,11 @@ class Operator:
                 token = (server.config / "tokens/recovery").read_text().strip()
                 for remedy in server.get("/v1/internal/federation-status", token)["Remedies"] or ():
                     steps += [step for step in remedy if step not in steps]
-        self.remedies += readmit(self._ledger, [s for s in steps if s["Condition"] == OLD_DISKS])
+        ledger = self._ledger
+        for name in {s["Datacenter"] for s in steps if s["Condition"] == STILL_STRANDED}:
+            if name in ledger.skipped and is_stranded(ledger, name):
+                self._outdated[name] = ledger.snapshots[name][-1]
+        self.remedies += readmit(ledger, [s for s in steps if s["Condition"] == OLD_DISKS])
         for step in steps:
             for machine in self._machines_of(step) if self._applies(step, is_first) else ():
                 with suppress(AssertionError):
@@ -249,6 +265,8 @@ class Operator:
     def _applies(self, step: Any, is_first: bool) -> bool:
         if step["Action"] == "restore":
             return step["Condition"] == UNHEARD and step["Datacenter"] in self._rebuilt
+        if step["Condition"] == STILL_STRANDED and step["Datacenter"] not in self._ledger.skipped:
+            return False
         if step["Action"] == "restore-anew":
             return step["Datacenter"] in self._outdated
         return step["Condition"] not in (GONE, GIVEN_UP, OLD_DISKS) and not (

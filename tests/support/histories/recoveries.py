@@ -62,12 +62,16 @@ def _write_peers(survivors: list[Machine]) -> None:
 
 
 def regain_quorum(ledger: Ledger, datacenter: str) -> None:
-    """Gives up servers only if half of the voters have lost their state. All else must heal by itself."""
+    """Gives up servers only if half of the voters have lost writes, and one has lost all.
+
+    All else must heal by itself.
+    """
     copies = ledger.copies[datacenter]
     servers = ledger.federation.servers(datacenter)
     if datacenter in ledger.lost or ledger.starting_empty & {*servers}:
         return
-    if copies.emptied.isdisjoint(servers):
+    logs = filter(None, map(raft_of, copies.file_copies))
+    if copies.emptied.isdisjoint(servers) and all(log.last_index for log in logs):
         return
     ledger.federation.sleep(3)
     intact = [server for server in servers if server not in copies.emptied and raft_of(server)]
@@ -76,7 +80,7 @@ def regain_quorum(ledger: Ledger, datacenter: str) -> None:
         ledger.lost[datacenter] = 0
         return
     best = max(intact, key=lambda server: (server in copies.holders, raft_of(server).last_index))
-    if len(intact) > voters_of(best) / 2:
+    if len({*intact} - copies.file_copies) > voters_of(best) / 2:
         return
     with suppress(AssertionError):
         _wait_for_leader(best)
@@ -93,7 +97,11 @@ def readmit(ledger: Ledger, steps: list[Any]) -> list[str]:
     federation = ledger.federation
     for step in steps:
         words, successor = step["Argv"][1:], step["Datacenter"]
-        if "-skip" not in words or not _is_stranded(ledger, words[-1]):
+        if (
+            "-skip" not in words
+            or words[-1] in ledger.skipped
+            or not is_stranded(ledger, words[-1])
+        ):
             continue
         with suppress(AssertionError):
             if successor:  # The step before this one promotes it.
@@ -102,11 +110,12 @@ def readmit(ledger: Ledger, steps: list[Any]) -> list[str]:
                 federation.promote(successor, force=True)
             federation.server().run(" ".join(words))
             ledger.rotations += 1
+            ledger.skipped.add(words[-1])
             return [" ".join(words)]
     return []
 
 
-def _is_stranded(ledger: Ledger, datacenter: str) -> bool:
+def is_stranded(ledger: Ledger, datacenter: str) -> bool:
     """Returns True if all its servers have disks from before a rotation, and have not caught up."""
     servers = [machine for machine in ledger.machines if machine.is_server and machine.units]
     behind = {server for server in servers if ledger.earlier_roots.get(server) == roots_of(server)}

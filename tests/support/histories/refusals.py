@@ -48,6 +48,8 @@ EXPECTED = (
     Refusal("rewound", r"is not listed|ACL not found|unknown ca|certificate verify failed"),
     Refusal("concurrent", r"is being promoted|meanwhile|the primary has moved|competing promotion"),
     Refusal("concurrent", r"does not know this invitation|lost by a promotion or a restore"),
+    # The disk may be from the time when its datacenter was the primary.
+    Refusal("return_disk", r"does not know this invitation"),
     Refusal("fill_disk", r"disk is full|[Nn]o space left"),
     Refusal("jump", r"expired|not yet valid|clock"),
     Refusal("rotating", r"rotation"),
