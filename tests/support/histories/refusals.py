@@ -6,6 +6,8 @@ import re
 from collections.abc import Collection
 from typing import TYPE_CHECKING, NamedTuple
 
+from tests.support.histories.generator import FAULTS
+
 if TYPE_CHECKING:
     from tests.support.histories.ledger import Ledger
 
@@ -50,6 +52,8 @@ EXPECTED = (
     Refusal("concurrent", r"does not know this invitation|lost by a promotion or a restore"),
     # The disk may be from the time when its datacenter was the primary.
     Refusal("return_disk", r"does not know this invitation"),
+    # An empty secondary needs the primary to resolve the operator's token.
+    Refusal("recovering in an outage", r"Error restoring snapshot: .* 403 \(Permission denied"),
     Refusal("fill_disk", r"disk is full|[Nn]o space left"),
     Refusal("jump", r"expired|not yet valid|clock"),
     Refusal("rotating", r"rotation"),
@@ -84,6 +88,7 @@ class Circumstances:
         facts = {
             "disturbed": self.unsettled or recent & DISRUPTIVE or kind in ("force", "recover"),
             "rewound": self.unsettled & REWINDING,
+            "recovering in an outage": kind == "recover" and self.unsettled & {*FAULTS},
             "concurrent": not is_alone,
             "rotating": self._ledger.rotations or not is_alone,
         }
