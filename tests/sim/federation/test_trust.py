@@ -193,3 +193,19 @@ def test_the_status_names_the_commands_that_readmit_a_disk_from_before_a_rotatio
     _settles(federation)
     federation.until(stranded.status)
     assert stranded.run("kv get kept") == "yes\n"
+
+
+@pytest.mark.extended
+@starts_from(only_primary)
+def test_a_skipped_datacenter_accepts_a_server_that_a_retired_signer_has_listed_since(
+    federation: Federation,
+) -> None:
+    s1 = federation["s1"]
+    image = s1.save_disk()
+    (t1,) = federation.add_datacenter("dc2", t1="server,gateway")
+    s1.run("tls ca rotate")
+    federation.promote("dc2")
+    s1.return_disk(image, by_block=False)
+    t1.run("tls ca rotate -skip dc1")
+    s1.power_on()
+    _settles(federation)

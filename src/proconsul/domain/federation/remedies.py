@@ -218,8 +218,7 @@ def readmit(datacenter: str, new_primary: str = "") -> Remedy:
     """Returns the remedy for servers under a retired root. Its first alternative keeps their data.
 
     A datacenter that the last rotation has skipped catches up by its listed keys (ADR 21). A primary cannot
-    be skipped, so `new_primary` takes over first. That fails if the disks list none of our servers, whose
-    rows have the signature of a retired signer.
+    be skipped, so `new_primary` takes over first.
     """
     promotion = run(new_primary, "federation", "promote", "-force", new_primary)
     rotation = run(new_primary, "tls", "ca", "rotate", "-detach", "-skip", datacenter)

@@ -45,7 +45,10 @@ def _introduced(context: ServerContext, peer: PeerInfo, hello: Hello) -> Members
 
     record, primary = context.membership.current, context.config.identity.primary_datacenter
     rows, claimed = Membership.of(*hello.machines, *hello.endorsements), hello.federation.roles
-    found = vouched(record, rows, record.roles.issuers(primary))
+    issuers = record.roles.issuers(primary)
+    # The endorsements may retire the signer of its row. An impostor would just leave them out.
+    listed = vouched(record, Membership.of(*hello.machines), issuers)
+    found = vouched(record, rows, issuers).merged(listed)
     if (
         found.machines
         or claimed.latest <= record.roles.latest
