@@ -230,12 +230,16 @@ class _Process:
         return create_renewer(config, agent, reload)
 
     def _keep_credentials(self, agent: Agent, renewer: CertificateRenewer) -> None:
-        from proconsul.app.agent_ca import create_rejoiner, watch_replacement
+        from proconsul.app.agent_ca import create_rejoiner, is_confirmed_server, watch_replacement
 
         rejoiner = create_rejoiner(self._config, agent, renewer)
         _ = self._scope.supervise("certificate-renewal", partial(renewer.run, self._replaced))
         if self._config.server:
             _ = self._scope.supervise("rejoin", rejoiner.rejoin_servers)
+            is_confirmed = partial(is_confirmed_server, agent)
+            _ = self._scope.supervise(
+                "unconfirmed", partial(rejoiner.meet_unconfirmed, is_confirmed)
+            )
             _ = self._scope.spawn(
                 "replacement", watch_replacement(self._config, agent, self._replaced)
             )

@@ -69,12 +69,19 @@ def create_rejoiner(config: AgentConfig, agent: Agent, renewer: CertificateRenew
             await server.membership_exchange.call(to)
         elif keys := cast("ClientCore", core).server_keys:
             await keys.fetch(to)
-        await renewer.check_in(to)
+        if not await renewer.check_in(to) and server is not None:
+            await server.membership_exchange.call(to)  # It may have refused the former certificate.
 
     port = config.ports.server
     return Rejoiner(
         config.datacenter, port, core.pool, core.lan, core.wan, keys_as_leader, introduce
     )
+
+
+def is_confirmed_server(agent: Agent, name: str) -> bool:
+    """Returns True if this server has verified what gossip says about that one."""
+    known = cast("ServerCore", agent.core).server.network.gossip.verified_lan.servers()
+    return any(row.is_alive and row.meta.node == name for row in known)
 
 
 async def watch_replacement(

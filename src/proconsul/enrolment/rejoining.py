@@ -69,6 +69,21 @@ class Rejoiner:
                 with suppress(ProconsulError):
                     await self._lan.join([host_port(random.choice(servers).address)])
 
+    async def meet_unconfirmed(self, is_confirmed: Callable[[str], bool]) -> None:
+        """A loop of servers. It calls one that gossip shows, and that has not confirmed its name.
+
+        That server may have retired our root. An old quorum checks in only with itself, so it would never
+        get the certificate with which it can learn of its successor.
+        """
+        while True:
+            await asyncio.sleep(REJOIN_S)
+            alive = (row for row in self._lan.members() if row.status is MemberStatus.ALIVE)
+            servers = (row for row in alive if row.tags.get("role") == "consul")
+            if hosts := [row.address[0] for row in servers if not is_confirmed(row.name)]:
+                to = Destination(self._datacenter, "", (random.choice(hosts), self._rpc_port))
+                with suppress(ProconsulError, OSError):
+                    await self._introduce(to)
+
     async def _refresh_keys(self, pool: GossipPool, member: str, address: Address) -> bool:
         """Asks a member that has refused our keys for its own. Returns True if they replaced ours."""
         name = f".{self._datacenter}" if pool is self._lan else member
