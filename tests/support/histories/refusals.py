@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import re
 from collections.abc import Collection
+from math import inf
 from typing import TYPE_CHECKING, NamedTuple
 
 from tests.support.histories.generator import FAULTS
@@ -12,6 +13,8 @@ if TYPE_CHECKING:
     from tests.support.histories.ledger import Ledger
 
 RECENT_S = 30
+DETECTION_S = 10
+"""How long gossip may show a dead machine as alive."""
 REWINDING = {"return_disk", "recover", "lose_state", "lose_disk", "empty", "restore", "force"}
 """After these, a server may lack keys and tokens that the others have."""
 DISRUPTIVE = {"repair", "move", "move_gateway", "swap", "return_disk", "revoke", "change_roles"}
@@ -54,6 +57,7 @@ EXPECTED = (
     Refusal("return_disk", r"does not know this invitation"),
     # An empty secondary needs the primary to resolve the operator's token.
     Refusal("recovering in an outage", r"Error restoring snapshot: .* 403 \(Permission denied"),
+    Refusal("just died", r"belongs to a living node"),
     Refusal("fill_disk", r"disk is full|[Nn]o space left"),
     Refusal("jump", r"expired|not yet valid|clock"),
     Refusal("rotating", r"rotation"),
@@ -89,6 +93,7 @@ class Circumstances:
             "disturbed": self.unsettled or recent & DISRUPTIVE or kind in ("force", "recover"),
             "rewound": self.unsettled & REWINDING,
             "recovering in an outage": kind == "recover" and self.unsettled & {*FAULTS},
+            "just died": federation.now - self._ended_at.get("empty", -inf) < DETECTION_S,
             "concurrent": not is_alone,
             "rotating": self._ledger.rotations or not is_alone,
         }
