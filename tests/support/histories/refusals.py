@@ -57,6 +57,7 @@ EXPECTED = (
     Refusal("return_disk", r"does not know this invitation"),
     # An empty secondary needs the primary to resolve the operator's token.
     Refusal("recovering in an outage", r"Error restoring snapshot: .* 403 \(Permission denied"),
+    Refusal("rewound", r"token lacks permission 'keyring:"),
     Refusal("just died", r"belongs to a living node"),
     Refusal("fill_disk", r"disk is full|[Nn]o space left"),
     Refusal("jump", r"expired|not yet valid|clock"),
