@@ -156,7 +156,10 @@ class Operator:
         yield self.finish_expulsions
 
     def _point_to_server(self, machine: Machine) -> None:
-        result = machine.converge(f"-via {self._federation.server(machine.datacenter).address}")
+        # `move_gateway` edits only the unit, so `setup` would return to the former address.
+        wan = f"-wan-address {machine.public_address}" if machine.is_gateway else ""
+        server = self._federation.server(machine.datacenter)
+        result = machine.converge(f"-via {server.address} {wan}")
         assert result, result.output
         self._astray.remove(machine)
 
