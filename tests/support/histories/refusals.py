@@ -58,6 +58,7 @@ EXPECTED = (
     # An empty secondary needs the primary to resolve the operator's token.
     Refusal("recovering in an outage", r"Error restoring snapshot: .* 403 \(Permission denied"),
     Refusal("rewound", r"token lacks permission 'keyring:"),
+    Refusal("superseded", r"has no state to recover from"),  # It has set its data aside.
     Refusal("just died", r"belongs to a living node"),
     Refusal("fill_disk", r"disk is full|[Nn]o space left"),
     Refusal("jump", r"expired|not yet valid|clock"),
@@ -93,7 +94,7 @@ class Circumstances:
         facts = {
             "disturbed": self.unsettled or recent & DISRUPTIVE or kind in ("force", "recover"),
             "rewound": self.unsettled & REWINDING,
-            "recovering in an outage": kind == "recover" and self.unsettled & {*FAULTS},
+            "recovering in an outage": kind == "recover" and self.unsettled & {*FAULTS, "revoke"},
             "just died": federation.now - self._ended_at.get("empty", -inf) < DETECTION_S,
             "concurrent": not is_alone,
             "rotating": self._ledger.rotations or not is_alone,
@@ -101,6 +102,7 @@ class Circumstances:
         for machine in self._ledger.machines:
             if machine.name in arguments:
                 others = [m for m in federation.of(machine.datacenter) if m.units and m != machine]
+                facts["superseded"] = machine in self._ledger.copies[machine.datacenter].superseded
                 facts["last server"] = not any(other.is_server for other in others)
                 facts["last gateway"] = not any(other.is_gateway for other in others)
         return self.unsettled | recent | {name for name, is_true in facts.items() if is_true}
