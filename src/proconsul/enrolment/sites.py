@@ -71,6 +71,7 @@ class Sites:
             checks = {row.check_id: row.status for row in catalog.node_checks(node).value}
             recovery = self._context.store.metadata.get(RECOVERY).value
             is_lost = recovery is not None and registered.node in recovery.missing
+            is_lost = is_lost or (SERF_CHECK_ID in checks and self._is_given_up(node))
             is_alive = checks.get(SERF_CHECK_ID) != CRITICAL and not is_lost
             holders = [NameHolder(registered.id, is_alive, False)]
         agent = self._context.store.metadata.get(AGENTS, node).value
@@ -81,6 +82,15 @@ class Sites:
             gossip_addresses=tuple(gossip for gossip, _ in servers),
             holders=tuple(holders),
             seen_keys=agent.key_ids if agent else (),
+        )
+
+    def _is_given_up(self, node: str) -> bool:
+        """Returns True for a server that Raft does not list. A recovery leaves it healthy in the catalog."""
+        context = self._context
+        rows = context.membership.current.members(context.datacenter, node)
+        return any(row.is_server for row in rows) and not any(
+            server.is_assumed or server.name.lower() == node
+            for server in context.raft_servers().replicas
         )
 
     async def look_up(self, datacenter: str, node: str = "") -> Site:

@@ -21,6 +21,9 @@ SEEDS = (1, 2, 3, 4, 7, 9, 13, 18, 22, 33, 117, 234, 248, 951, 1003, 1075, 5106,
 """All but the last have found a fault."""
 SEEDS_IN_CI = (2, 1003)
 SHRUNK = {
+    "a server that a recovery has given up is healthy in the catalog": (
+        "0 three; empty a1 disk +0; empty a2 disk +15; repair +5"
+    ),
     "an old quorum returns under a retired root": (
         "0 three; recover a1 peers 0 +5; rotate +40; repair +25"
     ),
