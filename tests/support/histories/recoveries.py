@@ -80,7 +80,9 @@ def regain_quorum(ledger: Ledger, datacenter: str) -> None:
         ledger.lost[datacenter] = 0
         return
     best = max(intact, key=lambda server: (server in copies.holders, raft_of(server).last_index))
-    if len({*intact} - copies.file_copies) > voters_of(best) / 2:
+    listed = raft_of(best).stats()["latest_configuration"]
+    voters = {s for s in intact if f"Voter ID:{(s.data / 'node-id').read_text()}" in listed}
+    if len(voters - copies.file_copies) > voters_of(best) / 2:
         return
     with suppress(AssertionError):
         _wait_for_leader(best)

@@ -55,6 +55,7 @@ EXPECTED = (
     Refusal("concurrent", r"does not know this invitation|lost by a promotion or a restore"),
     # The disk may be from the time when its datacenter was the primary.
     Refusal("return_disk", r"does not know this invitation"),
+    Refusal("force", r"does not know this invitation"),  # The deposed primary is cut off.
     # An empty secondary needs the primary to resolve the operator's token.
     Refusal("recovering in an outage", r"Error restoring snapshot: .* 403 \(Permission denied"),
     Refusal("rewound", r"token lacks permission 'keyring:"),
