@@ -50,6 +50,10 @@ class Budgets:
             self.suspend(*hit)
         elif kind == "force" or (kind == "restore" and not ledger.has_present_mesh(*arguments)):
             self.suspend()
+        elif kind == "return_disk" and {*ledger.federation.servers(ledger.federation.primary)} <= {
+            *targets
+        }:
+            self.suspend()  # As after a restore, the primary may lack the intention.
         elif not is_calm and (outage_s or kind in ("restore", "promote", "rotate_mesh")):
             self.suspend(*(() if hit & ledger.primaries else hit))
         elif kind in ("jump", "relays"):
