@@ -63,6 +63,10 @@ class DiskSteps:
                 ledger.earlier_roots[machine] = roots_of(machine)
             if words := machine.units.get("gateway"):  # The operator keeps the unit up to date.
                 words[words.index("-wan-address") + 1] = f"{machine.public_address}:8443"
+            for service in ledger.services.get(machine.datacenter, ()):
+                file = machine.config / f"tokens/service-{service.name}"
+                if service.machine is machine and file.exists():
+                    service.token = file.read_text().strip()
             ledger.forget_copy(machine)
             copies.empty(machine)
             if machine.data.joinpath("raft").exists():
