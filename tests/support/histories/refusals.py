@@ -95,7 +95,8 @@ class Circumstances:
         facts = {
             "disturbed": self.unsettled or recent & DISRUPTIVE or kind in ("force", "recover"),
             "rewound": self.unsettled & REWINDING,
-            "recovering in an outage": kind == "recover" and self.unsettled & {*FAULTS, "revoke"},
+            "recovering in an outage": kind in ("recover", "restore")
+            and self.unsettled & {*FAULTS, "revoke"},
             "just died": federation.now - self._ended_at.get("empty", -inf) < DETECTION_S,
             "concurrent": not is_alone,
             "rotating": self._ledger.rotations or not is_alone,
