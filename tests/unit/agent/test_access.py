@@ -267,8 +267,9 @@ async def test_an_unverifiable_token_is_denied_with_the_cause_but_the_master_tok
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     monkeypatch.setattr(Tokens, "token", lambda *_: (False, None))
-    report = Mock(datacenters=[Mock(primary=True, cause="no-gateway")])
+    report = Mock(datacenters=[Mock(primary=True, cause="no-gateway", awaited=None)])
     agent = Mock(access=world())
+    agent._diagnose_outage = lambda token: Agent._diagnose_outage(agent, token)
     agent.core.federation_status = AsyncMock(return_value=report)
     with pytest.raises(errors.PermissionDeniedError, match=r"not reachable \(no-gateway\)"):
         await Agent.require_verifiable(agent, "operator")

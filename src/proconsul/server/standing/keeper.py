@@ -16,6 +16,7 @@ import uuid
 from collections.abc import Awaitable, Callable, Sequence
 from contextlib import suppress
 from pathlib import Path
+from random import Random
 
 from msgspec.structs import replace
 
@@ -32,6 +33,7 @@ from proconsul.domain.operator.standing import (
 from proconsul.raft.core.types import ConfigurationError, RaftError
 from proconsul.raft.errors import Halted
 from proconsul.raft.node import RaftNode
+from proconsul.runtime.backoff import Backoff
 from proconsul.runtime.time_limit import wait_for_event
 from proconsul.server.context import ServerContext
 from proconsul.server.standing import disk, rules
@@ -182,7 +184,8 @@ class Standing:
 
     async def run(self) -> None:
         """Polls and decides until this server stops."""
-        now, pause_s = asyncio.get_running_loop().time(), PAUSE_S_MIN
+        now = asyncio.get_running_loop().time()
+        backoff = Backoff(2 * PAUSE_S_MIN, PAUSE_S_MAX, jitter=0, rng=Random(0))
         self._defer_until = min(self._defer_until, now + DEFERENCE_S)
         while not self._is_stopping:
             self._changed.clear()
@@ -193,8 +196,10 @@ class Standing:
                 return
             except OSError as error:
                 log.warning("cannot write to %s: %s", self._directory, error)
-            is_same = before == (self._record, self._proof, self._raft.leader)
-            pause_s = min(2 * pause_s, PAUSE_S_MAX) if is_same else PAUSE_S_MIN
+            pause_s = backoff.fail()
+            if before != (self._record, self._proof, self._raft.leader):
+                backoff.reset()
+                pause_s = PAUSE_S_MIN
             await asyncio.sleep(PAUSE_S_MIN)
             await wait_for_event(self._changed, self._limited(pause_s))
 
