@@ -66,6 +66,10 @@ class GossipKeyError(GossipEncryptionError):
     """One side of a join lacks the other's primary gossip key."""
 
 
+class SilentMembersError(ProconsulError):
+    """Some members of a gossip pool did not respond to a query about its keyring."""
+
+
 _CALLING = "rpc error making call: "
 """A server of Consul puts this before the error of a call that it has forwarded."""
 
@@ -104,6 +108,7 @@ _TRAITS: dict[type[ProconsulError], str] = {
     ClaimSignatureError: "the claim is not signed by the key of its certificate",
     GossipKeyError: "No installed keys could decrypt the message",
     GossipEncryptionError: "[Rr]emote state is",
+    SilentMembersError: "nodes reported success",
 }
 """These have no fixed message. An error also gets each class whose pattern it contains, except a denial."""
 

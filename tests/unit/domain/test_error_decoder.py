@@ -59,6 +59,10 @@ def test_every_error_with_a_fixed_message_is_decoded_also_if_wrapped(prefix: str
         (errors.CannotReportError("s1", "1.8.7"), errors.CannotReportError),
         (errors.OutcomeUnknownError("x" * 100_000), errors.OutcomeUnknownError),
         (NO_KEY_FITS, decoder.GossipKeyError),
+        (
+            "1 error occurred:\n\t* WAN error: 2/3 nodes reported success",
+            decoder.SilentMembersError,
+        ),
         ("policy does not exist: ACL not found", decoder.AclRowMissingError),
     ],
 )

@@ -6,13 +6,15 @@ import base64
 import json
 import secrets
 from collections.abc import Callable
+from contextlib import suppress
 from functools import partial
 from typing import Any
 
-from proconsul.cli.client import ApiError, Client
+from proconsul.cli.client import Client
 from proconsul.cli.command import CLIENT_FLAGS, command, connect, err, out
 from proconsul.cli.errors import CommandError, error_prefix
 from proconsul.config.goflags import Parsed, bool_flag, int_flag, string_flag
+from proconsul.domain.error_decoder import SilentMembersError
 
 RELAY_FACTOR_MAX = 5
 ATTEMPTS_MAX = 3
@@ -102,11 +104,8 @@ def _rotate(client: Client, query: dict[str, str]) -> None:
 def _reach_all(request: Callable[[], Any]) -> Any:
     """Repeats an idempotent request if a member was silent, since gossip can miss one by chance."""
     for _ in range(ATTEMPTS_MAX - 1):
-        try:
+        with suppress(SilentMembersError):
             return request()
-        except ApiError as error:
-            if "nodes reported success" not in str(error):
-                raise
     return request()
 
 

@@ -26,8 +26,11 @@ from proconsul.mesh.envoy.listeners import connect_after_data, network_filter, t
 from proconsul.mesh.envoy.names import is_valid_sni
 from proconsul.mesh.envoy.resources import encode
 
-EXPORT_WAIT_S = 1.0
-"""A gateway makes four attempts, so a proxy may learn of an export three times this much later."""
+EXPORT_WAIT_S = 2.5
+"""A gateway makes four attempts, so a proxy may learn of an export three times this much later.
+
+It is below the shortest timeout of one attempt.
+"""
 
 
 def add_local(
