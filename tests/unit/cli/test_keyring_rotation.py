@@ -8,6 +8,7 @@ import pytest
 
 from proconsul.cli.client import ApiError
 from proconsul.cli.main import main
+from proconsul.domain.error_decoder import decode_error
 
 
 @pytest.mark.parametrize(
@@ -23,7 +24,7 @@ def test_the_old_key_is_removed_only_after_all_use_the_new_one(
 ) -> None:
     client = mock.Mock()
     client.get.return_value = [{"Keys": {"old": 5}}]
-    client.put.side_effect = [*map(ApiError, errors), None]
+    client.put.side_effect = [*(decode_error(text, ApiError) for text in errors), None]
     monkeypatch.setattr("proconsul.cli.operator.keyring.connect", lambda _: client)
     assert (main(["keyring", "-rotate"]) == 0) is succeeds
     assert client.delete.called is succeeds
