@@ -61,6 +61,7 @@ def filled(keys: int, instances: int) -> Fsm:
 
 
 def measure_cpu(fsm: Fsm) -> None:
+    """Prints the CPU time of one digest, and of its longest step."""
     times = [time.thread_time()]
     times += [time.thread_time() for _ in digest(fsm.store.tables, b"key")]
     times.append(time.thread_time())
@@ -97,6 +98,7 @@ def _turn(archive: bytes, interval_s: float, seconds: float) -> float:
 
 
 def measure_writes(fsm: Fsm, rounds: int, seconds: float) -> None:
+    """Prints the median write throughput with and without digests."""
     archive = _archive(fsm)
     pairs = [
         (_turn(archive, 1e9, seconds), _turn(archive, seconds, seconds)) for _ in range(rounds)

@@ -103,14 +103,8 @@ def test_an_upgrade_under_writes_loses_none_and_gives_each_datacenter_one_cluste
             write = f'[ "$({GET}/kv/$key -X PUT -d value)" = true ] && echo $key >> acknowledged'
             loop = f"until [ -e stop ]; do key={node.name}-$((++n)); {write}; sleep 0.2; done"
             node.run(f"{loop} 2> /dev/null & writer=$!")
-        for node in (
-            s3,
-            t1,
-            s2,
-            t2,
-            s1,
-            t3,
-        ):  # The first leader goes last in dc1, and first in dc2.
+        # The first leader goes last in dc1, and first in dc2.
+        for node in (s3, t1, s2, t2, s1, t3):
             node.stop("agent", signal="TERM")
             node.run("BUILD= before=$(wc -l < acknowledged)")
             node.start("agent")

@@ -313,7 +313,7 @@ class Agent:
         """Raises a `PermissionDeniedError` that says why, if no server can check the token.
 
         The caller is not authenticated, so it learns the name of the cause, but no nodes or addresses.
-        The exception is an awaited server, without which no token may ever be checked again.
+        An awaited server is named, though, because no token can be checked until it returns.
         """
         try:
             if not await self.access.is_unverifiable(token):

@@ -36,8 +36,9 @@ UNMOVED_S = 1.0
 """How long silent servers delay the start of an agent that has not moved."""
 SERVER_RETRY_S, CLIENT_RETRY_S = 5.0, 30.0
 FORMER_S = 72 * 3600.0
-"""A former address is asked for this long, as Serf tries a failed member."""
-SERVERS_MAX, SERVERS_OF_MOVED_CLIENT = 8, 3
+"""A former address is asked for this long, which is how long Serf retries a failed member."""
+SERVERS_MAX = 8
+SERVERS_OF_MOVED_CLIENT = 3
 
 
 class FencedError(ProconsulError):
@@ -49,7 +50,9 @@ class CopyGuard:
 
     def __init__(self, config: AgentConfig, core: AgentCore, scope: TaskScope) -> None:
         """Reads the data directory. Raises `FencedError` if it has a fence, and `OSError`."""
-        self._config, self._core, self._scope = config, core, scope
+        self._config = config
+        self._core = core
+        self._scope = scope
         self._data_dir = None if config.dev_mode else config.data_path
         if self._data_dir and (reason := files.read_fence(self._data_dir)) is not None:
             raise self._error(reason)
@@ -97,7 +100,7 @@ class CopyGuard:
                 contest.mark_ready(generation())
             await self._save()
             if contest.losers:
-                await self._outlast()
+                await self._note_fenced_copies()
                 on_copy_fenced()
             if suspects := self._take_suspects():
                 self._unasked = list(self._record.servers)
@@ -107,7 +110,7 @@ class CopyGuard:
             await asyncio.sleep(TICK_S)
 
     async def announce_fence(self) -> None:
-        """Tells the original and the servers if this process has yielded. Call it after the core's end."""
+        """Tells the original and the servers if this process has yielded. The core must have stopped."""
         if (winner := self._contest.winner) is not None:
             self._unasked = list(self._record.servers)
             async with TaskScope("fence") as self._scope:
@@ -190,7 +193,7 @@ class CopyGuard:
                 log.error("the fence will not outlast a restart, so keep this agent off: %s", error)
         raise self._error(reason)
 
-    async def _outlast(self) -> None:
+    async def _note_fenced_copies(self) -> None:
         losers = self._contest.losers
         for address in sorted({str(losers.popleft().address) for _ in range(len(losers))}):
             log.warning("a copy of this machine was fenced, erase it: address=%s", address)

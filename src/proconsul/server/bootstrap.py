@@ -117,7 +117,8 @@ class Bootstrapper:
         scope: TaskScope,
         has_had_leader: Callable[[], bool] = lambda: False,
     ) -> None:
-        self._bootstrap, self._has_had_leader = bootstrap, has_had_leader
+        self._bootstrap = bootstrap
+        self._has_had_leader = has_had_leader
         self._identity, self._expect = identity, expect
         self._raft, self._pool, self._servers = raft, pool, servers
         self._is_settled, self._scope = is_settled, scope

@@ -20,7 +20,7 @@ log = logging.getLogger("proconsul.server")
 
 
 class IntegrityAlerts:
-    """Without a `data_dir`, incidents end with the process."""
+    """The present alerts of one server. Without a `data_dir`, incidents end with the process."""
 
     def __init__(self, data_dir: Path | None, metrics: Metrics) -> None:
         self.directory = data_dir / DIRECTORY if data_dir else None
@@ -42,7 +42,7 @@ class IntegrityAlerts:
         self._measure()
 
     def keep_differences(self, server_ids: Container[str]) -> None:
-        """Clears the alerts about all other servers."""
+        """Clears the differences with all servers that are not in `server_ids`."""
         self._differences = {k: v for k, v in self._differences.items() if k in server_ids}
         self._measure()
 

@@ -28,7 +28,7 @@ if TYPE_CHECKING:
 log = logging.getLogger("proconsul.server")
 
 SEARCH_S_MIN, SEARCH_S_MAX, SEARCH_PAUSE_S = 3.0, 10.0, 0.5
-"""Gossip and the exchange of the record get the minimum, since our copy may not list all servers."""
+"""The minimum lets gossip and the exchange of the record find servers that our copy does not list."""
 
 
 def has_had_leader(context: ServerContext) -> bool:
@@ -83,16 +83,15 @@ async def _begin_again(
 
 async def _servers_with_state(context: ServerContext, standing: Standing) -> list[str]:
     """An empty generation supersedes all data, so the other servers are asked first."""
-    clock, own = asyncio.get_running_loop().time, context.config.identity.node_name.lower()
+    clock = asyncio.get_running_loop().time
+    own = context.config.identity.node_name.lower()
     deadline = clock() + SEARCH_S_MAX
     await asyncio.sleep(SEARCH_S_MIN)
     while True:
         reports = await standing.poll()
         members = context.membership.current.members(context.datacenter)
-        silent = {row.node for row in members if row.is_server} - {
-            own,
-            *(row.name.lower() for row in reports),
-        }
+        responding = {own, *(row.name.lower() for row in reports)}
+        silent = {row.node for row in members if row.is_server} - responding
         holders = sorted(row.name for row in reports if row.last_index)
         if holders or not silent or clock() > deadline:
             return holders

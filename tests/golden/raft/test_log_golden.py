@@ -139,7 +139,8 @@ def _apply() -> tuple[Fsm, dict[int, object]]:
 
 def _records(data: bytes) -> Counter[str]:
     unpacker = msgpack.Unpacker(raw=True, strict_map_key=False)
-    unpacker.feed(data := without_derived_rows(data))
+    data = without_derived_rows(data)
+    unpacker.feed(data)
     unpacker.unpack()
     found: Counter[str] = Counter()
     while unpacker.tell() < len(data):

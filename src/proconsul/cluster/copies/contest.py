@@ -45,6 +45,7 @@ class Contest:
 
     @property
     def running_s(self) -> int:
+        """The seconds since `mark_started`, rounded up; 0 before it."""
         return self._seconds_since(self._started_at)
 
     def mark_started(self) -> None:

@@ -74,6 +74,6 @@ async def introduce(lan: GossipPool, first: Address, second: Address) -> None:
     """Carries claims between two gossip addresses, until each agent has one that names its run."""
     deadline = asyncio.get_running_loop().time() + 2 * ASK_S
     data = ANY_CLAIM
-    with suppress(ProconsulError, TimeoutError):  # one of them is gone, or they are no copies
+    with suppress(ProconsulError, TimeoutError):  # one of them is gone, or they are not copies
         for address in (first, second, first, second):
             data = await lan.request(address, data, deadline)

@@ -55,7 +55,7 @@ def load(data_dir: Path | None, own: IdentityClaim) -> LastRun:
 
 
 def save(data_dir: Path, record: LastRun) -> None:
-    """Raises `OSError`."""
+    """Writes the record for the next start atomically. Raises `OSError`."""
     atomic_file.write(data_dir / LAST_RUN_FILE, msgspec.json.encode(record).decode())
 
 

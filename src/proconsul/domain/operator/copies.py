@@ -29,18 +29,18 @@ class IdentityClaim(GoStruct, frozen=True):
     run_id: str
     """Random for each start."""
     generation: int = 0
-    """That of a running server. The others follow a recovery (ADR 54), so its server has to remain."""
+    """A running server's generation. It ranks first, because all servers follow a recovery (ADR 54)."""
     serving_s: int = 0
     """The seconds since the process was first ready, rounded up; 0 if it never was."""
     running_s: int = 0
-    """Likewise since it passed the check at its start."""
+    """The seconds since it passed the check at its start, rounded up; 0 until then."""
     seen: tuple[str, ...] = ()
     """The run IDs of copies. This claim was made after they had started."""
     is_fenced: bool = False
 
     @property
     def seniority(self) -> tuple[int, int, int, str]:
-        """It never decreases during a run, and differs between runs."""
+        """The rank among copies. It never decreases during a run, and differs between runs."""
         return self.generation, self.serving_s, self.running_s, self.run_id
 
 

@@ -12,7 +12,7 @@ TERMS_PER_GENERATION = 100_000
 
 
 class Lineage(GoStruct, frozen=True):
-    """The default is that of a log from before lineages."""
+    """The cluster and the generation of a log. Logs of older builds have the default values."""
 
     cluster: str = ""
     """A random ID. It is empty until a leader has found that all servers can keep one."""

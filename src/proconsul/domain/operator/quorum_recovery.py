@@ -24,6 +24,8 @@ NO_STATE = (
 
 
 class RecoveryRequest(Struct, frozen=True):
+    """The content of `REQUEST_FILE`, with the command's flags."""
+
     expires_s: float
     """A Unix time. A request that a killed command has left behind must not be obeyed later."""
     is_forced: bool = False

@@ -80,7 +80,7 @@ class ServerReport(GoStruct, frozen=True):
         return self.leader == self.address
 
     def place_in(self, servers: tuple[ListedServer, ...]) -> ListedServer | None:
-        """Returns the one that this server is, or else the lost one whose address it has taken."""
+        """Returns the entry with this server's ID, or else the one with its address, or None."""
         by_id = next((row for row in servers if row.id == self.id), None)
         return by_id or next((row for row in servers if row.address == self.address), None)
 

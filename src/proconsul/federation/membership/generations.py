@@ -37,7 +37,8 @@ async def _publish(context: ServerContext, raft: RaftNode, tls: TlsContexts) -> 
 
     name, node = context.datacenter, context.config.identity.node_name.lower()
     while True:
-        record, lineage = context.membership.refresh(), raft.lineage
+        record = context.membership.refresh()
+        lineage = raft.lineage
         is_known = any(row.lineage == lineage for row in attested(record, name))
         if (lineage.cluster or lineage.history) and not is_known:
             row = sign_generation(
@@ -53,7 +54,8 @@ async def _publish(context: ServerContext, raft: RaftNode, tls: TlsContexts) -> 
 async def _yield_to_successor(context: ServerContext, standing: Standing) -> None:
     name = context.datacenter
     while True:
-        record, own = context.membership.current, await standing.report()
+        record = context.membership.current
+        own = await standing.report()
         if own.lineage and (later := superseding(record, name, own.lineage, own.last_term)):
             standing.set_aside(
                 f"{name} was recovered without it: the membership record has the generation"

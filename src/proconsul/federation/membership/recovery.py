@@ -112,9 +112,8 @@ class RecoveryGate:
         if asyncio.get_running_loop().time() > self._confirm_until:
             return False
         knows_leader, _ = context.contact()
-        if (knows_leader and not context.is_leader) or self._exchange.exchanged_at.keys() - {
-            context.datacenter
-        }:
+        is_follower = knows_leader and not context.is_leader
+        if is_follower or self._exchange.exchanged_at.keys() - {context.datacenter}:
             return False
         record = context.membership.current
         return record.is_strict and any(

@@ -41,7 +41,8 @@ def amendment(context: ServerContext) -> Callable[[Store], Iterator[bytes]] | No
     if not (store.metadata.has_records() or context.config.agent_ca.enabled):
         return None  # a server of Consul is in Raft, and the roles stay in memory
     ca = store.metadata.get(AGENT_CA).value
-    record, fingerprint = Membership.decode(rows), federation_fingerprint(store)
+    record = Membership.decode(rows)
+    fingerprint = federation_fingerprint(store)
     recovery = {RECOVERY.key(): RECOVERY.encode(store.metadata.get(RECOVERY).value)}
 
     def commands(restored: Store) -> Iterator[bytes]:

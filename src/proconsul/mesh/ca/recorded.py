@@ -50,7 +50,8 @@ async def record_roots_forever(authority: CertificateAuthority) -> None:
 
 async def _catch_up(authority: CertificateAuthority, *, is_waiting: bool) -> None:
     """Once the datacenter has served others, its own roots may be in use, and have to stay."""
-    context, recorded = authority.context, authority.context.membership.refresh().mesh
+    context = authority.context
+    recorded = authority.context.membership.refresh().mesh
     if any(root.id == recorded.active_id for root in context.store.connect.roots().value):
         return
     requests = list(catch_up_requests(recorded, context.store, replacing=is_waiting))
@@ -62,8 +63,10 @@ async def _catch_up(authority: CertificateAuthority, *, is_waiting: bool) -> Non
 
 async def _publish(context: ServerContext, *, is_due: bool) -> bool:
     """Returns False if the record has our roots already, and no new version `is_due`."""
-    connect, recorded = context.store.connect, context.membership.refresh().mesh
-    (roots, config), active = connect.roots_and_config().value, connect.active_root().value
+    connect = context.store.connect
+    recorded = context.membership.refresh().mesh
+    roots, config = connect.roots_and_config().value
+    active = connect.active_root().value
     if config is None or active is None:
         return False
     rows = tuple(

@@ -32,7 +32,8 @@ def mesh_amendment(context: ServerContext) -> Amendment | None:
 
     It has to precede the merge of the membership record.
     """
-    store, recorded = context.store, context.membership.refresh().mesh
+    store = context.store
+    recorded = context.membership.refresh().mesh
     roots, config = store.connect.roots_and_config().value
     if not (roots or recorded.roots):
         return None
@@ -78,8 +79,10 @@ class _PresentCa:
 
     def _requests(self, restored: Store) -> Iterator[ca.CARequest]:
         """The settings select the keys, so both are restored only if they lead to the present root."""
-        connect, roots = restored.connect, self.roots
-        active, keys = connect.active_root().value, connect.signing_states()
+        connect = restored.connect
+        roots = self.roots
+        active = connect.active_root().value
+        keys = connect.signing_states()
         if (
             active
             and any(root.active and root.id == active.id for root in roots)
@@ -111,7 +114,8 @@ def catch_up_requests(
     With `replacing`, only the recorded roots remain. Otherwise they are added if the active one is missing.
     """
     connect = store.connect
-    (roots, config), active = connect.roots_and_config().value, connect.active_root().value
+    roots, config = connect.roots_and_config().value
+    active = connect.active_root().value
     if not (config and active and config.cluster_id == recorded.cluster_id):
         return
     known = {root.id: root for root in roots}

@@ -88,7 +88,8 @@ async def _callers(
 def _with_rerouted(query: ProxyQuery, found: _Callers, exports_version: str) -> _Callers:
     """Keeps a peer for a while if only a route has stopped leading here, since gateways may still use it."""
     is_same = query.value and exports_version and exports_version == query.cursor
-    names, now = {peer.name for peer in found.trusted}, asyncio.get_running_loop().time()
+    names = {peer.name for peer in found.trusted}
+    now = asyncio.get_running_loop().time()
     gone = [peer for peer in query.value.trusted if peer.name not in names] if is_same else []
     ends = {peer.name: query.deadlines.get(peer.name, now + REROUTED_S) for peer in gone}
     query.deadlines = {name: end for name, end in ends.items() if now < end}

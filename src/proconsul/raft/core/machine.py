@@ -124,7 +124,8 @@ class Raft:
             self._step_down(term, now)
         if term == state.term > state.hard.vote_term:
             state.set_hard(HardState(term, term, _FORGOTTEN))
-        is_lower, state.vote_floor = floor < state.vote_floor, floor
+        is_lower = floor < state.vote_floor
+        state.vote_floor = floor
         if is_lower and state.leader is None:
             state.election_at = state.election_at or now
             self._elect_if_alone(now)

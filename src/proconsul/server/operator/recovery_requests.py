@@ -28,7 +28,10 @@ REPORT_S = 0.5
 async def serve_recovery_requests(
     directory: Path, standing: Standing, poll: ServerPoll, stop: Callable[[Exception], None]
 ) -> None:
-    """`directory` is Raft's. `stop` ends the agent, whose supervisor then starts it again."""
+    """Polls for requests and responds to them, until it is cancelled. Raises `OSError` and `Halted`.
+
+    `directory` is Raft's. `stop` stops the agent, whose supervisor then starts it again.
+    """
     path = directory.parent / recovery.REQUEST_FILE
     await asyncio.to_thread(path.unlink, missing_ok=True)  # It may come from a restored disk.
     while True:
@@ -50,11 +53,8 @@ async def serve_recovery_requests(
             await asyncio.sleep(REPORT_S)
         finally:
             if is_accepted:
-                stop(
-                    ProconsulError(
-                        "`operator raft recover` needs a restart. Start this server again"
-                    )
-                )
+                reason = "`operator raft recover` needs a restart. Start this server again"
+                stop(ProconsulError(reason))
 
 
 def _take(path: Path) -> recovery.RecoveryRequest | None:

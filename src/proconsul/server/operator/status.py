@@ -93,7 +93,9 @@ class StatusEndpoints:
         report: Callable[[], Awaitable[ServerReport]],
         find_copies: Callable[[SignedClaim, bool, Call], Awaitable[tuple[SignedClaim, ...]]],
     ) -> None:
-        self._views, self._describe, self._report = views, describe, report
+        self._views = views
+        self._describe = describe
+        self._report = report
         self._find_copies = find_copies
 
     async def ping(self, _request: Empty | None, _call: Call) -> Empty:

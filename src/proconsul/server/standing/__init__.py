@@ -1,1 +1,1 @@
-"""A disk proves its past before it votes (ADR 54)."""
+"""Keeps a server with an emptied, copied or outdated disk from voting (ADR 54)."""

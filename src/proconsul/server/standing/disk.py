@@ -43,7 +43,7 @@ class DiskRecord(Struct, frozen=True):
     set_aside: str = ""
     """The reason why this directory must not be used again."""
     own_inode: str = ""
-    """That of the record's file. Each write changes it, which reveals a restore into the existing files."""
+    """The inode of the record's file. Each write changes it, which reveals a restore in place."""
 
 
 def log_inode(directory: Path) -> str:
@@ -74,10 +74,8 @@ def read(directory: Path) -> DiskRecord | None:
             f"{directory / FILE} is damaged ({error}): move {directory} away to let this server fetch its"
             " state from the others. If it is the only server, delete only that file"
         ) from None
-    is_current = record.own_inode == _inode(directory / FILE) and _latest(directory) in (
-        "",
-        record.inode,
-    )
+    is_same_file = record.own_inode == _inode(directory / FILE)
+    is_current = is_same_file and _latest(directory) in ("", record.inode)
     return record if is_current or not record.inode else replace(record, inode=COPIED)
 
 
@@ -109,7 +107,7 @@ def set_aside(directory: Path) -> Path:
 
 
 def set_aside_if_marked(directory: Path) -> bool:
-    """Does what an earlier run has decided, unless the operator recovers from this very log.
+    """Renames a directory that an earlier run has marked, unless it has a `peers.json` to recover from.
 
     Returns True if the directory was renamed. Raises `ConfigError`.
     """

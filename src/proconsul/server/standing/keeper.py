@@ -48,7 +48,7 @@ log = logging.getLogger("proconsul.server")
 PAUSE_S_MIN, UNSETTLED_PAUSE_S_MAX, PAUSE_S_MAX = 0.05, 2.0, 30.0
 """The pause between two polls doubles from the first value, after a change, up to one of the others."""
 DEFERENCE_S = 30.0
-"""For this long after a start, a longer log of a responding voter is awaited. It may be unable to win."""
+"""For this long after a start, a longer log of a responding voter is awaited. It may never be elected."""
 VERIFY_S = 5.0
 _NO_VOTE: Position = (1 << 64, 0)
 _ANY_VOTE: Position = (0, 0)
@@ -67,8 +67,11 @@ class Standing:
         announce_cluster: Callable[[str], Awaitable[None]],
     ) -> None:
         """`directory` is Raft's, or None in dev mode. `stop` ends the agent with an error."""
-        self._context, self._raft, self._poll = context, raft, poll
-        self._directory, self._stop = directory, stop
+        self._context = context
+        self._raft = raft
+        self._poll = poll
+        self._directory = directory
+        self._stop = stop
         self._announce_cluster = announce_cluster
         self._record = DiskRecord()
         self._stored: DiskRecord | None = None
@@ -106,9 +109,8 @@ class Standing:
 
     async def report(self) -> ServerReport:
         """Returns this server's report. Raises `Halted`."""
-        state = (
-            self.disk
-        )  # It is read first, so that an intact disk never comes with an earlier log.
+        # This is read first, so that an intact disk is never reported with an earlier log.
+        state = self.disk
         return replace(
             await self._raft.report(),
             name=self._context.config.identity.node_name,
@@ -125,7 +127,8 @@ class Standing:
                 raise ConfigurationError("bootstrap only works on new clusters")
             new = Lineage(str(uuid.uuid4()) if len(servers) == 1 else "")
             await self._save(DiskRecord(lineage or new, self._inode))
-            self._defer_until, self.waiting = 0.0, None
+            self._defer_until = 0.0
+            self.waiting = None
             await self._restrict(_NO_VOTE if lineage else _ANY_VOTE)
             await self._raft.bootstrap(servers)
             if lineage:  # Its first leader must have a later term than `first_term`.
@@ -150,7 +153,8 @@ class Standing:
         other = await self._poll.ask(address) or await self._poll.ask(address)
         if other is None:
             raise ProconsulError(f"{server.name} is not added to Raft until {address} responds")
-        own, theirs = await self.report(), rules.lineage_of(other)
+        own = await self.report()
+        theirs = rules.lineage_of(other)
         if theirs.is_unrelated(self._record.lineage):
             raise ProconsulError(
                 f"{server.name} belongs to another cluster ({theirs.cluster}), and is not added to Raft."
@@ -242,7 +246,7 @@ class Standing:
             ))  # fmt: skip
 
     async def _bypassed(self, own: ServerReport) -> ServerReport | None:
-        """Returns a server with a committed entry without which this one has gone on."""
+        """Returns a server with a committed configuration that this one lacks, yet leads or commits."""
         for other in self.others:
             if not (rules.knows_later_servers(other, own) and rules.outweighs(other, own)):
                 continue
@@ -257,7 +261,8 @@ class Standing:
 
     async def _keep(self, own: ServerReport) -> None:
         """An intact server defers to better logs at first, because its whole disk may have been reverted."""
-        lineage, floor = rules.lineage_of(own), rules.best_candidate(own, self.others)
+        lineage = rules.lineage_of(own)
+        floor = rules.best_candidate(own, self.others)
         # After a rebuild that did not learn the ID, a new one would make the lost servers look unrelated.
         is_rebuilt = lineage.history and self._context.config.agent_ca.enabled
         if not is_rebuilt and rules.may_name_cluster(own, self.others):
@@ -266,12 +271,13 @@ class Standing:
         self._record = replace(self._record, lineage=lineage)
         has_caught_up = own.leader and own.position >= floor
         if has_caught_up or asyncio.get_running_loop().time() > self._defer_until:
-            self._defer_until, floor = 0.0, _ANY_VOTE
+            self._defer_until = 0.0
+            floor = _ANY_VOTE
         await self._restrict(floor)
-        if (
-            own.last_index != self._renewed_at
-        ):  # Earlier copies of the record then have another inode.
-            self._renewed_at, self._stored = own.last_index, None
+        if own.last_index != self._renewed_at:
+            # Rewriting the record changes its inode, which reveals a restore of an earlier copy.
+            self._renewed_at = own.last_index
+            self._stored = None
         await self._save(self._record)
 
     async def _recover(self, own: ServerReport) -> None:
@@ -285,7 +291,8 @@ class Standing:
         await self._restrict(result.position)
         if await self._raft.is_durable(result.position, result.term):
             await self._save(replace(self._record, inode=self._inode))
-            self._defer_until, self.waiting = 0.0, None
+            self._defer_until = 0.0
+            self.waiting = None
             log.info("this server has caught up, and may vote: index=%d", result.position[1])
 
     def _note_waiting(self, unproven: rules.Unproven | None) -> None:
@@ -301,7 +308,8 @@ class Standing:
 
     async def _restrict(self, floor: Position) -> None:
         """Lets Raft vote only for logs that have reached `floor`."""
-        proof, is_stopping = self._proof, self._is_stopping
+        proof = self._proof
+        is_stopping = self._is_stopping
         await self._raft.restrict(
             self._record.lineage,
             _NO_VOTE if is_stopping else floor,

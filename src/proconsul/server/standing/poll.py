@@ -28,7 +28,7 @@ from proconsul.util.errors import ProconsulError
 
 
 class ServerPoll:
-    """It needs neither a leader nor a token."""
+    """Fetches the servers' reports. It needs neither a leader nor a token."""
 
     def __init__(self, config: ServerConfig, network: ServerNetwork) -> None:
         self._datacenter = config.identity.datacenter
@@ -39,7 +39,8 @@ class ServerPoll:
         """Returns the reports from `addresses`, the live members, and the servers that all these list."""
         members = self._network.gossip.verified_lan.servers()
         wanted = {*addresses, *(host_port(row.meta.address) for row in members if row.is_alive)}
-        asked, reports = {self._address}, dict[str, ServerReport]()
+        asked = {self._address}
+        reports = dict[str, ServerReport]()
         while batch := sorted(wanted - asked)[: SERVERS_MAX - len(asked)]:
             asked.update(batch)
             for report in filter(None, await run_concurrently("poll", map(self.ask, batch))):

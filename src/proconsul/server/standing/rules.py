@@ -1,4 +1,4 @@
-"""What follows for a server from the reports of the others (ADR 54). These functions do no I/O.
+"""Decides from the others' reports whether a server may vote (ADR 54). These functions do no I/O.
 
 `own` is this server's report, and `others` are those that it got just before.
 """
@@ -85,7 +85,8 @@ def successor(
 
     Without cluster IDs, a shared server or the managed CA must show that the cluster is the same.
     """
-    ours, ids = lineage_of(own), {row.id for row in own.servers}
+    ours = lineage_of(own)
+    ids = {row.id for row in own.servers}
     for other in others:
         theirs = lineage_of(other)
         is_related = has_managed_ca or (ours.cluster and theirs.cluster) or other.id in ids
@@ -108,7 +109,7 @@ def usurper(own: ServerReport, others: Sequence[ServerReport]) -> ServerReport |
 def knows_later_servers(other: ServerReport, own: ServerReport) -> bool:
     """Returns True if `other` has a committed configuration that this server lacks.
 
-    A server that leads or commits without it is in a second quorum, so one of the two is of old disks.
+    A server that leads or commits without it is in a second quorum, so one quorum runs on old disks.
     """
     ours = lineage_of(own)
     return (
@@ -119,11 +120,10 @@ def knows_later_servers(other: ServerReport, own: ServerReport) -> bool:
 
 
 def outweighs(other: ServerReport, own: ServerReport) -> bool:
-    """Chooses between two quorums of one lineage: the one with more voters, and then with more entries."""
-    return (len(_voters(other.servers)), other.last_index) > (
-        len(_voters(own.servers)),
-        own.last_index,
-    )
+    """Returns True if the quorum of `other` has more voters than ours, or as many and more entries."""
+    theirs = len(_voters(other.servers)), other.last_index
+    ours = len(_voters(own.servers)), own.last_index
+    return theirs > ours
 
 
 def is_ahead(other: ServerReport, own: ServerReport) -> bool:

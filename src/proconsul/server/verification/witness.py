@@ -35,6 +35,8 @@ FENCED_MAX, RELAYS_PER_HOST_MAX, ADDRESSES_MAX = 16, 8, 4
 
 
 class FencedCopy(NamedTuple):
+    """A copy that has reported its fence. `at` is the time of the report, in seconds of the loop."""
+
     copy: IdentityClaim
     original: IdentityClaim
     at: float
@@ -50,7 +52,9 @@ class Witness:
         members: VerifiedMembers,
         exchange: ClaimExchange,
     ) -> None:
-        self._context, self._pool, self._members = context, pool, members
+        self._context = context
+        self._pool = pool
+        self._members = members
         self._exchange = exchange
         self._relays: Counter[str] = Counter()
         """The claims in flight by the caller's host, so that no caller can starve another."""

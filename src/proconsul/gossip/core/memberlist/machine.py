@@ -181,7 +181,7 @@ class Memberlist:
         self._membership.exclude(matches, now)
 
     def declare_dead(self, peer: GossipNode, now: float) -> None:
-        """Tells all that a member has failed, unless it has another address or a later incarnation."""
+        """Broadcasts that a member has failed, unless it has another address or a later incarnation."""
         if (known := self.nodes.get(peer.name)) is not None and known.address == peer.address:
             self._membership.dead(Dead(peer.incarnation, peer.name, self.config.name), now)
 

@@ -327,7 +327,8 @@ class Streams:
     def _serve(self, sid: int, message: StreamMessage) -> str | None:
         """Handles a message on an accepted stream. Returns an error message or None."""
         if isinstance(message, UserMessage):
-            data, respond = message.data, self._config.respond
+            data = message.data
+            respond = self._config.respond
             if respond is None or data[:1] != REQUEST or len(data) > REQUEST_BYTES_MAX:
                 self._delegate.notify_message(data)
             elif (response := respond(data[1:])) is not None:

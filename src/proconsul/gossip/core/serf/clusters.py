@@ -33,10 +33,11 @@ class ClusterBoundary:
 
     @property
     def is_server(self) -> bool:
+        """True if this node is a server that announces a cluster."""
         return self._own_name in self._servers
 
     def changed(self, event: MemberEvent) -> None:
-        """Takes every event of the pool."""
+        """Updates the live servers and `cluster`. Call it for every member event of the pool."""
         is_alive = event.kind in (MemberEventKind.JOIN, MemberEventKind.UPDATE)
         for member in event.members:
             self._servers.pop(member.name, None)

@@ -205,7 +205,8 @@ class SerfDelegate:
 
     def notify_table(self, rows: Sequence[NodeRow]) -> str | None:
         """Checks a peer's table at every push/pull. Returns a reason to refuse, or None."""
-        tag, limit = clusters.SERVER_TAG.encode(), clusters.SERVERS_MAX
+        tag = clusters.SERVER_TAG.encode()
+        limit = clusters.SERVERS_MAX
         # Searching the bytes saves decoding the tags of thousands of clients.
         tagged = (
             row for row in rows if tag in row.meta and row.state not in _GONE and row.versions
@@ -220,7 +221,8 @@ class SerfDelegate:
         return refusal
 
     def _check_cluster(self, peer: GossipNode) -> str | None:
-        serf, member = self._serf, member_of(peer, MemberStatus.NONE)
+        serf = self._serf
+        member = member_of(peer, MemberStatus.NONE)
         refusal = serf.boundary.member_refusal(member)
         if refusal and serf.boundary.is_server and not serf.boundary.has_server(member):
             # It has joined two clusters concurrently and chosen the other, but still responds to probes.
