@@ -55,6 +55,7 @@ def test_scaling_to_five_servers_and_back_leaves_status_green(
     release: Release, machine: Machine
 ) -> None:
     scale_servers(release, 5)
+    release.wait_for_command("operator raft list-peers", "( true .*){5}exit 0")
     machines.succeeds(machine, "proconsul machines list | grep consul-server-4")
     scale_servers(release, 3)
     release.wait_for_three_voters()

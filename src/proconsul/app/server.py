@@ -137,7 +137,8 @@ class Server:
         self._prepare_disk: Callable[[Lineage], bool] = lambda _known: False
         """Obeys `peers.json`, and returns True if there is any state. It blocks."""
         directory = raft_directory(config.state_dir) if config.state_dir else None
-        self._has_set_aside = directory is not None and set_aside_if_marked(directory)
+        if directory is not None:
+            set_aside_if_marked(directory)
         self.raft = self._raft_node(fsm, directory)
         self.readiness = Readiness(self.raft, self._became_whole)
         replicas = ReplicaTracker(
@@ -388,9 +389,8 @@ class Server:
         has_log = await asyncio.to_thread(self._prepare_disk, known)
         await self.standing.load(has_state=has_log and takeover is None)
         await self.raft.start()
-        if not self._has_set_aside:
-            begin = partial(lost_state.begin_alone, self.context, self.standing, self._scope)
-            await bootstrap_alone(self.config, self.raft, begin, self._scope)
+        begin = partial(lost_state.begin_alone, self.context, self.standing, self._scope)
+        await bootstrap_alone(self.config, self.raft, begin, self._scope)
         await self.network.start(self._scope)
         if self.federation is not None:
             self.federation.start(self._scope, self.network.connections, self.port.limiter)

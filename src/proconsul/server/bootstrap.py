@@ -19,6 +19,8 @@ from proconsul.rpc.methods.operator import RaftStats
 from proconsul.runtime.backoff import Backoff
 from proconsul.runtime.scope import TaskScope
 from proconsul.server.config import ServerConfig
+from proconsul.server.standing.disk import JOIN_ONLY_FILE
+from proconsul.server.takeover import raft_directory
 from proconsul.util.address import host_port
 from proconsul.util.defaults import BOOTSTRAP_ONCE_FILE
 from proconsul.util.errors import ProconsulError
@@ -48,9 +50,21 @@ async def bootstrap_alone(
         if await asyncio.to_thread(marker.exists):
             is_wanted = True
             _ = scope.spawn("bootstrap-once", _delete_after_commit(marker, raft))
-    if is_wanted and not raft.has_state:
-        address = host_port(config.addresses.rpc_advertise)
-        await bootstrap([RaftPeer(Suffrage.VOTER, config.identity.node_id, address)])
+    if not is_wanted or raft.has_state:
+        return
+    if config.state_dir and (file := await asyncio.to_thread(_join_only_file, config.state_dir)):
+        log.warning(
+            "not bootstrapping, because this server has set its data aside, and waits for its cluster."
+            " To begin an empty one instead, delete %s, and restart", file,
+        )  # fmt: skip
+        return
+    address = host_port(config.addresses.rpc_advertise)
+    await bootstrap([RaftPeer(Suffrage.VOTER, config.identity.node_id, address)])
+
+
+def _join_only_file(state_dir: Path) -> Path | None:
+    path = raft_directory(state_dir) / JOIN_ONLY_FILE
+    return path if path.exists() else None
 
 
 async def _delete_after_commit(marker: Path, raft: RaftNode) -> None:

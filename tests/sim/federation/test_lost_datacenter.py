@@ -551,3 +551,18 @@ def test_a_snapshot_of_another_federation_is_refused(federation: Federation) -> 
     federation.found(s1)
     s1.lose_state()
     assert "another federation" in s1.set_up(f"-from-snapshot {foreign}").output
+
+
+@starts_from(only_primary)
+def test_a_sole_datacenter_stops_expecting_others_to_confirm_its_recovery(
+    federation: Federation, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("proconsul.federation.membership.recovery.UNCONFIRMED_S_MAX", 30)
+    server = federation.server()
+    snapshot = save(federation, "dc1")
+    server.lose_state()
+    federation.rebuild(server, snapshot)
+    federation.sleep(10)
+    assert "add -servers 1" in server.try_run("federation invite dc2").output
+    federation.sleep(30)
+    server.run("federation invite dc2")

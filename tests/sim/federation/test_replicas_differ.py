@@ -162,6 +162,7 @@ def test_the_digests_of_another_release_are_not_compared(federation: Federation)
         report = replace(comparison._report(""), scheme="later", tables={"kvs": "other"})
         mock.patch.object(comparison, "_report", return_value=report).start()
     compare(federation)
+    assert all(server_of(machine).comparison._report.called for machine in newer)
     assert not alerts(leader)
 
 

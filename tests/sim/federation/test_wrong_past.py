@@ -10,6 +10,7 @@ import pytest
 from tests.sim.federation.layouts import one_server, starts_from, three_servers
 from tests.support.simulation.federation import Federation
 from tests.support.simulation.machine import Machine
+from tests.support.simulation.replicas import server_of
 
 
 def write(server: Machine, prefix: str) -> list[str]:
@@ -148,3 +149,21 @@ def test_a_disk_of_the_once_only_server_does_not_take_over(
     s1.return_disk(image, by_block=by_block)
     s1.power_on()
     assert_all_have(federation, keys)
+
+
+@starts_from(one_server)
+def test_a_server_that_has_set_its_data_aside_bootstraps_at_no_later_start(
+    federation: Federation,
+) -> None:
+    server = federation.server()
+    (server.config / "local.hcl").write_text("bootstrap = true")
+    server.wait(server_of(server).standing.mark("of a test"), unit="agent")
+    for _ in range(2):
+        server.restart()
+        federation.sleep(15)
+        assert not server.get("/v1/status/leader")
+    assert has_set_aside(server)
+
+    (server.data / "raft/join-only").unlink()
+    server.restart()
+    federation.until(lambda: server.get("/v1/status/leader"))

@@ -37,6 +37,8 @@ log = logging.getLogger("proconsul.federation")
 
 WAIT_S, RETRY_S = 45.0, 1.0
 SEARCH_PAUSE_S_MAX, JOINS_MAX = 15.0, 64
+UNCONFIRMED_S_MAX = 72 * 3600.0
+"""As long as gossip looks for a failed member. A sole datacenter has nobody to confirm its recovery."""
 _ENROLMENT = (
     methods.INVITATION_CREATE,
     methods.INVITATION_REDEEM,
@@ -167,8 +169,10 @@ class RecoveryGate:
             )  # fmt: skip
         await self._context.membership.commit()
         await self._update(awaited=())
-        while not (recovery.is_confirmed or self._has_all_copies(recovery)):
-            await self._context.membership.changed.wait(SEARCH_PAUSE_S_MAX)
+        with suppress(TimeoutError):
+            async with asyncio.timeout(UNCONFIRMED_S_MAX):
+                while not (recovery.is_confirmed or self._has_all_copies(recovery)):
+                    await self._context.membership.changed.wait(SEARCH_PAUSE_S_MAX)
         await self._context.membership.commit()
         await self._update(started_ns=0)
 

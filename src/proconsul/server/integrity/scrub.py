@@ -37,9 +37,16 @@ async def _replace(context: ServerContext, raft: RaftNode, damaged: list[Path]) 
     if is_first and (directory := context.integrity.directory):
         for path in damaged:
             kept = directory / path.name
-            await asyncio.to_thread(shutil.copytree, path, kept, copy_function=os.link)
+            await asyncio.to_thread(shutil.copytree, path, kept, copy_function=_link_or_copy)
     if context.is_leader:
         await context.barrier()  # a snapshot needs a new entry
     if await raft.snapshot():
         for path in damaged:
             await asyncio.to_thread(shutil.rmtree, path, ignore_errors=True)
+
+
+def _link_or_copy(source: str, target: str) -> None:
+    try:
+        os.link(source, target)
+    except OSError:  # Raft's directory may be on another file system.
+        shutil.copy2(source, target)

@@ -26,6 +26,8 @@ log = logging.getLogger("proconsul.server")
 FILE = "standing.json"
 SET_ASIDE = ".set-aside-"
 """Follows the name of Raft's directory, and is followed by the time."""
+JOIN_ONLY_FILE = "join-only"
+"""Keeps a server whose data were set aside from founding a cluster. It contains the reason."""
 _LATEST_FILE = "log-inode"
 """It is beside Raft's directory, and reveals an earlier directory that was moved back."""
 _FS_IOC_GETVERSION = 0x80087601
@@ -106,14 +108,14 @@ def set_aside(directory: Path) -> Path:
     return target
 
 
-def set_aside_if_marked(directory: Path) -> bool:
+def set_aside_if_marked(directory: Path) -> None:
     """Renames a directory that an earlier run has marked, unless it has a `peers.json` to recover from.
 
-    Returns True if the directory was renamed. Raises `ConfigError`.
+    The new directory has only `JOIN_ONLY_FILE`. Raises `ConfigError`.
     """
     record = read(directory)
     if record is None or not record.set_aside or (directory / "peers.json").exists():
-        return False
+        return
     try:
         target = set_aside(directory)
     except OSError as error:
@@ -122,4 +124,5 @@ def set_aside_if_marked(directory: Path) -> bool:
             " Move its content elsewhere"
         ) from None
     log.warning("the earlier state of this server is kept in %s: %s", target, record.set_aside)
-    return True
+    directory.mkdir(mode=0o700)
+    atomic_file.replace(directory / JOIN_ONLY_FILE, record.set_aside)
