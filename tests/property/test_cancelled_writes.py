@@ -16,9 +16,13 @@ import pytest
 from cryptography import x509
 from cryptography.hazmat.primitives.hashes import SHA256
 from cryptography.hazmat.primitives.serialization import Encoding
+from msgspec.structs import asdict
 
+from proconsul.domain.enrolment.agent_ca import SignedRequest
 from proconsul.domain.federation.states import FederationState
 from proconsul.interfaces.http.routes import routes
+from proconsul.pki.agent_ca import signing_request
+from proconsul.pki.agent_proofs import sign_request
 from proconsul.rpc.methods import METHODS
 from proconsul.runtime.shield import WriteShield
 from tests.property.cancellations import Canceller
@@ -211,6 +215,13 @@ def federation_settings(server: Machine, name: str) -> None:
 
 def agent_ca(server: Machine, _name: str) -> None:
     server.run("tls ca rotate")
+    tls = server.agent.core.tls
+    request = SignedRequest(csr=signing_request(tls.key_pem))
+    call(
+        server,
+        "AgentCA.Readmit",
+        **asdict(sign_request(request, tls.certificate_pem + tls.key_pem)),
+    )
 
 
 def promotion(server: Machine, _name: str) -> None:

@@ -30,7 +30,6 @@ from proconsul.net.dns_server import _Datagrams
 from proconsul.peering.protocol import STREAM_RESOURCES
 from proconsul.rpc.dialer import Purpose
 from proconsul.rpc.grpc.public import DELTA_ADS
-from proconsul.rpc.server import enrolment
 from proconsul.server.grpc.services import SUBSCRIBE
 from tests.property import costly_inputs as inputs
 from tests.property.plain_server import start_plain_server
@@ -83,6 +82,7 @@ _OF_PURPOSES = {
     Purpose.WAN_GOSSIP_PACKET: inputs.wan_packets,
     Purpose.WAN_GOSSIP_STREAM: inputs.values,
     Purpose.MEMBERSHIP: inputs.values,
+    Purpose.ENROLMENT: inputs.netrpc,
 }
 ENTRANCES = {
     "HTTP": Entrance(8500, inputs.http1),
@@ -98,7 +98,6 @@ ENTRANCES = {
     **{f"TLS at {port}": Entrance(port, inputs.tls) for port in (8300, 8501, 8503)},
     **dict(_at_8300(purpose, _OF_PURPOSES[purpose]) for purpose in Purpose),
     "insecure RPC": Entrance(8300, inputs.netrpc, b"\7", alpn="any"),
-    "enrolment": Entrance(8300, inputs.netrpc, alpn=enrolment.ALPN, is_managed=True),
     "DNS streams": Entrance(8600, inputs.dns_stream),
     "DNS packets": Entrance(8600, inputs.dns_packets, kind="udp"),
     "gossip streams": Entrance(8301, inputs.gossip_stream, settle_s=0.5),

@@ -230,11 +230,17 @@ class _Process:
         return create_renewer(config, agent, reload)
 
     def _keep_credentials(self, agent: Agent, renewer: CertificateRenewer) -> None:
-        from proconsul.app.agent_ca import create_rejoiner, is_confirmed_server, watch_replacement
+        from proconsul.app.agent_ca import (
+            create_rejoiner,
+            enable_readmission,
+            is_confirmed_server,
+            watch_replacement,
+        )
 
         rejoiner = create_rejoiner(self._config, agent, renewer)
         _ = self._scope.supervise("certificate-renewal", partial(renewer.run, self._replaced))
         if self._config.server:
+            enable_readmission(agent, renewer)
             _ = self._scope.supervise("rejoin", rejoiner.rejoin_servers)
             is_confirmed = partial(is_confirmed_server, agent)
             _ = self._scope.supervise(

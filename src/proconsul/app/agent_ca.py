@@ -78,6 +78,19 @@ def create_rejoiner(config: AgentConfig, agent: Agent, renewer: CertificateRenew
     )
 
 
+def enable_readmission(agent: Agent, renewer: CertificateRenewer) -> None:
+    """Lets a server get a certificate from any other that has retired its root."""
+    from proconsul.enrolment.agent_ca.readmission import ReadmissionClient
+
+    server = cast("ServerCore", agent.core).server
+    exchange = server.membership_exchange
+    assert server.tls is not None
+    client = ReadmissionClient(
+        server.context, server.tls, exchange.dialer, renewer.replace_certificate
+    )
+    exchange.on_unknown_root = client.request
+
+
 def is_confirmed_server(agent: Agent, name: str) -> bool:
     """Returns True if this server has verified what gossip says about that one."""
     known = cast("ServerCore", agent.core).server.network.gossip.verified_lan.servers()

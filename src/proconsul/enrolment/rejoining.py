@@ -88,11 +88,14 @@ class Rejoiner:
         """Asks a member that has refused our keys for its own. Returns True if they replaced ours."""
         name = f".{self._datacenter}" if pool is self._lan else member
         node, _, datacenter = name.rpartition(".")
+        to = Destination(datacenter, node, (address[0], self._rpc_port))
         try:
+            if datacenter == self._datacenter:  # A leader keeps its keys, but may have a successor.
+                await self._introduce(to)
             own = await self._keys_as_leader()
             if not datacenter or (own is None) != (datacenter == self._datacenter):
                 return False
-            theirs = await self._fetch(Destination(datacenter, node, (address[0], self._rpc_port)))
+            theirs = await self._fetch(to)
             is_newer = own is None or (theirs.since_ns, theirs.keys) > (own.since_ns, own.keys)
             if not (theirs.keys and theirs.is_current and is_newer):
                 return False
@@ -105,8 +108,6 @@ class Rejoiner:
         return True
 
     async def _fetch(self, to: Destination) -> GossipKeys:
-        if to.datacenter == self._datacenter:
-            await self._introduce(to)
         method, deadline = methods.ENROLMENT_GOSSIP_KEYS, asyncio.get_running_loop().time() + CALL_S
         return decode(
             await self._connections.rpc(to, method.name, encode(Empty()), deadline), GossipKeys

@@ -29,10 +29,16 @@ class Purpose(Enum):
     WAN_GOSSIP_PACKET = (None, "consul/wan-gossip/packet")
     WAN_GOSSIP_STREAM = (None, "consul/wan-gossip/stream")
     MEMBERSHIP = (None, MEMBERSHIP_PROTOCOL)
+    ENROLMENT = (None, "proconsul/enrol")
 
     def __init__(self, type_byte: int | None, alpn: str) -> None:
         self.type_byte = type_byte
         self.alpn = alpn
+
+    @property
+    def is_introduction(self) -> bool:
+        """True for the protocols by which servers that have lost touch accept each other again."""
+        return self in (Purpose.MEMBERSHIP, Purpose.ENROLMENT)
 
 
 TYPE_BYTE_TLS = 3

@@ -47,6 +47,7 @@ ELSEWHERE = {
     "Internal.AssignManualServiceVIPs",
     "AutoEncrypt.Sign",
     "AgentCA.Progress",
+    "AgentCA.Readmit",
     "AgentCA.Renew",
     "AgentCA.Rotate",
     "AgentCA.Servers",

@@ -221,6 +221,7 @@ def test_a_client_leaves_a_replaced_server_that_returns_after_a_rotation(
     until_whole(federation)
     s1.run("tls ca rotate")
     new.power_off()
+    federation.cut([old], [s1])  # The primary would notify it.
     old.power_on()
     app.restart()
     federation.sleep(2)
@@ -230,6 +231,8 @@ def test_a_client_leaves_a_replaced_server_that_returns_after_a_rotation(
     assert old.running
     federation.until(new.is_ready, 5)  # it serves RPC a moment before it opens its HTTP port
     assert new.run("kv get later") == "yes\n"
+    federation.heal()
+    federation.until(lambda: "agent" not in old.running, 30)
     old.stop("agent", "gateway")
     until_whole(federation)
 

@@ -53,6 +53,8 @@ SHRUNK = {
 }
 SHRUNK_FOR_SOAK = {
     "all disks of a datacenter are from before a rotation": str(generate(100006)),
+    "a quorum has a retired root, and the other servers the current one": str(generate(100144)),
+    "only a snapshot from the middle of a rotation has the current signer": str(generate(100141)),
     "a server's primary_gateways lead through a removed relay": (
         "100000021 single:spoke single:relay single; move_gateway dc3 +40; remove dc2 +0"
     ),

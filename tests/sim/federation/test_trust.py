@@ -172,27 +172,27 @@ def test_the_operator_restarts_a_rotation_whose_new_key_is_lost(federation: Fede
 
 
 @pytest.mark.extended
-@pytest.mark.parametrize("names", [("t1", "s1"), ("s1", "t1")], ids=["secondary", "primary"])
+@pytest.mark.parametrize("name", ["t1", "s1"], ids=["secondary", "primary"])
 @starts_from(two_datacenters)
-def test_the_status_names_the_commands_that_readmit_a_disk_from_before_a_rotation(
-    federation: Federation, names: tuple[str, str]
+def test_a_disk_from_before_both_rotations_returns_by_itself(
+    federation: Federation, name: str
 ) -> None:
-    stranded, other = (federation[name] for name in names)
+    stranded = federation[name]
     stranded.run("kv put kept yes")
     image = stranded.save_disk()
+    thieves = {federation[node]: Thief(stranded) for node in ("s1", "t1")}
     federation.server().run("tls ca rotate")
+    federation.server().run("keyring -rotate")
+    root = _bundle(stranded)
     stranded.return_disk(image, by_block=False)
     stranded.power_on()
-    federation.sleep(20)
-    output = " ".join(other.status().output.split())
-    assert OLD_DISKS in output
-    remedy = re.findall(f"{OLD_DISKS}(.*?-skip dc.`)", output)[0]
-    for command in re.findall("`proconsul (.*?)`", remedy):
-        other.run(command)
-    federation.primary = other.datacenter
-    _settles(federation)
+    assert _settles(federation) == root
     federation.until(stranded.status)
     assert stranded.run("kv get kept") == "yes\n"
+    for server, thief in thieves.items():
+        successes = " ".join(thief.attack(server))
+        assert "makes an RPC" not in successes
+        assert "is readmitted" in successes  # Only a revocation ends a key.
 
 
 @pytest.mark.extended
@@ -209,3 +209,26 @@ def test_a_skipped_datacenter_accepts_a_server_that_a_retired_signer_has_listed_
     t1.run("tls ca rotate -skip dc1")
     s1.power_on()
     _settles(federation)
+
+
+@pytest.mark.extended
+@starts_from(only_primary)
+def test_the_status_names_the_commands_that_readmit_a_disk_that_knows_no_other_datacenter(
+    federation: Federation,
+) -> None:
+    s1 = federation["s1"]
+    s1.run("kv put kept yes")
+    image = s1.save_disk()
+    (t1,) = federation.add_datacenter("dc2", t1="server,gateway")
+    s1.run("tls ca rotate")
+    s1.return_disk(image, by_block=False)
+    s1.power_on()
+    federation.sleep(20)
+    output = " ".join(t1.status().output.split())
+    remedy = re.findall(f"{OLD_DISKS}(.*?-skip dc.`)", output)[0]
+    for command in re.findall("`proconsul (.*?)`", remedy):
+        t1.run(command)
+    federation.primary = "dc2"
+    _settles(federation)
+    federation.until(s1.status)
+    assert s1.run("kv get kept") == "yes\n"

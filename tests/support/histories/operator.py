@@ -23,7 +23,7 @@ from proconsul.domain.federation.remedies import (
     UNHEARD,
 )
 from tests.support.histories.ledger import Expulsion, Ledger, Snapshot
-from tests.support.histories.recoveries import is_stranded, readmit, regain_quorum
+from tests.support.histories.recoveries import diagnose, is_stranded, readmit, regain_quorum
 from tests.support.histories.registers import values_in
 from tests.support.histories.routes import Routes
 from tests.support.simulation.machine import Machine
@@ -251,10 +251,7 @@ class Operator:
         steps: list[Any] = []
         for datacenter in self._ledger.datacenters:
             with suppress(AssertionError):
-                server = self._federation.server(datacenter)
-                token = (server.config / "tokens/recovery").read_text().strip()
-                for remedy in server.get("/v1/internal/federation-status", token)["Remedies"] or ():
-                    steps += [step for step in remedy if step not in steps]
+                steps += [step for step in diagnose(self._ledger, datacenter) if step not in steps]
         ledger = self._ledger
         for name in {s["Datacenter"] for s in steps if s["Condition"] == STILL_STRANDED}:
             if name in ledger.skipped and is_stranded(ledger, name):

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import logging
 from contextlib import suppress
 from typing import Any
 
@@ -10,6 +11,8 @@ from tests.support.histories.copies import raft_of, voters_of
 from tests.support.histories.ledger import Ledger
 from tests.support.histories.registers import values_in
 from tests.support.simulation.machine import Machine
+
+log = logging.getLogger("proconsul.simulation")
 
 ELECTION_S = 30
 """How long the operator waits for a leader."""
@@ -88,6 +91,20 @@ def regain_quorum(ledger: Ledger, datacenter: str) -> None:
         _wait_for_leader(best)
         return
     recover_quorum(ledger, best, by_command=False)
+
+
+def diagnose(ledger: Ledger, datacenter: str) -> list[Any]:
+    """Returns the distinct steps in a datacenter's status, from a server with a leader if there is one."""
+    federation = ledger.federation
+    leaders = {m: m.http("GET", "/v1/status/leader") for m in federation.servers(datacenter)}
+    led = (server for server, response in leaders.items() if response and response.json())
+    server = next(led, None) or federation.server(datacenter)
+    token = (server.config / "tokens/recovery").read_text().strip()
+    steps = []
+    for remedy in server.get("/v1/internal/federation-status", token)["Remedies"] or ():
+        log.info("%s advises: %s", server, [[*filter(None, step.values())] for step in remedy])
+        steps += [step for step in remedy if step not in steps]
+    return steps
 
 
 def roots_of(machine: Machine) -> str:

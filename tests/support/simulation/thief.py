@@ -67,6 +67,8 @@ class Thief:
                 yield f"makes an RPC as {who}"
             if name.is_server and self._gets_signer(server, identity):
                 yield f"gets a CA certificate as {who}"
+            if name.is_server and self._is_readmitted(server, identity):
+                yield f"is readmitted as {who}"
             if name.datacenter == server.datacenter and (renewed := self._renew(server, identity)):
                 self.identities[number] = renewed
                 yield f"renews the certificate of {who}"
@@ -86,6 +88,11 @@ class Thief:
             if response and response.certificate:
                 return response.certificate + key
         return ""
+
+    def _is_readmitted(self, server: Machine, identity: str) -> bool:
+        request = SignedRequest(csr=agent_ca.signing_request(split_key(identity)[1]))
+        response = self.call(server, enrolment.AGENT_CA_READMIT, sign_request(request, identity))
+        return bool(response and response.certificate)
 
     def _gets_signer(self, server: Machine, identity: str) -> bool:
         if (state := _ca_state(server)) is None:
@@ -109,7 +116,10 @@ async def _call(server: Machine, method: str, body: bytes, identity: str) -> byt
     if identity:
         trust.load_pair(context, identity, identity)
     plain = await tcp.connect((server.address, 8300), deadline)
-    await plain.write(bytes([TYPE_BYTE_TLS if identity else TYPE_BYTE_TLS_INSECURE]))
+    if method == enrolment.AGENT_CA_READMIT.name:
+        context.set_alpn_protocols([Purpose.ENROLMENT.alpn])
+    else:
+        await plain.write(bytes([TYPE_BYTE_TLS if identity else TYPE_BYTE_TLS_INSECURE]))
     stream = await client_handshake(plain, context, deadline=deadline)
     if identity:
         await stream.write(bytes([Purpose.RPC_SINGLE.type_byte]))

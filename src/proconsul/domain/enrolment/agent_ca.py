@@ -259,6 +259,15 @@ class TrustResponse(GoStruct, frozen=True):
     certificate: str = ""
 
 
+class Readmission(GoStruct, frozen=True):
+    """The response to a server under a retired root."""
+
+    rows: dict[str, str] | None = None
+    """Encoded rows of the membership record: its own revocation, or else the latest endorsements."""
+    certificate: str = ""
+    """Empty if it is revoked, or if the responding server has no signer under a current root."""
+
+
 class RotateRequest(WriteRequest, frozen=True):
     """Starts a rotation if `replaces` is the only root, so that repeating the request starts no other."""
 

@@ -363,6 +363,14 @@ class Membership(Struct, frozen=True):
             else None
         )
 
+    def notice_for(self, key_id: str) -> Revocation | None:
+        """Returns the revocation to show to the holder of a key. It lacks the operator's private text."""
+        for row in (row for row in self.machines.values() if row.key_id == key_id):
+            if ended := self.revocation(Revoked.MACHINE, row.enrolment_id):
+                is_replaced = self.replacement(row.datacenter, row.node, key_id)
+                return replace(ended, reason=REPLACED if is_replaced else "revoked")
+        return None
+
     def grant(self, enrolment_id: str, service: str) -> Grant:
         """Returns the row of a machine's service name. It has no changes if the name was never granted."""
         blank = Grant(enrolment_id, service)

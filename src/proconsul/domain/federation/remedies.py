@@ -26,7 +26,7 @@ NO_HELP, GONE = "that does not help", "it is gone for good"
 GIVEN_UP = "that is impossible, and you accept the loss of the latest writes"
 UNHEARD = "this datacenter has not reached the others since it was set up from a snapshot"
 OLD_SNAPSHOT = "that datacenter was set up from a snapshot from before the last rotation of the CA"
-OLD_DISKS = "the disks of all its servers are backups from before the last rotation of the CA"
+OLD_DISKS = "its servers have disks from before the last rotation of the CA, and do not catch up"
 STILL_STRANDED = "it has such disks, and that rotation does not help"
 
 
@@ -215,10 +215,10 @@ def before_return(datacenter: str, node: str) -> Remedy:
 
 
 def readmit(datacenter: str, new_primary: str = "") -> Remedy:
-    """Returns the remedy for servers under a retired root. Its first alternative keeps their data.
+    """Returns the remedy for servers under a retired root that reach no server that could certify them.
 
-    A datacenter that the last rotation has skipped catches up by its listed keys (ADR 21). A primary cannot
-    be skipped, so `new_primary` takes over first.
+    Its first alternative keeps their data: the others call a datacenter that the last rotation has skipped
+    (ADR 21). A primary cannot be skipped, so `new_primary` takes over first.
     """
     promotion = run(new_primary, "federation", "promote", "-force", new_primary)
     rotation = run(new_primary, "tls", "ca", "rotate", "-detach", "-skip", datacenter)

@@ -39,8 +39,10 @@ from proconsul.rpc.caller import RpcCaller
 from proconsul.rpc.client.insecure import InsecureCaller
 from proconsul.rpc.client.pool import ConnectionPool
 from proconsul.rpc.dialer import Destination
+from proconsul.runtime import atomic_file
 from proconsul.runtime.backoff import Backoff
 from proconsul.runtime.wall_clock import until_clock_jumps
+from proconsul.util import defaults
 from proconsul.util.errors import ConfigError, ProconsulError
 from proconsul.util.throttle import LogDeduplicator
 from proconsul.util.validity import Validity
@@ -206,6 +208,12 @@ class CertificateRenewer:
         self._reload()
         if self._tls.certificate_pem != before:
             self._renewed_s = time.time()
+
+    async def replace_certificate(self, chain: str) -> None:
+        """Puts a chain for the present key into use, and leaves the roots alone. Raises `OSError`."""
+        path = self._data_dir / defaults.AGENT_CERT_FILE
+        await asyncio.to_thread(atomic_file.write, path, chain + self._tls.key_pem)
+        self._reload()
 
     async def _close_old_connections(self) -> None:
         """Ends the connections that were made while a retired root was trusted.

@@ -27,7 +27,7 @@ def agent_ca(
     if not context.config.agent_ca.enabled or tls is None or data_dir is None:
         return _disabled(context)
     # These load the X.509 library.
-    from proconsul.enrolment.agent_ca import upgrade
+    from proconsul.enrolment.agent_ca import readmission, upgrade
     from proconsul.enrolment.agent_ca.following import TrustFollower
     from proconsul.enrolment.agent_ca.renewal import AgentRegistry
     from proconsul.enrolment.agent_ca.rotation import Rotation
@@ -41,9 +41,11 @@ def agent_ca(
     follower = TrustFollower(context, tls, agents.report)
     signers, rotation = Signers(context, data_dir), Rotation(context, follower)
     sign = signers.sign_intermediate
+    readmit = partial(readmission.readmit, context)
     return Subsystem(
         [
             Endpoint(m.AGENT_CA_RENEW, Cost.SIGNING, agents.renew, stay_here, needs_token=False),
+            Endpoint(m.AGENT_CA_READMIT, Cost.SIGNING, readmit, needs_token=False),
             Endpoint(m.AGENT_CA_SIGN_INTERMEDIATE, Cost.SIGNING, sign, needs_token=False),
             Endpoint(m.AGENT_CA_TRUST, Cost.POINT, signers.trust, needs_token=False),
             Endpoint(m.AGENT_CA_SERVERS, Cost.POINT, agents.servers, needs_token=False),

@@ -50,7 +50,11 @@ class AgentRegistry:
         row = await listing.recognise(context, held, signer, request.listing)
         # A client could put a server's address into a certificate that nobody vouches for.
         name = held.name if signer or row.is_server else replace(held.name, addresses=())
-        is_current = signer is not None and signer.root_id == trust.signing_root.key_id
+        # A readmitted server is ahead of its datacenter, and must not return to the retired root.
+        recorded = context.membership.current.trust
+        latest_root = recorded.signing_root if recorded.roots else trust.signing_root
+        current_ids = trust.signing_root.key_id, latest_root.key_id
+        is_current = signer is not None and signer.root_id in current_ids
         has_confirmed = request.step == trust.step and (is_current or trust.phase is Phase.TRUST)
         chain, latest = "", held
         if signer is None or (

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import asyncio
 import logging
+from collections.abc import Awaitable, Callable
 from contextlib import aclosing
 from functools import partial
 
@@ -16,7 +17,7 @@ from msgspec.structs import replace
 from proconsul.cluster.router import Router
 from proconsul.compat.capabilities import Capability
 from proconsul.domain.errors import DomainError
-from proconsul.domain.federation.membership import REPLACED, Membership, Revoked
+from proconsul.domain.federation.membership import Membership
 from proconsul.domain.federation.roles import Roles
 from proconsul.federation.membership import authority
 from proconsul.federation.membership.protocol import Hello, Session, Summary
@@ -24,6 +25,7 @@ from proconsul.federation.primary.exchange import RoleExchange
 from proconsul.federation.states.recorded import is_plausible
 from proconsul.federation.transport.names import ANY_NODE, PLACEHOLDER_ADDRESS
 from proconsul.net.stream import PeerInfo, Stream
+from proconsul.net.tls_errors import TlsOwnAuthorityError
 from proconsul.rpc.dialer import Destination, Dialer, Purpose
 from proconsul.runtime.backoff import Backoff
 from proconsul.runtime.scope import TaskScope, run_concurrently
@@ -58,7 +60,10 @@ class MembershipExchange:
         keyring: Keyring | None,
     ) -> None:
         self._context, self._membership = context, context.membership
-        self._router, self._routes, self._dialer, self._roles = router, routes, dialer, roles
+        self._router, self._routes, self._roles = router, routes, roles
+        self.dialer = dialer
+        self.on_unknown_root: Callable[[Destination], Awaitable[None]] | None = None
+        """Is awaited when a partner does not know the root of our certificate."""
         self._is_managed = context.config.agent_ca.enabled
         self._is_enabled = self._is_managed or context.config.federates_through_gateways
         self._summary = Summary(Membership())
@@ -95,12 +100,12 @@ class MembershipExchange:
         """Exchanges the record with a server. Returns the reason if that fails, and otherwise ""."""
         deadline = asyncio.get_running_loop().time() + GREETING_S
         try:
-            async with aclosing(
-                await self._dialer.dial(to, Purpose.MEMBERSHIP, deadline)
-            ) as stream:
+            async with aclosing(await self.dialer.dial(to, Purpose.MEMBERSHIP, deadline)) as stream:
                 await self._exchange(stream, is_caller=True)
         except (ProconsulError, TimeoutError) as error:
             log.debug("failed to exchange the membership record with %s: %s", to.datacenter, error)
+            if self.on_unknown_root and isinstance(error, TlsOwnAuthorityError):
+                await self.on_unknown_root(to)
             return str(error) or "timeout"
         return ""
 
@@ -192,14 +197,9 @@ class MembershipExchange:
 
     async def _greet(self, session: Session, own: Hello, peer: PeerInfo) -> Hello:
         """Notifies a server that it was replaced or revoked. It may reach none of its own datacenter."""
-        record = self._membership.current
-        for row in (row for row in record.machines.values() if row.key_id == peer.key_id):
-            if ended := record.revocation(Revoked.MACHINE, row.enrolment_id):
-                is_replaced = record.replacement(row.datacenter, row.node, row.key_id)
-                reason = REPLACED if is_replaced else "revoked"  # The operator's text is private.
-                notice = replace(own, gossip_keys=(), ended=replace(ended, reason=reason))
-                await session.greet(notice, lambda _: None)
-                raise DomainError(f"{row.node} of {row.datacenter} was {reason}")
+        if ended := self._membership.current.notice_for(peer.key_id):
+            await session.greet(replace(own, gossip_keys=(), ended=ended), lambda _: None)
+            raise DomainError(f"that server was {ended.reason}")
         hello = await session.greet(own, partial(self._authenticate, peer))
         if hello.ended:
             self._learn(peer, hello, Membership.of(hello.ended))

@@ -305,7 +305,7 @@ def _of_rpc(error: BaseException, hop: DialStage, reason: str, gateway: str) -> 
             reason,
             investigate(
                 "the datacenter has no leader: start its servers. On one that runs, `proconsul operator raft"
-                " recover -dry-run` shows which are missing"
+                " recover -dry-run` shows which are missing. If another one has a leader, ask that one"
             ),
         )
     if isinstance(error, DeadlineError | TimeoutError):

@@ -84,7 +84,7 @@ class FederationDialer:
             return await self._direct.dial(to, purpose, deadline)
         loop = asyncio.get_running_loop()
         gateways = self._locator.candidates(to.datacenter, loop.time())
-        if purpose is Purpose.MEMBERSHIP:  # it may have been promoted again without our knowledge
+        if purpose.is_introduction:  # it may have been promoted again without our knowledge
             gateways += self._locator.of_former_primary(to.datacenter)
         if not gateways:
             raise HopError(DialStage.NO_GATEWAY, to.datacenter, self._locator.describe())

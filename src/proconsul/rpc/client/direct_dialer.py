@@ -35,7 +35,7 @@ class DirectDialer:
 
     async def dial(self, to: Destination, purpose: Purpose, deadline: float) -> PushStream:
         """Connects to the server's address. Raises `HopError`, also for WAN gossip, which needs a gateway."""
-        if purpose.type_byte is None and not (purpose is Purpose.MEMBERSHIP and self._tls):
+        if purpose.type_byte is None and not (purpose.is_introduction and self._tls):
             raise HopError(
                 DialStage.RPC, to.datacenter, f"{purpose.alpn} exists through mesh gateways only"
             )

@@ -58,6 +58,8 @@ AGENT_CA_PROGRESS = Method("AgentCA.Progress", o.DCSpecificRequest, ac.Progress)
 AGENT_CA_STATUS = Method("AgentCA.Status", o.DCSpecificRequest, ac.RotationStatus, Routing.PRIMARY)
 AGENT_CA_RENEW = write("AgentCA.Renew", ac.SignedRequest, ac.TrustResponse,
     owner=Owner.DATACENTER, access=Access.INSECURE)
+AGENT_CA_READMIT = write("AgentCA.Readmit", ac.SignedRequest, ac.Readmission, Routing.HERE,
+    owner=Owner.DATACENTER, access=Access.ENROLMENT)
 AGENT_CA_ROTATE = write("AgentCA.Rotate", ac.RotateRequest, bool, Routing.PRIMARY, owner=Owner.PRIMARY)
 AGENT_CA_SIGN_INTERMEDIATE = write("AgentCA.SignIntermediate",
     ac.SignedRequest, ac.TrustResponse, owner=Owner.DATACENTER)

@@ -1,4 +1,4 @@
-"""The connections of machines that have no certificate yet: how they are recognised and limited (ADR 20).
+"""The connections of machines that have no valid certificate: how they are recognised and limited (ADR 20).
 
 They arrive through mesh gateways, so anybody on the internet may open them. Each carries one call.
 """
@@ -13,6 +13,7 @@ from proconsul.net.buffer import StreamError
 from proconsul.net.stream import PushStream
 from proconsul.net.tcp import TcpStream
 from proconsul.net.tls import RECORD_BYTES
+from proconsul.rpc.dialer import Purpose
 from proconsul.rpc.methods import policy_of
 from proconsul.rpc.server.session import Dispatch
 from proconsul.rpc.table import Access
@@ -20,7 +21,7 @@ from proconsul.util.errors import ProconsulError, WireError
 from proconsul.util.throttle import TokenBucket
 from proconsul.wire.netrpc import encode_response, request_decoder
 
-ALPN = "proconsul/enrol"
+ALPN = Purpose.ENROLMENT.alpn
 REQUEST_BYTES_MAX = 16 * 1024
 REQUEST_S, CALL_S = 5.0, 15.0
 """How long the request may take to arrive, and how long the whole call may take."""

@@ -45,7 +45,7 @@ from proconsul.util.address import host_port
 log = logging.getLogger("proconsul.rpc")
 
 TYPE_BYTE_MAX = 9
-ALPN_NAMES = tuple(purpose.alpn for purpose in Purpose if purpose.alpn not in LOCAL_PROTOCOLS)
+ALPN_NAMES = tuple(p.alpn for p in Purpose if p.alpn not in (*LOCAL_PROTOCOLS, enrolment.ALPN))
 """The protocols of native TLS. Raft is not among them, because mesh gateways forward native TLS."""
 _BY_ALPN = {purpose.alpn: purpose for purpose in Purpose}
 _BY_TYPE_BYTE = {p.type_byte: p for p in Purpose if p.type_byte is not None}
@@ -305,6 +305,8 @@ class RpcListener:
             case Purpose.MEMBERSHIP:
                 if handlers.on_membership is not None:
                     await self._on_main_loop(handlers.on_membership, stream, connection)
+            case Purpose.ENROLMENT:
+                pass  # It has its own handshake, which never leads here.
             case Purpose.RPC_GOSSIP:
                 log.error("network areas are not served: conn=%s", _from(stream.peer))
 

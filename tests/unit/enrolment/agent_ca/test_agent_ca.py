@@ -282,6 +282,35 @@ async def test_a_rotation_closes_open_connections_of_old_certificates(agents: Ag
         await agents.renew(signed_by(agents.root, WEB))
 
 
+async def test_only_the_listed_key_of_a_server_is_readmitted(agents: Agents) -> None:
+    async def readmit(own: str, key: str = "") -> str:
+        request = SignedRequest(csr=agent_ca.signing_request(key or split_key(own)[1]))
+        response = await agents.cores["dc1"].call(
+            methods.AGENT_CA_READMIT, sign_request(request, own)
+        )
+        return response.certificate
+
+    membership = agents.contexts["dc1"].membership
+    server, unstarted, client = [await agents.enrol(node) for node in ("dc2", "dc3", "web")]
+    await membership.commit(Trust(signers=(KnownSigner("dc2", "k", agents.root.key_id),)))
+    assert claims_of(await readmit(server)).key_id == claims_of(server).key_id
+    invented = signed_by(agents.root, AgentName("dc2", "dc2", True))
+    promoted = signed_by(agents.root, AgentName("dc1", "web", True), key=split_key(client)[1])
+    for own in (unstarted, client, invented, promoted):
+        with pytest.raises(ProconsulError, match="no listed server"):
+            await readmit(own)
+    with pytest.raises(ProconsulError, match="only with its listed key"):
+        await readmit(server, agent_ca.new_key())
+    with pytest.raises(ProconsulError, match="not signed by the key"):
+        await readmit(split_key(server)[0] + agent_ca.new_key())
+    (row,) = membership.current.members("dc2")
+    await membership.commit(Roles().with_removal("dc2", removed=True))
+    with pytest.raises(ProconsulError, match="no listed server"):
+        await readmit(server)
+    await membership.commit(*listing.revocations_of(membership.current, row, 0, ""))
+    assert not await readmit(server)
+
+
 async def test_a_removed_datacenter_gets_no_intermediate_under_any_name(agents: Agents) -> None:
     await agents.start("dc2")
     (stolen,) = agents.state("dc2").signers

@@ -31,7 +31,7 @@ NOT_SHARED = {
     "AutoConfig", "AutoEncrypt", "ConnectCA.Sign", "ConnectCA.SignIntermediate", "ACL.ReplicationStatus",
     "ACL.AuthMethodSet", "Federation.DiscardConflicts", "AgentCA.Renew",
     "Machines.Revoke", "Machines.Withdraw", "Peering",
-    "AgentCA.SignIntermediate", "Enrolment.GossipKeys",
+    "AgentCA.SignIntermediate", "AgentCA.Readmit", "Enrolment.GossipKeys",
     # Each datacenter publishes its state again.
     "FederationState.Apply",
     # The handover itself needs these.

@@ -47,6 +47,7 @@ def test_only_three_writes_to_the_primary_begin_outside_the_fence() -> None:
 
 def test_callers_without_a_certificate_can_only_obtain_one() -> None:
     assert _names(lambda m: m.access is Access.ENROLMENT) == {
+        "AgentCA.Readmit",
         "Enrolment.Roots",
         "Invitation.Redeem",
     }
