@@ -6,6 +6,7 @@ import fcntl
 import os
 import subprocess
 import time
+from collections.abc import Sequence
 from contextlib import closing, suppress
 from pathlib import Path
 
@@ -22,11 +23,13 @@ from proconsul.cli.setup.plan import config_directory
 from proconsul.config.goflags import Parsed, bool_flag, string_flag
 from proconsul.domain.base import prepared
 from proconsul.domain.operator import quorum_recovery as recovery
+from proconsul.domain.operator.standing import ServerReport
 from proconsul.raft.recovery import last_members
 from proconsul.raft.snapshots import FileSnapshotStore
 from proconsul.raft.store import LOCK_FILE, LmdbStore
 from proconsul.runtime import atomic_file, regular_file
 from proconsul.server.operator import peers_file
+from proconsul.server.standing.disk import SET_ASIDE
 from proconsul.server.takeover import raft_directory
 from proconsul.util.printable import printable
 
@@ -34,6 +37,7 @@ CONTAINER_DATA = Path("/consul/data")
 REQUEST_S = 30.0
 RESPONSE_S = REQUEST_S + 5
 LEADER_S = 120.0
+REJOIN_S = 30.0
 POLL_S = 0.1
 
 
@@ -62,11 +66,11 @@ def run(parsed: Parsed) -> None:
         request = recovery.RecoveryRequest(
             time.time() + REQUEST_S, parsed["force"], parsed["dry-run"]
         )
-        _recover(directory, request)
+        survivors = _recover(directory, request)
         if request.is_dry_run:
             out("==> Nothing was changed.")
         elif machine and machine.has_units:
-            _restart(machine)
+            restart(machine, directory, survivors)
         else:
             out(
                 "==> The agent exits, and recovers at its next start. Start it, unless a supervisor does."
@@ -84,11 +88,13 @@ def _locate(parsed: Parsed) -> tuple[Installed | None, Path]:
     return None, CONTAINER_DATA
 
 
-def _recover(directory: Path, request: recovery.RecoveryRequest) -> None:
+def _recover(directory: Path, request: recovery.RecoveryRequest) -> Sequence[ServerReport]:
+    """Returns the other servers that have responded."""
     with as_owner_of_raft(directory):
         if _is_running(directory):
-            _show(_exchange(directory.parent, request))
-            return
+            response = _exchange(directory.parent, request)
+            _show(response)
+            return response.others
         uid, gid = os.geteuid(), os.getegid()
     if not request.is_forced:
         raise CommandError(
@@ -100,6 +106,7 @@ def _recover(directory: Path, request: recovery.RecoveryRequest) -> None:
     else:
         _repeat_as(uid, gid, directory.parent, request)
     out("==> A recovery loses all writes that this server lacks. No other server was asked.")
+    return ()
 
 
 def _repeat_as(uid: int, gid: int, data_dir: Path, request: recovery.RecoveryRequest) -> None:
@@ -188,15 +195,43 @@ def _recover_stopped(directory: Path, request: recovery.RecoveryRequest) -> None
             peers_file.write_alone(directory, own.id, own.address)
 
 
-def _restart(machine: Installed) -> None:
+def restart(machine: Installed, directory: Path, survivors: Sequence[ServerReport]) -> None:
+    """Restarts the agent. Raises `CommandError` if it gets no leader, or if another recovery wins.
+
+    A survivor cannot see this recovery during the restart, and may begin its own until it has rejoined.
+    """
+    pattern = f"{directory.name}{SET_ASIDE}*"
+    earlier = set(directory.parent.glob(pattern))
     host.run("systemctl", "restart", texts.AGENT_UNIT)
+    _wait_for_leader(machine)
+    missing = _wait_for_rejoin(machine, survivors)
+    if kept := set(directory.parent.glob(pattern)) - earlier:
+        raise CommandError(
+            "A later recovery on another server has replaced this one, so do not repeat the command."
+            f" This server rejoins, and keeps its own state in {printable(str(min(kept)))}"
+        )
+    out(f"==> {machine.config.datacenter} has a leader. The other servers rejoin by themselves.")
+    if missing:
+        names = printable(", ".join(row.name for row in missing))
+        out(f"==> It still waits for {names}. A recovery there would replace this one.")
+
+
+def _wait_for_leader(machine: Installed) -> None:
     deadline = time.monotonic() + LEADER_S
     while time.monotonic() < deadline:
         with suppress(ApiError):
             if machine.client("").get("/v1/status/leader"):
-                out(
-                    f"==> {machine.config.datacenter} has a leader. The other servers rejoin by themselves."
-                )
                 return
         time.sleep(POLL_S)
     raise CommandError(f"There is still no leader: see `journalctl -u {texts.AGENT_UNIT}`")
+
+
+def _wait_for_rejoin(machine: Installed, missing: Sequence[ServerReport]) -> Sequence[ServerReport]:
+    """Returns the servers that Raft has not listed within `REJOIN_S`."""
+    deadline = time.monotonic() + REJOIN_S
+    while missing and time.monotonic() < deadline:
+        time.sleep(POLL_S)
+        with suppress(ApiError):
+            peers = machine.client("").get("/v1/status/peers") or ()
+            missing = [row for row in missing if row.address not in peers]
+    return missing

@@ -52,10 +52,15 @@ def check_recovery(own: ServerReport, others: Sequence[ServerReport], *, is_forc
     """Raises `DomainError` if a recovery from `own` is impossible, needless, or loses more than it must."""
     if not own.last_index:
         raise DomainError(NO_STATE)
-    if is_forced:
-        return
     lineage = own.lineage or Lineage()
     related = [row for row in (own, *others) if not lineage.is_unrelated(row.lineage or lineage)]
+    if rival := next((row for row in related if row.is_recovering and row is not own), None):
+        raise DomainError(
+            f"the same command is running on {rival.name}. Agree on one server, and repeat the command"
+            " there if the datacenter gets no leader"
+        )
+    if is_forced:
+        return
     if leader := next((row.leader for row in related if row.leader), ""):
         raise DomainError(
             f"the datacenter has a leader at {leader}, so it needs no recovery. To replace its state with"

@@ -68,6 +68,8 @@ class ServerReport(GoStruct, frozen=True):
     waiting: Waiting | None = None
     is_quarantined: bool = False
     """True if its state differs from that of the other replicas, so that it does not vote."""
+    is_recovering: bool = False
+    """True from the start of its checks for `operator raft recover` until it refuses or stops."""
 
     @property
     def position(self) -> Position:

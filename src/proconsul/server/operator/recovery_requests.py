@@ -32,16 +32,30 @@ async def serve_recovery_requests(
 
     `directory` is Raft's. `stop` stops the agent, whose supervisor then starts it again.
     """
+    try:
+        await _serve(directory, standing, poll, stop)
+    except Exception:
+        standing.is_recovering = False  # A full disk here must not block a recovery elsewhere.
+        raise
+
+
+async def _serve(
+    directory: Path, standing: Standing, poll: ServerPoll, stop: Callable[[Exception], None]
+) -> None:
     path = directory.parent / recovery.REQUEST_FILE
     await asyncio.to_thread(path.unlink, missing_ok=True)  # It may come from a restored disk.
     while True:
         await asyncio.sleep(POLL_S)
         if (request := await asyncio.to_thread(_take, path)) is None:
             continue
+        # This precedes the poll, so at least one of two concurrent recoveries sees the other.
+        standing.is_recovering = not request.is_dry_run
         response = await _evaluate(request, standing, poll)
-        if time.time() > request.expires_s:
+        has_expired = time.time() > request.expires_s
+        is_accepted = not (response.refusal or request.is_dry_run or has_expired)
+        standing.is_recovering = is_accepted
+        if has_expired:
             continue
-        is_accepted = not (response.refusal or request.is_dry_run)
         if is_accepted:
             own = response.own
             await asyncio.to_thread(peers_file.write_alone, directory, own.id, own.address)

@@ -87,6 +87,7 @@ class Standing:
         """Set while a cluster lists this server, and it cannot prove its past."""
         self.others: Sequence[ServerReport] = ()
         """The result of the last poll."""
+        self.is_recovering = False
 
     @property
     def disk(self) -> str:
@@ -118,6 +119,7 @@ class Standing:
             disk=EMPTY if self._is_stopping else state,
             waiting=self.waiting,
             is_quarantined=self._raft.is_quarantined,
+            is_recovering=self.is_recovering,
         )
 
     async def bootstrap(self, servers: Sequence[RaftPeer], lineage: Lineage | None = None) -> None:

@@ -133,6 +133,7 @@ def is_ahead(other: ServerReport, own: ServerReport) -> bool:
     )
     return (
         bool(follows_rival)
+        or other.is_recovering
         or lineage_of(other).supersedes(lineage_of(own))
         or (knows_later_servers(other, own) and outweighs(other, own))
     )

@@ -3,12 +3,17 @@
 from __future__ import annotations
 
 import os
+from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
+from unittest.mock import Mock
 
 import pytest
 
+from proconsul.cli.errors import CommandError
+from proconsul.cli.machine.recover_quorum import restart
 from proconsul.cli.main import main
+from proconsul.cli.setup import host
 from proconsul.domain.errors import DomainError
 from proconsul.domain.operator.lineage import Lineage
 from proconsul.domain.operator.quorum_recovery import check_recovery
@@ -80,3 +85,28 @@ def test_root_does_not_work_in_a_directory_that_others_can_replace(
     tmp_path.chmod(0o770)
     assert main(["operator", "raft", "recover", f"-data-dir={tmp_path}", "-force"]) == 1
     assert "could have put links there" in capsys.readouterr().err
+
+
+def test_a_concurrent_recovery_is_refused_even_with_force() -> None:
+    own = report("s1", is_recovering=True)
+    check_recovery(own, [report("s2")], is_forced=True)
+    with pytest.raises(DomainError, match="is running on s2"):
+        check_recovery(own, [report("s2", is_recovering=True)], is_forced=True)
+
+
+def test_the_command_fails_if_its_server_leads_at_first_and_then_yields(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    def responses() -> Iterator[object]:
+        yield "s1:8300"
+        yield ["s1:8300"]
+        (tmp_path / "raft.set-aside-1").mkdir()
+        while True:
+            yield ["s1:8300", "s2:8300"]
+
+    monkeypatch.setattr(host, "run", Mock())
+    machine = Mock()
+    machine.client().get.side_effect = responses()
+    with pytest.raises(CommandError, match=r"has replaced this one.*raft\.set-aside-1"):
+        restart(machine, tmp_path / "raft", [report("s2")])
+    restart(machine, tmp_path / "raft", [report("s2")])  # An earlier directory does not count.
