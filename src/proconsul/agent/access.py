@@ -202,7 +202,8 @@ class Access:
         service_id = service.id or service.service
         # Servers refuse a foreign ID in another case, but not its deregistration with the agent's token.
         for other in self._local.services_in_any_case(service_id):
-            require(authorizer.service_write(other.service), "service:write", service.service)
+            if not authorizer.service_write(other.service):
+                raise authorizer.denial(MissingPermissionError("service:write", service.service))
         existing, names = self._local.service(service_id), [service.service]
         if go_lower(service_id) == CONSUL_SERVICE:  # only the catalog has it
             names.append(CONSUL_SERVICE)
@@ -290,5 +291,5 @@ class Access:
                 if authorizer.service_read(service)
                 else PermissionDeniedError()
             )
-        if not service and not authorizer.node_write(self._node):
-            raise MissingPermissionError("node:write", self._node)
+        if not service:
+            authorizer.require("node:write", self._node)

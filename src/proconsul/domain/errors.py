@@ -155,6 +155,19 @@ class MissingPermissionError(PermissionDeniedError):
         token = f"token with AccessorID '{accessor}'" if accessor else "token"
         return PermissionDeniedError(f"{token} {self._lack}")
 
+    def for_unchecked_token(self) -> PermissionDeniedError:
+        """Returns the denial by `acl.down_policy`, which says nothing about the token's own rules."""
+        return UncheckedTokenError(
+            f"so it {self._lack}. Repeat the request when the servers of this datacenter and of the"
+            " primary are reachable."
+        )
+
+
+class UncheckedTokenError(PermissionDeniedError):
+    """No server could resolve the token, and `acl.down_policy` denies the request."""
+
+    MESSAGE, SEPARATOR = "Permission denied: the token could not be checked", ", "
+
 
 class MeshWriteDeniedError(PermissionDeniedError):
     """A registration needs `mesh:write`. The detail says for what."""

@@ -451,7 +451,8 @@ class Forwarder:
                 write, client.get(), call.source[0] if call.source else ""
             )
         except errors.MissingPermissionError as error:
-            raise error.for_token(self._accessor(getattr(request, "token", ""))) from None
+            accessor = self._accessor(getattr(request, "token", ""))
+            raise call.authorizer.denial(error, accessor) from None
         finally:
             if before is not None:
                 budget_s.reset(before)

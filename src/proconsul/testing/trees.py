@@ -37,6 +37,7 @@ _LATER_WORDS = (
     ),
     (r"""(?<=Permission denied): [^:]*lacks permission '\w+:\w+'( on \\?"[^"]*")?""", ""),
     (r"\. The anonymous token is used implicitly [a-z ]+\.", ""),
+    (r"\. Repeat the request when the servers [a-z ]+\.", ""),
     (r"ACL system must be bootstrapped [a-z ]+: ", ""),
     (r"token does not exist: (?=ACL not found)", ""),
     (r',\s*("consul-version": ?"[^"]*"|consul-version=[\d.]+|"ResultsFilteredByACLs": ?true)', ""),

@@ -7,7 +7,13 @@ import json
 import pytest
 
 from proconsul.domain.operator.quorum_recovery import REQUEST_FILE
-from tests.sim.federation.layouts import one_server, only_primary, starts_from, three_servers
+from tests.sim.federation.layouts import (
+    one_server,
+    only_primary,
+    starts_from,
+    three_servers,
+    two_datacenters,
+)
 from tests.support.simulation.commands import Result
 from tests.support.simulation.federation import Federation
 from tests.support.simulation.machine import Machine
@@ -99,3 +105,33 @@ def test_a_leader_is_recovered_only_by_a_current_forced_request(federation: Fede
     assert "generation = 0" in s1.run("info")
     s1.run(f"{RECOVER} -force -data-dir {s1.data}", token="")
     federation.until(lambda: "generation = 0" not in s1.run("info"), 20)
+
+
+@pytest.mark.extended
+@starts_from(three_servers)
+def test_two_concurrent_recoveries_do_not_both_succeed(federation: Federation) -> None:
+    s1, s2, s3 = federation.servers("dc1")
+    federation.cut([s1, s2], [s3])
+    s3.power_off()
+    results: list[Result] = []
+    federation.network.kernel.run_concurrently(
+        lambda: results.append(s1.as_root(f"{RECOVER} -force")),
+        lambda: results.append(s2.as_root(f"{RECOVER} -force")),
+    )
+    assert any("the same command is running on" in text(row) for row in results if not row)
+
+
+@pytest.mark.extended
+@starts_from(two_datacenters)
+def test_an_empty_secondary_says_that_it_needs_the_primary_to_check_a_token(
+    federation: Federation,
+) -> None:
+    t1 = federation["t1"]
+    snapshot = federation.snapshot("dc2")
+    federation["s1"].power_off()
+    t1.lose_state()
+    (t1.data / "bootstrap-once").touch()
+    t1.power_on()
+    federation.until(lambda: t1.get("/v1/status/leader"))
+    for command in f"snapshot restore {snapshot}", "keyring -list", "reload":
+        assert "Permission denied: the token could not be checked" in text(t1.try_run(command))

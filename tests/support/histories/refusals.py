@@ -57,8 +57,8 @@ EXPECTED = (
     Refusal("return_disk", r"does not know this invitation"),
     Refusal("force", r"does not know this invitation"),  # The deposed primary is cut off.
     # An empty secondary needs the primary to resolve the operator's token.
-    Refusal("recovering in an outage", r"Error restoring snapshot: .* 403 \(Permission denied"),
-    Refusal("rewound", r"token lacks permission 'keyring:"),
+    Refusal("recovering in an outage", r"Error restoring snapshot: .* token could not be checked"),
+    Refusal("rewound", r"could not be checked, so it lacks permission 'keyring:"),
     Refusal("superseded", r"has no state to recover from"),  # It has set its data aside.
     Refusal("just died", r"belongs to a living node"),
     Refusal("fill_disk", r"disk is full|[Nn]o space left"),

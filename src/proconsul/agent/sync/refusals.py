@@ -25,6 +25,8 @@ def missing_permission(error: ProconsulError, token: str, whose: str, permission
         return f"no token: {whose} or acl.tokens.default needs {permission}"
     if isinstance(error, errors.AclNotFoundError):
         return f"{whose} does not exist, not yet or not any more"
+    if isinstance(error, errors.UncheckedTokenError):
+        return f"{whose} cannot be checked until the primary's servers are reachable"
     if isinstance(error, errors.MeshWriteDeniedError):
         return f"{whose} lacks mesh:write {error.detail}"
     return f"{whose} lacks {permission}"

@@ -31,4 +31,5 @@ def machine_errors(prefix: str) -> Iterator[None]:
     except ProconsulError as error:
         raise CommandError(f"{prefix}: {error}") from None
     except OSError as error:
-        raise CommandError(f"{prefix}: {error.filename}: {os_reason(error)}") from None
+        path = f"{error.filename}: " if error.filename else ""
+        raise CommandError(f"{prefix}: {path}{os_reason(error)}") from None

@@ -116,12 +116,18 @@ class Authorizer:
         return token not in {"", ANONYMOUS_SECRET} and not self.is_unrestricted()
 
     def require(self, permission: Permission, *name: str) -> None:
-        """Raises `MissingPermissionError` unless the token has the permission.
+        """Raises `PermissionDeniedError` unless the token has the permission.
 
         The error shows the resource's `name`, so that must come from the request and not from a stored row.
         """
         if not getattr(self, permission.replace(":", "_"))(*name):
-            raise MissingPermissionError(permission, *name)
+            raise self.denial(MissingPermissionError(permission, *name))
+
+    def denial(
+        self, error: MissingPermissionError, accessor: str | None = None
+    ) -> PermissionDeniedError:
+        """Returns the error for the caller. Without an `accessor`, a later layer names the token."""
+        return error if accessor is None else error.for_token(accessor)
 
     def acl_read(self) -> bool:
         return self._acl >= MAY_READ
@@ -296,6 +302,12 @@ class AllowAll(Authorizer):
 
 class DownPolicy(Authorizer):
     """The authorizer of a token that no server could check, and that may therefore be invented."""
+
+    @override
+    def denial(
+        self, error: MissingPermissionError, accessor: str | None = None
+    ) -> PermissionDeniedError:
+        return error.for_unchecked_token()
 
     @override
     def reports_filtering(self, token: str) -> bool:

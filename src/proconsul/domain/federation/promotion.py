@@ -59,6 +59,8 @@ class ServerFacts(GoStruct, frozen=True):
     """False if its Raft has a server that may run Consul."""
     can_sign: bool = False
     """True if its datacenter has a key of the agents' CA."""
+    is_token_untested: bool = False
+    """True if `token_problem` is a failure to reach the target, and not a denial."""
 
 
 class PromotionPlan(GoStruct, frozen=True):

@@ -193,13 +193,14 @@ class ProxyQuery:
         self.index = 0
         self._refusals = 0 if isinstance(error, _OUTAGES) else self._refusals + 1
         is_denied = isinstance(error, errors.PermissionDeniedError)
+        lacks_rule = is_denied and not isinstance(error, errors.UncheckedTokenError)
         log.log(
             logging.WARNING if self._backoff.failures == FAILURES_MAX else logging.DEBUG,
             "a query for proxies fails, and is repeated: query=%s about=%s error=%s%s",
             key.fetch.__name__,
             ",".join(argument for argument in key.arguments if isinstance(argument, str)),
             error,
-            " (register the proxy with a token that allows this)" if is_denied else "",
+            " (register the proxy with a token that allows this)" if lacks_rule else "",
         )
         # A refusal lasts until somebody acts, and waiting for that would keep new intentions from Envoy.
         if self._refusals >= (FAILURES_MAX if is_denied else REFUSALS_MAX):

@@ -104,7 +104,7 @@ class Snapshots:
         if authorizer is None:
             authorizer = await routes.resolve_token_later(request.token)
         if not authorizer.snapshot():
-            raise errors.MissingPermissionError("acl:write")
+            raise authorizer.denial(errors.MissingPermissionError("acl:write"))
         if request.op == SnapshotOp.SAVE:
             return await self._save(request)
         if request.op != SnapshotOp.RESTORE:

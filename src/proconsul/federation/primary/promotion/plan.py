@@ -15,7 +15,7 @@ from proconsul.compat.capabilities import Capability
 from proconsul.domain.acl.enforce import ACLAuthorizationRequest, RemoteACLAuthorizationRequest
 from proconsul.domain.catalog.kubernetes import NAMESPACE_TAG
 from proconsul.domain.enrolment.agent_ca import AGENT_CA
-from proconsul.domain.errors import UnknownMethodError
+from proconsul.domain.errors import AccessDeniedError, UnknownMethodError
 from proconsul.domain.federation.promotion import (
     MANUAL_PROCEDURE,
     PromoteRequest,
@@ -70,17 +70,21 @@ class Planner:
             config.agent_ca.enabled
         ):  # Consul cannot enrol, so such a client would be an invented one
             agents = list(filter(server_of, agents))
+        token_problem, is_token_untested = (
+            await _token_problem(self._context, request.target) if will_copy else ("", False)
+        )
         return ServerFacts(
             self._identity.primary_datacenter,
             config.acl.enabled,
             config.connect.enabled,
             config.acl.enable_token_replication,
-            await _token_problem(self._context, request.target) if will_copy else "",
+            token_problem,
             tuple(consul_agents(agents)[:NAMES_MAX]),
             self.replicated(),
             next((status.last_error for status in statuses if status.last_error), ""),
             can_store=self._context.raft_servers().has(Capability.RECORDS),
             can_sign=bool(agent_ca and agent_ca.signers),
+            is_token_untested=is_token_untested,
         )
 
     def replicated(self) -> tuple[tuple[str, int], ...]:
@@ -157,7 +161,7 @@ class Planner:
                 )
             elif facts is not None:
                 is_old = isinstance(facts, UnknownMethodError)
-                remedy = "upgrade it first" if is_old else "use a global token"
+                remedy = "upgrade it first" if is_old else _inspection_remedy(facts)
                 yield f"{name} cannot be inspected ({facts}): {remedy}", is_old or is_party
         for name in sorted(
             {row.tags.get("dc", "") for row in members if NAMESPACE_TAG in row.tags}
@@ -212,7 +216,8 @@ class Planner:
         if target not in responding:
             names = ", ".join(sorted(responding))
             yield (
-                f"no server of {target!r} responds, or it was removed: choose one of {names}",
+                f"no server of {target!r} responds, or it was removed: see `proconsul federation status`,"
+                f" or choose one of {names}",
                 True,
             )
         if not request.force and not self._identity.is_primary:
@@ -257,11 +262,14 @@ class Planner:
             yield "has a Raft peer that gossip does not know: start it, or use `operator raft remove-peer`"
         if config.agent_ca.enabled and server.datacenter == target and not facts.can_sign:
             yield "has no key of the agents' CA: check `proconsul tls ca status`, or promote another one"
-        if facts.token_problem:
-            yield (
-                f"could not copy from {target} ({facts.token_problem}): set acl.tokens.replication there to "
-                f"a global token with {TOKEN_RULES} in all datacenters, and run `proconsul reload`"
+        if problem := facts.token_problem:
+            remedy = (
+                f"restore its connection to the leader of {target}, as `proconsul federation status` says"
+                if facts.is_token_untested
+                else f"set acl.tokens.replication there to a global token with {TOKEN_RULES} in all"
+                " datacenters, and run `proconsul reload`"
             )
+            yield f"could not copy from {target} ({problem}): {remedy}"
         if (problem := facts.replication_problem) and not request.force:
             yield f"is not in sync ({problem}): {remedy_text(remedy_for(problem))}"
 
@@ -293,10 +301,19 @@ def consul_agents(members: Iterable[Member]) -> list[str]:
     ]
 
 
-async def _token_problem(context: ServerContext, target: str) -> str:
-    """Tries the replication token in the target, since its policies may be for one datacenter only."""
+def _inspection_remedy(error: RemoteError) -> str:
+    if isinstance(error, AccessDeniedError):
+        return "use a global token. If this is one, wait until that server has caught up"
+    return "see `proconsul federation status`"
+
+
+async def _token_problem(context: ServerContext, target: str) -> tuple[str, bool]:
+    """Tries the replication token in the target, since its policies may be for one datacenter only.
+
+    Returns the `token_problem` and `is_token_untested` of `ServerFacts`.
+    """
     if not (token := context.config.replication_token()):
-        return "it has no replication token"
+        return "it has no replication token", False
 
     async def read(method: Method[RequestT, ResponseT], request: RequestT) -> ResponseT:
         return await context.call(method, with_options(request, datacenter=target))
@@ -311,5 +328,6 @@ async def _token_problem(context: ServerContext, target: str) -> str:
         async with asyncio.timeout(FETCH_S - 1):
             granted = (await gather_in_order(*calls))[0]
     except (ProconsulError, TimeoutError) as error:
-        return str(error) or "deadline exceeded"
-    return ", ".join(f"its token lacks {row.resource}:write" for row in granted if not row.allow)
+        return str(error) or "deadline exceeded", not isinstance(error, AccessDeniedError)
+    missing = (f"its token lacks {row.resource}:write" for row in granted if not row.allow)
+    return ", ".join(missing), False

@@ -92,6 +92,11 @@ async def test_a_healthy_federation_has_no_findings() -> None:
         (replace(HEALTHY, acls=True, token_replication=True), "needs the acl.enabled", True),
         (replace(HEALTHY, can_store=False), "has a Raft peer", True),
         (replace(HEALTHY, token_problem="denied"), "could not copy from dc2", True),
+        (
+            replace(HEALTHY, token_problem="silent", is_token_untested=True),
+            "could not copy from dc2 (silent): restore its connection",
+            True,
+        ),
         (RemoteError("denied"), "cannot be inspected", True),
     ],
 )
