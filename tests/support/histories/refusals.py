@@ -7,6 +7,7 @@ from collections.abc import Collection
 from math import inf
 from typing import TYPE_CHECKING, NamedTuple
 
+from tests.support.histories.copies import raft_of, voters_of
 from tests.support.histories.generator import FAULTS
 
 if TYPE_CHECKING:
@@ -65,7 +66,7 @@ EXPECTED = (
     Refusal("jump", r"expired|not yet valid|clock"),
     Refusal("rotating", r"rotation"),
     Refusal("last server", r"(last|only) server"),
-    Refusal("last server", r"has a leader at \S+ so it needs no recovery"),
+    Refusal("only voter", r"has a leader at \S+ so it needs no recovery"),
     Refusal("last gateway", r"(last|only) (mesh )?gateway"),
 )
 
@@ -108,3 +109,8 @@ class Circumstances:
                 facts["last server"] = not any(other.is_server for other in others)
                 facts["last gateway"] = not any(other.is_gateway for other in others)
         return self.unsettled | recent | {name for name, is_true in facts.items() if is_true}
+
+    def after(self, arguments: Collection[str]) -> set[str]:
+        """Returns what can be known only once a step has started its machine."""
+        servers = [m for m in self._ledger.machines if m.name in arguments and raft_of(m)]
+        return {"only voter" for server in servers if voters_of(server) == 1}

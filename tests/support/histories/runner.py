@@ -196,7 +196,7 @@ class _Run:
         if refusal:
             self._outcome.refused += 1
             self._note(f"    refused: {refusal:.400}")
-            if not is_expected(refusal, known):
+            if not is_expected(refusal, known | self._circumstances.after(arguments)):
                 self.failures.append(f"unexpected refusal of {kind} in {sorted(known)}: {refusal}")
 
     def _is_working(self) -> bool:
