@@ -12,6 +12,7 @@ from tests.support.histories.generator import FAULTS
 
 if TYPE_CHECKING:
     from tests.support.histories.ledger import Ledger
+    from tests.support.simulation.machine import Machine
 
 RECENT_S = 30
 DETECTION_S = 10
@@ -102,13 +103,22 @@ class Circumstances:
             "concurrent": not is_alone,
             "rotating": self._ledger.rotations or not is_alone,
         }
+        known = self.unsettled | recent | {name for name, is_true in facts.items() if is_true}
+        repeated = self._ledger.changing if kind == "repair" else ()
         for machine in self._ledger.machines:
-            if machine.name in arguments:
-                others = [m for m in federation.of(machine.datacenter) if m.units and m != machine]
-                facts["superseded"] = machine in self._ledger.copies[machine.datacenter].superseded
-                facts["last server"] = not any(other.is_server for other in others)
-                facts["last gateway"] = not any(other.is_gateway for other in others)
-        return self.unsettled | recent | {name for name, is_true in facts.items() if is_true}
+            if machine.name in arguments or machine in repeated:
+                known |= self._about(machine)
+        return known
+
+    def _about(self, machine: Machine) -> set[str]:
+        ledger = self._ledger
+        others = [m for m in ledger.federation.of(machine.datacenter) if m.units and m != machine]
+        facts = {
+            "superseded": machine in ledger.copies[machine.datacenter].superseded,
+            "last server": not any(other.is_server for other in others),
+            "last gateway": not any(other.is_gateway for other in others),
+        }
+        return {name for name, is_true in facts.items() if is_true}
 
     def after(self, arguments: Collection[str]) -> set[str]:
         """Returns what can be known only once a step has started its machine."""
