@@ -121,7 +121,7 @@ FIELDS: dict[type, str] = {
     PromoteRequest: "target force dry_run",
     PromotionPlan: "epoch",
     RelaysRequest: "relays add_spokes remove_spokes",
-    RemovalRequest: "target undo dry_run",
+    RemovalRequest: "target undo dry_run force",
     DCSpecificRequest: "",
     Empty: "",
     operator.RaftRemovePeerRequest: "id address",

@@ -52,6 +52,7 @@ SHRUNK = {
     ),
 }
 SHRUNK_FOR_SOAK = {
+    "the primary has disks from before a removed datacenter joined": str(generate(100182)),
     "all disks of a datacenter are from before a rotation": str(generate(100006)),
     "a quorum has a retired root, and the other servers the current one": str(generate(100144)),
     "only a snapshot from the middle of a rotation has the current signer": str(generate(100141)),

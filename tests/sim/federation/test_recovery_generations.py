@@ -260,11 +260,13 @@ def test_a_machine_proves_a_change_of_roles_that_every_server_has_lost(
 
 
 @starts_from(only_primary)
-def test_only_a_recovered_primary_removes_a_datacenter_that_it_does_not_know(
+def test_only_a_recovered_primary_removes_an_unknown_datacenter_without_force(
     federation: Federation,
 ) -> None:
     s1, snapshot = federation["s1"], federation.snapshot("dc1")
     assert "there is no datacenter" in s1.try_run("federation remove dc2").output
+    assert "This would remove dc2" in s1.run("federation remove -dry-run -force dc2")
+    assert not s1.try_run("federation remove -force no.name")
     s1.lose_state()
     federation.rebuild(s1, snapshot)
     federation.until(s1.is_ready)

@@ -69,6 +69,8 @@ class Operator:
         server = self._federation.server()
         with self.routes.changing() if expulsion.is_removal else nullcontext():
             result = server.try_run(expulsion.command)
+            if "before it joined, add -force" in result.output:
+                result = server.try_run(f"federation remove -force {expulsion.datacenter}")
             assert result.status in (0, UNCONFIRMED), result.output
         expulsion.witnesses = {self._federation.leader(server.datacenter)}
 

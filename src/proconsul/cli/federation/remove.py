@@ -18,6 +18,7 @@ from proconsul.util.printable import printable
 @command(
     bool_flag("dry-run", "Print the report, and change nothing."),
     bool_flag("undo", "Admit the name again. With a managed CA, use `federation invite` instead."),
+    bool_flag("force", "Keep the name out even if the primary does not know it."),
     bool_flag("json", "Print the report as JSON."),
     *CLIENT_FLAGS,
     usage="[options] DATACENTER",
@@ -34,6 +35,8 @@ def remove(parsed: Parsed) -> None:
     target = only_argument(parsed, "datacenter")
     if parsed["undo"] and parsed["dry-run"]:
         raise UsageError("-undo has no dry run: give only one of them")
+    if parsed["undo"] and parsed["force"]:
+        raise UsageError("-undo cannot be forced: give only one of them")
     client, path = connect(parsed), f"/v1/operator/federation/remove/{target}"
     if parsed["undo"]:
         with error_prefix(f"Error admitting {target}"):
@@ -41,8 +44,13 @@ def remove(parsed: Parsed) -> None:
         report = decode_report(document, RemovalReport)
         sections = [f"{target} may join the federation again.", *_unconfirmed(report)]
     else:
+        query = {"force": "true"} if parsed["force"] else None
         with error_prefix(f"Error removing {target}"):
-            document = client.get(path) if parsed["dry-run"] else json.loads(client.put(path))
+            document = (
+                client.get(path, query)
+                if parsed["dry-run"]
+                else json.loads(client.put(path, query=query))
+            )
         report = decode_report(document, RemovalReport)
         sections = [*_sections(target, report, is_done=not parsed["dry-run"])]
     out(json.dumps(document, indent=4) if parsed["json"] else "\n\n".join(sections))

@@ -13,6 +13,8 @@ class RemovalRequest(WriteRequest, frozen=True):
     target: str = ""
     dry_run: bool = False
     undo: bool = False
+    force: bool = False
+    """Removes a name that the primary does not know, since its disks may be from before that one joined."""
 
 
 class Exposure(GoStruct, frozen=True):

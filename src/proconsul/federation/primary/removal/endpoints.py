@@ -81,10 +81,12 @@ class _Removals:
         record, known = context.membership.refresh(), self._datacenters()
         # A datacenter that joined after a recovered primary's snapshot can still prove that it belongs.
         recovery = context.store.metadata.get(RECOVERY).value
-        may_exist = recovery and not recovery.is_confirmed and is_datacenter(target)
+        may_be_unknown = request.force or (recovery and not recovery.is_confirmed)
+        may_exist = may_be_unknown and is_datacenter(target)
         if not (may_exist or tokens or invitations or target in known | _named_in(record)):
             return Removal(
-                f"there is no datacenter {target[:64]!r}: choose one of {_listed(known)}"
+                f"there is no datacenter {target[:64]!r}: choose one of {_listed(known)}. If the"
+                " primary has returned to a state from before it joined, add -force"
             )
         inspection = PromoteRequest(token=request.token, target=context.datacenter)
         if (row := context.store.acl.token_by_secret(request.token).value) and row.local:

@@ -24,6 +24,7 @@ async def remove(api: HttpApi, req: ApiRequest) -> Response:
         target=target,
         dry_run=verb not in {"PUT", "DELETE"},
         undo=verb == "DELETE",
+        force=req.has("force") and req.first("force") in ("", "1", "true"),
     )
     removal = await api.agent.rpc(methods.FEDERATION_REMOVE, request)
     if removal.refusal:
