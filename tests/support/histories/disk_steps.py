@@ -22,6 +22,7 @@ class _Backup(NamedTuple):
     primaries: frozenset[str]
     recoveries: int
     key_id: str
+    datacenters: list[str]
 
 
 class DiskSteps:
@@ -34,12 +35,18 @@ class DiskSteps:
     def save_disks(self, targets: set[str]) -> None:
         """Takes the images for `return_disk`. The runner calls it before every step."""
         ledger = self._ledger
+        if len({roots_of(machine) for machine in ledger.machines if machine.units}) == 1:
+            ledger.missed_rotation.clear()
         for machine in ledger.machines:
             if machine.units and targets & {machine.name, machine.datacenter}:
                 recoveries = ledger.copies[machine.datacenter].recoveries
                 key_id = claims_of((machine.data / AGENT_CERT_FILE).read_text()).key_id
                 backup = _Backup(
-                    machine.save_disk(), frozenset(ledger.primaries), recoveries, key_id
+                    machine.save_disk(),
+                    frozenset(ledger.primaries),
+                    recoveries,
+                    key_id,
+                    ledger.datacenters,
                 )
                 self._backups[machine].append(backup)
 
@@ -57,10 +64,11 @@ class DiskSteps:
             ledger.replaced_disks.discard(machine)
             if backup.key_id in earlier_keys:
                 ledger.replaced_disks.add(machine)
-            roots = {roots_of(other) for other in ledger.machines if other.units}
+            witnesses = [machine] if machine.units else ledger.machines
+            roots = {roots_of(other) for other in witnesses if other.units}
             machine.return_disk(backup.image, by_block=method == "block")
             if roots != {roots_of(machine)}:
-                ledger.earlier_roots[machine] = roots_of(machine)
+                ledger.missed_rotation.add(machine)
             if words := machine.units.get("gateway"):  # The operator keeps the unit up to date.
                 words[words.index("-wan-address") + 1] = f"{machine.public_address}:8443"
             for service in ledger.services.get(machine.datacenter, ()):
@@ -71,6 +79,8 @@ class DiskSteps:
             copies.empty(machine)
             if machine.data.joinpath("raft").exists():
                 ledger.primaries |= backup.primaries
+                if machine.datacenter in ledger.primaries:
+                    ledger.forgotten |= {*ledger.datacenters} - {*backup.datacenters}
                 copies.roll_back(machine, by_block=method == "block")
                 if backup.recoveries < copies.recoveries:
                     copies.supersede(machine)

@@ -76,8 +76,10 @@ class Ledger:
         self.copies = {
             name: Copies(federation, name, partial(self._allow_loss, name)) for name in DATACENTERS
         }
-        self.earlier_roots: dict[Machine, str] = {}
-        """The agents' CA on each disk that has returned from before a rotation."""
+        self.missed_rotation: set[Machine] = set()
+        """The machines whose disk has returned from before a rotation, until all have the same roots."""
+        self.forgotten: set[str] = set()
+        """The datacenters that joined after a returned disk of the primary was saved."""
         self.skipped: set[str] = set()
         """The datacenters that a rotation has skipped because of such disks."""
         self.replaced_disks: set[Machine] = set()
@@ -120,6 +122,7 @@ class Ledger:
         if whole_disk:
             machine.lose_disk()
             self.replaced_disks.discard(machine)
+            self.missed_rotation.discard(machine)
             self.forget_copy(machine)
 
     def _allow_loss(self, datacenter: str) -> None:

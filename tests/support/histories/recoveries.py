@@ -135,10 +135,14 @@ def readmit(ledger: Ledger, steps: list[Any]) -> list[str]:
 
 
 def is_stranded(ledger: Ledger, datacenter: str) -> bool:
-    """Returns True if all its servers have disks from before a rotation, and have not caught up."""
-    servers = [machine for machine in ledger.machines if machine.is_server and machine.units]
-    behind = {server for server in servers if ledger.earlier_roots.get(server) == roots_of(server)}
-    return {*ledger.federation.servers(datacenter)} <= behind and len({*map(roots_of, servers)}) > 1
+    """Returns True if a server with a disk from before a rotation has not caught up with the others.
+
+    It may have rotated on its own since.
+    """
+    servers = {machine for machine in ledger.machines if machine.is_server and machine.units}
+    own = {server for server in servers if server.datacenter == datacenter}
+    elsewhere = {*map(roots_of, servers - own)}
+    return any(elsewhere - {roots_of(server)} for server in own & ledger.missed_rotation)
 
 
 def _wait_for_leader(server: Machine) -> None:

@@ -8,7 +8,7 @@ from math import inf
 from typing import TYPE_CHECKING, NamedTuple
 
 from tests.support.histories.copies import raft_of, voters_of
-from tests.support.histories.generator import FAULTS
+from tests.support.histories.generator import DATACENTERS, FAULTS
 
 if TYPE_CHECKING:
     from tests.support.histories.ledger import Ledger
@@ -57,6 +57,7 @@ EXPECTED = (
     Refusal("concurrent", r"does not know this invitation|lost by a promotion or a restore"),
     # The disk may be from the time when its datacenter was the primary.
     Refusal("return_disk", r"does not know this invitation"),
+    *(Refusal(f"forgot {name}", f"there is no datacenter '?{name}") for name in DATACENTERS),
     Refusal("force", r"does not know this invitation"),  # The deposed primary is cut off.
     # An empty secondary needs the primary to resolve the operator's token.
     Refusal("recovering in an outage", r"Error restoring snapshot: .* token could not be checked"),
@@ -104,6 +105,8 @@ class Circumstances:
             "rotating": self._ledger.rotations or not is_alone,
         }
         known = self.unsettled | recent | {name for name, is_true in facts.items() if is_true}
+        if "return_disk" in self.unsettled:
+            known |= {f"forgot {name}" for name in self._ledger.forgotten}
         repeated = self._ledger.changing if kind == "repair" else ()
         for machine in self._ledger.machines:
             if machine.name in arguments or machine in repeated:

@@ -134,7 +134,12 @@ class Diagnosis:
         if failure is None:
             return None
         if self.theirs.is_managed and failure.cause in _OUR_CERTIFICATE:
-            return replace(failure, remedy=renew(self.here, self.node) + self._rebuild(failure))
+            remedy = renew(self.here, self.node) + self._rebuild(failure)
+            if (
+                failure.cause is Cause.OUR_AUTHORITY_UNKNOWN
+            ):  # old disks may have rotated on their own
+                remedy += self._readmit()
+            return replace(failure, remedy=remedy)
         if self.theirs.is_managed and failure.cause in _THEIR_CERTIFICATE:
             remedy = look_there(name) + self._rebuild(failure)
             if failure.cause is Cause.UNKNOWN_AUTHORITY:  # they may not even know of us
