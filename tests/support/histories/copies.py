@@ -161,6 +161,8 @@ class Copies:
             self._is_split = bool(self._unseen)
         elif leader not in self.holders and (excuse := self._excuse_for(leader)):
             self._excuse_loss(excuse)
+            # A server that does not follow may have a later history, to which this quorum then yields.
+            self._may_set_aside |= bool({*self._servers()} - followers - self.emptied)
             for holder in list(self.holders):
                 self.supersede(holder)
         applied = raft_of(leader).applied_index
