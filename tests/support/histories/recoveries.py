@@ -65,7 +65,7 @@ def _write_peers(survivors: list[Machine]) -> None:
 
 
 def regain_quorum(ledger: Ledger, datacenter: str) -> None:
-    """Gives up servers only if half of the voters have lost writes, and one has lost all.
+    """Gives up servers only if half of the voters are gone or have lost writes, and one has lost all.
 
     All else must heal by itself.
     """
@@ -74,7 +74,8 @@ def regain_quorum(ledger: Ledger, datacenter: str) -> None:
     if datacenter in ledger.lost or ledger.starting_empty & {*servers}:
         return
     logs = filter(None, map(raft_of, copies.file_copies))
-    if copies.emptied.isdisjoint(servers) and all(log.last_index for log in logs):
+    have_logs = copies.emptied.isdisjoint(servers) and all(log.last_index for log in logs)
+    if have_logs and not any(_lacks_voters(server, servers) for server in servers):
         return
     ledger.federation.sleep(3)
     intact = [server for server in servers if server not in copies.emptied and raft_of(server)]
@@ -83,14 +84,27 @@ def regain_quorum(ledger: Ledger, datacenter: str) -> None:
         ledger.lost[datacenter] = 0
         return
     best = max(intact, key=lambda server: (server in copies.holders, raft_of(server).last_index))
-    listed = raft_of(best).stats()["latest_configuration"]
-    voters = {s for s in intact if f"Voter ID:{(s.data / 'node-id').read_text()}" in listed}
-    if len(voters - copies.file_copies) > voters_of(best) / 2:
+    if len(_voters_among(intact, best) - copies.file_copies) > voters_of(best) / 2:
         return
     with suppress(AssertionError):
         _wait_for_leader(best)
         return
     recover_quorum(ledger, best, by_command=False)
+
+
+def _voters_among(machines: list[Machine], server: Machine) -> set[Machine]:
+    listed = raft_of(server).stats()["latest_configuration"]
+    files = {machine: machine.data / "node-id" for machine in machines}
+    return {
+        m for m, file in files.items() if file.exists() and f"Voter ID:{file.read_text()}" in listed
+    }
+
+
+def _lacks_voters(server: Machine, members: list[Machine]) -> bool:
+    """Returns True if half of the voters in this server's log were revoked or replaced since."""
+    if not (raft_of(server) and voters_of(server)):
+        return False
+    return len(_voters_among(members, server)) <= voters_of(server) / 2
 
 
 def diagnose(ledger: Ledger, datacenter: str) -> list[Any]:

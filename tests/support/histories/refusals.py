@@ -64,7 +64,7 @@ EXPECTED = (
     Refusal("rewound", r"could not be checked, so it lacks permission 'keyring:"),
     Refusal("superseded", r"has no state to recover from"),  # It has set its data aside.
     Refusal("just died", r"belongs to a living node"),
-    Refusal("fill_disk", r"disk is full|[Nn]o space left"),
+    Refusal("fill_disk", r"disk is full|[Nn]o space left|do not fit on the disk"),
     Refusal("jump", r"expired|not yet valid|clock"),
     Refusal("rotating", r"rotation"),
     Refusal("last server", r"(last|only) server"),

@@ -56,6 +56,7 @@ class Cause(Enum):
     MISSING_NAME = "certificate-lacks-name"
     UNKNOWN_AUTHORITY = "certificate-of-unknown-authority"
     OUR_AUTHORITY_UNKNOWN = "our-certificate-of-unknown-authority"
+    UNLISTED = "machine-not-listed"
     EXPIRED = "certificate-expired"
     NOT_YET_VALID = "certificate-not-yet-valid"
     OUR_CERTIFICATE_EXPIRED = "our-certificate-expired"
@@ -117,6 +118,10 @@ _ONE_CA = (
 _TLS_CAUSES: dict[type[tls.TlsError], tuple[Cause, str]] = {
     tls.TlsUnknownAuthorityError: (Cause.UNKNOWN_AUTHORITY, _ONE_CA),
     tls.TlsOwnAuthorityError: (Cause.OUR_AUTHORITY_UNKNOWN, _ONE_CA),
+    tls.TlsUnlistedError: (
+        Cause.UNLISTED,
+        "stop that machine and its gateway, or enrol it again if it should belong",
+    ),
     tls.TlsExpiredError: (
         Cause.EXPIRED,
         "renew that server's certificate; if it is not expired, the clock here is wrong",
