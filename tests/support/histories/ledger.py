@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
+import gzip
 from collections import defaultdict
+from collections.abc import Callable
 from dataclasses import dataclass, field
 from functools import partial
 from itertools import count
@@ -27,6 +29,11 @@ class Snapshot:
     """Empty unless it is the primary's."""
     rotations: int
     mesh_changes: int
+
+    @property
+    def has_intention(self) -> bool:
+        content = gzip.decompress(self.path.read_bytes())
+        return b"SourceName" in content or b"service-intentions" in content
 
 
 @dataclass
@@ -86,6 +93,8 @@ class Ledger:
         """The machines whose disk has returned from before their last enrolment."""
         self.mesh_changes = 0
         """How many steps may have changed the gateways or sidecars, or their health."""
+        self.lose_intention: Callable[[], None] = lambda: None
+        """It is called before the primary returns to a state that denies all calls."""
         self._serials = count(1)
 
     @property
@@ -169,6 +178,8 @@ class Ledger:
         self.keys[datacenter] = self.keys[datacenter] & snapshot.keys
         if datacenter in self.primaries:
             self.policies = self.policies & snapshot.policies
+            if not snapshot.has_intention:
+                self.lose_intention()
         return snapshot
 
     def forget_copy(self, server: Machine) -> None:

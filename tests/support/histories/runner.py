@@ -98,6 +98,7 @@ class _Run:
         outcome.remedies = self._operator.remedies
         self._disk_steps = DiskSteps(self._ledger, self._operator)
         self._budgets = Budgets(self._ledger)
+        self._ledger.lose_intention = self._budgets.suspend
         self._clients = Clients(self._ledger, self._budgets, outcome.history.seed)
         self._circumstances = Circumstances(self._ledger)
         self._returning = set(re.findall(r"return_disk (\w+)", str(outcome.history)))
