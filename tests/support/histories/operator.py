@@ -92,6 +92,8 @@ class Operator:
             machine.stop("agent", "gateway")
             self._federation.sleep(30)
         result = self._federation.enrol_again(machine, f"-join {invitation}")
+        if "missed a rotation of the CA, add -force" in result.output and self._ledger.rotations:
+            result = self._federation.enrol_again(machine, f"-join {invitation} -force")
         if "add -start-empty" in result.output and machine in self._ledger.starting_empty:
             result = machine.set_up(f"-join {invitation} -start-empty")
             self._astray.update(self._federation.of(machine.datacenter) if result else ())
@@ -280,8 +282,9 @@ class Operator:
         if step["Nodes"]:
             return [machine for machine in machines if machine.name in step["Nodes"]]
         servers = [machine for machine in machines if machine.is_server]
+        running = [server for server in servers if server.running]
         return {
-            "a server": [server for server in servers if server.running][:1],
+            "a server": [self._federation.server(running[0].datacenter)] if running else [],
             "every server": servers,
             "every agent": machines,
             "the gateway": [machine for machine in machines if machine.is_gateway],

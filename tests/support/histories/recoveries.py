@@ -113,6 +113,7 @@ def diagnose(ledger: Ledger, datacenter: str) -> list[Any]:
     leaders = {m: m.http("GET", "/v1/status/leader") for m in federation.servers(datacenter)}
     led = (server for server, response in leaders.items() if response and response.json())
     server = next(led, None) or federation.server(datacenter)
+    federation.preferred[datacenter] = server
     token = (server.config / "tokens/recovery").read_text().strip()
     steps = []
     for remedy in server.get("/v1/internal/federation-status", token)["Remedies"] or ():

@@ -59,6 +59,8 @@ class Federation:
 
     def __init__(self, directory: Path) -> None:
         self.directory = directory
+        self.preferred: dict[str, Machine] = {}
+        """By datacenter: the server to which the operator has turned, since the first had no leader."""
         self.network = Network(self._firewall)
         self.journal = Journal(lambda: self.now)
         self.machines: dict[str, Machine] = {}
@@ -88,7 +90,7 @@ class Federation:
         """Returns a server that has power, by default of the primary."""
         servers = [server for server in self.servers(datacenter or self.primary) if server.running]
         assert servers, f"no server of {datacenter or self.primary} runs"
-        return servers[0]
+        return max(servers, key=lambda server: server in self.preferred.values())
 
     def leader(self, datacenter: str) -> Machine:
         address = self.until(lambda: self.server(datacenter).get("/v1/status/leader"))

@@ -263,7 +263,7 @@ class Readmission(GoStruct, frozen=True):
     """The response to a server under a retired root."""
 
     rows: dict[str, str] | None = None
-    """Encoded rows of the membership record: its own revocation, or else the latest endorsements."""
+    """Encoded rows of the membership record: its own revocation, or else endorsements and generations."""
     certificate: str = ""
     """Empty if it is revoked, or if the responding server has no signer under a current root."""
 

@@ -15,6 +15,7 @@ from proconsul.cluster.peer_admission import PeerAdmission
 from proconsul.domain.base import decode, encode
 from proconsul.domain.enrolment.agent_ca import AGENT_CA, Readmission, SignedRequest, Trust
 from proconsul.domain.errors import DomainError
+from proconsul.domain.federation.generations import attested
 from proconsul.domain.federation.membership import Membership
 from proconsul.enrolment.agent_ca.signing import issue
 from proconsul.net.tls_config import TlsContexts
@@ -61,7 +62,7 @@ async def readmit(context: ServerContext, request: SignedRequest, _call: Call) -
             "this is no listed server of a datacenter that has started; enrol it again with"
             " `proconsul federation invite` and `proconsul setup -join`"
         )
-    rows = Membership.of(*record.latest_endorsements()).encode()
+    rows = Membership.of(*record.latest_endorsements(), *attested(record, name.datacenter)).encode()
     state = context.store.metadata.get(AGENT_CA).value
     signer = state.signer(state.trust.signing_root) if state else None
     if signer is None or signer.root not in record.trust.roots:
@@ -119,7 +120,9 @@ class ReadmissionClient:
         record = context.membership.current
         rows = Membership.decode(response.rows or {})
         issuers = record.roles.issuers(context.config.identity.primary_datacenter)
-        believed = vouched(record, rows, issuers).merged(Membership(revocations=rows.revocations))
+        # Revocations grant nothing, and `well_formed` checks the signatures of generations.
+        believed = Membership(revocations=rows.revocations, generations=rows.generations)
+        believed = believed.merged(vouched(record, rows, issuers))
         context.membership.learn(well_formed(context, to.datacenter, believed))
         if not response.certificate:
             raise DomainError("our key is revoked" if rows.revocations else "it has no signer")

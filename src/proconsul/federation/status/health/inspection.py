@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING
 
 from proconsul.cluster.copies.files import RUNBOOK
 from proconsul.cluster.server_members import servers_of
-from proconsul.domain.enrolment.agent_ca import AGENT_CA
+from proconsul.domain.enrolment.agent_ca import AGENT_CA, AGENTS
 from proconsul.domain.federation import remedies
 from proconsul.domain.federation.remedies import NO_HELP, Action, Step, provided, wait
 from proconsul.domain.federation.states import addresses, usable
@@ -69,7 +69,7 @@ class Inspector:
             machines, replication = await gather_in_order(
                 self._machines(is_quiet), self._replication(is_quiet)
             )
-            found += (*self._authorities(), *replication, *machines)
+            found += (*self._authorities(), *self._signer(), *replication, *machines)
         exports = context.store.config_entries.get(EXPORTED_SERVICES, EXPORTS_NAME).value
         has_peers = bool(context.store.peerings.all().value or exports)
         own = await self._standing.report()
@@ -183,6 +183,12 @@ class Inspector:
                         *provided("the root is your own or in Vault", rotate),
                     ),
                 )
+
+    def _signer(self) -> Iterator[Probe]:
+        context = self._context
+        name = context.datacenter
+        automatic = wait("it is replaced automatically")
+        rotate = "tls", "ca", "rotate", "-detach"
         state = context.store.metadata.get(AGENT_CA).value
         roots = context.membership.current.trust.roots[-1:]
         if context.config.agent_ca.enabled and not (
@@ -192,7 +198,19 @@ class Inspector:
                 f"{name} has no signer for agents, so it renews no certificates",
                 automatic
                 + provided("its servers have lost their state", (Step(Action.RESTORE, name),))
-                + provided(NO_HELP, remedies.run("", "tls", "ca", "rotate")),
+                + provided(NO_HELP, remedies.run("", *rotate)),
+            )
+        elif state and not state.signer(state.trust.signing_root):
+            # The rotation may wait for a machine that cannot be enrolled without a signer.
+            skips: list[str] = []
+            for node in sorted({row.node for row in context.membership.current.members(name)}):
+                confirmed = context.store.metadata.get(AGENTS, node).value
+                if not (confirmed and confirmed.step == state.trust.step):
+                    skips += "-skip", f"{name}/{node}"
+            last = remedies.investigate("skip what `proconsul tls ca status` lists as awaited")
+            yield Finding.AUTHORITY_INVALID.row(
+                f"{name} has no signer for agents until the rotation of their CA goes on",
+                automatic + provided(NO_HELP, remedies.run("", *rotate, *skips) if skips else last),
             )
 
     async def _machines(self, is_quiet: bool) -> list[Probe]:
