@@ -62,6 +62,8 @@ class Copies:
         """Clones that may be unnoticed, with the last time at which they did not reach the original."""
         self._rolled_back: dict[Machine, bool] = {}
         """True for a block-level copy. An entry ends when the server has caught up."""
+        self._unexamined: set[Machine] = set()
+        """The earlier disks that have not led yet."""
         self._position: tuple[Machine, int] | None = None
         self._is_split = False
         self._may_set_aside = False
@@ -81,6 +83,7 @@ class Copies:
         self.holders.discard(server)
         self.emptied.discard(server)
         self._rolled_back[server] = by_block
+        self._unexamined.add(server)
 
     def add_clone(self, clone: Machine, original: Machine) -> None:
         self.clones[clone] = original
@@ -145,6 +148,7 @@ class Copies:
     def observe(self) -> None:
         """Brings the model up to date. It runs before each step, and with each response to a client."""
         self._note_meetings()
+        self._note_earlier_quorums()
         for server in self._servers() if self._may_set_aside else ():
             if (raft := raft_of(server)) and not raft.last_index:
                 self.empty(server)
@@ -195,6 +199,15 @@ class Copies:
             return True
         is_last_hope = not self.holders and leader in self._federation.servers(self._datacenter)
         return leader in self.superseded and not is_last_hope
+
+    def _note_earlier_quorums(self) -> None:
+        """A disk from before all holders joined cannot ask them, so they have to find it."""
+        self._unexamined.intersection_update(self._rolled_back)
+        for leader in self._unexamined.intersection(self._leaders()):
+            self._unexamined.remove(leader)
+            listed = raft_of(leader).stats()["latest_configuration"]
+            if self.holders and not any(f"{row.address}:8300" in listed for row in self.holders):
+                self.supersede(leader)
 
     def _note_meetings(self) -> None:
         now = self._federation.now
