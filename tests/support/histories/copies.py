@@ -162,7 +162,10 @@ class Copies:
         followers = {server for server in self._servers() if _follows(server, leader)}
         if self._is_split:
             self._excuse_loss(Excuse.UNSEEN_CLONE)
-            self._is_split = bool(self._unseen)
+            # A survivor of the other quorum may still depose this leader.
+            rivals = {*self._servers()} - followers - {*self.superseded}
+            has_rival = any(_term_of(server) > _term_of(leader) for server in rivals)
+            self._is_split = bool(self._unseen) or has_rival
         elif leader not in self.holders and (excuse := self._excuse_for(leader)):
             self._excuse_loss(excuse)
             # A server that does not follow may have a later history, to which this quorum then yields.
@@ -243,6 +246,10 @@ class Copies:
 
     def _leaders(self) -> list[Machine]:
         return [server for server in self._servers() if _follows(server, server)]
+
+
+def _term_of(server: Machine) -> int:
+    return int(raft.stats()["term"]) if (raft := raft_of(server)) else 0
 
 
 def _follows(server: Machine, leader: Machine) -> bool:

@@ -57,7 +57,11 @@ def _append(state: RaftState, request: AppendEntriesRequest) -> tuple[bool, bool
             return False, False
     if prev > 0 and (prev > log.last_index or not _agrees(state, prev, request.prev_log_term)):
         return False, True
+    committed = max(state.commit_index, state.committed_earlier)
     if _diverges(state, request):
+        if committed > log.snapshot_index:  # So the snapshot has reached a quorum.
+            state.out.events.append(Forked(log.snapshot_index))
+            return False, False
         state.abandon_snapshot(request.leader_commit)
         return False, True
     for i, entry in enumerate(entries):
@@ -65,7 +69,7 @@ def _append(state: RaftState, request: AppendEntriesRequest) -> tuple[bool, bool
             entry.index <= log.last_index and log.term(entry.index) == entry.term
         ):
             continue
-        if entry.index <= max(state.commit_index, state.committed_earlier):
+        if entry.index <= committed:
             state.out.events.append(Forked(entry.index))
             return False, False
         if entry.index <= log.last_index:

@@ -9,6 +9,7 @@ from proconsul.raft.core.machine import Raft
 from proconsul.raft.core.types import (
     Config,
     Diverged,
+    Forked,
     HardState,
     RaftOutput,
     Reply,
@@ -87,6 +88,15 @@ def test_entries_of_another_history_are_not_acknowledged() -> None:
     raft = _server("a", MemoryLogStore(), OUTSIDE)
     raft.request(0, AppendEntriesRequest(3, b"b", 98, 2, _entries(99, 100, 2), 100), 1.0)
     assert _replies(_outputs(raft, 1.0)) == [AppendEntriesResponse(3, 1000, success=True)]
+
+
+def test_a_snapshot_that_has_reached_a_quorum_is_kept_as_a_fork() -> None:
+    raft = _server("a", MemoryLogStore(), OUTSIDE)
+    raft.request(0, AppendEntriesRequest(2, b"c", 1000, 2, _entries(1001, 1001, 2), 1001), 1.0)
+    _outputs(raft, 1.0)
+    raft.request(0, AppendEntriesRequest(3, b"b", 100, 2, _entries(101, 104, 3), 104), 2.0)
+    assert Forked(1000) in _outputs(raft, 2.0)[0].events
+    assert raft.state.log.last_index == 1001
 
 
 def test_a_later_terms_snapshot_takes_it_back() -> None:
