@@ -266,6 +266,8 @@ class Readmission(GoStruct, frozen=True):
     """Encoded rows of the membership record: its own revocation, or else endorsements and generations."""
     certificate: str = ""
     """Empty if it is revoked, or if the responding server has no signer under a current root."""
+    enrolled_s: dict[str, int] | None = None
+    """With a certificate: the time of each enrolment that the responding server knows, by the row's ID."""
 
 
 class RotateRequest(WriteRequest, frozen=True):

@@ -11,14 +11,13 @@ import logging
 from collections.abc import Awaitable, Callable
 from contextlib import aclosing
 
-from proconsul.cluster.peer_admission import PeerAdmission
 from proconsul.domain.base import decode, encode
 from proconsul.domain.enrolment.agent_ca import AGENT_CA, Readmission, SignedRequest, Trust
 from proconsul.domain.errors import DomainError
 from proconsul.domain.federation.generations import attested
 from proconsul.domain.federation.membership import Membership
 from proconsul.enrolment.agent_ca.signing import issue
-from proconsul.net.tls_config import TlsContexts
+from proconsul.net.tls_config import TlsConfig, TlsContexts
 from proconsul.pki import agent_ca
 from proconsul.pki.agent_listings import vouched
 from proconsul.pki.agent_proofs import (
@@ -41,27 +40,28 @@ from proconsul.util.throttle import LogDeduplicator
 log = logging.getLogger("proconsul.agent_ca")
 
 CALL_S = 5.0
-RESPONSE_BYTES_MAX = 4 << 20
+RESPONSE_BYTES_MAX = 16 << 20
+_REFUSAL = (
+    "this is no listed server of a datacenter that has started; enrol it again with"
+    " `proconsul federation invite` and `proconsul setup -join`"
+)
 
 
 async def readmit(context: ServerContext, request: SignedRequest, _call: Call) -> Readmission:
     """Responds on any server, and changes no state. Raises `ProconsulError` unless the key is listed."""
-    held, _ = await compute(verify_request, request, Trust())
-    name = held.name
     record = context.membership.refresh()
+    held = claims_of(request.certificate)
+    name = held.name
+    row = record.machine(name.datacenter, name.node, held.key_id)
+    if not (row and row.is_server and name.is_server and record.is_strict):
+        raise DomainError(_REFUSAL)
+    await compute(verify_request, request, Trust())
     if ended := record.notice_for(held.key_id):
         return Readmission(Membership.of(ended).encode())
-    admission = PeerAdmission(record, context.config.identity)
-    problem = admission.key_problem(name.datacenter, name.node, held.key_id, is_server=True)
     # A rotation voids the enrolments of a datacenter that has never started.
-    has_started = any(
-        row.datacenter == name.datacenter and not row.revoked for row in record.trust.signers
-    )
-    if problem or not (record.is_strict and name.is_server and has_started):
-        raise DomainError(
-            "this is no listed server of a datacenter that has started; enrol it again with"
-            " `proconsul federation invite` and `proconsul setup -join`"
-        )
+    started = {signer.datacenter for signer in record.trust.signers if not signer.revoked}
+    if not (record.belongs(row, context.datacenter) and name.datacenter in started):
+        raise DomainError(_REFUSAL)
     rows = Membership.of(*record.latest_endorsements(), *attested(record, name.datacenter)).encode()
     state = context.store.metadata.get(AGENT_CA).value
     signer = state.signer(state.trust.signing_root) if state else None
@@ -70,8 +70,8 @@ async def readmit(context: ServerContext, request: SignedRequest, _call: Call) -
     chain = issue(context, name, request.csr).certificate
     if claims_of(chain).key_id != held.key_id:
         raise DomainError("a server is readmitted only with its listed key")
-    log.warning("readmitted a server: node=%s datacenter=%s", name.node, name.datacenter)
-    return Readmission(rows, chain)
+    log.info("readmitted a server: node=%s datacenter=%s", name.node, name.datacenter)
+    return Readmission(rows, chain, {key: row.enrolled_s for key, row in record.machines.items()})
 
 
 class ReadmissionClient:
@@ -95,15 +95,14 @@ class ReadmissionClient:
     async def request(self, to: Destination) -> None:
         """Asks a server that does not know our root. Failures are logged, and the next refusal retries."""
         refused = self._tls.certificate_pem
-        async with self._requesting:
-            if self._tls.certificate_pem != refused:
-                return
-            try:
-                await self._apply(to, await self._call(to))
-            except (ProconsulError, OSError) as error:
-                if self._failures.should_log("", asyncio.get_running_loop().time()):
-                    reason = str(error) or "timeout"
-                    log.warning("%s does not readmit this server: %s", to.datacenter, reason)
+        try:
+            async with asyncio.timeout(2 * CALL_S), self._requesting:
+                if self._tls.certificate_pem == refused:
+                    await self.apply(to.datacenter, await self._call(to))
+        except (ProconsulError, OSError) as error:
+            if self._failures.should_log("", asyncio.get_running_loop().time()):
+                reason = str(error) or "timeout"
+                log.warning("%s does not readmit this server: %s", to.datacenter, reason)
 
     async def _call(self, to: Destination) -> Readmission:
         key = self._tls.key_pem
@@ -115,7 +114,8 @@ class ReadmissionClient:
             client = RpcClientStream(stream, RESPONSE_BYTES_MAX)
             return decode(await client.call(methods.AGENT_CA_READMIT.name, body), Readmission)
 
-    async def _apply(self, to: Destination, response: Readmission) -> None:
+    async def apply(self, sender: str, response: Readmission) -> None:
+        """Uses the response of a listed server in `sender`. Raises `ProconsulError`, `OSError`."""
         context = self._context
         record = context.membership.current
         rows = Membership.decode(response.rows or {})
@@ -123,13 +123,29 @@ class ReadmissionClient:
         # Revocations grant nothing, and `well_formed` checks the signatures of generations.
         believed = Membership(revocations=rows.revocations, generations=rows.generations)
         believed = believed.merged(vouched(record, rows, issuers))
-        context.membership.learn(well_formed(context, to.datacenter, believed))
+        context.membership.learn(well_formed(context, sender, believed))
         if not response.certificate:
             raise DomainError("our key is revoked" if rows.revocations else "it has no signer")
-        held = claims_of(self._tls.certificate_pem)
-        offered = claims_of(response.certificate)
-        if (offered.name, offered.key_id) != (held.name, held.key_id):
-            raise CertificateError("the certificate was issued for another machine")
-        check_valid(response.certificate, utc(context.unix_ns()))
+        # The thief of a retired signer may have listed a key here, which the others would then believe.
+        for row in context.membership.current.members():
+            if row.enrolled_s > (response.enrolled_s or {}).get(row.id, -1):
+                raise DomainError(
+                    f"it does not know the enrolment of {row.datacenter}/{row.node}. Check `proconsul"
+                    " machines list` here, and follow docs/how-to/runbooks/lost-datacenter.md"
+                )
+        self._check_chain(response.certificate)
         await self._install(response.certificate)
-        log.warning("this server's root was retired, and %s has certified it again", to.datacenter)
+        log.warning("this server's root was retired, and %s has certified it again", sender)
+
+    def _check_chain(self, chain: str) -> None:
+        """Raises `ProconsulError` unless this server could start with that chain."""
+        content = chain + self._tls.key_pem
+        TlsContexts(TlsConfig(cert_pem=content, key_pem=content))
+        trust = self._context.membership.current.trust
+        offered, signer = verify_request(sign_request(SignedRequest(), content), trust)
+        held = claims_of(self._tls.certificate_pem)
+        if signer is None or (offered.name, offered.key_id) != (held.name, held.key_id):
+            raise CertificateError(
+                "the certificate is for another machine, or from an unknown signer"
+            )
+        check_valid(chain, utc(self._context.unix_ns()))

@@ -7,6 +7,7 @@ from collections.abc import AsyncIterator
 from datetime import UTC, datetime, timedelta
 from functools import partial
 from pathlib import Path
+from unittest.mock import AsyncMock
 
 import pytest
 from msgspec.structs import replace
@@ -23,18 +24,21 @@ from proconsul.domain.enrolment.agent_ca import (
     Issued,
     KnownSigner,
     Phase,
+    Readmission,
     RotateRequest,
     SignedRequest,
     Signer,
     Trust,
 )
-from proconsul.domain.federation.membership import Datacenter
+from proconsul.domain.federation.membership import Datacenter, Endorsement, Membership
 from proconsul.domain.federation.roles import ROLES, Promotion, Roles
 from proconsul.domain.options import DCSpecificRequest
 from proconsul.enrolment.agent_ca import client as renewal
 from proconsul.enrolment.agent_ca import following, listing, rotation, signing, upgrade
+from proconsul.enrolment.agent_ca.readmission import ReadmissionClient
 from proconsul.net.tls_config import TlsConfig, TlsContexts
 from proconsul.pki import agent_ca
+from proconsul.pki.agent_listings import sign_listing
 from proconsul.pki.agent_proofs import claims_of, sign_request, split_key
 from proconsul.rpc import methods
 from proconsul.rpc.client.direct_dialer import DirectDialer
@@ -307,8 +311,43 @@ async def test_only_the_listed_key_of_a_server_is_readmitted(agents: Agents) -> 
     await membership.commit(Roles().with_removal("dc2", removed=True))
     with pytest.raises(ProconsulError, match="no listed server"):
         await readmit(server)
-    await membership.commit(*listing.revocations_of(membership.current, row, 0, ""))
+    await membership.commit(membership.roles.with_removal("dc2", removed=False))
+    with pytest.raises(ProconsulError, match="no listed server"):
+        await readmit(server)
+    await membership.commit(*listing.revocations_of(membership.current, row, 0, "private"))
     assert not await readmit(server)
+    assert membership.current.notice_for(row.key_id).reason == "revoked"
+
+
+async def test_a_readmitted_server_takes_no_bad_chain_and_brings_no_unknown_machine(
+    agents: Agents,
+) -> None:
+    context = agents.contexts["dc1"]
+    tls = agents.cores["dc1"].tls
+    install = AsyncMock()
+    client = ReadmissionClient(context, tls, DirectDialer(tls), install)
+    known = {row.id: row.enrolled_s for row in context.membership.current.members()}
+    good, key = split_key(Path(agents.tls("dc1").cert_file).read_text())
+    name = claims_of(good).name
+    stranger = agent_ca.create_root(2, datetime.now(UTC))
+    forged = Trust().with_root("dc1", stranger)
+    rows = Membership.of(forged, sign_listing(stranger, Endorsement(forged))).encode()
+    contents = (
+        signed_by(stranger, name, key=key),
+        signed_by(agents.root, WEB, key=key),
+        signed_by(agents.root, name),
+        signed_by(agents.root, name, 2 * DAY_S, key),
+    )
+    junk = "-----BEGIN CERTIFICATE-----\nAAAA\n-----END CERTIFICATE-----\n"
+    for chain in (*(split_key(own)[0] for own in contents), good + junk, agent_ca.new_key() + good):
+        with pytest.raises(ProconsulError):
+            await client.apply("dc2", Readmission(rows, chain, known))
+    assert context.membership.current.trust.roots == (agents.root.root,)
+    await client.apply("dc2", Readmission(None, good, known))
+    await agents.enrol("intruder")
+    with pytest.raises(ProconsulError, match="dc1/intruder"):
+        await client.apply("dc2", Readmission(None, good, known))
+    install.assert_awaited_once_with(good)
 
 
 async def test_a_removed_datacenter_gets_no_intermediate_under_any_name(agents: Agents) -> None:
