@@ -52,6 +52,7 @@ SHRUNK = {
     ),
 }
 SHRUNK_FOR_SOAK = {
+    "the primary has neither a signer nor a gateway": str(generate(100262)),
     "the rotation that replaces a lost signer waits for dead machines": str(generate(100202)),
     "a forced revocation costs the quorum": str(generate(100197)),
     "a disk from before a rotation has rotated on its own": str(generate(100192)),

@@ -11,7 +11,6 @@ from typing import TYPE_CHECKING
 
 from proconsul.cluster.copies.files import RUNBOOK
 from proconsul.cluster.server_members import servers_of
-from proconsul.domain.enrolment.agent_ca import AGENT_CA, AGENTS
 from proconsul.domain.federation import remedies
 from proconsul.domain.federation.remedies import NO_HELP, Action, Step, provided, wait
 from proconsul.domain.federation.states import addresses, usable
@@ -22,6 +21,7 @@ from proconsul.federation.primary.following import by_reason, problems
 from proconsul.federation.status.health import standing as standing_findings
 from proconsul.federation.status.health.findings import Finding
 from proconsul.federation.status.health.roll_call import roll_call
+from proconsul.federation.status.health.signer import signer_faults
 from proconsul.federation.status.reports import Beliefs, Inspection, Probe, TrustedKeys
 from proconsul.mesh.ca.authority import CertificateAuthority
 from proconsul.pki.certificates import facts_of
@@ -66,10 +66,10 @@ class Inspector:
         context, found = self._context, list(self._stall())
         found += self._integrity()
         if is_leader := context.is_leader:
-            machines, replication = await gather_in_order(
-                self._machines(is_quiet), self._replication(is_quiet)
+            machines, replication, signer = await gather_in_order(
+                self._machines(is_quiet), self._replication(is_quiet), signer_faults(context)
             )
-            found += (*self._authorities(), *self._signer(), *replication, *machines)
+            found += (*self._authorities(), *signer, *replication, *machines)
         exports = context.store.config_entries.get(EXPORTED_SERVICES, EXPORTS_NAME).value
         has_peers = bool(context.store.peerings.all().value or exports)
         own = await self._standing.report()
@@ -183,35 +183,6 @@ class Inspector:
                         *provided("the root is your own or in Vault", rotate),
                     ),
                 )
-
-    def _signer(self) -> Iterator[Probe]:
-        context = self._context
-        name = context.datacenter
-        automatic = wait("it is replaced automatically")
-        rotate = "tls", "ca", "rotate", "-detach"
-        state = context.store.metadata.get(AGENT_CA).value
-        roots = context.membership.current.trust.roots[-1:]
-        if context.config.agent_ca.enabled and not (
-            state and state.signers and all(map(state.signer, roots))
-        ):
-            yield Finding.AUTHORITY_INVALID.row(
-                f"{name} has no signer for agents, so it renews no certificates",
-                automatic
-                + provided("its servers have lost their state", (Step(Action.RESTORE, name),))
-                + provided(NO_HELP, remedies.run("", *rotate)),
-            )
-        elif state and not state.signer(state.trust.signing_root):
-            # The rotation may wait for a machine that cannot be enrolled without a signer.
-            skips: list[str] = []
-            for node in sorted({row.node for row in context.membership.current.members(name)}):
-                confirmed = context.store.metadata.get(AGENTS, node).value
-                if not (confirmed and confirmed.step == state.trust.step):
-                    skips += "-skip", f"{name}/{node}"
-            last = remedies.investigate("skip what `proconsul tls ca status` lists as awaited")
-            yield Finding.AUTHORITY_INVALID.row(
-                f"{name} has no signer for agents until the rotation of their CA goes on",
-                automatic + provided(NO_HELP, remedies.run("", *rotate, *skips) if skips else last),
-            )
 
     async def _machines(self, is_quiet: bool) -> list[Probe]:
         if not self._context.config.agent_ca.enabled:
