@@ -40,6 +40,8 @@ class Operator:
         self.routes = Routes(ledger)
         self._serials = count(1)
         self._rebuilt: set[str] = set()
+        self.unheard: set[str] = set()
+        """The rebuilt datacenters, until the status has been green."""
         self._outdated: dict[str, Snapshot] = {}
         """The datacenters that were last set up from a snapshot from before a rotation."""
         self._to_invite: set[str] = set()
@@ -201,6 +203,7 @@ class Operator:
         ledger.replaced_disks.discard(first)
         del ledger.lost[datacenter]
         self._rebuilt.add(datacenter)
+        self.unheard.add(datacenter)
         if datacenter in self._to_invite:
             self._to_invite.remove(datacenter)
             del self._outdated[datacenter]
@@ -268,7 +271,7 @@ class Operator:
 
     def _applies(self, step: Any, is_first: bool) -> bool:
         if step["Action"] == "restore":
-            return step["Condition"] == UNHEARD and step["Datacenter"] in self._rebuilt
+            return step["Condition"] == UNHEARD and step["Datacenter"] in self.unheard
         if step["Condition"] == STILL_STRANDED and step["Datacenter"] not in self._ledger.skipped:
             return False
         if step["Action"] == "restore-anew":

@@ -241,6 +241,7 @@ class _Run:
             invariants.status_is_green(ledger)
             self._note("    settled")
             unsettled.clear()
+            self._operator.unheard.clear()
             ledger.mesh_changes += 1
             self._budgets.resume()
 

@@ -36,6 +36,7 @@ from proconsul.domain.options import DCSpecificRequest
 from proconsul.enrolment.agent_ca import client as renewal
 from proconsul.enrolment.agent_ca import following, listing, rotation, signing, upgrade
 from proconsul.enrolment.agent_ca.readmission import ReadmissionClient
+from proconsul.federation.status.health.signer import signer_faults
 from proconsul.net.tls_config import TlsConfig, TlsContexts
 from proconsul.pki import agent_ca
 from proconsul.pki.agent_listings import sign_listing
@@ -348,6 +349,23 @@ async def test_a_readmitted_server_takes_no_bad_chain_and_brings_no_unknown_mach
     with pytest.raises(ProconsulError, match="dc1/intruder"):
         await client.apply("dc2", Readmission(None, good, known))
     install.assert_awaited_once_with(good)
+
+
+async def test_the_status_leads_a_primary_under_a_retired_root_to_a_new_signer(
+    agents: Agents,
+) -> None:
+    context = agents.contexts["dc1"]
+    assert not await signer_faults(context)
+    lost = agent_ca.create_root(2, datetime.now(UTC), agents.root)
+    await context.membership.commit(Trust().with_root("dc2", lost), Datacenter("dc2"))
+    (finding,) = await signer_faults(context)
+    assert finding.remedy.endswith("`proconsul tls ca rotate -detach`")
+    await agents.cores["dc1"].call(methods.AGENT_CA_ROTATE, RotateRequest(replaces=lost.key_id))
+    (finding,) = await signer_faults(context)
+    assert "-skip=dc2" in finding.steps[-1].argv
+    await agents.rotate("dc2")
+    await agents.rotated()
+    assert not await signer_faults(context)
 
 
 async def test_a_removed_datacenter_gets_no_intermediate_under_any_name(agents: Agents) -> None:

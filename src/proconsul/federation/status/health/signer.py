@@ -32,7 +32,9 @@ async def signer_faults(context: ServerContext) -> list[Probe]:
         return [
             Finding.AUTHORITY_INVALID.row(reason, remedy + provided(NO_HELP, run("", *_ROTATE)))
         ]
-    if state.signer(state.trust.signing_root):
+    root = state.trust.signing_root
+    is_retired = record.trust.roots and root not in record.trust.roots
+    if state.signer(root) and not is_retired:
         return []
     # The rotation may wait for a machine or a gateway that cannot be enrolled without a signer.
     others = (
