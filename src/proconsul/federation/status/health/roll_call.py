@@ -37,7 +37,8 @@ async def roll_call(context: ServerContext, lan: GossipPool) -> list[Probe]:
 
     An agent of an older build does not know the query, and only has to be alive in gossip.
     """
-    members = context.membership.refresh().members(context.datacenter)
+    record = context.membership.refresh()
+    members = record.members(context.datacenter)
     listed = {row.node: row for row in sorted(members, key=lambda row: row.enrolled_s)}
     alive = {m.name.lower(): m for m in lan.members() if m.status is MemberStatus.ALIVE}
     capable = {node for node, member in alive.items() if _checks_itself(member)}
@@ -56,6 +57,10 @@ async def roll_call(context: ServerContext, lan: GossipPool) -> list[Probe]:
             rows = [_silent(machine, node in alive)] if node in capable or node not in alive else []
         found += rows[:1] or _of_gateway(machine, gateways)
         await checkpoint()
+    known = {row.node for row in record.machines.values() if row.datacenter == context.datacenter}
+    for node in sorted((checks.keys() & alive.keys()) - known) if record.is_strict else ():
+        if checks[node].rpc_error and node.isprintable():
+            found.append(_unlisted(context.datacenter, node))
     if (more := len(found) - FINDINGS_MAX) > 0:
         remedy = remedies.investigate("repair the others first")
         found[FINDINGS_MAX:] = [Finding.UNCHECKED.row(f"{more} more machines have faults", remedy)]
@@ -88,6 +93,16 @@ def _namesake(earlier: ListedMachine) -> Probe:
         f"two machines are listed as {earlier.node}, since the record of a replacement was lost."
         f" The one with the key {key} was enrolled first",
         remedies.run("", "machines", "revoke", "-keep-invitation", "-key", key, name),
+    )
+
+
+def _unlisted(datacenter: str, node: str) -> Probe:
+    """Its row was lost with a disk or a restore, and a rotation has retired the signature on its own copy."""
+    stop = remedies.investigate("stop it, and rotate the gossip key")
+    return Finding.MACHINE_LOCKED_OUT.row(
+        f"the machine {node!r} is alive in gossip, but its servers do not list it",
+        provided("you know that machine", remedies.enrol_again(datacenter, node))
+        + provided("it does not belong", stop),
     )
 
 
