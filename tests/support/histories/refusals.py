@@ -52,6 +52,7 @@ EXPECTED = (
     Refusal("disturbed", r"session shutdown|failed towards datacenter|is silent|\bEOF\b"),
     Refusal("disturbed", r"failed to get conn|may or may not have taken effect|no answer"),
     Refusal("disturbed", r"\d+/\d+ nodes reported (success|failure)"),
+    Refusal("disturbed", r"cannot restore snapshot now"),  # The leader cannot commit.
     Refusal("rewound", r"is not listed|ACL not found|unknown ca|certificate verify failed"),
     Refusal("concurrent", r"is being promoted|meanwhile|the primary has moved|competing promotion"),
     Refusal("concurrent", r"does not know this invitation|lost by a promotion or a restore"),
