@@ -75,7 +75,9 @@ def regain_quorum(ledger: Ledger, datacenter: str) -> None:
         return
     logs = filter(None, map(raft_of, copies.file_copies))
     have_logs = copies.emptied.isdisjoint(servers) and all(log.last_index for log in logs)
-    if have_logs and not any(_lacks_voters(server, servers) for server in servers):
+    if have_logs and not any(
+        _lacks_voters(server, servers, copies.file_copies) for server in servers
+    ):
         return
     ledger.federation.sleep(3)
     intact = [server for server in servers if server not in copies.emptied and raft_of(server)]
@@ -100,11 +102,12 @@ def _voters_among(machines: list[Machine], server: Machine) -> set[Machine]:
     }
 
 
-def _lacks_voters(server: Machine, members: list[Machine]) -> bool:
-    """Returns True if half of the voters in this server's log were revoked or replaced since."""
+def _lacks_voters(server: Machine, members: list[Machine], copied: set[Machine]) -> bool:
+    """Returns True if a voter in this server's log is gone, and the intact ones are no majority."""
     if not (raft_of(server) and voters_of(server)):
         return False
-    return len(_voters_among(members, server)) <= voters_of(server) / 2
+    remaining = _voters_among(members, server)
+    return len(remaining) < voters_of(server) and 2 * len(remaining - copied) <= voters_of(server)
 
 
 def diagnose(ledger: Ledger, datacenter: str) -> list[Any]:
