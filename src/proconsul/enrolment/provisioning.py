@@ -170,7 +170,8 @@ def _check_name_is_free(applicant: Applicant, site: Site, roster: Roster, now_ns
     if is_alive and not site.problem:
         raise EnrolmentRefusedError(
             f"the name {node} belongs to a living node of {datacenter}: choose another with -node,"
-            " or stop that node and wait until `proconsul members` shows it as failed or left"
+            " or stop that node and wait until `proconsul members` shows it as failed or left. If it is not"
+            " listed there, a new leader frees the name within a minute"
         )
     # Servers and gateways are admitted anyway, because the datacenter may need them to recover.
     if site.has_started and site.problem and applicant.roles == (CLIENT,):

@@ -17,6 +17,8 @@ if TYPE_CHECKING:
 RECENT_S = 30
 DETECTION_S = 10
 """How long gossip may show a dead machine as alive."""
+RECONCILE_S = 60
+"""How long a new leader believes its catalog about a machine that gossip has not shown it."""
 REWINDING = {"return_disk", "recover", "lose_state", "lose_disk", "empty", "restore", "force"}
 """After these, a server may lack keys and tokens that the others have."""
 DISRUPTIVE = {"repair", "move", "move_gateway", "swap", "return_disk", "revoke", "change_roles"}
@@ -65,6 +67,7 @@ EXPECTED = (
     Refusal("rewound", r"could not be checked, so it lacks permission 'keyring:"),
     Refusal("superseded", r"has no state to recover from"),  # It has set its data aside.
     Refusal("just died", r"belongs to a living node"),
+    Refusal("earlier catalog", r"belongs to a living node"),
     Refusal("fill_disk", r"disk is full|[Nn]o space left|do not fit on the disk"),
     Refusal("jump", r"expired|not yet valid|clock"),
     Refusal("rotating", r"rotation"),
@@ -102,6 +105,10 @@ class Circumstances:
             "recovering in an outage": kind in ("recover", "restore")
             and self.unsettled & {*FAULTS, "revoke"},
             "just died": federation.now - self._ended_at.get("empty", -inf) < DETECTION_S,
+            "earlier catalog": any(
+                federation.now - self._ended_at.get(name, -inf) < RECONCILE_S
+                for name in ("return_disk", "recover")
+            ),
             "concurrent": not is_alone,
             "rotating": self._ledger.rotations or not is_alone,
         }
