@@ -29,7 +29,7 @@ from proconsul.domain.base import encode
 from proconsul.domain.federation.server_names import is_server_name
 from proconsul.rpc.admission import Admission, Respond, decode_response
 from proconsul.rpc.dependencies import Dependencies, current
-from proconsul.rpc.dialer import Destination
+from proconsul.rpc.dialer import Destination, HopError
 from proconsul.rpc.encoding import CACHE_S, encode_response
 from proconsul.rpc.etag import ConditionalBody
 from proconsul.rpc.filters import UNPRIVILEGED_FILTER_CHARS_MAX, require_for_long_filter
@@ -499,7 +499,8 @@ class Forwarder:
                 )
             except (ProconsulError, TimeoutError) as error:
                 now, hold_s = loop.time(), self._config.hold_s
-                if not give_up or now - began >= hold_s:
+                has_waited = now - began >= hold_s and not isinstance(error, HopError)
+                if not give_up or has_waited:
                     give_up = now + hold_s  # a query may have waited at the leader for minutes
                 again = may_repeat(method, error) and not self._server.is_leaving
                 deadline = deadline_of(request, began, self._config.blocking)

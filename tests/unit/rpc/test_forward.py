@@ -312,6 +312,18 @@ async def test_a_silent_leader_is_not_waited_for_once_another_leads(
         assert "s1 does not lead any more; the write may or may not" in result
 
 
+@pytest.mark.parametrize("index", [0, 5])
+async def test_slow_dials_to_the_leader_are_not_repeated_for_ever(index: int) -> None:
+    server = FakeServer(
+        led_by=server_at("s1"),
+        outcomes=[*[HopError(DialStage.DIAL, "dc1", "i/o timeout")] * 2, encode(RESPONSE)],
+        before_send=lambda _: asyncio.sleep(0.03),
+    )
+    request = kv.KeyRequest(datacenter="dc1", key="a", min_query_index=index)
+    with pytest.raises(HopError):
+        await new_forwarder(server, hold_s=0.01).call(methods.KVS_GET, request)
+
+
 async def test_other_datacenters_servers_are_tried_in_order() -> None:
     servers = [server_at(f"s{i}", "dc2") for i in range(5)]
     failure = HopError(DialStage.DIAL, "dc2", "refused")
