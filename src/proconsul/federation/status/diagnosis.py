@@ -135,10 +135,8 @@ class Diagnosis:
             return None
         if self.theirs.is_managed and failure.cause in _OUR_CERTIFICATE:
             remedy = renew(self.here, self.node) + self._rebuild(failure)
-            if (
-                failure.cause is Cause.OUR_AUTHORITY_UNKNOWN
-            ):  # old disks may have rotated on their own
-                remedy += self._readmit()
+            if failure.cause is Cause.OUR_AUTHORITY_UNKNOWN:
+                remedy += self._readmit()  # Old disks may have rotated on their own.
             return replace(failure, remedy=remedy)
         if self.theirs.is_managed and failure.cause in _THEIR_CERTIFICATE:
             remedy = look_there(name) + self._rebuild(failure)
