@@ -61,6 +61,7 @@ EXPECTED = (
     # The disk may be from the time when its datacenter was the primary.
     Refusal("return_disk", r"does not know this invitation"),
     *(Refusal(f"forgot {name}", f"there is no datacenter '?{name}") for name in DATACENTERS),
+    *(Refusal(f"forgot {name}", rf"no machine '{name}/\w+' is listed") for name in DATACENTERS),
     Refusal("force", r"does not know this invitation"),  # The deposed primary is cut off.
     # An empty secondary needs the primary to resolve the operator's token.
     Refusal("recovering in an outage", r"Error restoring snapshot: .* token could not be checked"),
