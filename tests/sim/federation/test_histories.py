@@ -21,6 +21,7 @@ SEEDS = (1, 2, 3, 4, 7, 9, 13, 18, 22, 33, 117, 234, 248, 951, 1003, 1075, 5106,
 """All but the last have found a fault."""
 SEEDS_IN_CI = (2, 1003)
 SHRUNK = {
+    "an only server and its gateway swap their addresses": str(generate(100494)),
     "the primary's disk is from before an enrolment and a rotation": (
         "0 single single; invite a5 client +1; rotate +15; return_disk a1 2 file +5"
     ),

@@ -14,11 +14,13 @@ from functools import partial
 from itertools import count
 from typing import Any
 
+from proconsul.cli.setup.texts import AGENT_FILE
 from proconsul.domain.federation.remedies import (
     GIVEN_UP,
     GONE,
     NO_HELP,
     OLD_DISKS,
+    SERVERS_MOVED,
     STILL_STRANDED,
     UNHEARD,
 )
@@ -161,13 +163,13 @@ class Operator:
                 yield partial(self.change_roles, machine, roles)
         yield self.finish_expulsions
 
-    def _point_to_server(self, machine: Machine) -> None:
+    def _point_to_server(self, machine: Machine, address: str = "") -> None:
         # `move_gateway` edits only the unit, so `setup` would return to the former address.
         wan = f"-wan-address {machine.public_address}" if machine.is_gateway else ""
-        server = self._federation.server(machine.datacenter)
-        result = machine.converge(f"-via {server.address} {wan}")
+        address = address or self._federation.server(machine.datacenter).address
+        result = machine.converge(f"-via {address} {wan}")
         assert result, result.output
-        self._astray.remove(machine)
+        self._astray.discard(machine)
 
     def recover(self, datacenter: str, only: Machine | None = None) -> None:
         """Follows docs/how-to/runbooks/lost-datacenter.md, up to the invitations of the other machines.
@@ -295,6 +297,11 @@ class Operator:
 
     def _carry_out(self, step: Any, machine: Machine) -> None:
         match action := step["Action"]:
+            case "run" if step["Condition"] == SERVERS_MOVED:
+                address = step["Argv"][-1]
+                assert machine.units, "it does not run"
+                assert f'"{address}:' not in (machine.config / AGENT_FILE).read_text()
+                self._point_to_server(machine, address)
             case "run":
                 machine.run(shlex.join(step["Argv"][1:]))
             case "restart-agent" | "restart-gateway":

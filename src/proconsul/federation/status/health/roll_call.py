@@ -10,12 +10,20 @@ import msgspec
 from proconsul.compat import capabilities
 from proconsul.compat.capabilities import Capability
 from proconsul.domain.base import prepared
-from proconsul.domain.catalog.kubernetes import DEPARTED_PODS, scaled_away
+from proconsul.domain.catalog.kubernetes import DEPARTED_PODS, is_chart_node, scaled_away
 from proconsul.domain.catalog.types import CheckServiceNode
 from proconsul.domain.enrolment.machines import GATEWAY
 from proconsul.domain.federation import remedies
 from proconsul.domain.federation.membership import ListedMachine
-from proconsul.domain.federation.remedies import GONE, NO_HELP, Action, Step, provided, wait
+from proconsul.domain.federation.remedies import (
+    GONE,
+    NO_HELP,
+    SERVERS_MOVED,
+    Action,
+    Step,
+    provided,
+    wait,
+)
 from proconsul.domain.federation.self_check import QUERY, SELF_CHECK_S, TOO_SLOW, SelfCheck
 from proconsul.domain.federation.states import usable
 from proconsul.federation.status import faults
@@ -53,8 +61,10 @@ async def roll_call(context: ServerContext, lan: GossipPool) -> list[Probe]:
     for node, machine in listed.items():
         if check := checks.get(node):
             rows = list(_evaluate(machine, check, leader, now_s))
+        elif node in capable or node not in alive:
+            rows = [_silent(machine, node in alive, lan.local().address[0])]
         else:
-            rows = [_silent(machine, node in alive)] if node in capable or node not in alive else []
+            rows = []
         found += rows[:1] or _of_gateway(machine, gateways)
         await checkpoint()
     known = {row.node for row in record.machines.values() if row.datacenter == context.datacenter}
@@ -106,13 +116,15 @@ def _unlisted(datacenter: str, node: str) -> Probe:
     )
 
 
-def _silent(machine: ListedMachine, is_alive: bool) -> Probe:
+def _silent(machine: ListedMachine, is_alive: bool, leader_host: str) -> Probe:
     datacenter, node = machine.datacenter, machine.node
     state = "does not respond" if is_alive else "is not alive in gossip"
     revoke = remedies.run("", "machines", "revoke", f"{datacenter}/{node}")
+    join = Step(Action.RUN, datacenter, (node,), ("proconsul", "setup", "-via", leader_host))
     return Finding.MACHINE_SILENT.row(
         f"the machine {node} is listed, but {state}",
         remedies.restart_agent(datacenter, [node])
+        + provided(SERVERS_MOVED, () if is_alive or is_chart_node(node) else (join,))
         + provided(NO_HELP, remedies.enrol_again(datacenter, node, machine.roles))
         + provided(GONE, revoke),
     )
