@@ -129,10 +129,13 @@ class LmdbStore:
         self._resizing = threading.Lock()
         """LMDB forbids transactions while its map grows."""
         self._lock_fd = self._lock_directory()
+        opened = contextlib.ExitStack()
+        opened.callback(os.close, self._lock_fd)
         try:
             self._create_or_find()
             self._probe()
             self._env = open_environment(self._path, map_bytes)
+            opened.callback(self._env.close)
             pad_truncated_file(self._env, self._path)
             self._logs = self._env.open_db(b"logs")
             self._conf = self._env.open_db(b"conf")
@@ -140,7 +143,7 @@ class LmdbStore:
             self._journal = self._open_journal()
             self._noted = self.committed()[0]
         except (lmdb.Error, OSError, WireError, DamagedError) as error:
-            os.close(self._lock_fd)
+            opened.close()
             if _is_full(error, self._path):
                 raise StoreError(
                     f"raft log in {self._path} cannot be opened ({error}): free space on its disk"
@@ -150,7 +153,7 @@ class LmdbStore:
                 f"log; {REFETCH}"
             ) from error
         except StoreError:
-            os.close(self._lock_fd)
+            opened.close()
             raise
 
     def _create_or_find(self) -> None:

@@ -221,3 +221,15 @@ def test_log_that_lost_its_end_is_an_error_not_the_end_of_the_process(
     for _ in range(2):  # the first start must not make the second one trust the file
         with pytest.raises(StoreError, match=r"away and keep it"):
             read_all()
+
+
+def test_a_log_that_could_not_be_opened_is_closed(tmp_path: Path) -> None:
+    def fail(_store: LmdbStore) -> None:
+        raise OSError("the journal fails")
+
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr(LmdbStore, "_open_journal", fail)
+        with pytest.raises(StoreError) as raised:  # Its traceback keeps the store alive.
+            LmdbStore(tmp_path)
+    LmdbStore(tmp_path).close()
+    assert "the journal fails" in str(raised.value)
