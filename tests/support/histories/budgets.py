@@ -45,6 +45,10 @@ class Budgets:
         hit = {machine.datacenter for machine in targets}
         if kind == "recover":  # The step powers the other servers off.
             targets = [server for name in hit for server in ledger.federation.servers(name)]
+            _, method, age, *_ = *arguments, "0"
+            for name in hit if method in ("snapshot", "bootstrap") else ():
+                if ledger.snapshots[name] and not ledger.has_present_mesh(name, age):
+                    self.suspend(name)  # As after a restore, the catalog has earlier addresses.
         outage_s = OUTAGES_S[kind]
         if kind == "remove":
             self.suspend(*hit)
