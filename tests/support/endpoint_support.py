@@ -52,7 +52,9 @@ from tests.support.configs import runtime_config
 class Only:
     """May do everything with names that begin with `ok`, and nothing else."""
 
-    require, on_node = Authorizer.require, Authorizer.on_node
+    require = Authorizer.require
+    denial = Authorizer.denial
+    on_node = Authorizer.on_node
 
     def __getattr__(self, right: str) -> Callable[..., bool]:
         if right.endswith("_any"):

@@ -336,6 +336,8 @@ class Engine:
             return
         core, now = self.running(), self.now()
         at = core.get_timer()
+        if self.full is not None and not self._leading:
+            return  # a server that cannot store its own vote must not start an election
         if at is not None and now >= at:
             core.handle_timer(now)
         self.pump()

@@ -158,8 +158,7 @@ class RaftNode:
         self._applier.start(raft_log)
         me = self._config
         core = Raft(me.raft, me.server_id, me.address, raft_log, hard, meta, self._rng)
-        # A server that cannot store its own vote must not start an election.
-        core.abstains = lambda: self.abstains or self.is_quarantined or self.is_disk_full
+        core.abstains = lambda: self.abstains or self.is_quarantined
         core.state.vote_floor = self._vote_floor
         if raft_log.contains(*(committed := self._store.committed())):
             core.state.committed_earlier = committed[0]

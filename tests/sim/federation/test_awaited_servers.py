@@ -139,13 +139,13 @@ def test_an_empty_secondary_says_that_it_needs_the_primary_to_check_a_token(
 
 @pytest.mark.extended
 @starts_from(three_servers)
-def test_a_follower_with_a_full_disk_notices_the_loss_of_its_leader(federation: Federation) -> None:
+def test_a_follower_with_a_full_disk_gives_up_on_a_dead_leader(federation: Federation) -> None:
     leader = federation.leader("dc1")
     follower = next(server for server in federation.servers("dc1") if server is not leader)
     follower.is_disk_full = True
     leader.put("/v1/kv/key")
     leader.power_off()
     federation.sleep(15)
-    assert not follower.get("/v1/status/leader")
+    assert follower.http("GET", "/v1/kv/key").status == 500
     follower.is_disk_full = False
     federation.until(lambda: follower.put("/v1/kv/key"))

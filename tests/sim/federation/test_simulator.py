@@ -94,7 +94,11 @@ def test_the_attacks_of_a_thief_succeed_until_somebody_revokes_the_keys(
     federation.until(lambda: Thief(t1).signers)
     thief = Thief(t1)
     assert thief.valid_tokens(s1) == list(thief.tokens) != []
-    assert list(thief.attack(s1)) == ["makes an RPC as t1.dc2", "gets a CA certificate as t1.dc2"]
+    assert list(thief.attack(s1)) == [
+        "makes an RPC as t1.dc2",
+        "gets a CA certificate as t1.dc2",
+        "is readmitted as t1.dc2",
+    ]
     assert "renews the certificate of t1.dc2" in thief.attack(t1)
 
 

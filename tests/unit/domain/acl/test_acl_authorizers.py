@@ -155,5 +155,5 @@ def test_the_agent_master_token_is_for_its_own_agent() -> None:
 @pytest.mark.parametrize("name", ["", "*", "web"])
 def test_without_acls_every_check_passes(name: str) -> None:
     for method, check in inspect.getmembers(EVERYTHING, inspect.ismethod):
-        if method not in ("__init__", "reads_all", "reports_filtering", "require"):
+        if method not in ("__init__", "denial", "reads_all", "reports_filtering", "require"):
             assert check(*(name for _ in inspect.signature(check).parameters)), method

@@ -110,7 +110,7 @@ def test_invalid_snapshot_requests_are_refused() -> None:
     stale = {"allow_stale": True}
     assert _fails(SnapshotRequest(op=SnapshotOp.RESTORE, **stale), DomainError, server) == []
     assert _fails(SnapshotRequest(op=7, **stale), DomainError, server) == []
-    server.authorizer = SimpleNamespace(snapshot=lambda: False)
+    server.authorizer = SimpleNamespace(snapshot=lambda: False, denial=lambda error: error)
     assert _fails(SnapshotRequest(**stale), PermissionDeniedError, server) == []
 
 
