@@ -144,8 +144,7 @@ async def call(
     """
     stream = await dialer.dial(to, Purpose.RPC_SNAPSHOT, deadline)
     try:
-        await stream.write(encode(request))
-        header, rest = await _exchange(stream, body)
+        header, rest = await _exchange(stream, encode(request), body)
         response = decode(header, SnapshotResponse)
     except (StreamError, WireError) as error:
         stream.abort()
@@ -164,11 +163,16 @@ async def call(
     return response, SnapshotBody(read, stream.abort)
 
 
-async def _exchange(stream: Stream, body: AsyncIterator[bytes]) -> tuple[bytes, bytes]:
+async def _exchange(
+    stream: Stream, request: bytes, body: AsyncIterator[bytes]
+) -> tuple[bytes, bytes]:
     """Sends the body until the response comes, because a refusal must not wait for an endless body."""
 
     async def send() -> Exception:
         try:
+            # Without a body, the end follows at once. Consul does not read a later one, and so resets
+            # the connection when it closes, which discards the unsent part of its response.
+            await stream.write(request)
             async for chunk in body:
                 await stream.write(chunk)
             await stream.write_eof()
