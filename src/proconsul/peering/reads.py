@@ -41,12 +41,13 @@ class ProxyReads:
         of_service = partial(
             self._store.exports.bundles_for, request.service_name, self._context.datacenter
         )
+        is_gateway = request.kind == MESH_GATEWAY
         return await read(
             self._context,
             request,
-            self._store.peerings.bundles if request.kind == MESH_GATEWAY else of_service,
+            self._store.peerings.bundles if is_gateway else of_service,
             lambda rows: pr.IndexedTrustBundles(
-                bundles=rows, exports_version=self._store.exports.version()
+                bundles=rows, exports_version="" if is_gateway else self._store.exports.version()
             ),
             until_changed=True,
         )

@@ -124,9 +124,13 @@ class ExportQueries:
         return QueryResult(max(index, entries_index), allowed, watch.merged(entries_watch))
 
     def version(self) -> str:
-        """Returns a value that changes with the entry and with the peerings; "" without an entry."""
+        """Returns a value that changes with the entry and with the peerings; "" if either is missing.
+
+        The watch of `bundles_for` covers it.
+        """
         entry = self._entry().value
-        return f"{entry.modify_index}/{self._peerings.bundles().index}" if entry else ""
+        index, bundles, _ = self._peerings.bundles()
+        return f"{entry.modify_index}/{index}" if entry and bundles else ""
 
     def _entry(self) -> QueryResult[ExportedServicesConfigEntry | None]:
         """Its watch is that of all config entries, so it covers the chains too."""
