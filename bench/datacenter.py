@@ -11,7 +11,7 @@ from pathlib import Path
 
 from bench import beside
 from bench.table.quorum import Quorum, fill_keys, put, transact
-from proconsul.testing.certs import CertificateFiles, TestAuthority
+from tests.support.certs import CertificateFiles, TestAuthority
 
 SERVICES, INSTANCES, NODES = 1000, 5, 500
 """The services are named `s0` and so on. Each has INSTANCES instances, and each node runs ten."""

@@ -18,13 +18,13 @@ from collections.abc import Callable, Mapping
 from pathlib import Path
 
 from bench.http_load import Connection, latencies, throughput
-from proconsul.testing.datacenters import netns, proof
-from proconsul.testing.datacenters.netns_network import NetnsNetwork
-from proconsul.testing.datacenters.programs import Programs
-from proconsul.testing.datacenters.spec import HTTP_PORT, Host, Software, WorldError, world_spec
-from proconsul.testing.datacenters.static_envoy import registration
-from proconsul.testing.datacenters.waiting import Missing, until
-from proconsul.testing.datacenters.world import World
+from proconsul.dev import netns, proof
+from proconsul.dev.netns_network import NetnsNetwork
+from proconsul.dev.programs import Programs
+from proconsul.dev.spec import HTTP_PORT, Host, Software, WorldError, world_spec
+from proconsul.dev.static_envoy import registration
+from proconsul.dev.waiting import Missing, until
+from proconsul.dev.world import World
 
 CONSUL = Path(".peers/root/usr/bin/consul")
 POLL_S = 0.01

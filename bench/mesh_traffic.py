@@ -27,7 +27,7 @@ from bench.mesh_support import (
     sidecar,
     spawn,
 )
-from proconsul.testing.peers import envoy
+from tests.support.peers import envoy
 
 HOST = f"{NETWORK}.9.1"
 APPLICATION_PORT, MESH_PORT, STATIC_PORT = 8080, 9000, 9100

@@ -21,12 +21,12 @@ from collections.abc import Sequence
 from contextlib import ExitStack
 from pathlib import Path
 
-from proconsul.testing.datacenters.netns_network import NetnsNetwork
-from proconsul.testing.datacenters.programs import Programs
-from proconsul.testing.datacenters.quorum import Fault, Faults, quorum_spec
-from proconsul.testing.datacenters.spec import Host, Software
-from proconsul.testing.datacenters.traffic import Traffic
-from proconsul.testing.datacenters.world import World
+from proconsul.dev.netns_network import NetnsNetwork
+from proconsul.dev.programs import Programs
+from proconsul.dev.quorum import Fault, Faults, quorum_spec
+from proconsul.dev.spec import Host, Software
+from proconsul.dev.traffic import Traffic
+from proconsul.dev.world import World
 
 ROOT = Path(__file__).parents[1]
 CONSUL = os.environ.get("PROCONSUL_CONSUL_BIN", str(ROOT / ".peers/root/usr/bin/consul"))

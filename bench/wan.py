@@ -17,13 +17,13 @@ from functools import partial
 from uuid import uuid4
 
 from bench.federation import CONSUL, Figures
-from proconsul.testing.datacenters import netns, proof
-from proconsul.testing.datacenters.api import ApiError
-from proconsul.testing.datacenters.netns_network import NetnsNetwork
-from proconsul.testing.datacenters.programs import Programs
-from proconsul.testing.datacenters.spec import Software, WanLink, world_spec
-from proconsul.testing.datacenters.waiting import until
-from proconsul.testing.datacenters.world import World
+from proconsul.dev import netns, proof
+from proconsul.dev.api import ApiError
+from proconsul.dev.netns_network import NetnsNetwork
+from proconsul.dev.programs import Programs
+from proconsul.dev.spec import Software, WanLink, world_spec
+from proconsul.dev.waiting import until
+from proconsul.dev.world import World
 
 DISTANT, LOSSY = WanLink(0.16), WanLink(0.3, loss=0.02)
 SETTLE_S = 15.0

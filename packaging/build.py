@@ -134,7 +134,9 @@ def stage_program(tree: Path, libraries: Path) -> None:
     # Bytecode with hashes stays valid if an image builder resets the times of files.
     options = ["-q", "-j0", "--invalidation-mode=checked-hash", "-s", tree, "-p", "/"]
     run(python, "-IBm", "compileall", *options, target)
-    code = "import json, proconsul.cli.setup.texts as t; print(json.dumps(t.units('/usr/bin/proconsul')))"
+    code = (
+        "import json, proconsul.host.texts as t; print(json.dumps(t.units('/usr/bin/proconsul')))"
+    )
     for unit, text in json.loads(run(python, "-IBc", code)).items():
         write(tree / f"usr/lib/systemd/system/{unit}.service", text)
     # Without this, the first boot of a machine image would enable all units.

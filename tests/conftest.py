@@ -16,18 +16,18 @@ from hypothesis import HealthCheck, settings
 
 from proconsul.runtime.clients import client
 from proconsul.runtime.scheduler import budget_s
-from proconsul.testing import peers
+from tests.support import peers
 
 if TYPE_CHECKING:
-    from proconsul.testing.datacenters.network import Network
-    from proconsul.testing.datacenters.spec import WorldSpec
-    from proconsul.testing.datacenters.world import World
+    from proconsul.dev.network import Network
+    from proconsul.dev.spec import WorldSpec
+    from proconsul.dev.world import World
     from proconsul.testing.worlds import Worlds
 
 pytest_plugins = (
     "pytester",
     "proconsul.testing.worlds",
-    "proconsul.testing.required",
+    "tests.support.required",
     "tests.support.event_loops",
     "tests.support.features",
 )

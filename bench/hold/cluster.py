@@ -20,7 +20,7 @@ from pathlib import Path
 from typing import Any
 
 from bench.beside import Running
-from proconsul.testing.certs import TestAuthority
+from tests.support.certs import TestAuthority
 
 SERVERS = 3
 HTTP_PORT, RPC_PORT, GOSSIP_PORT, DNS_PORT = 8500, 8300, 8301, 8600

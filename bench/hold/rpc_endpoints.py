@@ -10,8 +10,8 @@ from bench.hold.cluster import RPC_PORT
 from bench.hold.scenario import Scenario
 from bench.hold.senders import RPC_RESPONSE, Send, Target, exchange
 from bench.hold.state import READER, WRITER
-from proconsul.testing.certs import diffie_hellman_pem
 from proconsul.wire.netrpc import encode_request
+from tests.support.certs import diffie_hellman_pem
 
 
 def _packed(value: object) -> bytes:

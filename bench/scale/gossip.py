@@ -21,8 +21,8 @@ from proconsul.gossip.core.memberlist import JoinDone, MemberlistConfig
 from proconsul.gossip.core.memberlist.config import consul_lan_config, consul_wan_config
 from proconsul.gossip.core.memberlist.machine import push_pull_scale
 from proconsul.gossip.core.serf import Serf, SerfConfig
-from proconsul.testing.simnet import SimNet
 from proconsul.util.address import Address
+from tests.support.simnet import SimNet
 
 SERVERS_PER_DATACENTER = 3
 _SEED = 1

@@ -35,7 +35,7 @@ from proconsul.cluster.server_meta import parse_server
 from proconsul.config.load import load_config
 from proconsul.runtime.open_files import AGENT_FILES, allow_open_files
 from proconsul.settings.agent import AgentConfig
-from proconsul.testing.certs import TestAuthority
+from tests.support.certs import TestAuthority
 
 HOST = "127.60.0.1"
 RULES = 'service_prefix "" { policy = "write" } node_prefix "" { policy = "read" }'

@@ -23,11 +23,11 @@ from bench.scale import clients, growth, plot
 from bench.table import chart, loads, production
 from bench.table.figures import Row, markdown
 from bench.table.quorum import quorum
-from proconsul.testing.datacenters import netns
-from proconsul.testing.datacenters.netns_network import NetnsNetwork
-from proconsul.testing.datacenters.programs import Programs
-from proconsul.testing.datacenters.spec import Software, world_spec
-from proconsul.testing.datacenters.world import World
+from proconsul.dev import netns
+from proconsul.dev.netns_network import NetnsNetwork
+from proconsul.dev.programs import Programs
+from proconsul.dev.spec import Software, world_spec
+from proconsul.dev.world import World
 
 PAGE = beside.ROOT / "docs/explanation/performance.md"
 PLOT = beside.ROOT / "docs/assets/performance.svg"

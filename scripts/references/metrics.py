@@ -12,7 +12,11 @@ from proconsul.telemetry.metrics import _PROMETHEUS_FORBIDDEN
 from scripts.references import markdown as md
 
 FILE = "telemetry/reference/metrics.toml"
-_WITHOUT_METRICS = ("cli/mesh/envoy/settings.py", "cli/agent/debug.py", "telemetry/log_outputs.py")
+_WITHOUT_METRICS = (
+    "mesh/envoy_process/settings.py",
+    "cli/agent/debug.py",
+    "telemetry/log_outputs.py",
+)
 """Their strings that begin with `consul.` are tags of Envoy and names of files."""
 
 

@@ -18,12 +18,12 @@ from dataclasses import dataclass
 from functools import partial
 from uuid import uuid4
 
-from proconsul.testing.datacenters import proof
-from proconsul.testing.datacenters.api import ApiError
-from proconsul.testing.datacenters.envoy_admin import EnvoyAdmin
-from proconsul.testing.datacenters.mesh import Instance, Mesh, call, upstream
-from proconsul.testing.datacenters.netns_network import NetnsNetwork
-from proconsul.testing.datacenters.spec import (
+from proconsul.dev import proof
+from proconsul.dev.api import ApiError
+from proconsul.dev.envoy_admin import EnvoyAdmin
+from proconsul.dev.mesh import Instance, Mesh, call, upstream
+from proconsul.dev.netns_network import NetnsNetwork
+from proconsul.dev.spec import (
     GRPC_PORT,
     HTTP_PORT,
     AclSpec,
@@ -32,9 +32,9 @@ from proconsul.testing.datacenters.spec import (
     Software,
     WorldSpec,
 )
-from proconsul.testing.datacenters.traffic import Traffic
-from proconsul.testing.datacenters.waiting import until
-from proconsul.testing.datacenters.world import World
+from proconsul.dev.traffic import Traffic
+from proconsul.dev.waiting import until
+from proconsul.dev.world import World
 from tests.e2e.e2e_support import gateways_pass, settles
 from tests.e2e.migration_load import DNS_PORT, SERVICE, Applications, successful
 

@@ -13,9 +13,9 @@ from contextlib import closing, contextmanager
 from pathlib import Path
 from typing import Any
 
-from proconsul.testing.certs import TestAuthority
 from tests.interop.acl_support import acl_ready, acls, call_json
 from tests.interop.agent_support import OURS, STEADY, AgentProcess, Agents, current, until
+from tests.support.certs import TestAuthority
 
 PROGRAMS = ("consul", "proconsul")
 READ_CATALOG = 'service_prefix "" { policy = "read" }\nnode_prefix "" { policy = "read" }\n'

@@ -11,11 +11,11 @@ from typing import Any, NamedTuple
 import dnslib
 import pytest
 
-from proconsul.testing.trees import differences
 from tests.current.roles_requests import DNS_NAMES, ENTRIES, READS, UNKNOWN, WRITES, Step
 from tests.current.roles_support import PROGRAMS, Datacenter, datacenter
 from tests.interop.acl_support import MASTER, acl_ready, call, call_json, plain
 from tests.interop.agent_support import AgentProcess, until
+from tests.support.trees import differences
 
 pytestmark = pytest.mark.peer
 

@@ -7,9 +7,9 @@ from functools import partial
 
 import pytest
 
+from proconsul.dev.waiting import until
+from proconsul.dev.world import World
 from proconsul.pki import certs
-from proconsul.testing.datacenters.waiting import until
-from proconsul.testing.datacenters.world import World
 from proconsul.testing.worlds import Worlds
 from tests.current.meshed_federation import MeshedFederation, federation_spec
 from tests.e2e.deployment_checks import CHECKS, active_id, everywhere, leaf_chains

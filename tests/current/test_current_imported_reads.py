@@ -15,11 +15,11 @@ from typing import Any
 import dnslib
 import pytest
 
-from proconsul.testing.trees import differences
 from tests.current.roles_support import PROGRAMS, READ_CATALOG, command_of, fixed_id
 from tests.current.test_current_clients import comparable
 from tests.interop.acl_support import acl_ready, acls, call, call_json
 from tests.interop.agent_support import STEADY, AgentProcess, Agents, current, ready, until
+from tests.support.trees import differences
 
 pytestmark = [pytest.mark.peer, pytest.mark.timeout(400)]
 

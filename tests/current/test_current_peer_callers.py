@@ -10,9 +10,9 @@ from pathlib import Path
 
 import pytest
 
+from proconsul.dev.ports import free_port
 from proconsul.domain.mesh.ca.types import IssuedCert
 from proconsul.domain.peering.service_names import exported_sni
-from proconsul.testing.ports import free_port
 from tests.current.roles_support import PROGRAMS, command_of
 from tests.interop.acl_support import MASTER, call_json
 from tests.interop.agent_support import AgentProcess, Agents, until

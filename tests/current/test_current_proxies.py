@@ -14,14 +14,14 @@ from typing import Any
 
 import pytest
 
-from proconsul.testing import peers
-from proconsul.testing.datacenters import application
-from proconsul.testing.datacenters.api import Api
-from proconsul.testing.datacenters.process import Process
-from proconsul.testing.ports import free_port
+from proconsul.dev import application
+from proconsul.dev.api import Api
+from proconsul.dev.ports import free_port
+from proconsul.dev.process import Process
 from tests.current.roles_support import PROGRAMS, READ_CATALOG, Datacenter, datacenter
 from tests.interop.acl_support import call_json
 from tests.interop.agent_support import until
+from tests.support import peers
 from tests.support.issuer_support import Issuer
 
 pytestmark = [

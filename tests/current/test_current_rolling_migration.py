@@ -18,10 +18,10 @@ from typing import Any
 
 import pytest
 
-from proconsul.testing.datacenters import proof
-from proconsul.testing.datacenters.spec import Host, Software
-from proconsul.testing.datacenters.waiting import WAIT_TIMEOUT_S, until
-from proconsul.testing.datacenters.world import World
+from proconsul.dev import proof
+from proconsul.dev.spec import Host, Software
+from proconsul.dev.waiting import WAIT_TIMEOUT_S, until
+from proconsul.dev.world import World
 from proconsul.testing.worlds import Worlds
 from tests.current.meshed_federation import MeshedFederation, federation_spec
 from tests.e2e.deployment_checks import acl_replication_tells_the_truth, leaf_chains

@@ -12,10 +12,10 @@ from pathlib import Path
 
 import pytest
 
-from proconsul.testing.datacenters import proof
-from proconsul.testing.datacenters.api import Api, ApiError
-from proconsul.testing.datacenters.spec import AclSpec, DatacenterSpec, WorldSpec
-from proconsul.testing.datacenters.world import World
+from proconsul.dev import proof
+from proconsul.dev.api import Api, ApiError
+from proconsul.dev.spec import AclSpec, DatacenterSpec, WorldSpec
+from proconsul.dev.world import World
 from proconsul.testing.worlds import Worlds
 from tests.e2e.deployments import CONFIG, CURRENT, OURS, THEIRS
 from tests.interop.agent_support import Agents, current, ready, until

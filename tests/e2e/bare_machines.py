@@ -18,8 +18,8 @@ from pathlib import Path
 import pytest
 
 from proconsul import VERSION
-from proconsul.testing import peers
 from tests.e2e.typed_machines import Machine, until_seen
+from tests.support import peers
 
 ROOT = Path(__file__).parents[2]
 BLOCK = re.compile(r"<!-- step: (\w+) -->\n```sh\n(.*?)```", re.DOTALL)

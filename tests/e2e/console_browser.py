@@ -9,8 +9,8 @@ from typing import Any
 
 from playwright.sync_api import Browser, Locator, Page, ViewportSize, expect, sync_playwright
 
-from proconsul.testing import peers
-from proconsul.testing.datacenters.waiting import Missing, until
+from proconsul.dev.waiting import Missing, until
+from tests.support import peers
 
 WAIT_TIMEOUT_MS = 90_000
 DESKTOP: ViewportSize = {"width": 1360, "height": 860}

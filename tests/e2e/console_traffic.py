@@ -9,13 +9,13 @@ from pathlib import Path
 from typing import Any
 from urllib.parse import quote
 
-from proconsul.testing import peers
-from proconsul.testing.datacenters.mesh import Instance, Json, Mesh
-from proconsul.testing.datacenters.process import Process
-from proconsul.testing.datacenters.spec import Host
-from proconsul.testing.datacenters.waiting import WAIT_TIMEOUT_S, Missing, until
+from proconsul.dev.mesh import Instance, Json, Mesh
+from proconsul.dev.process import Process
+from proconsul.dev.spec import Host
+from proconsul.dev.waiting import WAIT_TIMEOUT_S, Missing, until
 from tests.e2e.console_browser import Console
 from tests.e2e.console_world import token_with
+from tests.support import peers
 
 GUIDE = (Path(__file__).parents[2] / "docs/how-to/traffic.md").read_text()
 _, RULES, SCRAPING, FEDERATING, _ = re.findall(r"```\w+\n(.*?)```", GUIDE, re.DOTALL)

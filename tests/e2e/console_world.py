@@ -16,8 +16,8 @@ from typing import Any
 from cryptography.hazmat.primitives.asymmetric import ec
 from cryptography.hazmat.primitives.serialization import Encoding, PublicFormat
 
-from proconsul.testing.datacenters.mesh import Mesh
-from proconsul.testing.datacenters.waiting import WAIT_TIMEOUT_S, Missing, until
+from proconsul.dev.mesh import Mesh
+from proconsul.dev.waiting import WAIT_TIMEOUT_S, Missing, until
 from proconsul.testing.worlds import AclSpec, Api, DatacenterSpec, World, WorldSpec, running_world
 
 EVERYWHERE = ("frankfurt", "virginia", "singapore")

@@ -11,8 +11,8 @@ from typing import Any
 
 import pytest
 
-from proconsul.testing import peers
 from tests.e2e.bare_machines import IN_ROOT, ROOT, add_layer, run
+from tests.support import peers
 
 _STAGE = (ROOT / "Containerfile").read_text().replace("\\\n", "").rpartition("\nFROM ")[2]
 INSTRUCTIONS = re.findall(r"(?m)^([A-Z]+) (?:--mount=\S+)?(.*)", _STAGE)

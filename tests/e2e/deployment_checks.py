@@ -13,10 +13,10 @@ from typing import Any
 from cryptography import x509
 from cryptography.exceptions import InvalidSignature
 
-from proconsul.testing.datacenters.api import Api, ApiError
-from proconsul.testing.datacenters.spec import Host
-from proconsul.testing.datacenters.waiting import WAIT_TIMEOUT_S, Missing, until
-from proconsul.testing.datacenters.world import World
+from proconsul.dev.api import Api, ApiError
+from proconsul.dev.spec import Host
+from proconsul.dev.waiting import WAIT_TIMEOUT_S, Missing, until
+from proconsul.dev.world import World
 from tests.e2e.e2e_support import first_servers, pairs, settles
 
 

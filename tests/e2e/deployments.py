@@ -10,10 +10,10 @@ from collections import Counter
 from collections.abc import Iterable, Mapping
 from dataclasses import dataclass
 
-from proconsul.testing.datacenters.spec import AclSpec, DatacenterSpec, Host, Software, WorldSpec
-from proconsul.testing.datacenters.world import World
-from proconsul.testing.trees import in_words_of_1_8
+from proconsul.dev.spec import AclSpec, DatacenterSpec, Host, Software, WorldSpec
+from proconsul.dev.world import World
 from tests.e2e.e2e_support import QUIET_MACHINE
+from tests.support.trees import in_words_of_1_8
 
 OURS, THEIRS, CURRENT = Software.PROCONSUL, Software.CONSUL, Software.CURRENT_CONSUL
 

@@ -11,10 +11,10 @@ from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing, contextmanager
 from functools import partial
 
-from proconsul.testing.datacenters.api import Api
-from proconsul.testing.datacenters.detour_proof import RELAYS_PATH, wait_for_route
-from proconsul.testing.datacenters.mesh import Mesh, call, upstream
-from proconsul.testing.datacenters.waiting import WAIT_TIMEOUT_S, Missing, until
+from proconsul.dev.api import Api
+from proconsul.dev.detour_proof import RELAYS_PATH, wait_for_route
+from proconsul.dev.mesh import Mesh, call, upstream
+from proconsul.dev.waiting import WAIT_TIMEOUT_S, Missing, until
 from proconsul.testing.worlds import NetnsNetwork, World
 from tests.e2e.e2e_support import QUIET_MACHINE, cluster_stat
 

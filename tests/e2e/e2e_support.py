@@ -13,13 +13,13 @@ from pathlib import Path
 from typing import Any, TypeVar
 from urllib.parse import quote
 
+from proconsul.dev import netns, netns_rules
+from proconsul.dev.netns_network import NetnsNetwork
+from proconsul.dev.spec import GATEWAY_PORT, Host
+from proconsul.dev.waiting import WAIT_TIMEOUT_S, Missing, until
+from proconsul.dev.world import World
 from proconsul.domain.base import encode
 from proconsul.domain.federation.states import FederationState, FederationStateRequest
-from proconsul.testing.datacenters import netns, netns_rules
-from proconsul.testing.datacenters.netns_network import NetnsNetwork
-from proconsul.testing.datacenters.spec import GATEWAY_PORT, Host
-from proconsul.testing.datacenters.waiting import WAIT_TIMEOUT_S, Missing, until
-from proconsul.testing.datacenters.world import World
 from proconsul.wire.netrpc import encode_request, response_decoder
 
 T = TypeVar("T")

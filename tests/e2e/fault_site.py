@@ -16,13 +16,13 @@ from pathlib import Path
 from typing import Any
 from uuid import uuid4
 
-from proconsul.cli.mesh.envoy.bootstrap import find_envoy
-from proconsul.testing.datacenters import netns, proof
-from proconsul.testing.datacenters.mesh import Mesh, upstream
-from proconsul.testing.datacenters.netns_network import NetnsNetwork
-from proconsul.testing.datacenters.spec import AclSpec, DatacenterSpec, Host, WorldSpec
-from proconsul.testing.datacenters.waiting import WAIT_TIMEOUT_S
-from proconsul.testing.datacenters.world import World
+from proconsul.dev import netns, proof
+from proconsul.dev.mesh import Mesh, upstream
+from proconsul.dev.netns_network import NetnsNetwork
+from proconsul.dev.spec import AclSpec, DatacenterSpec, Host, WorldSpec
+from proconsul.dev.waiting import WAIT_TIMEOUT_S
+from proconsul.dev.world import World
+from proconsul.mesh.envoy_process.bootstrap import find_envoy
 from tests.e2e.e2e_support import settles
 
 ACL = AclSpec()

@@ -15,8 +15,8 @@ from typing import Any, NamedTuple
 
 import pytest
 
+from proconsul.dev.spec import Host
 from proconsul.pki import certs
-from proconsul.testing.datacenters.spec import Host
 from tests.e2e.e2e_support import settles
 from tests.e2e.fault_site import ACL, OTHER, RECOVERY_TOKEN, Operator, Site
 

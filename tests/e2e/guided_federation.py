@@ -8,9 +8,9 @@ from contextlib import contextmanager
 from itertools import product
 from pathlib import Path
 
-from proconsul.testing import peers
 from tests.e2e.bare_machines import SLOW_S, install, steps_of
 from tests.e2e.typed_machines import Machine, some_machines, until_seen
+from tests.support import peers
 
 DATACENTERS = (("s1", "s2", "s3", "web1", "gw1"), ("t1", "t2", "t3", "gw2", "api1"), ("u1",))
 NAMES = [name for names in DATACENTERS for name in names]

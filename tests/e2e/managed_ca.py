@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import ssl
 
-from proconsul.testing.datacenters.waiting import WAIT_TIMEOUT_S
+from proconsul.dev.waiting import WAIT_TIMEOUT_S
 from proconsul.testing.worlds import AclSpec, Host, World, WorldSpec, world_spec
 from proconsul.wire.netrpc import encode_request
 from tests.e2e.e2e_support import RPC_PORT, command

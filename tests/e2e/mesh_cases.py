@@ -18,13 +18,13 @@ from typing import Any, TypeVar
 
 from cryptography import x509
 
-from proconsul.testing.datacenters import netns, proof
-from proconsul.testing.datacenters.api import Api
-from proconsul.testing.datacenters.envoy_admin import EnvoyAdmin
-from proconsul.testing.datacenters.mesh import WAIT_TIMEOUT_S, Instance, Json, Mesh, call
-from proconsul.testing.datacenters.netns_network import NetnsNetwork
-from proconsul.testing.datacenters.spec import AclSpec, DatacenterSpec, Host, WorldSpec
-from proconsul.testing.datacenters.waiting import Missing, until
+from proconsul.dev import netns, proof
+from proconsul.dev.api import Api
+from proconsul.dev.envoy_admin import EnvoyAdmin
+from proconsul.dev.mesh import WAIT_TIMEOUT_S, Instance, Json, Mesh, call
+from proconsul.dev.netns_network import NetnsNetwork
+from proconsul.dev.spec import AclSpec, DatacenterSpec, Host, WorldSpec
+from proconsul.dev.waiting import Missing, until
 from proconsul.testing.worlds import Worlds
 
 T = TypeVar("T")

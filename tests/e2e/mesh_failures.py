@@ -13,9 +13,9 @@ from concurrent.futures import ThreadPoolExecutor
 from dataclasses import replace
 from functools import partial
 
-from proconsul.testing.datacenters import proof
-from proconsul.testing.datacenters.mesh import WAIT_TIMEOUT_S, Instance, Mesh, call, upstream
-from proconsul.testing.datacenters.process import Process
+from proconsul.dev import proof
+from proconsul.dev.mesh import WAIT_TIMEOUT_S, Instance, Mesh, call, upstream
+from proconsul.dev.process import Process
 from proconsul.testing.worlds import Api, DatacenterSpec, Host, NetnsNetwork, Worlds, WorldSpec
 from tests.e2e.mesh_cases import GRPC_PING, HTTP, becomes
 

@@ -21,11 +21,11 @@ from functools import partial
 from dnslib import RCODE, DNSRecord
 from typing_extensions import override
 
-from proconsul.testing.datacenters import netns
-from proconsul.testing.datacenters.netns_network import NetnsNetwork
-from proconsul.testing.datacenters.spec import Host
-from proconsul.testing.datacenters.traffic import AgentResponse, NotSentError, Traffic
-from proconsul.testing.datacenters.world import World
+from proconsul.dev import netns
+from proconsul.dev.netns_network import NetnsNetwork
+from proconsul.dev.spec import Host
+from proconsul.dev.traffic import AgentResponse, NotSentError, Traffic
+from proconsul.dev.world import World
 from tests.e2e.deployments import normal
 
 BEAT_S = 0.05

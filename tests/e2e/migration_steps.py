@@ -5,9 +5,9 @@ from __future__ import annotations
 import signal
 import time
 
-from proconsul.testing.datacenters.spec import Host, Software
-from proconsul.testing.datacenters.waiting import Missing, until
-from proconsul.testing.datacenters.world import World
+from proconsul.dev.spec import Host, Software
+from proconsul.dev.waiting import Missing, until
+from proconsul.dev.world import World
 
 STEP_S = 300.0
 """Gossip that was lost is made up for once a minute, when members exchange all they know."""

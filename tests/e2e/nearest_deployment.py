@@ -9,8 +9,8 @@ from functools import partial
 
 from dnslib import RCODE, DNSRecord
 
-from proconsul.testing.datacenters import netns
-from proconsul.testing.datacenters.mesh import Instance, Mesh, call, upstream
+from proconsul.dev import netns
+from proconsul.dev.mesh import Instance, Mesh, call, upstream
 from proconsul.testing.worlds import NetnsNetwork, World
 from tests.e2e.mesh_cases import becomes
 

@@ -8,12 +8,12 @@ import subprocess
 import sys
 from typing import Any
 
-from proconsul.testing import peers
-from proconsul.testing.datacenters import application
-from proconsul.testing.datacenters.api import Api
-from proconsul.testing.datacenters.spec import Host
-from proconsul.testing.datacenters.waiting import Missing, until
-from proconsul.testing.datacenters.world import World
+from proconsul.dev import application
+from proconsul.dev.api import Api
+from proconsul.dev.spec import Host
+from proconsul.dev.waiting import Missing, until
+from proconsul.dev.world import World
+from tests.support import peers
 
 PORTS = {"ports": {"http": 8500, "https": 8501, "grpc": 8502, "grpc_tls": 8503, "dns": -1}}
 """Nomad uses only those with TLS. The others are for the world itself."""

@@ -10,8 +10,8 @@ from contextlib import ExitStack
 from dataclasses import dataclass
 from typing import Any
 
-from proconsul.testing.datacenters.mesh import Json
-from proconsul.testing.datacenters.spec import GRPC_PORT
+from proconsul.dev.mesh import Json
+from proconsul.dev.spec import GRPC_PORT
 from tests.e2e.pairwise_cases import Batch, Case
 from tests.e2e.pairwise_world import CALLERS, PATH, Federation, sidecar_of
 

@@ -19,9 +19,9 @@ from typing import Any
 
 import grpc
 
-from proconsul.testing.datacenters.envoy_admin import EnvoyAdmin
-from proconsul.testing.datacenters.mesh import Json, Mesh
-from proconsul.testing.datacenters.process import Process
+from proconsul.dev.envoy_admin import EnvoyAdmin
+from proconsul.dev.mesh import Json, Mesh
+from proconsul.dev.process import Process
 from proconsul.testing.worlds import Api, ApiError, World
 from tests.e2e.mesh_cases import eventually
 from tests.e2e.pairwise_cases import SIDECARS

@@ -13,10 +13,9 @@ from contextlib import contextmanager
 from typing import Any
 from uuid import uuid4
 
-from proconsul.testing import peers
-from proconsul.testing.datacenters import proof
-from proconsul.testing.datacenters.mesh import Json, Mesh, upstream
-from proconsul.testing.datacenters.spec import GRPC_PORT, HTTP_PORT
+from proconsul.dev import proof
+from proconsul.dev.mesh import Json, Mesh, upstream
+from proconsul.dev.spec import GRPC_PORT, HTTP_PORT
 from proconsul.testing.worlds import (
     AclSpec,
     Api,
@@ -29,6 +28,7 @@ from proconsul.testing.worlds import (
 )
 from tests.e2e.e2e_support import gateways_pass, settles
 from tests.e2e.mesh_cases import eventually
+from tests.support import peers
 
 DATACENTER = "primary"
 STREAM_S = 400.0

@@ -10,9 +10,9 @@ from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager
 from functools import partial
 
+from proconsul.dev.mesh import Instance, call
 from proconsul.pki import certs
 from proconsul.pki.certificates import authorities_of, facts_of
-from proconsul.testing.datacenters.mesh import Instance, call
 from tests.e2e.e2e_support import leader_of, settles
 from tests.e2e.mesh_cases import becomes, eventually
 from tests.e2e.peered_clusters import DATACENTER, Cluster, Pair

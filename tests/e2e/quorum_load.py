@@ -17,12 +17,12 @@ from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import asynccontextmanager, suppress
 from typing import Any
 
-from proconsul.testing.datacenters import waiting
-from proconsul.testing.datacenters.netns_network import NetnsNetwork
-from proconsul.testing.datacenters.spec import Host, Software
-from proconsul.testing.datacenters.traffic import AgentResponse, NotSentError, Traffic
-from proconsul.testing.datacenters.world import World
-from proconsul.testing.linearizability import Operation, OperationKind
+from proconsul.dev import waiting
+from proconsul.dev.netns_network import NetnsNetwork
+from proconsul.dev.spec import Host, Software
+from proconsul.dev.traffic import AgentResponse, NotSentError, Traffic
+from proconsul.dev.world import World
+from tests.support.linearizability import Operation, OperationKind
 
 BEAT_S = 0.04
 """Between writes of the beat. They go to the agents in turn, whether earlier ones were answered

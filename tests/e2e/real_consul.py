@@ -8,9 +8,9 @@ import subprocess
 from collections.abc import Iterator, Mapping, Sequence
 from typing import Any
 
-from proconsul.testing.datacenters.spec import DatacenterSpec, Host, Software, WorldSpec
-from proconsul.testing.datacenters.waiting import WAIT_TIMEOUT_S
-from proconsul.testing.datacenters.world import World
+from proconsul.dev.spec import DatacenterSpec, Host, Software, WorldSpec
+from proconsul.dev.waiting import WAIT_TIMEOUT_S
+from proconsul.dev.world import World
 from tests.e2e.deployments import CONFIG, LogMark, run_by
 from tests.e2e.e2e_support import gateways_pass
 

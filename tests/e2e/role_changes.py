@@ -13,9 +13,9 @@ from collections.abc import Iterable, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from functools import partial
 
+from proconsul.dev.mesh import Instance, Mesh, upstream
+from proconsul.dev.waiting import until
 from proconsul.pki.certificates import authorities_of, facts_of
-from proconsul.testing.datacenters.mesh import Instance, Mesh, upstream
-from proconsul.testing.datacenters.waiting import until
 from proconsul.testing.worlds import Host, NetnsNetwork, World
 from tests.e2e.e2e_support import command, settles
 

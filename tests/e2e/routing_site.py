@@ -18,7 +18,7 @@ from cryptography import x509
 from cryptography.hazmat.primitives.hashes import SHA256
 from cryptography.hazmat.primitives.serialization import Encoding, NoEncryption, PrivateFormat
 
-from proconsul.testing.datacenters.mesh import Mesh, upstream
+from proconsul.dev.mesh import Mesh, upstream
 from tests.e2e.mesh_cases import VERSIONS, Case, becomes, has_endpoints
 from tests.support.issuer_support import Issuer
 

@@ -7,9 +7,9 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
 
-from proconsul.testing import peers
 from tests.e2e.bare_machines import SLOW_S, STAND_INS
 from tests.e2e.typed_machines import Machine, only_gateways, some_machines, until_seen
+from tests.support import peers
 
 HEAL_S = 120.0
 CALL = "curl -sS -m 10 localhost:5000"

@@ -11,8 +11,8 @@ from pathlib import Path
 
 import pytest
 
-from proconsul.testing.datacenters import proof
-from proconsul.testing.datacenters.waiting import Missing, until
+from proconsul.dev import proof
+from proconsul.dev.waiting import Missing, until
 from proconsul.testing.worlds import DatacenterSpec, Host, World, Worlds
 from tests.e2e.bare_machines import packages
 from tests.e2e.e2e_support import measured, settles

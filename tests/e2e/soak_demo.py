@@ -9,7 +9,7 @@ from pathlib import Path
 
 import pytest
 
-from proconsul.testing import peers
+from tests.support import peers
 
 pytestmark = [pytest.mark.netns, pytest.mark.peer, pytest.mark.timeout(600)]
 DETOUR = "gateway of dc2 -> gateway of dc1 -> gateway of dc3"

@@ -6,7 +6,7 @@ from collections.abc import Iterator
 
 import pytest
 
-from proconsul.testing.datacenters.mesh import upstream
+from proconsul.dev.mesh import upstream
 from proconsul.testing.worlds import DatacenterSpec, NetnsNetwork, Worlds, WorldSpec, world_spec
 from tests.e2e.console_browser import chromium, tab
 from tests.e2e.e2e_support import settles, status_shows

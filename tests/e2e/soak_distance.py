@@ -8,8 +8,8 @@ from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 
-from proconsul.testing.datacenters import proof
-from proconsul.testing.datacenters.spec import (
+from proconsul.dev import proof
+from proconsul.dev.spec import (
     DatacenterSpec,
     Software,
     WanLink,

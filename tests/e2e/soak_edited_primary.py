@@ -7,10 +7,10 @@ import shutil
 
 import pytest
 
+from proconsul.dev import proof
+from proconsul.dev.mesh import upstream
+from proconsul.dev.pki import make_tokens
 from proconsul.pki.certificates import authorities_of
-from proconsul.testing.datacenters import proof
-from proconsul.testing.datacenters.mesh import upstream
-from proconsul.testing.datacenters.pki import make_tokens
 from proconsul.testing.worlds import (
     AclSpec,
     DatacenterSpec,

@@ -8,10 +8,10 @@ from pathlib import Path
 
 import pytest
 
-from proconsul.testing import peers
 from tests.e2e.bare_machines import ROOT, SLOW_S, install, packages, steps_of
 from tests.e2e.guided_federation import ADDRESSES, PUBLIC, Guide, guided_federation
 from tests.e2e.typed_machines import Machine, only_gateways, some_machines, until_seen
+from tests.support import peers
 
 __all__ = ["packages"]
 

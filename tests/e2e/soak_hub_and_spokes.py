@@ -12,10 +12,10 @@ from pathlib import Path
 
 import pytest
 
-from proconsul.testing import peers
-from proconsul.testing.datacenters import application
+from proconsul.dev import application
 from tests.e2e.setup_federation import GET, Node
 from tests.e2e.typed_machines import only_gateways, some_machines
+from tests.support import peers
 
 pytestmark = [pytest.mark.netns, pytest.mark.peer, pytest.mark.timeout(1500)]
 

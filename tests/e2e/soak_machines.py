@@ -7,9 +7,9 @@ from pathlib import Path
 
 import pytest
 
-from proconsul.testing import peers
 from tests.e2e.bare_machines import ROOT, SLOW_S, install, packages
 from tests.e2e.typed_machines import only_gateways, some_machines, until_seen
+from tests.support import peers
 
 __all__ = ["packages"]
 

@@ -11,7 +11,7 @@ from contextlib import contextmanager
 
 import pytest
 
-from proconsul.testing.datacenters import proof
+from proconsul.dev import proof
 from proconsul.testing.worlds import AclSpec, ApiError, DatacenterSpec, Software, Worlds, WorldSpec
 from tests.e2e.mesh_cases import becomes
 from tests.e2e.mesh_failures import killed

@@ -10,9 +10,9 @@ from collections.abc import Iterator
 
 import pytest
 
-from proconsul.testing.datacenters import application
-from proconsul.testing.datacenters.spec import GATEWAY_PORT, GATEWAY_SERVICE
-from proconsul.testing.datacenters.waiting import until
+from proconsul.dev import application
+from proconsul.dev.spec import GATEWAY_PORT, GATEWAY_SERVICE
+from proconsul.dev.waiting import until
 from proconsul.testing.worlds import AclSpec, NetnsNetwork, World, Worlds, world_spec
 from tests.e2e.nomad_support import (
     AUTH_METHOD,

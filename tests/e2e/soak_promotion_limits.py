@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import pytest
 
-from proconsul.testing.datacenters import proof
-from proconsul.testing.datacenters.spec import Software
+from proconsul.dev import proof
+from proconsul.dev.spec import Software
 from proconsul.testing.worlds import DatacenterSpec, Worlds, WorldSpec
 from tests.e2e.e2e_support import command, gateways_pass, measured
 from tests.e2e.role_changes import hosts_of

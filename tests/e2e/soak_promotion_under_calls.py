@@ -10,11 +10,11 @@ from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 
+from proconsul.dev import proof
+from proconsul.dev.waiting import Missing, until
 from proconsul.domain.mesh.ca.config import DEFAULTS
 from proconsul.pki.certificates import key_pem_of
 from proconsul.pki.mesh_keys import generate
-from proconsul.testing.datacenters import proof
-from proconsul.testing.datacenters.waiting import Missing, until
 from proconsul.testing.worlds import (
     AclSpec,
     DatacenterSpec,

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import pytest
 
-from proconsul.testing.datacenters.mesh import Mesh, upstream
-from proconsul.testing.datacenters.waiting import until
+from proconsul.dev.mesh import Mesh, upstream
+from proconsul.dev.waiting import until
 from proconsul.testing.worlds import ApiError, DatacenterSpec, Software, Worlds, WorldSpec
 
 pytestmark = [pytest.mark.netns, pytest.mark.peer]

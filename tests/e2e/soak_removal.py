@@ -6,7 +6,7 @@ from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 
-from proconsul.testing.datacenters import proof
+from proconsul.dev import proof
 from proconsul.testing.worlds import AclSpec, ApiError, DatacenterSpec, Worlds, WorldSpec
 from tests.e2e.e2e_support import command, leader_of, settles
 

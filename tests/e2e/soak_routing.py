@@ -9,7 +9,7 @@ from pathlib import Path
 
 import pytest
 
-from proconsul.testing.datacenters.mesh import Mesh, upstream
+from proconsul.dev.mesh import Mesh, upstream
 from proconsul.testing.worlds import AclSpec, DatacenterSpec, Worlds, WorldSpec
 from tests.e2e.mesh_cases import HTTP, assert_served_by, one_datacenter
 from tests.e2e.routing_site import Site

@@ -12,9 +12,9 @@ import pytest
 from cryptography import x509
 from cryptography.hazmat.primitives import hashes, serialization
 
-from proconsul.testing import peers
 from tests.e2e.bare_machines import SLOW_S, install, packages, power_off, reboot, steps_of
 from tests.e2e.typed_machines import Machine, some_machines, until_seen
+from tests.support import peers
 
 __all__ = ["packages"]
 

@@ -21,7 +21,7 @@ from uuid import uuid4
 
 import pytest
 
-from proconsul.testing.datacenters.mesh import Instance, call, upstream
+from proconsul.dev.mesh import Instance, call, upstream
 from proconsul.testing.worlds import AclSpec, Worlds
 from tests.e2e.mesh_cases import HTTP, Case, becomes, eventually, one_datacenter
 from tests.e2e.routing_peers import Server

@@ -15,8 +15,8 @@ from concurrent.futures import ThreadPoolExecutor
 import pytest
 from playwright.sync_api import expect
 
-from proconsul.testing.datacenters.mesh import Instance, Mesh, upstream
-from proconsul.testing.datacenters.waiting import WAIT_TIMEOUT_S
+from proconsul.dev.mesh import Instance, Mesh, upstream
+from proconsul.dev.waiting import WAIT_TIMEOUT_S
 from proconsul.testing.worlds import AclSpec, Api, DatacenterSpec, WorldSpec, running_world
 from tests.e2e.console_browser import Console, chromium, tab
 from tests.e2e.console_screenshots import photograph

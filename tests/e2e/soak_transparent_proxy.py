@@ -6,9 +6,9 @@ from pathlib import Path
 
 import pytest
 
-from proconsul.testing.datacenters import netns
-from proconsul.testing.datacenters.api import ApiError
-from proconsul.testing.datacenters.spec import Host
+from proconsul.dev import netns
+from proconsul.dev.api import ApiError
+from proconsul.dev.spec import Host
 from proconsul.testing.worlds import DatacenterSpec, Worlds
 from tests.e2e.mesh_cases import becomes
 from tests.e2e.transparent_deployment import REFUSED, Deployment, spec

@@ -9,7 +9,7 @@ from typing import Any
 
 import pytest
 
-from proconsul.testing.datacenters import proof
+from proconsul.dev import proof
 from proconsul.testing.worlds import AclSpec, Worlds, world_spec
 from tests.e2e.e2e_support import settles
 from tests.e2e.role_changes import CallingMesh, promote, restart_with

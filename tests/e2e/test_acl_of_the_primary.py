@@ -10,12 +10,12 @@ from uuid import uuid4
 
 import pytest
 
-from proconsul.testing.datacenters import proof
-from proconsul.testing.datacenters.api import Api
-from proconsul.testing.datacenters.pki import REPLICATION_RULES
-from proconsul.testing.datacenters.spec import DatacenterSpec, Software, WorldSpec
-from proconsul.testing.datacenters.waiting import Missing
-from proconsul.testing.datacenters.world import World
+from proconsul.dev import proof
+from proconsul.dev.api import Api
+from proconsul.dev.pki import REPLICATION_RULES
+from proconsul.dev.spec import DatacenterSpec, Software, WorldSpec
+from proconsul.dev.waiting import Missing
+from proconsul.dev.world import World
 from proconsul.testing.worlds import Worlds
 from tests.e2e.e2e_support import failing_row, measured, proven, status_shows
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from proconsul.testing.datacenters import proof
+from proconsul.dev import proof
 from proconsul.testing.worlds import Api, Host, Worlds
 from tests.e2e.e2e_support import command, settles
 from tests.e2e.managed_ca import GRPC_TLS_PORT, accepts, bundles, managed_spec, shown, tls_command

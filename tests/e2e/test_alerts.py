@@ -12,12 +12,12 @@ from pathlib import Path
 
 import pytest
 
-from proconsul.testing import peers
-from proconsul.testing.datacenters import proof
-from proconsul.testing.datacenters.spec import world_spec
-from proconsul.testing.datacenters.world import World
+from proconsul.dev import proof
+from proconsul.dev.spec import world_spec
+from proconsul.dev.world import World
 from proconsul.testing.worlds import Worlds
 from tests.e2e.e2e_support import proven, settles
+from tests.support import peers
 
 pytestmark = [pytest.mark.netns, pytest.mark.peer, pytest.mark.extended]
 

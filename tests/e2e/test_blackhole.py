@@ -8,10 +8,10 @@ from collections.abc import Iterator
 
 import pytest
 
-from proconsul.testing.datacenters import proof
-from proconsul.testing.datacenters.netns_network import NetnsNetwork
-from proconsul.testing.datacenters.spec import DatacenterSpec, WorldSpec
-from proconsul.testing.datacenters.world import World
+from proconsul.dev import proof
+from proconsul.dev.netns_network import NetnsNetwork
+from proconsul.dev.spec import DatacenterSpec, WorldSpec
+from proconsul.dev.world import World
 from proconsul.testing.worlds import Worlds
 from tests.e2e.e2e_support import HEALED_S, QUIET_MACHINE, proven
 

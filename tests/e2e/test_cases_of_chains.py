@@ -6,7 +6,7 @@ from collections.abc import Iterator
 
 import pytest
 
-from proconsul.testing.datacenters.mesh import Instance, Json, Mesh, call, upstream
+from proconsul.dev.mesh import Instance, Json, Mesh, call, upstream
 from proconsul.testing.worlds import AclSpec, Worlds
 from tests.e2e.mesh_cases import (
     HTTP,

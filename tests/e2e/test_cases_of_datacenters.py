@@ -10,9 +10,9 @@ from collections.abc import Iterator
 
 import pytest
 
-from proconsul.testing.datacenters import proof
-from proconsul.testing.datacenters.envoy_admin import EnvoyAdmin
-from proconsul.testing.datacenters.mesh import WAIT_TIMEOUT_S, Mesh, upstream
+from proconsul.dev import proof
+from proconsul.dev.envoy_admin import EnvoyAdmin
+from proconsul.dev.mesh import WAIT_TIMEOUT_S, Mesh, upstream
 from proconsul.testing.worlds import AclSpec, DatacenterSpec, Worlds, WorldSpec
 from tests.e2e.mesh_cases import (
     CENTRAL,

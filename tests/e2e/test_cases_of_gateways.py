@@ -6,8 +6,8 @@ from collections.abc import Iterator
 
 import pytest
 
-from proconsul.testing.datacenters.envoy_admin import EnvoyAdmin
-from proconsul.testing.datacenters.mesh import Instance, Json, Mesh, upstream
+from proconsul.dev.envoy_admin import EnvoyAdmin
+from proconsul.dev.mesh import Instance, Json, Mesh, upstream
 from proconsul.testing.worlds import AclSpec, Api, Worlds
 from tests.e2e.mesh_cases import (
     HTTP,

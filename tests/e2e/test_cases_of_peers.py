@@ -13,8 +13,8 @@ from functools import partial
 
 import pytest
 
-from proconsul.testing.datacenters.envoy_admin import EnvoyAdmin
-from proconsul.testing.datacenters.mesh import Instance, Json, call, upstream
+from proconsul.dev.envoy_admin import EnvoyAdmin
+from proconsul.dev.mesh import Instance, Json, call, upstream
 from proconsul.testing.worlds import Api, Software, Worlds
 from tests.e2e.e2e_support import nothing_exchanged, settles
 from tests.e2e.mesh_cases import Case, assert_served_by, becomes

@@ -11,8 +11,8 @@ from collections.abc import Iterator
 
 import pytest
 
-from proconsul.testing.datacenters.mesh import WAIT_TIMEOUT_S, Instance, Json, Mesh, upstream
-from proconsul.testing.datacenters.waiting import Missing, until
+from proconsul.dev.mesh import WAIT_TIMEOUT_S, Instance, Json, Mesh, upstream
+from proconsul.dev.waiting import Missing, until
 from proconsul.testing.worlds import Api, Worlds
 from tests.e2e.mesh_cases import (
     HTTP,

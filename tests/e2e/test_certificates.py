@@ -8,11 +8,11 @@ from datetime import UTC, datetime, timedelta
 
 import pytest
 
+from proconsul.dev import proof
+from proconsul.dev.spec import world_spec
+from proconsul.dev.waiting import Missing
+from proconsul.dev.world import World
 from proconsul.pki import certs
-from proconsul.testing.datacenters import proof
-from proconsul.testing.datacenters.spec import world_spec
-from proconsul.testing.datacenters.waiting import Missing
-from proconsul.testing.datacenters.world import World
 from proconsul.testing.worlds import Worlds
 from tests.e2e.e2e_support import (
     HEALED_S,

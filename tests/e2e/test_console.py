@@ -18,11 +18,10 @@ from cryptography.hazmat.primitives.serialization import Encoding, NoEncryption,
 from msgspec.structs import replace
 from playwright.sync_api import Browser, expect
 
+from proconsul.dev.mesh import Mesh, upstream
 from proconsul.domain.federation.machines import MachineList, MachineSummary
 from proconsul.peering.status.remedies import ask_peer
 from proconsul.peering.status.report import Finding, PeeringReport, PeerRow, quoted
-from proconsul.testing import peers
-from proconsul.testing.datacenters.mesh import Mesh, upstream
 from proconsul.testing.worlds import Api, World
 from tests.e2e.console_browser import PHONE, Console, chromium, tab
 from tests.e2e.console_traffic import (
@@ -35,6 +34,7 @@ from tests.e2e.console_traffic import (
 )
 from tests.e2e.console_world import register_callers, register_many, register_pod, shop, token_with
 from tests.e2e.e2e_support import status_shows
+from tests.support import peers
 from tests.support.issuer_support import Issuer
 
 pytestmark = [pytest.mark.peer, pytest.mark.timeout(400)]

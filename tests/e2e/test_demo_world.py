@@ -4,12 +4,12 @@ from __future__ import annotations
 
 import pytest
 
-from proconsul.testing import peers
-from proconsul.testing.datacenters import netns, netns_network, netns_rules
-from proconsul.testing.datacenters.netns_network import NetnsNetwork
-from proconsul.testing.datacenters.programs import Programs
-from proconsul.testing.datacenters.spec import WorldError, world_spec
-from proconsul.testing.datacenters.world import World
+from proconsul.dev import netns, netns_network, netns_rules
+from proconsul.dev.netns_network import NetnsNetwork
+from proconsul.dev.programs import Programs
+from proconsul.dev.spec import WorldError, world_spec
+from proconsul.dev.world import World
+from tests.support import peers
 
 pytestmark = [pytest.mark.netns, pytest.mark.peer]
 

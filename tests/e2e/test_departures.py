@@ -10,11 +10,11 @@ from collections.abc import Callable, Iterator
 
 import pytest
 
-from proconsul.testing.datacenters import netns, proof
-from proconsul.testing.datacenters.netns_network import NetnsNetwork
-from proconsul.testing.datacenters.spec import GATEWAY_PORT, DatacenterSpec, Host, WorldSpec
-from proconsul.testing.datacenters.waiting import Missing
-from proconsul.testing.datacenters.world import World
+from proconsul.dev import netns, proof
+from proconsul.dev.netns_network import NetnsNetwork
+from proconsul.dev.spec import GATEWAY_PORT, DatacenterSpec, Host, WorldSpec
+from proconsul.dev.waiting import Missing
+from proconsul.dev.world import World
 from proconsul.testing.worlds import Worlds
 from tests.e2e.e2e_support import (
     HEALED_S,

@@ -11,9 +11,9 @@ from contextlib import ExitStack
 
 import pytest
 
-from proconsul.testing.datacenters import netns
-from proconsul.testing.datacenters.detour_proof import RELAYS_PATH, wait_for_route
-from proconsul.testing.datacenters.waiting import Missing, until
+from proconsul.dev import netns
+from proconsul.dev.detour_proof import RELAYS_PATH, wait_for_route
+from proconsul.dev.waiting import Missing, until
 from proconsul.testing.worlds import AclSpec, DatacenterSpec, WanLink, Worlds, WorldSpec, world_spec
 from tests.e2e.detours import BOTH_WAYS, CALLS, ONE_WAY, Link
 from tests.e2e.e2e_support import cluster_stat, command, measured

@@ -11,10 +11,10 @@ from pathlib import Path
 
 import pytest
 
-from proconsul.testing import peers
-from proconsul.testing.datacenters import netns
-from proconsul.testing.datacenters.waiting import WAIT_TIMEOUT_S
+from proconsul.dev import netns
+from proconsul.dev.waiting import WAIT_TIMEOUT_S
 from tests.e2e.e2e_support import agents_in, settles
+from tests.support import peers
 from tests.support.planted_faults import demo_with_a_direct_dial
 
 pytestmark = [pytest.mark.netns, pytest.mark.peer]

@@ -6,8 +6,8 @@ import time
 
 import pytest
 
-from proconsul.testing.datacenters import proof
-from proconsul.testing.datacenters.waiting import Missing, until
+from proconsul.dev import proof
+from proconsul.dev.waiting import Missing, until
 from proconsul.testing.worlds import AclSpec, NetnsNetwork, WanLink, Worlds, world_spec
 from tests.e2e.e2e_support import QUIET_MACHINE, counter
 

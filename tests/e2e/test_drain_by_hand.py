@@ -6,9 +6,9 @@ from pathlib import Path
 
 import pytest
 
-from proconsul.testing import peers
 from tests.e2e.bare_machines import SLOW_S
 from tests.e2e.typed_machines import some_machines, until_seen
+from tests.support import peers
 
 pytestmark = [pytest.mark.peer, pytest.mark.extended, pytest.mark.timeout(600)]
 

@@ -15,10 +15,10 @@ from functools import partial
 import pytest
 from typing_extensions import override
 
-from proconsul.testing.datacenters import proof
-from proconsul.testing.datacenters.spec import DatacenterSpec, Host, WorldSpec
-from proconsul.testing.datacenters.waiting import WAIT_TIMEOUT_S, Missing
-from proconsul.testing.datacenters.world import World
+from proconsul.dev import proof
+from proconsul.dev.spec import DatacenterSpec, Host, WorldSpec
+from proconsul.dev.waiting import WAIT_TIMEOUT_S, Missing
+from proconsul.dev.world import World
 from proconsul.testing.worlds import Worlds
 from tests.e2e.deployments import CONFIG, OURS, THEIRS, is_interruption, normal
 from tests.e2e.e2e_support import QUIET_MACHINE, gateways_pass, measured, proven

@@ -10,11 +10,11 @@ from collections.abc import Iterator
 
 import pytest
 
-from proconsul.testing.datacenters import proof
-from proconsul.testing.datacenters.agent_config import write_config
-from proconsul.testing.datacenters.spec import DatacenterSpec, Host, WorldSpec
-from proconsul.testing.datacenters.waiting import Missing
-from proconsul.testing.datacenters.world import World
+from proconsul.dev import proof
+from proconsul.dev.agent_config import write_config
+from proconsul.dev.spec import DatacenterSpec, Host, WorldSpec
+from proconsul.dev.waiting import Missing
+from proconsul.dev.world import World
 from proconsul.testing.worlds import Worlds
 from tests.e2e.e2e_support import (
     HEALED_S,

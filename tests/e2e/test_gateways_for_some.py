@@ -8,10 +8,10 @@ from functools import partial
 
 import pytest
 
-from proconsul.testing.datacenters import proof
-from proconsul.testing.datacenters.spec import AclSpec, DatacenterSpec, WorldSpec
-from proconsul.testing.datacenters.waiting import WAIT_TIMEOUT_S
-from proconsul.testing.datacenters.world import World
+from proconsul.dev import proof
+from proconsul.dev.spec import AclSpec, DatacenterSpec, WorldSpec
+from proconsul.dev.waiting import WAIT_TIMEOUT_S
+from proconsul.dev.world import World
 from proconsul.testing.worlds import Worlds
 from tests.e2e.deployment_checks import CHECKS, acls_are_ready
 from tests.e2e.deployments import CONFIG, OURS, THEIRS

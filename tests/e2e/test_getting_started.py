@@ -8,9 +8,9 @@ from pathlib import Path
 
 import pytest
 
-from proconsul.testing import peers
 from tests.e2e.e2e_support import settles
 from tests.e2e.typed_machines import Machine, some_machines, until_seen
+from tests.support import peers
 
 pytestmark = [pytest.mark.netns, pytest.mark.peer, pytest.mark.extended]
 

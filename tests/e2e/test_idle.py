@@ -14,11 +14,11 @@ from collections.abc import Iterator
 
 import pytest
 
-from proconsul.testing.datacenters import proof
-from proconsul.testing.datacenters.netns_network import NetnsNetwork
-from proconsul.testing.datacenters.spec import world_spec
-from proconsul.testing.datacenters.waiting import WAIT_TIMEOUT_S, Missing, until
-from proconsul.testing.datacenters.world import World
+from proconsul.dev import proof
+from proconsul.dev.netns_network import NetnsNetwork
+from proconsul.dev.spec import world_spec
+from proconsul.dev.waiting import WAIT_TIMEOUT_S, Missing, until
+from proconsul.dev.world import World
 from proconsul.testing.worlds import Worlds
 from tests.e2e.e2e_support import cluster_stat, counter, proven
 

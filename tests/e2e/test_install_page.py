@@ -9,10 +9,10 @@ from pathlib import Path
 import pytest
 
 from proconsul.domain.enrolment.invitations import InvitationLine
-from proconsul.testing import peers
 from tests.e2e.bare_machines import NEW, OLD, SLOW_S, install, packages, steps_of
 from tests.e2e.guided_federation import Guide, guided_federation
 from tests.e2e.typed_machines import Machine, some_machines, until_seen
+from tests.support import peers
 
 __all__ = ["packages"]
 

@@ -10,8 +10,8 @@ from typing import Any
 
 import pytest
 
-from proconsul.testing import peers
 from tests.e2e.typed_machines import Machine, some_machines, until_seen
+from tests.support import peers
 from tests.support.audit_support import find_events
 
 pytestmark = [pytest.mark.netns, pytest.mark.peer, pytest.mark.timeout(300)]

@@ -7,7 +7,7 @@ import sys
 
 import pytest
 
-from proconsul.testing import peers
+from tests.support import peers
 
 _NETWORK = """
 ip link set lo up; ip link add lan type veth peer name far; ip link set lan up; ip link set far up

@@ -21,9 +21,9 @@ from typing import Any
 
 import pytest
 
-from proconsul.testing.datacenters import proof
-from proconsul.testing.datacenters.spec import GATEWAY_PORT
-from proconsul.testing.datacenters.waiting import WAIT_TIMEOUT_S, Missing, until
+from proconsul.dev import proof
+from proconsul.dev.spec import GATEWAY_PORT
+from proconsul.dev.waiting import WAIT_TIMEOUT_S, Missing, until
 from proconsul.testing.worlds import AclSpec, Api, LoopbackNetwork, Worlds, world_spec
 from tests.e2e.mesh_cases import CENTRAL, becomes
 from tests.e2e.pairwise_cases import Batch, Case, batches, covering_array

@@ -11,12 +11,12 @@ from functools import partial
 
 import pytest
 
+from proconsul.dev import proof
+from proconsul.dev.api import Api
+from proconsul.dev.detour_proof import RELAYS_PATH
+from proconsul.dev.mesh import Mesh, upstream
 from proconsul.mesh.envoy.clusters import POOLED_S_MAX
 from proconsul.mesh.envoy.names import UNREACHED_HEADER
-from proconsul.testing.datacenters import proof
-from proconsul.testing.datacenters.api import Api
-from proconsul.testing.datacenters.detour_proof import RELAYS_PATH
-from proconsul.testing.datacenters.mesh import Mesh, upstream
 from proconsul.testing.worlds import Worlds, world_spec
 from tests.e2e.mesh_cases import becomes
 

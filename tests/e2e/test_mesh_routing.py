@@ -11,7 +11,7 @@ from typing import Any
 
 import pytest
 
-from proconsul.testing.datacenters.mesh import call
+from proconsul.dev.mesh import call
 from proconsul.testing.worlds import AclSpec, Worlds
 from tests.e2e.mesh_cases import Case, becomes, eventually, one_datacenter
 from tests.e2e.routing_site import HOST, MODERN, OLD, OWN, PLAIN, Site

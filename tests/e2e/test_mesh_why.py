@@ -6,8 +6,8 @@ import json
 
 import pytest
 
-from proconsul.testing.datacenters.mesh import WAIT_TIMEOUT_S, Mesh, upstream
-from proconsul.testing.datacenters.waiting import Missing, until
+from proconsul.dev.mesh import WAIT_TIMEOUT_S, Mesh, upstream
+from proconsul.dev.waiting import Missing, until
 from proconsul.testing.worlds import AclSpec, Api, Worlds, world_spec
 from tests.e2e.e2e_support import command
 

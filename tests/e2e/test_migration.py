@@ -16,15 +16,15 @@ from functools import partial
 
 import pytest
 
-from proconsul.testing.datacenters.spec import (
+from proconsul.dev.spec import (
     HTTP_PORT,
     AclSpec,
     DatacenterSpec,
     Software,
     WorldSpec,
 )
-from proconsul.testing.datacenters.waiting import Missing, until
-from proconsul.testing.datacenters.world import World
+from proconsul.dev.waiting import Missing, until
+from proconsul.dev.world import World
 from proconsul.testing.worlds import Worlds
 from tests.e2e.deployments import OURS, THEIRS, is_interruption
 from tests.e2e.e2e_support import QUIET_MACHINE

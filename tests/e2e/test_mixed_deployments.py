@@ -22,12 +22,12 @@ from typing import Any
 import pytest
 from typing_extensions import override
 
+from proconsul.dev import proof
+from proconsul.dev.netns_network import NetnsNetwork
+from proconsul.dev.spec import Host, WorldError, WorldSpec
+from proconsul.dev.waiting import WAIT_TIMEOUT_S, Missing, until
+from proconsul.dev.world import World
 from proconsul.pki import certs
-from proconsul.testing.datacenters import proof
-from proconsul.testing.datacenters.netns_network import NetnsNetwork
-from proconsul.testing.datacenters.spec import Host, WorldError, WorldSpec
-from proconsul.testing.datacenters.waiting import WAIT_TIMEOUT_S, Missing, until
-from proconsul.testing.datacenters.world import World
 from proconsul.testing.worlds import Worlds, running_world
 from tests.e2e.deployment_checks import (
     CHECKS,

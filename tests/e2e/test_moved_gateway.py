@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from proconsul.testing.datacenters import proof
+from proconsul.dev import proof
 from proconsul.testing.worlds import AclSpec, Worlds, world_spec
 from tests.e2e.e2e_support import HEALED_S, settles
 

@@ -6,7 +6,7 @@ from pathlib import Path
 
 import pytest
 
-from proconsul.testing.datacenters.waiting import until
+from proconsul.dev.waiting import until
 from proconsul.testing.worlds import AclSpec, Worlds, world_spec
 from tests.e2e.e2e_support import command, settles
 from tests.e2e.role_changes import CallingMesh, promote

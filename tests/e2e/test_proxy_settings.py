@@ -17,9 +17,9 @@ from typing import Any, NamedTuple
 
 import pytest
 
-from proconsul.testing.datacenters import application
-from proconsul.testing.datacenters.mesh import WAIT_TIMEOUT_S, Instance, Mesh, call, upstream
-from proconsul.testing.datacenters.waiting import Missing, until
+from proconsul.dev import application
+from proconsul.dev.mesh import WAIT_TIMEOUT_S, Instance, Mesh, call, upstream
+from proconsul.dev.waiting import Missing, until
 from proconsul.testing.worlds import AclSpec, Api, DatacenterSpec, Worlds, WorldSpec
 
 pytestmark = [pytest.mark.netns, pytest.mark.peer, pytest.mark.extended]

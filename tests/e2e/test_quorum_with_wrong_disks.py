@@ -10,11 +10,11 @@ from pathlib import Path
 
 import pytest
 
-from proconsul.testing import peers
-from proconsul.testing.certs import TestAuthority
 from tests.e2e.bare_machines import steps_of
 from tests.e2e.setup_federation import GET, Node
 from tests.e2e.typed_machines import some_machines
+from tests.support import peers
+from tests.support.certs import TestAuthority
 
 pytestmark = [pytest.mark.extended, pytest.mark.netns, pytest.mark.timeout(900)]
 

@@ -12,10 +12,10 @@ from typing import Any
 import pytest
 from cryptography import x509
 
-from proconsul.testing.datacenters import proof
-from proconsul.testing.datacenters.spec import Host
-from proconsul.testing.datacenters.waiting import WAIT_TIMEOUT_S, Missing, until
-from proconsul.testing.datacenters.world import World
+from proconsul.dev import proof
+from proconsul.dev.spec import Host
+from proconsul.dev.waiting import WAIT_TIMEOUT_S, Missing, until
+from proconsul.dev.world import World
 from proconsul.testing.worlds import Worlds
 from tests.e2e import real_consul as real
 from tests.e2e.e2e_support import HEALED_S, LEAVE_S, gateways_pass, settles

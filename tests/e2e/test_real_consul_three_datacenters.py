@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import pytest
 
-from proconsul.testing.datacenters import proof
-from proconsul.testing.datacenters.waiting import WAIT_TIMEOUT_S
+from proconsul.dev import proof
+from proconsul.dev.waiting import WAIT_TIMEOUT_S
 from proconsul.testing.worlds import Worlds
 from tests.e2e import real_consul as real
 from tests.e2e.real_consul import OURS, THEIRS

@@ -4,9 +4,9 @@ from __future__ import annotations
 
 import pytest
 
-from proconsul.testing import peers
 from tests.e2e.bare_machines import IN_ROOT, ROOT, run
 from tests.e2e.containers import compose_services
+from tests.support import peers
 
 pytestmark = pytest.mark.peer
 

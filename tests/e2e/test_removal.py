@@ -12,8 +12,8 @@ from pathlib import Path
 
 import pytest
 
-from proconsul.testing.datacenters import proof
-from proconsul.testing.datacenters.waiting import until
+from proconsul.dev import proof
+from proconsul.dev.waiting import until
 from proconsul.testing.worlds import AclSpec, ApiError, World, Worlds, world_spec
 from tests.e2e.e2e_support import command, settles
 from tests.e2e.role_changes import CallingMesh

@@ -7,10 +7,10 @@ from collections.abc import Iterator
 
 import pytest
 
-from proconsul.testing.datacenters import proof
-from proconsul.testing.datacenters.spec import Host, HostRole, world_spec
-from proconsul.testing.datacenters.waiting import Missing, until
-from proconsul.testing.datacenters.world import World
+from proconsul.dev import proof
+from proconsul.dev.spec import Host, HostRole, world_spec
+from proconsul.dev.waiting import Missing, until
+from proconsul.dev.world import World
 from proconsul.testing.worlds import Worlds
 from tests.e2e.e2e_support import HEALED_S
 

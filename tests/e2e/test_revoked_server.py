@@ -8,10 +8,10 @@ from datetime import UTC, datetime
 
 import pytest
 
-from proconsul.cli.setup.saved_state import SavedState
+from proconsul.dev import proof
 from proconsul.domain.enrolment.agent_ca import AgentName, Signer
+from proconsul.host.setup.saved_state import SavedState
 from proconsul.pki import agent_ca
-from proconsul.testing.datacenters import proof
 from proconsul.testing.worlds import DatacenterSpec, Host, World, Worlds
 from tests.e2e.e2e_support import command, settles
 from tests.e2e.managed_ca import accepts, bundles, managed_spec

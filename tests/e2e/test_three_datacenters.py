@@ -7,11 +7,11 @@ from collections.abc import Iterator
 
 import pytest
 
+from proconsul.dev import proof
+from proconsul.dev.spec import DatacenterSpec, Host, WanAddress, WorldSpec
+from proconsul.dev.waiting import Missing
+from proconsul.dev.world import World
 from proconsul.domain.federation.states import FEDERATION_DELETE, FEDERATION_UPSERT
-from proconsul.testing.datacenters import proof
-from proconsul.testing.datacenters.spec import DatacenterSpec, Host, WanAddress, WorldSpec
-from proconsul.testing.datacenters.waiting import Missing
-from proconsul.testing.datacenters.world import World
 from proconsul.testing.worlds import Worlds
 from tests.e2e.e2e_support import (
     HEALED_S,

@@ -11,7 +11,8 @@ from pathlib import Path
 
 import pytest
 
-from proconsul.testing import peers, worlds
+from proconsul.testing import worlds
+from tests.support import peers
 
 PAGE = Path(__file__).parents[2] / "docs" / "how-to/testing.md"
 

@@ -9,9 +9,9 @@ import json
 import subprocess
 import sys
 
-from proconsul.testing.datacenters import application, netns
-from proconsul.testing.datacenters.mesh import Mesh
-from proconsul.testing.datacenters.spec import Host
+from proconsul.dev import application, netns
+from proconsul.dev.mesh import Mesh
+from proconsul.dev.spec import Host
 from proconsul.testing.worlds import AclSpec, DatacenterSpec, NetnsNetwork, World, WorldSpec
 from tests.e2e.mesh_cases import becomes
 from tests.e2e.nearest_deployment import PORTS

@@ -13,8 +13,8 @@ from contextlib import ExitStack, contextmanager
 from itertools import product
 from pathlib import Path
 
-from proconsul.testing.datacenters import netns
-from proconsul.testing.datacenters.waiting import WAIT_TIMEOUT_S
+from proconsul.dev import netns
+from proconsul.dev.waiting import WAIT_TIMEOUT_S
 
 ALL_OPEN = "*filter\nCOMMIT\n"
 

@@ -14,8 +14,8 @@ from typing import Any
 from unittest import mock
 
 from proconsul.cli.main import main
-from proconsul.testing.trees import in_words_of_1_8
 from tests.interop.agent_support import OURS, WITHOUT_USAGE, AgentProcess, until
+from tests.support.trees import in_words_of_1_8
 
 MASTER = "11111111-2222-3333-4444-555555555555"  # a secret of tests
 _ID = re.compile(r"[0-9a-f]{8}-[0-9a-f]{4}-[0-9a-f]{4}-[0-9a-f]{4}-[0-9a-f]{12}")

@@ -22,9 +22,9 @@ from typing import Any, TypeVar
 
 import pytest
 
-from proconsul.testing import peers
-from proconsul.testing.ports import free_port
-from proconsul.testing.trees import alike_in_1_8
+from proconsul.dev.ports import free_port
+from tests.support import peers
+from tests.support.trees import alike_in_1_8
 
 T = TypeVar("T")
 Side = TypeVar("Side")

@@ -22,8 +22,8 @@ from h2 import events
 from h2.config import H2Configuration
 from h2.connection import H2Connection
 
-from proconsul.testing.certs import CertificateFiles
 from tests.interop.raw_requests import vary
+from tests.support.certs import CertificateFiles
 
 SCHEMES = ["http://", "https://", "https://", "https://", "HTTP://", "", "ftp://"]
 USERS = [

@@ -10,7 +10,7 @@ import threading
 from collections.abc import Callable
 from typing import Any
 
-from proconsul.testing.ports import free_port
+from proconsul.dev.ports import free_port
 from tests.interop.agent_support import OURS, AgentProcess, until
 from tests.interop.envoy_support import envoy_binary
 

@@ -18,10 +18,10 @@ from google.protobuf.json_format import MessageToDict
 from google.protobuf.struct_pb2 import Struct
 
 from proconsul.mesh.ca.leaf_request import LeafRequest, signing_request
-from proconsul.testing.certs import TestAuthority
 from proconsul.wire import dns
 from tests.interop.acl_support import MASTER, acl_ready, acls, call_json, plain
 from tests.interop.agent_support import OURS, ROOT, AgentProcess, Agents, until
+from tests.support.certs import TestAuthority
 from tests.support.grpc_support import message
 from tests.support.issuer_support import Issuer
 from tests.support.protobuf_wire import ProtoReader, read_fields

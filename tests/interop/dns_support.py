@@ -13,7 +13,7 @@ from typing import Any, NamedTuple
 
 import dnslib
 
-from proconsul.testing.ports import free_port
+from proconsul.dev.ports import free_port
 
 PORT = 8600
 TIMEOUT_S = 60.0

@@ -18,17 +18,17 @@ from cryptography.hazmat.primitives import hashes, serialization
 from cryptography.hazmat.primitives.asymmetric import ec
 from cryptography.x509.oid import NameOID
 
-from proconsul.cli.mesh.envoy.bootstrap import (
+from proconsul.dev.ports import free_port
+from proconsul.mesh.envoy.errors import UnknownProxyError
+from proconsul.mesh.envoy.resources import ResourceSet
+from proconsul.mesh.envoy.source_filters import Sources
+from proconsul.mesh.envoy_process.bootstrap import (
     AgentAddress,
     Bootstrap,
     envoy_argv,
     find_envoy,
     with_quick_drain,
 )
-from proconsul.mesh.envoy.errors import UnknownProxyError
-from proconsul.mesh.envoy.resources import ResourceSet
-from proconsul.mesh.envoy.source_filters import Sources
-from proconsul.testing.ports import free_port
 from proconsul.util.errors import ProconsulError
 from tests.support.control_plane import ControlPlane
 

@@ -12,12 +12,12 @@ from typing import Any
 
 import pytest
 
+from proconsul.dev.ports import free_ports
 from proconsul.gossip.core.memberlist import Keyring, MemberlistConfig
 from proconsul.gossip.core.serf import MemberStatus, QueryEvent, SerfConfig
 from proconsul.gossip.pool import GossipPool, PoolEvent
 from proconsul.gossip.transport import SocketTransport
-from proconsul.testing import peers
-from proconsul.testing.ports import free_ports
+from tests.support import peers
 
 DEADLINE_S = 60.0
 

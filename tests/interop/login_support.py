@@ -9,9 +9,9 @@ from contextlib import closing, contextmanager
 from pathlib import Path
 from typing import Any
 
-from proconsul.testing.certs import TestAuthority
 from tests.interop.acl_support import acl_ready, acls, call, cli
 from tests.interop.agent_support import OURS, AgentProcess, Agents
+from tests.support.certs import TestAuthority
 
 
 @contextmanager

@@ -12,8 +12,8 @@ from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from pathlib import Path
 from typing import Any
 
-from proconsul.testing.certs import CertificateFiles, TestAuthority
 from tests.interop.agent_support import OURS, AgentProcess, Agents, ready, until
+from tests.support.certs import CertificateFiles, TestAuthority
 
 ROOT = "00000000-0000-4000-8000-000000000001"
 _ACL = {"enabled": True, "default_policy": "deny", "token_ttl": "1ms"}

@@ -11,10 +11,10 @@ from contextlib import contextmanager
 from pathlib import Path
 from typing import Any
 
-from proconsul.testing import peers
 from tests.interop.acl_support import call, call_json
 from tests.interop.agent_support import AgentProcess, free_address
 from tests.interop.programs_support import python_program, running, token_for
+from tests.support import peers
 
 RULES = """
 key_prefix "service/shop/" { policy = "write" }

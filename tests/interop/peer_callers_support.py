@@ -25,6 +25,7 @@ from h2.config import H2Configuration
 from h2.connection import H2Connection
 from h2.events import RequestReceived
 
+from proconsul.dev.ports import free_port
 from proconsul.domain.catalog import types as c
 from proconsul.domain.mesh.ca.types import CARoot, IndexedCARoots, IssuedCert
 from proconsul.domain.mesh.config_entries.forms import from_map
@@ -37,7 +38,6 @@ from proconsul.domain.peering.service_names import exported_sni
 from proconsul.domain.peering.types import TrustBundle
 from proconsul.rpc import methods
 from proconsul.runtime.scope import TaskScope
-from proconsul.testing.ports import free_port
 from tests.interop.envoy_support import Client, running_envoy
 from tests.support.control_plane import ControlPlane
 from tests.support.proxy_support import ENVIRONMENT, Agent, chain_of

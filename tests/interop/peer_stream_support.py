@@ -4,9 +4,9 @@ from __future__ import annotations
 
 from typing import Any
 
-from proconsul.testing.certs import TestAuthority
 from tests.interop.acl_support import acl_ready, acls, call_json
 from tests.interop.agent_support import KEEP_DEAD, AgentProcess, Agents, until
+from tests.support.certs import TestAuthority
 
 
 class Side:

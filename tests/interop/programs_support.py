@@ -16,9 +16,9 @@ from itertools import count
 from pathlib import Path
 from typing import Any
 
-from proconsul.testing import peers
 from tests.interop.acl_support import MASTER, acl_ready, acls, call_json
 from tests.interop.agent_support import OURS, THEIRS, AgentProcess, Agents, until
+from tests.support import peers
 
 SERVER = THEIRS if os.environ.get("PROCONSUL_PROGRAMS_ON") == "consul" else OURS
 _policies = count()

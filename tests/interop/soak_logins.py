@@ -15,8 +15,7 @@ from typing import Any
 import pytest
 from cryptography.hazmat.primitives.serialization import Encoding, NoEncryption, PrivateFormat
 
-from proconsul.testing import peers
-from proconsul.testing.ports import free_port
+from proconsul.dev.ports import free_port
 from tests.interop.acl_support import MASTER, acl_ready, acls, call, call_json
 from tests.interop.agent_support import (
     OURS,
@@ -28,6 +27,7 @@ from tests.interop.agent_support import (
     until,
 )
 from tests.interop.login_support import acl, login, may_register, secure_client
+from tests.support import peers
 from tests.support.issuer_support import Issuer
 
 pytestmark = needs_consul

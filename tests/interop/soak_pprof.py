@@ -9,8 +9,8 @@ from contextlib import closing
 
 import pytest
 
-from proconsul.testing import peers
 from tests.interop.agent_support import OURS, AgentProcess, Agents, ready
+from tests.support import peers
 
 pytestmark = pytest.mark.peer
 

@@ -13,7 +13,7 @@ from pathlib import Path
 import pytest
 
 from proconsul.cli.main import main
-from proconsul.testing.ports import free_port
+from proconsul.dev.ports import free_port
 from tests.e2e.console_browser import Console, chromium
 from tests.interop.acl_support import cli
 from tests.interop.agent_support import OURS, THEIRS, Agents, free_address, ready, until

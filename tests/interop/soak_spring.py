@@ -9,10 +9,10 @@ from pathlib import Path
 
 import pytest
 
-from proconsul.testing import peers
 from tests.interop.acl_support import call_json
 from tests.interop.agent_support import until
 from tests.interop.programs_support import denying_client, fetch, running, token_for
+from tests.support import peers
 
 pytestmark = [pytest.mark.peer, pytest.mark.timeout(900)]
 

@@ -12,18 +12,18 @@ from typing import Any
 import pytest
 from msgspec.structs import replace
 
+from proconsul.dev.ports import free_port
 from proconsul.domain.mesh.ca.types import CAConfiguration
 from proconsul.domain.options import DCSpecificRequest
 from proconsul.mesh.ca.primary import sign_with_root
 from proconsul.mesh.ca.provider import CaError
 from proconsul.mesh.ca.vault_upkeep import maintain_keys
-from proconsul.testing.certs import TestAuthority
-from proconsul.testing.ports import free_port
 from tests.interop import mesh_ca_support
 from tests.interop.acl_support import MASTER, acl_ready, acls, call, call_json
 from tests.interop.agent_support import OURS, THEIRS, Agents, needs_consul, until
 from tests.interop.login_support import may_register
 from tests.support.authority_support import Datacenter, accepted, made_primary, made_secondary
+from tests.support.certs import TestAuthority
 from tests.support.vault_support import GUIDE, Vault
 
 pytestmark = [*needs_consul, pytest.mark.timeout(300), pytest.mark.deadline(60)]

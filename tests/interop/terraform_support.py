@@ -10,11 +10,11 @@ from contextlib import closing, contextmanager
 from pathlib import Path
 from typing import Any
 
-from proconsul.testing import peers
-from proconsul.testing.certs import TestAuthority
 from tests.interop.acl_support import acl_ready, acls, call_json
 from tests.interop.agent_support import OURS, AgentProcess, Agents, until
 from tests.interop.programs_support import token_for
+from tests.support import peers
+from tests.support.certs import TestAuthority
 
 FILES = Path(__file__).with_name("terraform")
 MESH_RULES = 'mesh = "write"\nservice_prefix "" { policy = "write" intentions = "write" }'

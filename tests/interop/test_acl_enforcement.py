@@ -13,7 +13,6 @@ from typing import Any
 
 import pytest
 
-from proconsul.testing.trees import as_of_1_8, differences
 from tests.interop.acl_matrix import (
     AGENT_MASTER,
     CLIENT_READS,
@@ -32,6 +31,7 @@ from tests.interop.acl_matrix import (
 )
 from tests.interop.acl_support import as_in_1_8
 from tests.interop.agent_support import OURS, THEIRS, AgentProcess, Agents, needs_consul, until
+from tests.support.trees import as_of_1_8, differences
 
 pytestmark = needs_consul
 

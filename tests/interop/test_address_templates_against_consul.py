@@ -10,7 +10,7 @@ from pathlib import Path
 import pytest
 
 from proconsul.config.sockaddr_functions import expand
-from proconsul.testing import peers
+from tests.support import peers
 
 pytestmark = pytest.mark.peer
 

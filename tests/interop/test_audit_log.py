@@ -20,9 +20,9 @@ from envoy.service.discovery.v3.discovery_pb2 import DeltaDiscoveryRequest
 
 from proconsul.interfaces.http.routes import routes
 from proconsul.mesh.xds.server import SERVICE
-from proconsul.testing.certs import TestAuthority
 from tests.interop.agent_support import CONSUL, OURS, THEIRS, AgentProcess, Agents, ready, until
 from tests.support.audit_support import find_events, read_events
+from tests.support.certs import TestAuthority
 from tests.support.issuer_support import Issuer
 
 ROOT, OTHER, UNKNOWN = (f"5ec2e700-0000-4000-8000-00000000000{n}" for n in range(3))

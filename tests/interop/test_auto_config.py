@@ -18,12 +18,12 @@ from proconsul.net.tls_config import TlsConfig, TlsContexts
 from proconsul.rpc.client.insecure import InsecureCaller
 from proconsul.rpc.dialer import Destination
 from proconsul.rpc.methods import AUTO_CONFIG_REQUEST
-from proconsul.testing.certs import TestAuthority
 from proconsul.util.errors import ProconsulError
 from tests.interop.acl_support import acl_ready, acls, call, call_json
 from tests.interop.agent_support import OURS, Agents, until
 from tests.interop.login_support import acl, run
 from tests.support.blocking import run_blocking
+from tests.support.certs import TestAuthority
 from tests.support.issuer_support import Issuer, public_pem
 
 pytestmark = pytest.mark.peer

@@ -16,7 +16,6 @@ from typing import Any
 import pytest
 
 from proconsul.net.trust import load_pair
-from proconsul.testing.certs import TestAuthority
 from tests.interop.agent_support import (
     OURS,
     THEIRS,
@@ -27,6 +26,7 @@ from tests.interop.agent_support import (
     until,
 )
 from tests.interop.mesh_ca_support import new_key
+from tests.support.certs import TestAuthority
 
 MASTER, AGENT = ("11111111-2222-3333-4444-55555555555" + digit for digit in "56")
 

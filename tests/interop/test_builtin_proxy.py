@@ -14,9 +14,9 @@ from typing import Any, NamedTuple
 import pytest
 
 from proconsul.cli.main import main
-from proconsul.testing.certs import TestAuthority
 from tests.interop.agent_support import OURS, THEIRS, Agents, needs_consul, ready, until
 from tests.interop.connect_commands_support import Machine, echo, echoes
+from tests.support.certs import TestAuthority
 
 pytestmark = needs_consul
 

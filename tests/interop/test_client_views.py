@@ -9,7 +9,6 @@ from typing import Any
 
 import pytest
 
-from proconsul.testing import certs
 from tests.interop.agent_support import (
     OURS,
     THEIRS,
@@ -19,6 +18,7 @@ from tests.interop.agent_support import (
     ready,
     until,
 )
+from tests.support import certs
 
 pytestmark = needs_consul
 RULES = 'service "web" { policy = "read" } node_prefix "" { policy = "read" }'

@@ -19,7 +19,6 @@ from typing import Any
 
 import pytest
 
-from proconsul.testing.trees import alike_in_1_8
 from tests.interop.agent_support import (
     OURS,
     STEADY,
@@ -31,6 +30,7 @@ from tests.interop.agent_support import (
     until,
 )
 from tests.interop.quorum_support import Cluster, term_of
+from tests.support.trees import alike_in_1_8
 
 pytestmark = [*needs_consul, pytest.mark.timeout(360), pytest.mark.extended]
 WEB = {

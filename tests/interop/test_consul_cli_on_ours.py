@@ -10,7 +10,6 @@ from pathlib import Path
 
 import pytest
 
-from proconsul.testing.trees import in_words_of_1_8
 from tests.interop.agent_support import (
     DYING,
     OURS,
@@ -22,6 +21,7 @@ from tests.interop.agent_support import (
     ready,
     until,
 )
+from tests.support.trees import in_words_of_1_8
 
 pytestmark = needs_consul
 

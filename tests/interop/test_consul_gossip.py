@@ -11,8 +11,8 @@ from typing import Any
 
 import pytest
 
+from proconsul.dev.ports import free_ports
 from proconsul.gossip.core.serf import MemberStatus
-from proconsul.testing.ports import free_ports
 from tests.interop.gossip_support import Ours, consul_binary, eventually, process, run
 
 pytestmark = pytest.mark.peer

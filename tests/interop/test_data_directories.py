@@ -9,8 +9,8 @@ from typing import Any
 
 import pytest
 
-from proconsul.testing.trees import alike_in_1_8
 from tests.interop.agent_support import OURS, THEIRS, AgentProcess, Agents, needs_consul, until
+from tests.support.trees import alike_in_1_8
 
 pytestmark = needs_consul
 SERVICE = {

@@ -11,9 +11,9 @@ from pathlib import Path
 import dnslib
 import pytest
 
-from proconsul.testing import peers
 from tests.interop.agent_support import OURS, Agents, ready
 from tests.interop.dns_support import DnsQuery, exchange
+from tests.support import peers
 
 pytestmark = pytest.mark.peer
 START_S = 60.0

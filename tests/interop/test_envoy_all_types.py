@@ -11,11 +11,10 @@ from pathlib import Path
 
 import pytest
 
+from proconsul.dev.ports import free_port
 from proconsul.mesh.envoy.endpoints import ClusterEndpoint
 from proconsul.mesh.envoy.resources import ResourceSet
 from proconsul.mesh.xds import subscriptions
-from proconsul.testing.certs import TestAuthority
-from proconsul.testing.ports import free_port
 from tests.interop.envoy_support import (
     HandSource,
     control_plane,
@@ -23,6 +22,7 @@ from tests.interop.envoy_support import (
     eventually,
     running_envoy,
 )
+from tests.support.certs import TestAuthority
 from tests.support.made_up_proxy import https_proxy
 
 pytestmark = pytest.mark.peer

@@ -17,6 +17,7 @@ import pytest
 from envoy.config.cluster.v3.cluster_pb2 import Cluster
 from msgspec import structs
 
+from proconsul.dev.ports import free_port
 from proconsul.domain.catalog import types as c
 from proconsul.domain.federation.gateway_banner import client_hello
 from proconsul.domain.mesh.ca.types import CARoot, IndexedCARoots, IssuedCert
@@ -28,7 +29,6 @@ from proconsul.mesh.proxycfg import imports
 from proconsul.mesh.proxycfg.host import Host
 from proconsul.rpc import methods
 from proconsul.runtime.scope import TaskScope
-from proconsul.testing.ports import free_port
 from tests.interop.envoy_support import Client, running_envoy
 from tests.interop.envoy_validation import validation_errors
 from tests.interop.peer_callers_support import DOMAIN, HOST, Authority

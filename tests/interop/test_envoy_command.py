@@ -10,10 +10,10 @@ from pathlib import Path
 
 import pytest
 
+from proconsul.dev.ports import free_port
 from proconsul.mesh.envoy.assembly import Assembly
 from proconsul.mesh.envoy.listeners import Bind
 from proconsul.mesh.envoy.mesh_gateway import MeshGatewaySnapshot, mesh_gateway_resources
-from proconsul.testing.ports import free_port
 from tests.interop.envoy_support import HandSource, control_plane, envoy_binary
 
 pytestmark = pytest.mark.peer

@@ -17,6 +17,7 @@ from pathlib import Path
 import pytest
 from envoy.config.listener.v3.listener_pb2 import Listener
 
+from proconsul.dev.ports import free_port
 from proconsul.mesh.envoy.assembly import Assembly
 from proconsul.mesh.envoy.endpoints import ClusterEndpoint
 from proconsul.mesh.envoy.listeners import Bind
@@ -28,7 +29,6 @@ from proconsul.mesh.envoy.mesh_gateway import (
     mesh_gateway_resources,
 )
 from proconsul.mesh.envoy.resources import LISTENER, ResourceSet
-from proconsul.testing.ports import free_port
 from tests.interop.envoy_support import (
     FROM_LOOPBACK,
     Client,

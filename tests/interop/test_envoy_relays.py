@@ -12,6 +12,7 @@ from pathlib import Path
 
 import pytest
 
+from proconsul.dev.ports import free_port
 from proconsul.domain.catalog.access_logs import AccessLogs
 from proconsul.domain.federation.gateway_banner import Banner
 from proconsul.domain.federation.topology import Topology
@@ -28,7 +29,6 @@ from proconsul.mesh.envoy.mesh_gateway import (
     mesh_gateway_resources,
 )
 from proconsul.mesh.envoy.options import ProxyOptions, apply_options
-from proconsul.testing.ports import free_port
 from tests.interop.envoy_support import (
     FROM_LOOPBACK,
     Client,

@@ -13,12 +13,12 @@ from typing import Any
 
 import pytest
 
+from proconsul.dev.ports import free_port
 from proconsul.mesh.envoy import clusters, listeners, relays
 from proconsul.mesh.envoy.endpoints import ClusterEndpoint
 from proconsul.mesh.envoy.leases import holding, set_leases
 from proconsul.mesh.envoy.resources import ResourceSet, XdsResource
 from proconsul.mesh.xds.chain_matcher import select_by_name
-from proconsul.testing.ports import free_port
 from tests.interop.envoy_support import (
     Client,
     EnvoyProcess,

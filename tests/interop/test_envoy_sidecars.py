@@ -20,8 +20,8 @@ from cryptography.hazmat.primitives.asymmetric import ec
 from cryptography.hazmat.primitives.serialization import Encoding, NoEncryption, PrivateFormat
 
 from proconsul.cli.main import main
-from proconsul.testing.datacenters.waiting import Missing, until
-from proconsul.testing.ports import free_port
+from proconsul.dev.ports import free_port
+from proconsul.dev.waiting import Missing, until
 from tests.interop.envoy_support import envoy_binary
 
 pytestmark = pytest.mark.peer

@@ -13,6 +13,7 @@ from pathlib import Path
 import pytest
 from msgspec.structs import replace
 
+from proconsul.dev.ports import free_port
 from proconsul.diagnostics.explanation.handshake import Handshake, Reach, shake_hands
 from proconsul.domain.catalog import types as c
 from proconsul.domain.federation.gateway_banner import BANNER_NODE, Admission, banner_node_at
@@ -25,7 +26,6 @@ from proconsul.mesh.envoy.names import source_hint
 from proconsul.mesh.envoy.relays import CHECK_INTERVAL_S
 from proconsul.mesh.proxycfg.host import Host
 from proconsul.rpc import methods
-from proconsul.testing.ports import free_port
 from tests.interop.envoy_support import Client
 from tests.interop.peer_callers_support import HOST, Callers, allow, entry
 from tests.interop.test_envoy_calls_peers import (

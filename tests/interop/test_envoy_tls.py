@@ -13,11 +13,11 @@ from pathlib import Path
 
 import pytest
 
+from proconsul.dev.ports import free_port
 from proconsul.net import trust
-from proconsul.testing.certs import CertificateFiles
-from proconsul.testing.ports import free_port
 from tests.interop.agent_support import OURS, AgentProcess, Agents, until
 from tests.interop.envoy_support import envoy_binary
+from tests.support.certs import CertificateFiles
 from tests.support.tls_shapes import Shape, write_files
 
 pytestmark = pytest.mark.peer

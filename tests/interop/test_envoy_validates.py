@@ -44,8 +44,8 @@ from proconsul.mesh.envoy.terminating_gateway import (
 )
 from proconsul.mesh.envoy.tls import Leaf, Trust
 from proconsul.mesh.envoy.upstreams import ResolvedUpstream, UpstreamTarget
-from proconsul.testing.certs import TestAuthority
 from tests.interop.envoy_validation import validation_errors
+from tests.support.certs import TestAuthority
 from tests.support.made_up_proxy import https_proxy
 from tests.support.proxy_support import chain_of
 

@@ -13,8 +13,8 @@ from pathlib import Path
 
 import pytest
 
-from proconsul.testing.certs import TestAuthority
 from tests.interop.agent_support import OURS, AgentProcess, until
+from tests.support.certs import TestAuthority
 
 FILES = sorted((Path(__file__).parent / "configurations").iterdir())
 

@@ -12,18 +12,18 @@ from pathlib import Path
 
 import pytest
 
+from proconsul.dev.ports import free_ports
 from proconsul.federation.status.causes import Cause
 from proconsul.federation.status.probe import FederationProber, ProbeOutcome
 from proconsul.federation.transport.gateway_connect import GatewayConnect, GatewayTraffic
 from proconsul.federation.transport.locator import Gateway
 from proconsul.net.tls_config import TlsConfig, TlsContexts
 from proconsul.rpc.dialer import Destination, DialStage, Purpose
-from proconsul.testing import peers
-from proconsul.testing.certs import CertificateFiles, TestAuthority
-from proconsul.testing.ports import free_ports
-from proconsul.testing.sni_gateway import SniGateway
 from tests.interop.agent_support import until
+from tests.support import peers
 from tests.support.blocking import run_blocking
+from tests.support.certs import CertificateFiles, TestAuthority
+from tests.support.sni_gateway import SniGateway
 
 pytestmark = pytest.mark.peer
 

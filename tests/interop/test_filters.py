@@ -10,8 +10,8 @@ from typing import Any
 
 import pytest
 
-from proconsul.testing.trees import as_of_1_8
 from tests.interop.agent_support import AgentProcess, both_alone, needs_consul, until
+from tests.support.trees import as_of_1_8
 
 pytestmark = needs_consul
 

@@ -19,8 +19,8 @@ from proconsul.rpc.grpc.peering import SERVICE as PEERING
 from proconsul.rpc.grpc.transfer import TRANSFER_LEADER
 from proconsul.server.grpc.messages import NEW_SNAPSHOT
 from proconsul.server.grpc.services import SUBSCRIBE
-from proconsul.testing.certs import TestAuthority
 from tests.interop.agent_support import OURS, AgentProcess, Agents, until
+from tests.support.certs import TestAuthority
 from tests.support.grpc_support import GrpcClient, StatusError, connected, message, unbatched
 from tests.support.protobuf_wire import ProtoReader
 from tests.support.rpc_support import NativeDialer, contexts

@@ -7,11 +7,11 @@ from collections.abc import Iterator
 
 import pytest
 
-from proconsul.testing.certs import TestAuthority
 from tests.interop.acl_support import MASTER, call, call_json
 from tests.interop.agent_support import AgentProcess, until
 from tests.interop.programs_support import denying_client, token_for
 from tests.support.audit_support import find_events
+from tests.support.certs import TestAuthority
 from tests.support.http2_client import http2_connection
 
 

@@ -22,17 +22,17 @@ from typing import Any
 import msgpack
 import pytest
 
+from proconsul.dev.ports import free_port
 from proconsul.domain.base import decode, encode
 from proconsul.domain.errors import DomainError
 from proconsul.interfaces.http.routes import build_api
 from proconsul.net.http import Request, Response
 from proconsul.rpc.table import Method
-from proconsul.testing.ports import free_port
-from proconsul.testing.trees import as_of_1_8
 from tests.interop.agent_support import OURS, Agents, read_body, ready, until
 from tests.support.blocking import run_blocking
 from tests.support.configs import runtime_config
 from tests.support.http_fake_agent import FakeAgent
+from tests.support.trees import as_of_1_8
 
 pytestmark = pytest.mark.peer
 Reply = tuple[int, dict[str, str], bytes]

@@ -23,7 +23,6 @@ from typing import Any
 
 import pytest
 
-from proconsul.testing.certs import TestAuthority
 from tests.interop.agent_support import (
     OURS,
     THEIRS,
@@ -35,6 +34,7 @@ from tests.interop.agent_support import (
 )
 from tests.interop.check_targets import Case, Targets
 from tests.interop.raw_requests import RawRequest, generate, has_no_length, send
+from tests.support.certs import TestAuthority
 
 _SECONDS = float(os.environ.get("FUZZ_SECONDS", "0")) / 2
 pytestmark = [*needs_consul, pytest.mark.timeout(300 + _SECONDS), pytest.mark.extended]

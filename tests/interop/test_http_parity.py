@@ -16,10 +16,10 @@ from typing import Any
 
 import pytest
 
-from proconsul.testing.trees import as_of_1_8, differences, in_words_of_1_8
 from tests.interop.acl_support import as_in_1_8
 from tests.interop.agent_support import OURS, THEIRS, AgentProcess, Agents, needs_consul, until
 from tests.interop.parity_steps import GROUPS, NOBODY, Step
+from tests.support.trees import as_of_1_8, differences, in_words_of_1_8
 
 pytestmark = needs_consul
 

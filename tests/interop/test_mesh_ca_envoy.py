@@ -24,11 +24,11 @@ from typing import Any
 import pytest
 from cryptography import x509
 
-from proconsul.cli.mesh.envoy.bootstrap import envoy_argv
+from proconsul.dev.ports import free_port
 from proconsul.domain.mesh.ca.spiffe import SigningId
+from proconsul.mesh.envoy_process.bootstrap import envoy_argv
 from proconsul.pki.ca import create_root
 from proconsul.pki.mesh_keys import generate
-from proconsul.testing.ports import free_port
 from tests.interop.agent_support import OURS, Agents, ready, until
 from tests.interop.envoy_support import envoy_binary
 from tests.interop.mesh_ca_support import new_key

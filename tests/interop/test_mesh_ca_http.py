@@ -10,9 +10,9 @@ from typing import Any
 
 import pytest
 
-from proconsul.testing.trees import in_words_of_1_8
 from tests.interop.agent_support import OURS, THEIRS, AgentProcess, both_alone, needs_consul
 from tests.interop.mesh_ca_support import accepted, new_key
+from tests.support.trees import in_words_of_1_8
 
 pytestmark = needs_consul
 

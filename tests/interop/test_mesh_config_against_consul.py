@@ -17,7 +17,6 @@ import pytest
 
 from proconsul.domain.mesh.intentions.types import Intention, with_hash
 from proconsul.interfaces.http.intentions import view
-from proconsul.testing.trees import as_of_1_8
 from tests.interop.agent_support import (
     OURS,
     THEIRS,
@@ -28,6 +27,7 @@ from tests.interop.agent_support import (
     ready,
     until,
 )
+from tests.support.trees import as_of_1_8
 
 pytestmark = needs_consul
 Pair = tuple[AgentProcess, AgentProcess]

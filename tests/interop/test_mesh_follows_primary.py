@@ -10,7 +10,6 @@ from typing import Any
 
 import pytest
 
-from proconsul.testing.trees import alike_in_1_8
 from tests.interop.agent_support import (
     OURS,
     THEIRS,
@@ -20,6 +19,7 @@ from tests.interop.agent_support import (
     ready,
     until,
 )
+from tests.support.trees import alike_in_1_8
 
 pytestmark = needs_consul
 

@@ -11,7 +11,6 @@ from pathlib import Path
 
 import pytest
 
-from proconsul.testing.certs import TestAuthority
 from tests.interop.agent_support import (
     DYING,
     OURS,
@@ -23,6 +22,7 @@ from tests.interop.agent_support import (
     until,
 )
 from tests.interop.quorum_support import Cluster, voters, write_by_its_own, write_something
+from tests.support.certs import TestAuthority
 
 pytestmark = [*needs_consul, pytest.mark.timeout(480), pytest.mark.extended]
 

@@ -10,7 +10,6 @@ from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 
-from proconsul.testing.trees import in_words_of_1_8
 from tests.interop.agent_support import (
     OURS,
     THEIRS,
@@ -20,6 +19,7 @@ from tests.interop.agent_support import (
     needs_consul,
     until,
 )
+from tests.support.trees import in_words_of_1_8
 
 pytestmark = [*needs_consul, pytest.mark.extended]
 

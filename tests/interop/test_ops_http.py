@@ -9,8 +9,8 @@ from typing import Any
 
 import pytest
 
-from proconsul.testing.trees import in_words_of_1_8
 from tests.interop.agent_support import AgentProcess, both_alone, needs_consul, until
+from tests.support.trees import in_words_of_1_8
 
 pytestmark = needs_consul
 

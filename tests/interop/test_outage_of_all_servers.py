@@ -13,7 +13,7 @@ from pathlib import Path
 import dnslib
 import pytest
 
-from proconsul.testing.ports import free_port
+from proconsul.dev.ports import free_port
 from tests.interop.acl_support import MASTER, acl_ready, acls, call, call_json
 from tests.interop.agent_support import OURS, Agents, until
 from tests.interop.envoy_support import envoy_binary

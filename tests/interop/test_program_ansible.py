@@ -8,9 +8,9 @@ from pathlib import Path
 
 import pytest
 
-from proconsul.testing import peers
 from tests.interop.acl_support import MASTER, call_json
 from tests.interop.programs_support import denying_server, python_program
+from tests.support import peers
 
 pytestmark = pytest.mark.peer
 

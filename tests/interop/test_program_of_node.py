@@ -8,8 +8,8 @@ from pathlib import Path
 
 import pytest
 
-from proconsul.testing import peers
 from tests.interop.programs_support import denying_server, token_for
+from tests.support import peers
 
 pytestmark = pytest.mark.peer
 

@@ -11,11 +11,11 @@ from typing import Any
 
 import pytest
 
-from proconsul.testing import peers
-from proconsul.testing.certs import TestAuthority
 from tests.interop.acl_support import call_json
 from tests.interop.agent_support import AgentProcess, until
 from tests.interop.programs_support import denying_client, denying_server, fetch, running, token_for
+from tests.support import peers
+from tests.support.certs import TestAuthority
 
 pytestmark = pytest.mark.peer
 

@@ -11,10 +11,10 @@ from pathlib import Path
 
 import pytest
 
-from proconsul.testing import peers
 from tests.interop.acl_support import call_json
 from tests.interop.agent_support import AgentProcess, until
 from tests.interop.programs_support import denying_server, fetch, running, token_for
+from tests.support import peers
 
 pytestmark = pytest.mark.peer
 

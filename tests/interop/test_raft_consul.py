@@ -23,6 +23,7 @@ from typing import BinaryIO
 
 import pytest
 
+from proconsul.dev.ports import free_ports
 from proconsul.net import tcp, tcp_server
 from proconsul.net.stream import PushStream
 from proconsul.raft.applier import Replace
@@ -31,7 +32,6 @@ from proconsul.raft.node import NodeConfig, RaftNode
 from proconsul.raft.snapshots import FileSnapshotStore
 from proconsul.raft.store import LmdbStore
 from proconsul.raft.transport import Transport
-from proconsul.testing.ports import free_ports
 
 CONSUL = Path(
     os.environ.get(

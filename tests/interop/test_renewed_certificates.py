@@ -8,8 +8,8 @@ import ssl
 from contextlib import closing, suppress
 from pathlib import Path
 
-from proconsul.testing.certs import CertificateFiles, TestAuthority
 from tests.interop.agent_support import OURS, Agents, ready, until
+from tests.support.certs import CertificateFiles, TestAuthority
 
 
 def _shown(address: str, port: int, files: CertificateFiles) -> str:

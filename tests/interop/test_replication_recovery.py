@@ -10,7 +10,7 @@ from typing import Any
 
 import pytest
 
-from proconsul.testing.datacenters.pki import REPLICATION_RULES
+from proconsul.dev.pki import REPLICATION_RULES
 from tests.interop.acl_support import MASTER, acl_ready, acls, as_in_1_8, call, call_json, cli
 from tests.interop.agent_support import OURS, THEIRS, AgentProcess, Agents, needs_consul, until
 

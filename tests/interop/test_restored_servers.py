@@ -17,7 +17,7 @@ from typing import Any
 
 import pytest
 
-from proconsul.testing.ports import free_port
+from proconsul.dev.ports import free_port
 from tests.interop.agent_support import OURS, Agents, ready, until
 from tests.interop.envoy_support import envoy_binary
 

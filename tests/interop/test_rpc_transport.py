@@ -16,6 +16,7 @@ from pathlib import Path
 import msgpack
 import pytest
 
+from proconsul.dev.ports import free_ports
 from proconsul.net.stream import PushStream, StreamError
 from proconsul.net.tcp import connect
 from proconsul.net.tls import client_handshake
@@ -28,10 +29,9 @@ from proconsul.rpc.dialer import Destination, Dialer, Purpose
 from proconsul.rpc.errors import DeadlineError, TransportError
 from proconsul.rpc.yamux.session import YamuxSession
 from proconsul.telemetry.metrics import Metrics
-from proconsul.testing.certs import CertificateFiles, TestAuthority
-from proconsul.testing.ports import free_ports
 from proconsul.util.errors import RemoteError
 from tests.support.blocking import run_blocking
+from tests.support.certs import CertificateFiles, TestAuthority
 
 ROOT = Path(__file__).resolve().parents[2]
 BINARY = os.environ.get("PROCONSUL_CONSUL_BIN", str(ROOT / ".peers/root/usr/bin/consul"))

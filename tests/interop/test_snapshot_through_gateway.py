@@ -14,9 +14,9 @@ from proconsul.net.stream import Stream
 from proconsul.net.tls_config import TlsConfig, TlsContexts
 from proconsul.rpc.dialer import Destination, Purpose
 from proconsul.rpc.snapshot_stream import SnapshotFailed, call, nothing
-from proconsul.testing.certs import TestAuthority
-from proconsul.testing.sni_gateway import SniGateway
 from tests.interop.agent_support import OURS, THEIRS, Agents, needs_consul, ready
+from tests.support.certs import TestAuthority
+from tests.support.sni_gateway import SniGateway
 
 pytestmark = needs_consul
 

@@ -16,14 +16,14 @@ from contextlib import ExitStack, contextmanager
 from pathlib import Path
 from typing import TypeVar
 
-from proconsul.testing.certs import TestAuthority
-from proconsul.testing.datacenters import netns
-from proconsul.testing.datacenters.process import Process
-from proconsul.testing.datacenters.spec import WorldError
-from proconsul.testing.datacenters.waiting import Missing, until
+from proconsul.dev import netns
+from proconsul.dev.process import Process
+from proconsul.dev.spec import WorldError
+from proconsul.dev.waiting import Missing, until
 from tests.e2e.typed_machines import Machine
 from tests.kubernetes import kube_api, pods
 from tests.kubernetes.kube_api import KubeApi, Object, has_condition
+from tests.support.certs import TestAuthority
 
 T = TypeVar("T")
 

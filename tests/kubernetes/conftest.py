@@ -7,13 +7,13 @@ import shutil
 
 import pytest
 
-from proconsul.testing import peers
-from proconsul.testing.datacenters import application
+from proconsul.dev import application
 from tests.e2e.bare_machines import packages
 from tests.e2e.containers import image
 from tests.kubernetes.cluster import given
 from tests.kubernetes.invited import hosts, machine, release
 from tests.kubernetes.kube_api import Object
+from tests.support import peers
 
 __all__ = ["hosts", "image", "machine", "packages", "release"]
 

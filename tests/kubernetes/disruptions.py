@@ -10,7 +10,7 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
 
-from proconsul.testing.datacenters import netns
+from proconsul.dev import netns
 from tests.e2e.typed_machines import Machine
 from tests.kubernetes import caller, pods
 from tests.kubernetes.cluster import eventually

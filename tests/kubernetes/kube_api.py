@@ -10,8 +10,8 @@ from collections.abc import Iterator
 from contextlib import closing, contextmanager, suppress
 from typing import Any
 
-from proconsul.testing.datacenters import netns
-from proconsul.testing.datacenters.api import ApiError
+from proconsul.dev import netns
+from proconsul.dev.api import ApiError
 
 Object = dict[str, Any]
 

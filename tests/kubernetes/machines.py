@@ -13,13 +13,13 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
 
-from proconsul.testing import peers
-from proconsul.testing.datacenters import application
+from proconsul.dev import application
 from tests.e2e.setup_federation import Node
 from tests.e2e.typed_machines import Machine, only_gateways, some_machines
 from tests.kubernetes.cluster import TIMEOUT_S, eventually
 from tests.kubernetes.kube_api import Object
 from tests.kubernetes.release import UPSTREAM
+from tests.support import peers
 
 _ENVOY_OPTIONS = "-ignore-envoy-compatibility -grpc-addr 127.0.0.1:8502 -- --concurrency 1"
 _REPLICATION_RULES = """acl = "write"

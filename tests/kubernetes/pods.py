@@ -18,7 +18,7 @@ import urllib.request
 from contextlib import suppress
 from pathlib import Path
 
-from proconsul.testing.datacenters import netns
+from proconsul.dev import netns
 from tests.e2e.bare_machines import IN_ROOT
 from tests.kubernetes import pod_spec
 from tests.kubernetes.kube_api import BRIDGE_IP, KubeApi, Object, path_of

@@ -7,8 +7,8 @@ import re
 import socket
 import ssl
 
-from proconsul.testing.datacenters import netns
-from proconsul.testing.datacenters.api import Api
+from proconsul.dev import netns
+from proconsul.dev.api import Api
 from tests.e2e.typed_machines import Machine
 from tests.kubernetes.cluster import Cluster, eventually, given
 from tests.kubernetes.kube_api import Object, has_condition

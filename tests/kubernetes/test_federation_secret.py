@@ -7,12 +7,12 @@ from pathlib import Path
 
 import pytest
 
-from proconsul.testing import peers
 from tests.e2e.typed_machines import Machine
 from tests.kubernetes import machines
 from tests.kubernetes.cluster import Cluster
 from tests.kubernetes.kube_api import Object
 from tests.kubernetes.release import UPSTREAM, Release, application, intentions, resource
+from tests.support import peers
 
 SETTINGS = (
     resource("ProxyDefaults", "global", meshGateway={"mode": "local"}),

@@ -29,10 +29,10 @@ from proconsul.state import virtual_ips
 from proconsul.state.fsm import Fsm
 from proconsul.state.gateways import effective_links
 from proconsul.state.tables import Tables
-from proconsul.testing.virtual_time import VirtualTimeLoop
 from proconsul.util.steps import run_to_completion
 from tests.property import hostile_messages
 from tests.support.peer_support import OURS, WEST, Leader, bundle, instance, service, sidecar
+from tests.support.virtual_time import VirtualTimeLoop
 
 SECONDS = float(os.environ.get("FUZZ_SECONDS", "0"))
 SECRET = "classified"

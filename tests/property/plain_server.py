@@ -5,7 +5,7 @@ from __future__ import annotations
 import json
 from typing import Any
 
-from proconsul.testing.certs import TestAuthority
+from tests.support.certs import TestAuthority
 from tests.support.simulation.federation import Federation
 from tests.support.simulation.machine import Machine
 

@@ -21,9 +21,9 @@ from collections.abc import Iterator
 
 import pytest
 
-from proconsul.testing.durations import assert_brief
 from tests.property.fuzz_inputs import Target, inputs
 from tests.property.fuzz_targets import structs_of_domain, targets
+from tests.support.durations import assert_brief
 
 INPUTS = 500
 CPU_S_MAX = 1.0

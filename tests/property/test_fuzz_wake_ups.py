@@ -21,12 +21,12 @@ from hypothesis import strategies as st
 from hypothesis.stateful import RuleBasedStateMachine, initialize, rule, run_state_machine_as_test
 
 from proconsul.domain.log.messages import MessageType as Type
-from proconsul.testing.virtual_time import VirtualTimeLoop
 from tests.property.wake_commands import REQUESTS, RULES, Command, commands, of
 from tests.property.wake_examples import FILLED, PEERED
 from tests.property.wake_peers import IMPORTS, PEERING
 from tests.property.wake_queries import BLOCKING, FIELDS
 from tests.property.wake_watchers import RESTORE_S, WRITE_S, WatchedServer
+from tests.support.virtual_time import VirtualTimeLoop
 
 _SECONDS = float(os.environ.get("FUZZ_SECONDS", "0"))
 _SETTINGS = settings(

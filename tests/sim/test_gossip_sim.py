@@ -16,7 +16,7 @@ import pytest
 from msgspec.structs import replace
 
 from proconsul.gossip.core.memberlist import Memberlist, NodeState, lan_config
-from proconsul.testing.simnet import RecordingDelegate, SimHost, SimNet
+from tests.support.simnet import RecordingDelegate, SimHost, SimNet
 
 _MEMBERS = int(os.environ.get("PROCONSUL_SIM_MEMBERS", "200"))
 _SEED = int(os.environ.get("PROCONSUL_SIM_SEED", "20201"))

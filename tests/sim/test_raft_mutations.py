@@ -10,8 +10,8 @@ import pytest
 
 from proconsul.raft.core import replication
 from proconsul.raft.core.types import RaftError
-from proconsul.testing.raftsim.world import run_seed
 from tests.sim.raft_mutations import MUTATIONS, Mutation, plant
+from tests.support.raftsim.world import run_seed
 
 RUNS = 60
 

@@ -11,7 +11,7 @@ import sys
 
 import pytest
 
-from proconsul.testing.raftsim.world import SimWorld, run_seed
+from tests.support.raftsim.world import SimWorld, run_seed
 
 RUNS = int(os.environ.get("PROCONSUL_SIM_RUNS", "200"))
 BASE_SEED = int(os.environ.get("PROCONSUL_SIM_SEED", "20260"))
@@ -43,7 +43,7 @@ def test_restores_that_reach_only_a_minority_heal_without_an_operator(seed: int)
 
 def test_a_seed_decides_everything() -> None:
     program = (
-        "from proconsul.testing.raftsim.world import run_seed; "
+        "from tests.support.raftsim.world import run_seed; "
         f"print(run_seed({BASE_SEED}, 10).fingerprint)"
     )
     prints = {

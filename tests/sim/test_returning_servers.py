@@ -8,8 +8,8 @@ import pytest
 from msgspec.structs import replace
 
 from proconsul.raft.core.types import Config
-from proconsul.testing.raftsim.server import SimServer
-from proconsul.testing.raftsim.world import SimWorld
+from tests.support.raftsim.server import SimServer
+from tests.support.raftsim.world import SimWorld
 
 DEFAULTS = Config(5.0, 5.0, 2.5)  # with the default raft_multiplier
 SEEDS = range(1, 4)

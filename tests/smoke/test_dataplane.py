@@ -16,9 +16,9 @@ import grpc
 import pytest
 from envoy.service.discovery.v3.discovery_pb2 import DeltaDiscoveryRequest
 
+from proconsul.dev.ports import free_port
 from proconsul.mesh.envoy.resources import CLUSTER, LISTENER
 from proconsul.rpc.grpc.public import DELTA_ADS
-from proconsul.testing.ports import free_port
 from tests.interop import dataplane_support as d
 from tests.interop.agent_support import OURS, until
 from tests.interop.dataplane_support import NODE, Site

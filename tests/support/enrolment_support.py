@@ -25,12 +25,12 @@ from proconsul.pki.agent_ca import new_key, signing_request
 from proconsul.rpc import methods
 from proconsul.settings.acl import AclSettings
 from proconsul.telemetry.metrics import Metrics
-from proconsul.testing.sni_gateway import SniGateway
-from proconsul.testing.waiting import until
 from proconsul.util import defaults
 from proconsul.util.address import host_port
 from proconsul.wire.memberlist_crypto import Keyring
 from tests.support.server_support import LOOPBACK, gossip, identity, server_config
+from tests.support.sni_gateway import SniGateway
+from tests.support.waiting import until
 
 ROOT = "aaaaaaaa-0000-4000-8000-000000000001"
 GOSSIP_KEY = base64.b64encode(b"k" * 32).decode()

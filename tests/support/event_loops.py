@@ -16,7 +16,7 @@ from typing import Any
 import pytest
 import uvloop
 
-from proconsul.testing.virtual_time import VirtualTimeLoop
+from tests.support.virtual_time import VirtualTimeLoop
 
 LoopFactory = Callable[[], asyncio.AbstractEventLoop]
 

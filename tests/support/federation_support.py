@@ -7,6 +7,7 @@ from collections.abc import AsyncIterator, Mapping
 from contextlib import asynccontextmanager
 from dataclasses import dataclass, field
 
+from proconsul.dev.ports import free_port
 from proconsul.domain.catalog.types import (
     CheckServiceNode,
     HealthCheck,
@@ -20,9 +21,8 @@ from proconsul.net.tls_config import TlsConfig, TlsContexts
 from proconsul.rpc.server.listener import Handlers, ListenerConfig, RpcListener
 from proconsul.rpc.server.session import RpcServerSession
 from proconsul.telemetry.metrics import Metrics
-from proconsul.testing.certs import CertificateFiles
-from proconsul.testing.ports import free_port
-from proconsul.testing.sni_gateway import SniGateway
+from tests.support.certs import CertificateFiles
+from tests.support.sni_gateway import SniGateway
 
 Address = tuple[str, int]
 

@@ -19,7 +19,7 @@ from envoy.extensions.transport_sockets.tls.v3 import common_pb2, secret_pb2, tl
 from proconsul.mesh.envoy.clusters import new_cluster, socket_address, with_endpoints
 from proconsul.mesh.envoy.endpoints import ClusterEndpoint, Priority
 from proconsul.mesh.envoy.resources import ResourceSet, XdsResource, pack
-from proconsul.testing.certs import CertificateFiles
+from tests.support.certs import CertificateFiles
 
 NAME = "entrance"
 """Of the listener, its routes and its certificate."""

@@ -17,6 +17,7 @@ from msgspec.structs import replace
 from proconsul.app.peer_port import serve_peers
 from proconsul.app.secure_ports import grpc_context
 from proconsul.app.server import Server
+from proconsul.dev.ports import free_port
 from proconsul.domain.catalog.types import NodeService
 from proconsul.domain.mesh.config_entries.forms import from_map
 from proconsul.domain.peering.token import decode_token
@@ -35,11 +36,10 @@ from proconsul.rpc.grpc.ports import GrpcPorts
 from proconsul.runtime.scope import TaskScope
 from proconsul.settings.tls import Tls
 from proconsul.telemetry.metrics import Metrics
-from proconsul.testing.certs import TestAuthority
-from proconsul.testing.ports import free_port
-from proconsul.testing.waiting import until
+from tests.support.certs import TestAuthority
 from tests.support.server_support import LOOPBACK, running, server_config
 from tests.support.single_server import PRIMARY_ACL, call
+from tests.support.waiting import until
 
 
 @dataclass

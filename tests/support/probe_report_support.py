@@ -1,16 +1,16 @@
-"""Servers whose responses to `federation/status/overview` a test can set."""
+"""Servers whose responses to `diagnostics/overview` a test can set."""
 
 from __future__ import annotations
 
 import asyncio
 from typing import Any
 
+from proconsul.diagnostics.overview.client import ProbeClient
 from proconsul.domain.federation.history import LastKnown
 from proconsul.domain.operator.autopilot import SERF_ALIVE, OperatorHealthReply, ServerHealth
 from proconsul.domain.operator.types import RaftConfigurationResponse, RaftServer
 from proconsul.federation.status import reports
 from proconsul.federation.status.documents import encoded
-from proconsul.federation.status.overview.client import ProbeClient
 from proconsul.rpc import methods
 from proconsul.rpc.table import Method
 from proconsul.settings.raft import DEFAULT_AUTOPILOT

@@ -19,10 +19,10 @@ from proconsul.server.config import ServerConfig
 from proconsul.settings.acl import AclSettings, AclTokens
 from proconsul.settings.raft import RaftSection
 from proconsul.telemetry.metrics import Metrics
-from proconsul.testing.waiting import until
 from proconsul.util.address import host_port
 from tests.support.configs import changed
 from tests.support.server_support import gossip, identity, server_config
+from tests.support.waiting import until
 
 MASTER = "11111111-2222-3333-4444-555555555555"
 ACL = AclSettings(enabled=True, default_policy="deny", enable_token_replication=True)

@@ -17,8 +17,8 @@ from proconsul.rpc.server.listener import Handlers, ListenerConfig, RpcListener
 from proconsul.rpc.server.session import RpcServerSession
 from proconsul.runtime.loops import EventLoop, LoopThread
 from proconsul.telemetry.metrics import Metrics
-from proconsul.testing.certs import CertificateFiles
 from proconsul.util.errors import ProconsulError
+from tests.support.certs import CertificateFiles
 
 
 def soon(seconds: float = 30.0) -> float:

@@ -13,10 +13,10 @@ import botocore.session
 from botocore.config import Config
 from botocore.exceptions import BotoCoreError, ClientError
 
-from proconsul.testing import peers
-from proconsul.testing.certs import TestAuthority
-from proconsul.testing.ports import free_port
+from proconsul.dev.ports import free_port
 from tests.interop.agent_support import free_address, until
+from tests.support import peers
+from tests.support.certs import TestAuthority
 
 BUCKET, KEY_ID, SECRET = "backups", "KEYOFTHETESTS", "secret/of+the-tests"
 

@@ -14,12 +14,12 @@ from proconsul.app.server import Server
 from proconsul.cluster.identity import Identity
 from proconsul.cluster.pools import GossipSettings
 from proconsul.config.runtime import RuntimeConfig
+from proconsul.dev.ports import free_port
 from proconsul.gossip.core.memberlist.config import consul_lan_config
 from proconsul.net.tls_config import TlsConfig
 from proconsul.server.config import ServerConfig
 from proconsul.settings.raft import RaftSection
 from proconsul.telemetry.metrics import Metrics
-from proconsul.testing.ports import free_port
 from tests.support.configs import changed, runtime_config
 
 LOOPBACK = "127.0.0.1"

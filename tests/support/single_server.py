@@ -25,11 +25,11 @@ from proconsul.domain.queries.types import PreparedQuery
 from proconsul.rpc.methods import METHODS
 from proconsul.settings.acl import AclTokens
 from proconsul.telemetry.metrics import Metrics
-from proconsul.testing.waiting import until
 from proconsul.util.errors import ProconsulError
 from tests.property.wake_queries import FIELDS
 from tests.support.promotion_support import ACL, MASTER
 from tests.support.server_support import running, server_config
+from tests.support.waiting import until
 
 PRIMARY_ACL = replace(ACL, tokens=AclTokens(master=MASTER))
 _DEFAULTS = from_map({"Kind": "service-defaults", "Name": "web"})

@@ -13,10 +13,10 @@ from contextlib import closing, contextmanager
 from pathlib import Path
 from typing import Any
 
-from proconsul.testing import peers
-from proconsul.testing.certs import TestAuthority
-from proconsul.testing.datacenters.waiting import Missing, until
-from proconsul.testing.ports import free_port
+from proconsul.dev.ports import free_port
+from proconsul.dev.waiting import Missing, until
+from tests.support import peers
+from tests.support.certs import TestAuthority
 
 NAME = "server.vault.consul"
 GUIDE = Path(__file__).parents[2] / "docs" / "how-to/vault.md"

@@ -10,7 +10,7 @@ from pathlib import Path
 import pytest
 import uvloop
 
-from proconsul.testing.virtual_time import VirtualTimeLoop
+from tests.support.virtual_time import VirtualTimeLoop
 
 TESTS = Path(__file__).parents[1]
 OWN_LOOPS = {

@@ -80,7 +80,7 @@ COMMANDS: dict[str, tuple[str, str]] = {
         "Redirects traffic through a transparent proxy",
     ),
     "debug": (".agent.debug:run", "Records a debugging archive for operators"),
-    "dev": ("proconsul.testing.dev:run", "Runs a world of federated datacenters on this machine"),
+    "dev": ("proconsul.cli.dev:run", "Runs a world of federated datacenters on this machine"),
     "exec": (".agent.exec:run", "Executes a command on Consul nodes"),
     "federation conflicts": (".federation.promote:conflicts", "Lists what a promotion replaced"),
     "federation follow-primary": (".federation.follow:follow", "Accepts a rebuilt primary"),

@@ -17,8 +17,8 @@ from proconsul.util.printable import printable
 if TYPE_CHECKING:
     from proconsul.diagnostics.inventory.client import Gap
     from proconsul.diagnostics.inventory.consequences import Consequence
+    from proconsul.diagnostics.overview.findings import Problem
     from proconsul.domain.federation.removal import Exposure
-    from proconsul.federation.status.overview.findings import Problem
     from proconsul.federation.status.reports import Probe
 
 T = TypeVar("T")

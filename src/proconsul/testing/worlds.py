@@ -24,14 +24,13 @@ from contextlib import AbstractContextManager
 
 import pytest
 
-from proconsul.testing import peers
-from proconsul.testing.datacenters import netns, proof
-from proconsul.testing.datacenters.api import Api, ApiError
-from proconsul.testing.datacenters.loopback import LoopbackNetwork
-from proconsul.testing.datacenters.netns_network import NetnsNetwork
-from proconsul.testing.datacenters.network import Network
-from proconsul.testing.datacenters.programs import Programs
-from proconsul.testing.datacenters.spec import (
+from proconsul.dev import netns, proof
+from proconsul.dev.api import Api, ApiError
+from proconsul.dev.loopback import LoopbackNetwork
+from proconsul.dev.netns_network import NetnsNetwork
+from proconsul.dev.network import Network
+from proconsul.dev.programs import Programs
+from proconsul.dev.spec import (
     AclSpec,
     DatacenterSpec,
     Host,
@@ -41,7 +40,8 @@ from proconsul.testing.datacenters.spec import (
     WorldSpec,
     world_spec,
 )
-from proconsul.testing.datacenters.world import World
+from proconsul.dev.world import World
+from proconsul.testing import binaries
 
 __all__ = [
     "AclSpec",
@@ -92,9 +92,9 @@ def running_world(
     )
     gateways = any(d.gateways for d in spec.datacenters)
     programs = Programs(
-        consul=peers.consul() if Software.CONSUL in used else "",
-        current_consul=peers.current_consul() if current else "",
-        envoy=peers.envoy() if gateways else "",
+        consul=binaries.consul() if Software.CONSUL in used else "",
+        current_consul=binaries.current_consul() if current else "",
+        envoy=binaries.envoy() if gateways else "",
     )
     with World(spec, network, programs) as world:
         try:

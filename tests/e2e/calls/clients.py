@@ -11,7 +11,7 @@ from collections.abc import AsyncIterator, Awaitable, Callable, Coroutine
 from contextlib import asynccontextmanager, closing
 from typing import Any
 
-from proconsul.testing.datacenters import netns
+from proconsul.dev import netns
 from tests.e2e.calls import wire
 
 Exchange = Callable[[bytes], Awaitable[bytes]]

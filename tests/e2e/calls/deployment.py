@@ -23,14 +23,13 @@ from dataclasses import dataclass, replace
 from functools import partial
 from pathlib import Path
 
-from proconsul.testing import peers
-from proconsul.testing.datacenters import proof
-from proconsul.testing.datacenters.detour_proof import RELAYS_PATH, wait_for_route
-from proconsul.testing.datacenters.envoy_admin import EnvoyAdmin
-from proconsul.testing.datacenters.mesh import Json, Mesh, upstream
-from proconsul.testing.datacenters.process import Process
-from proconsul.testing.datacenters.spec import GATEWAY_SERVICE
-from proconsul.testing.datacenters.waiting import Missing, until
+from proconsul.dev import proof
+from proconsul.dev.detour_proof import RELAYS_PATH, wait_for_route
+from proconsul.dev.envoy_admin import EnvoyAdmin
+from proconsul.dev.mesh import Json, Mesh, upstream
+from proconsul.dev.process import Process
+from proconsul.dev.spec import GATEWAY_SERVICE
+from proconsul.dev.waiting import Missing, until
 from proconsul.testing.worlds import (
     Api,
     DatacenterSpec,
@@ -65,6 +64,7 @@ from tests.e2e.calls.plan import (
 from tests.e2e.calls.traffic import Flow
 from tests.e2e.e2e_support import gateways_pass
 from tests.e2e.peered_clusters import STREAM_S, cluster_spec
+from tests.support import peers
 
 ROOT = Path(__file__).parents[3]
 wait = partial(until, interval_s=0.5)

@@ -10,10 +10,10 @@ import time
 from collections.abc import Sequence
 from functools import partial
 
+from proconsul.dev import netns
+from proconsul.dev.detour_proof import RELAYS_PATH
+from proconsul.dev.waiting import Missing
 from proconsul.pki import certs
-from proconsul.testing.datacenters import netns
-from proconsul.testing.datacenters.detour_proof import RELAYS_PATH
-from proconsul.testing.datacenters.waiting import Missing
 from tests.e2e.calls import outages
 from tests.e2e.calls.clients import URL_PREFIX
 from tests.e2e.calls.config_changes import CHANGES, HTTP, MODES, PREPARATIONS, Change

@@ -9,8 +9,8 @@ from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass, replace
 from functools import partial
 
-from proconsul.testing.datacenters.process import Process, end_all
-from proconsul.testing.datacenters.waiting import Missing, until
+from proconsul.dev.process import Process, end_all
+from proconsul.dev.waiting import Missing, until
 from proconsul.testing.worlds import Host
 from tests.e2e.calls.deployment import Deployment, Instance, Proxy, wait
 from tests.e2e.calls.plan import ACROSS_THE_WAN, ALL_SERVICES, EXTERNAL, PATHS

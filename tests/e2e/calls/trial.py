@@ -18,7 +18,7 @@ from functools import partial
 from pathlib import Path
 from typing import Any
 
-from proconsul.testing.datacenters.waiting import Missing, until
+from proconsul.dev.waiting import Missing, until
 from proconsul.testing.worlds import Host, Software, WorldError, Worlds
 from tests.e2e.calls.deployment import ROOT, Deployment, deployed
 from tests.e2e.calls.plan import REQUESTS, Layout, works_on_consul

@@ -14,8 +14,6 @@ import pytest
 
 from proconsul.app.server import Server
 from proconsul.cli.main import main
-from proconsul.cli.migrate.findings import Findings, Member
-from proconsul.cli.migrate.peerings import check_peerings
 from proconsul.domain.errors import DomainError
 from proconsul.domain.kv.types import DirEntry, KVSRequest
 from proconsul.domain.log.messages import MessageType, encode_command
@@ -24,14 +22,16 @@ from proconsul.domain.mesh.config_entries.kinds import UPSERT
 from proconsul.domain.mesh.config_entries.messages import ConfigEntryRequest
 from proconsul.domain.operator.types import SnapshotOp, SnapshotRequest
 from proconsul.domain.peering.types import BundleWriteRequest, TrustBundle
+from proconsul.migration.findings import Findings, Member
+from proconsul.migration.peerings import check_peerings
 from proconsul.state.fsm import Fsm
 from proconsul.telemetry.metrics import Metrics
-from proconsul.testing.waiting import until
 from proconsul.util import unsupported
 from proconsul.wire.msgpack import unpack_large
 from tests.interop.replica_support import archive_of
 from tests.support.kept_records import state_in
 from tests.support.server_support import running, server_config
+from tests.support.waiting import until
 
 
 @pytest.fixture

@@ -26,9 +26,9 @@ from proconsul.peering.reads import ProxyReads
 from proconsul.rpc import methods as m
 from proconsul.rpc.table import EndpointTable, Method
 from proconsul.settings.acl import AclSettings
-from proconsul.testing.trees import differences
 from tests.support.configs import changed
 from tests.support.endpoint_support import ServerInMemory
+from tests.support.trees import differences
 
 RECORDED = gzip.decompress((Path(__file__).parent / "current.jsonl.gz").read_bytes())
 VECTORS = [json.loads(line) for line in RECORDED.splitlines()]

@@ -19,7 +19,7 @@ from msgspec import Raw
 
 from proconsul.domain.base import decode, encode
 from proconsul.rpc.methods import METHODS
-from proconsul.testing.trees import differences
+from tests.support.trees import differences
 
 VECTORS = [
     json.loads(line) for line in (Path(__file__).parent / "vectors.jsonl").read_text().splitlines()

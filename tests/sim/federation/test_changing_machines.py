@@ -8,7 +8,7 @@ from itertools import pairwise
 
 import pytest
 
-from proconsul.cli.setup import credentials
+from proconsul.host.setup import credentials
 from tests.sim.federation.layouts import one_server, starts_from
 from tests.support.simulation.federation import Federation
 from tests.support.simulation.services import AddedService

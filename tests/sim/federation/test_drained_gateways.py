@@ -5,8 +5,8 @@ from __future__ import annotations
 import pytest
 
 from proconsul.cli.client import Client, ConnectionSettings
-from proconsul.cli.drain.instance import Instance
 from proconsul.domain.kv.types import KeyRequest
+from proconsul.host.drain.instance import Instance
 from proconsul.rpc import methods
 from tests.sim.federation.layouts import starts_from
 from tests.support.simulation.commands import run_blocking

@@ -8,11 +8,11 @@ from pathlib import Path
 
 import pytest
 
-from proconsul.testing.linearizability import OperationKind
 from tests.support.histories.generator import History
 from tests.support.histories.refusals import is_expected
 from tests.support.histories.registers import Registers
 from tests.support.histories.runner import play
+from tests.support.linearizability import OperationKind
 from tests.support.simulation import envoy_rules
 from tests.support.simulation.federation import Federation
 from tests.support.simulation.safety import SafetyViolation, require

@@ -17,7 +17,7 @@ from typing import Any
 import pytest
 import yaml
 
-from proconsul.testing.certs import TestAuthority
+from tests.support.certs import TestAuthority
 from tests.support.issuer_support import Issuer
 from tests.support.simulation.federation import Federation
 from tests.support.simulation.machine import Machine

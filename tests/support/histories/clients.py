@@ -13,11 +13,11 @@ from itertools import count, permutations
 from typing import Any
 
 from proconsul.net import tcp
-from proconsul.testing.linearizability import OperationKind
 from proconsul.util.errors import ProconsulError
 from tests.support.histories.budgets import Budgets
 from tests.support.histories.ledger import Ledger
 from tests.support.histories.registers import KEYS, LOCK
+from tests.support.linearizability import OperationKind
 from tests.support.simulation.kernel import Process
 from tests.support.simulation.machine import Machine
 from tests.support.simulation.safety import require

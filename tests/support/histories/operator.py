@@ -14,7 +14,6 @@ from functools import partial
 from itertools import count
 from typing import Any
 
-from proconsul.cli.setup.texts import AGENT_FILE
 from proconsul.domain.federation.remedies import (
     GIVEN_UP,
     GONE,
@@ -24,6 +23,7 @@ from proconsul.domain.federation.remedies import (
     STILL_STRANDED,
     UNHEARD,
 )
+from proconsul.host.texts import AGENT_FILE
 from tests.support.histories.ledger import Expulsion, Ledger, Snapshot
 from tests.support.histories.recoveries import diagnose, is_stranded, readmit, regain_quorum
 from tests.support.histories.registers import values_in

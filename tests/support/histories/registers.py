@@ -13,7 +13,7 @@ from contextlib import contextmanager
 from dataclasses import replace
 from pathlib import Path
 
-from proconsul.testing.linearizability import HistoryOutcome, Operation, OperationKind, check
+from tests.support.linearizability import HistoryOutcome, Operation, OperationKind, check
 from tests.support.simulation.safety import require
 
 LOCK = "lock"

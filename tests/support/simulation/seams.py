@@ -216,11 +216,11 @@ def _sockets(patch: pytest.MonkeyPatch) -> None:
         _replace(patch, socket.socket, name, refuse)
     _replace(patch, socket, "create_connection", lambda _, *args: BlockingSocket(*args))
     _replace(patch, socket, "getaddrinfo", lambda process, *a, **_: process.host.resolve(*a))
-    patch.setattr("proconsul.cli.setup.host.check_port", _nothing)
+    patch.setattr("proconsul.host.system.check_port", _nothing)
     # A simulated machine has neither Unix sockets nor other users, so its commands use the ports.
-    patch.setattr("proconsul.cli.setup.sockets.write_setting", _nothing)
-    patch.setattr("proconsul.cli.setup.installed.Installed.lacks_sockets", _nothing)
-    patch.setattr("proconsul.cli.machine.inspection.users_at", lambda _: set())
+    patch.setattr("proconsul.host.setup.sockets.write_setting", _nothing)
+    patch.setattr("proconsul.host.installed.Installed.lacks_sockets", _nothing)
+    patch.setattr("proconsul.host.status.inspection.users_at", lambda _: set())
     patch.setattr("proconsul.net.dns_server._Datagrams", lambda *_: SimpleNamespace(close=_nothing))
 
 
@@ -295,5 +295,5 @@ def _programs(patch: pytest.MonkeyPatch) -> None:
     command = "proconsul.cli.mesh.envoy.command"
     patch.setattr(f"{command}.exec_envoy", lambda _, text, *__: block_on(Envoy(text).run()))
     patch.setattr(f"{command}.reported_version", lambda _: "")
-    for module in (command, "proconsul.cli.setup.files"):
+    for module in (command, "proconsul.host.setup.files"):
         patch.setattr(f"{module}.find_envoy", lambda *_: "envoy")

@@ -26,8 +26,8 @@ from proconsul.rpc.table import Method
 from proconsul.runtime.scheduler import budget_s
 from proconsul.settings.acl import AclSettings
 from proconsul.telemetry.metrics import Metrics
-from proconsul.testing.waiting import until
 from proconsul.util.errors import ProconsulError
+from tests.support.waiting import until
 
 pytestmark = pytest.mark.deadline(30)
 

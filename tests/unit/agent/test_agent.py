@@ -35,11 +35,11 @@ from proconsul.gossip.core.serf import SerfError, UserEvent
 from proconsul.rpc import methods
 from proconsul.settings.limits import Rates
 from proconsul.telemetry.metrics import Metrics
-from proconsul.testing.durations import assert_brief
-from proconsul.testing.waiting import until
 from proconsul.util.errors import ProconsulError
 from tests.support.configs import changed
+from tests.support.durations import assert_brief
 from tests.support.server_support import client, client_config, server_config, statuses
+from tests.support.waiting import until
 
 pytestmark = pytest.mark.deadline(20)
 

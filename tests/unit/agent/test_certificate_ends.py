@@ -10,7 +10,7 @@ import pytest
 
 from proconsul.agent.certificates import AGENT_METRIC, CertificateWatch, Use
 from proconsul.telemetry.metrics import Metrics
-from proconsul.testing.certs import TestAuthority
+from tests.support.certs import TestAuthority
 
 HOUR_S = 3600.0
 

@@ -21,8 +21,8 @@ from proconsul.domain.base import raw_bytes
 from proconsul.domain.errors import DomainError
 from proconsul.gossip.core.serf import UserEvent as GossipEvent
 from proconsul.runtime.scheduler import running_scheduler
-from proconsul.testing.waiting import until
 from proconsul.util.errors import WireError
+from tests.support.waiting import until
 
 ID = "b54fe110-7af5-cafc-d1fb-afc8ba432b1c"
 # Go's layout: fields by name, without empty ones; long text as str8, the payload as binary.

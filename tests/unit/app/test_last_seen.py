@@ -9,8 +9,8 @@ import pytest
 
 from proconsul.app.last_seen import record_forever, refuse_stale_data
 from proconsul.runtime.scope import TaskScope
-from proconsul.testing.waiting import until
 from proconsul.util.errors import ConfigError
+from tests.support.waiting import until
 
 
 async def test_a_server_that_was_down_too_long_starts_only_for_a_recovery(tmp_path: Path) -> None:

@@ -11,8 +11,8 @@ import pytest
 
 from proconsul.app.secure_ports import SecurePorts
 from proconsul.settings.tls import Tls
-from proconsul.testing.certs import CertificateFiles, TestAuthority
 from proconsul.util.errors import ConfigError
+from tests.support.certs import CertificateFiles, TestAuthority
 
 
 def test_a_reload_shows_renewed_files_or_leaves_all_as_it_was(tmp_path: Path) -> None:

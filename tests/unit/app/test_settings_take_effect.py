@@ -22,7 +22,7 @@ from proconsul.config.tls import tls_config
 from proconsul.net.tls_config import TlsContexts
 from proconsul.settings.agent import AgentConfig
 from proconsul.settings.declare import SettingGroup, declarations
-from proconsul.testing.certs import TestAuthority
+from tests.support.certs import TestAuthority
 
 IDLE = {
     "rpc_protocol",

@@ -7,9 +7,9 @@ from pathlib import Path
 
 import pytest
 
-from proconsul.cli.setup.texts import agent_unit
 from proconsul.config.errors import SettingError
 from proconsul.config.load import Loaded, load_config
+from proconsul.host.texts import agent_unit
 from proconsul.settings.telemetry import AuditSink
 
 SINK = {

@@ -10,14 +10,14 @@ from typing import Any
 
 import pytest
 
-from proconsul.cli.drain import hooks, waiting
-from proconsul.cli.drain.envoy import Load, parse_load
-from proconsul.cli.drain.instance import Instance, find_proxy
 from proconsul.cli.errors import CommandError
 from proconsul.cli.machine import drain
 from proconsul.cli.main import main
-from proconsul.cli.mesh.envoy import admin
+from proconsul.host.drain import hooks, waiting
+from proconsul.host.drain.envoy import Load, parse_load
+from proconsul.host.drain.instance import Instance, find_proxy
 from proconsul.mesh.envoy.clusters import POOLED_S_MAX
+from proconsul.mesh.envoy_process import admin
 from proconsul.util import socket_paths
 from tests.unit.cli.cli_support import Agent, fake_agent
 

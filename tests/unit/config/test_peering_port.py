@@ -6,7 +6,7 @@ from pathlib import Path
 
 import pytest
 
-from proconsul.testing.certs import TestAuthority
+from tests.support.certs import TestAuthority
 from tests.unit.config.test_existing_files import agent
 
 TLS = 'tls { grpc { cert_file = "CERT", key_file = "KEY" } }\n'

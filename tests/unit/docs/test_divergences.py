@@ -12,7 +12,7 @@ import tomllib
 from functools import cache
 from pathlib import Path
 
-from proconsul.cli.migrate.differences import DIFFERENCES
+from proconsul.migration.differences import DIFFERENCES
 
 ROOT = Path(__file__).resolve().parents[3]
 TABLE = Path(__file__).parent / "divergences.toml"
@@ -73,5 +73,5 @@ def test_migrate_check_detects_every_divergence_or_a_reason_says_why_not() -> No
     undecided = [line for line in lines if sum(map(line.startswith, keys)) != 1]
     stale = [key for key in keys if sum(line.startswith(key) for line in lines) != 1]
     assert (undecided, stale) == ([], []), (
-        "each entry needs one row, in cli/migrate/differences.py or in undetected.toml"
+        "each entry needs one row, in migration/differences.py or in undetected.toml"
     )

@@ -10,6 +10,7 @@ import pytest
 from msgspec.structs import replace
 
 from proconsul.cluster import tls_files
+from proconsul.dev.ports import free_port
 from proconsul.domain.base import encode
 from proconsul.domain.enrolment.agent_ca import AgentName
 from proconsul.domain.enrolment.invitations import InvitationLine, InviteRequest
@@ -29,12 +30,11 @@ from proconsul.rpc.dialer import Purpose
 from proconsul.rpc.errors import TransportError
 from proconsul.rpc.server import enrolment
 from proconsul.runtime.scope import TaskScope
-from proconsul.testing.ports import free_port
-from proconsul.testing.waiting import until
 from proconsul.util import defaults
 from proconsul.util.address import Address
 from proconsul.util.errors import ProconsulError, RemoteError
 from tests.support.enrolment_support import ROOT, Cluster, applicant, started_primary
+from tests.support.waiting import until
 
 LINE = InvitationLine("secret", (b"p" * 32,), "dc2", "consul", ("server",), "dc1", (), ())
 

@@ -36,7 +36,6 @@ from proconsul.pki.certificates import load_certificate
 from proconsul.rpc import methods
 from proconsul.server import departure
 from proconsul.server.operator import autopilot
-from proconsul.testing.waiting import until
 from proconsul.util.address import host_port
 from tests.support import single_server
 from tests.support.enrolment_support import (
@@ -47,6 +46,7 @@ from tests.support.enrolment_support import (
     started_primary,
 )
 from tests.support.issuer_support import Issuer, public_pem
+from tests.support.waiting import until
 
 cluster = pytest.fixture(started_primary, name="cluster")
 

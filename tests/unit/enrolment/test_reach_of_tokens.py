@@ -26,8 +26,8 @@ from proconsul.enrolment.client import enrol
 from proconsul.mesh.ca.leaf_request import LeafRequest, signing_request
 from proconsul.rpc import methods
 from proconsul.rpc.table import Method
-from proconsul.testing.waiting import until
 from tests.support.enrolment_support import ROOT, Cluster, applicant, started_primary
+from tests.support.waiting import until
 
 cluster = pytest.fixture(started_primary, name="cluster")
 NAME = "mesh-gateway"

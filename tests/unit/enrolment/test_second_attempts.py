@@ -19,9 +19,9 @@ from proconsul.pki.agent_ca import new_key
 from proconsul.pki.token_claims import sign_claim
 from proconsul.rpc import methods
 from proconsul.server.context import ServerContext
-from proconsul.testing.waiting import until
 from proconsul.util import defaults
 from tests.support.enrolment_support import ROOT, Cluster, applicant, started_primary
+from tests.support.waiting import until
 
 cluster = pytest.fixture(started_primary, name="cluster")
 

@@ -15,12 +15,12 @@ from proconsul.gossip.core.serf import MemberEventKind as Kind
 from proconsul.gossip.relay import EventRelay, PoolEvent
 from proconsul.runtime.clients import client
 from proconsul.runtime.scheduler import SLICE_S, running_scheduler
-from proconsul.testing.virtual_time import VirtualTimeLoop
 from proconsul.wire import serf as wire
 from proconsul.wire.memberlist_packet import make_compound
 from proconsul.wire.memberlist_stream import encode_push_pull
 from tests.support.memory_stream import memory_pair
 from tests.support.scheduling import one_step_at_a_time, use_clock
+from tests.support.virtual_time import VirtualTimeLoop
 from tests.unit.gossip.test_gossip_pool import eventually, gossip_world
 
 pytestmark = pytest.mark.virtual_time

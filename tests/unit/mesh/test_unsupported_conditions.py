@@ -9,7 +9,6 @@ from unittest.mock import AsyncMock, Mock
 
 import pytest
 
-from proconsul.cli.mesh.builtin_proxy.inbound import InboundListener
 from proconsul.domain.acl.authorizer import AllowAll
 from proconsul.domain.base import decode, encode
 from proconsul.domain.log.messages import MessageType
@@ -17,6 +16,7 @@ from proconsul.domain.mesh import requests as m
 from proconsul.domain.mesh.config_entries.kinds import ServiceIntentionsConfigEntry, SourceIntention
 from proconsul.domain.mesh.intentions import types as ixn
 from proconsul.domain.mesh.intentions.entries import as_rows
+from proconsul.mesh.builtin_proxy.inbound import InboundListener
 from proconsul.mesh.connect import AgentConnect
 from proconsul.mesh.envoy.rbac import access_of
 from proconsul.rpc import methods

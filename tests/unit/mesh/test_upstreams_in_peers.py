@@ -11,7 +11,6 @@ from envoy.config.listener.v3.listener_pb2 import Listener
 from msgspec.structs import replace
 
 from proconsul.cli.errors import CommandError
-from proconsul.cli.mesh.builtin_proxy.config import from_registration
 from proconsul.config.decode import decode
 from proconsul.config.schema import SERVICE
 from proconsul.domain.catalog import types as c
@@ -21,6 +20,7 @@ from proconsul.domain.log.messages import MessageType
 from proconsul.domain.mesh.config_entries.resolve import merged, request_for, resolve
 from proconsul.domain.peering import types as p
 from proconsul.domain.peering.requests import ServiceBundlesQuery
+from proconsul.mesh.builtin_proxy.config import from_registration
 from proconsul.rpc import methods
 from proconsul.runtime.scope import TaskScope
 from tests.support.imports_support import (

@@ -20,9 +20,9 @@ from proconsul.net.tcp_server import TcpServer
 from proconsul.net.tls import TlsStream
 from proconsul.runtime.clients import client as current_client
 from proconsul.runtime.scheduler import running_scheduler
-from proconsul.testing.waiting import until
 from tests.support.event_loops import on_both_loops
 from tests.support.memory_stream import memory_pair
+from tests.support.waiting import until
 
 
 async def test_a_host_that_begins_to_wait_overtakes_those_that_send_all_the_time() -> None:

@@ -17,7 +17,7 @@ from proconsul.net import dns_server
 from proconsul.net.dns_exchange import exchange
 from proconsul.net.dns_server import DnsListener
 from proconsul.runtime.scheduler import SLICE_S, running_scheduler
-from proconsul.testing.waiting import until
+from tests.support.waiting import until
 
 QUESTION = b"\x12\x34" + bytes(10) + b"question"
 

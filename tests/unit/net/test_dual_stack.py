@@ -10,12 +10,12 @@ from typing import Any
 
 import pytest
 
+from proconsul.dev.ports import free_port
 from proconsul.gossip.transport import SocketTransport
 from proconsul.net.dns_server import DnsListener
 from proconsul.net.http import HttpServer, Response
 from proconsul.net.stream import Stream
 from proconsul.net.tcp_server import TcpServer
-from proconsul.testing.ports import free_port
 from tests.support.event_loops import on_both_loops
 
 

@@ -12,7 +12,7 @@ import pytest
 
 from proconsul.agent.checks.network import ProbeError, tcp_probe
 from proconsul.net import trust
-from proconsul.testing.certs import TestAuthority
+from tests.support.certs import TestAuthority
 
 
 @pytest.mark.parametrize(

@@ -18,7 +18,7 @@ from proconsul.net.tls import client_handshake, server_handshake
 from proconsul.net.tls_config import TlsConfig, TlsContexts
 from proconsul.rpc.yamux.session import YamuxSession
 from proconsul.rpc.yamux.stream import YamuxStream
-from proconsul.testing.certs import TestAuthority
+from tests.support.certs import TestAuthority
 from tests.support.memory_stream import memory_pair
 
 pytestmark = pytest.mark.deadline(20)

@@ -26,8 +26,8 @@ from proconsul.net.tls_errors import (
     TlsTimeoutError,
     TlsUnknownAuthorityError,
 )
-from proconsul.testing.certs import CertificateFiles, TestAuthority
 from proconsul.util.errors import ConfigError
+from tests.support.certs import CertificateFiles, TestAuthority
 from tests.support.memory_stream import memory_pair
 
 pytestmark = pytest.mark.deadline(20)

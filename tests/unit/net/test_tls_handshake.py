@@ -18,9 +18,9 @@ from proconsul.net.tls_handshake import (
     STEPS_OF_HOST_MAX,
     handshake_step,
 )
-from proconsul.testing.certs import TestAuthority, costly_hello
-from proconsul.testing.waiting import until
+from tests.support.certs import TestAuthority, costly_hello
 from tests.support.memory_stream import memory_pair
+from tests.support.waiting import until
 
 TIMEOUT_S = 10
 

@@ -22,8 +22,8 @@ from proconsul.proto import peerstream_pb2 as pb
 from proconsul.rpc.grpc.call import GrpcError, Status
 from proconsul.rpc.grpc.client import GrpcClient
 from proconsul.rpc.grpc.public import DELTA_ADS
-from proconsul.testing.waiting import until
 from tests.support.peered_servers import RawPeer, Site, drain, one_site, receive, send
+from tests.support.waiting import until
 
 SIGN = "/hashicorp.consul.connectca.ConnectCAService/Sign"
 LOGIN = "/hashicorp.consul.acl.ACLService/Login"

@@ -20,8 +20,8 @@ from proconsul.peering import importer
 from proconsul.peering.import_plan import measure
 from proconsul.rpc import methods
 from proconsul.state.gateways import effective_links
-from proconsul.testing import certs
 from proconsul.util.steps import run_to_completion
+from tests.support import certs
 from tests.support.endpoint_support import ServerInMemory
 from tests.support.peer_support import (
     EAST,

@@ -24,8 +24,8 @@ from proconsul.peering.tracker import Cause, PeerError
 from proconsul.pki.certs import create_ca
 from proconsul.rpc import methods
 from proconsul.settings.services import PeeringSettings
-from proconsul.testing.waiting import until
 from tests.support.single_server import call, error_of, leading_server, new_token
+from tests.support.waiting import until
 
 ROOT, OTHER_ROOT = (create_ca().certificate.decode() for _ in range(2))
 TOKEN = PeeringToken(

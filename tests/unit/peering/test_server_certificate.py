@@ -25,12 +25,12 @@ from proconsul.net.tcp_server import TcpServer
 from proconsul.net.tls import server_handshake
 from proconsul.peering.tracker import Cause
 from proconsul.settings.tls import Tls
-from proconsul.testing.certs import TestAuthority
-from proconsul.testing.waiting import until
 from proconsul.util.address import host_port
+from tests.support.certs import TestAuthority
 from tests.support.peered_servers import RawPeer, one_site
 from tests.support.server_support import LOOPBACK
 from tests.support.single_server import call, leading_server
+from tests.support.waiting import until
 
 SERVERS = LeafRequest("dc1", is_server=True)
 

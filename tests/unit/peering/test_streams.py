@@ -10,6 +10,7 @@ from uuid import uuid4
 import pytest
 from msgspec.structs import replace
 
+from proconsul.dev.ports import free_port
 from proconsul.domain.catalog.types import MESH_GATEWAY, NodeService
 from proconsul.domain.errors import DomainError
 from proconsul.domain.log.messages import MessageType
@@ -22,12 +23,11 @@ from proconsul.peering import dialer as dialing
 from proconsul.peering.exporter import Exporter
 from proconsul.peering.tracker import Cause
 from proconsul.rpc.grpc.call import GrpcError, Status
-from proconsul.testing.ports import free_port
-from proconsul.testing.waiting import until
 from proconsul.util.address import host_port
 from proconsul.util.steps import Steps
 from tests.support.peered_servers import RawPeer, Site, new_server, one_site, peered, sites
 from tests.support.server_support import LOOPBACK
+from tests.support.waiting import until
 
 
 async def rewrite(dialer: Site, secret: str = "", **fields: object) -> None:

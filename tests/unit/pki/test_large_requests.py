@@ -22,7 +22,7 @@ from proconsul.pki.certificates import (
     pem_of,
     requested_names,
 )
-from proconsul.testing.certs import diffie_hellman_pem
+from tests.support.certs import diffie_hellman_pem
 
 
 def _request(names: int) -> str:

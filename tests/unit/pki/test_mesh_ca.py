@@ -21,7 +21,7 @@ from proconsul.pki.certificates import (
     key_pem_of,
     load_key,
 )
-from proconsul.testing.certs import diffie_hellman_pem
+from tests.support.certs import diffie_hellman_pem
 
 NOW = datetime(2030, 1, 1, tzinfo=UTC)
 CLUSTER = "11111111-2222-3333-4444-555555555555"

@@ -18,8 +18,8 @@ from proconsul.raft.store import LmdbStore, RaftStore
 from proconsul.raft.transport import Transport
 from proconsul.runtime.loops import EventLoop
 from proconsul.telemetry.metrics import Metrics
-from proconsul.testing.waiting import until
 from proconsul.wire.raft import RaftPeer, Suffrage
+from tests.support.waiting import until
 
 FAST = Config(1.0, 1.0, 1.0, 0.01, trailing_logs=20)
 """With shorter times, a slow disk or a busy machine causes elections."""

@@ -15,8 +15,8 @@ from proconsul.raft.core.types import RaftError, RaftOutput, SnapshotMeta
 from proconsul.raft.errors import WriteHeldUp
 from proconsul.raft.snapshots import FileSnapshotStore, Sink, SnapshotError
 from proconsul.raft.store import DiskFull, LmdbStore, StoreError
-from proconsul.testing.waiting import until
 from proconsul.wire.raft import Configuration, RaftPeer, Suffrage
+from tests.support.waiting import until
 from tests.unit.raft.raft_support import Member, leader_of, soon
 
 

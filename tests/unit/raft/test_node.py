@@ -20,7 +20,6 @@ from proconsul.raft.requests import Requests
 from proconsul.raft.snapshots import MemorySnapshotStore, SnapshotError
 from proconsul.raft.store import MemoryStore
 from proconsul.raft.transport import Transport
-from proconsul.testing.waiting import until
 from proconsul.util.errors import WireError
 from proconsul.wire.raft import (
     AppendEntriesRequest,
@@ -29,6 +28,7 @@ from proconsul.wire.raft import (
     RequestVoteRequest,
     Suffrage,
 )
+from tests.support.waiting import until
 from tests.unit.raft.raft_support import FAST, Member, Recorder, cluster, leader_of, nowhere, soon
 
 

@@ -25,7 +25,6 @@ from proconsul.raft.snapshots import (
 )
 from proconsul.raft.store import LmdbStore
 from proconsul.raft.transport import Transport
-from proconsul.testing.waiting import until
 from proconsul.util.errors import WireError
 from proconsul.wire.raft import (
     AppendEntriesRequest,
@@ -40,6 +39,7 @@ from proconsul.wire.raft import (
     encode_configuration,
     encode_peers,
 )
+from tests.support.waiting import until
 from tests.unit.raft.raft_support import FAST, Recorder, nowhere, soon
 
 L, F, G = (f"10.0.0.{i}:8300" for i in (1, 2, 3))

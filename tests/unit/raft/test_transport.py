@@ -23,7 +23,6 @@ from proconsul.runtime.budget import ByteBudget
 from proconsul.runtime.loops import EventLoop
 from proconsul.runtime.scope import TaskScope
 from proconsul.telemetry.metrics import Metrics
-from proconsul.testing.waiting import until
 from proconsul.util.errors import RemoteError, WireError
 from proconsul.wire.raft import (
     _CONFIGURATION_BYTES_MAX,
@@ -45,6 +44,7 @@ from proconsul.wire.raft import (
 )
 from tests.support.memory_stream import MemoryStream, memory_pair
 from tests.support.scheduling import use_clock
+from tests.support.waiting import until
 from tests.unit.raft.raft_support import soon
 
 if TYPE_CHECKING:

@@ -14,7 +14,7 @@ from proconsul.raft import applier, node
 from proconsul.raft.core.types import Config, NotLeader
 from proconsul.raft.errors import Halted
 from proconsul.runtime.loops import LoopThread
-from proconsul.testing.waiting import until
+from tests.support.waiting import until
 from tests.unit.raft.raft_support import Member, cluster, leader_of, soon
 
 LONG_TIMEOUTS = Config(2.5, 2.5, 2.5, 0.01, trailing_logs=20)

@@ -20,6 +20,7 @@ from proconsul.app.http import HttpInterface
 from proconsul.app.server import Server
 from proconsul.app.server_core import ServerCore
 from proconsul.config.load import load_config
+from proconsul.dev.ports import free_port
 from proconsul.domain.kv.types import DirEntry
 from proconsul.domain.operator.types import SnapshotRequest
 from proconsul.raft.core.machine import Raft
@@ -28,12 +29,11 @@ from proconsul.raft.errors import ApplyTimeout
 from proconsul.rpc.methods import METHODS
 from proconsul.runtime.scope import TaskScope
 from proconsul.telemetry.metrics import Metrics
-from proconsul.testing.ports import free_port
-from proconsul.testing.waiting import until
 from proconsul.util.address import host_port
 from tests.support.promotion_support import MASTER
 from tests.support.server_support import LOOPBACK, client, client_config, server_config
 from tests.support.single_server import call, error_of, leading_server
+from tests.support.waiting import until
 
 Get = Callable[[str], Awaitable[int]]
 

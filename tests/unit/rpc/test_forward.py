@@ -30,9 +30,9 @@ from proconsul.runtime.clients import ANONYMOUS, BusyError, client
 from proconsul.runtime.scheduler import budget_s
 from proconsul.settings.limits import Rates
 from proconsul.telemetry.metrics import Metrics
-from proconsul.testing.waiting import until
 from proconsul.util import throttle
 from proconsul.util.errors import ProconsulError, RemoteError, WireError
+from tests.support.waiting import until
 from tests.unit.rpc.forward_support import (
     HERE,
     LOCAL_WRITE,

@@ -10,7 +10,7 @@ import pytest
 
 from proconsul.net.trust import load_pair
 from proconsul.runtime.memory_file import memory_file
-from proconsul.testing.certs import TestAuthority
+from tests.support.certs import TestAuthority
 
 
 def test_keys_are_loaded_without_memfd_create(

@@ -14,8 +14,8 @@ from proconsul.domain.kv.session import Session
 from proconsul.domain.log.messages import MessageType
 from proconsul.raft.errors import ApplyTimeout
 from proconsul.runtime.shield import ABANDONED_MAX, WriteShield
-from proconsul.testing.waiting import until
 from tests.support.single_server import call, leading_server
+from tests.support.waiting import until
 
 
 @pytest.mark.virtual_time(deadline_s=60)

@@ -24,7 +24,7 @@ from proconsul.rpc.table import Method
 from proconsul.runtime.scope import TaskScope
 from proconsul.settings.limits import CacheOptions
 from proconsul.telemetry.metrics import Metrics
-from proconsul.testing.waiting import until
+from tests.support.waiting import until
 
 TASKS = 40
 

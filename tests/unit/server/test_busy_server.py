@@ -17,8 +17,8 @@ from proconsul.gossip.core.serf import MemberStatus
 from proconsul.rpc import methods
 from proconsul.settings.raft import RaftSection
 from proconsul.telemetry.metrics import Metrics
-from proconsul.testing.waiting import until
 from tests.support.server_support import LOOPBACK, running, server_config
+from tests.support.waiting import until
 
 BUSY_S = 10.0
 """More than followers wait before they elect another leader, and suspected members have."""

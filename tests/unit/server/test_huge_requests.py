@@ -26,9 +26,9 @@ from proconsul.rpc.methods import METHODS
 from proconsul.rpc.table import Method
 from proconsul.settings.acl import AclSettings, AclTokens
 from proconsul.telemetry.metrics import Metrics
-from proconsul.testing.waiting import until
 from proconsul.util.errors import ProconsulError, WireError
 from tests.support.server_support import running, server_config
+from tests.support.waiting import until
 
 MASTER = "5a000000-0000-0000-0000-000000000001"
 

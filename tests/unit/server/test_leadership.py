@@ -20,9 +20,9 @@ from proconsul.server import leader as leader_module
 from proconsul.server.subsystem import Subsystem
 from proconsul.settings.raft import RaftSection
 from proconsul.telemetry.metrics import Metrics
-from proconsul.testing.waiting import until
 from tests.support.configs import changed
 from tests.support.server_support import running, server_config
+from tests.support.waiting import until
 
 ELECTION_S = 10.0
 """Longer than any hand-over: what takes less did not wait for an election."""

@@ -15,8 +15,8 @@ import pytest
 
 from proconsul.net.http import HttpServer, Response
 from proconsul.rpc.yamux.session import YamuxSession
-from proconsul.testing.waiting import until
 from tests.support.memory_stream import memory_pair
+from tests.support.waiting import until
 
 
 @pytest.fixture(autouse=True)

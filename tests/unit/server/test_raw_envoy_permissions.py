@@ -6,9 +6,6 @@ from typing import Any
 
 import pytest
 
-from proconsul.cli.mesh.envoy.bootstrap import AgentAddress, Bootstrap
-from proconsul.cli.mesh.envoy.settings import _sinks
-from proconsul.cli.mesh.envoy.template import from_template
 from proconsul.domain.catalog import types as c
 from proconsul.domain.catalog.access_logs import AccessLogs
 from proconsul.domain.errors import PermissionDeniedError
@@ -21,6 +18,9 @@ from proconsul.domain.mesh.config_entries.upstream_config import (
     UpstreamSettings,
 )
 from proconsul.mesh.envoy.settings import Settings
+from proconsul.mesh.envoy_process.bootstrap import AgentAddress, Bootstrap
+from proconsul.mesh.envoy_process.settings import _sinks
+from proconsul.mesh.envoy_process.template import from_template
 from proconsul.rpc import methods
 from proconsul.rpc.table import Call, Method
 from tests.support.blocking import run_blocking

@@ -24,11 +24,11 @@ from proconsul.server import context
 from proconsul.server import leader as leader_module
 from proconsul.server.kv import leader as kv_leader
 from proconsul.telemetry.metrics import Metrics
-from proconsul.testing.waiting import until
 from proconsul.util.address import host_port
 from proconsul.util.errors import ConfigError, ProconsulError
 from tests.support.scheduling import one_step_at_a_time, use_clock
 from tests.support.server_support import client, gossip, identity, running, server_config, statuses
+from tests.support.waiting import until
 
 pytestmark = pytest.mark.deadline(90)
 

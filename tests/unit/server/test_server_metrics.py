@@ -9,8 +9,8 @@ from proconsul.app.server import Server
 from proconsul.domain.kv.types import DirEntry, KVSRequest
 from proconsul.rpc import methods
 from proconsul.telemetry.metrics import Metrics
-from proconsul.testing.waiting import until
 from tests.support.server_support import client, running, server_config
+from tests.support.waiting import until
 
 
 async def test_a_server_reports_its_size_and_its_load(monkeypatch: pytest.MonkeyPatch) -> None:

@@ -9,9 +9,9 @@ import pytest
 from proconsul.app.server import Server
 from proconsul.server import takeover
 from proconsul.telemetry.metrics import Metrics
-from proconsul.testing.waiting import until
 from proconsul.util.errors import ConfigError
 from tests.support.server_support import running, server_config
+from tests.support.waiting import until
 
 
 def _of_consul(data_dir: Path, file: str = "raft.db", content: str = "log") -> Path:

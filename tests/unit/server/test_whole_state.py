@@ -16,9 +16,9 @@ from proconsul.server.fsm import RaftFsm
 from proconsul.server.readiness import Readiness
 from proconsul.settings.raft import RaftSection
 from proconsul.telemetry.metrics import Metrics
-from proconsul.testing.waiting import until
 from proconsul.util.errors import ProconsulError
 from tests.support.server_support import running, server_config
+from tests.support.waiting import until
 
 KEYS = 300
 

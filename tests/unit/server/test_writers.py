@@ -19,8 +19,8 @@ from proconsul.runtime.clients import client
 from proconsul.server.in_flight import WritesInFlight
 from proconsul.server.writers import LONG_WRITES_MAX, WRITES_MAX, Writers
 from proconsul.telemetry.metrics import Metrics
-from proconsul.testing.waiting import until
 from tests.support.server_support import running, server_config
+from tests.support.waiting import until
 
 CALL = Call(EVERYTHING, None)
 NODE = c.Node(node="n", address="10.0.0.1")

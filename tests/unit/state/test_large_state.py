@@ -24,9 +24,9 @@ from proconsul.domain.mesh.discovery_chain.types import ChainEntries
 from proconsul.state import config_graph
 from proconsul.state.errors import FsmError
 from proconsul.state.fsm import Fsm
-from proconsul.testing.durations import assert_brief
 from proconsul.util.steps import run_to_completion
 from proconsul.wire import msgpack
+from tests.support.durations import assert_brief
 
 pytestmark = pytest.mark.slow
 

@@ -20,8 +20,8 @@ from proconsul.state.catalog import results as catalog_results
 from proconsul.state.errors import StateError
 from proconsul.state.fsm import Fsm
 from proconsul.state.watch import QueryResult
-from proconsul.testing.durations import assert_brief
 from proconsul.util.steps import Steps, run_to_completion
+from tests.support.durations import assert_brief
 
 ID_1 = "abcd0001-0000-4000-8000-000000000000"
 ID_2 = "abcd0002-0000-4000-8000-000000000000"

@@ -11,11 +11,11 @@ from pathlib import Path
 import pytest
 
 from proconsul.cli.main import main
-from proconsul.testing.datacenters import socket_observer
-from proconsul.testing.datacenters.loopback import LoopbackNetwork
-from proconsul.testing.datacenters.spec import WorldError, world_spec
-from proconsul.testing.datacenters.waiting import WAIT_TIMEOUT_S
-from proconsul.testing.datacenters.world import World
+from proconsul.dev import socket_observer
+from proconsul.dev.loopback import LoopbackNetwork
+from proconsul.dev.spec import WorldError, world_spec
+from proconsul.dev.waiting import WAIT_TIMEOUT_S
+from proconsul.dev.world import World
 from proconsul.testing.worlds import internal_faults
 from tests.e2e.deployments import LogMark
 from tests.interop.agent_support import until

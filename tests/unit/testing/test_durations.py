@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import pytest
 
-from proconsul.testing import durations
-from proconsul.testing.durations import assert_brief
+from tests.support import durations
+from tests.support.durations import assert_brief
 
 
 @pytest.fixture(autouse=True)

@@ -9,7 +9,7 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from proconsul.testing.linearizability import (
+from tests.support.linearizability import (
     HistoryOutcome,
     Operation,
     OperationKind,

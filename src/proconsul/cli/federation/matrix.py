@@ -12,8 +12,8 @@ from proconsul.cli.mesh import why as mesh_why
 from proconsul.cli.reports import decode_report, failing_part, table, topology_lines, two_ends
 from proconsul.config.goflags import Parsed, bool_flag
 from proconsul.diagnostics.explanation.report import Report
-from proconsul.federation.status.overview.matrix import MatrixReport
-from proconsul.federation.status.overview.matrix_rows import (
+from proconsul.diagnostics.overview.matrix import MatrixReport
+from proconsul.diagnostics.overview.matrix_rows import (
     Datacenter,
     Link,
     MatrixReplication,

@@ -9,14 +9,14 @@ from contextlib import suppress
 
 from proconsul.cli.client import DEFAULT_ADDRESS, Client
 from proconsul.cli.command import CLIENT_FLAGS, command, connect, out
-from proconsul.cli.drain import hooks, waiting
-from proconsul.cli.drain.envoy import Envoy, EnvoyError
-from proconsul.cli.drain.instance import Instance
 from proconsul.cli.errors import CommandError, UsageError, error_prefix
 from proconsul.cli.machine.support import DIR_FLAG, directory_of, machine_errors
 from proconsul.cli.reports import only_argument
 from proconsul.config.goflags import Parsed, bool_flag, duration_flag, string_flag
 from proconsul.domain.catalog.types import CRITICAL, INGRESS_GATEWAY
+from proconsul.host.drain import hooks, waiting
+from proconsul.host.drain.envoy import Envoy, EnvoyError
+from proconsul.host.drain.instance import Instance
 from proconsul.util.defaults import CONFIG_DIRECTORY
 
 REQUEST_S = 10.0
@@ -155,8 +155,8 @@ def _locate(parsed: Parsed, name: str) -> tuple[Instance, str]:
     if not (parsed["dir"] or (is_own_agent and os.path.isdir(f"{CONFIG_DIRECTORY}/tokens"))):
         return Instance.find(agent, name), parsed["admin-addr"]
     # The hooks of units do not need these modules, which take long to load.
-    from proconsul.cli.machine.proxies import locate
-    from proconsul.cli.setup.installed import Installed
+    from proconsul.host.installed import Installed
+    from proconsul.host.services.proxies import locate
 
     with machine_errors(f"Error finding {name}"):
         machine = Installed.load(directory_of(parsed))

@@ -17,13 +17,14 @@ from proconsul.cli.command import columnize, command, out
 from proconsul.cli.errors import CommandError, UsageError
 from proconsul.cli.machine.support import DIR_FLAG, directory_of, machine_errors
 from proconsul.cli.privileges import as_owner_of_raft
-from proconsul.cli.setup import host, texts
-from proconsul.cli.setup.installed import Installed
-from proconsul.cli.setup.plan import config_directory
 from proconsul.config.goflags import Parsed, bool_flag, string_flag
 from proconsul.domain.base import prepared
 from proconsul.domain.operator import quorum_recovery as recovery
 from proconsul.domain.operator.standing import ServerReport
+from proconsul.host import system as host
+from proconsul.host import texts
+from proconsul.host.installed import Installed
+from proconsul.host.setup.spec import config_directory
 from proconsul.raft.recovery import last_members
 from proconsul.raft.snapshots import FileSnapshotStore
 from proconsul.raft.store import LOCK_FILE, LmdbStore

@@ -13,14 +13,8 @@ from proconsul.agent.tokens import AgentTokenKind
 from proconsul.cli.client import ApiError
 from proconsul.cli.command import command, out
 from proconsul.cli.errors import CommandError, UsageError
-from proconsul.cli.machine import definition, planning, service_options, service_tokens, sidecar
-from proconsul.cli.machine.definition import LOOPBACK, Definition
-from proconsul.cli.machine.proxies import drain_for_removal
 from proconsul.cli.machine.support import DIR_FLAG, directory_of, machine_errors
-from proconsul.cli.mesh.envoy.bootstrap import find_envoy
 from proconsul.cli.reports import only_argument
-from proconsul.cli.setup import host, texts, units
-from proconsul.cli.setup.installed import Installed
 from proconsul.config.goflags import (
     Parsed,
     bool_flag,
@@ -32,6 +26,13 @@ from proconsul.config.goflags import (
 from proconsul.domain.catalog.types import PASSING, SIDECAR_SUFFIX
 from proconsul.domain.enrolment.grants import name_problem
 from proconsul.domain.enrolment.token_claims import ServiceSettings
+from proconsul.host import system as host
+from proconsul.host import texts, units
+from proconsul.host.installed import Installed
+from proconsul.host.services import definition, planning, service_options, service_tokens, sidecar
+from proconsul.host.services.definition import LOOPBACK, Definition
+from proconsul.host.services.proxies import drain_for_removal
+from proconsul.mesh.envoy_process.bootstrap import find_envoy
 from proconsul.runtime import atomic_file
 from proconsul.runtime.listeners import listeners
 

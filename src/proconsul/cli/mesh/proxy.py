@@ -13,8 +13,12 @@ import uvloop
 from proconsul.cli.client import Client, settings_from
 from proconsul.cli.command import API_FLAGS, Command, out
 from proconsul.cli.errors import CommandError, UsageError, error_prefix
-from proconsul.cli.mesh.builtin_proxy import process
-from proconsul.cli.mesh.builtin_proxy.config import (
+from proconsul.cli.mesh.proxy_lookup import SIDECAR_KIND, proxy_flags, registration, sidecar_id
+from proconsul.cli.startup_retry import WAIT_FLAG, StartupRetry
+from proconsul.config.goflags import Flag, Parsed, bool_flag, string_flag
+from proconsul.domain.catalog.types import TRANSPARENT
+from proconsul.mesh.builtin_proxy import process
+from proconsul.mesh.builtin_proxy.config import (
     ANY_ADDRESS,
     LOOPBACK,
     ProxyConfig,
@@ -23,10 +27,6 @@ from proconsul.cli.mesh.builtin_proxy.config import (
     parse_address,
     parse_upstream,
 )
-from proconsul.cli.mesh.proxy_lookup import SIDECAR_KIND, proxy_flags, registration, sidecar_id
-from proconsul.cli.startup_retry import WAIT_FLAG, StartupRetry
-from proconsul.config.goflags import Flag, Parsed, bool_flag, string_flag
-from proconsul.domain.catalog.types import TRANSPARENT
 from proconsul.settings.telemetry import Logging
 from proconsul.telemetry import logs
 from proconsul.util.address import host_port

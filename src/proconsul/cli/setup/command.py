@@ -114,7 +114,7 @@ def run(parsed: Parsed) -> None:
     $ proconsul setup -server s1=10.0.0.1 -server s2=10.0.0.2 -server s3=10.0.0.3 \
         -client web1=10.0.0.11
     """
-    from proconsul.cli.setup import own_ca, this_machine, upgrade
+    from proconsul.host.setup import own_ca, this_machine, upgrade
 
     _check_flags(parsed)
     try:

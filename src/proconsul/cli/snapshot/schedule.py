@@ -29,7 +29,7 @@ def status(parsed: Parsed) -> int:
 
     $ proconsul snapshot status
     """
-    from proconsul.federation.status.overview.server_rows import Overview
+    from proconsul.diagnostics.overview.server_rows import Overview
 
     if parsed.args:
         raise UsageError(f"Too many arguments (expected 0, got {len(parsed.args)})")

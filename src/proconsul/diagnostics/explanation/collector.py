@@ -14,7 +14,7 @@ from proconsul.diagnostics.explanation.diagnosis import diagnose
 from proconsul.diagnostics.explanation.facts import Fact, Facts
 from proconsul.diagnostics.explanation.handshake import shake_hands
 from proconsul.diagnostics.explanation.report import Report
-from proconsul.federation.status.overview.client import PROBE_REPORT_TIMEOUT_S
+from proconsul.diagnostics.overview.client import PROBE_REPORT_TIMEOUT_S
 from proconsul.rpc import methods
 from proconsul.rpc.caller import RpcCaller
 from proconsul.rpc.table import Method

@@ -23,6 +23,7 @@ from proconsul.diagnostics.explanation.instances import (
 from proconsul.diagnostics.explanation.intentions import intention_hop
 from proconsul.diagnostics.explanation.relays import next_hops, no_relay, with_route
 from proconsul.diagnostics.explanation.report import Hop, Verdict, shortened, worst
+from proconsul.diagnostics.overview.findings import Problem
 from proconsul.domain.base import prepared
 from proconsul.domain.catalog.kubernetes import namespace_of
 from proconsul.domain.catalog.types import CONNECT_PROXY
@@ -35,7 +36,6 @@ from proconsul.domain.mesh.rules import first_gateways
 from proconsul.domain.options import DCSpecificRequest
 from proconsul.federation.status.causes import Cause
 from proconsul.federation.status.faults import clock_skew
-from proconsul.federation.status.overview.findings import Problem
 from proconsul.federation.status.reports import ProbeReport
 from proconsul.mesh.envoy.names import service_sni
 from proconsul.mesh.proxycfg.address_rules import FEDERATION_SOURCES

@@ -21,6 +21,7 @@ from proconsul.diagnostics.explanation.instances import (
 )
 from proconsul.diagnostics.explanation.measured import DIALS_MAX, new_token_remedy
 from proconsul.diagnostics.explanation.report import Hop, Verdict
+from proconsul.diagnostics.overview.findings import Problem
 from proconsul.domain.base import prepared
 from proconsul.domain.federation.remedies import (
     NO_HELP,
@@ -33,7 +34,6 @@ from proconsul.domain.mesh.discovery_chain.types import DiscoveryTarget
 from proconsul.domain.options import DCSpecificRequest
 from proconsul.domain.peering.report_names import peer_label
 from proconsul.domain.peering.requests import PeeringQuery
-from proconsul.federation.status.overview.findings import Problem
 from proconsul.net.local_addresses import is_routable
 from proconsul.peering.status import diagnosis, remedies
 from proconsul.peering.status.facts import names_of

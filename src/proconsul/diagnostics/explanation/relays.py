@@ -6,9 +6,9 @@ from msgspec.structs import replace
 
 from proconsul.diagnostics.explanation.facts import Facts
 from proconsul.diagnostics.explanation.report import Hop
+from proconsul.diagnostics.overview.findings import Problem
+from proconsul.diagnostics.overview.matrix_rows import round_trip_ms
 from proconsul.domain.options import DCSpecificRequest
-from proconsul.federation.status.overview.findings import Problem
-from proconsul.federation.status.overview.matrix_rows import round_trip_ms
 from proconsul.federation.status.reports import DatacenterProbe
 from proconsul.rpc import methods
 

@@ -11,6 +11,7 @@ import msgspec
 
 from proconsul.diagnostics.inventory.client import FAILURES, PING_S, InventoryClient
 from proconsul.diagnostics.inventory.facts import DatacenterFacts
+from proconsul.diagnostics.overview.matrix_rows import round_trip_ms
 from proconsul.domain.base import prepared
 from proconsul.domain.catalog.coordinate import DatacenterMap
 from proconsul.domain.federation.states import ServerReportRequest
@@ -20,7 +21,6 @@ from proconsul.domain.mesh.config_entries.kinds import (
     SERVICE_INTENTIONS,
 )
 from proconsul.domain.options import DCSpecificRequest, ServiceDumpRequest
-from proconsul.federation.status.overview.matrix_rows import round_trip_ms
 from proconsul.federation.status.reports import ProbeReport
 from proconsul.gossip.core.serf.coordinate import VivaldiCoordinate
 from proconsul.rpc import methods

@@ -12,16 +12,16 @@ from proconsul.diagnostics.explanation.facts import Facts, MeshCall
 from proconsul.diagnostics.explanation.instances import instances_hop
 from proconsul.diagnostics.explanation.relays import relay_hop
 from proconsul.diagnostics.explanation.report import Hop, Path, Report, Verdict, mixed, worst
+from proconsul.diagnostics.overview import findings
+from proconsul.diagnostics.overview.client import ProbeClient
+from proconsul.diagnostics.overview.findings import Problem
+from proconsul.diagnostics.overview.matrix import not_known
 from proconsul.diagnostics.paths.ends import End
 from proconsul.diagnostics.paths.hops import connection_hops, failed
 from proconsul.domain.error_decoder import is_error
 from proconsul.domain.errors import AclNotFoundError
 from proconsul.domain.peering.report_names import peer_label, split_imported_name
 from proconsul.federation.status.causes import Cause
-from proconsul.federation.status.overview import findings
-from proconsul.federation.status.overview.client import ProbeClient
-from proconsul.federation.status.overview.findings import Problem
-from proconsul.federation.status.overview.matrix import not_known
 from proconsul.federation.status.reports import DatacenterProbe, Probe, ServerProbe
 
 

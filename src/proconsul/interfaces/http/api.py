@@ -66,7 +66,7 @@ from proconsul.util.nesting import VALUE_BYTES, VALUES_MAX
 
 if TYPE_CHECKING:
     from proconsul.diagnostics.inventory.service_list import ServiceLists
-    from proconsul.federation.status.overview.viewers import Viewers
+    from proconsul.diagnostics.overview.viewers import Viewers
 
 log = logging.getLogger("proconsul.http")
 
@@ -242,7 +242,7 @@ class HttpApi:
     @cached_property
     def viewers(self) -> Viewers:
         """The probe results that each token has seen. Most agents never load this code."""
-        from proconsul.federation.status.overview.viewers import Viewers
+        from proconsul.diagnostics.overview.viewers import Viewers
 
         return Viewers(self.config.datacenter, self.agent.rpc, self.agent.scope.spawn)
 

@@ -21,8 +21,8 @@ from proconsul.domain.acl.types import ACLAuthMethod
 from proconsul.domain.errors import DomainError, PermissionDeniedError
 from proconsul.net.http import json_client
 from proconsul.runtime.clients import BusyError
-from proconsul.testing.certs import TestAuthority
 from tests.support.blocking import run_blocking
+from tests.support.certs import TestAuthority
 from tests.support.issuer_support import DISCOVERY, Issuer, public_pem, serving_issuer
 
 ISSUER, STRANGER, NOW = Issuer(), Issuer(), int(time.time())

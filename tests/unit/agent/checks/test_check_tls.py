@@ -12,7 +12,7 @@ import pytest
 from proconsul.agent.checks.probes import AgentTls, Probes
 from proconsul.domain.catalog.types import CRITICAL, PASSING
 from proconsul.net.tls_config import TlsConfig, TlsContexts
-from proconsul.testing.certs import CertificateFiles, TestAuthority
+from tests.support.certs import CertificateFiles, TestAuthority
 from tests.support.services_support import check_spec
 
 

@@ -14,7 +14,7 @@ from proconsul.agent.checks.grpc_health import probe
 from proconsul.agent.checks.network import ProbeError
 from proconsul.net.outbound import tls_context
 from proconsul.net.tls_config import TlsConfig, TlsContexts
-from proconsul.testing.certs import TestAuthority
+from tests.support.certs import TestAuthority
 
 SERVING = b"\x08\x01"
 

@@ -13,10 +13,10 @@ from proconsul.agent.checks import runner as checks
 from proconsul.agent.checks.probes import Probes
 from proconsul.config.load import load_config
 from proconsul.config.sockaddr import Interface
+from proconsul.dev.ports import free_port
 from proconsul.domain.api.json_decode import decode_service_definition
 from proconsul.domain.catalog.definitions import DefinitionError
 from proconsul.domain.catalog.types import CRITICAL, PASSING, WARNING
-from proconsul.testing.ports import free_port
 from tests.support.services_support import check_spec
 
 Handler = Callable[[asyncio.StreamReader, asyncio.StreamWriter], Awaitable[None]]

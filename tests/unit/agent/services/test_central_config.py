@@ -28,9 +28,9 @@ from proconsul.domain.mesh.requests import ServiceConfigRequest, ServiceId
 from proconsul.rpc import methods
 from proconsul.rpc.table import Method
 from proconsul.runtime.scope import TaskScope
-from proconsul.testing.waiting import until
 from proconsul.util.errors import ProconsulError
 from tests.support.services_support import tokens
+from tests.support.waiting import until
 
 PROXY = NodeService(
     id="p", service="web-proxy", kind="connect-proxy",

@@ -156,7 +156,7 @@ async def test_a_change_concerns_only_the_aliases_of_its_service() -> None:
             )
         await asyncio.sleep(1)
         registrations.heartbeat("service:s7", c.PASSING, "")
-        lines = Lines("testing/virtual_time.py")
+        lines = Lines("tests/support/virtual_time.py")
         await lines.busiest_iteration(_iterations(50))
         assert lines.count < 20_000
 

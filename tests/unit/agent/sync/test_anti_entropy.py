@@ -16,8 +16,8 @@ from proconsul.domain.errors import NoLeaderError, NoServersError
 from proconsul.rpc import methods
 from proconsul.rpc.table import Method
 from proconsul.state.errors import StateError
-from proconsul.testing.waiting import until
 from tests.support.services_support import NODE, FakeCatalog, RefusedError, denied, tokens
+from tests.support.waiting import until
 
 pytestmark = pytest.mark.virtual_time
 

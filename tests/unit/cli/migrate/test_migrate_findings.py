@@ -12,17 +12,17 @@ import pytest
 
 from proconsul.cli.client import Client
 from proconsul.cli.main import main
-from proconsul.cli.migrate.differences import check_differences
-from proconsul.cli.migrate.findings import Findings, Member
-from proconsul.cli.migrate.handshakes import check_handshakes
+from proconsul.dev.ports import free_port
 from proconsul.domain.acl import types as t
 from proconsul.domain.catalog import types as c
 from proconsul.domain.mesh.ca.types import CAConfiguration
 from proconsul.domain.mesh.config_entries import jwt_provider, kinds
 from proconsul.domain.mesh.config_entries.forms import from_map
+from proconsul.migration.differences import check_differences
+from proconsul.migration.findings import Findings, Member
+from proconsul.migration.handshakes import check_handshakes
 from proconsul.state.table import AUTH_METHODS, BINDING_RULES, POLICIES
-from proconsul.testing.certs import TestAuthority
-from proconsul.testing.ports import free_port
+from tests.support.certs import TestAuthority
 from tests.support.issuer_support import Issuer
 
 

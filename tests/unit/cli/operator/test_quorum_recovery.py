@@ -13,11 +13,11 @@ import pytest
 from proconsul.cli.errors import CommandError
 from proconsul.cli.machine.recover_quorum import restart
 from proconsul.cli.main import main
-from proconsul.cli.setup import host
 from proconsul.domain.errors import DomainError
 from proconsul.domain.operator.lineage import Lineage
 from proconsul.domain.operator.quorum_recovery import check_recovery
 from proconsul.domain.operator.standing import COPIED, EMPTY, ListedServer, ServerReport
+from proconsul.host import system as host
 from proconsul.raft.store import LmdbStore
 
 VOTERS = tuple(ListedServer(name, f"{name}:8300") for name in ("s1", "s2", "s3"))

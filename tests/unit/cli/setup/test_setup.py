@@ -9,8 +9,8 @@ from pathlib import Path
 import pytest
 
 from proconsul.cli.main import main
-from proconsul.cli.setup.texts import units
 from proconsul.config.load import load_config
+from proconsul.host.texts import units
 
 THREE = ["-server", "s1=10.0.0.1", "-server", "s2=10.0.0.2", "-server", "s3=10.0.0.3"]
 Output = pytest.CaptureFixture[str]

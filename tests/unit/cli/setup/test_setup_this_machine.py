@@ -19,11 +19,8 @@ from msgspec.structs import replace
 
 from proconsul.cli.client import ApiError
 from proconsul.cli.errors import CommandError
-from proconsul.cli.machine import definition
 from proconsul.cli.machine.services import _register
 from proconsul.cli.main import main
-from proconsul.cli.setup import credentials, host, services, texts, this_machine, units
-from proconsul.cli.setup.plan import make_plan
 from proconsul.config.load import load_config
 from proconsul.config.sockaddr import Interface
 from proconsul.config.sockaddr_functions import expand
@@ -31,9 +28,14 @@ from proconsul.domain.acl.requests import ACLTokenBatchDeleteRequest
 from proconsul.domain.enrolment.invitations import InvitationLine
 from proconsul.domain.log.messages import MessageType
 from proconsul.enrolment.client import enrol
+from proconsul.host import system as host
+from proconsul.host import texts, units
+from proconsul.host.services import definition
+from proconsul.host.setup import credentials, services, this_machine
+from proconsul.host.setup.spec import make_plan
 from proconsul.runtime import atomic_file
-from proconsul.testing.waiting import until
 from tests.support.enrolment_support import ROOT, Cluster, started_primary
+from tests.support.waiting import until
 
 ADDRESS = f"127.251.{os.getpid() // 250 % 250}.{os.getpid() % 250 + 1}"
 LINE = InvitationLine("secret", (), "dc2", "consul", ("server", "gateway"), "dc1", (), ()).encode()

@@ -23,9 +23,6 @@ from proconsul.cli.command import err, out, out_bytes
 from proconsul.cli.errors import CommandError
 from proconsul.cli.main import load_command, main
 from proconsul.cli.privileges import as_user
-from proconsul.cli.setup import host, texts
-from proconsul.cli.setup.plan import HOST_DNS, make_plan
-from proconsul.cli.setup.server_identity import ServerIdentity
 from proconsul.config.goflags import parse
 from proconsul.config.sources import parse_object
 from proconsul.domain.enrolment.invitations import InvitationLine
@@ -34,6 +31,10 @@ from proconsul.enrolment import client
 from proconsul.enrolment.token_recovery import token_file
 from proconsul.enrolment.validation import check_enrolment
 from proconsul.gossip import keyring_file
+from proconsul.host import system as host
+from proconsul.host import texts
+from proconsul.host.setup.server_identity import ServerIdentity
+from proconsul.host.setup.spec import HOST_DNS, make_plan
 from proconsul.runtime import regular_file
 from proconsul.util.errors import ProconsulError
 from tests.support.enrolment_support import Cluster, applicant, started_primary

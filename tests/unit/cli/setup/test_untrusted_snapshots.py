@@ -11,13 +11,13 @@ from unittest.mock import AsyncMock
 import pytest
 
 from proconsul.cli.main import main
-from proconsul.cli.setup.saved_state import SavedState, has_raft_state
-from proconsul.cli.setup.survivors import Route, Search, Survivor
 from proconsul.domain.federation.membership import Membership
 from proconsul.domain.federation.recovery import GOSSIP_KEYS, GossipKeys
 from proconsul.domain.federation.roles import Promotion, Roles
 from proconsul.domain.operator.lineage import Lineage
 from proconsul.federation.membership.restore import metadata_commands
+from proconsul.host.setup.saved_state import SavedState, has_raft_state
+from proconsul.host.setup.survivors import Route, Search, Survivor
 from proconsul.raft.snapshot_archive import ArchiveMeta, write_archive
 from proconsul.state.chunking import ChunkAssembler
 from proconsul.state.fsm import Fsm

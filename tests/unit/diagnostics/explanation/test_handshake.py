@@ -8,7 +8,7 @@ import pytest
 
 from proconsul.diagnostics.explanation import handshake
 from proconsul.diagnostics.explanation.handshake import Handshake, Reach, shake_hands
-from proconsul.testing.certs import TestAuthority
+from tests.support.certs import TestAuthority
 from tests.support.federation_support import SniGateway, TestServer, closed_port, contexts
 
 

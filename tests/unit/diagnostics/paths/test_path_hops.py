@@ -9,13 +9,13 @@ import pytest
 
 from proconsul.diagnostics.explanation.facts import Facts
 from proconsul.diagnostics.explanation.report import Report
+from proconsul.diagnostics.overview.client import ProbeClient
+from proconsul.diagnostics.overview.findings import Problem
 from proconsul.diagnostics.paths.ends import End
 from proconsul.diagnostics.paths.runner import PathTest
 from proconsul.domain.acl.authorizer import AllowAll
 from proconsul.domain.errors import AclNotFoundError
 from proconsul.federation.status.causes import Cause, failure_of
-from proconsul.federation.status.overview.client import ProbeClient
-from proconsul.federation.status.overview.findings import Problem
 from proconsul.federation.status.reports import Probe
 from proconsul.net.tcp import ConnectError
 from proconsul.rpc import methods

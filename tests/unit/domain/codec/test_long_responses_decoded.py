@@ -10,8 +10,8 @@ from proconsul.domain.base import decode, encode
 from proconsul.domain.catalog import types as c
 from proconsul.domain.codec.decoding import decode_large
 from proconsul.domain.kv import types as kv
-from proconsul.testing.durations import assert_brief
 from proconsul.util.errors import WireError
+from tests.support.durations import assert_brief
 
 ENTRIES = [kv.DirEntry.of(f"{n}\udcff", b"v" * 50, modify_index=n) for n in range(3000)]
 NODE = c.Node(node="n", meta={"a": "b"})

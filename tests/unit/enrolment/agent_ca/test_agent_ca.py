@@ -16,6 +16,7 @@ from proconsul.agent.call_limit import CallLimit
 from proconsul.agent.client import ClientCore
 from proconsul.app.server_core import ServerCore
 from proconsul.cluster import membership_file, tls_files
+from proconsul.dev.ports import free_port
 from proconsul.domain.enrolment.agent_ca import (
     AGENTS,
     AgentCaState,
@@ -47,11 +48,10 @@ from proconsul.rpc.client.pool import ConnectionPool
 from proconsul.runtime.scope import TaskScope
 from proconsul.server.context import ServerContext
 from proconsul.telemetry.metrics import Metrics
-from proconsul.testing.ports import free_port
-from proconsul.testing.waiting import until
 from proconsul.util.errors import ProconsulError
 from tests.support.configs import changed
 from tests.support.server_support import LOOPBACK, client_config, gossip, identity, server_config
+from tests.support.waiting import until
 
 DAY_S = 86400
 WEB = AgentName("dc1", "web")

@@ -13,9 +13,9 @@ from proconsul.enrolment.client import enrol
 from proconsul.pki.agent_ca import new_key
 from proconsul.rpc import methods
 from proconsul.rpc.dialer import HopError
-from proconsul.testing.waiting import until
 from proconsul.util.address import host_port
 from tests.support.enrolment_support import Cluster, applicant, started_primary
+from tests.support.waiting import until
 
 cluster = pytest.fixture(started_primary, name="cluster")
 

@@ -13,9 +13,9 @@ from proconsul.domain.catalog import types as c
 from proconsul.domain.fields import declared_fields
 from proconsul.federation.states.anti_entropy import are_same
 from proconsul.federation.states.replication import diff
-from proconsul.testing.waiting import until
 from tests.support.federation_support import gateway_node, state
 from tests.support.single_server import call, leading_server
+from tests.support.waiting import until
 
 GATEWAY = gateway_node(("10.0.0.1", 8443), ("198.51.100.1", 443))
 GATEWAY = replace(GATEWAY, node=replace(GATEWAY.node, tagged_addresses={"wan": "198.51.100.9"}))

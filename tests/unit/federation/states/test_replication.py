@@ -40,9 +40,9 @@ from proconsul.server.membership import MembershipTracker
 from proconsul.server.replication.replicator import RateLimits, Replicator
 from proconsul.state.store import Store
 from proconsul.telemetry.metrics import Metrics
-from proconsul.testing.waiting import until
 from proconsul.util.errors import ProconsulError
 from tests.support.federation_support import gateway_node, state
+from tests.support.waiting import until
 
 pytestmark = pytest.mark.virtual_time(deadline_s=20)
 

@@ -11,9 +11,9 @@ from proconsul.federation.status.documents import encoded
 from proconsul.federation.status.reports import ProbeReport
 from proconsul.rpc import methods
 from proconsul.telemetry.metrics import Metrics
-from proconsul.testing.waiting import until
 from proconsul.util.errors import ConfigError
 from tests.support.server_support import running, server_config
+from tests.support.waiting import until
 
 pytestmark = pytest.mark.deadline(20)
 

@@ -42,7 +42,7 @@ from proconsul.rpc.errors import TransportError
 from proconsul.rpc.table import Method
 from proconsul.server.replication.replicator import ReplicationStatus
 from proconsul.telemetry.metrics import Metrics
-from proconsul.testing.certs import CertificateFiles, TestAuthority
+from tests.support.certs import CertificateFiles, TestAuthority
 from tests.support.federation_support import (
     SniGateway,
     TestServer,

@@ -17,8 +17,7 @@ from proconsul.net.stream import Stream
 from proconsul.net.tls_errors import TlsNameError
 from proconsul.rpc.dialer import Destination, DialStage, HopError, Purpose
 from proconsul.telemetry.metrics import Metrics
-from proconsul.testing.certs import TestAuthority
-from proconsul.testing.waiting import until
+from tests.support.certs import TestAuthority
 from tests.support.federation_support import (
     SniGateway,
     TestServer,
@@ -28,6 +27,7 @@ from tests.support.federation_support import (
     soon,
 )
 from tests.support.memory_stream import MemoryStream, memory_pair
+from tests.support.waiting import until
 
 TO = Destination("dc2", "s1", ("10.0.0.1", 8300))
 A, B, C = (("10.1.0.1", 1), ("10.1.0.2", 1), ("10.1.0.3", 1))

@@ -23,9 +23,9 @@ from proconsul.federation.transport.names import (
     wan_join_address,
 )
 from proconsul.runtime.wakeup import Signal
-from proconsul.testing.waiting import until
 from proconsul.util.errors import ProconsulError
 from tests.support.federation_support import gateway_node
+from tests.support.waiting import until
 
 pytestmark = pytest.mark.virtual_time(deadline_s=20)
 

@@ -17,11 +17,11 @@ from proconsul.federation.transport.wan_transport import WanTransport
 from proconsul.net.stream import PeerInfo, Stream, StreamError
 from proconsul.rpc.dialer import Destination, DialStage, HopError, Purpose
 from proconsul.telemetry.metrics import Metrics
-from proconsul.testing.waiting import until
 from proconsul.wire.memberlist_packet import PACKET_BYTES_MAX
 from tests.support.federation_support import soon
 from tests.support.gossip_in_memory import MemoryNetwork, MemoryTransport
 from tests.support.memory_stream import MemoryStream, memory_pair
+from tests.support.waiting import until
 
 pytestmark = pytest.mark.virtual_time(deadline_s=20)
 

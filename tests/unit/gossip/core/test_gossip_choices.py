@@ -18,10 +18,10 @@ from proconsul.gossip.core.memberlist import (
     lan_config,
 )
 from proconsul.gossip.core.serf import Serf, SerfConfig
-from proconsul.testing.simnet import RecordingDelegate, SimNet
 from proconsul.util.throttle import LINES, PERIOD_S
 from proconsul.wire import memberlist as ml
 from proconsul.wire.memberlist_packet import make_compound
+from tests.support.simnet import RecordingDelegate, SimNet
 
 OTHER = ("10.0.0.9", 7946)
 KEY = bytes(range(16))

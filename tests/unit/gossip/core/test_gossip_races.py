@@ -11,8 +11,8 @@ from proconsul.gossip.core.memberlist import NodeState, lan_config
 from proconsul.gossip.core.serf.config import SerfConfig
 from proconsul.gossip.core.serf.machine import Serf
 from proconsul.gossip.core.serf.member import MemberStatus
-from proconsul.testing.simnet import SimHost, SimNet
 from proconsul.wire.memberlist import Suspect, encode_suspect
+from tests.support.simnet import SimHost, SimNet
 
 pytestmark = pytest.mark.parametrize("seed", range(5))
 

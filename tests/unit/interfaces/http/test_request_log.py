@@ -10,7 +10,7 @@ from hypothesis import strategies as st
 
 from proconsul.interfaces.http.request_log import failed_request, shown_url
 from proconsul.net.http.message import Request
-from proconsul.testing.durations import assert_brief
+from tests.support.durations import assert_brief
 
 
 def test_line_is_consuls() -> None:

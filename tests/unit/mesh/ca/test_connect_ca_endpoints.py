@@ -18,10 +18,10 @@ from proconsul.net.stream import PeerInfo
 from proconsul.rpc import methods
 from proconsul.rpc.client.insecure import only_insecure
 from proconsul.rpc.table import Call, Method
-from proconsul.testing.trees import in_words_of_1_8
 from proconsul.util.errors import ProconsulError
 from tests.support.configs import changed
 from tests.support.endpoint_support import ServerInMemory
+from tests.support.trees import in_words_of_1_8
 
 SIGNED = ca.IssuedCert(cert_pem="signed", agent_uri="spiffe://x.consul/agent/client/dc/dc1/id/n1")
 

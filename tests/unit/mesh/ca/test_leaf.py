@@ -32,9 +32,9 @@ from proconsul.runtime import wall_clock
 from proconsul.runtime.scope import TaskScope
 from proconsul.settings.limits import CacheOptions
 from proconsul.telemetry.metrics import Metrics
-from proconsul.testing.waiting import until
 from proconsul.util.errors import ProconsulError
 from tests.support.authority_support import Datacenter, accepted
+from tests.support.waiting import until
 
 WEB = LeafRequest("dc1", service="web")
 ALL = AllowAll()

@@ -18,7 +18,6 @@ from proconsul.domain.options import DCSpecificRequest
 from proconsul.mesh.ca.provider import CaError
 from proconsul.mesh.ca.renewal import renew_forever
 from proconsul.pki.certificates import facts_of
-from proconsul.testing.waiting import until
 from proconsul.util.errors import ProconsulError
 from tests.support.authority_support import (
     CLUSTER,
@@ -27,6 +26,7 @@ from tests.support.authority_support import (
     made_primary,
     made_secondary,
 )
+from tests.support.waiting import until
 
 pytestmark = pytest.mark.deadline(20)
 

@@ -18,12 +18,12 @@ from proconsul.domain.peering import types as p
 from proconsul.mesh.config_entries.bootstrap import bootstrap_config_entries
 from proconsul.mesh.config_entries.intentions import commit_entry
 from proconsul.rpc import methods
-from proconsul.testing.waiting import until
 from proconsul.util.errors import ProconsulError
 from proconsul.util.steps import run_to_completion
 from tests.support.promotion_support import Federation, federation
 from tests.support.secondary_support import Secondary
 from tests.support.single_server import call, error_of, leading_server
+from tests.support.waiting import until
 
 
 async def add_peering(server: Server) -> None:

@@ -10,8 +10,6 @@ from unittest.mock import AsyncMock, MagicMock, Mock
 
 import pytest
 
-from proconsul.cli.mesh.builtin_proxy import inbound
-from proconsul.cli.mesh.builtin_proxy.certificates import Certificates
 from proconsul.domain.acl.authorizer import AllowAll
 from proconsul.domain.log.messages import MessageType, encode_command
 from proconsul.domain.mesh import requests as m
@@ -20,6 +18,8 @@ from proconsul.domain.mesh.intentions import types as ixn
 from proconsul.domain.mesh.intentions.entries import as_rows
 from proconsul.domain.options import DCSpecificRequest
 from proconsul.domain.peering.types import Peering, PeeringWriteRequest
+from proconsul.mesh.builtin_proxy import inbound
+from proconsul.mesh.builtin_proxy.certificates import Certificates
 from proconsul.mesh.connect import AgentConnect
 from proconsul.reads.agent_cache.types import CA_ROOTS
 from proconsul.rpc import methods

@@ -14,8 +14,8 @@ from proconsul.mesh.envoy.clusters import CONNECTIONS_MAX
 from proconsul.mesh.envoy.resources import CLUSTER, ResourceSet
 from proconsul.mesh.envoy.routes import virtual_host
 from proconsul.rpc import methods
-from proconsul.testing.waiting import until
 from tests.support.proxy_support import chain_of, running_agent, sidecar_row
+from tests.support.waiting import until
 
 
 def entry(kind: str, name: str, **fields: Any) -> Any:

@@ -22,11 +22,11 @@ from proconsul.mesh.envoy import tls
 from proconsul.mesh.envoy.resources import LISTENER, SECRET, ResourceSet
 from proconsul.rpc import methods
 from proconsul.runtime.scope import TaskScope
-from proconsul.testing.waiting import until
 from tests.interop.peer_callers_support import Authority
 from tests.support.mesh_in_memory import MeshInMemory, settle, sidecar
 from tests.support.peer_support import root
 from tests.support.proxy_support import running_agent
+from tests.support.waiting import until
 
 pytestmark = pytest.mark.virtual_time
 

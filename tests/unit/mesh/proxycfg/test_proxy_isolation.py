@@ -29,8 +29,8 @@ from proconsul.mesh.envoy.resources import CLUSTER, ENDPOINT, LISTENER, Resource
 from proconsul.rpc import methods
 from proconsul.rpc.table import Method
 from proconsul.runtime.workers import compute
-from proconsul.testing.waiting import until
 from tests.support.proxy_support import Agent, chain_of, running_agent, sidecar_row
+from tests.support.waiting import until
 
 DB_CLUSTER = "db.default.dc1.internal.t.consul"
 DB, CRITICAL = sidecar_row("db", "10.0.0.5"), [c.HealthCheck(status=c.CRITICAL)]

@@ -20,9 +20,9 @@ from proconsul.mesh.proxycfg.transparent import DIRECT_MAX, TAGGED_MAX, _Claim, 
 from proconsul.mesh.virtual_ips import allocation
 from proconsul.rpc import methods
 from proconsul.telemetry.metrics import Metrics
-from proconsul.testing.waiting import until
 from proconsul.util.errors import ProconsulError
 from tests.support.server_support import running, server_config
+from tests.support.waiting import until
 
 
 @pytest.mark.parametrize(("port", "granted"), [(0, []), (443, []), (80, ["other", "payments"])])

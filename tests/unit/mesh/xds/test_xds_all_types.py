@@ -13,7 +13,7 @@ from proconsul.mesh.envoy.endpoints import ClusterEndpoint
 from proconsul.mesh.envoy.errors import UnknownProxyError
 from proconsul.mesh.envoy.resources import CLUSTER, ENDPOINT, LISTENER, ROUTE, SECRET, ResourceSet
 from proconsul.mesh.xds import subscriptions
-from proconsul.testing.certs import TestAuthority
+from tests.support.certs import TestAuthority
 from tests.support.made_up_proxy import NAME, https_proxy
 from tests.unit.mesh.xds.test_xds_server import request, serving
 

@@ -20,10 +20,10 @@ from proconsul.mesh.xds.server import SERVICE
 from proconsul.mesh.xds.stream import ResourceWatch
 from proconsul.mesh.xds.subscriptions import DeltaRequest, Subscriptions
 from proconsul.rpc.grpc.call import TOKEN_KEY
-from proconsul.testing.waiting import until
 from proconsul.util.errors import ProconsulError
 from tests.support.control_plane import ControlPlane
 from tests.support.event_loops import on_both_loops
+from tests.support.waiting import until
 
 RESOURCES = ResourceSet.of(
     [XdsResource(CLUSTER, "a", "1", b"cluster"), XdsResource(LISTENER, "here", "1", b"")]

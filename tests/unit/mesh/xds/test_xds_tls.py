@@ -15,13 +15,13 @@ import pytest
 from envoy.service.discovery.v3.discovery_pb2 import DeltaDiscoveryResponse
 
 from proconsul.app.secure_ports import SecurePorts
+from proconsul.dev.ports import free_port
 from proconsul.mesh.envoy.resources import LISTENER
 from proconsul.mesh.xds.server import SERVICE
 from proconsul.runtime.scope import TaskScope
 from proconsul.settings.tls import Tls
-from proconsul.testing.certs import CertificateFiles, TestAuthority
-from proconsul.testing.ports import free_port
 from proconsul.util.errors import ProconsulError
+from tests.support.certs import CertificateFiles, TestAuthority
 from tests.support.control_plane import ControlPlane
 from tests.unit.mesh.xds.test_xds_server import Source, request, status_of
 

@@ -15,9 +15,9 @@ from h2.errors import ErrorCodes
 from proconsul.net.http import HttpLimits, HttpServer, Request, Response
 from proconsul.net.http.streams import STREAM_COST_BYTES, StreamSession
 from proconsul.net.http.tls_listener import ALPN
-from proconsul.testing.certs import TestAuthority
-from proconsul.testing.waiting import until
+from tests.support.certs import TestAuthority
 from tests.support.http2_client import Fields, Http2Client, http2_connection
+from tests.support.waiting import until
 from tests.unit.net.http import http_world
 from tests.unit.net.http.http_world import World
 

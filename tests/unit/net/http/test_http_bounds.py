@@ -12,8 +12,8 @@ import pytest
 from proconsul.net.http import HttpServer, Request, Response
 from proconsul.net.http.protocol import LARGE_READ_S, HttpConnection
 from proconsul.runtime.scheduler import SLICE_S
-from proconsul.testing.waiting import until
 from tests.support.scheduling import one_step_at_a_time, use_clock
+from tests.support.waiting import until
 from tests.unit.net.http.http_world import response, serving
 
 GET = b"GET /%d HTTP/1.1\r\nHost: x\r\n\r\n"

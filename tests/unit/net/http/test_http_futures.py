@@ -11,7 +11,7 @@ import pytest
 
 from proconsul.net.http import HttpServer, Response
 from proconsul.net.http.protocol import HttpConnection
-from proconsul.testing.waiting import until
+from tests.support.waiting import until
 
 
 class Client:

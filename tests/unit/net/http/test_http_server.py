@@ -15,7 +15,7 @@ import pytest
 
 from proconsul.net.http import HttpServer, Response
 from proconsul.net.http.protocol import HttpConnection
-from proconsul.testing.waiting import until
+from tests.support.waiting import until
 from tests.unit.net.http.http_world import World, response, serving
 
 _OK = b"HTTP/1.1 200 OK\r\n"

@@ -14,7 +14,7 @@ import pytest
 
 from proconsul.net.http import HttpLimits, HttpServer, Request, Response, spool
 from proconsul.runtime import disk_space
-from proconsul.testing.waiting import until
+from tests.support.waiting import until
 
 Client = tuple[asyncio.StreamReader, asyncio.StreamWriter]
 Connect = Callable[[], Awaitable[Client]]

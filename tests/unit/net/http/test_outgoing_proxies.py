@@ -14,9 +14,9 @@ import pytest
 from proconsul.agent.checks.network import ProbeError, http_probe
 from proconsul.cli.client import Client, ConnectionSettings
 from proconsul.net import trust
-from proconsul.testing.certs import CertificateFiles, TestAuthority
 from proconsul.util.gourl import parse_url, proxy_for
 from tests.support.blocking import run_blocking
+from tests.support.certs import CertificateFiles, TestAuthority
 
 OK = b"HTTP/1.1 200 OK\r\n\r\n"
 

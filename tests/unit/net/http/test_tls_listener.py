@@ -15,10 +15,10 @@ from typing import Any
 import pytest
 
 from proconsul.net.http import HttpLimits, HttpServer, Response
-from proconsul.testing.certs import TestAuthority, costly_hello
-from proconsul.testing.durations import assert_brief
-from proconsul.testing.waiting import until
+from tests.support.certs import TestAuthority, costly_hello
+from tests.support.durations import assert_brief
 from tests.support.event_loops import on_both_loops
+from tests.support.waiting import until
 
 Dial = Callable[[], socket.socket]
 

@@ -10,9 +10,6 @@ import pytest
 from msgspec.structs import replace
 
 from proconsul.cli.federation.status import render
-from proconsul.cli.machine.inspection import peer_finding
-from proconsul.cli.migrate.findings import Findings
-from proconsul.cli.migrate.peerings import check_peerings
 from proconsul.domain.base import raw_time
 from proconsul.domain.errors import PermissionDeniedError
 from proconsul.domain.log.messages import MessageType
@@ -21,6 +18,9 @@ from proconsul.domain.mesh.config_entries.messages import ConfigEntryRequest
 from proconsul.domain.options import DCSpecificRequest
 from proconsul.domain.peering import types as p
 from proconsul.federation.status.status_report import FederationStatus, public_json
+from proconsul.host.status.inspection import peer_finding
+from proconsul.migration.findings import Findings
+from proconsul.migration.peerings import check_peerings
 from proconsul.peering.status import facts
 from proconsul.peering.status.diagnosis import diagnose
 from proconsul.peering.status.report import Finding, PeeringReport

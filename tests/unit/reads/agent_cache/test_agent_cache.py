@@ -37,7 +37,7 @@ from proconsul.runtime.clients import client
 from proconsul.runtime.scope import TaskScope
 from proconsul.settings.limits import CacheOptions
 from proconsul.telemetry.metrics import Metrics
-from proconsul.testing.waiting import until
+from tests.support.waiting import until
 
 pytestmark = pytest.mark.deadline(10)
 

@@ -19,11 +19,11 @@ from proconsul.rpc.yamux.stream import YamuxStream
 from proconsul.runtime.budget import Account, ByteBudget
 from proconsul.runtime.clients import BusyError
 from proconsul.telemetry.metrics import Metrics
-from proconsul.testing.certs import TestAuthority
-from proconsul.testing.waiting import until
 from proconsul.util.errors import RemoteError
+from tests.support.certs import TestAuthority
 from tests.support.memory_stream import memory_pair
 from tests.support.rpc_support import NativeDialer, Service, contexts, soon
+from tests.support.waiting import until
 
 pytestmark = pytest.mark.deadline(60)
 

@@ -17,7 +17,7 @@ from proconsul.rpc.grpc.service import GrpcMethod, GrpcRouter
 from proconsul.rpc.grpc.session import GrpcSession
 from proconsul.rpc.limits import SharedLimits
 from proconsul.settings.http import UnixSockets
-from proconsul.testing.waiting import until
+from tests.support.waiting import until
 
 
 async def _echo(call: GrpcCall) -> None:

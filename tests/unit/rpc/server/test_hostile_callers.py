@@ -17,11 +17,11 @@ from proconsul.rpc.server import listener as listener_module
 from proconsul.rpc.server import session as server_session
 from proconsul.rpc.yamux.session import Budget, YamuxSession
 from proconsul.rpc.yamux.stream import YamuxStream
-from proconsul.testing.waiting import until
 from proconsul.util.errors import ProconsulError, WireError
 from proconsul.wire.netrpc import encode_request, request_decoder
 from tests.support.rpc_support import Service
 from tests.support.scheduling import one_step_at_a_time
+from tests.support.waiting import until
 from tests.unit.rpc.server.test_receive_budget import connected
 from tests.unit.rpc.server.test_unfinished import dialled
 

@@ -22,12 +22,12 @@ from proconsul.rpc.limits import GATEWAY_FACTOR, ConnectionLimiter
 from proconsul.rpc.server.listener import RpcListener
 from proconsul.rpc.yamux.session import YamuxSession
 from proconsul.runtime.loops import EventLoop
-from proconsul.testing.certs import TestAuthority, costly_hello
-from proconsul.testing.durations import assert_brief
-from proconsul.testing.waiting import until
 from proconsul.util.errors import RemoteError
 from proconsul.wire.netrpc import encode_request
+from tests.support.certs import TestAuthority, costly_hello
+from tests.support.durations import assert_brief
 from tests.support.rpc_support import NativeDialer, Service, contexts, soon
+from tests.support.waiting import until
 
 pytestmark = pytest.mark.deadline(60)
 

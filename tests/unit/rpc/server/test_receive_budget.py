@@ -16,10 +16,10 @@ from proconsul.rpc.dialer import Destination, Purpose
 from proconsul.rpc.server import listener as listener_module
 from proconsul.rpc.server.listener import RpcListener
 from proconsul.rpc.yamux.session import Budget, YamuxSession
-from proconsul.testing.certs import TestAuthority
-from proconsul.testing.waiting import until
 from proconsul.wire.netrpc import encode_request
+from tests.support.certs import TestAuthority
 from tests.support.rpc_support import NativeDialer, Service, contexts, soon
+from tests.support.waiting import until
 
 pytestmark = pytest.mark.deadline(60)
 

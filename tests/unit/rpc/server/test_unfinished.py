@@ -15,10 +15,10 @@ from proconsul.rpc.server import session as server_session
 from proconsul.rpc.server.listener import RpcListener
 from proconsul.rpc.table import REQUEST_BYTES_MAX
 from proconsul.runtime.budget import ByteBudget
-from proconsul.testing.waiting import until
 from proconsul.util.errors import RemoteError
 from proconsul.wire.netrpc import encode_request, response_decoder
 from tests.support.rpc_support import Service, soon
+from tests.support.waiting import until
 
 pytestmark = pytest.mark.deadline(60)
 

@@ -8,7 +8,7 @@ from contextlib import AsyncExitStack
 from proconsul.net import tcp, tcp_server
 from proconsul.rpc.yamux.session import CONTROL_BACKLOG_BYTES, YamuxSession
 from proconsul.rpc.yamux.stream import YamuxStream
-from proconsul.testing.waiting import until
+from tests.support.waiting import until
 
 STREAMS, RESPONSE = 200, bytes(range(256)) * 1200
 

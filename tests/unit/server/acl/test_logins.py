@@ -15,10 +15,10 @@ from proconsul.domain.acl import types as t
 from proconsul.domain.acl.enforce import ACLAuthorizationRequest
 from proconsul.net.http import json_client
 from proconsul.rpc import methods
-from proconsul.testing.waiting import until
 from proconsul.util.errors import ProconsulError
 from tests.support.issuer_support import Issuer, serving_issuer
 from tests.support.promotion_support import Federation, federation
+from tests.support.waiting import until
 
 ISSUER = Issuer()
 HOUR_NS = 3600 * 10**9

@@ -5,7 +5,7 @@ from __future__ import annotations
 import time
 
 from proconsul.server.kv.leader import LockDelays
-from proconsul.testing.durations import assert_brief
+from tests.support.durations import assert_brief
 
 
 def test_locks_rest_for_a_bounded_time() -> None:

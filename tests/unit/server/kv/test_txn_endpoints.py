@@ -17,9 +17,9 @@ from proconsul.domain.log.messages import MessageType
 from proconsul.rpc import methods
 from proconsul.rpc.table import Call
 from proconsul.server.reads import RequestError
-from proconsul.testing.trees import in_words_of_1_8
 from tests.support.blocking import run_blocking
 from tests.support.endpoint_support import ServerInMemory, only_ok
+from tests.support.trees import in_words_of_1_8
 
 
 def apply(server: ServerInMemory, *parts: txn.TxnOp, authorizer: Authorizer | None = None) -> Any:

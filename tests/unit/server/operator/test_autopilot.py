@@ -24,9 +24,9 @@ from proconsul.server.operator.autopilot import Autopilot
 from proconsul.server.tags import server_tags
 from proconsul.settings.raft import DEFAULT_AUTOPILOT, RaftSection
 from proconsul.telemetry.metrics import Metrics
-from proconsul.testing.waiting import until
 from proconsul.wire.raft import Configuration, RaftPeer, Suffrage
 from tests.support.server_support import running, server_config
+from tests.support.waiting import until
 
 SECOND = 1_000_000_000
 

@@ -18,7 +18,6 @@ from proconsul.raft.snapshots import FileSnapshotStore
 from proconsul.raft.store import LmdbStore
 from proconsul.server.operator import peers_file
 from proconsul.telemetry.metrics import Metrics
-from proconsul.testing.waiting import until
 from proconsul.util.errors import ConfigError
 from proconsul.wire.raft import (
     Configuration,
@@ -29,6 +28,7 @@ from proconsul.wire.raft import (
     encode_configuration,
 )
 from tests.support.server_support import running, server_config
+from tests.support.waiting import until
 
 THREE = Configuration(
     tuple(RaftPeer(Suffrage.VOTER, f"id{i}", f"10.0.0.{i}:8300") for i in (1, 2, 3))

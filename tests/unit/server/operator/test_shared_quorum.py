@@ -17,9 +17,9 @@ from proconsul.raft.core.membership import voters
 from proconsul.rpc import methods
 from proconsul.server.operator import autopilot
 from proconsul.telemetry.metrics import Metrics
-from proconsul.testing.waiting import until
 from proconsul.util.errors import ProconsulError
 from tests.support.server_support import running, server_config
+from tests.support.waiting import until
 
 
 @asynccontextmanager

@@ -33,10 +33,10 @@ from proconsul.rpc.snapshot_stream import nothing
 from proconsul.server.operator import snapshots
 from proconsul.server.operator.snapshots import Snapshots
 from proconsul.telemetry.metrics import Metrics
-from proconsul.testing.waiting import until
 from proconsul.util.errors import ProconsulError
 from tests.support.blocking import run_blocking
 from tests.support.server_support import running, server_config
+from tests.support.waiting import until
 
 S1 = Destination("dc1", "s1", ("10.0.0.1", 8300))
 S2 = Destination("dc2", "s2", ("10.0.0.2", 8300))

@@ -8,10 +8,10 @@ from proconsul.cli.main import main
 from proconsul.config.debug_config import debug_config
 from proconsul.config.errors import SettingError
 from proconsul.config.load import Loaded, load_config
+from proconsul.diagnostics.overview.advice import advise
+from proconsul.diagnostics.overview.findings import State
+from proconsul.diagnostics.overview.server_rows import Overview, ServerRow
 from proconsul.domain.operator.scheduled_snapshots import SavedSnapshot, SnapshotsReport
-from proconsul.federation.status.overview.advice import advise
-from proconsul.federation.status.overview.findings import State
-from proconsul.federation.status.overview.server_rows import Overview, ServerRow
 from proconsul.server.scheduled_snapshots.schedule import ScheduleState
 from proconsul.settings.snapshots import SnapshotSchedule
 

@@ -18,9 +18,9 @@ from proconsul.state import sessions as sessions_state
 from proconsul.state.store import Store
 from proconsul.state.transaction import Transaction
 from proconsul.telemetry.metrics import Metrics
-from proconsul.testing.waiting import until
 from proconsul.util.errors import ProconsulError
 from tests.support.server_support import running, server_config
+from tests.support.waiting import until
 
 
 class _Log:

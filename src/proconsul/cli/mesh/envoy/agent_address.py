@@ -8,8 +8,8 @@ import sys
 from proconsul.cli.client import ApiError, Client
 from proconsul.cli.command import err
 from proconsul.cli.errors import CommandError
-from proconsul.cli.mesh.envoy.bootstrap import AgentAddress, resolved
 from proconsul.config.goflags import Flag, Parsed, string_flag
+from proconsul.mesh.envoy_process.bootstrap import AgentAddress, resolved
 from proconsul.net import trust
 from proconsul.util.defaults import GRPC_PORT
 

@@ -19,7 +19,25 @@ from proconsul.cli.mesh.envoy.agent_address import (
     grpc_flags,
     read_agent_authorities,
 )
-from proconsul.cli.mesh.envoy.bootstrap import (
+from proconsul.cli.mesh.envoy.gateway_addresses import (
+    AddressFlag,
+    bind_config,
+    parse_address,
+    parse_named_address,
+)
+from proconsul.cli.mesh.envoy.prometheus import PROMETHEUS_FLAGS, parse_prometheus_flags
+from proconsul.cli.mesh.proxy_lookup import (
+    SIDECAR_KIND,
+    catalog_registration,
+    only_gateway,
+    proxy_flags,
+    registration,
+    sidecar_id,
+)
+from proconsul.cli.startup_retry import WAIT_FLAG, StartupRetry
+from proconsul.config.goflags import Flag, Parsed, bool_flag, int_flag, string_flag
+from proconsul.mesh.envoy.settings import Settings
+from proconsul.mesh.envoy_process.bootstrap import (
     ADMIN_ACCESS_LOG,
     DRAIN_S,
     ENVOY_VERSION_ADVISED,
@@ -33,26 +51,8 @@ from proconsul.cli.mesh.envoy.bootstrap import (
     resolved,
     with_quick_drain,
 )
-from proconsul.cli.mesh.envoy.gateway_addresses import (
-    AddressFlag,
-    bind_config,
-    parse_address,
-    parse_named_address,
-)
-from proconsul.cli.mesh.envoy.prometheus import PROMETHEUS_FLAGS, parse_prometheus_flags
-from proconsul.cli.mesh.envoy.settings import configured
-from proconsul.cli.mesh.envoy.template import TEMPLATE_SETTING, from_template
-from proconsul.cli.mesh.proxy_lookup import (
-    SIDECAR_KIND,
-    catalog_registration,
-    only_gateway,
-    proxy_flags,
-    registration,
-    sidecar_id,
-)
-from proconsul.cli.startup_retry import WAIT_FLAG, StartupRetry
-from proconsul.config.goflags import Flag, Parsed, bool_flag, int_flag, string_flag
-from proconsul.mesh.envoy.settings import Settings
+from proconsul.mesh.envoy_process.settings import configured
+from proconsul.mesh.envoy_process.template import TEMPLATE_SETTING, from_template
 from proconsul.net import trust
 from proconsul.util import socket_paths, unsupported
 from proconsul.util.address import host_port

@@ -20,8 +20,8 @@ async def matrix(api: HttpApi, req: ApiRequest) -> Response:
     """GET /v1/internal/federation/matrix[?index=][&wait=]"""
     wait_ns, seen_index = wait_options(req)
     token = await _operator_token(api, req)
-    await load("proconsul.federation.status.overview.viewers")
-    from proconsul.federation.status.overview.matrix import MatrixReport
+    await load("proconsul.diagnostics.overview.viewers")
+    from proconsul.diagnostics.overview.matrix import MatrixReport
 
     with api.viewers.of(token) as viewer:
         index, found = await viewer.matrix.get(seen_index, wait_ns / 1e9)
@@ -35,7 +35,7 @@ async def matrix(api: HttpApi, req: ApiRequest) -> Response:
 async def servers(api: HttpApi, req: ApiRequest) -> Response:
     """GET /v1/internal/federation/servers[?dc=]"""
     token = await _operator_token(api, req)
-    await load("proconsul.federation.status.overview.viewers")
+    await load("proconsul.diagnostics.overview.viewers")
     with api.viewers.of(token) as viewer:
         return api.json(req, await viewer.servers.get(_name(req, "dc") or api.config.datacenter))
 
@@ -43,7 +43,7 @@ async def servers(api: HttpApi, req: ApiRequest) -> Response:
 async def history(api: HttpApi, req: ApiRequest) -> Response:
     """GET /v1/internal/federation/history"""
     token = await _operator_token(api, req)
-    await load("proconsul.federation.status.overview.viewers")
+    await load("proconsul.diagnostics.overview.viewers")
     with api.viewers.of(token) as viewer:
         found = await viewer.timeline
     tree = {"Now": found.now, "Datacenters": Rows(found.datacenters), "Events": Rows(found.events)}
@@ -60,9 +60,9 @@ async def peering_status(api: HttpApi, req: ApiRequest) -> Response:
 async def path(api: HttpApi, req: ApiRequest) -> Response:
     """GET /v1/internal/federation/test?from=&to="""
     await load("proconsul.diagnostics.paths.runner")
+    from proconsul.diagnostics.overview.client import ProbeClient
     from proconsul.diagnostics.paths.ends import End
     from proconsul.diagnostics.paths.runner import PathTest
-    from proconsul.federation.status.overview.client import ProbeClient
 
     try:
         source, to = End.parse(_name(req, "from")), End.parse(_name(req, "to"))

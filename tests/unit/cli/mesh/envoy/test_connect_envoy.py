@@ -18,10 +18,10 @@ from proconsul.cli import startup_retry
 from proconsul.cli.client import Client
 from proconsul.cli.main import main
 from proconsul.cli.mesh.envoy import command as connect_envoy
-from proconsul.cli.mesh.envoy.bootstrap import envoy_argv, find_envoy
 from proconsul.cli.mesh.envoy.gateway_addresses import AddressFlag, parse_address
-from proconsul.testing.certs import TestAuthority
+from proconsul.mesh.envoy_process.bootstrap import envoy_argv, find_envoy
 from proconsul.util.errors import ProconsulError
+from tests.support.certs import TestAuthority
 
 GATEWAY = {"Kind": "mesh-gateway", "ID": "gw-1", "Service": "gw", "Proxy": {"Config": {}}}
 

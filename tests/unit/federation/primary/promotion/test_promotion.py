@@ -21,12 +21,12 @@ from proconsul.rpc import methods
 from proconsul.server.membership import MembershipTracker
 from proconsul.settings.acl import AclSettings
 from proconsul.state.store import Store
-from proconsul.testing.waiting import until
 from proconsul.util.address import host_port
 from proconsul.util.errors import ProconsulError
 from tests.support.promotion_support import ACL, MASTER, federation
 from tests.support.server_support import client, identity, running
 from tests.support.single_server import leading_server
+from tests.support.waiting import until
 
 
 async def test_planned_promotions_lose_and_fail_no_write(tmp_path: Path) -> None:

@@ -26,7 +26,6 @@ from proconsul.net.stream import PeerInfo
 from proconsul.rpc.methods import FEDERATION_REMOVE, STATUS_LEADER
 from proconsul.rpc.server.admitted_peers import AdmittedPeers
 from proconsul.server.verification.verifier import VerifiedServer
-from proconsul.testing.waiting import until
 from proconsul.util.address import host_port
 from proconsul.util.errors import ProconsulError
 from tests.support.enrolment_support import ROOT, Cluster, applicant, started_primary
@@ -34,6 +33,7 @@ from tests.support.grpc_support import connected
 from tests.support.promotion_support import federation
 from tests.support.server_support import identity
 from tests.support.single_server import call, leading_server
+from tests.support.waiting import until
 
 cluster = pytest.fixture(started_primary, name="cluster")
 

@@ -11,6 +11,8 @@ from uuid import uuid4
 import pytest
 
 from proconsul.app.server import Server
+from proconsul.diagnostics.overview.client import ProbeClient
+from proconsul.diagnostics.overview.timeline import collect
 from proconsul.domain.acl.authorizer import EVERYTHING
 from proconsul.domain.acl.types import ACLLink, ACLPolicy, ACLToken
 from proconsul.domain.errors import PermissionDeniedError
@@ -18,14 +20,12 @@ from proconsul.domain.federation import history as h
 from proconsul.domain.log.messages import MessageType
 from proconsul.domain.peering import types as p
 from proconsul.federation.status.history import endpoints, peers, recorder
-from proconsul.federation.status.overview.client import ProbeClient
-from proconsul.federation.status.overview.timeline import collect
 from proconsul.peering.tracker import Cause, PeerError, StreamRecord
 from proconsul.rpc import methods
 from proconsul.telemetry.metrics import Metrics
-from proconsul.testing.waiting import until
 from tests.support.promotion_support import MASTER, federation
 from tests.support.server_support import running, server_config
+from tests.support.waiting import until
 
 
 @pytest.fixture(autouse=True)

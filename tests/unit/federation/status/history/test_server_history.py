@@ -8,17 +8,17 @@ from typing import Any
 
 import pytest
 
+from proconsul.diagnostics.overview.client import ProbeClient
+from proconsul.diagnostics.overview.timeline import Timeline, collect
 from proconsul.domain.acl.types import ACLLink, ACLPolicy, ACLToken
 from proconsul.domain.catalog.types import NodeService
 from proconsul.domain.errors import PermissionDeniedError
 from proconsul.domain.federation import history as h
 from proconsul.federation.status.history import endpoints, recorder, service_names
 from proconsul.federation.status.history.files import HistoryFile
-from proconsul.federation.status.overview.client import ProbeClient
-from proconsul.federation.status.overview.timeline import Timeline, collect
 from proconsul.rpc import methods
-from proconsul.testing.waiting import until
 from tests.support.promotion_support import MASTER, Federation, federation
+from tests.support.waiting import until
 
 
 @pytest.fixture(autouse=True)

@@ -2,9 +2,9 @@
 
 from __future__ import annotations
 
+from proconsul.diagnostics.overview.findings import Freshness
+from proconsul.diagnostics.overview.matrix import Observation, compose
 from proconsul.domain.operator.types import RaftServer
-from proconsul.federation.status.overview.findings import Freshness
-from proconsul.federation.status.overview.matrix import Observation, compose
 from proconsul.federation.status.reports import (
     DatacenterProbe,
     ProbeReport,

@@ -4,9 +4,9 @@ from __future__ import annotations
 
 from itertools import permutations
 
-from proconsul.federation.status.overview import matrix_rows as rows
-from proconsul.federation.status.overview.causes import root_causes
-from proconsul.federation.status.overview.findings import Freshness, Problem, State
+from proconsul.diagnostics.overview import matrix_rows as rows
+from proconsul.diagnostics.overview.causes import root_causes
+from proconsul.diagnostics.overview.findings import Freshness, Problem, State
 
 
 def failure(fault: str | None) -> rows.Finding:

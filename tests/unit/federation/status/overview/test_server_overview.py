@@ -7,8 +7,8 @@ import asyncio
 import pytest
 from msgspec.structs import replace
 
+from proconsul.diagnostics.overview.servers import ServerOverviews
 from proconsul.domain.errors import NoLeaderError
-from proconsul.federation.status.overview.servers import ServerOverviews
 from proconsul.rpc import methods
 from tests.support.probe_report_support import PEERS, Servers, wall
 

@@ -23,13 +23,13 @@ from proconsul.gossip.core.memberlist import (
     lan_config,
     membership,
 )
-from proconsul.testing.durations import assert_brief
-from proconsul.testing.simnet import RecordingDelegate, SimHost, SimNet
 from proconsul.util.errors import ConfigError
 from proconsul.wire import memberlist as ml
 from proconsul.wire.memberlist_packet import unwrap_packet
 from proconsul.wire.memberlist_stream import PushPull, encode_push_pull, wrap_stream
 from proconsul.wire.msgpack import pack
+from tests.support.durations import assert_brief
+from tests.support.simnet import RecordingDelegate, SimHost, SimNet
 
 _VERSIONS = b"\1\5\2\2\5\4"
 

@@ -1,1 +1,0 @@
-"""`migrate check`: whether a datacenter of Consul can become proconsul."""

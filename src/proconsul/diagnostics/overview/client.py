@@ -1,0 +1,171 @@
+"""Asks the servers of any datacenter with the caller's token. Errors and silence become problems."""
+
+from __future__ import annotations
+
+import asyncio
+from dataclasses import dataclass
+from typing import Generic, TypeVar
+
+import msgspec
+
+from proconsul.diagnostics.overview import findings
+from proconsul.diagnostics.overview.findings import Problem
+from proconsul.domain import errors
+from proconsul.domain.base import prepared
+from proconsul.domain.federation.history import LastKnown, LastKnownRequest, ServerHistory
+from proconsul.domain.federation.states import ServerReport, ServerReportRequest
+from proconsul.domain.operator.types import RaftServer
+from proconsul.domain.options import DatacentersRequest, DCSpecificRequest
+from proconsul.federation.status.collector import SERVERS_MAX
+from proconsul.federation.status.reports import ProbeReport, ServerDetails
+from proconsul.rpc import methods
+from proconsul.rpc.caller import RpcCaller
+from proconsul.rpc.table import Method, RequestT, ResponseT
+from proconsul.util.defaults import STATUS_S
+from proconsul.util.errors import ProconsulError
+
+T = TypeVar("T")
+
+RESPONSE_TIMEOUT_S = 3.0
+PROBE_REPORT_TIMEOUT_S = STATUS_S + 2
+
+
+@dataclass(frozen=True, slots=True)
+class ProbeResult(Generic[T]):
+    """A response, or the problem that came instead."""
+
+    value: T | None = None
+    problem: Problem | None = None
+
+    @property
+    def cause(self) -> str:
+        return self.problem.cause if self.problem else ""
+
+
+class ProbeClient:
+    """The requests of one token. `home` is the datacenter of this agent."""
+
+    def __init__(self, rpc: RpcCaller, token: str, home: str) -> None:
+        self.rpc, self.token, self.home = rpc, token, home
+
+    async def datacenters(self) -> ProbeResult[list[str] | None]:
+        """Returns the datacenters that have a server in the WAN pool."""
+        return await self._call(
+            methods.CATALOG_LIST_DATACENTERS, DatacentersRequest(), self.home, RESPONSE_TIMEOUT_S
+        )
+
+    async def read(
+        self, method: Method[DCSpecificRequest, T], datacenter: str, *, stale: bool = True
+    ) -> ProbeResult[T]:
+        """Makes a call without arguments. It is stale by default, since there may be no leader."""
+        request = DCSpecificRequest(datacenter=datacenter, token=self.token, allow_stale=stale)
+        return await self._call(method, request, datacenter, RESPONSE_TIMEOUT_S)
+
+    async def peers(self, datacenter: str) -> ProbeResult[list[RaftServer]]:
+        """Returns the members of Raft. Servers of Consul answer this, too."""
+        reply = await self.read(methods.OPERATOR_RAFT_GET_CONFIGURATION, datacenter)
+        return (
+            ProbeResult((reply.value.servers or [])[:SERVERS_MAX])
+            if reply.value
+            else ProbeResult(problem=reply.problem)
+        )
+
+    async def probe_report(self, datacenter: str, node: str) -> ProbeResult[ProbeReport]:
+        """Returns the probes of one server, or of any if `node` is empty."""
+        return await self._report(
+            methods.INTERNAL_FEDERATION_SURVEY,
+            datacenter,
+            node,
+            ProbeReport,
+            PROBE_REPORT_TIMEOUT_S,
+        )
+
+    async def best_probe_report(
+        self, datacenter: str, peers: ProbeResult[list[RaftServer]]
+    ) -> ProbeResult[ProbeReport]:
+        """Prefers the leader, because only it replicates, and all agents then share its probes."""
+        leader = leader_of(peers.value or [])
+        reply = await self.probe_report(datacenter, leader)
+        if leader and reply.problem and reply.cause != findings.DENIED:
+            reply = await self.probe_report(datacenter, "")
+        return ProbeResult(problem=peers.problem) if reply.problem and peers.problem else reply
+
+    async def details(self, datacenter: str, node: str) -> ProbeResult[ServerDetails]:
+        """Returns the details of one server, or of any if `node` is empty."""
+        method = methods.INTERNAL_SERVER_DETAILS
+        return await self._report(method, datacenter, node, ServerDetails, RESPONSE_TIMEOUT_S)
+
+    async def history(self, datacenter: str, node: str) -> ProbeResult[ServerHistory]:
+        """Returns the history of one server, or of any if `node` is empty."""
+        method = methods.FEDERATION_HISTORY
+        return await self._report(method, datacenter, node, ServerHistory, RESPONSE_TIMEOUT_S)
+
+    async def last_known(self) -> ProbeResult[LastKnown]:
+        """Returns when a server of our datacenter last saw the others."""
+        request = LastKnownRequest(token=self.token)
+        return await self._call(
+            methods.FEDERATION_LAST_KNOWN, request, self.home, RESPONSE_TIMEOUT_S
+        )
+
+    async def _report(
+        self,
+        method: Method[ServerReportRequest, ServerReport],
+        datacenter: str,
+        node: str,
+        kind: type[T],
+        timeout_s: float,
+    ) -> ProbeResult[T]:
+        request = ServerReportRequest(datacenter=datacenter, node=node, token=self.token)
+        asked = f"{node} in {datacenter}" if node else datacenter
+        reply = await self._call(method, request, asked, timeout_s)
+        try:
+            return (
+                ProbeResult(msgspec.json.decode(reply.value.document, type=prepared(kind)))
+                if reply.value
+                else ProbeResult(problem=reply.problem)
+            )
+        except msgspec.DecodeError as error:
+            reason = f"The report of {asked} cannot be read: {error}"
+            remedy = "Run the same version of proconsul there and on this agent."
+            return ProbeResult(problem=Problem(findings.CANNOT_PROBE, reason, remedy))
+
+    async def _call(
+        self, method: Method[RequestT, ResponseT], request: RequestT, asked: str, timeout_s: float
+    ) -> ProbeResult[ResponseT]:
+        try:
+            async with asyncio.timeout(timeout_s):
+                response = await self.rpc(method, request)
+                return ProbeResult(response)
+        except (ProconsulError, OSError) as error:  # a timeout is an OSError without a text
+            datacenter = getattr(request, "datacenter", "") or self.home
+            cause = error if str(error) else TimeoutError(f"silent for {timeout_s:g} s")
+            return ProbeResult(problem=_problem(asked, cause, self.home, datacenter))
+
+
+def leader_of(peers: list[RaftServer]) -> str:
+    """Returns the node name of the leader, or "" if there is none."""
+    return next((peer.node for peer in peers if peer.leader), "")
+
+
+def _problem(asked: str, error: Exception, home: str, datacenter: str) -> Problem:
+    if isinstance(error, errors.AccessDeniedError):
+        remedy = 'Use a global token that has operator = "read" there.'
+        return Problem(findings.DENIED, f"{asked} refuses the token: {error}", remedy)
+    if isinstance(error, errors.CannotReportError):
+        remedy = "Look at it from a server of proconsul, or migrate it."
+        return Problem(findings.CANNOT_PROBE, f"{asked} cannot report: {error}", remedy)
+    if isinstance(error, errors.UnknownMethodError):
+        reason = f"The request for {asked} reached a server of Consul or of an older proconsul."
+        remedy = "Ask a server of proconsul directly, or upgrade the servers."
+        return Problem(findings.CANNOT_PROBE, reason, remedy)
+    reason = f"{asked} does not answer: {error}"
+    remedy = "Compare the name with `proconsul members -wan`, and start servers that have failed."
+    if isinstance(error, errors.UnknownServerError):
+        return Problem(findings.NO_SUCH_SERVER, reason, remedy)
+    if isinstance(error, errors.NoPathToDatacenterError):
+        return Problem(findings.NO_SUCH_DATACENTER, reason, remedy)
+    if datacenter == home:
+        remedy = "Start the servers that `proconsul members` lists as failed, or read their logs."
+    else:
+        remedy = f"`proconsul federation test {home} {datacenter}` shows the hop that fails."
+    return Problem(findings.SILENT, reason, remedy)

@@ -1,0 +1,125 @@
+"""Keeps the matrix of one token current for as long as requests wait for it.
+
+There is no loop in the background: the waiting requests start the requests that are due. Each datacenter
+is asked on its own, so that a silent one does not delay the others.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import time
+from collections.abc import Callable
+from functools import partial
+
+from msgspec.structs import replace
+
+from proconsul.diagnostics.overview.client import ProbeClient
+from proconsul.diagnostics.overview.findings import Freshness
+from proconsul.diagnostics.overview.matrix import PENDING, Matrix, Observation, compose
+from proconsul.runtime.single_flight import SingleFlight, Spawn
+
+DATACENTERS_MAX = 64
+REFRESH_S = 2.0
+"""The pause between the response of a datacenter and the next request."""
+TICK_S = 0.25
+"""How long a new matrix waits for responses, and how long it is reused."""
+FOLLOWING_S = 10.0
+"""A client that returns within this time with the current index keeps its picture while it is refreshed."""
+COMPLETE_S = 20.0
+WAIT_S_MAX = 60.0
+
+
+class LiveMatrix:
+    """`omitted` counts the datacenters above the limit. `wall` returns Unix seconds."""
+
+    def __init__(
+        self,
+        client: ProbeClient,
+        spawn: Spawn,
+        wall: Callable[[], float] = time.time,
+    ) -> None:
+        self._client, self._spawn, self._wall = (client, spawn, wall)
+        self._observations: dict[str, Observation] = {}
+        self._polls: dict[str, SingleFlight[None]] = {}
+        """Has the same keys as `_observations`, and always the agent's own datacenter."""
+        self._listing = SingleFlight.of_task("matrix-datacenters", self._list, spawn, REFRESH_S)
+        self._listed: list[str] = []
+        self._last_seen: dict[str, float] = {}
+        self._matrix = SingleFlight.of_task("matrix", self._compose, spawn, TICK_S)
+        self._composed_at = 0.0
+        self._index = self._fingerprint = self.omitted = 0
+
+    async def get(self, seen_index: int, wait_s: float) -> tuple[int, Matrix]:
+        """Returns index and matrix once the index differs from `seen_index`.
+
+        If `seen_index` is 0, it waits until no view is pending instead.
+        """
+        clock = asyncio.get_running_loop().time
+        deadline = clock() + (min(wait_s or WAIT_S_MAX, WAIT_S_MAX) if seen_index else COMPLETE_S)
+        if seen_index and seen_index == self._index and clock() - self._composed_at < FOLLOWING_S:
+            self._composed_at = clock()
+        while True:
+            index, matrix = await self._matrix
+            is_complete = all(row.view is not Freshness.PENDING for row in matrix.datacenters)
+            if (index != seen_index if seen_index else is_complete) or clock() >= deadline:
+                return index, matrix
+            await asyncio.sleep(min(TICK_S, deadline - clock()))
+
+    async def _compose(self) -> tuple[int, Matrix]:
+        clock = asyncio.get_running_loop().time
+        if clock() - self._composed_at > REFRESH_S:  # nobody has looked, so all data are old
+            for name, last in self._observations.items():
+                if self._wall() - last.seen_at > REFRESH_S:
+                    self._observations[name] = replace(
+                        last, view=Freshness.PENDING, problem=PENDING
+                    )
+        await asyncio.wait([self._listing.start()], timeout=TICK_S)
+        self._follow_datacenters()
+        await asyncio.wait([poll.start() for poll in self._polls.values()], timeout=TICK_S)
+        self._follow_datacenters()  # our own probe report may have named more of them
+        observations = {
+            name: replace(observation, last_seen=self._last_seen.get(name, 0.0))
+            for name, observation in self._observations.items()
+        }
+        matrix = compose(self._client.home, observations, self._wall())
+        if matrix.fingerprint != self._fingerprint:
+            # With the time as its base, the index still grows after the agent has restarted.
+            self._index = max(self._index + 1, int(self._wall() * 1000))
+        self._fingerprint, self._composed_at = matrix.fingerprint, clock()
+        return self._index, matrix
+
+    async def _list(self) -> None:
+        self._listed = (await self._client.datacenters()).value or self._listed
+        if known := (await self._client.last_known()).value:
+            self._last_seen = known.last_seen
+
+    def _follow_datacenters(self) -> None:
+        """Adds and removes datacenters. Our own probe report also knows those without a living server."""
+        home = self._client.home
+        probe_report = self._observations.get(home, Observation()).probe_report
+        probed = [row.datacenter for row in probe_report.status.datacenters] if probe_report else []
+        names = [home, *sorted({*self._listed, *probed, *self._last_seen} - {home})]
+        self.omitted = len(names[DATACENTERS_MAX:])
+        wanted = set(names[:DATACENTERS_MAX])
+        for name in self._polls.keys() - wanted:
+            del self._polls[name], self._observations[name]
+        for name in wanted - self._polls.keys():
+            self._observations[name] = Observation()
+            poll = partial(self._poll, name)
+            self._polls[name] = SingleFlight.of_task(f"matrix-{name}", poll, self._spawn, REFRESH_S)
+
+    async def _poll(self, name: str) -> None:
+        peers = await self._client.peers(name)
+        probe_report = await self._client.best_probe_report(name, peers)
+        if name not in self._observations:
+            return
+        view = probe_report.problem.view if probe_report.problem else Freshness.LIVE
+        if view is Freshness.UNREACHABLE:
+            observation = replace(self._observations[name], view=view, problem=probe_report.problem)
+        elif view is Freshness.DENIED:
+            observation = Observation(view, probe_report.problem)
+        else:
+            observation = Observation(
+                view, probe_report.problem, probe_report.value, peers.value or [], self._wall()
+            )
+        self._observations[name] = observation

@@ -1,0 +1,227 @@
+"""Composes the matrix from what each datacenter has reported. It does no I/O.
+
+Only the source of a link can measure it. If a datacenter does not report, its outgoing links are therefore
+unknown, and its servers and gateways are evaluated from outside, by the agent's own datacenter.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Mapping, Sequence
+
+from msgspec import UNSET, Struct, UnsetType
+from msgspec.structs import replace
+
+from proconsul.diagnostics.overview import matrix_rows as rows
+from proconsul.diagnostics.overview.causes import RootCause, root_causes
+from proconsul.diagnostics.overview.client import leader_of
+from proconsul.diagnostics.overview.findings import (
+    NO_SUCH_DATACENTER,
+    Freshness,
+    Problem,
+    State,
+    worst,
+)
+from proconsul.domain.base import ReportRecord
+from proconsul.domain.operator.types import RaftServer
+from proconsul.federation.status.causes import Cause
+from proconsul.federation.status.reports import DatacenterProbe, ProbeReport, Status
+from proconsul.util.clock import rfc3339
+
+OVERDUE_S = 5.0
+"""If the route is cut, an older report counts as outdated, even before the next request has failed."""
+PENDING = Problem("pending", "The datacenter has been asked, and has not answered yet.")
+_NEAR_CAUSES = {
+    Cause.NO_GATEWAY.value,
+    Cause.GATEWAY_REFUSED.value,
+    Cause.GATEWAY_SILENT.value,
+    Cause.GATEWAY_AGENT_DOWN.value,
+    Cause.GATEWAY_ROUTES_NOTHING.value,
+    Cause.RELAY_UNREACHABLE.value,
+    Cause.GATEWAY_IGNORES_RELAYS.value,
+}
+"""The route fails at its first gateway or at a relay, which says nothing about the datacenter at its end."""
+
+
+class Observation(Struct, frozen=True):
+    """The latest data about one datacenter. `problem` is None exactly if the view is live."""
+
+    view: Freshness = Freshness.PENDING
+    problem: Problem | None = PENDING
+    probe_report: ProbeReport | None = None
+    peers: list[RaftServer] = []
+    seen_at: float = 0.0
+    """When the data arrived, in Unix seconds; 0 if there are none."""
+    last_seen: float = 0.0
+    """When it last responded to a server of the agent's datacenter, in Unix seconds; 0 if that is unknown."""
+
+    def towards(self, datacenter: str) -> DatacenterProbe | None:
+        return self.probe_report.status.towards(datacenter) if self.probe_report else None
+
+
+class Matrix(Struct, frozen=True):
+    primary: str
+    state: State
+    datacenters: list[rows.Datacenter]
+    links: list[rows.Link]
+    causes: list[RootCause]
+    fingerprint: int
+    """A hash of everything whose change ends a blocking query."""
+    relays: tuple[str, ...] = ()
+    spokes: tuple[str, ...] = ()
+
+
+class MatrixReport(ReportRecord, frozen=True):
+    """The response of the HTTP API. `omitted` counts the datacenters above the limit."""
+
+    datacenter: str
+    primary_datacenter: str
+    state: State
+    omitted: int
+    datacenters: list[rows.Datacenter]
+    links: list[rows.Link]
+    causes: Sequence[RootCause] = ()
+    relays: tuple[str, ...] | UnsetType = UNSET
+    spokes: tuple[str, ...] | UnsetType = UNSET
+
+
+def compose(home: str, observations: Mapping[str, Observation], now: float) -> Matrix:
+    """Returns the matrix. `observations` includes `home`, and `now` is in Unix seconds."""
+    names, own = sorted(observations), observations[home]
+    outside = own if own.view is Freshness.LIVE else Observation()
+    datacenters, links, hashes, states = [], [], [], set[State]()
+    for name in names:
+        observation, probe = observations[name], outside.towards(name)
+        is_overdue = (
+            observation.view is not Freshness.DENIED and now - observation.seen_at > OVERDUE_S
+        )
+        if name != home and is_overdue and probe and rows.is_cut(probe):
+            observation = replace(
+                observation, view=Freshness.UNREACHABLE, problem=Problem.of(probe)
+            )
+        datacenter = _datacenter(name, observation, outside, now)
+        outgoing = [_link(name, to, observation) for to in names if to != name]
+        datacenters.append(datacenter)
+        links += outgoing
+        states.update(row.state for row in (datacenter, *outgoing))
+        hashes.append(hash(tuple(_watched_fields(datacenter, outgoing))))
+    status = own.probe_report.status if own.probe_report else Status("", "", ())
+    primary, topology = status.primary_datacenter, (status.relays, status.spokes)
+    causes = root_causes(home, primary, datacenters, links)
+    return Matrix(
+        primary, worst(states), datacenters, links, causes, hash((*hashes, topology)), *topology
+    )
+
+
+def _link(source: str, to: str, observation: Observation) -> rows.Link:
+    probe = observation.towards(to)
+    round_trip_ms = rows.round_trip_ms(probe) if probe else None
+    if observation.view is not Freshness.LIVE:
+        last = rows.link_finding(probe)[0] if probe else None
+        return rows.Link(State.UNKNOWN, observation.problem, source, to, round_trip_ms, last)
+    if probe is None:
+        return rows.Link(State.FAILS, not_known(source, to), source, to)
+    return rows.Link(*rows.link_finding(probe), source, to, round_trip_ms, via=probe.via or UNSET)
+
+
+def not_known(source: str, to: str) -> Problem:
+    """Returns the problem of a datacenter that is missing in the probe report of `source`."""
+    reason = f"{source} knows no datacenter {to}."
+    remedy = f"Look at `proconsul members -wan` in {source}, and at its replication."
+    return Problem(NO_SUCH_DATACENTER, reason, remedy, "unknown datacenter")
+
+
+def _datacenter(
+    name: str, observation: Observation, outside: Observation, now: float
+) -> rows.Datacenter:
+    is_live, probe_report = observation.view is Freshness.LIVE, observation.probe_report
+    observer = observation if is_live else outside
+    probe, leader = observer.towards(name), leader_of(observation.peers)
+    if probe and observer.probe_report:
+        servers = rows.servers(probe, leader, from_inside=is_live)
+        evaluate = rows.own_gateways if is_live else rows.far_gateways
+        gateways = evaluate(probe, observer.probe_report.gateways.get(name, ()))
+    else:
+        servers, gateways = _unobserved(name, observation)
+    replication, last_seen = _replication(observation), observation.last_seen
+    return rows.Datacenter(
+        *_finding(observation, probe, (*servers, *gateways, *replication), outside.towards(name)),
+        name=name,
+        view=observation.view,
+        seen_from=probe_report.status.node if probe_report else "",
+        seen_at=rfc3339(observation.seen_at),
+        age_seconds=max(0, int(now - observation.seen_at)) if observation.seen_at else None,
+        leader=leader,
+        servers=servers,
+        gateways=gateways,
+        replication=replication,
+        last_seen=rfc3339(last_seen),
+        last_seen_seconds=max(0, int(now - last_seen)) if last_seen else None,
+        has_peers=bool(probe and probe.has_peers),
+    )
+
+
+def _unobserved(
+    name: str, observation: Observation
+) -> tuple[list[rows.MatrixServer], list[rows.MatrixGateway]]:
+    """Returns the last known members of a datacenter that no server probes for us."""
+    unknown = (State.UNKNOWN, observation.problem)
+    registered = observation.probe_report.gateways.get(name, []) if observation.probe_report else []
+    return (
+        [
+            rows.MatrixServer(*unknown, peer.node, peer.address, peer.leader)
+            for peer in observation.peers
+        ],
+        [rows.gateway_row(gateway, unknown) for gateway in registered],
+    )
+
+
+def _replication(observation: Observation) -> list[rows.MatrixReplication]:
+    if observation.probe_report is None:
+        return []
+    to_primary = observation.towards(observation.probe_report.status.primary_datacenter)
+    kinds = [rows.replication(replica, to_primary) for replica in observation.probe_report.replicas]
+    if observation.view is Freshness.LIVE:
+        return kinds
+    return [
+        rows.MatrixReplication(
+            State.UNKNOWN, observation.problem, row.kind, row.index, row.last_success
+        )
+        for row in kinds
+    ]
+
+
+def _finding(
+    observation: Observation,
+    probe: DatacenterProbe | None,
+    parts: Sequence[rows.MatrixRow],
+    outside: DatacenterProbe | None,
+) -> rows.Finding:
+    """`outside` is our datacenter's probe, which has also compared the beliefs of both."""
+    if probe and not probe.reachable:
+        return State.UNKNOWN if probe.cause in _NEAR_CAUSES else State.FAILS, Problem.of(probe)
+    if failed := next((part for part in parts if part.state is State.FAILS), None):
+        return State.DEGRADED, failed.problem
+    if observation.view is Freshness.LIVE and observation.probe_report:
+        for row in observation.probe_report.status.datacenters:
+            if own := [fault for fault in row.problems if fault.inbound or row is probe]:
+                return State.DEGRADED, Problem.of(own[0])
+    if outside and outside.findings:
+        return State.DEGRADED, Problem.of(outside.findings[0])
+    if probe and observation.view in {Freshness.LIVE, Freshness.LIMITED}:
+        return rows.WORKS
+    is_lost = observation.view is Freshness.UNREACHABLE and probe is None
+    return State.FAILS if is_lost else State.UNKNOWN, observation.problem
+
+
+def _watched_fields(datacenter: rows.Datacenter, links: Sequence[rows.Link]) -> Iterator[object]:
+    """Leaves out times, and reasons, which may contain times or the ports of single connections."""
+    members: list[rows.MatrixServer | rows.MatrixGateway] = [
+        *datacenter.servers,
+        *datacenter.gateways,
+    ]
+    yield datacenter.name, datacenter.view, datacenter.leader, datacenter.has_peers
+    yield from ((member.node, member.address) for member in members)
+    yield from ((kind.lag_rows, kind.lag_indexes) for kind in datacenter.replication)
+    yield from (link.via for link in links)
+    for row in (datacenter, *members, *datacenter.replication, *links):
+        yield row.state, row.problem and row.problem.cause

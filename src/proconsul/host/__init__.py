@@ -1,0 +1,1 @@
+"""Sets up, changes and inspects this machine. It parses no flags, and prints nothing."""

@@ -1,0 +1,1 @@
+"""Adds applications to this machine and removes them, with their tokens and sidecars."""

@@ -1,0 +1,71 @@
+"""Finds the token and the admin interface of an instance on a machine that `setup` has set up."""
+
+from __future__ import annotations
+
+import os
+from pathlib import Path
+
+from proconsul.agent.services.persisted import stored_token
+from proconsul.agent.tokens import AgentTokenKind
+from proconsul.cli.command import out
+from proconsul.cli.errors import CommandError
+from proconsul.domain.api.json_decode import decode_service_definition
+from proconsul.domain.enrolment.machines import GATEWAY_SERVICE
+from proconsul.host import system as host
+from proconsul.host import texts
+from proconsul.host.drain import hooks, waiting
+from proconsul.host.drain.instance import Instance
+from proconsul.host.installed import Installed
+from proconsul.host.services import sidecar
+from proconsul.host.setup import sockets
+
+
+def locate(machine: Installed, name: str, given_token: str = "") -> tuple[Instance, str]:
+    """Returns the instance, and its admin address or "". Raises `CommandError`, `OSError`.
+
+    By default it acts with its own token, because the agent stores the token of a maintenance.
+    """
+    reader = machine.client(given_token) if given_token else machine.agent(AgentTokenKind.DNS)
+    instance = Instance.find(reader, name)
+    files = {
+        path.name.partition("-")[2]: path
+        for path in machine.folder.glob(f"{texts.SERVICE_TOKEN_PREFIX}*")
+    }
+    files[GATEWAY_SERVICE] = machine.folder / texts.GATEWAY_TOKEN_FILE
+    # Other users can choose IDs, so an ID only selects among root's files.
+    if instance.id in files and (token := host.read(files[instance.id]).strip()):
+        address = _admin_address(machine, instance.id)
+    else:
+        token = _registration_token(machine, instance.id)
+        address = ""
+    return instance._replace(agent=machine.client(given_token or token)), address
+
+
+def drain_for_removal(machine: Installed, service_id: str) -> None:
+    """Drains an added service if its sidecar runs. A failure is only reported."""
+    if not os.path.exists(_admin_address(machine, service_id).removeprefix("unix://")):
+        return
+    try:
+        instance, address = locate(machine, service_id)
+        if instance.listens():
+            hooks.before_stop(instance.agent, service_id, address, waiting.TIMEOUT_S)
+    except CommandError as error:
+        out(f"==> Warning: {error}")
+
+
+def _admin_address(machine: Installed, service_id: str) -> str:
+    """Returns the admin interface of the machine's gateway, or of an added service's sidecar."""
+    if not machine.has_units:
+        return sockets.envoy_flags(machine.config, machine.directory, service_id)[-1]
+    unit = texts.GATEWAY_UNIT if service_id == GATEWAY_SERVICE else sidecar.unit_of(service_id)
+    return f"unix://{texts.admin_socket(unit)}"
+
+
+def _registration_token(machine: Installed, service_id: str) -> str:
+    """Returns the token with which a service was registered by hand, or ""."""
+    for body in machine.config.service_definitions:
+        row = decode_service_definition(dict(body))
+        if (row.service.id or row.service.service) == service_id:
+            return row.token or machine.token(AgentTokenKind.REGISTRATION)
+    with host.as_owner(machine.directory):
+        return stored_token(Path(machine.config.data_dir), service_id)

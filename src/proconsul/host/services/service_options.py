@@ -1,0 +1,93 @@
+"""The options of `services add` that hold for the whole service, and not for one instance (ADR 53)."""
+
+from __future__ import annotations
+
+from typing import Any
+
+from proconsul.agent.tokens import AgentTokenKind
+from proconsul.cli.client import ApiError
+from proconsul.cli.errors import UsageError
+from proconsul.config.goflags import Parsed, bool_flag, string_flag
+from proconsul.domain.enrolment import namesakes
+from proconsul.domain.enrolment.grants import MANAGED_BY
+from proconsul.domain.enrolment.namesakes import SEPARATE, SHARED, UNDECIDED_KEY
+from proconsul.domain.enrolment.token_claims import PROTOCOLS, ServiceSettings
+from proconsul.domain.mesh.config_entries.service_failover import NEAREST
+from proconsul.host.installed import Installed
+from proconsul.host.services.definition import Definition
+
+FLAGS = (
+    string_flag(
+        "protocol",
+        f"The protocol of all instances: {', '.join(PROTOCOLS)}. Default: the present one, or tcp.",
+    ),
+    bool_flag(SHARED, "The name is the same service in other datacenters, and calls fail over."),
+    bool_flag(
+        SEPARATE, "The name is another service in other datacenters, and no call fails over."
+    ),
+)
+
+
+def requested(machine: Installed, service: Definition, parsed: Parsed) -> ServiceSettings:
+    """Returns the options. A protocol that is in force is left out. Raises `CommandError`."""
+    protocol = parsed["protocol"]
+    if protocol not in ("", *PROTOCOLS):
+        raise UsageError(f"-protocol must be one of {', '.join(PROTOCOLS)}")
+    if parsed[SHARED] and parsed[SEPARATE]:
+        raise UsageError("Give either -shared or -separate")
+    choice = next((name for name in (SHARED, SEPARATE) if parsed[name]), "")
+    if protocol and protocol == _protocol(machine, service.name):
+        protocol = ""
+    return ServiceSettings(service.name, service.id, protocol, choice)
+
+
+def are_in_force(machine: Installed, settings: ServiceSettings) -> bool:
+    """Returns True once this datacenter has copied the entries from the primary."""
+    if settings.protocol and settings.protocol != _protocol(machine, settings.name):
+        return False
+    if not settings.choice:
+        return True
+    entry = _failover(machine, settings.name) or _failover(machine, "*")
+    return bool(entry) and _choice(entry, machine.config.datacenter) == settings.choice
+
+
+def summary(machine: Installed, settings: ServiceSettings) -> str:
+    """Returns a sentence about the effect of the choice."""
+    name = settings.name
+    here = machine.config.datacenter
+    if settings.choice == SEPARATE:
+        return f"{name} of {here} is separate. Other datacenters reach it only as {name}.{here}"
+    entry = _failover(machine, name) or _failover(machine, "*")
+    places = namesakes.listing(entry.get("Datacenters") or ["any datacenter"])
+    return f"Calls to {name} fail over to its instances in {places}"
+
+
+def missing_choice(machine: Installed, name: str) -> str | None:
+    """Returns a warning if this datacenter has yet to choose for a name. Raises `ApiError`."""
+    entry = _failover(machine, name)
+    meta = entry.get("Meta") or {}
+    decided = (*(entry.get("Datacenters") or ()), *(entry.get("Separate") or ()))
+    here = machine.config.datacenter
+    if meta.keys() != {*MANAGED_BY, UNDECIDED_KEY} or here in decided:
+        return None
+    return namesakes.warning(meta[UNDECIDED_KEY], fails_over=_choice(entry, here) == SHARED)
+
+
+def _choice(entry: Any, here: str) -> str:
+    if entry["Mode"] != NEAREST or here in (entry.get("Separate") or ()):
+        return SEPARATE
+    return SHARED if here in (entry.get("Datacenters") or [here]) else ""
+
+
+def _protocol(machine: Installed, name: str) -> str:
+    chain = machine.agent(AgentTokenKind.DNS).get(f"/v1/discovery-chain/{name}")["Chain"]
+    return str(chain["Protocol"])
+
+
+def _failover(machine: Installed, name: str) -> Any:
+    try:
+        return machine.agent(AgentTokenKind.DNS).get(f"/v1/config/service-failover/{name}")
+    except ApiError as error:
+        if error.status != 404:
+            raise
+        return {}

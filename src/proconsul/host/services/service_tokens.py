@@ -1,0 +1,101 @@
+"""Obtains and revokes the token of a service. The machine proves its identity with its key (ADR 41)."""
+
+from __future__ import annotations
+
+import json
+from pathlib import Path
+
+import msgspec
+
+from proconsul.agent.tokens import AgentTokenKind
+from proconsul.cli.client import ApiError
+from proconsul.cli.command import out
+from proconsul.cli.errors import CommandError
+from proconsul.cli.reports import decode_report
+from proconsul.domain.enrolment.grants import service_kind
+from proconsul.domain.enrolment.token_claims import (
+    ClaimResult,
+    HeldToken,
+    ServiceSettings,
+    TokenClaim,
+)
+from proconsul.domain.error_decoder import ClaimSignatureError
+from proconsul.domain.federation.token_ledger import token_hash
+from proconsul.host import system as host
+from proconsul.host.installed import Installed
+from proconsul.host.setup.credentials import new_token, read_identity
+from proconsul.pki.token_claims import sign_claim
+
+
+def obtain(machine: Installed, settings: ServiceSettings, known: list[str]) -> str:
+    """Applies the settings, and returns a `known` secret that is or becomes valid, or else a new one.
+
+    Raises `CommandError`.
+    """
+    secrets = list(filter(None, dict.fromkeys(known)))
+    valid = next((secret for secret in secrets if works(machine, secret)), "")
+    if valid and not settings.has_options:
+        return valid  # so that a service can change while the primary is down
+    service = settings.name
+    kind = service_kind(service)
+    for secret in (valid,) if valid else (*secrets, new_token()):
+        claim = TokenClaim(held=(HeldToken(kind, secret, is_own=True),), service=settings)
+        if (result := _send(machine, claim)).ungranted:
+            _grant(machine, service)
+            result = _send(machine, claim)
+        if result.objection:
+            raise CommandError(result.objection)
+        if kind in result.accessors:
+            return secret
+    raise CommandError(f"The primary issues no token for {service}: first upgrade its servers")
+
+
+def works(machine: Installed, secret: str) -> bool:
+    """Returns True if this datacenter has the token. Raises `ApiError` if that is not known."""
+    try:
+        machine.client(secret).get("/v1/acl/token/self", {"stale": ""})
+    except ApiError as error:
+        if error.status != 403:
+            raise
+        return False
+    return True
+
+
+def retire(machine: Installed, secrets: set[str]) -> None:
+    """Revokes tokens for good. Raises `ApiError`."""
+    _send(machine, TokenClaim(retired=tuple(map(token_hash, secrets))))
+
+
+def _grant(machine: Installed, service: str) -> None:
+    try:
+        if token := machine.operator_token():
+            machine.client(token).put(
+                "/v1/operator/machines/services", query={"node": machine.name, "services": service}
+            )
+            out(f"==> Granted the name {service} to this machine, with your token")
+            return
+    except ApiError as error:
+        if error.status != 403:
+            raise
+    raise CommandError(
+        f"This machine may not use the name {service}. Run `proconsul machines grant"
+        f" {machine.name} {service}`"
+        " where you have the management token, and repeat this command"
+    )
+
+
+def _send(machine: Installed, claim: TokenClaim) -> ClaimResult:
+    with host.as_owner(machine.directory):
+        certificate, key = read_identity(Path(machine.config.data_dir))
+    body = msgspec.json.encode(sign_claim(claim, certificate, key))
+    try:
+        response = machine.agent(AgentTokenKind.AGENT_MASTER).put(
+            "/v1/internal/machine-tokens", body
+        )
+    except ClaimSignatureError:
+        if claim.service and claim.service.has_options:
+            raise CommandError(
+                "For -protocol, -shared and -separate, first upgrade this agent and all servers"
+            ) from None
+        raise
+    return decode_report(json.loads(response), ClaimResult)

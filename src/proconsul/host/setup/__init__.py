@@ -1,0 +1,1 @@
+"""Turns a machine into an agent, changes it, or writes the files for other machines."""

@@ -1,0 +1,294 @@
+"""`setup -from-snapshot`: makes this machine the first server of a datacenter that lost its state (ADR 40).
+
+The snapshot, this machine's files and the survivors' copies of the membership record are merged before
+anything is written. The server then starts with that state, so no empty cluster ever runs.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import time
+from base64 import b64encode
+from collections.abc import Sequence
+from dataclasses import replace
+from pathlib import Path
+
+from proconsul.cli.command import out
+from proconsul.cli.errors import CommandError
+from proconsul.cli.operator.keyring import new_gossip_key
+from proconsul.cli.snapshot.sources import open_snapshot
+from proconsul.config.goflags import Parsed
+from proconsul.config.merge import merge
+from proconsul.config.node_id import resolve_node_id
+from proconsul.config.sources import read_paths
+from proconsul.domain.enrolment import syntax
+from proconsul.domain.enrolment.agent_ca import AgentCaState
+from proconsul.domain.enrolment.machines import GATEWAY, token_kinds
+from proconsul.domain.federation.generations import latest_lineage
+from proconsul.domain.federation.membership import Membership
+from proconsul.domain.federation.promotion import RolesResponse
+from proconsul.domain.federation.recovery import GOSSIP_KEYS, RECOVERY, GossipKeys, Recovery
+from proconsul.domain.operator.lineage import Lineage
+from proconsul.enrolment.token_recovery import token_file
+from proconsul.enrolment.validation import is_gossip_key
+from proconsul.federation.membership import restore
+from proconsul.federation.membership.protocol import Hello
+from proconsul.gossip import keyring_file
+from proconsul.host import system as host
+from proconsul.host.setup import credentials, server_identity
+from proconsul.host.setup.credentials import Credentials, new_token
+from proconsul.host.setup.saved_state import SavedState
+from proconsul.host.setup.server_identity import ServerIdentity
+from proconsul.host.setup.spec import Plan
+from proconsul.host.setup.survivors import Route, Search, Survivor, credible
+from proconsul.host.texts import GATEWAY_TOKEN_FILE, SECRETS_FILE, Datacenter
+from proconsul.mesh.ca.restore import recorded_commands
+from proconsul.server.replication.fingerprint import federation_fingerprint
+from proconsul.settings.agent import AgentConfig
+from proconsul.util import defaults
+from proconsul.util.address import Address, host_port
+from proconsul.wire.raft import RaftPeer, Suffrage
+
+
+class Rebuild:
+    """Rebuilds one server. Its methods raise `CommandError`, `ProconsulError` and `OSError`."""
+
+    def __init__(self, plan: Plan, parsed: Parsed, config: AgentConfig) -> None:
+        """Reads the snapshot. `config` is the server's future configuration."""
+        self._plan, self._config, self._force = plan, config, parsed["force"]
+        self._domain = plan.invitation.domain if plan.invitation else config.domain.rstrip(".")
+        with open_snapshot(parsed, plan.snapshot) as file:
+            self._saved = SavedState(file)
+        if (owner := self._saved.datacenter()) not in ("", plan.datacenter):
+            remedy = (
+                f"use an invitation to {owner}" if plan.invitation else f"add -datacenter {owner}"
+            )
+            raise CommandError(f"The snapshot is of {owner}: {remedy}")
+        self._has_key = not plan.invitation and (plan.data / defaults.AGENT_CERT_FILE).exists()
+        self._parent = Lineage()
+
+    def prepare(self) -> Credentials:
+        """Finds the server's identity, asks the survivors, and merges all into the state in memory."""
+        plan, saved, line = self._plan, self._saved, self._plan.invitation
+        enrolled = credentials.redeem(plan, line, self._config.ports.serf_lan) if line else None
+        identity = self._identity(enrolled)
+        survivors = self._ask_survivors(identity)
+        identity = identity.knowing(*(row.record for row in survivors if row.record))
+        heard = {row.route.datacenter for row in survivors if row.record}
+        try:
+            self._check(identity, survivors, is_enrolled=bool(enrolled))
+        except CommandError:
+            if not (enrolled or self._has_key):
+                # The survivors have listed a key that is now discarded.
+                routes = [row.route for row in survivors]
+                asyncio.run(self._search(identity).ask(routes, identity.ended()))
+            raise
+        identity = identity.without_predecessors()
+        record, keys = identity.record, self._gossip_keys(survivors, enrolled)
+        # An invitation brings the primary's copy.
+        awaited = set() if enrolled else saved.datacenters(record) - heard - {plan.datacenter}
+        self._amend(record, keys, sorted(awaited))
+        self._parent = latest_lineage(record, plan.datacenter)
+        return self._credentials(identity, keys, enrolled)
+
+    def write_state(self) -> None:
+        """Writes Raft's directory. Call it last, since a server with state is not set up again."""
+        address = host_port(self._config.addresses.rpc_advertise)
+        server = RaftPeer(Suffrage.VOTER, resolve_node_id(self._config), address)
+        self._saved.install(self._plan.data, server, self._parent)
+
+    def _credentials(
+        self, identity: ServerIdentity, keys: GossipKeys, enrolled: Credentials | None
+    ) -> Credentials:
+        name, saved = self._plan.datacenter, self._saved
+        primary = saved.primary(identity.record)
+        fields = {
+            "primary datacenter": syntax.is_datacenter(primary),
+            "gossip key": all(map(is_gossip_key, keys.keys)),
+        }
+        syntax.require_valid("the state from the snapshot and the surviving servers", fields)
+        gateways = tuple(map(host_port, self._gateways_to(primary, identity.record)))
+        datacenter = Datacenter(name, primary, primary_gateways=gateways, domain=self._domain)
+        if enrolled:
+            datacenter = replace(enrolled.datacenter, retry_join=(), bootstrap_expect=0)
+        return Credentials(
+            datacenter,
+            is_first_server=False,
+            gossip_keys=keys.keys,
+            tokens=enrolled.tokens if enrolled else self._tokens(),
+            write_certificate=identity.write,
+            management_token=saved.management_token() if name == primary or self._force else "",
+            is_new_machine=not self._has_key,
+        )
+
+    def _identity(self, enrolled: Credentials | None) -> ServerIdentity:
+        plan, saved = self._plan, self._saved
+        if enrolled:
+            return self._with_snapshot(ServerIdentity.written_by(enrolled.write_certificate))
+        if self._has_key:
+            with host.as_owner(plan.directory):
+                own = ServerIdentity.read(plan.data)
+            return server_identity.continued(self._with_snapshot(own), plan, saved, self._domain)
+        if (signer := saved.ca.signer(saved.record.trust.signing_root)) is None:
+            raise CommandError(f"The snapshot has no key of the agents' CA. {self._invite()}")
+        return server_identity.enrolled_by(signer, plan, saved.record, self._domain)
+
+    def _with_snapshot(self, identity: ServerIdentity) -> ServerIdentity:
+        if not identity.is_related(self._saved):
+            raise CommandError(
+                "The snapshot is of another federation than this machine's certificate or invitation."
+                f" Choose another snapshot, or move {self._plan.data} away and leave -join out"
+            )
+        return identity.knowing(self._saved.record)
+
+    def _search(self, identity: ServerIdentity) -> Search:
+        plan, record = self._plan, identity.record
+        known = federation_fingerprint(self._saved.store)
+        federation = RolesResponse(
+            self._saved.primary(record), record.roles, known.cluster_id, known.acls_created_ns
+        )
+        rows = (identity.row,) if identity.row else ()
+        hello = Hello(
+            plan.datacenter, plan.machine.name, federation, rows, "", record.latest_endorsements()
+        )
+        return Search(identity.tls(), hello, self._domain)
+
+    def _ask_survivors(self, identity: ServerIdentity) -> list[Survivor]:
+        plan, record, search = self._plan, identity.record, self._search(identity)
+        found = asyncio.run(search.ask(self._routes(record), Membership()))
+        reached = {plan.datacenter, *(row.route.datacenter for row in found)}
+        for route, reason in sorted(search.failures.items()):
+            if route.datacenter not in reached:
+                out(f"==> Did not reach {route.describe()}: {reason}")
+        return credible(found, record)
+
+    def _routes(self, record: Membership) -> set[Route]:
+        """A gateway that has kept running still routes, although its datacenter has no servers."""
+        plan, saved = self._plan, self._saved
+        servers = (*saved.servers(), *(plan.invitation.servers if plan.invitation else ()))
+        routes = {Route(plan.datacenter, address) for address in servers}
+        nearby = (*saved.gateways(record, plan.datacenter, wan=False), *plan.via)
+        for name in saved.datacenters(record).union(plan.via_datacenters):
+            gateways = (*nearby, *self._gateways_to(name, record))
+            routes.update(Route(name, address) for address in gateways)
+        return routes
+
+    def _gateways_to(self, datacenter: str, record: Membership) -> list[Address]:
+        """Returns its gateways and those of relays. A spoke of the snapshot's time may have links now."""
+        hops = record.roles.topology.next_hops(self._plan.datacenter, datacenter)
+        names = dict.fromkeys((datacenter, *hops))
+        found = (at for name in names for at in self._saved.gateways(record, name, wan=True))
+        return list(filter(syntax.is_address, found))
+
+    def _check(
+        self, identity: ServerIdentity, survivors: Sequence[Survivor], *, is_enrolled: bool
+    ) -> None:
+        """Raises `CommandError` if the server would supersede later data, or would be locked out."""
+        name, primary = self._plan.datacenter, self._saved.primary(identity.record)
+        for row in survivors:
+            if row.route.datacenter == name and row.has_state:
+                raise CommandError(
+                    f"A server of {row.route.describe()} still has state, which may be newer."
+                    " If it has no leader, follow docs/how-to/runbooks/lost-quorum.md. To return to the"
+                    " snapshot, then use `proconsul snapshot restore`"
+                )
+        accepting = {row.route.datacenter for row in survivors if row.record}
+        if is_enrolled or self._force or primary in accepting - {name}:
+            return
+        # One refusal outweighs the others, since a removed datacenter still accepts an old snapshot.
+        ignored = {name, *accepting, *identity.record.roles.removed}
+        if others := sorted({row.route.datacenter for row in survivors} - ignored):
+            raise CommandError(
+                f"This server is not accepted by {', '.join(others)}. A snapshot can enrol one only in the"
+                " primary, and only until the CA is rotated or one of its servers is revoked."
+                f" {self._enrol_by(others)}"
+            )
+        if accepting:
+            return
+        others = sorted(self._saved.datacenters(identity.record) - {name})
+        if others and (fault := identity.validity.fault(time.time())):
+            # It could neither renew the certificate, nor reach a datacenter that has a signer.
+            raise CommandError(
+                f"The certificate of this server {fault}, and the snapshot is from before a rotation of"
+                " the CA. Check the clock, or choose a later snapshot. Otherwise the server needs an"
+                f" invitation. {self._enrol_by(others)}"
+            )
+        if own := [row for row in survivors if row.route.datacenter == name]:
+            raise CommandError(
+                f"A server of {own[0].route.describe()} runs, and does not accept this one. Stop it,"
+                " and run this command there, since it still has its key"
+            )
+        if primary != name and not self._has_key:
+            raise CommandError(
+                f"The snapshot is of a secondary, and {primary} does not answer. {self._invite()}. If all"
+                f" other datacenters are lost for good, add -force instead, and then promote {name}"
+            )
+
+    def _enrol_by(self, others: Sequence[str]) -> str:
+        """The snapshot cannot know which of the others were removed since."""
+        choice = " or ".join(f"`proconsul federation promote -force {name}`" for name in others)
+        return (
+            f"If `proconsul federation status` in another datacenter names {self._plan.datacenter} as the"
+            f" primary, first run {choice} there. {self._invite()}. If you have removed"
+            f" {' and '.join(others)} from the federation, add -force instead"
+        )
+
+    def _invite(self) -> str:
+        roles = "".join(f"-role {role} " for role in self._plan.roles)
+        return (
+            f"Run `proconsul federation invite {roles}{self._plan.datacenter}` in the primary, and repeat"
+            " this command with -join"
+        )
+
+    def _gossip_keys(
+        self, survivors: Sequence[Survivor], enrolled: Credentials | None
+    ) -> GossipKeys:
+        """Prefers the keys that others use now, then this machine's, and then those of the snapshot."""
+        if offered := [row.keys for row in survivors if row.record and row.keys.keys]:
+            best = max(offered, key=lambda keys: (keys.is_current, keys.since_ns))
+            return GossipKeys(best.keys, best.since_ns if best.is_current else 0)
+        stored = self._saved.store.metadata.get(GOSSIP_KEYS).value or GossipKeys()
+        if keys := tuple(enrolled.gossip_keys) if enrolled else self._own_gossip_keys():
+            return GossipKeys(keys, stored.since_ns)
+        if not stored.keys:
+            out(
+                "==> The snapshot has no gossip key, so there is a new one. If this server has a new address,"
+                " put that into retry_join of the surviving agents, and restart them"
+            )
+        return GossipKeys(stored.keys or (new_gossip_key(),), stored.since_ns)
+
+    def _own_gossip_keys(self) -> tuple[str, ...]:
+        if not (path := self._plan.data / keyring_file.LAN_FILE).exists():
+            return ()
+        with host.as_owner(self._plan.directory):
+            keyring = keyring_file.load(path, None, "LAN")
+        return tuple(b64encode(key).decode() for key in keyring.keys) if keyring else ()
+
+    def _tokens(self) -> dict[str, str]:
+        """The same key keeps its tokens. The primary creates all missing ones when the agent starts."""
+        config, kinds = self._plan.config, token_kinds(self._plan.roles)
+        kept: dict[str, str] = {}
+        if self._has_key and (config / SECRETS_FILE).exists():
+            secrets = merge(read_paths([str(config / SECRETS_FILE)], "", []))
+            kept = {kind: secrets.get(f"acl.tokens.{kind}") for kind in kinds if kind != GATEWAY}
+        if self._has_key and (file := Path(config, GATEWAY_TOKEN_FILE)).exists():
+            kept[GATEWAY] = file.read_text(encoding="utf-8").strip()
+        if self._has_key:
+            with host.as_owner(self._plan.directory):
+                kept |= token_file.read(self._plan.data).secrets
+        return {kind: kept.get(kind) or new_token() for kind in kinds}
+
+    def _amend(self, record: Membership, keys: GossipKeys, awaited: Sequence[str]) -> None:
+        saved, own = self._saved, self._plan.machine
+        agents = {row.node: row.address for row in saved.agents() if row.address != own.address}
+        rows = {
+            GOSSIP_KEYS.key(): GOSSIP_KEYS.encode(keys),
+            RECOVERY.key(): RECOVERY.encode(Recovery(tuple(awaited), agents, time.time_ns())),
+        }
+        ca = AgentCaState(record.trust.pruned(), saved.ca.signers)
+        fingerprint = federation_fingerprint(saved.store)
+        saved.apply(recorded_commands(record.mesh, saved.store))
+        saved.apply(restore.merging_commands(record, ca, fingerprint, saved.store))
+        saved.apply(restore.metadata_commands(rows, saved.store))
+        if awaited:
+            out(f"==> The server will wait briefly for {', '.join(awaited)}: start a gateway now")

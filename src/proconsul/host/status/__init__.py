@@ -1,0 +1,1 @@
+"""Inspects this machine: its files, its units and its agent."""

@@ -1,0 +1,110 @@
+"""Accepts calls for the proxy's service: mutual TLS, then intentions.
+
+Consul's proxy asks its agent about every connection. This one follows the intentions, so it can cut
+connections that are no longer allowed, and keeps working while the agent restarts. It does not see requests,
+so an intention with permissions denies.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import json
+import logging
+import uuid
+from collections.abc import Mapping
+from typing import Any
+
+from msgspec import convert
+
+from proconsul.domain.mesh.ca.spiffe import DEFAULT_NAMESPACE, SpiffeServiceId
+from proconsul.domain.mesh.intentions.types import WILDCARD, BySource, Intention, of_local_sources
+from proconsul.mesh.builtin_proxy.agent_api import AgentApi
+from proconsul.mesh.builtin_proxy.certificates import Certificates, service_of
+from proconsul.mesh.builtin_proxy.config import Public
+from proconsul.mesh.builtin_proxy.relay import NO_UNACKED_LIMIT, TcpRelay
+from proconsul.net import tcp
+from proconsul.net.stream import PushStream, StreamError
+from proconsul.net.tls import server_handshake
+from proconsul.net.tls_errors import TlsEofError
+from proconsul.telemetry.metrics import Metrics
+from proconsul.util.errors import ProconsulError
+
+log = logging.getLogger("proconsul.proxy.inbound")
+
+_BINARY_FIELDS = frozenset({"CreatedAt", "UpdatedAt", "Hash"})
+"""These fields have another form in JSON than in the struct, and decide nothing."""
+
+
+class InboundListener:
+    """The calls to one service. All are denied until `ready` is set."""
+
+    def __init__(
+        self, service: str, agent: AgentApi, certificates: Certificates, metrics: Metrics
+    ) -> None:
+        self._service, self._agent, self._certificates = service, agent, certificates
+        self._relay = TcpRelay(metrics, "inbound", (("dst", service),))
+        self._intentions = BySource()
+        self._allows_unmatched = False
+        self._sources: dict[asyncio.Task[Any], str] = {}
+        self.ready = asyncio.Event()
+
+    async def take_intentions(self, response: Mapping[str, Any]) -> None:
+        """Takes a response of `/v1/connect/intentions/match`, which is in the order of precedence."""
+        rows = (
+            convert({key: row[key] for key in row.keys() - _BINARY_FIELDS}, Intention)
+            for row in response.get(self._service) or ()
+        )
+        intentions = BySource(of_local_sources(rows))
+        if WILDCARD not in intentions.named:
+            self._allows_unmatched = await self._default_allows()
+        self._intentions = intentions
+        self.ready.set()
+        for task, source in self._sources.items():
+            if not self._allows(source):
+                log.info("closing a connection that is no longer allowed: source=%s", source)
+                task.cancel()
+
+    async def serve(self, config: Public, stream: PushStream) -> None:
+        """Serves one connection until it ends."""
+        deadline = asyncio.get_running_loop().time() + config.handshake_timeout_s
+        try:
+            caller = await server_handshake(stream, self._certificates.accepting, deadline=deadline)
+            source = service_of(caller.peer)
+            if source.host.lower() not in self._certificates.trust_domains:
+                raise StreamError(f"its certificate is of another trust domain: {source.uri}")
+            await self._forward(config, caller, source.service)
+        except TlsEofError:
+            return  # TCP checks only connect
+        except StreamError as error:
+            log.warning("connection from %s failed: %s", stream.peer.address[0], error)
+
+    async def _forward(self, config: Public, caller: PushStream, source: str) -> None:
+        if not self._allows(source):
+            raise StreamError(f"it is denied; see `intention check {source} {self._service}`")
+        task = asyncio.current_task()
+        assert task is not None
+        self._sources[task] = source
+        try:
+            deadline = asyncio.get_running_loop().time() + config.connect_timeout_s
+            callee = await tcp.connect(config.application, deadline, None, NO_UNACKED_LIMIT)
+            await self._relay.run(caller, callee)
+        finally:
+            del self._sources[task]
+
+    def _allows(self, source: str) -> bool:
+        intention = self._intentions.deciding(source)
+        return intention.allows_everything if intention else self._allows_unmatched
+
+    async def _default_allows(self) -> bool:
+        """The token may not read the agent's default policy, so this asks about a made-up caller."""
+        await self._certificates.ready.wait()
+        caller = SpiffeServiceId(
+            self._certificates.trust_domain, DEFAULT_NAMESPACE, "any", str(uuid.uuid4())
+        )
+        body = json.dumps({"Target": self._service, "ClientCertURI": caller.uri}).encode()
+        response = json.loads(
+            await self._agent.call(lambda client: client.post("/v1/agent/connect/authorize", body))
+        )
+        if response["Reason"].startswith("Matched"):
+            raise ProconsulError("an intention for all sources has just changed")
+        return bool(response["Authorized"])

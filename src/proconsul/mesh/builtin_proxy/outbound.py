@@ -1,0 +1,114 @@
+"""Leads the connections of a local listener to healthy instances of an upstream.
+
+Like Consul's connect/resolver.go, it asks the agent for each connection and dials instances directly. It uses
+neither discovery chains nor mesh gateways.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+import random
+from typing import Any, NamedTuple
+
+from proconsul.cli.client import ApiError, Client
+from proconsul.mesh.builtin_proxy.agent_api import AgentApi
+from proconsul.mesh.builtin_proxy.certificates import Certificates, service_of
+from proconsul.mesh.builtin_proxy.config import PREPARED_QUERY, UpstreamListener
+from proconsul.mesh.builtin_proxy.relay import NO_UNACKED_LIMIT, TcpRelay
+from proconsul.mesh.envoy.names import is_valid_sni, service_sni
+from proconsul.net import tcp
+from proconsul.net.stream import PushStream, StreamError
+from proconsul.net.tls import client_handshake
+from proconsul.telemetry.metrics import Metrics
+from proconsul.util.address import Address, host_port
+
+log = logging.getLogger("proconsul.proxy.upstream")
+
+ATTEMPTS_MAX = 3
+
+
+class _Instance(NamedTuple):
+    address: Address
+    service: str
+    datacenter: str
+
+
+class Outbound:
+    """The calls of the service `source` to one upstream."""
+
+    def __init__(
+        self,
+        source: str,
+        config: UpstreamListener,
+        agent: AgentApi,
+        certificates: Certificates,
+        metrics: Metrics,
+    ) -> None:
+        self._config, self._agent, self._certificates = config, agent, certificates
+        labels = (("src", source), ("dst_type", config.kind), ("dst", config.name))
+        self._relay = TcpRelay(metrics, "upstream", labels)
+        self._instances: list[_Instance] = []
+
+    async def serve(self, caller: PushStream) -> None:
+        """Serves one connection until it ends."""
+        name = self._config.name
+        try:
+            self._instances = await self._agent.call(self._look_up)
+        except ApiError as error:
+            log.warning("cannot look up %s: %s", name, error)
+            if error.status in (403, 404):  # otherwise the last response is used
+                self._instances = []
+        if not self._instances:
+            log.error("no healthy instances found that the token may read: upstream=%s", name)
+        for instance in random.sample(self._instances, min(len(self._instances), ATTEMPTS_MAX)):
+            try:
+                callee = await self._dial(instance)
+            except StreamError as error:
+                log.warning("failed to dial %s at %s: %s", name, host_port(instance.address), error)
+            else:
+                await self._relay.run(caller, callee)
+                return
+
+    def _look_up(self, client: Client) -> list[_Instance]:
+        """This runs on a thread."""
+        name, datacenter = self._config.name, self._config.datacenter
+        query = {"stale": ""} | ({"dc": datacenter} if datacenter else {})
+        if self._config.kind == PREPARED_QUERY:
+            response = client.get(f"/v1/query/{name}/execute", query | {"connect": "true"})
+            name, rows = response["Service"], response["Nodes"]
+            if any(row["Service"].get("PeerName") for row in rows or ()):
+                log.error(
+                    "the query %s has failed over to a peer, which only Envoy can call",
+                    self._config.name,
+                )
+                return []
+        else:
+            rows = client.get(f"/v1/health/connect/{name}", query | {"passing": "1"})
+        return [_instance(name, row) for row in rows or ()]
+
+    async def _dial(self, instance: _Instance) -> PushStream:
+        """Raises `StreamError`, also if another service answers."""
+        deadline = asyncio.get_running_loop().time() + self._config.connect_timeout_s
+        # Terminating gateways choose the service by this name.
+        sni = service_sni(instance.service, instance.datacenter, self._certificates.trust_domain)
+        callee = await client_handshake(
+            await tcp.connect(instance.address, deadline, None, NO_UNACKED_LIMIT),
+            self._certificates.calling,
+            deadline=deadline,
+            server_name=sni if is_valid_sni(sni) else None,
+        )
+        try:
+            shown = service_of(callee.peer)
+            if (shown.service.lower(), shown.datacenter) != (instance.service, instance.datacenter):
+                raise StreamError(f"it has the certificate of {shown.uri}")
+        except StreamError:
+            callee.abort()
+            raise
+        return callee
+
+
+def _instance(name: str, row: dict[str, Any]) -> _Instance:
+    node, service = row["Node"], row["Service"]
+    address = (service["Address"] or node["Address"], service["Port"])
+    return _Instance(address, name.lower(), node["Datacenter"])

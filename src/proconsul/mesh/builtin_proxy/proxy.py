@@ -1,0 +1,118 @@
+"""Keeps the proxy's listeners in line with its registration."""
+
+from __future__ import annotations
+
+import logging
+from collections.abc import Awaitable, Callable, Mapping
+from dataclasses import replace
+from functools import partial
+from typing import Any
+
+from proconsul.cli.client import ApiError
+from proconsul.cli.errors import CommandError
+from proconsul.mesh.builtin_proxy.agent_api import AgentApi
+from proconsul.mesh.builtin_proxy.certificates import Certificates
+from proconsul.mesh.builtin_proxy.config import ProxyConfig, UpstreamListener, from_registration
+from proconsul.mesh.builtin_proxy.inbound import InboundListener
+from proconsul.mesh.builtin_proxy.outbound import Outbound
+from proconsul.net import tcp_server
+from proconsul.net.stream import PushStream
+from proconsul.runtime.scope import TaskScope
+from proconsul.telemetry.metrics import Metrics
+from proconsul.util.address import Address, host_port
+
+log = logging.getLogger("proconsul.proxy")
+
+_IGNORED = "the built-in proxy ignores %s: use `connect envoy` instead"
+
+
+class Proxy:
+    """All listeners of one service. Connections stay open unless their listener is removed."""
+
+    def __init__(
+        self, config: ProxyConfig, datacenter: str, agent: AgentApi, metrics: Metrics
+    ) -> None:
+        """`datacenter` is for upstreams that name none. If it is empty, that is the agent's own."""
+        self._first, self._datacenter = config, datacenter
+        self._agent, self._metrics = agent, metrics
+        self._certificates = Certificates()
+        self._inbound = InboundListener(config.service, agent, self._certificates, metrics)
+        self._outbound: dict[UpstreamListener, Outbound] = {}
+        self._handlers: dict[Address, Callable[[PushStream], Awaitable[None]]] = {}
+        self._servers: dict[Address, tcp_server.TcpServer] = {}
+        self._ignored = frozenset[str]()
+
+    async def start(self, scope: TaskScope) -> None:
+        """Listens as soon as certificates and intentions are known. Raises `CommandError`."""
+
+        def follow(path: str, changed: Callable[[Any], Awaitable[None]], **query: str) -> None:
+            _ = scope.supervise(path, partial(self._agent.follow, path, query, changed))
+
+        config, certificates = self._first, self._certificates
+        follow("/v1/agent/connect/ca/roots", certificates.take_roots)
+        follow(f"/v1/agent/connect/ca/leaf/{config.service}", certificates.take_leaf)
+        if config.public is not None:
+            path = "/v1/connect/intentions/match"
+            follow(path, self._inbound.take_intentions, by="destination", name=config.service)
+            await self._inbound.ready.wait()
+        await certificates.ready.wait()
+        await self._apply(config)
+        if config.proxy_id:
+            follow(f"/v1/agent/service/{config.proxy_id}", self._take_registration)
+        log.info("Proxy loaded config and ready to serve")
+        _ = scope.spawn("mesh-entry", self._check_mesh_entry())
+
+    async def _check_mesh_entry(self) -> None:
+        try:
+            mesh, _ = await self._agent.call(lambda api: api.get_indexed("/v1/config/mesh/mesh"))
+        except ApiError as error:  # Consul 1.8 has no such entry
+            log.info("cannot read the entry mesh, which this proxy would not apply: %s", error)
+            return
+        if mesh and any((mesh.get("TLS") or {}).values()):
+            log.warning(_IGNORED, "TLS in the entry mesh")
+
+    async def aclose(self) -> None:
+        """Closes all listeners and their connections."""
+        for server in self._servers.values():
+            await server.aclose()
+
+    async def _take_registration(self, service: Mapping[str, Any]) -> None:
+        config = from_registration(service)
+        if config.service != self._first.service:
+            raise CommandError(f"it no longer represents {self._first.service}: restart the proxy")
+        await self._apply(config)
+
+    async def _apply(self, config: ProxyConfig) -> None:
+        """Raises `CommandError` for addresses that cannot be bound, after it has bound the others."""
+        for setting in sorted(config.ignored - self._ignored):
+            log.warning(_IGNORED, setting)
+        self._ignored = config.ignored
+        self._outbound = {
+            upstream: self._outbound.get(upstream) or self._new_outbound(upstream)
+            for upstream in config.upstreams
+        }
+        self._handlers = {upstream.bind: calls.serve for upstream, calls in self._outbound.items()}
+        if config.public is not None:
+            self._handlers[config.public.bind] = partial(self._inbound.serve, config.public)
+        for address in self._servers.keys() - self._handlers.keys():
+            await self._servers.pop(address).aclose()
+        problems = []
+        for address in sorted(self._handlers.keys() - self._servers.keys()):
+            server = tcp_server.TcpServer(partial(self._serve, address), name="proxy")
+            try:
+                await server.start(*address)
+            except (OSError, OverflowError) as error:
+                problems.append(f"cannot listen on {host_port(address)}: {error}")
+            else:
+                self._servers[address] = server
+                log.info("Starting listener: bind_addr=%s", host_port(address))
+        if problems:
+            raise CommandError("; ".join(problems))
+
+    def _new_outbound(self, upstream: UpstreamListener) -> Outbound:
+        config = replace(upstream, datacenter=upstream.datacenter or self._datacenter)
+        return Outbound(self._first.service, config, self._agent, self._certificates, self._metrics)
+
+    async def _serve(self, address: Address, stream: PushStream) -> None:
+        if handler := self._handlers.get(address):
+            await handler(stream)

@@ -1,0 +1,1 @@
+"""Starts Envoy with a bootstrap file, and sends requests to its admin interface."""

@@ -1,0 +1,1 @@
+"""Finds out whether a datacenter of Consul can become proconsul."""

@@ -1,0 +1,137 @@
+"""Reads a running datacenter for `migrate check`.
+
+The state comes from a snapshot, because ACLs either deny that or allow all of it. Lists would be filtered
+silently.
+"""
+
+from __future__ import annotations
+
+import tempfile
+from collections.abc import Iterator
+from contextlib import contextmanager
+from typing import Any
+
+from proconsul.cli.client import ApiError, Client
+from proconsul.cluster.versions import version_in
+from proconsul.migration.findings import PROCONSUL, Findings, Member
+from proconsul.migration.this_agent import Rehearsal, belongs_to
+from proconsul.util.errors import ProconsulError
+
+_LEFT = 3
+
+
+def check_agent(
+    findings: Findings, client: Client, paths: list[str], flags: list[str], *, agent_only: bool
+) -> None:
+    """Checks the members, and the agent's files. Raises `CommandError` if it cannot be reached, `OSError`."""
+    agent: dict[str, Any] = {}
+    with _reading(findings, "The members"):
+        agent = client.get("/v1/agent/self")
+        _check_members(findings, client, agent, needs_wan=not agent_only)
+    findings.check_configuration(paths, flags, _settings_of(agent) if agent else {})
+    if not agent or (config := findings.config) is None:
+        return
+    name = agent["Config"]["NodeName"]
+    if config.connect.enabled and not agent["DebugConfig"]["ConnectEnabled"]:
+        findings.warnings.append(
+            f"{name} runs without the mesh and would turn it on, because connect.enabled is true by"
+            " default, as since Consul 1.14: to keep it off, set it to false in every datacenter"
+        )
+    if not belongs_to(config, agent):
+        findings.unchecked.append(
+            f"{config.data_dir} is not the data directory of {name}, or may not be read: run this on"
+            " its machine, as its user"
+        )
+        return
+    try:
+        with _reading(findings, "The agent's services, checks and tokens"):
+            if config.federates_through_gateways:
+                findings.gateways = _gateways(client, config.datacenter)
+            Rehearsal(findings, client, config).run(agent)
+            findings.rehearsed = name
+    except ProconsulError as error:
+        findings.obstacles.append(f"The agent would not start: {error}")
+    except OSError as error:
+        findings.unchecked.append(f"The data directory could not be read: {error}")
+
+
+def _settings_of(agent: dict[str, Any]) -> dict[str, object]:
+    config, debug = agent["Config"], agent["DebugConfig"]
+    return {
+        "data_dir": debug["DataDir"] or ".",
+        "datacenter": config["Datacenter"],
+        "node_name": config["NodeName"],
+        "server": config["Server"],
+        "bind_addr": debug["BindAddr"],
+    }
+
+
+def _gateways(client: Client, datacenter: str) -> list[tuple[str, int]]:
+    rows = client.get("/v1/internal/federation-states/mesh-gateways").get(datacenter) or ()
+    return [
+        (row["Service"]["Address"] or row["Node"]["Address"], row["Service"]["Port"])
+        for row in rows
+    ]
+
+
+def check_servers(findings: Findings, client: Client) -> None:
+    """Raises `CommandError` if the agent cannot be reached, and `ArchiveError`."""
+    with _reading(findings, "The health of the servers"):
+        try:
+            client.get("/v1/operator/autopilot/health")
+        except ApiError as error:
+            if error.status != 429:
+                raise
+            findings.obstacles.append("Autopilot reports unhealthy servers: repair or remove them")
+    with _reading(findings, "The state"), tempfile.TemporaryFile() as archive:
+        client.download("/v1/snapshot", archive)
+        archive.seek(0)
+        findings.check_snapshot(archive)
+
+
+@contextmanager
+def _reading(findings: Findings, what: str) -> Iterator[None]:
+    try:
+        yield
+    except ApiError as error:
+        if not error.status:
+            raise
+        reason = "use a management token" if error.status == 403 else error
+        findings.unchecked.append(f"{what} could not be read: {reason}")
+
+
+def _check_members(
+    findings: Findings, client: Client, agent: dict[str, Any], *, needs_wan: bool
+) -> None:
+    datacenter, stats = agent["Config"]["Datacenter"], agent["Stats"]
+    for pool in ("lan", "wan"):
+        if f"serf_{pool}" not in stats:
+            if needs_wan and len(client.get("/v1/catalog/datacenters")) > 1:
+                findings.unchecked.append(
+                    "Only servers know the WAN pool: name one with -http-addr"
+                )
+            continue
+        rows = client.get("/v1/agent/members", {"wan": "1"} if pool == "wan" else None) or []
+        if (hidden := int(stats[f"serf_{pool}"]["members"]) - len(rows)) > 0:
+            findings.unchecked.append(
+                f"ACLs hide {hidden} of the {pool.upper()} members: use a management token"
+            )
+        findings.members += [
+            _member(row, pool)
+            for row in rows
+            if row["Status"] != _LEFT and (pool == "lan" or row["Tags"].get("dc") != datacenter)
+        ]
+
+
+def _member(row: dict[str, Any], pool: str) -> Member:
+    tags = row["Tags"]
+    role = "server" if tags.get("role") == "consul" else "client"
+    version = PROCONSUL if "proconsul" in tags else version_in(tags)
+    return Member(
+        row["Name"],
+        version,
+        role if pool == "lan" else "remote server",
+        tags.get("dc", ""),
+        (row["Addr"], int(tags.get("port", 0))),
+        "use_tls" in tags,
+    )

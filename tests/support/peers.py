@@ -1,0 +1,192 @@
+"""Finds the programs that tests run against. If one is missing, the test is skipped or fails.
+
+It fails if `PROCONSUL_REQUIRE_PEERS` is set. `.ci/run` sets it unless the registry of the programs is
+unreachable, so that a green run means that nothing was left out.
+"""
+
+from __future__ import annotations
+
+import os
+import shutil
+from pathlib import Path
+
+import pytest
+
+from proconsul.dev import netns
+from proconsul.testing import binaries
+from proconsul.testing.binaries import locations, missing
+
+_AXE = Path(".peers/console-tools/node_modules/axe-core/axe.min.js")
+_PROMETHEUS = Path(".peers/root/usr/bin/prometheus")
+_CONDA = Path(".peers/conda")
+_DAEMONS = Path(".peers/daemons")
+_PROGRAMS = Path(".peers/programs")
+
+consul = binaries.consul
+current_consul = binaries.current_consul
+envoy = binaries.envoy
+
+
+def programs() -> Path:
+    """Returns the directory of scripts/get-programs, with programs that people use with Consul."""
+    for path in locations(_PROGRAMS):
+        if (path / ".stamp").exists():
+            return path
+    return missing("no programs in .peers: run scripts/get-programs")
+
+
+def prometheus() -> str:
+    """Returns the path of a Prometheus with service discovery for Consul, which Debian 12's lacks."""
+    for path in locations(_PROMETHEUS):
+        if os.access(path, os.X_OK):
+            return str(path)
+    return missing("no prometheus in .peers: run scripts/get-programs")
+
+
+def prometheus_with_http2() -> str:
+    """Returns the path of a later Prometheus, whose service discovery speaks HTTP/2."""
+    return str(_from_conda("bin/prometheus"))
+
+
+def nomad() -> str:
+    """Returns the path of Nomad."""
+    return str(_from_conda("bin/nomad"))
+
+
+def seaweedfs() -> str:
+    """Returns the path of SeaweedFS, which has an S3 server."""
+    return str(_from_conda("bin/weed"))
+
+
+def cni_plugins() -> Path:
+    """Returns the directory of the programs with which Nomad builds its bridge network."""
+    path = Path("/usr/lib/cni")
+    if not (path / "bridge").exists():
+        missing("no CNI plugins: apt-get install containernetworking-plugins")
+    return path
+
+
+def vault() -> str:
+    """Returns the path of Vault."""
+    return str(_from_conda("bin/vault"))
+
+
+def terraform() -> str:
+    """Returns the path of Terraform."""
+    return str(_from_conda("bin/terraform"))
+
+
+def terraform_plugins() -> Path:
+    """Returns the directory for `terraform init -plugin-dir`, which has the provider for Consul."""
+    return _from_conda("plugins")
+
+
+def actionlint() -> str:
+    """Returns the path of the linter for GitHub's workflows."""
+    return str(_from_conda("bin/actionlint"))
+
+
+def shellcheck() -> str:
+    """Returns the path of the linter for shell scripts."""
+    return str(_from_conda("bin/shellcheck"))
+
+
+def docker_compose() -> str:
+    """Returns the path of Docker Compose, which can validate its files without an engine."""
+    return str(_from_conda("bin/docker-compose"))
+
+
+def debian_root() -> Path:
+    """Returns the root directory of a minimal Debian, which must not be changed."""
+    for path in locations(Path(".peers/debian")):
+        if path.exists():
+            return path
+    return missing("no Debian in .peers: run scripts/get-peers as root")
+
+
+def etcd() -> str:
+    """Returns the path of etcd, which only `make soak` installs."""
+    return str(_from_conda("bin/etcd"))
+
+
+def kube_apiserver() -> str:
+    """Returns the path of Kubernetes' API server, which only `make soak` installs."""
+    return str(_from_conda("bin/kube-apiserver"))
+
+
+def node() -> str:
+    """Returns the path of Node.js."""
+    return shutil.which("node") or missing("no node: apt-get install nodejs")
+
+
+def go() -> str:
+    """Returns the path of Go, whose `pprof` reads profiles."""
+    return shutil.which("go") or missing("no go: apt-get install golang-go")
+
+
+def maven() -> str:
+    """Returns the path of Maven, which needs a JDK of version 17 or later."""
+    return shutil.which("mvn") or missing("no mvn: apt-get install maven default-jdk-headless")
+
+
+def chromium() -> str:
+    """Returns the path of the browser."""
+    return shutil.which("chromium") or missing("no chromium: apt-get install chromium")
+
+
+def axe() -> Path:
+    """Returns the script that checks whether a page is accessible."""
+    for path in locations(_AXE):
+        if path.exists():
+            return path
+    return missing("no axe in .peers: run scripts/get-console-tools")
+
+
+def postgresql() -> Path:
+    """Returns the directory of PostgreSQL's programs, from Debian's package or from the path."""
+    for root in (*locations(_DAEMONS), Path("/")):
+        for initdb in root.glob("usr/lib/postgresql/*/bin/initdb"):
+            return initdb.parent
+    return Path(_daemon("bin/initdb")).parent
+
+
+def serf() -> str:
+    """Returns the path of Debian's Serf."""
+    return _daemon("bin/serf")
+
+
+def promtool() -> str:
+    """Returns the path of the program that evaluates rules for Prometheus."""
+    return _daemon("bin/promtool")
+
+
+def unbound() -> str:
+    """Returns the path of the resolver Unbound."""
+    return _daemon("sbin/unbound")
+
+
+def namespaces() -> None:
+    """Skips or fails the test if network namespaces are not available."""
+    if reason := netns.why_not():
+        if os.environ.get("CI"):
+            pytest.fail(f"no network namespaces: {reason}")
+        pytest.skip(f"no network namespaces: {reason}")
+
+
+def _daemon(path: str) -> str:
+    """Returns a program that scripts/get-daemons has unpacked below `usr`, or else the machine's own."""
+    for unpacked in locations(_DAEMONS / "usr" / path):
+        if unpacked.exists():
+            return str(unpacked)
+    name = Path(path).name
+    return shutil.which(name) or missing(f"no {name}: run scripts/get-daemons")
+
+
+def _from_conda(name: str) -> Path:
+    """Returns a file of scripts/get-conda-programs. Without micromamba, it is never required."""
+    for path in locations(_CONDA / name):
+        if path.exists():
+            return path
+    if not shutil.which("micromamba"):
+        pytest.skip(f"no {_CONDA / name}, and no micromamba to install it from conda-forge")
+    return missing(f"no {_CONDA / name}: run scripts/get-conda-programs --soak")
