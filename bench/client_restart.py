@@ -51,7 +51,8 @@ class Client:
     """A client agent on a loopback address of its own."""
 
     def __init__(self, program: str, host: str, servers: tuple[str, ...], data: Path) -> None:
-        self.host, self.data = host, data
+        self.host = host
+        self.data = data
         config = {
             "node_name": f"c{host[-1]}", "bind_addr": host, "client_addr": host,
             "data_dir": str(data / "data"), "retry_join": list(servers), "log_level": "info",
@@ -66,7 +67,8 @@ class Client:
 
     def start(self) -> Start:
         """Start it and wait until HTTP and DNS answer."""
-        found, began = Start(), time.perf_counter()
+        found = Start()
+        began = time.perf_counter()
         with (self.data / "log").open("wb") as log:
             self._process = subprocess.Popen(self._command, stdout=log, stderr=log, env=self._env)
         asking = threading.Thread(target=self._ask, args=(found, began))

@@ -13,7 +13,9 @@ from bench import beside
 from bench.table.quorum import Quorum, fill_keys, put, transact
 from tests.support.certs import CertificateFiles, TestAuthority
 
-SERVICES, INSTANCES, NODES = 1000, 5, 500
+SERVICES = 1000
+INSTANCES = 5
+NODES = 500
 """The services are named `s0` and so on. Each has INSTANCES instances, and each node runs ten."""
 APPLICATION = "0c2e6a52-83f4-4b0b-8f55-7d1e3a9b4c02"
 """The token of the loads. It is also the client's default token, which DNS uses."""

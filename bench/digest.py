@@ -49,7 +49,8 @@ def filled(keys: int, instances: int) -> Fsm:
         write = KVSRequest(op="set", dir_ent=DirEntry.of(f"app/{number}", VALUE * 3))
         fsm.apply(number + 1, encode_command(MessageType.KVS, write))
     for number in range(instances):
-        node, name = f"node-{number // 10}", f"service-{number % 500}"
+        node = f"node-{number // 10}"
+        name = f"service-{number % 500}"
         registration = RegisterRequest(
             node=node,
             address="192.0.2.1",
@@ -72,7 +73,8 @@ def measure_cpu(fsm: Fsm) -> None:
 
 
 def _archive(fsm: Fsm) -> bytes:
-    state, archive = b"".join(fsm.snapshot()), io.BytesIO()
+    state = b"".join(fsm.snapshot())
+    archive = io.BytesIO()
     meta = ArchiveMeta("bench", fsm.store.last_index(), 1, Configuration(), 1, len(state))
     write_archive(archive, meta, io.BytesIO(state), 0)
     return archive.getvalue()

@@ -95,7 +95,8 @@ def measure(host: str, question: tuple[str, str, int], seconds: float) -> float:
         sock.setblocking(False)
         for _ in range(WINDOW):
             sock.send(packet)
-        answers, began = 0, time.perf_counter()
+        answers = 0
+        began = time.perf_counter()
         while (now := time.perf_counter()) - began < seconds:
             if not select.select([sock], [], [], 0.2)[0]:
                 for _ in range(WINDOW):  # all were lost
@@ -125,7 +126,8 @@ def main() -> None:
                     best[program, what] = max(rate, best.get((program, what), 0.0))
     print(f"{'answers a second':32}{'ours':>10}{'Consul':>10}{'ratio':>8}")
     for what in QUESTIONS:
-        ours, theirs = best[OURS, what], best[options.consul, what]
+        ours = best[OURS, what]
+        theirs = best[options.consul, what]
         print(f"{what:32}{ours:10.0f}{theirs:10.0f}{ours / theirs:8.2f}")
 
 

@@ -47,7 +47,8 @@ Usage = tuple[float, float]
 
 async def read(agents: Datacenter) -> None:
     """Reads a key and two services on a new connection, and asks DNS for a name that may not exist."""
-    host, service = agents.client.host, partial(random.randrange, SERVICES)
+    host = agents.client.host
+    service = partial(random.randrange, SERVICES)
     async with session(host, APPLICATION) as http:
         await http.request("GET", f"/v1/kv/k{random.randrange(KEYS)}")
         await http.request("GET", f"/v1/health/service/s{service()}")
@@ -74,7 +75,8 @@ async def watch(service: int, agents: Datacenter) -> None:
 
 async def deploy(agents: Datacenter) -> None:
     """Runs a service with a new name and its own token, abandons a watch of it, and removes both."""
-    name, host = f"job-{uuid.uuid4()}", agents.client.host
+    name = f"job-{uuid.uuid4()}"
+    host = agents.client.host
     async with session(host, beside.MASTER) as operator:
         identity = {"ServiceIdentities": [{"ServiceName": name}]}
         token = json.loads((await operator.request("PUT", "/v1/acl/token", identity)).body)

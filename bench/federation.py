@@ -148,7 +148,8 @@ def reading(world: World, duration_s: float = 8.0) -> Figures:
 
 def blocking(world: World) -> Figures:
     """dc2's server is asked to wait for a key of dc1, which is then written there."""
-    waiting, writing = _open(world, world.servers("dc2")[0]), _open(world, world.servers("dc1")[0])
+    waiting = _open(world, world.servers("dc2")[0])
+    writing = _open(world, world.servers("dc1")[0])
     waiting.send("GET", f"/v1/kv/{KEY}?dc=dc1")
     index = _index(waiting.receive()[1])
     seconds = []
@@ -166,12 +167,15 @@ def blocking(world: World) -> Figures:
 def idling(world: World, idle_s: float) -> Figures:
     """What it costs when nobody wants anything."""
     time.sleep(min(10.0, idle_s))
-    gateways, server = world.gateways(), world.servers("dc2")[0]
+    gateways = world.gateways()
+    server = world.servers("dc2")[0]
     network = world.network
     assert isinstance(network, NetnsNetwork)
     pid = world.agent(server).pid
     connections = [_gateway_connections(world, gateway) for gateway in gateways]
-    carried, cpu, began = network.wan_bytes(gateways[1]), _cpu_s(pid), time.monotonic()
+    carried = network.wan_bytes(gateways[1])
+    cpu = _cpu_s(pid)
+    began = time.monotonic()
     time.sleep(idle_s)
     passed = time.monotonic() - began
     opened = [
@@ -188,7 +192,8 @@ def idling(world: World, idle_s: float) -> Figures:
 
 def restarting(world: World, rounds: int = 2, watched_s: float = 25.0) -> Figures:
     """The Envoy of each gateway is killed and started again immediately."""
-    rpc, alive = [], []
+    rpc = []
+    alive = []
     for gateway in world.gateways() * rounds:
         _kv_both_ways(world)
         world.envoy(gateway).kill()
@@ -209,8 +214,10 @@ def restarting(world: World, rounds: int = 2, watched_s: float = 25.0) -> Figure
 
 def registering(world: World, rounds: int = 15) -> Figures:
     """A gateway is registered in dc1: when does dc2's Envoy know its address?"""
-    gateway, watcher = world.gateways("dc1")[0], world.gateways("dc2")[0]
-    agent, admin = world.api(gateway), world.envoy_admin(watcher)
+    gateway = world.gateways("dc1")[0]
+    watcher = world.gateways("dc2")[0]
+    agent = world.api(gateway)
+    admin = world.envoy_admin(watcher)
     seconds = []
     for number in range(rounds):
         address = f"198.51.100.{180 + number}"
@@ -241,7 +248,8 @@ def _alive(world: World) -> None:
 
 
 def _kv_both_ways(world: World, timeout_s: float = 5.0) -> None:
-    first, second = world.servers("dc1")[0], world.servers("dc2")[0]
+    first = world.servers("dc1")[0]
+    second = world.servers("dc2")[0]
     for here, there in ((first, second), (second, first)):
         api = world.api(here, timeout_s)
         api.kv_put(KEY, "value", dc=there.datacenter.name)
@@ -278,10 +286,12 @@ def _rss_mib(pid: int) -> float:
 
 
 def _print(found: Mapping[str, Figures]) -> None:
-    consul, ours = found.get("consul", {}), found.get("proconsul", {})
+    consul = found.get("consul", {})
+    ours = found.get("proconsul", {})
     _say(f"\n{'':62}{'consul':>9}{'ours':>9}{'ours/consul':>13}  goal")
     for key, (what, goal, more) in ROWS.items():
-        a, b = consul.get(key), ours.get(key)
+        a = consul.get(key)
+        b = ours.get(key)
         ratio = f"{b / a:.2f}" if a and b is not None else "-"
         arrow = " (more is better)" if more else ""
         _say(f"{what:<62}{_number(a):>9}{_number(b):>9}{ratio:>13}  {goal}{arrow}")

@@ -67,7 +67,8 @@ def throughput(sockets: Sequence[socket.socket], path: str, duration_s: float) -
     for sock in sockets:
         selector.register(sock, selectors.EVENT_READ, Connection(sock))
         sock.sendall(request)
-    done, began = 0, time.perf_counter()
+    done = 0
+    began = time.perf_counter()
     deadline = began + duration_s
     while (now := time.perf_counter()) < deadline:
         for key, _ in selector.select(deadline - now):

@@ -77,7 +77,8 @@ def _callers(
 async def changes(stack: ExitStack, options: argparse.Namespace) -> None:
     """Prints how long a change takes to reach all sidecars of an agent."""
     remote, local = federation(stack, options.servers, options.servers)
-    far, near = remote.servers[0], local.servers[0]
+    far = remote.servers[0]
+    near = local.servers[0]
     near.fill([instance("near", number) for number in range(INSTANCES)])
     far.fill([instance("far", number) for number in range(INSTANCES)])
     intention = {"SourceName": "nobody", "DestinationName": "*", "Action": "deny"}
@@ -102,7 +103,8 @@ async def changes(stack: ExitStack, options: argparse.Namespace) -> None:
         proxies = _callers(client, services, ("near", "dc2"), ("far", "dc1"))
         async with connected(proxies) as streams:
             for label, change in by_label.items():
-                times_ms, before_s = [], client.cpu_s()
+                times_ms = []
+                before_s = client.cpu_s()
                 for turn in range(options.changes):
                     times_ms.append(await change(streams, turn))
                     await asyncio.sleep(PAUSE_S)
@@ -114,7 +116,8 @@ async def changes(stack: ExitStack, options: argparse.Namespace) -> None:
 async def memory(stack: ExitStack, options: argparse.Namespace) -> None:
     """Prints the memory of a client agent. Each sidecar has its own service and certificate."""
     (datacenter,) = federation(stack, 1)
-    client, server = datacenter.client, datacenter.servers[0]
+    client = datacenter.client
+    server = datacenter.servers[0]
     server.fill([instance("small", number) for number in range(INSTANCES)])
     large = [(f"large{number}", "dc1") for number in range(MANY_ENDPOINTS // 1000)]
     server.fill([instance(name, number) for name, _ in large for number in range(1000)])
@@ -146,8 +149,10 @@ async def _gateways(datacenters: Sequence[Datacenter], size: int) -> dict[str, f
     for datacenter in datacenters:
         datacenter.client.register(gateway(datacenter.client.host))
         datacenter.servers[0].fill([instance(f"s{number}", number) for number in range(size)])
-    server, client = datacenters[0].servers[0], datacenters[0].client
-    figures, used_s = {}, {server: server.cpu_s(), client: client.cpu_s()}
+    server = datacenters[0].servers[0]
+    client = datacenters[0].client
+    figures = {}
+    used_s = {server: server.cpu_s(), client: client.cpu_s()}
 
     def note(phase: str, took_ms: float, repetitions: int = 1) -> None:
         figures[f"{phase}, ms"] = took_ms
@@ -162,7 +167,8 @@ async def _gateways(datacenters: Sequence[Datacenter], size: int) -> dict[str, f
         expected = size + len(datacenters) - 1
         await all_reach(streams, lambda stream: len(stream.resources[ENDPOINT]) == expected)
         note("start", (time.perf_counter() - began) * 1e3)
-        times_ms, received = [], sum(stream.received for stream in streams)
+        times_ms = []
+        received = sum(stream.received for stream in streams)
         for turn in range(GATEWAY_CHANGES):
             await asyncio.sleep(GATEWAY_PAUSE_S)
             times_ms.append(await _move(server, "s0", streams[:1], turn))

@@ -46,7 +46,9 @@ class Agent:
     def __init__(self, stack: ExitStack, host: str, config: dict[str, object]) -> None:
         directory = Path(stack.enter_context(tempfile.TemporaryDirectory(prefix="n")))
         named = {"node_name": "n" + host.replace(".", "-"), **config}
-        self.host, self._stack, self._command = host, stack, PROGRAM.agent(directory, host, named)
+        self.host = host
+        self._stack = stack
+        self._command = PROGRAM.agent(directory, host, named)
         self._process = spawn(stack, self._command)
 
     def restart(self) -> None:
@@ -179,7 +181,8 @@ class Stream:
                     await call.write(reply)
 
     def _replies(self, response: Any) -> list[Any]:
-        kind, wanted = response.type_url, defaultdict(set)
+        kind = response.type_url
+        wanted = defaultdict(set)
         bodies = {entry.name: entry.resource.value for entry in response.resources}
         self.resources[kind].update(bodies)
         for name in response.removed_resources:

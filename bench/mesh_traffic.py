@@ -30,7 +30,9 @@ from bench.mesh_support import (
 from tests.support.peers import envoy
 
 HOST = f"{NETWORK}.9.1"
-APPLICATION_PORT, MESH_PORT, STATIC_PORT = 8080, 9000, 9100
+APPLICATION_PORT = 8080
+MESH_PORT = 9000
+STATIC_PORT = 9100
 SERVER_NAME = "api.dc2"
 ENVOY_FLAGS = ("--concurrency", "1", "-l", "error")
 Json = dict[str, Any]

@@ -42,8 +42,10 @@ class Cluster:
 
     def __init__(self, name: str, world: World) -> None:
         assert isinstance(world.network, NetnsNetwork)
-        self.name, self._world = name, world
-        self._traffic, self._faults = Traffic(world.network), Faults(world)
+        self.name = name
+        self._world = world
+        self._traffic = Traffic(world.network)
+        self._faults = Faults(world)
         self.took: list[float] = []
 
     async def leader(self) -> Host:
@@ -56,7 +58,8 @@ class Cluster:
                 said = {json.loads(response.body) for response in await asyncio.gather(*asked)}
                 written = [await self._write(server, 2.0) for server in servers]
             except (OSError, ValueError):
-                written, said = [], set()
+                written = []
+                said = set()
             found = next((s for s in servers if said == {f"{s.lan}:8300"}), None)
             if found is not None and all(written):
                 return found

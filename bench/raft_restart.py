@@ -85,7 +85,8 @@ class OneServer:
     """A quorum of one, on a loopback address of its own."""
 
     def __init__(self, program: str, host: str, data: Path) -> None:
-        self.host, self.data = host, data
+        self.host = host
+        self.data = data
         config = {
             "server": True, "bootstrap_expect": 1, "node_name": "one", "bind_addr": host,
             "client_addr": host, "data_dir": str(data / "data"), "log_level": "err",
@@ -132,7 +133,8 @@ def load_ours(server: OneServer, keys: int) -> None:
     """Put the snapshot where a stopped server finds it."""
     directory = server.data / "data" / "raft"
     store = LmdbStore(directory)
-    last, term = store.last_index(), store.hard_state().term
+    last = store.last_index()
+    term = store.hard_state().term
     store.close()
     node = (server.data / "data" / "node-id").read_text(encoding="ascii").strip()
     members = Configuration((RaftPeer(Suffrage.VOTER, node, f"{server.host}:8300"),))

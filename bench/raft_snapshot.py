@@ -39,7 +39,9 @@ class Load:
     """Writers and a ticker."""
 
     def __init__(self, node: RaftNode, keys: int, clients: int) -> None:
-        self._node, self._keys, self._clients = node, keys, clients
+        self._node = node
+        self._keys = keys
+        self._clients = clients
         self.writes = 0
         self.pause_s = 0.0
 
@@ -60,7 +62,8 @@ class Load:
         while True:
             await asyncio.sleep(0.001)
             now = time.perf_counter()
-            self.pause_s, last = max(self.pause_s, now - last), now
+            self.pause_s = max(self.pause_s, now - last)
+            last = now
 
     async def _write(self, number: int) -> None:
         loop = asyncio.get_running_loop()
@@ -73,7 +76,8 @@ class Load:
 
     async def during(self, what: str, work: Awaitable[Any]) -> None:
         """Report on the time that `work` takes."""
-        self.writes, self.pause_s = 0, 0.0
+        self.writes = 0
+        self.pause_s = 0.0
         began = time.perf_counter()
         await work
         seconds = time.perf_counter() - began

@@ -22,7 +22,8 @@ from typing import NamedTuple
 
 from bench import beside
 
-SERVERS, CLIENTS = "127.63.2", "127.63.3"
+SERVERS = "127.63.2"
+CLIENTS = "127.63.3"
 CONNECTIONS = 32
 PAUSE_S = 0.001
 WRITES = 'wrk.method = "PUT"\nwrk.body = "hello"\n'
@@ -84,7 +85,8 @@ def main() -> None:
     with beside.servers(chosen, SERVERS, {}) as servers, ExitStack() as stack:
         hosts = {}
         for number, program in enumerate(chosen, 1):
-            client, server = f"{CLIENTS}.{number}", servers[program.name].host
+            client = f"{CLIENTS}.{number}"
+            server = servers[program.name].host
             stack.enter_context(beside.agent(program, client, {"retry_join": [server]}))
             beside.until(f"the client of {program.name} joins", partial(beside.leads, client))
             registration(client, server)  # The first one opens connections.

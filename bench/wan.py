@@ -25,7 +25,8 @@ from proconsul.dev.spec import Software, WanLink, world_spec
 from proconsul.dev.waiting import until
 from proconsul.dev.world import World
 
-DISTANT, LOSSY = WanLink(0.16), WanLink(0.3, loss=0.02)
+DISTANT = WanLink(0.16)
+LOSSY = WanLink(0.3, loss=0.02)
 SETTLE_S = 15.0
 ALARMS = ("silent", "Suspect ", "keepalive", "replication error", "RPC failed to server")
 """Parts of log lines by which either program reports a lost connection or server."""
@@ -63,7 +64,8 @@ def main() -> int:
 def measure(software: Software, rounds: int, lossy_s: float) -> Figures:
     """Returns all figures of one program."""
     programs = Programs(consul=os.environ.get("PROCONSUL_CONSUL_BIN", str(CONSUL.resolve())))
-    spec, network = world_spec(2, software=software, log_level="INFO", wan=DISTANT), NetnsNetwork()
+    spec = world_spec(2, software=software, log_level="INFO", wan=DISTANT)
+    network = NetnsNetwork()
     with World(spec, network, programs) as world:
         world.start()
         proof.ready(world, 120)
@@ -84,7 +86,8 @@ def measure(software: Software, rounds: int, lossy_s: float) -> Figures:
 
 def _large_read_s(world: World) -> float:
     time.sleep(2)
-    api, began = world.api(world.servers("dc2")[0], 60), time.monotonic()
+    api = world.api(world.servers("dc2")[0], 60)
+    began = time.monotonic()
     status, _, body = api.request("GET", "/v1/kv/large/?recurse&dc=dc1")
     assert (status, len(body) > 8_000_000) == (200, True), body[:200]
     return time.monotonic() - began
@@ -118,7 +121,9 @@ def _false_alarms(world: World, duration_s: float) -> int:
         logs = [world.agent(server).log.read_text(errors="replace") for server in world.servers()]
         return sum(log.count(alarm) for log in logs for alarm in ALARMS)
 
-    before, failed, end = logged(), 0, time.monotonic() + duration_s
+    before = logged()
+    failed = 0
+    end = time.monotonic() + duration_s
     while time.monotonic() < end:
         try:
             world.api(world.servers("dc2")[0]).get("/v1/catalog/nodes?dc=dc1")

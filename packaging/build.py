@@ -229,7 +229,8 @@ def main(destination: Path) -> None:
     os.umask(0o022)
     os.environ.pop("PYTHONPATH", None)  # pip would omit the packages that it finds there.
     with tempfile.TemporaryDirectory() as directory:
-        work, output = Path(directory), Path(directory, "output")
+        work = Path(directory)
+        output = Path(directory, "output")
         wheel = build_wheel(work, output)
         own = f"./{wheel.name} --hash=sha256:{digest('sha256', wheel)}\n"
         write(output / "requirements.txt", own + runtime_requirements())

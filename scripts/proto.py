@@ -26,7 +26,8 @@ from google.protobuf.internal import containers as _containers
 
 def generate(output: Path) -> None:
     """Writes the files of `GENERATED` below a folder."""
-    source, stubs = output / "src", output / "stubs"
+    source = output / "src"
+    stubs = output / "stubs"
     source.mkdir(exist_ok=True)
     stubs.mkdir()
     schemas = map(str, sorted(ROOT.glob("src/proconsul/proto/*.proto")))

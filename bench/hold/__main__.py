@@ -67,7 +67,9 @@ def _matches(scenario: Scenario, name: str) -> bool:
 
 
 def _row(outcome: Outcome, elapsed_s: float) -> str:
-    scenario, worst, errors = outcome.scenario, max(outcome.delays), outcome.errors
+    scenario = outcome.scenario
+    worst = max(outcome.delays)
+    errors = outcome.errors
     failed = f"; the bystander got {len(errors)} errors, such as {errors[0]}" if errors else ""
     return _ROW.format(
         _number(scenario), outcome.verdict, round(worst.seconds * 1e3), _limit_ms(outcome.limit_s),
@@ -79,7 +81,8 @@ def _row(outcome: Outcome, elapsed_s: float) -> str:
 def _report(program: str, results: Iterator[Outcome]) -> bool:
     """Prints each outcome when it arrives, and then a summary. Returns True if all verdicts are `OK`."""
     print(f"\n{program}\n{_HEADER}", flush=True)
-    began, outcomes = time.monotonic(), []
+    began = time.monotonic()
+    outcomes = []
     for outcome in results:
         print(_row(outcome, time.monotonic() - began), flush=True)
         outcomes.append(outcome)

@@ -84,7 +84,8 @@ def _serve(pipe: Pipe, host: str, token: str, session: str) -> None:
     }
     with ThreadPoolExecutor(len(requests)) as pool:
         while pipe.recv():
-            stop, running = threading.Event(), []
+            stop = threading.Event()
+            running = []
             for kind, request in requests.items():
                 running.append(pool.submit(_repeat, kind, request, stop))
                 time.sleep(INTERVAL_S / len(requests))
@@ -97,7 +98,8 @@ def _serve(pipe: Pipe, host: str, token: str, session: str) -> None:
 
 
 def _repeat(kind: str, request: Callable[[], None], stop: threading.Event) -> Delay:
-    longest_s, errors = 0.0, []
+    longest_s = 0.0
+    errors = []
     while not stop.is_set():
         began = time.monotonic()
         try:

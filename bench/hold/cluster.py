@@ -23,13 +23,20 @@ from bench.beside import Running
 from tests.support.certs import TestAuthority
 
 SERVERS = 3
-HTTP_PORT, RPC_PORT, GOSSIP_PORT, DNS_PORT = 8500, 8300, 8301, 8600
-HTTPS_PORT, GRPC_PORT = 8501, 8502
+HTTP_PORT = 8500
+RPC_PORT = 8300
+GOSSIP_PORT = 8301
+DNS_PORT = 8600
+HTTPS_PORT = 8501
+GRPC_PORT = 8502
 SERVER_NAME = "server.dc1.consul"
 """The name in the certificate of all agents."""
-START_S, ELECTION_S = 90.0, 15.0
-RECOVERY_S, SNAPSHOTS_S = 15.0, 90.0
-IDLE_S, IDLE_CORES = 0.25, 0.35
+START_S = 90.0
+ELECTION_S = 15.0
+RECOVERY_S = 15.0
+SNAPSHOTS_S = 90.0
+IDLE_S = 0.25
+IDLE_CORES = 0.35
 """The agents are idle if together they use fewer cores than this for that long, beyond their base load."""
 MASTER = "5f8d1c3e-6f3a-4a55-9f0e-0d2a8f1f7c01"
 """This token may do everything."""
@@ -119,7 +126,8 @@ class Cluster:
         """Returns what an agent has logged since the last call."""
         with self._log(host).open("rb") as log:
             log.seek(self._log_offsets.get(host, 0))
-            data, self._log_offsets[host] = log.read(), log.tell()
+            data = log.read()
+            self._log_offsets[host] = log.tell()
         return data
 
     def reset_peak_memory(self) -> None:

@@ -15,8 +15,10 @@ from bench.hold.senders import DNS_RESPONSE, Send, Target, datagrams, exchange
 OPEN = "DNS is open"
 """Anybody, where the anonymous token may read nodes and services."""
 _ANONYMOUS = "/v1/acl/token/00000000-0000-0000-0000-000000000002"
-_A, _SRV = 1, 33
-_RATE, _SECONDS = 300, 2
+_A = 1
+_SRV = 33
+_RATE = 300
+_SECONDS = 2
 _EDNS = b"\x00" + struct.pack(">HHIH", 41, 4096, 0, 0)
 
 

@@ -40,13 +40,15 @@ def _incompressible() -> bytes:
 
 def _introduce_servers(target: Target) -> None:
     """Introduces 9,000 servers at addresses where nobody listens. A later call revives the same ones."""
-    rows, incarnation = [], int(time.monotonic())
+    rows = []
+    incarnation = int(time.monotonic())
     for number in range(9000):
         tags = {
             "role": "consul", "dc": "dc1", "id": str(uuid.UUID(int=number + 1)), "build": "1.8.7",
             "port": "8300", "vsn": "2", "vsn_min": "2", "vsn_max": "3", "raft_vsn": "3", "acls": "1",
         }  # fmt: skip
-        address, meta = struct.pack(">I", 0x7F4D0001 + number), serf.encode_tags(tags, 4)
+        address = struct.pack(">I", 0x7F4D0001 + number)
+        meta = serf.encode_tags(tags, 4)
         rows.append(
             NodeRow(tags["id"], address, GOSSIP_PORT, meta, incarnation, NodeState.ALIVE, _VERSIONS)
         )

@@ -11,8 +11,11 @@ from bench.hold.senders import Send, Target, flood
 from bench.hold.state import NOBODY, READER
 
 _MULTIPLEX = b"\x04"
-_DATA, _WINDOW, _SYN = 0, 1, 1
-_CONNECTIONS, _STREAMS = 4, 250
+_DATA = 0
+_WINDOW = 1
+_SYN = 1
+_CONNECTIONS = 4
+_STREAMS = 250
 
 
 def _on_streams(make: Callable[[Target, int], bytes]) -> Send:

@@ -19,7 +19,9 @@ _MULTIPLEX = b"\x04"
 _ENTRIES = b"\x01\x00\x81\xa7Entries"
 """The first bytes of a Raft connection, up to the entries of its first request."""
 _ENTRY_COUNT = 1024
-_DATA, _WINDOW, _SYN = 0, 1, 1
+_DATA = 0
+_WINDOW = 1
+_SYN = 1
 
 
 def _held(port: int, count: int, payload: Callable[[], bytes]) -> Send:

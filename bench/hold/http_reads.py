@@ -11,7 +11,8 @@ from bench.hold.state import NOBODY, READER
 
 EVERY_KEY = "/v1/kv/?recurse"
 _TREES = json.dumps([{"KV": {"Verb": "get-tree", "Key": "config/"}}] * 64).encode()
-_CACHED_READS, _CONNECTIONS = 300, 20
+_CACHED_READS = 300
+_CONNECTIONS = 20
 _CHANGES = 10
 _LISTS = (
     "/v1/kv/?keys", "/v1/kv/?keys&separator=/", "/v1/catalog/nodes", "/v1/catalog/services",

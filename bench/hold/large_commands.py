@@ -16,7 +16,8 @@ from bench.hold.senders import Target, exchange, http
 from bench.hold.state import MANAGER, OPERATIONS_MAX, OWN_KEYS
 
 _NODE = {"ID": "1a59e000-0000-0000-0000-000000000001", "Node": "large", "Address": "10.255.0.1"}
-_INSTANCES, _LOCKS = 10_000, 10_000
+_INSTANCES = 10_000
+_LOCKS = 10_000
 
 
 def _write(target: Target, operations: Iterable[dict[str, object]]) -> None:

@@ -20,7 +20,12 @@ from bench.hold.state import BYSTANDER, create_session, fill, remove_leftovers
 
 GROWTH_MB_MAX = 2048
 """The memory of an agent counts as unbounded if one scenario adds more than this."""
-OK, SLOW, VERY_SLOW, REFUSED, LOST, ERROR = "ok", "slow", "SLOW", "REFUSED", "LOST", "ERROR"
+OK = "ok"
+SLOW = "slow"
+VERY_SLOW = "SLOW"
+REFUSED = "REFUSED"
+LOST = "LOST"
+ERROR = "ERROR"
 VERDICTS = {
     OK: "the promise held",
     SLOW: "the delay exceeded the limit, by less than a factor of two",
@@ -112,9 +117,11 @@ def _measure(
     before_mb = cluster.peak_memory_mb()
     with bystander.watch() as delays:
         try:
-            responses, is_complete = scenario.send(target), True
+            responses = scenario.send(target)
+            is_complete = True
         except Exception as error:  # noqa: BLE001 - it is reported, and the other scenarios still run
-            responses, is_complete = repr(error), False
+            responses = repr(error)
+            is_complete = False
         is_idle = cluster.wait_until_idle()
     peak_mb = cluster.peak_memory_mb()
     growth_mb = max(peak - before for peak, before in zip(peak_mb, before_mb, strict=True))

@@ -12,7 +12,8 @@ from bench.hold.senders import RPC_RESPONSE, Send, Target, exchange, flood
 from bench.hold.state import NOBODY
 from proconsul.wire.netrpc import encode_request
 
-_CONSUL, _MULTIPLEX = b"\x00", b"\x04"
+_CONSUL = b"\x00"
+_MULTIPLEX = b"\x04"
 """The first byte of a connection says what it carries."""
 
 

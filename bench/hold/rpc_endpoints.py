@@ -45,7 +45,8 @@ def _shared_checks(target: Target) -> str:
     """The response repeats the node's checks for each instance."""
     node = {"Node": "large", "Address": "10.255.0.9"}
     for name in map(str, range(16)):
-        service, check = {"ID": name, "Service": "large"}, {"CheckID": name, "Name": "x" * 200_000}
+        service = {"ID": name, "Service": "large"}
+        check = {"CheckID": name, "Name": "x" * 200_000}
         body = {**node, "Service": service, "Check": check}
         target.cluster.request("PUT", "/v1/catalog/register", body, host=target.leader)
     query = {"Datacenter": "dc1", "Token": target.token(READER), "ServiceName": "large"}

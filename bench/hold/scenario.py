@@ -9,7 +9,9 @@ from dataclasses import dataclass
 from bench.hold.senders import Send, Target, exchange, http
 from bench.hold.state import NOBODY
 
-WITHOUT_PERMISSION_S, ORDINARY_S, FLOOD_S = 0.1, 0.25, 1.0
+WITHOUT_PERMISSION_S = 0.1
+ORDINARY_S = 0.25
+FLOOD_S = 1.0
 STORED = "stored once"
 """Needs something that a caller with permissions has stored; then anybody can do it."""
 

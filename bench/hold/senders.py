@@ -203,8 +203,10 @@ class _Exchange:
     """A connection with what is still to be sent."""
 
     def __init__(self, sock: socket.socket, payload: bytes, marker: Marker, expected: int) -> None:
-        self.sock, self.unsent = sock, memoryview(payload)
-        self._marker, self._missing = marker, expected or math.inf
+        self.sock = sock
+        self.unsent = memoryview(payload)
+        self._marker = marker
+        self._missing = expected or math.inf
         self._tail = b""
 
     def write(self) -> bool:

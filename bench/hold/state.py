@@ -12,7 +12,9 @@ from typing import TypeAlias
 
 from bench.hold.cluster import IDLE_S, MASTER, Cluster
 
-NODES, INSTANCES_PER_NODE, KEYS = 2_000, 5, 50_000
+NODES = 2_000
+INSTANCES_PER_NODE = 5
+KEYS = 50_000
 OPERATIONS_MAX = 64
 """Consul's limit for one transaction."""
 NOBODY = "no token"
@@ -54,7 +56,8 @@ def fill(cluster: Cluster, leader: str, scale: float) -> Tokens:
 
     Every node has an instance of `web` with tags of its own, and of four of 400 other services.
     """
-    nodes, keys = int(NODES * scale), int(KEYS * scale)
+    nodes = int(NODES * scale)
+    keys = int(KEYS * scale)
 
     def write(operations: list[dict[str, object]]) -> None:
         cluster.request("PUT", "/v1/txn", operations, host=leader)

@@ -14,8 +14,10 @@ from bench.hold.scenario import Scenario
 from bench.hold.senders import SECONDS_MAX, Target, connect, summarize
 from bench.hold.state import NOBODY
 
-_CLIENTS, _SECONDS = 10, 3.0
-_CLIENT_HELLO, _ALERT = b"\x01", b"\x15"
+_CLIENTS = 10
+_SECONDS = 3.0
+_CLIENT_HELLO = b"\x01"
+_ALERT = b"\x15"
 
 
 def _length_prefixed(data: bytes, length_bytes: int) -> bytes:
@@ -34,7 +36,9 @@ def _largest_group() -> bytes:
 
     If OpenSSL's configuration excludes that group, all responses are refusals and cost nothing.
     """
-    ffdhe8192, ecdsa_sha256, aes_128_gcm = b"\x01\x04", b"\x04\x03", b"\x13\x01"
+    ffdhe8192 = b"\x01\x04"
+    ecdsa_sha256 = b"\x04\x03"
+    aes_128_gcm = b"\x13\x01"
     extensions = {
         10: _length_prefixed(ffdhe8192, 2),  # supported_groups
         13: _length_prefixed(ecdsa_sha256, 2),  # signature_algorithms
@@ -52,7 +56,8 @@ def _largest_group() -> bytes:
 
 def _expensive_handshakes(target: Target) -> str:
     """Each client sends a ClientHello, and reconnects after the first response."""
-    hello, deadline = _largest_group(), time.monotonic() + _SECONDS
+    hello = _largest_group()
+    deadline = time.monotonic() + _SECONDS
 
     def client(_: int) -> Counter[str]:
         responses = Counter[str]()
@@ -70,8 +75,10 @@ def _expensive_handshakes(target: Target) -> str:
 def _handshake(sock: socket.socket) -> tuple[ssl.SSLObject, ssl.MemoryBIO]:
     """Makes a handshake. Returns the client, and the buffer into which it writes. Raises OSError."""
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
-    context.check_hostname, context.verify_mode = False, ssl.CERT_NONE
-    incoming, outgoing = ssl.MemoryBIO(), ssl.MemoryBIO()
+    context.check_hostname = False
+    context.verify_mode = ssl.CERT_NONE
+    incoming = ssl.MemoryBIO()
+    outgoing = ssl.MemoryBIO()
     client = context.wrap_bio(incoming, outgoing)
     while True:
         with suppress(ssl.SSLWantReadError):

@@ -18,7 +18,8 @@ from bench.hold.state import NOBODY
 METHOD = "/envoy.service.discovery.v3.AggregatedDiscoveryService/DeltaAggregatedResources"
 CLUSTERS = "type.googleapis.com/envoy.config.cluster.v3.Cluster"
 
-_REGISTER, _DEREGISTER = "/v1/agent/service/register", "/v1/agent/service/deregister"
+_REGISTER = "/v1/agent/service/register"
+_DEREGISTER = "/v1/agent/service/deregister"
 _GATEWAY = {"ID": "gateway", "Name": "gateway", "Kind": "mesh-gateway", "Port": 8443}
 
 

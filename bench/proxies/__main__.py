@@ -23,12 +23,15 @@ from bench import beside
 from bench.mesh_support import GRPC_PORT
 from bench.proxies.workload import Mesh
 
-SERVER, CLIENT = "127.76.0.1", "127.76.0.2"
-CHANGES, PAUSE_S = 10, 1.0
+SERVER = "127.76.0.1"
+CLIENT = "127.76.0.2"
+CHANGES = 10
+PAUSE_S = 1.0
 IDLE_PAUSES = 30
 """This covers one round of keepalive pings."""
 PODS_PER_SERVICE = 5
-QUIET_CPU_S, SETTLE_S_MAX = 0.05, 60.0
+QUIET_CPU_S = 0.05
+SETTLE_S_MAX = 60.0
 """Agents have finished their work if they use less CPU than this in a pause."""
 _COMMON = {"connect": {"enabled": True}, "ports": {"dns": -1, "grpc": GRPC_PORT},
            "primary_datacenter": "dc1", "disable_update_check": True, **beside.ACL}  # fmt: skip

@@ -23,7 +23,9 @@ from bench import beside
 from bench.mesh_support import Stream, all_reach
 from proconsul.mesh.envoy.resources import ENDPOINT, LISTENER
 
-UPSTREAMS, PODS_PER_NODE, WRITERS = 5, 30, 8
+UPSTREAMS = 5
+PODS_PER_NODE = 30
+WRITERS = 8
 TIMEOUT_S = 900.0
 
 
@@ -50,7 +52,8 @@ class Mesh:
     """Pod number `n` belongs to service number `n % services`."""
 
     def __init__(self, server: str, services: int, *, is_transparent: bool) -> None:
-        self._server, self._is_transparent = server, is_transparent
+        self._server = server
+        self._is_transparent = is_transparent
         self.names = names = [f"s{number:05}" for number in range(services)]
         rng = random.Random(1)
         self._upstreams = {
@@ -125,7 +128,8 @@ class Mesh:
 
     async def change_intention(self, turn: int) -> None:
         """Allows one more call between two connected services, and waits for the Envoys of both."""
-        destination, callers = self.names[turn], self._callers[self.names[turn]]
+        destination = self.names[turn]
+        callers = self._callers[self.names[turn]]
         source = next(name for name in self.names[turn + 1 :] if name not in callers)
         callers.append(source)
         await asyncio.to_thread(self._write_intentions, destination)

@@ -21,7 +21,8 @@ from bench.scale.agents import WAIT_MAX_S, connect, fetch, memory_mb, wait_for
 _SERVERS = ("127.18.0.1", "127.18.0.2", "127.18.0.3")
 _STARTS_AT_ONCE = 4
 """More could starve the servers and cause an election."""
-_SETTLE_S, _IDLE_S = 10.0, 10.0
+_SETTLE_S = 10.0
+_IDLE_S = 10.0
 _PARK_S = 0.5
 """The time that blocking queries get to reach the servers before the change."""
 _CHANGES = 5
@@ -69,7 +70,8 @@ def _join(servers: list[beside.Running], clients: list[beside.Running]) -> dict[
     def all_alive(body: bytes) -> bool:
         return sum(member["Status"] == _ALIVE for member in json.loads(body)) == len(agents)
 
-    cpu_before_s, began = _cpu_s(agents), time.perf_counter()
+    cpu_before_s = _cpu_s(agents)
+    began = time.perf_counter()
     for client in clients:
         _put(client.host, f"/v1/agent/join/{_SERVERS[0]}", b"")
     wait_for(

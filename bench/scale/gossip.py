@@ -118,7 +118,8 @@ def _network(stand_ins: dict[Address, StandIn]) -> SimNet:
 
 def _join(net: SimNet, config: SerfConfig, contact: SerfConfig) -> _Timed:
     """Returns a new member once it has merged the table of `contact`."""
-    member, output_types = _Timed(config), set()
+    member = _Timed(config)
+    output_types = set()
     host = net.add(member, config.memberlist.advertise, lambda out: output_types.add(type(out)))
     member.join(contact.node_name, contact.memberlist.advertise, net.now)
     net.pump(host)
@@ -162,7 +163,8 @@ def _wan(size: int) -> dict[str, float]:
 
 
 def _config(number: int, preset: Callable[[str, Address], MemberlistConfig]) -> SerfConfig:
-    name, address = f"node-{number}", (f"10.0.{number >> 8}.{number & 255}", 8301)
+    name = f"node-{number}"
+    address = (f"10.0.{number >> 8}.{number & 255}", 8301)
     tags = {**_TAGS, "id": str(uuid.uuid5(uuid.NAMESPACE_DNS, name))}
     return SerfConfig(node_name=name, memberlist=preset(name, address), tags=tags)
 
@@ -180,7 +182,8 @@ def _settle(net: SimNet, real_members: int, config: MemberlistConfig) -> None:
 
 def _idle_rates(net: SimNet, members: Sequence[_Timed], idle_s: float) -> tuple[float, float]:
     """Returns CPU seconds and bytes in the network, both per real member and simulated second."""
-    cpu_before_s, bytes_before = sum(member.cpu_s for member in members), net.bytes_sent
+    cpu_before_s = sum(member.cpu_s for member in members)
+    bytes_before = net.bytes_sent
     net.run(idle_s)
     cpu_s = sum(member.cpu_s for member in members) - cpu_before_s
     member_seconds = len(members) * idle_s

@@ -11,12 +11,21 @@ from html import escape
 
 from bench.scale.series import Series, rounded
 
-_MARGIN, _HEADER = 16, 96
-_WIDTH, _HEIGHT, _GAP = 228, 160, 10
+_MARGIN = 16
+_HEADER = 96
+_WIDTH = 228
+_HEIGHT = 160
+_GAP = 10
 """Of one panel, in pixels."""
-_LEFT, _RIGHT, _TOP, _BOTTOM = 32, 192, 40, 116
+_LEFT = 32
+_RIGHT = 192
+_TOP = 40
+_BOTTOM = 116
 """The area of the points within a panel."""
-INK, GREY, BLUE, RED = "#1f2328", "#6e7781", "#0969da", "#cf222e"
+INK = "#1f2328"
+GREY = "#6e7781"
+BLUE = "#0969da"
+RED = "#cf222e"
 _LEGEND = (
     "Both axes are logarithmic, and lower is better. The dashed line shows linear growth. "
     "A figure that ends clearly steeper is red."
@@ -54,9 +63,11 @@ def svg_document(width: int, height: int, parts: Sequence[str]) -> str:
 
 
 def _panel(figure: Series) -> Iterator[str]:
-    sizes, values = figure.sizes, figure.values
+    sizes = figure.sizes
+    values = figure.values
     linear_end = values[0] * sizes[-1] / sizes[0]
-    low, high = min(values), max(*values, linear_end)
+    low = min(values)
+    high = max(*values, linear_end)
 
     def place(size: int, value: float) -> tuple[float, float]:
         x = _LEFT + (_RIGHT - _LEFT) * math.log(size / sizes[0], sizes[-1] / sizes[0])

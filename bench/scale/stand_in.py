@@ -22,7 +22,8 @@ def encoded_table(members: Sequence[SerfConfig]) -> bytes:
     for member in members:
         host, port = member.memberlist.advertise
         tags = serf.encode_tags(member.tags, member.protocol_version)
-        alive, versions = memberlist.NodeState.ALIVE, member.memberlist.versions
+        alive = memberlist.NodeState.ALIVE
+        versions = member.memberlist.versions
         rows.append(
             memberlist.NodeRow(member.node_name, packed(host), port, tags, 1, alive, versions)
         )

@@ -26,7 +26,8 @@ _HOST = "127.17.0.1"
 _OPERATIONS_MAX = 64
 """Of one transaction, as Consul allows."""
 _WRITERS = 4
-_SAMPLES, _SCAN_SAMPLES = 100, 3
+_SAMPLES = 100
+_SCAN_SAMPLES = 3
 _VALUE = base64.b64encode(b"1234567890" * 10).decode()
 _GROUP = 10
 """Keys per folder, instances per node, and instances per service other than `web`."""
@@ -68,7 +69,8 @@ def _service(number: int) -> str:
 
 
 def _instance_operations(number: int, version: int) -> Iterator[dict[str, object]]:
-    node, service = f"node-{number // _GROUP}", _service(number)
+    node = f"node-{number // _GROUP}"
+    service = _service(number)
     if number % _GROUP == 0:
         address = f"10.{number >> 16}.{number >> 8 & 255}.{number & 255}"
         yield {"Node": {"Verb": "set", "Node": {"Node": node, "Address": address}}}

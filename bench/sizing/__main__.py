@@ -67,7 +67,8 @@ async def start_clients(
         return client
 
     batches = [slice(first, first + STARTS_AT_ONCE) for first in range(0, count, STARTS_AT_ONCE)]
-    clients, began = [], time.monotonic()
+    clients = []
+    began = time.monotonic()
     for batch in batches:
         clients += await asyncio.gather(*map(start, range(count)[batch]))
     for batch in batches:
@@ -111,7 +112,8 @@ async def measure(count: int, seconds: float, directory: Path, process: ExitStac
     delays_s: list[float] = []
     async with asyncio.TaskGroup() as group:
         clients = await start_clients(load_config(flags).config, count, group, delays_s)
-        began, before_s = time.monotonic(), server.cpu_s()
+        began = time.monotonic()
+        before_s = server.cpu_s()
         expected = await churn(clients, seconds)
         load = (server.cpu_s() - before_s) / (time.monotonic() - began)
         await asyncio.to_thread(
@@ -125,7 +127,8 @@ async def measure(count: int, seconds: float, directory: Path, process: ExitStac
         server = process.enter_context(run_server())
         # This blocks the clients, so that all of them notice the loss when the server is ready.
         beside.until("the server leads again", partial(beside.leads, HOST))
-        began, before_s = time.monotonic(), server.cpu_s()
+        began = time.monotonic()
+        before_s = server.cpu_s()
         for client in clients:  # as when gossip reports that the server is back
             client.sync.server_joined()
         try:

@@ -43,13 +43,15 @@ from proconsul.settings.agent import AgentConfig
 from proconsul.telemetry.metrics import Metrics
 from proconsul.util.errors import ProconsulError
 
-INSTANCES, WATCHES = 5, 10
+INSTANCES = 5
+WATCHES = 10
 """Of each client. There are as many services as clients."""
 RETRY_S = 5.0
 """How long an application waits after its watch has failed, as Consul's `watch` does."""
 DIALS_MAX = 16
 """With more at once, the handshakes in this process would make connected clients miss heartbeats."""
-_METRICS, _RNG = Metrics(), random.Random()
+_METRICS = Metrics()
+_RNG = random.Random()
 
 
 async def handshake_step(connection: ssl.SSLObject, *_: object) -> ssl.SSLError | None:
@@ -86,8 +88,10 @@ class SimulatedClient:
     """The client `n<number>` of `count`, with an address and a token of its own."""
 
     def __init__(self, config: AgentConfig, number: int, count: int, token: str) -> None:
-        self._count, self._token = count, token
-        name, address = f"n{number}", f"127.60.{1 + number // 250}.{1 + number % 250}"
+        self._count = count
+        self._token = token
+        name = f"n{number}"
+        address = f"127.60.{1 + number // 250}.{1 + number % 250}"
         identity = replace(build.identity(config), node_name=name, node_id=str(uuid.uuid4()))
         addresses = replace(config.addresses, advertise=address, rpc_bind=(address, 0), tagged={})
         own = replace(config, addresses=addresses, data_dir="")
@@ -102,7 +106,8 @@ class SimulatedClient:
                 _METRICS,
                 CallLimit(_METRICS),
             )
-        self._tokens, self._state = AgentTokens(), LocalState(name, update_interval_s=0)
+        self._tokens = AgentTokens()
+        self._state = LocalState(name, update_interval_s=0)
         self._tokens.load(dict.fromkeys(AgentTokenKind, token), {})
         self.sync = AntiEntropy(
             NodeIdentity.of(self._settings), self._state, self._core.call, self._tokens, _RNG,
@@ -153,7 +158,8 @@ class SimulatedClient:
         )
 
     async def _watch(self, service: str, on_change: Callable[[float], None]) -> None:
-        index, seen = 0, {""}
+        index = 0
+        seen = {""}
         while True:
             try:
                 request = self._request(service, min_query_index=index)
@@ -164,4 +170,5 @@ class SimulatedClient:
             outputs = {check.output for row in response.nodes or () for check in row.checks}
             for output in outputs - seen:
                 on_change(time.monotonic() - float(output))
-            index, seen = response.index, seen | outputs
+            index = response.index
+            seen = seen | outputs

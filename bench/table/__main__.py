@@ -32,7 +32,8 @@ from proconsul.dev.world import World
 PAGE = beside.ROOT / "docs/explanation/performance.md"
 PLOT = beside.ROOT / "docs/assets/performance.svg"
 CHART = beside.ROOT / "docs/assets/beside-consul.svg"
-SETTLE_S, IDLE_S = 5.0, 10.0
+SETTLE_S = 5.0
+IDLE_S = 10.0
 
 
 def server_rows(options: argparse.Namespace) -> Iterator[Row]:
@@ -112,7 +113,8 @@ def federation_rows(options: argparse.Namespace) -> Iterator[Row]:
     with ExitStack() as stack:
         worlds = {}
         for name, software in (("ours", Software.PROCONSUL), ("consul", Software.CONSUL)):
-            spec, programs = world_spec(2, software=software), Programs(consul=options.consul)
+            spec = world_spec(2, software=software)
+            programs = Programs(consul=options.consul)
             worlds[name] = stack.enter_context(World(spec, NetnsNetwork(), programs))
             federation.starting(worlds[name])
         for name, world in [*worlds.items()] * options.rounds:

@@ -8,7 +8,10 @@ from collections.abc import Mapping, Sequence
 from bench.scale.plot import BLUE, GREY, INK, RED, svg_document, svg_line, svg_text
 from bench.table.figures import Row
 
-_LABELS, _COLUMN, _HEADER, _ROW = 350, 300, 92, 24
+_LABELS = 350
+_COLUMN = 300
+_HEADER = 92
+_ROW = 24
 _DOUBLING = 34
 """Pixels for a factor of two."""
 _LEGEND = (
@@ -34,7 +37,8 @@ def svg(rows: Sequence[Row], titles: Mapping[str, str]) -> str:
         parts.append(svg_text(axis, _HEADER - 8, titles[name], 14, INK, "middle"))
         for row, y in lines:
             ratio = row.ratio(name)
-            end, colour = round(axis + _DOUBLING * math.log2(ratio), 1), RED if ratio < 1 else BLUE
+            end = round(axis + _DOUBLING * math.log2(ratio), 1)
+            colour = RED if ratio < 1 else BLUE
             parts.append(svg_line([(axis, y + 12), (end, y + 12)], colour, 'stroke-width="15"'))
             parts.append(svg_text(max(axis, end) + 6, y + 16, row.cells(name)[1], 12, colour))
         parts.append(svg_line([(axis, _HEADER), (axis, bottom)], GREY, ""))

@@ -76,7 +76,8 @@ def _ask_dns(agents: Datacenter, seconds: int) -> float:
         sock.connect((agents.client.host, dns.PORT))
         for packet in random.choices(packets, k=DNS_IN_FLIGHT):
             sock.send(packet)
-        answers, end = 0, time.perf_counter() + seconds
+        answers = 0
+        end = time.perf_counter() + seconds
         while time.perf_counter() < end:
             if not sock.recv(4096)[7]:  # the low byte of ANCOUNT
                 raise SystemExit(f"{agents.client.host}: a DNS response has no answer")
@@ -176,7 +177,8 @@ async def _watch_all(agents: Datacenter, seconds: int) -> tuple[float, float, in
         await ready.wait()
         await asyncio.sleep(_PARK_S)
         async with session(agents.servers.leader(), beside.MASTER) as http:
-            began, before_s = time.perf_counter(), sum(a.cpu_s() for a in agents.agents)
+            began = time.perf_counter()
+            before_s = sum(a.cpu_s() for a in agents.agents)
             for number, service in enumerate(changed):
                 await asyncio.sleep(began + number / CHANGES_PER_S - time.perf_counter())
                 written[service] = now = time.perf_counter()

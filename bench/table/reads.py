@@ -73,7 +73,8 @@ def while_changing(
     agents: Datacenter, change: Callable[[], object], load: Callable[[], float]
 ) -> float:
     """Returns `load()`, and writes `CHANGES_PER_S` changes a second meanwhile."""
-    leader, writers = agents.servers.leader(), 8  # several, so that a slow write delays no other
+    leader = agents.servers.leader()
+    writers = 8  # several, so that a slow write delays no other
 
     async def write(first: int, loading: asyncio.Task[float]) -> None:
         began = time.perf_counter()

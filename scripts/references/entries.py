@@ -15,7 +15,8 @@ KINDS_FILE = "domain/reference/kinds.toml"
 
 def render_kinds() -> Iterator[str]:
     """Yields the blocks of the page of config entries."""
-    kinds, tables = md.read(KINDS_FILE), FieldTables()
+    kinds = md.read(KINDS_FILE)
+    tables = FieldTables()
     md.require_described(ENTRY_TYPES, kinds, KINDS_FILE)
     rows = (
         (f"[`{name}`](#{name})", md.permissions(kind["read"]), md.permissions(kind["write"]))

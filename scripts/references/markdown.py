@@ -26,7 +26,8 @@ def read(name: str) -> dict[str, Any]:
 
 def require_described(existing: Iterable[str], described: Iterable[str], where: str) -> None:
     """Raises `DescriptionError` unless both have the same names."""
-    existing, described = set(existing), set(described)
+    existing = set(existing)
+    described = set(described)
     problems = [f"describe {name}" for name in sorted(existing - described)]
     problems += [f"remove {name}, which does not exist" for name in sorted(described - existing)]
     if problems:

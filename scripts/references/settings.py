@@ -67,7 +67,8 @@ def aliases() -> dict[str, str]:
 @cache
 def _comments(group: type) -> dict[str, tuple[str, str]]:
     """Returns the topic and the docstring of each field that has a docstring."""
-    source, found = textwrap.dedent(inspect.getsource(group)), {}
+    source = textwrap.dedent(inspect.getsource(group))
+    found = {}
     for field, after in pairwise(ast.parse(source).body[0].body):
         if isinstance(field, ast.AnnAssign) and isinstance(after, ast.Expr):
             above = "\n".join(source.splitlines()[: field.lineno])
@@ -78,7 +79,8 @@ def _comments(group: type) -> dict[str, tuple[str, str]]:
 
 def describe(field: Declaration) -> Setting:
     """Raises `DescriptionError` if the field has no docstring."""
-    key, comments = field.keys[0], _comments(field.group)
+    key = field.keys[0]
+    comments = _comments(field.group)
     if field.name not in comments:
         raise md.DescriptionError(f"In {field.group.__module__}: describe {key} in a docstring")
     topic, docstring = comments[field.name]
@@ -112,7 +114,8 @@ def ignored() -> dict[str, str]:
 
 
 def _row(setting: Setting) -> list[str]:
-    key, renamed = setting.key, aliases()
+    key = setting.key
+    renamed = aliases()
     flags = [f"flag `-{flag}`" for flag, target, _ in FLAGS if renamed.get(target, target) == key]
     reload = "reloadable" if setting.reloadable else ""
     type_name = TYPES[key].replace("float64", "number")

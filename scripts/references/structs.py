@@ -26,7 +26,8 @@ def _descriptions() -> dict[str, Any]:
 def _type_of(annotation: Any) -> tuple[str, type | None]:
     """Returns the name of a type, and the struct in it."""
     annotation = non_optional(annotation)
-    origin, arguments = get_origin(annotation), get_args(annotation)
+    origin = get_origin(annotation)
+    arguments = get_args(annotation)
     if origin is Annotated:
         return _type_of(arguments[0])
     if origin in (list, dict):
@@ -62,18 +63,21 @@ class FieldTables:
     """
 
     def __init__(self, *, file_keys: bool = False, opaque_blocks: bool = False) -> None:
-        self._file_keys, self._opaque_blocks = file_keys, opaque_blocks
+        self._file_keys = file_keys
+        self._opaque_blocks = opaque_blocks
         self.anchors: dict[type, str] = {}
 
     def render(self, struct: type, prefix: str) -> Iterator[str]:
         """Yields the table of a struct, and those of its blocks under headings that begin with `prefix`."""
-        rows, nested = [], {}
+        rows = []
+        nested = {}
         for field, description in _described_fields(struct):
             names = [field.config_name] * self._file_keys + [field.encode_name]
             type_name, inner = _type_of(field.type)
             default = md.literal(field.default)
             if field.name.endswith("_ns"):
-                type_name, default = "duration", ""
+                type_name = "duration"
+                default = ""
             if inner and self._has_table(field, inner):
                 if inner not in self.anchors:
                     nested[inner] = prefix + names[0]

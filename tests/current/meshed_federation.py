@@ -85,7 +85,8 @@ class MeshedFederation:
     def __init__(self, world: World) -> None:
         assert isinstance(world.network, NetnsNetwork)
         proof.whole(world)
-        self.world, self.mesh = world, Mesh(world, check_interval="3s")
+        self.world = world
+        self.mesh = Mesh(world, check_interval="3s")
         self._revision = 0
         self._token = self._create_token()
         self._traffic = Traffic(world.network, self._token)
@@ -126,7 +127,8 @@ class MeshedFederation:
     def check_intentions_change(self) -> None:
         """Allows a call between the datacenters in each direction, and revokes it."""
         for here, there in itertools.permutations(DATACENTERS):
-            caller, destination = self.instances[f"web-{here}"], f"web-{there}"
+            caller = self.instances[f"web-{here}"]
+            destination = f"web-{there}"
             api = self.world.api(caller.host)
             path = f"/v1/connect/intentions/exact?source={caller.name}&destination={destination}"
             until(partial(api.put, path, {"Action": "allow"}), "the intention is written")
@@ -136,7 +138,8 @@ class MeshedFederation:
 
     def check_envoys_follow(self, datacenter: str) -> None:
         """Waits until the gateway learns a new service, and all Envoys accept what their agents send."""
-        host, name = self.world.gateways(datacenter)[0], f"new-{self._revision}"
+        host = self.world.gateways(datacenter)[0]
+        name = f"new-{self._revision}"
         gateway = EnvoyAdmin(self.world.envoy_admin(host))
         self.mesh.register(host, {"Name": name, "Port": 80, "Connect": {"Native": True}})
 

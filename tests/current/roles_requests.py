@@ -9,7 +9,8 @@ from tests.current.roles_support import fixed_id
 Step: TypeAlias = tuple[str, str, Any]
 """The method, the path after /v1/, and the body."""
 
-ACCESSOR, UNKNOWN = fixed_id("accessor"), fixed_id("unknown")
+ACCESSOR = fixed_id("accessor")
+UNKNOWN = fixed_id("unknown")
 _LIMITS = {"Limits": {"MaxConnections": 7}, "PassiveHealthCheck": {"MaxFailures": 3}}
 _OVERRIDE = {"Name": "db", "ConnectTimeoutMs": 900, "MeshGateway": {"Mode": "remote"}}
 _HASHED = {"Policy": "maglev", "HashPolicies": [{"Field": "header", "FieldValue": "x-user"}]}

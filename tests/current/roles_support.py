@@ -32,7 +32,8 @@ def fixed_id(name: str) -> str:
 
 class Datacenter:
     def __init__(self, agents: Agents, program: str, **config: Any) -> None:
-        self.agents, self._authority = agents, TestAuthority(agents.path)
+        self.agents = agents
+        self._authority = TestAuthority(agents.path)
         self.server = acl_ready(self.add_server(program, "s1", **config))
         rules = 'service_prefix "d" { policy = "read" }\nnode_prefix "" { policy = "read" }'
         self.token("default", rules + '\nquery_prefix "" { policy = "read" }')

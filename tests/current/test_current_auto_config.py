@@ -16,7 +16,8 @@ pytestmark = pytest.mark.peer
 
 @pytest.mark.parametrize(("servers", "program"), [PROGRAMS, PROGRAMS[::-1]])
 def test_only_the_right_jwt_introduces_a_client(tmp_path: Path, servers: str, program: str) -> None:
-    issuer, jwt = Issuer(), tmp_path / "jwt"
+    issuer = Issuer()
+    jwt = tmp_path / "jwt"
     static = {
         "jwt_validation_pub_keys": [public_pem(issuer.key)],
         "bound_audiences": ["consul"],

@@ -52,8 +52,10 @@ def test_federation_status_is_healthy(federation: MeshedFederation) -> None:
 
 
 def test_the_secondary_follows_a_rotation_of_the_root(federation: MeshedFederation) -> None:
-    world, primary = federation.world, federation.mesh.primary
-    before, config = active_id(primary), primary.get("/v1/connect/ca/configuration")
+    world = federation.world
+    primary = federation.mesh.primary
+    before = active_id(primary)
+    config = primary.get("/v1/connect/ca/configuration")
     config["Config"] |= {"PrivateKey": certs.create_ca().key.decode(), "RootCert": ""}
     primary.put("/v1/connect/ca/configuration", config)
     assert active_id(primary) != before

@@ -72,7 +72,8 @@ class World:
         servers = [
             group.server(command_of(name), name, connect=MESH, **common) for name in PROGRAMS
         ]
-        self.theirs, self.agents = servers[0], dict[str, AgentProcess]()
+        self.theirs = servers[0]
+        self.agents: dict[str, AgentProcess] = {}
         for server in map(acl_ready, servers):
             self._import(server)
             self.agents[f"{server.name}/server"] = server

@@ -98,7 +98,8 @@ def with_both_forms(server: AgentProcess) -> str:
 
 def beside(agents: Agents, first: AgentProcess, **config: Any) -> AgentProcess:
     """Starts a server of the other program in the same datacenter."""
-    program, name = current() if first.ours else OURS, f"{first.name}b"
+    program = current() if first.ours else OURS
+    name = f"{first.name}b"
     return agents.server(
         program, name, bootstrap=False, retry_join=[first.address], **QUORUM, **config
     )
@@ -127,7 +128,8 @@ def test_a_quorum_keeps_both_forms_and_agrees_under_either_leader(agents: Agents
     row_id = with_both_forms(ours)
     snapshot = ours.request("GET", "/v1/snapshot")[2]
     theirs = ready(beside(agents, ours))
-    both, rng = [ours, theirs], random.Random(1)
+    both = [ours, theirs]
+    rng = random.Random(1)
     for leader, follower in (both, both[::-1]):
         lead(agents, leader)
         all_deny(both, "web", "admin", "old")
@@ -148,7 +150,8 @@ def test_a_quorum_keeps_both_forms_and_agrees_under_either_leader(agents: Agents
 
 
 def test_consul_restores_our_snapshots_without_allowing_more(agents: Agents) -> None:
-    ours, theirs = agents.server(OURS, "ours", **MESH), agents.server(current(), "theirs", **MESH)
+    ours = agents.server(OURS, "ours", **MESH)
+    theirs = agents.server(current(), "theirs", **MESH)
     row_id = create(ready(ours), "other", "db", "deny")
     ready(theirs).put("/v1/snapshot", ours.request("GET", "/v1/snapshot")[2])
     assert denied(theirs) == {"other"}
@@ -219,8 +222,10 @@ def test_mixed_quorums_replicate_under_every_pair_of_leaders(agents: Agents) -> 
     until(lambda: "tcp-route/kept" in str(ours2.cli(OURS, "federation", "status")), step=1)
     assert ours2.cli(OURS, "federation", "status")[0] != 0
 
-    ours, theirs2 = beside(agents, theirs, acl=ACL), beside(agents, ours2, **dc2)
-    everybody, names = [theirs, ours, ours2, theirs2], ["web"]
+    ours = beside(agents, theirs, acl=ACL)
+    theirs2 = beside(agents, ours2, **dc2)
+    everybody = [theirs, ours, ours2, theirs2]
+    names = ["web"]
     for name, leader in zip(CALLERS[1:], (ours2, ours, theirs2, theirs), strict=True):
         lead(agents, leader)
         path = f"{IXN}/exact?source={name}&destination=db"
@@ -235,7 +240,8 @@ def test_mixed_quorums_replicate_under_every_pair_of_leaders(agents: Agents) -> 
 
 
 def test_a_federation_that_came_from_consul_promotes_without_conflicts(agents: Agents) -> None:
-    theirs, old = agents.server(current(), "theirs", **MESH), agents.server(OURS, "old", **MESH)
+    theirs = agents.server(current(), "theirs", **MESH)
+    old = agents.server(OURS, "old", **MESH)
     row_id = create(ready(theirs), "old", "db", "deny")
     ready(old).put("/v1/snapshot", theirs.request("GET", "/v1/snapshot")[2])
     new = ready(agents.server(OURS, "new", datacenter="dc2", retry_join_wan=[old.address], **MESH))

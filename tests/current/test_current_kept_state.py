@@ -150,7 +150,8 @@ def test_our_voter_has_all_rows_of_consul_and_passes_them_on(agents: Agents) -> 
 
     ready(alone).put("/v1/snapshot?force", peered)
     assert alone.get("/v1/query/far/execute")["Nodes"] in (None, [])
-    peer.config["datacenter"], peer.config["data_dir"] = "dc1", str(peer.path / "empty")
+    peer.config["datacenter"] = "dc1"
+    peer.config["data_dir"] = str(peer.path / "empty")
     peer.stop()
     ready(peer.start()).put("/v1/snapshot", saved(alone))
     # Leaders remove the servers that gossip does not know, and Consul's controller binds routes again.

@@ -18,7 +18,9 @@ def test_consul_agrees_on_retired_addresses_and_a_root_of_another_type(tmp_path:
     with closing(Agents(tmp_path)) as agents:
         cluster = Cluster(agents, "coo")  # codespell:ignore coo
         cluster.led_by(ours=True)
-        consul, leader, used = cluster.servers[0], cluster.leader(), set()
+        consul = cluster.servers[0]
+        leader = cluster.leader()
+        used = set()
         gateway = {"Kind": "terminating-gateway", "Name": "out", "Services": [{"Name": "*"}]}
         leader.put("/v1/config", gateway)
         for name in ("a", "b", "c"):

@@ -72,7 +72,8 @@ def test_only_a_complete_view_is_safe(tmp_path: Path) -> None:
 
 def test_missing_features_are_restored_only_by_force(tmp_path: Path) -> None:
     with closing(Agents(tmp_path)) as agents:
-        consul, ours = agents.server(current(), "s", acl=ACL), agents.server(OURS, "o")
+        consul = agents.server(current(), "s", acl=ACL)
+        ours = agents.server(OURS, "o")
         clients = [agents.client(OURS, "a", ours), agents.client(current(), "b", ours)]
         config = {"BoundIAMPrincipalARNs": ["arn:aws:iam::1:role/r"]}
         ready(consul).put("/v1/acl/auth-method", {"Name": "m", "Type": "aws-iam", "Config": config})

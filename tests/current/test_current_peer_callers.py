@@ -98,7 +98,8 @@ async def test_only_the_allowed_service_of_the_peer_passes(
                 envoys.enter_context(envoy(sidecars, f"{name}-proxy"))
             domain = east.call("GET", "connect/ca/roots")["TrustDomain"]
             db, api = (exported_sni(name, "peer", domain) for name in PROTOCOLS)
-            web, shop = leaf_of(west, "web"), leaf_of(west, "shop")
+            web = leaf_of(west, "web")
+            shop = leaf_of(west, "shop")
             await callers.until(lambda: callers.hears(web, db))
             await callers.until(lambda: callers.status(web, api), 200)
             assert await callers.status(shop, api) == 403

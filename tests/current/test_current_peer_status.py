@@ -17,9 +17,11 @@ pytestmark = [pytest.mark.peer, pytest.mark.timeout(600)]
 
 def test_the_printed_commands_repair_the_restore_of_an_acceptor_of_consul(tmp_path: Path) -> None:
     with closing(Agents(tmp_path)) as agents:
-        acceptor, dialer = Side(agents, "east", current()), Side(agents, "west", OURS)
+        acceptor = Side(agents, "east", current())
+        dialer = Side(agents, "west", OURS)
         for cause in ("unknown-at-peer", "secret-refused"):
-            snapshot, token = snapshot_of(acceptor), acceptor.token()
+            snapshot = snapshot_of(acceptor)
+            token = acceptor.token()
             until(lambda: dialer.establish(token) or True)  # noqa: B023 - Consul's certificate may be late
             changes_arrive(acceptor, dialer, len(cause))
             restore(acceptor, snapshot)
@@ -30,7 +32,8 @@ def test_the_printed_commands_repair_the_restore_of_an_acceptor_of_consul(tmp_pa
 
 def test_a_leader_of_consul_says_only_whether_the_stream_is_up(tmp_path: Path) -> None:
     with closing(Agents(tmp_path)) as agents:
-        acceptor, dialer = Side(agents, "east", OURS, current()), Side(agents, "west", OURS)
+        acceptor = Side(agents, "east", OURS, current())
+        dialer = Side(agents, "west", OURS)
         let_lead(acceptor, acceptor.servers[1])
         token = acceptor.token()
         problem_of(acceptor, "not-checked")

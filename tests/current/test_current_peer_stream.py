@@ -39,7 +39,8 @@ def test_the_life_of_a_peering(tmp_path: Path, programs: tuple[str, str], deleti
 
 def test_consul_tolerates_the_pings_of_an_idle_stream(tmp_path: Path) -> None:
     with closing(Agents(tmp_path)) as agents:
-        acceptor, dialer = Side(agents, "east", current()), Side(agents, "west", OURS)
+        acceptor = Side(agents, "east", current())
+        dialer = Side(agents, "west", OURS)
         token = acceptor.token()
         until(lambda: dialer.establish(token) or True)
         changes_arrive(acceptor, dialer, 1)

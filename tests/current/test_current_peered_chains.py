@@ -64,10 +64,8 @@ def generated_steps(rng: random.Random, number: int) -> Iterator[Step]:
 
 
 def test_generated_chains_into_peers_are_equal(servers: list[AgentProcess]) -> None:
-    rng, defaults = (
-        random.Random(45),
-        {"Config": {"protocol": "http"}, "MeshGateway": {"Mode": "local"}},
-    )
+    rng = random.Random(45)
+    defaults = {"Config": {"protocol": "http"}, "MeshGateway": {"Mode": "local"}}
     steps = [step for number in range(60) for step in generated_steps(rng, number)]
     assert not differences(servers, [write("proxy-defaults", "global", **defaults), *steps])
 

@@ -22,7 +22,8 @@ pytestmark = [pytest.mark.peer, pytest.mark.timeout(900)]
 @pytest.mark.parametrize("role", ["acceptor", "dialer"])
 def test_a_peered_cluster_migrates_and_goes_back(tmp_path: Path, role: str) -> None:
     with closing(Agents(tmp_path)) as agents:
-        cluster, peer = Side(agents, "east", *[current()] * 3), Side(agents, "west", current())
+        cluster = Side(agents, "east", *[current()] * 3)
+        peer = Side(agents, "west", current())
         client = _client_of(agents, cluster)
         acceptor, dialer = (cluster, peer) if role == "acceptor" else (peer, cluster)
         for side in (cluster, peer):
@@ -76,7 +77,8 @@ def _imported(side: Side) -> list[dict[str, Any]]:
     found = []
     for kind in ("service", "connect"):
         (row,) = side.call("GET", f"health/{kind}/web?peer=peer")
-        service, (check,) = row["Service"], row["Checks"]  # Consul imports the check later
+        service = row["Service"]
+        (check,) = row["Checks"]  # Consul imports the check later
         found.append({
             "indexes": [part["CreateIndex"] for part in (row["Node"], service, check)],
             "health": check["Status"],

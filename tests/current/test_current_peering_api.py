@@ -77,7 +77,8 @@ class Cluster:
     def __init__(self, agents: Agents, program: str) -> None:
         common = acls(agent=MASTER) | {"ports": {"dns": -1, "grpc_tls": 8503}}
         self.leader = acl_ready(agents.server(command_of(program), f"{program}-s1", **common))
-        command, joins = command_of(other(program)), [self.leader.address]
+        command = command_of(other(program))
+        joins = [self.leader.address]
         self.client = agents.client(command, f"{program}-c1", self.leader, **acls(agent=MASTER))
         self._follower = agents.make(
             command, f"{program}-s2", server=True, retry_join=joins, **common
@@ -180,21 +181,19 @@ def test_active_peerings_look_alike_in_json_and_to_both_commands(
 async def test_proxies_get_trust_bundles_by_grpc_on_one_connection(
     clusters: dict[str, Cluster], program: str
 ) -> None:
-    server, remote, metrics = clusters[program].leader, clusters[other(program)].leader, Metrics()
+    server = clusters[program].leader
+    remote = clusters[other(program)].leader
+    metrics = Metrics()
     await asyncio.to_thread(peer, remote, server)
     roots = await asyncio.to_thread(call_json, remote, "GET", "/v1/connect/ca/roots")
-    to, dialer = (
-        Destination("dc1", server.name, (server.address, 8300)),
-        DirectDialer(None, "consul"),
-    )
+    to = Destination("dc1", server.name, (server.address, 8300))
+    dialer = DirectDialer(None, "consul")
     dialer.dial = dial = AsyncMock(wraps=dialer.dial)  # type: ignore[method-assign]
     async with aclosing(ConnectionPool(dialer, metrics, consul_version=lambda _: "1.16.4")) as pool:
 
         async def read(method: Method, **fields: Any) -> Any:
-            body, deadline = (
-                encode(method.request(**fields)),
-                asyncio.get_running_loop().time() + 50,
-            )
+            body = encode(method.request(**fields))
+            deadline = asyncio.get_running_loop().time() + 50
             return decode(await pool.rpc(to, method.name, body, deadline), method.response)
 
         one = await read(methods.PEERING_TRUST_BUNDLE, token=MASTER, name="p", allow_stale=True)
@@ -217,7 +216,8 @@ async def test_proxies_get_trust_bundles_by_grpc_on_one_connection(
 def test_an_agent_of_the_other_program_passes_every_request_on(
     clusters: dict[str, Cluster], leader: str, role: str
 ) -> None:
-    cluster, remote = clusters[leader], clusters[other(leader)].leader
+    cluster = clusters[leader]
+    remote = clusters[other(leader)].leader
     agent = cluster.agent(role)
     assert transcript(agent) == transcript(cluster.leader)
     used = peer(remote, agent)

@@ -28,7 +28,8 @@ pytestmark = [pytest.mark.netns, pytest.mark.peer, pytest.mark.timeout(3000)]
 def test_a_peering_survives_the_migration_there_and_back(worlds: Worlds, role: str) -> None:
     spec = cluster_spec(CURRENT, servers=3)
     with peered_clusters(worlds, spec, cluster_spec(CURRENT, servers=3)) as pair:
-        calls, (migrating, peer) = Calls(pair), pair.directions[role == "dialer"]
+        calls = Calls(pair)
+        (migrating, peer) = pair.directions[role == "dialer"]
         before = migrating.peering()["ID"], peer.peering()["ID"]
         _migrate(calls, migrating, OURS)
         for name, side, other in (("ours", migrating, peer), ("Consul's", peer, migrating)):

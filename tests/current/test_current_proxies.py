@@ -39,7 +39,8 @@ class Proxies:
     """Each client has `web-PROGRAM` (HTTP), `db-PROGRAM`, `legacy-PROGRAM`, and three gateways."""
 
     def __init__(self, site: Datacenter, stack: ExitStack) -> None:
-        self.site, self._stack = site, stack
+        self.site = site
+        self._stack = stack
         self.write("proxy-defaults", "global", MeshGateway={"Mode": "local"})
         for near in PROGRAMS:
             self._write_entries(near)
@@ -73,7 +74,8 @@ class Proxies:
         self.write("terminating-gateway", f"terminating-{near}", Services=linked)
 
     def _start(self, near: str, far: str) -> None:
-        host, self._numbers = self.site.clients[near].address, count()
+        host = self.site.clients[near].address
+        self._numbers = count()
         self._run(near, "app", sys.executable, application.__file__, near, host, str(APPLICATION))
         upstreams = [
             {"DestinationName": f"{name}-{far}", "LocalBindAddress": host, "LocalBindPort": port}
@@ -85,7 +87,8 @@ class Proxies:
         )
         self._register(near, f"legacy-{near}", Port=APPLICATION)
         for kind, port in (("mesh", MESH_GATEWAY), ("ingress", 7100), ("terminating", 7101)):
-            name, rules = f"{kind}-{near}", READ_CATALOG
+            name = f"{kind}-{near}"
+            rules = READ_CATALOG
             if kind == "mesh":
                 rules += 'mesh = "write"'
             if kind == "terminating":
@@ -172,7 +175,8 @@ def test_intentions_require_a_jwt_by_the_current_key(mesh: Proxies, near: str, f
 
 
 def test_a_call_is_routed_and_split_and_fails_over(mesh: Proxies, near: str, far: str) -> None:
-    web, gone = f"web-{far}", f"gone-{far}"
+    web = f"web-{far}"
+    gone = f"gone-{far}"
     mesh.intend(f"web-{near}", web)
     mesh.write("service-resolver", gone, Failover={"*": {"Targets": [{"Service": web}]}})
     marked = {"Weight": 50, "RequestHeaders": {"Set": {"x-split": "gone"}}}
@@ -207,7 +211,8 @@ def test_a_mesh_gateway_routes_by_server_name(mesh: Proxies, near: str, far: str
 def test_a_transparent_proxy_learns_its_upstreams(mesh: Proxies, near: str, far: str) -> None:
     for service in ("web", "outside"):
         mesh.intend(f"db-{near}", f"{service}-{far}")
-    admin, host = mesh.api(near, TRANSPARENT_ADMIN), mesh.site.clients[far].address
+    admin = mesh.api(near, TRANSPARENT_ADMIN)
+    host = mesh.site.clients[far].address
 
     def addresses() -> list[bool]:
         listeners = admin.get("/config_dump", resource="dynamic_listeners")["configs"]
@@ -237,7 +242,8 @@ def _over_tls(mesh: Proxies, near: str, port: int, name: str, context: ssl.SSLCo
 
 
 def _as_visitor(mesh: Proxies, near: str, service: str) -> Api:
-    client, (context, domain) = mesh.site.clients[near], _trusting(mesh)
+    client = mesh.site.clients[near]
+    (context, domain) = _trusting(mesh)
     leaf = call_json(client, "GET", "/v1/agent/connect/ca/leaf/visitor")
     (path := client.path / "visitor.pem").write_text(leaf["CertPEM"] + leaf["PrivateKeyPEM"])
     context.load_cert_chain(path)

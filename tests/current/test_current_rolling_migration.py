@@ -123,7 +123,8 @@ def _lasting_state(world: World) -> dict[str, Any]:
     """Returns what the load does not change, so that it must be the same after the way back."""
     state = {}
     for client in world.clients():
-        api, name = world.api(client), client.datacenter.name
+        api = world.api(client)
+        name = client.datacenter.name
         for path in (
             "acl/tokens",
             "acl/policies",

@@ -31,7 +31,8 @@ pytestmark = [
 
 
 async def test_rows_are_encoded_as_consul_does(tmp_path: Path) -> None:
-    agents, is_recording = Agents(tmp_path), bool(os.environ.get("PROCONSUL_RECORD"))
+    agents = Agents(tmp_path)
+    is_recording = bool(os.environ.get("PROCONSUL_RECORD"))
     try:
         server = ready(agents.server(current(), "s1"))
         legacy = {"SourceName": "a", "DestinationName": "z", "Action": "allow", "Meta": {"a": "b"}}
@@ -89,7 +90,9 @@ class Watcher:
     def __init__(
         self, world: World, service: str, host: str = "dc1-c1", datacenter: str = "dc1"
     ) -> None:
-        self.service, self.datacenter, self.owner = service, datacenter, admin(world, datacenter)
+        self.service = service
+        self.datacenter = datacenter
+        self.owner = admin(world, datacenter)
         rules = f"""service "{service}" {{ policy = "read" }}
             node_prefix "" {{ policy = "read" }}
             node "hidden" {{ policy = "deny" }}"""
@@ -99,7 +102,8 @@ class Watcher:
         )
         until(lambda: self.token["AccessorID"] in str(self.owner.get("/v1/acl/tokens")))
         until(lambda: service in str(self.owner.get("/v1/acl/policies")))
-        self.api, self.index = world.api(world.host(host), 40, self.token["SecretID"]), 1
+        self.api = world.api(world.host(host), 40, self.token["SecretID"])
+        self.index = 1
         self.register("a")
         self.register("hidden")
         assert self.next() == ["a"]
@@ -154,7 +158,8 @@ def test_an_unknown_datacenter_is_an_error_and_not_an_empty_list(world: World) -
 
 
 def test_a_paused_client_catches_up_with_more_than_one_message_holds(world: World) -> None:
-    watcher, process = Watcher(world, "large"), world.agent(world.host("dc1-c1"))
+    watcher = Watcher(world, "large")
+    process = world.agent(world.host("dc1-c1"))
     process.signal(signal.SIGSTOP)
     try:
         for number in range(100):
@@ -199,7 +204,8 @@ def test_a_restore_wakes_a_watcher_and_never_empties_its_list(world: World) -> N
 
 
 def test_a_watcher_keeps_its_list_while_the_server_restarts(world: World) -> None:
-    watcher, server = Watcher(world, "restarted"), world.host("dc1-s1")
+    watcher = Watcher(world, "restarted")
+    server = world.host("dc1-s1")
     world.kill_host(server)
     world.start_agent(server)
     seen: list[list[str]] = []

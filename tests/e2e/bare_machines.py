@@ -26,7 +26,8 @@ BLOCK = re.compile(r"<!-- step: (\w+) -->\n```sh\n(.*?)```", re.DOTALL)
 IN_ROOT = Path(__file__).with_name("in-root")
 STAND_INS = Path(__file__).with_name("stand_ins")
 SLOW_S = 240.0
-OLD, NEW = VERSION, "99.0.0"
+OLD = VERSION
+NEW = "99.0.0"
 _LOG_TO_FILES = r"""
 for directory in /run/systemd/system/proconsul{,-gateway}.service.d; do
   mkdir -p $directory && printf '[Service]\nStandardOutput=append:/run/%%N.log\n' > $directory/log.conf
@@ -71,7 +72,8 @@ def packages(tmp_path_factory: pytest.TempPathFactory) -> Path:
     with (directory / "lock").open("w") as lock:
         fcntl.flock(lock, fcntl.LOCK_EX)
         if not (directory / "done").exists():
-            steps, dist = steps_of("tutorials/install.md"), directory / "dist"
+            steps = steps_of("tutorials/install.md")
+            dist = directory / "dist"
             run(*steps["build"].split(), "-C", ROOT, f"DIST={dist}", f"PYTHON={sys.executable}")
             _repack_as_new(directory)
             script = f"cd /mnt\n{steps['install']}{steps['envoy']}"

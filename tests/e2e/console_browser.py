@@ -74,7 +74,8 @@ class Console:
     """One tab. Every method waits until the page has what it names."""
 
     def __init__(self, page: Page, url: str) -> None:
-        self.page, self._url = page, url
+        self.page = page
+        self._url = url
 
     def visit(self, address: str) -> None:
         self.page.goto(f"{self._url}/ui/#/{address}")

@@ -41,7 +41,8 @@ def local_address(mesh: Mesh, host: Host, port: int = PORT) -> str:
 
 def start_prometheus(mesh: Mesh, host: Host, upstream_port: int = 0, every: str = "1s") -> Process:
     """Follows step 2 of the guide, and with `upstream_port` step 3."""
-    world, text = mesh.world, SCRAPING + (FEDERATING if upstream_port else "")
+    world = mesh.world
+    text = SCRAPING + (FEDERATING if upstream_port else "")
     token = token_with(mesh.primary, f"prometheus-{host.label}", RULES)
     mesh.token("prometheus")  # waits for the replication of both tokens
     for documented, actual in {

@@ -83,7 +83,8 @@ def register_many(api: Api, total: int) -> None:
 
 def register_callers(api: Api, total: int) -> None:
     """Registers the sidecars of `team-000` and so on. Each calls three of them, which makes cycles."""
-    node, registrations = {"Node": "teams", "Address": "10.9.0.2"}, []
+    node = {"Node": "teams", "Address": "10.9.0.2"}
+    registrations = []
     for number in range(total):
         name = f"team-{number:03}"
         upstreams = [

@@ -47,10 +47,8 @@ def config_entries_and_intentions_reach_all(world: World) -> None:
         made = json.loads(world.api(writer).post("/v1/connect/intentions", intention))["ID"]
         path = f"/v1/connect/intentions/{made}"
         everywhere(world, _field("Action", path), "deny", path)
-        path, requested = (
-            "/v1/connect/intentions/check",
-            {"source": "web", "destination": f"s{number}"},
-        )
+        path = "/v1/connect/intentions/check"
+        requested = {"source": "web", "destination": f"s{number}"}
         everywhere(world, _field("Allowed", path, **requested), False, path)
 
 
@@ -78,7 +76,9 @@ def _authorizer(world: World, here: Host, there: Host, key: str, token: str) -> 
 
 def acls_reach_all_and_hold(world: World) -> None:
     for number, maker in enumerate(first_servers(world)):
-        secret, api, key = str(uuid.uuid4()), world.api(maker), f"shared/{number}/a"
+        secret = str(uuid.uuid4())
+        api = world.api(maker)
+        key = f"shared/{number}/a"
         rules = f'key_prefix "shared/{number}/" {{ policy = "write" }}'
         api.put("/v1/acl/policy", {"Name": f"p{number}", "Rules": rules})
         api.put("/v1/acl/role", {"Name": f"r{number}", "Policies": [{"Name": f"p{number}"}]})

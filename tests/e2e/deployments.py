@@ -15,7 +15,9 @@ from proconsul.dev.world import World
 from tests.e2e.e2e_support import QUIET_MACHINE
 from tests.support.trees import in_words_of_1_8
 
-OURS, THEIRS, CURRENT = Software.PROCONSUL, Software.CONSUL, Software.CURRENT_CONSUL
+OURS = Software.PROCONSUL
+THEIRS = Software.CONSUL
+CURRENT = Software.CURRENT_CONSUL
 
 CONFIG: Mapping[str, object] = {
     # Consul tries its first join of the WAN before its gateways are up, then waits this long

@@ -18,8 +18,10 @@ from proconsul.dev.waiting import WAIT_TIMEOUT_S, Missing, until
 from proconsul.testing.worlds import NetnsNetwork, World
 from tests.e2e.e2e_support import QUIET_MACHINE, cluster_stat
 
-DETOUR_S, RETURN_S = 10.0, 60.0
-ONE_WAY, BOTH_WAYS = [("dc1", "dc2")], [("dc1", "dc2"), ("dc2", "dc1")]
+DETOUR_S = 10.0
+RETURN_S = 60.0
+ONE_WAY = [("dc1", "dc2")]
+BOTH_WAYS = [("dc1", "dc2"), ("dc2", "dc1")]
 CALLS = ("tcp", "http")
 ALL = (*CALLS, "rpc", "replication")
 _POOLED = 16
@@ -32,7 +34,9 @@ class Link:
 
     def __init__(self, world: World) -> None:
         assert isinstance(world.network, NetnsNetwork)
-        self.world, self.network, self.mesh = world, world.network, Mesh(world, "3s")
+        self.world = world
+        self.network = world.network
+        self.mesh = Mesh(world, "3s")
         self.network.close_firewall()
         for name in CALLS:
             self.mesh.configure("service-defaults", name, Protocol=name)
@@ -87,7 +91,8 @@ class Link:
 
     def returns(self, relay: str, kinds: tuple[str, ...] = ALL) -> None:
         """Measures from now until each kind of traffic avoids the relay."""
-        began, times = time.monotonic(), dict[str, float]()
+        began = time.monotonic()
+        times: dict[str, float] = {}
 
         def check() -> None:
             for kind in kinds:
@@ -121,14 +126,16 @@ class Link:
             list(pool.map(slow, ["/"] * _POOLED))
 
     def _is_relayed(self, relay: str, kind: str) -> bool:
-        gateway, pattern = self.world.gateways(relay)[0], r"^cluster\.transit\..*x_bytes_total"
+        gateway = self.world.gateways(relay)[0]
+        pattern = r"^cluster\.transit\..*x_bytes_total"
         before = cluster_stat(self.world, gateway, pattern)
         self._send(kind)
         return cluster_stat(self.world, gateway, pattern) - before >= _PAYLOAD_BYTES
 
     def _send(self, kind: str) -> None:
         """Calls give up after a second. Raises OSError."""
-        payload, client = secrets.token_hex(_PAYLOAD_BYTES // 2), self.world.api(self.web.host, 1.0)
+        payload = secrets.token_hex(_PAYLOAD_BYTES // 2)
+        client = self.world.api(self.web.host, 1.0)
         if kind == "rpc":
             client.kv_put("key", payload, dc="dc1")
         elif kind == "replication":

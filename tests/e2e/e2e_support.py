@@ -90,7 +90,8 @@ def gateways_pass(world: World) -> None:
 
     def all_pass() -> None:
         for server, datacenter in itertools.product(world.servers(), world.spec.datacenters):
-            api, name = world.api(server), datacenter.name
+            api = world.api(server)
+            name = datacenter.name
             found = api.get("/v1/health/service/mesh-gateway", dc=name, passing=1)
             assert len(found) == datacenter.gateways, f"{server.label} sees {len(found)} in {name}"
 

@@ -42,7 +42,8 @@ class Site:
         assert isinstance(world.network, NetnsNetwork)
         world.network.close_firewall()
         proof.ready(world, WAIT_TIMEOUT_S)
-        self.world, self.mesh = world, Mesh(world)
+        self.world = world
+        self.mesh = Mesh(world)
         self.proxies = {host.name: world.envoy(host) for host in world.gateways()}
         self.tokens = {node: self.mesh.token("mesh-gateway") for node in self.proxies}
         """The token in the environment of the Envoy on each node."""
@@ -131,7 +132,9 @@ class Operator:
     """Carries out remedies. Of their alternatives, it takes those that begin with `finds`."""
 
     def __init__(self, site: Site, finds: str) -> None:
-        self._site, self._world, self._finds = site, site.world, finds
+        self._site = site
+        self._world = site.world
+        self._finds = finds
         self._hosts: list[Host] = []
         self._output = ""
         self._steps: dict[str, Callable[..., None]] = {

@@ -107,7 +107,8 @@ def fail_first_join(site: Site, host: Host) -> None:
 def shift_clock(site: Site, host: Host, ahead_s: int) -> None:
     """Sets the clock of an agent ahead, by the size of a file. The first call restarts the agent."""
     compiler = shutil.which("cc") or pytest.skip("shifting a clock needs a C compiler")
-    shim, switch = site.files(host) / "clock.so", site.files(host) / "ahead"
+    shim = site.files(host) / "clock.so"
+    switch = site.files(host) / "ahead"
     switch.touch()
     if not shim.exists():
         argv = [compiler, "-shared", "-fPIC", "-xc", "-", "-o", str(shim)]
@@ -124,7 +125,8 @@ def advance_clock(site: Site, host: Host) -> None:
 
 
 def _certify(site: Site, host: Host, authority: certs.KeyPair, **fields: Any) -> None:
-    role, datacenter = certs.CertificateRole.SERVER, host.datacenter.name
+    role = certs.CertificateRole.SERVER
+    datacenter = host.datacenter.name
     site.world.pki.replace(
         host, certs.create_certificate(authority, role, datacenter=datacenter, **fields)
     )
@@ -189,9 +191,14 @@ DOWN = "remote-gateway-unreachable gateway-down"
 SILENT = "remote-gateway-unreachable wrong-wan-address firewall gateway-down"
 OUTSIDE = "unreachable-from-outside wrong-wan-address firewall"
 BLOCKED = "gateway-lacks-route firewall old-routes"
-SERVERS, TOKEN, KEY = "remote-servers-unreachable", "gateway-token", "gossip-key"
-REFUSED, HUNG, AGENT = "gateway-refused", "gateway-silent", "gateway-agent-down"
-FOREIGN, NAMELESS = "certificate-of-unknown-authority", "certificate-lacks-name"
+SERVERS = "remote-servers-unreachable"
+TOKEN = "gateway-token"
+KEY = "gossip-key"
+REFUSED = "gateway-refused"
+HUNG = "gateway-silent"
+AGENT = "gateway-agent-down"
+FOREIGN = "certificate-of-unknown-authority"
+NAMELESS = "certificate-lacks-name"
 HIDDEN = "servers-not-exposed"
 
 # fmt: off
@@ -267,11 +274,9 @@ def _check(
         real = {here: pool.submit(site.call_works, here) for here in OTHER}
         views = []
         for side, (here, there) in enumerate(OTHER.items()):
-            server, source, target = (
-                site.world.servers(here)[0],
-                site.services[here],
-                site.services[there],
-            )
+            server = site.world.servers(here)[0]
+            source = site.services[here]
+            target = site.services[there]
             why_path = f"mesh/why?source={source.name}&destination={target.name}&dc={here}"
             testing = f"federation/test?from=service:{source.name}&to=service:{target.name}"
             for host, path, wanted, call in (

@@ -10,7 +10,8 @@ from proconsul.wire.netrpc import encode_request
 from tests.e2e.e2e_support import RPC_PORT, command
 
 STATUS = "/v1/operator/agent-ca"
-HTTPS_PORT, GRPC_TLS_PORT = 8501, 8503
+HTTPS_PORT = 8501
+GRPC_TLS_PORT = 8503
 
 
 def managed_spec(datacenters: int, servers: int, ttl: str = "720h", **more: object) -> WorldSpec:

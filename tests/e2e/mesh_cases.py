@@ -50,9 +50,12 @@ class Case(contextlib.ExitStack):
 
     def __init__(self, mesh: Mesh) -> None:
         super().__init__()
-        self.mesh, self.world = mesh, mesh.world
+        self.mesh = mesh
+        self.world = mesh.world
         number = next(_numbers)
-        self.s1, self.s2, self.s3 = f"s1-{number}", f"s2-{number}", f"s3-{number}"
+        self.s1 = f"s1-{number}"
+        self.s2 = f"s2-{number}"
+        self.s3 = f"s3-{number}"
         self.gateway_name = f"gateway-{number}"
 
     def host(self, datacenter: str = "primary") -> Host:
@@ -129,7 +132,8 @@ class Case(contextlib.ExitStack):
 
     def connect(self, port: int, datacenter: str = "primary") -> socket.socket:
         """Waits until the host accepts a connection."""
-        host, network = self.host(datacenter), self.world.network
+        host = self.host(datacenter)
+        network = self.world.network
         return eventually(lambda: network.connect(host, ("127.0.0.1", port), 5))
 
     def tls_context(self) -> ssl.SSLContext:

@@ -19,7 +19,8 @@ from proconsul.dev.process import Process
 from proconsul.testing.worlds import Api, DatacenterSpec, Host, NetnsNetwork, Worlds, WorldSpec
 from tests.e2e.mesh_cases import GRPC_PING, HTTP, becomes
 
-PROTOCOLS, MODES = ("tcp", "http"), ("local", "remote")
+PROTOCOLS = ("tcp", "http")
+MODES = ("local", "remote")
 CALL_TIMEOUT_S = 10.0
 """A call may wait for two connect timeouts before it fails over."""
 
@@ -29,12 +30,16 @@ class Services:
 
     def __init__(self, mesh: Mesh, spare_datacenter: str, protocols: Sequence[str]) -> None:
         assert isinstance(mesh.world.network, NetnsNetwork)
-        self.mesh, self.world, self.network = mesh, mesh.world, mesh.world.network
-        self.protocols, self.routes = protocols, list(itertools.product(protocols, MODES))
+        self.mesh = mesh
+        self.world = mesh.world
+        self.network = mesh.world.network
+        self.protocols = protocols
+        self.routes = list(itertools.product(protocols, MODES))
         for name in protocols:
             mesh.configure("service-defaults", name, Protocol=name)
         self.fail_over_to(spare_datacenter)
-        self.home, self.spare = self.start("home", "dc2"), self.start("spare", spare_datacenter)
+        self.home = self.start("home", "dc2")
+        self.spare = self.start("spare", spare_datacenter)
         self.callers = {}
         for mode in MODES:
             upstreams = [upstream(name, "dc2", mode) for name in protocols]
@@ -89,7 +94,8 @@ class Services:
     def are_whole(self) -> None:
         """Waits until the federation works, all checks pass, and calls go home."""
         proof.whole(self.world, WAIT_TIMEOUT_S)
-        names, api = [dc.name for dc in self.world.spec.datacenters], self.mesh.primary
+        names = [dc.name for dc in self.world.spec.datacenters]
+        api = self.mesh.primary
         becomes(
             lambda: [row for dc in names for row in api.get("/v1/health/state/critical", dc=dc)], []
         )
@@ -121,10 +127,8 @@ class Services:
 
         def switch(enable: str) -> None:
             for instance in instances:
-                api, path = (
-                    self.world.api(instance.host),
-                    f"/v1/agent/service/maintenance/{instance.id}",
-                )
+                api = self.world.api(instance.host)
+                path = f"/v1/agent/service/maintenance/{instance.id}"
                 becomes(partial(api.put, path, enable=enable), b"")
 
         switch("true")

@@ -63,7 +63,9 @@ class Applications(threading.Thread):
     def __init__(self, world: World, token: str | None = None, beat_s: float = BEAT_S) -> None:
         super().__init__(name="applications", daemon=True)
         assert isinstance(world.network, NetnsNetwork)
-        self._world, self._network, self._beat_s = world, world.network, beat_s
+        self._world = world
+        self._network = world.network
+        self._beat_s = beat_s
         if token is None:
             token = world.spec.acl.master if world.spec.acl else ""
         self._traffic = Traffic(world.network, token)
@@ -85,7 +87,8 @@ class Applications(threading.Thread):
 
     def add(self, name: str, request: Request) -> None:
         """Adds a kind of request. Call it before `start`."""
-        self._requests[name], self.seen[name] = request, Seen()
+        self._requests[name] = request
+        self.seen[name] = Seen()
 
     def check_nothing_lost(self, host: Host) -> None:
         """Asserts that the host's datacenter has every acknowledged write. Raises OSError."""
@@ -114,7 +117,8 @@ class Applications(threading.Thread):
                 task.cancel()
 
     async def _repeat(self, name: str, request: Request) -> None:
-        seen, number = self.seen[name], 0
+        seen = self.seen[name]
+        number = 0
         while not self._stopped.is_set():
             number += 1
             try:
@@ -128,7 +132,8 @@ class Applications(threading.Thread):
             await asyncio.sleep(self._beat_s)
 
     async def _write(self, host: Host, datacenter: str, number: int) -> None:
-        key, value = f"app/{host.label}/{number}", f"value {number}"
+        key = f"app/{host.label}/{number}"
+        value = f"value {number}"
         body = await self._request(host, "PUT", f"/v1/kv/{key}?dc={datacenter}", value.encode())
         if body.strip() != b"true":
             raise OSError(f"written: {body!r}")

@@ -18,7 +18,8 @@ def replace(world: World, host: Host, software: Software) -> None:
 
     The only server of a datacenter is replaced by one on a new host.
     """
-    begun, successor = time.monotonic(), host
+    begun = time.monotonic()
+    successor = host
     if world.servers(host.datacenter.name) == [host]:
         successor = world.add_server(host.datacenter.name, start=False)
         _start(world, successor, software)

@@ -36,14 +36,18 @@ class Deployment:
 
     def __init__(self, world: World, protocol: str = "tcp") -> None:
         assert isinstance(world.network, NetnsNetwork)
-        self.world, self.network, self.mesh = world, world.network, Mesh(world)
-        mesh, self.home = self.mesh, world.host("dc2-g1")
+        self.world = world
+        self.network = world.network
+        self.mesh = Mesh(world)
+        mesh = self.mesh
+        self.home = world.host("dc2-g1")
         self.resolve = partial(resolve, world)
         self.api = world.api(self.home)
         mesh.configure("service-defaults", "api", Protocol=protocol)
         self.intention = mesh.intention("web", "api", "allow")
         mesh.intention("edge", "api", "allow")
-        port, token = mesh.port(), mesh.token("edge")
+        port = mesh.port()
+        token = mesh.token("edge")
         listener = {"Port": port, "Protocol": protocol, "Services": [{"Name": "api"}]}
         mesh.configure("ingress-gateway", "edge", Listeners=[listener])
         mesh.register(self.home, {"Kind": "ingress-gateway", "Name": "edge"}, token)

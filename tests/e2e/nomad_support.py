@@ -36,7 +36,9 @@ class Nomad:
     """A server and a client on one host. They end with the world."""
 
     def __init__(self, world: World, host: Host, more_rules: str = "", **consul: str) -> None:
-        self.world, self.host, self.consul = world, host, world.api(host)
+        self.world = world
+        self.host = host
+        self.consul = world.api(host)
         self.api = self.at(4646, "127.0.0.1")
         self._directory = world.directory / host.label
         (self._directory / "consul").symlink_to(world.programs.proconsul()[0])
@@ -132,7 +134,8 @@ class Nomad:
         until(lambda: expect(remains() + self.tokens(), []), "nothing is left", interval_s=0.2)
 
     def _create_token(self, rules: str) -> str:
-        name, primary = f"nomad-{self.host.label}", self.world.api(self.world.servers("dc1")[0])
+        name = f"nomad-{self.host.label}"
+        primary = self.world.api(self.world.servers("dc1")[0])
         primary.put("/v1/acl/policy", {"Name": name, "Rules": rules})
         token = json.loads(primary.put("/v1/acl/token", {"Policies": [{"Name": name}]}))
         until(lambda: self.consul.get(f"/v1/acl/token/{token['AccessorID']}"), "replication")
@@ -146,7 +149,8 @@ class Nomad:
         self.world.run(self.host, path.stem, argv, env)
 
     def _config(self, role: str) -> dict[str, Any]:
-        keys, identity = self.world.pki.keys(self.host), {"aud": ["consul.io"], "ttl": "1h"}
+        keys = self.world.pki.keys(self.host)
+        identity = {"aud": ["consul.io"], "ttl": "1h"}
         return {
             "data_dir": "/run/n",  # the path of a Unix socket must be short
             "region": self.host.datacenter.name,

@@ -93,7 +93,8 @@ def covering_array(rng: random.Random) -> list[Case]:
     """Chooses greedily among all possible cases. Chance breaks the ties."""
     cases = list(filter(_is_possible, itertools.starmap(Case, itertools.product(*_VALUES))))
     rng.shuffle(cases)
-    uncovered, chosen = {case: _pairs(case) for case in cases}, []
+    uncovered = {case: _pairs(case) for case in cases}
+    chosen = []
     while covered := set(uncovered[best := max(cases, key=lambda case: len(uncovered[case]))]):
         chosen.append(best)
         for pairs in uncovered.values():
@@ -116,7 +117,8 @@ def _batch(cases: list[Case], global_mode: str, proxy_mode: str) -> Batch:
     The exception follows from Consul's precedence: agents merge `proxy-defaults` into their sidecars, so the
     destination's `service-defaults` decide only if there is no global mode.
     """
-    batch, used = Batch([], global_mode, proxy_mode), Counter[str]()
+    batch = Batch([], global_mode, proxy_mode)
+    used = Counter[str]()
     for case in cases:
         needed = Counter((case.datacenter, case.decoy_datacenter) * case.has_sidecars)
         is_last_choice = case.mode_set_in == "service-defaults" and case.upstream != "ingress"

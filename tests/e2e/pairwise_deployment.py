@@ -73,12 +73,10 @@ class Deployment(ExitStack):
 
     def __init__(self, federation: Federation, batch: Batch, rng: random.Random) -> None:
         super().__init__()
-        self._federation, self._mesh, self._batch, self._rng = (
-            federation,
-            federation.mesh,
-            batch,
-            rng,
-        )
+        self._federation = federation
+        self._mesh = federation.mesh
+        self._batch = batch
+        self._rng = rng
         self._spares = {datacenter: itertools.count() for datacenter in federation.hosts}
         self._linked: set[str] = set()
         self._upstreams: dict[str, list[Json]] = {name: [] for name in CALLERS}
@@ -128,7 +126,8 @@ class Deployment(ExitStack):
         if case.destination == "mixed":
             self._external(case, service, case.datacenter, "decoy")()
         if case.upstream == "prepared_query":
-            destination, datacenter = self._query(case, service), case.decoy_datacenter
+            destination = self._query(case, service)
+            datacenter = case.decoy_datacenter
         else:
             destination, datacenter = self._chain(case, service, decoy_service)
         call = Call(case, service, decoy_service, destination, 23000 + number % 1000, fail_decoy)
@@ -150,11 +149,13 @@ class Deployment(ExitStack):
         self, case: Case, service: str, datacenter: str, role: str
     ) -> Callable[[], object]:
         """Registers an instance. Returns a function that makes it fail its check."""
-        federation, proxy_id = self._federation, f"spare-{next(self._spares[datacenter])}"
+        federation = self._federation
+        proxy_id = f"spare-{next(self._spares[datacenter])}"
         sidecar = sidecar_of(
             service, LocalServicePort=federation.applications[role].port(case.protocol)
         )
-        agent, check = federation.agents[datacenter], {"CheckID": f"{service}-{role}", "TTL": "1h"}
+        agent = federation.agents[datacenter]
+        check = {"CheckID": f"{service}-{role}", "TTL": "1h"}
         instance = {"Tags": [role], "Check": {**check, "Status": "passing"}}
         if case.destination == "native":
             # The Envoy plays the native application. As a sidecar, it is critical and gets no calls.
@@ -172,7 +173,8 @@ class Deployment(ExitStack):
         self, case: Case, service: str, datacenter: str, role: str
     ) -> Callable[[], object]:
         """Registers an instance. Returns a function that makes it fail its check, or deregisters it."""
-        agent, node = self._federation.agents[datacenter], {"Node": f"{service}-{role}"}
+        agent = self._federation.agents[datacenter]
+        node = {"Node": f"{service}-{role}"}
         address = "localhost" if case.destination == "external-by-name" else "127.0.0.1"
         port = self._federation.applications[role].port(case.protocol)
         row = {
@@ -194,7 +196,8 @@ class Deployment(ExitStack):
             "Tags": [self._rng.choice(("wanted", "!decoy"))] if case.feature == "subset" else [],
             "Failover": {"Datacenters": [case.datacenter] if case.fails_over else []},
         }
-        agent, name = self._federation.agents[case.decoy_datacenter], f"{service}-query"
+        agent = self._federation.agents[case.decoy_datacenter]
+        name = f"{service}-query"
         created = json.loads(agent.post("/v1/query", {"Name": name, "Service": selection}))
         self.callback(agent.delete, f"/v1/query/{created['ID']}")
         return name
@@ -212,7 +215,8 @@ class Deployment(ExitStack):
                 "Failover": {"decoy": {"ServiceSubset": "wanted"}},
             },
         }
-        name, datacenter = service, "dc1" if case.feature == "redirect" else case.decoy_datacenter
+        name = service
+        datacenter = "dc1" if case.feature == "redirect" else case.decoy_datacenter
         if case.feature in resolvers:
             self.configure("service-resolver", name := front, **resolvers[case.feature])
         if case.upstream == "ingress" and datacenter != "dc1":

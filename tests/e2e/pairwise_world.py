@@ -72,7 +72,8 @@ class Federation:
     """Each datacenter has the terminating gateway `exit` and spare sidecars. dc1 has the callers."""
 
     def __init__(self, stack: ExitStack, world: World) -> None:
-        self.world, self.mesh = world, Mesh(world)
+        self.world = world
+        self.mesh = Mesh(world)
         self.hosts = {host.datacenter.name: host for host in world.gateways()}
         self.agents = {name: world.api(host) for name, host in self.hosts.items()}
         self.address = self.hosts["dc1"].lan
@@ -95,7 +96,8 @@ class Federation:
             self.mesh.intention(name, "*", "allow")
 
     def _token(self, rules: str) -> str:
-        primary, secondary = self.mesh.primary, self.world.api(self.world.servers("dc2")[0])
+        primary = self.mesh.primary
+        secondary = self.world.api(self.world.servers("dc2")[0])
         policy = json.loads(primary.put("/v1/acl/policy", {"Name": "cases", "Rules": rules}))
         token = json.loads(primary.put("/v1/acl/token", {"Policies": [{"ID": policy["ID"]}]}))
         eventually(lambda: secondary.get(f"/v1/acl/policy/{policy['ID']}", stale=1))
@@ -112,7 +114,8 @@ class Federation:
 
     def register(self, datacenter: str, proxy_id: str, **definition: Any) -> Json:
         """Registers a proxy anew. Returns its address, which stays the same."""
-        host, token = self.hosts[datacenter], self.tokens.get(proxy_id, self._destinations_token)
+        host = self.hosts[datacenter]
+        token = self.tokens.get(proxy_id, self._destinations_token)
         address = {"Address": host.lan, "Port": self._ports[proxy_id]}
         self.mesh.register(host, {"ID": proxy_id, **address, **definition}, token)
         return address

@@ -58,7 +58,8 @@ class Cluster(Mesh):
     def __init__(self, world: World, peer: str) -> None:
         super().__init__(world)
         proof.ready(world, 120)
-        self.peer, self.home = peer, world.clients(DATACENTER)[0]
+        self.peer = peer
+        self.home = world.clients(DATACENTER)[0]
         self.primary = world.api(self.home)
         self.primary.put("/v1/acl/policy", {"Name": "operator", "Rules": _OPERATOR_RULES})
         token = json.loads(self.primary.put("/v1/acl/token", {"Policies": [{"Name": "operator"}]}))
@@ -99,7 +100,8 @@ class Pair:
     """`east` is the acceptor, and `west` the dialer."""
 
     def __init__(self, east: Cluster, west: Cluster) -> None:
-        self.east, self.west = east, west
+        self.east = east
+        self.west = west
         self.worlds = {"east": east.world, "west": west.world}
         self.directions = ((east, west), (west, east))
 

@@ -41,7 +41,8 @@ class Calls:
                 side.service(side.home, name, instance=f"{name}-for-{side.peer}")
                 for name in ("api", "db")
             ]
-            self.callers[side], self.instances[side] = web, [web, *called]
+            self.callers[side] = web
+            self.instances[side] = [web, *called]
         self.work()
 
     def work(self) -> None:
@@ -56,7 +57,9 @@ class Calls:
 
         No denied call may pass. Without `may_fail`, no other call may fail.
         """
-        stop, counter, failed = threading.Event(), itertools.count(), list[str]()
+        stop = threading.Event()
+        counter = itertools.count()
+        failed: list[str] = []
 
         def keep_calling(here: Cluster, there: Cluster) -> None:
             web = self.callers[here]

@@ -45,7 +45,8 @@ class Load:
 
     def __init__(self, world: World, rng: random.Random) -> None:
         assert isinstance(world.network, NetnsNetwork)
-        self.world, self._rng = world, rng
+        self.world = world
+        self._rng = rng
         self._traffic = Traffic(world.network, keep_alive=True)
         self._number = itertools.count(1)
         self.epoch = 0

@@ -14,7 +14,8 @@ from proconsul.dev.world import World
 from tests.e2e.deployments import CONFIG, LogMark, run_by
 from tests.e2e.e2e_support import gateways_pass
 
-OURS, THEIRS = Software.PROCONSUL, Software.CONSUL
+OURS = Software.PROCONSUL
+THEIRS = Software.CONSUL
 
 _UNKNOWN = re.compile(
     r"can't find (?:service|method) \S+|unrecognized RPC byte|unknown (?:command|type)"

@@ -87,7 +87,9 @@ class CallingMesh(Mesh):
     @contextlib.contextmanager
     def losing_no_call(self, routes: list[Route], *, holding: bool = True) -> Iterator[None]:
         """Calls on every route in the block, on new connections and with `holding` on one that stays open."""
-        stop, lost, counter = threading.Event(), list[str](), itertools.count()
+        stop = threading.Event()
+        lost: list[str] = []
+        counter = itertools.count()
 
         def keep_calling(caller: Instance, called: str) -> None:
             address = ("127.0.0.1", caller.upstream_ports[called])

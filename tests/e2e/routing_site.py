@@ -196,7 +196,9 @@ _SDS_CLUSTER = {
 
 
 def _certify_localhost(directory: Path) -> None:
-    key, name, now = Issuer().key, x509.Name.from_rfc4514_string("CN=localhost"), datetime.now(UTC)
+    key = Issuer().key
+    name = x509.Name.from_rfc4514_string("CN=localhost")
+    now = datetime.now(UTC)
     builder = x509.CertificateBuilder(name, name, key.public_key(), 1, now, now + timedelta(days=1))
     names = x509.SubjectAlternativeName([x509.DNSName("localhost")])
     certificate = builder.add_extension(names, critical=False).sign(key, SHA256())
@@ -208,7 +210,9 @@ def _certify_localhost(directory: Path) -> None:
 
 class Site:
     def __init__(self, mesh: Mesh, directory: Path) -> None:
-        self.mesh, self.case, self.certificate = mesh, Case(mesh), directory / "cert.pem"
+        self.mesh = mesh
+        self.case = Case(mesh)
+        self.certificate = directory / "cert.pem"
         self.issuers = {name: Issuer() for name in ("local", "remote", "forged")}
         case = self.case
         _certify_localhost(directory)
@@ -230,7 +234,8 @@ class Site:
         self.web = case.service(
             "web", *map(upstream, ("api", "moody", "vault", "gone", "db", "legacy"))
         )
-        self.moody, self.vault = case.service("moody", Port=APPLICATION), case.service("vault")
+        self.moody = case.service("moody", Port=APPLICATION)
+        self.vault = case.service("vault")
         versions = [case.service("api", instance=key, Meta={"version": key}) for key in VERSIONS]
         config = {"envoy_extra_static_clusters_json": json.dumps(_SDS_CLUSTER)}
         self.gateway = case.gateway("ingress", Proxy={"Config": config})

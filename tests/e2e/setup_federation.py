@@ -29,7 +29,10 @@ class Node:
     """A machine whose variable `BUILD` may name the source of another build."""
 
     def __init__(self, shell: Machine, datacenter: str, name: str, roles: str) -> None:
-        self.shell, self.datacenter, self.name, self.roles = shell, datacenter, name, roles
+        self.shell = shell
+        self.datacenter = datacenter
+        self.name = name
+        self.roles = roles
         self.commands: dict[str, str] = {}
 
     def run(self, command: str) -> str:
@@ -75,7 +78,8 @@ class SetupFederation:
     """`web` on the last machine of dc1 calls `api` on the last one of dc2."""
 
     def __init__(self, nodes: list[Node]) -> None:
-        self.nodes, self.first = nodes, nodes[0]
+        self.nodes = nodes
+        self.first = nodes[0]
         self.web, self.api = ([n for n in nodes if n.datacenter == dc][-1] for dc in ("dc1", "dc2"))
 
     def invite(self, node: Node) -> str:

@@ -75,7 +75,9 @@ def test_rotations_lose_no_call_and_no_write_and_cause_no_election(worlds: World
 
         before = terms()
         for _ in range(2):  # the second one replaces certificates of dc2's intermediate
-            old, began, writes = _certificates(world), time.monotonic(), 0
+            old = _certificates(world)
+            began = time.monotonic()
+            writes = 0
             rotation = pool.submit(tls_command, world, client, "ca", "rotate")
             while not rotation.done():
                 world.api(client).put("/v1/kv/during?dc=dc1", {"n": (writes := writes + 1)})
@@ -89,7 +91,8 @@ def test_rotations_lose_no_call_and_no_write_and_cause_no_election(worlds: World
 
 def test_both_leaders_are_killed_in_each_phase(worlds: Worlds) -> None:
     with _under_calls(worlds) as world:
-        client, old = world.host("dc1-g1"), _certificates(world)
+        client = world.host("dc1-g1")
+        old = _certificates(world)
         root = world.api(client).get(STATUS)["Roots"][0]
         world.api(client).put(f"{STATUS}/rotate?replaces={root}")
         for phase in ("trust", "reissue", "retire"):
@@ -108,7 +111,8 @@ def test_a_server_and_a_client_that_miss_a_rotation_catch_up(worlds: Worlds) -> 
     spec = replace(managed_spec(1, 3), datacenters=(DatacenterSpec("dc1", 3, 0, clients=1),))
     with worlds(spec) as world:
         proof.ready(world, SLOW_S)
-        first, dead = world.hosts[0], world.hosts[-2:]
+        first = world.hosts[0]
+        dead = world.hosts[-2:]
 
         def all_have_confirmed() -> None:
             assert world.api(first).get(STATUS)["Confirmed"] == len(world.hosts)
@@ -148,7 +152,8 @@ def test_a_datacenter_that_was_off_until_all_certificates_expired_comes_back(
 
 def test_a_skipped_datacenter_returns_by_itself(tmp_path: Path, packages: Path) -> None:
     with guided_federation(tmp_path, packages) as guide:
-        first, servers = guide.machines["s1"], ("t1", "t2", "t3")
+        first = guide.machines["s1"]
+        servers = ("t1", "t2", "t3")
         for name in servers:
             guide.machines[name].types("systemctl stop proconsul", SLOW_S)
         assert "dc2 does not answer" in first.types("proconsul tls ca rotate -skip dc2", SLOW_S)

@@ -80,7 +80,8 @@ def test_the_deleted_token_of_a_sidecar_is_named_by_its_agent(site: Site) -> Non
 
 
 def test_the_console_shows_a_wrong_wan_address_with_its_remedy(site: Site) -> None:
-    gateway, server = site.world.host("dc2-g1"), site.world.host("dc2-s1")
+    gateway = site.world.host("dc2-g1")
+    server = site.world.host("dc2-s1")
     with chromium() as browser, tab(browser, site.world.url(server), ACL.master) as console:
         wrong_wan_address(site, gateway)
         console.visit("federation")

@@ -37,12 +37,14 @@ def logged(world: World, *arguments: str) -> set[str]:
 
 
 def test_loss_a_full_link_and_a_busy_server_raise_no_alarm(worlds: Worlds) -> None:
-    network, alarms = NetnsNetwork(), ("silent", "replication error", "rpc failed")
+    network = NetnsNetwork()
+    alarms = ("silent", "replication error", "rpc failed")
     with worlds(world_spec(2, wan=WanLink(0.3)), network) as world, ThreadPoolExecutor() as pool:
         proof.ready(world, 120)
         store(world, 1)
         time.sleep(5)
-        api, before = world.api(world.gateways("dc2")[0], 30), logged(world, *alarms)
+        api = world.api(world.gateways("dc2")[0], 30)
+        before = logged(world, *alarms)
         network.shape_wan(WanLink(0.3, loss=0.02))
         time.sleep(60)
         network.shape_wan(WanLink(0.3, bytes_per_s=125_000))
@@ -60,7 +62,8 @@ def test_loss_a_full_link_and_a_busy_server_raise_no_alarm(worlds: Worlds) -> No
 
 
 def test_gossip_suspects_nobody_when_all_connections_are_forgotten(worlds: Worlds) -> None:
-    telemetry, network = {"telemetry": {"prometheus_retention_time": "10m"}}, NetnsNetwork()
+    telemetry = {"telemetry": {"prometheus_retention_time": "10m"}}
+    network = NetnsNetwork()
     with worlds(world_spec(2, 3, wan=WanLink(0.16), agent_config=telemetry), network) as world:
         proof.ready(world, 120)
         time.sleep(30)
@@ -79,7 +82,8 @@ def test_consul_fills_a_grown_window_and_responds_on_a_replacement(worlds: World
         proof.ready(world, 120)
         store(world, 8)
         time.sleep(15)
-        api, began = world.api(world.servers("dc2")[0], 30), time.monotonic()
+        api = world.api(world.servers("dc2")[0], 30)
+        began = time.monotonic()
         assert len(api.get(LARGE)) == 16
         round_trips = (time.monotonic() - began) / 0.16
         print(f"[measured] {round_trips:.1f} round trips")

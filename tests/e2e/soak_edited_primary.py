@@ -92,7 +92,8 @@ def test_a_running_datacenter_that_becomes_a_secondary_loses_no_local_call(world
     acl = AclSpec()
     with worlds(world_spec(2, acl=acl)) as world:
         _start_dc2_alone(world, acl)
-        mesh, host = CallingMesh(world), world.host("dc2-g1")
+        mesh = CallingMesh(world)
+        host = world.host("dc2-g1")
         # The primary gets the same tokens and settings, since its data will replace those of dc2.
         for names in (["in-dc2"], ["web"], ["exit", "outside"]):
             mesh.token(*names)

@@ -89,7 +89,8 @@ def test_machines_join_without_root_or_systemd_in_any_order(tmp_path: Path, pack
         first.types(printed.splitlines()[-2])
         until_seen(first, "proconsul federation invite dc2", "proconsul1_")
 
-        line, other = _invite(first, "dc2"), _invite(first, "dc3")
+        line = _invite(first, "dc2")
+        other = _invite(first, "dc3")
         lonely.types(f"umask 077; proconsul setup -join {other} -role server", SLOW_S)
         gateway.types("rm -r /run/systemd/system /etc/systemd")
         join = f"proconsul setup -join {line} -role gateway"
@@ -149,7 +150,8 @@ def test_the_federation_of_the_guide_lives_on(tmp_path: Path, packages: Path) ->
 
 
 def _enrol_again(guide: Guide, name: str, datacenter: str, damage: str) -> None:
-    t1, where = guide.machines["t1"], f"-datacenter {datacenter}"
+    t1 = guide.machines["t1"]
+    where = f"-datacenter {datacenter}"
     guide.machines[name].types(f"systemctl stop proconsul && {damage}", SLOW_S)
     url = f"localhost:8500/v1/health/node/{name}?dc={datacenter}"
     health = f"curl -fs -H X-Consul-Token:$CONSUL_HTTP_TOKEN {url}"

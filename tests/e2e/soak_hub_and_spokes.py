@@ -28,7 +28,8 @@ class Star:
     """The machines, of which the first is the primary's server."""
 
     def __init__(self, nodes: list[Node]) -> None:
-        self.nodes, self.first = nodes, nodes[0]
+        self.nodes = nodes
+        self.first = nodes[0]
         self.last = {node.datacenter: node for node in nodes}
         self.servers = [node for node in nodes if "server" in node.roles]
 
@@ -52,7 +53,8 @@ class Star:
         ]
         connect = {"sidecar_service": {"proxy": {"upstreams": upstreams}}}
         for name in datacenters:
-            node, service = self.last[name], {"name": name, "port": 8080, "connect": connect}
+            node = self.last[name]
+            service = {"name": name, "port": 8080, "connect": connect}
             created = self.first.run(f"proconsul acl token create -service-identity {name}")
             (token,) = re.findall(r"SecretID: +(\S+)", created)
             node.until(f"proconsul acl token read -self -token {token}")
@@ -131,7 +133,8 @@ def test_three_spokes_work_together_through_their_hub(tmp_path: Path) -> None:
 
 
 def _a_client_streams_from_another_spoke(star: Star) -> None:
-    client, query = star.last["dc2"], f"{GET}/health/service/news'?dc=dc3&cached' -i"
+    client = star.last["dc2"]
+    query = f"{GET}/health/service/news'?dc=dc3&cached' -i"
     client.until(query, r"Query-Backend: streaming.*\[\]")
     star.last["dc3"].run("proconsul services register -name news")
     client.until(query, 'Query-Backend: streaming.*"news"')
@@ -139,7 +142,8 @@ def _a_client_streams_from_another_spoke(star: Star) -> None:
 
 def _no_server_fails_and_the_status_stays_green(star: Star) -> None:
     star.wait_until_green()
-    end, rounds = time.monotonic() + CALM_S, 0
+    end = time.monotonic() + CALM_S
+    rounds = 0
     while time.monotonic() < end:
         star.assert_calm(*SPOKES)
         rounds += 1

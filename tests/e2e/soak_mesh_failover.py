@@ -69,7 +69,8 @@ def _traffic(
     stopped = threading.Event()
 
     def call(route: tuple[str, str]) -> None:
-        began, response = time.monotonic(), services.call(*route)
+        began = time.monotonic()
+        response = services.call(*route)
         calls[route].append(Call(began, time.monotonic(), response))
 
     def keep_calling() -> None:

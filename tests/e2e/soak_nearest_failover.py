@@ -23,7 +23,9 @@ pytestmark = [pytest.mark.netns, pytest.mark.peer, pytest.mark.timeout(600)]
 @contextmanager
 def repeated(title: str, request: Callable[[], str], *allowed: str) -> Iterator[None]:
     """Repeats the request during the block, and fails unless each result is allowed."""
-    results, durations, done = Counter[str](), list[float](), threading.Event()
+    results = Counter[str]()
+    durations: list[float] = []
+    done = threading.Event()
 
     def repeat() -> None:
         while not done.wait(0.05):

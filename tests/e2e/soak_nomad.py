@@ -87,7 +87,8 @@ def test_an_ingress_gateway_reaches_a_job_only_with_an_intention(nomads: list[No
 def test_a_job_leaves_the_mesh_through_a_terminating_gateway(
     world: World, nomads: list[Nomad]
 ) -> None:
-    nomad, outside = nomads[0], world.servers("dc1")[0]
+    nomad = nomads[0]
+    outside = world.servers("dc1")[0]
     argv = [sys.executable, "-I", application.__file__, "legacy", outside.lan, "8080"]
     world.run(outside, "legacy", argv)
     world.api(outside).put("/v1/agent/service/register", {"Name": "legacy", "Port": 8080})

@@ -30,13 +30,12 @@ def causes(side: Cluster) -> list[str]:
 
 def test_both_sides_name_each_missing_step_of_a_call(worlds: Worlds) -> None:
     with peered_clusters(worlds, cluster_spec(), cluster_spec()) as pair:
-        east, west = pair.east, pair.west
+        east = pair.east
+        west = pair.west
         with Case(east) as remote, Case(west) as local:
             case = PeerCase(west, east, local, remote)
-            to_peer, from_peer = (
-                partial(why, west, case, "peer"),
-                partial(why, east, case, "source-peer"),
-            )
+            to_peer = partial(why, west, case, "peer")
+            from_peer = partial(why, east, case, "source-peer")
             caller = case.caller(west.upstream(case.s2))
             case.serve_there(case.s2, "somebody-else")
             becomes(to_peer, "not-exported-by-peer")

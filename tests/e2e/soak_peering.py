@@ -61,7 +61,8 @@ def test_a_new_gateway_address(calls: Calls, sides: Sides) -> None:
 
 
 def test_a_promotion_in_our_federation(calls: Calls) -> None:
-    east, west = calls.pair.east, calls.pair.west
+    east = calls.pair.east
+    west = calls.pair.west
     assert isinstance(east.world.network, NetnsNetwork)
     east.world.network.let_servers_reach(DATACENTER, east.world.gateways("secondary"))
     settles(lambda: promote(east.world, "secondary", "-dry-run"))
@@ -99,7 +100,8 @@ def test_proxies_without_agents_call_and_are_called(calls: Calls) -> None:
     """Two pods are only in the catalog, and their Envoys use the gRPC port of a server."""
     clients = []
     for here, _ in calls.pair.directions:
-        server, port = here.world.servers(DATACENTER)[0], here.port()
+        server = here.world.servers(DATACENTER)[0]
+        port = here.port()
         application = here.application(server, f"pod-for-{here.peer}")[1]
         proxy = {
             "DestinationServiceName": "pod",
@@ -123,7 +125,8 @@ def test_proxies_without_agents_call_and_are_called(calls: Calls) -> None:
 
 
 def test_a_transparent_proxy_calls_the_peer_by_its_virtual_name(calls: Calls) -> None:
-    east, west = calls.pair.east, calls.pair.west
+    east = calls.pair.east
+    west = calls.pair.west
     assert isinstance(east.world.network, NetnsNetwork)
     west.allow("db", "web", "shell")
     east.world.network.use_resolver(east.home, "127.0.0.1")

@@ -129,7 +129,8 @@ def test_killed_leaders_cost_no_call(mesh: CallingMesh, phases: list[tuple[str, 
 
 @pytest.mark.parametrize("line", ["", COMMITTED], ids=["undisturbed", "leader-killed"])
 def test_a_forced_promotion_and_the_return_of_the_primary(mesh: CallingMesh, line: str) -> None:
-    world, network = mesh.world, mesh.world.network
+    world = mesh.world
+    network = mesh.world.network
     assert isinstance(network, NetnsNetwork)
     with mesh.losing_no_call(mesh.routes("dc2", "dc3")):
         for host in hosts_of(world, "dc1"):

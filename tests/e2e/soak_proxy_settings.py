@@ -13,7 +13,8 @@ pytestmark = [pytest.mark.netns, pytest.mark.peer]
 
 def test_a_restart_of_the_agent_changes_no_listener(worlds: Worlds) -> None:
     with worlds(WorldSpec((DatacenterSpec("dc1", gateways=0, clients=1, routed=True),))) as world:
-        mesh, (host,) = Mesh(world), world.clients("dc1")
+        mesh = Mesh(world)
+        (host,) = world.clients("dc1")
         logs = {"Enabled": True}
         until(lambda: mesh.configure("proxy-defaults", "global", AccessLogs=logs), "a write", 60)
         web = mesh.service(host, "web", upstream("db"))
@@ -30,7 +31,8 @@ def test_a_restart_of_the_agent_changes_no_listener(worlds: Worlds) -> None:
 def test_our_sidecars_work_with_servers_of_consul_1_8(worlds: Worlds) -> None:
     consul = DatacenterSpec("dc1", gateways=0, clients=1, routed=True, software=Software.CONSUL)
     with worlds(WorldSpec((consul,))) as world:
-        mesh, (host,) = Mesh(world), world.clients("dc1")
+        mesh = Mesh(world)
+        (host,) = world.clients("dc1")
         world.agent(host).kill()
         world.become(host, Software.PROCONSUL)
         world.start_agent(host)

@@ -21,7 +21,8 @@ def test_a_new_leader_finishes_the_removal_and_the_secrets_can_be_rotated(
     datacenters = DatacenterSpec("dc1", 3), DatacenterSpec("dc2"), DatacenterSpec("dc3")
     with worlds(WorldSpec(datacenters, acl=acl, managed_ca=True)) as world:
         proof.ready(world, 120)
-        leader, operator = leader_of(world, "dc1"), world.servers("dc2")[0]
+        leader = leader_of(world, "dc1")
+        operator = world.servers("dc2")[0]
         with ThreadPoolExecutor() as pool, world.agent(leader).log.open() as log:
             removal = pool.submit(command, world, operator, "federation", "remove", "dc3")
             while "an operator removed" not in (line := log.readline()):

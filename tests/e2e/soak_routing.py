@@ -38,7 +38,8 @@ def test_a_failover_target_in_a_secondary_verifies_tokens(worlds: Worlds) -> Non
         targets = [{"Service": "spare", "Datacenter": "dc2"}]
         mesh.configure("service-resolver", "api", Failover={"*": {"Targets": targets}})
         mesh.configure("jwt-provider", "login", JSONWebKeySet={"Local": {"JWKS": keys}})
-        sources, jwt = [{"Name": "web", "Action": "allow"}], {"Providers": [{"Name": "login"}]}
+        sources = [{"Name": "web", "Action": "allow"}]
+        jwt = {"Providers": [{"Name": "login"}]}
         mesh.configure("service-intentions", "spare", JWT=jwt, Sources=sources)
         mesh.service(world.host("dc2-g1"), "spare")
         api = mesh.service(world.host("dc1-g1"), "web", upstream("api")).upstreams["api"]

@@ -93,7 +93,8 @@ def test_lost_quorum(machines: list[Machine]) -> None:
 
 
 def test_lost_primary(machines: list[Machine]) -> None:
-    steps, roles = steps_of("how-to/runbooks/lost-primary.md"), "-role server -role gateway"
+    steps = steps_of("how-to/runbooks/lost-primary.md")
+    roles = "-role server -role gateway"
     primary, secondary, *_ = machines
     _set_up(primary, roles)
     join = {"invite": "proconsul federation invite dc2", "join": f"proconsul setup -join - {roles}"}
@@ -124,7 +125,8 @@ def test_lost_primary(machines: list[Machine]) -> None:
 
 
 def test_lost_datacenter(machines: list[Machine]) -> None:
-    steps, roles = steps_of("how-to/runbooks/lost-datacenter.md"), "-role server -role gateway"
+    steps = steps_of("how-to/runbooks/lost-datacenter.md")
+    roles = "-role server -role gateway"
     s1, s2, s3, secondary, new = machines
     _set_up(s1, roles)
     _enrol(s1, steps_of("how-to/runbooks/lost-quorum.md"), s2, s3)
@@ -182,7 +184,8 @@ def test_full_disk_and_damaged_data(machines: list[Machine]) -> None:
 
 
 def test_lost_token(machines: list[Machine]) -> None:
-    steps, (first, survivor, *_) = steps_of("how-to/runbooks/lost-token.md"), machines
+    steps = steps_of("how-to/runbooks/lost-token.md")
+    (first, survivor, *_) = machines
     survivor.types(f"echo '{AUDIT}' > /etc/proconsul/local.hcl")
     _set_up(first)
     _enrol(first, steps_of("how-to/runbooks/lost-quorum.md"), survivor)
@@ -197,7 +200,8 @@ def test_lost_token(machines: list[Machine]) -> None:
 def test_a_lost_only_server_returns_from_its_default_snapshot_or_empty(
     machines: list[Machine],
 ) -> None:
-    steps, roles = steps_of("how-to/runbooks/lost-datacenter.md"), "-role server -role gateway"
+    steps = steps_of("how-to/runbooks/lost-datacenter.md")
+    roles = "-role server -role gateway"
     primary, secondary, new, *_ = machines
     _set_up(primary, roles)
     join = {
@@ -220,7 +224,8 @@ def test_a_lost_only_server_returns_from_its_default_snapshot_or_empty(
 
 def _expiring(certificate: str, issuer_key: str, in_s: float) -> str:
     """Returns the PEM certificate, signed again with another lifetime."""
-    old, now = x509.load_pem_x509_certificate(certificate.encode()), datetime.now(UTC)
+    old = x509.load_pem_x509_certificate(certificate.encode())
+    now = datetime.now(UTC)
     builder = x509.CertificateBuilder(
         old.issuer,
         old.subject,
@@ -237,7 +242,8 @@ def _expiring(certificate: str, issuer_key: str, in_s: float) -> str:
 
 
 def test_an_expired_certificate_from_your_own_ca(machines: list[Machine]) -> None:
-    steps, guide = steps_of("how-to/runbooks/expired-certificates.md"), steps_of("how-to/own-ca.md")
+    steps = steps_of("how-to/runbooks/expired-certificates.md")
+    guide = steps_of("how-to/own-ca.md")
     s1, s2, s3, *_ = machines
     for machine in (s1, s2, s3):
         machine.types(guide["user"])

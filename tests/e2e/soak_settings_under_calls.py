@@ -29,7 +29,8 @@ from tests.support.issuer_support import Issuer
 
 pytestmark = [pytest.mark.netns, pytest.mark.peer]
 
-HOST, BOTH = "api.example.com", {"v1", "v2"}
+HOST = "api.example.com"
+BOTH = {"v1", "v2"}
 WEB = [{"Name": "web", "Action": "allow"}]
 _arrived: dict[str, str] = {}
 """The instance that has got each path."""
@@ -70,7 +71,8 @@ class Calls:
     def _start(self, name: str) -> Instance:
         server = Server(("", 0), Application, bind_and_activate=False)
         server.socket.close()
-        server.socket, vars(server)["name"] = self.case.bound_socket(socket.SOCK_STREAM), name
+        server.socket = self.case.bound_socket(socket.SOCK_STREAM)
+        vars(server)["name"] = name
         server.socket.listen()
         threading.Thread(target=server.serve_forever, daemon=True).start()
         self.case.callback(server.shutdown)
@@ -90,7 +92,8 @@ class Calls:
 
     def hold(self, stack: ExitStack, caller: str) -> str:
         """Leaves a request open. Returns the instance that got it, "queued", or Envoy's status."""
-        connection, path = stack.enter_context(self.case.connect(self.ports[caller])), f"/{uuid4()}"
+        connection = stack.enter_context(self.case.connect(self.ports[caller]))
+        path = f"/{uuid4()}"
         connection.sendall(f"GET {path} HTTP/1.1\r\nHost: {HOST}\r\nfirst: hang\r\n\r\n".encode())
         for _ in range(50):
             if select.select([connection], [], [], 0.02)[0]:
@@ -171,7 +174,8 @@ def test_a_failing_instance_is_ejected_for_a_while(
         case.configure("service-defaults", "web", UpstreamConfig={"Defaults": settings})
     else:
         calls.set_ingress(**settings)
-    admin, wanted = calls.admins[caller], f"'consecutive_5xx': {check['MaxFailures']}"
+    admin = calls.admins[caller]
+    wanted = f"'consecutive_5xx': {check['MaxFailures']}"
     dump = {"resource": "dynamic_active_clusters"}
     becomes(lambda: wanted in str(admin.api.get("/config_dump", **dump)), True)
     began = time.monotonic()
@@ -276,8 +280,11 @@ def test_keys_come_from_a_file(calls: Calls, case: Case, tmp_path: Path) -> None
 
 
 def test_unloadable_keys_do_not_hold_up_a_gateway(calls: Calls, case: Case, tmp_path: Path) -> None:
-    issuer, legacy, names = Issuer(), calls.web.upstreams["legacy"], ("legacy", "db")
-    token, jwt = {"authorization": f"Bearer {issuer.sign()}"}, {"Providers": [{"Name": "login"}]}
+    issuer = Issuer()
+    legacy = calls.web.upstreams["legacy"]
+    names = ("legacy", "db")
+    token = {"authorization": f"Bearer {issuer.sign()}"}
+    jwt = {"Providers": [{"Name": "login"}]}
     _provide(case, Filename="/missing")
     case.configure("service-intentions", "legacy", JWT=jwt, Sources=WEB)
     linked = [{"Name": name} for name in names]

@@ -107,7 +107,8 @@ def test_the_graph_follows_a_failover_and_an_outage() -> None:
     datacenters = (DatacenterSpec("frankfurt"), DatacenterSpec("virginia"))
     spec = WorldSpec(datacenters, acl=AclSpec(), log_level="INFO", agent_config={"ui": True})
     with running_world(spec, ready_s=WAIT_TIMEOUT_S) as world, chromium() as browser:
-        mesh, (here, there) = Mesh(world), world.gateways()
+        mesh = Mesh(world)
+        (here, there) = world.gateways()
         shop = start_shop(mesh)
         mesh.service(there, "prometheus", Port=PORT)
         central = scraped_service(mesh, here, "prometheus", upstream("prometheus", "virginia"))

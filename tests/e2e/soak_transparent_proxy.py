@@ -29,12 +29,16 @@ def test_each_setting_changes_the_traffic(worlds: Worlds, tmp_path: Path) -> Non
 
 
 def _inbound(deployment: Deployment) -> None:
-    mesh, world, gets = deployment.mesh, deployment.world, deployment.gets
-    host, stranger = world.host("dc1-c2"), world.host("dc1-s1")
+    mesh = deployment.mesh
+    world = deployment.world
+    gets = deployment.gets
+    host = world.host("dc1-c2")
+    stranger = world.host("dc1-s1")
     port = deployment.outsider(host, "open")
     mesh.service(host, "api", proxy={"LocalServicePort": port})
     mesh.intention("web", "api", "allow")
-    url, direct = f"http://{host.lan}:{port}", {"DialedDirectly": True}
+    url = f"http://{host.lan}:{port}"
+    direct = {"DialedDirectly": True}
     gets("open", url, host=stranger)
     deployment.redirect(host, "api")
     gets("open", "http://api.virtual.consul")
@@ -74,9 +78,13 @@ def _routes_and_manual_addresses(deployment: Deployment) -> None:
 
 
 def _destinations(deployment: Deployment, directory: Path) -> None:
-    mesh, gets, host = deployment.mesh, deployment.gets, deployment.world.host("dc1-g1")
+    mesh = deployment.mesh
+    gets = deployment.gets
+    host = deployment.world.host("dc1-g1")
     _give_name(deployment, host, "outside.test")
-    port, tls_port, pem = deployment.outsider(host, "outside"), mesh.port(), directory / "tls.pem"
+    port = deployment.outsider(host, "outside")
+    tls_port = mesh.port()
+    pem = directory / "tls.pem"
     netns.run(f"openssl req -x509 -nodes -subj /CN=x -keyout {pem}.key -out {pem}".split())
     server = f"openssl s_server -www -cert {pem} -key {pem}.key -accept {tls_port}"
     deployment.world.run(host, "tls", server.split())
@@ -93,7 +101,8 @@ def _destinations(deployment: Deployment, directory: Path) -> None:
     mesh.envoy(host, "exit", "-proxy-id=exit", token=token)
     mesh.intention("web", "by-host", "allow")
     mesh.intention("web", "by-sni", "allow")
-    nowhere, url = ("--connect-to", "::192.0.2.1:"), f"http://{host.lan}:{port}"
+    nowhere = ("--connect-to", "::192.0.2.1:")
+    url = f"http://{host.lan}:{port}"
     gets("outside", *nowhere, f"http://outside.test:{port}")
     becomes(
         lambda: "s_server" in deployment.curl(*nowhere, f"https://outside.test:{tls_port}"), True
@@ -132,9 +141,12 @@ def _exclusions(deployment: Deployment) -> None:
 
 def test_an_address_that_two_services_claim_is_refused(worlds: Worlds) -> None:
     with worlds(spec(DatacenterSpec("dc1", clients=1))) as world:
-        deployment, host = Deployment(world, Mode="transparent"), world.host("dc1-s1")
-        mesh, port = deployment.mesh, deployment.outsider(host, "outside")
-        url, clusters = f"http://{host.lan}:{port}", f"http://{_admin(deployment)}/clusters"
+        deployment = Deployment(world, Mode="transparent")
+        host = world.host("dc1-s1")
+        mesh = deployment.mesh
+        port = deployment.outsider(host, "outside")
+        url = f"http://{host.lan}:{port}"
+        clusters = f"http://{_admin(deployment)}/clusters"
         for name in ("one", "two"):
             mesh.intention("web", name, "allow")
         for address in ("pay.example", host.lan):

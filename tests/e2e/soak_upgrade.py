@@ -124,7 +124,8 @@ def test_an_upgrade_under_writes_loses_none_and_gives_each_datacenter_one_cluste
 
 
 def test_snapshots_of_the_previous_build_recover_lost_datacenters(tmp_path: Path) -> None:
-    dc1, dc2 = {"s1": BOTH, "c1": "client"}, {"t1": BOTH, "c2": "client"}
+    dc1 = {"s1": BOTH, "c1": "client"}
+    dc2 = {"t1": BOTH, "c2": "client"}
     with setup_federation(tmp_path, dc1, dc2, extract_previous(tmp_path)) as federation:
         s1, c1, t1, c2 = federation.nodes
         for server in (s1, t1):
@@ -137,7 +138,8 @@ def test_snapshots_of_the_previous_build_recover_lost_datacenters(tmp_path: Path
 
 
 def test_a_federation_that_was_never_upgraded_is_rebuilt_by_this_build(tmp_path: Path) -> None:
-    dc1, dc2 = {"s1": BOTH, "c1": "client"}, {"t1": BOTH}
+    dc1 = {"s1": BOTH, "c1": "client"}
+    dc2 = {"t1": BOTH}
     with setup_federation(tmp_path, dc1, dc2, extract_previous(tmp_path)) as federation:
         s1, c1, t1 = federation.nodes
         s1.run(SAVE)

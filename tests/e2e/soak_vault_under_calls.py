@@ -22,7 +22,8 @@ BOTH = ("dc1", "dc2")
 
 def test_no_call_is_lost(worlds: Worlds, tmp_path: Path) -> None:
     with worlds(world_spec(2, acl=AclSpec())) as world, ExitStack() as stack:
-        mesh, vaults = CallingMesh(world), list[Vault]()
+        mesh = CallingMesh(world)
+        vaults: list[Vault] = []
         for host in world.servers():
             vault = Vault(tmp_path / f"vault-{host.label}", partial(world.network.connect, host))
             vaults.append(stack.enter_context(vault.running(world.network.command(host, []))))

@@ -15,7 +15,9 @@ pytestmark = [pytest.mark.netns, pytest.mark.peer, pytest.mark.timeout(300)]
 
 def _envoy_over_tls(mesh: CallingMesh, host: Host) -> Api:
     """Starts a sidecar that verifies its agent by the present root. Returns its admin interface."""
-    world, token, admin = mesh.world, mesh.token("tls"), mesh.port()
+    world = mesh.world
+    token = mesh.token("tls")
+    admin = mesh.port()
     mesh.register(host, {"Name": "tls", "Port": 1, "Connect": {"SidecarService": {}}}, token)
     flags = ["-sidecar-for=tls", f"-grpc-ca-file={world.pki.keys(host).ca}"]
     argv = world.programs.proxy(world.network.ports(host), ("127.0.0.1", admin), flags)
@@ -37,11 +39,14 @@ def _has_connected(admin: Api, times: int) -> None:
 def test_rotation_and_renewal_lose_no_call(worlds: Worlds) -> None:
     with worlds(managed_spec(2, 1, ttl="30s")) as world:
         proof.whole(world)
-        mesh, client, server = CallingMesh(world), world.host("dc2-g1"), world.host("dc1-s1")
+        mesh = CallingMesh(world)
+        client = world.host("dc2-g1")
+        server = world.host("dc1-s1")
         envoy = _envoy_over_tls(mesh, client)
         mesh.start("dc1", "dc2")
         _has_connected(envoy, 1)
-        (old_root,), old = bundles(world), world.pki.keys(client).key.read_text()
+        (old_root,) = bundles(world)
+        old = world.pki.keys(client).key.read_text()
         leaf = world.api(client).get("/v1/agent/connect/ca/leaf/in-dc2")
         assert accepts(world, server, old)
         assert not accepts(world, server, leaf["CertPEM"] + leaf["PrivateKeyPEM"])

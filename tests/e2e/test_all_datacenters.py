@@ -37,7 +37,9 @@ def _signers(report: Any) -> set[tuple[str, str | None]]:
 def test_the_loss_of_the_primary_has_the_predicted_effects(worlds: Worlds) -> None:
     acl = AclSpec()
     with worlds(world_spec(2, acl=acl)) as world:
-        mesh, there, here = Mesh(world), world.host("dc1-g1"), world.host("dc2-g1")
+        mesh = Mesh(world)
+        there = world.host("dc1-g1")
+        here = world.host("dc2-g1")
         agent = world.api(here, WAIT_TIMEOUT_S)
         mesh.intention("web", "*", "allow")
         mesh.configure("service-resolver", "api", Failover={"*": {"Datacenters": ["dc2"]}})

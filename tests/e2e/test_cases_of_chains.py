@@ -200,7 +200,8 @@ def test_a_call_needs_an_intention_if_acls_deny_by_default(case: Case) -> None:
 
 
 def test_intentions_reach_a_sidecar_whose_registration_token_was_deleted(case: Case) -> None:
-    s1, s2 = case.service(case.s1, upstream(case.s2)), case.service(case.s2)
+    s1 = case.service(case.s1, upstream(case.s2))
+    s2 = case.service(case.s2)
     s1.reaches(case.s2, s2.id)
     primary = case.mesh.primary
     (token,) = (

@@ -37,7 +37,8 @@ def routed(worlds: Worlds) -> Iterator[tuple[Mesh, Gateways]]:
     connect = {"enabled": True, "ca_config": {"private_key_type": "rsa", "private_key_bits": 2048}}
     with worlds(WorldSpec(datacenters, agent_config={**CENTRAL, "connect": connect})) as world:
         proof.ready(world, WAIT_TIMEOUT_S)
-        mesh, gateways = Mesh(world), {}
+        mesh = Mesh(world)
+        gateways = {}
         for host in world.servers():
             mesh.register(host, {"Kind": "mesh-gateway", "Name": "mesh-gateway", "Port": 4431})
             gateways[host.datacenter.name] = mesh.envoy(host, "gateway", "-gateway=mesh")[1]
@@ -102,7 +103,8 @@ def test_case_multidc_rsa_ca(case: Case) -> None:
 def _fails_over(case: Case, mode: str, *, healthy_before: int, unhealthy_after: int) -> None:
     case.configure("service-defaults", case.s2, Protocol="http", MeshGateway={"Mode": mode})
     case.configure("service-resolver", case.s2, Failover={"*": {"Datacenters": ["secondary"]}})
-    s1, near = case.service(case.s1, upstream(case.s2)), case.service(case.s2, instance="near")
+    s1 = case.service(case.s1, upstream(case.s2))
+    near = case.service(case.s2, instance="near")
     case.are_up(s1, near, case.service(case.s2, datacenter="secondary", instance="far"))
     cluster = f"{case.s2}.default.primary"
 

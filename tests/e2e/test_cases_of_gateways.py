@@ -169,7 +169,8 @@ def test_a_service_whose_token_was_deleted_leaves_the_catalog_with_its_sidecar(c
             name.startswith(case.s1) for name in case.mesh.primary.get("/v1/catalog/services")
         )
 
-    host, token = case.host(), case.mesh.token(case.s1)
+    host = case.host()
+    token = case.mesh.token(case.s1)
     case.mesh.register(
         host, {"Name": case.s1, "Port": 80, "Connect": {"SidecarService": {}}}, token
     )

@@ -34,8 +34,13 @@ class PeerCase:
     """The services of one test: `s1` calls from `here`, and `there` exports `s2`."""
 
     def __init__(self, here: Cluster, there: Cluster, local: Case, remote: Case) -> None:
-        self.here, self.there, self.local, self.remote = here, there, local, remote
-        self.s1, self.s2, self.s3 = local.s1, local.s2, local.s3
+        self.here = here
+        self.there = there
+        self.local = local
+        self.remote = remote
+        self.s1 = local.s1
+        self.s2 = local.s2
+        self.s3 = local.s3
         self.virtual = f"virtual-{self.s2}"
 
     def caller(self, *upstreams: Json, name: str = "") -> Instance:
@@ -81,7 +86,8 @@ class PeerCase:
 
     def ingress(self, protocol: str, *services: str) -> list[Api]:
         """Starts an ingress gateway, and returns a client for the listener of each service."""
-        name, ports = self.local.gateway_name, [self.here.port() for _ in services]
+        name = self.local.gateway_name
+        ports = [self.here.port() for _ in services]
         hosts = {"Hosts": ["agent"]} if protocol == "http" else {}
         listeners = [
             {"Port": port, "Protocol": protocol, "Services": [{"Name": service, **hosts}]}
@@ -263,7 +269,8 @@ def test_case_ingress_gateway_peering_failover(case: PeerCase) -> None:
 
 
 def test_only_exported_services_are_found_and_only_under_the_peers_name(either: PeerCase) -> None:
-    case, here = either, either.here
+    case = either
+    here = either.here
     for name in (case.s2, case.s3):
         case.remote.register({"Name": name, "ID": name, "Address": "192.0.2.7", "Port": 80})
     case.export(case.s2)

@@ -50,7 +50,8 @@ def case(mesh: Mesh) -> Iterator[Case]:
 
 def _pair(case: Case, **config: object) -> tuple[Instance, Instance]:
     """Starts s1 and s2 for TCP. `config` is that of the upstream."""
-    s1, s2 = case.service(case.s1, upstream(case.s2, "", "", **config)), case.service(case.s2)
+    s1 = case.service(case.s1, upstream(case.s2, "", "", **config))
+    s2 = case.service(case.s2)
     case.are_up(s1, s2)
     has_endpoints(s1.admin, f"{case.s2}.default.primary", 1)
     return s1, s2
@@ -116,7 +117,9 @@ def test_case_badauthz(case: Case) -> None:
 
 @pytest.mark.parametrize("others", ["allow", "deny"])
 def test_a_denied_caller_does_not_hear_a_service_that_speaks_first(case: Case, others: str) -> None:
-    denied, allowed, port = f"{case.s1}.x", case.s1, case.mesh.port()
+    denied = f"{case.s1}.x"
+    allowed = case.s1
+    port = case.mesh.port()
     for source, action in (("*", others), (denied, "deny"), (allowed, "allow")):
         case.mesh.intention(source, case.s2, action)
     argv = [sys.executable, "-c", GREETER, str(port)]
@@ -168,7 +171,8 @@ def test_case_upstream_config(case: Case) -> None:
         passive_health_check={"interval": "22s", "max_failures": 4},
     )
     cluster = s1.admin.cluster(f"{case.s2}.default.primary")
-    limits, ejection = cluster["circuit_breakers"]["thresholds"][0], cluster["outlier_detection"]
+    limits = cluster["circuit_breakers"]["thresholds"][0]
+    ejection = cluster["outlier_detection"]
     assert limits["max_connections"] == 3
     assert limits["max_pending_requests"] == 4
     assert limits["max_requests"] == 5

@@ -36,7 +36,8 @@ def world(worlds: Worlds) -> Iterator[World]:
 
 
 def _pair(world: World, what: str) -> certs.KeyPair:
-    server, ca = certs.CertificateRole.SERVER, world.pki.authority
+    server = certs.CertificateRole.SERVER
+    ca = world.pki.authority
     match what:
         case "wrong CA":
             return certs.create_certificate(
@@ -71,7 +72,8 @@ def _pair(world: World, what: str) -> certs.KeyPair:
     ],
 )
 def test_refused_with_the_reason(world: World, what: str, cause: str, phrase: str) -> None:
-    here, there = world.host("dc1-s1"), world.host("dc2-s1")
+    here = world.host("dc1-s1")
+    there = world.host("dc2-s1")
     world.agent(there).kill()
     world.pki.replace(there, _pair(world, what))
     world.start_agent(there)

@@ -418,7 +418,8 @@ def test_tokens_are_sorted(console: Console, api: Api) -> None:
 
 @pytest.mark.extended
 def test_the_graph_shows_known_traffic_where_it_goes(browser: Browser, world: World) -> None:
-    mesh, (here, there, _) = Mesh(world), world.gateways()
+    mesh = Mesh(world)
+    (here, there, _) = world.gateways()
     prometheus = start_prometheus(mesh, here)
     mesh.intention("kiosk", "*", "allow")
     for name in ("quotes", "kiosk", "retired", "absent"):
@@ -572,7 +573,8 @@ def test_an_intention_for_a_peer_is_not_one_for_our_service(console: Console, ap
 
 @pytest.mark.extended
 def test_a_spoke_has_arrows_only_to_its_relay(console: Console, api: Api) -> None:
-    path, arrows = "/v1/operator/federation/relays", console.page.locator(".map .route.good")
+    path = "/v1/operator/federation/relays"
+    arrows = console.page.locator(".map .route.good")
     api.put(path, {"Relays": ["frankfurt"], "AddSpokes": ["singapore"]})
     try:
         console.visit("federation")
@@ -642,7 +644,8 @@ def test_a_first_visitor_sees_one_cause_the_unknown_services_and_the_history(
         service_prefix "" { policy = "read" }
         service_prefix "bulk-" { policy = "deny" }
         service_prefix "inventory" { policy = "deny" }"""
-    token, client = token_with(api, "visitor", rules), world.gateways("frankfurt")[0]
+    token = token_with(api, "visitor", rules)
+    client = world.gateways("frankfurt")[0]
     world.envoy(world.gateways("singapore")[0]).kill()
     with tab(browser, world.url(client), token) as console:
         console.visit("services")

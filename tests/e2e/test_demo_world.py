@@ -20,7 +20,8 @@ def test_the_counters_notice_a_direct_attempt() -> None:
         world.build()
         assert world.network.wan in netns.own()
         assert world.network.evidence().isolated
-        here, there = world.servers("dc1")[0], world.servers("dc2")[0]
+        here = world.servers("dc1")[0]
+        there = world.servers("dc2")[0]
         with pytest.raises(OSError, match="timed out"):
             world.network.connect(here, (there.wan, 8300), 0.3)
         assert not world.network.evidence().isolated

@@ -34,7 +34,8 @@ from tests.e2e.e2e_support import (
 pytestmark = [pytest.mark.netns, pytest.mark.peer, pytest.mark.extended]
 
 PRUNE_S = 2.0
-LEFT, FAILED = 3, 4
+LEFT = 3
+FAILED = 4
 DIALS = "consul.federation.gateway.dial"
 QUICK_GOSSIP = {"probe_interval": "2s", "probe_timeout": "1s", "suspicion_mult": 3}
 """A dead server is noticed in ten seconds instead of forty."""
@@ -120,7 +121,8 @@ def _critical(world: World, gateway: Host) -> None:
 @pytest.mark.parametrize(("which", "how"), [(0, "REJECT"), (2, "DROP")])
 def test_a_failed_gateway_is_tried_last(world: World, which: int, how: str) -> None:
     """Its own check passes, only this server cannot reach it: every third dial would try it."""
-    server, failed = world.servers("dc2")[0], world.gateways("dc2")[which]
+    server = world.servers("dc2")[0]
+    failed = world.gateways("dc2")[which]
     network = world.network
     assert isinstance(network, NetnsNetwork)
     rule = ["OUTPUT", "-p", "tcp", "-d", failed.lan, "--dport", str(GATEWAY_PORT), "-j", how]
@@ -137,7 +139,8 @@ def _is_avoided(world: World, server: Host, gateway: Host) -> None:
 
     The gateway is correctly tried whenever the others are slow, so this does not hold at all times.
     """
-    total, through = counter(world, server, DIALS), _dials(world, server, gateway)[0]
+    total = counter(world, server, DIALS)
+    through = _dials(world, server, gateway)[0]
     while counter(world, server, DIALS) < total + 60:
         breaks_connections(world, server)
         proof.kv(world, HEALED_S)
@@ -171,7 +174,8 @@ def _gracefully(world: World, server: Host) -> None:
 def _given_up(world: World, server: Host) -> None:
     """Dead servers are kept, whatever happens, until somebody says that they will not return."""
     world.kill_host(server)
-    name, primary = f"{server.name}.dc3", world.servers("dc1")[0]
+    name = f"{server.name}.dc3"
+    primary = world.servers("dc1")[0]
     measured("the dead server is failed everywhere", lambda: _status(world, name, FAILED))
     time.sleep(2 * PRUNE_S)
     states = world.api(primary).get("/v1/internal/federation-states")
@@ -184,7 +188,8 @@ def _given_up(world: World, server: Host) -> None:
 def test_a_datacenter_leaves_for_good_and_returns(
     world: World, leave: Callable[[World, Host], None]
 ) -> None:
-    server, gateway = world.servers("dc3")[0], world.gateways("dc3")[0]
+    server = world.servers("dc3")[0]
+    gateway = world.gateways("dc3")[0]
     leave(world, server)
     world.kill_host(gateway)
     gone = [server, gateway]

@@ -189,7 +189,8 @@ def test_a_gateway_leaves_a_frozen_remote_gateway_without_the_catalog(worlds: Wo
     datacenters = (DatacenterSpec("dc1", gateways=2), DatacenterSpec("dc2"))
     with worlds(WorldSpec(datacenters, acl=AclSpec())) as world:
         link = Link(world)
-        ours, theirs = world.host("dc2-g1"), world.host("dc1-g2")
+        ours = world.host("dc2-g1")
+        theirs = world.host("dc1-g2")
         pattern = r"^cluster\.dc1\.internal.*health_check\.healthy"
         becomes(lambda: cluster_stat(world, ours, pattern), 2)
         world.agent(ours).kill()

@@ -35,7 +35,8 @@ def test_stays_up_publishes_http_and_stops_on_interrupt(tmp_path: Path) -> None:
     )
     assert process.stdout is not None
     with process, process.stdout as output:
-        seen, url = [], ""
+        seen = []
+        url = ""
         for line in output:
             seen.append(line)
             if line.strip().startswith("http://127.0.0.1:") and not url:

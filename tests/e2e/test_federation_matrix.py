@@ -152,7 +152,8 @@ def fragile(worlds: Worlds) -> Iterator[World]:
 
 
 def test_a_blocking_query_sees_a_gateway_die(fragile: World) -> None:
-    world, client = fragile, fragile.api(fragile.host("dc1-g1"), 40.0)
+    world = fragile
+    client = fragile.api(fragile.host("dc1-g1"), 40.0)
     index = "1"
 
     def second_datacenter() -> Any:

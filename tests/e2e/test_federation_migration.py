@@ -37,7 +37,9 @@ class Application(threading.Thread):
 
     def __init__(self, world: World, host: Host, elsewhere: str) -> None:
         super().__init__(name=f"application at {host.label}", daemon=True)
-        self._world, self._host, self._elsewhere = world, host, elsewhere
+        self._world = world
+        self._host = host
+        self._elsewhere = elsewhere
         self._stopped = threading.Event()
         self.exchanging = threading.Event()
         """A gateway is away: what happens now is not an error."""
@@ -47,7 +49,10 @@ class Application(threading.Thread):
 
     @override
     def run(self) -> None:
-        api, there, number, last = self._world.api(self._host), self._elsewhere, 0, time.monotonic()
+        api = self._world.api(self._host)
+        there = self._elsewhere
+        number = 0
+        last = time.monotonic()
         while not self._stopped.wait(BEAT_S):
             number += 1
             excused = self.exchanging.is_set()
@@ -64,7 +69,8 @@ class Application(threading.Thread):
             else:
                 self.acknowledged.append(key)
                 now = time.monotonic()
-                self.gap_s_max, last = max(self.gap_s_max, now - last), now
+                self.gap_s_max = max(self.gap_s_max, now - last)
+                last = now
 
     def goes_on(self) -> None:
         """Waits until five more rounds have succeeded."""

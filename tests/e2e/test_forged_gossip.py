@@ -38,7 +38,8 @@ asyncio.run(main())
 def test_forged_gossip_gets_no_vote_no_veto_and_no_datacenter(tmp_path: Path) -> None:
     dc1 = {"s1": "server,gateway", "s2": "server", "c1": "client"}
     with setup_federation(tmp_path, dc1, {"t1": "server,gateway"}) as federation:
-        s1, c1 = federation.first, federation.web
+        s1 = federation.first
+        c1 = federation.web
         s1.until("proconsul operator raft list-peers", "true.*true")
         before = s1.run(f"{GET}/operator/raft/configuration")
         (c1.shell.directory / "attack.py").write_text(ATTACK)

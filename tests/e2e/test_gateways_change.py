@@ -68,8 +68,10 @@ def test_second_and_third_gateway_are_noticed_everywhere_and_their_loss(world: W
 
 @pytest.mark.parametrize(("there", "here"), [("dc1", "dc2"), ("dc2", "dc1")])
 def test_a_registered_gateway_is_in_the_others_envoy(world: World, there: str, here: str) -> None:
-    owner, watcher = world.gateways(there)[0], world.gateways(here)[0]
-    cluster, api = f"server.{there}.consul", world.api(owner)
+    owner = world.gateways(there)[0]
+    watcher = world.gateways(here)[0]
+    cluster = f"server.{there}.consul"
+    api = world.api(owner)
     took = []
     for round_number in range(ROUNDS):
         port = 18000 + round_number

@@ -46,7 +46,8 @@ def test_the_checks_common_to_all_deployments_pass(
 
 def test_gateways_carry_what_is_for_datacenters_that_have_them(world: World) -> None:
     for here, there in (("dc1", "dc2"), ("dc2", "dc1")):
-        server, dial = world.servers(here)[0], "consul.federation.gateway.dial"
+        server = world.servers(here)[0]
+        dial = "consul.federation.gateway.dial"
         assert counter(world, server, dial, {"datacenter": there}) > 0
         failed = counter(world, server, f"{dial}_failed", {"datacenter": "dc3"})
         assert counter(world, server, dial, {"datacenter": "dc3"}) == failed, "before it had joined"

@@ -37,7 +37,9 @@ def _join(world: World, line: InvitationLine, node: str, timeout_s: int = 60) ->
 
 def test_invitations_through_the_life_of_a_federation(worlds: Worlds) -> None:
     with worlds(managed_spec(2, 1)) as world:
-        client, acl, secrets = world.host("dc2-g1"), world.spec.acl, [LINE_PREFIX]
+        client = world.host("dc2-g1")
+        acl = world.spec.acl
+        secrets = [LINE_PREFIX]
         assert acl is not None
         world.api(world.host("dc1-s1")).put(
             "/v1/agent/token/replication", {"Token": acl.replication}
@@ -64,10 +66,8 @@ def test_invitations_through_the_life_of_a_federation(worlds: Worlds) -> None:
                     "/v1/operator/federation/invitation", {"Datacenter": "dc3", **wrong}
                 )
 
-        first, local = (
-            invite("dc3", "-ttl=10m"),
-            replace(invite("dc2", "-role=client"), gateways=()),
-        )
+        first = invite("dc3", "-ttl=10m")
+        local = replace(invite("dc2", "-role=client"), gateways=())
         assert "enrolled by dc1" in _join(world, first, "u1")
         assert "belongs to a gateway" in _join(world, local, "dc2-g1")
         assert "enrolled by dc1" in _join(world, local, "web")

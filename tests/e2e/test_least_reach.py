@@ -87,7 +87,8 @@ def test_the_printed_gateway_has_no_port_but_its_public_one(machines: list[Machi
 
 def test_the_gateway_token_of_dc2_changes_nothing_in_dc1(machines: list[Machine]) -> None:
     first, second = machines
-    token, gateway = second.types("cat config/tokens/gateway"), {"Kind": "mesh-gateway", "Port": 1}
+    token = second.types("cat config/tokens/gateway")
+    gateway = {"Kind": "mesh-gateway", "Port": 1}
     until_seen(second, curl("catalog/service/mesh-gateway?dc=dc1", token=token), "8443")
     node = {"Datacenter": "dc1", "Node": "s1", "SkipNodeUpdate": True}
     for machine, path, body in (
@@ -107,7 +108,8 @@ def test_the_gateway_token_of_dc2_changes_nothing_in_dc1(machines: list[Machine]
 
 
 def test_a_service_token_does_not_open_the_gateways_machine(machines: list[Machine]) -> None:
-    first, own = machines[0], machines[0].address
+    first = machines[0]
+    own = machines[0].address
     local = ("127.0.0.1", "localhost", "::ffff:127.0.0.1", "0x7f.1", "::1", "169.254.169.254")
     targets = [*((host, 19999) for host in local), (own, 8300), (own, 8443), (own, 19999)]
     for number, (host, port) in enumerate(targets):

@@ -65,7 +65,8 @@ def machines(tmp_path: Path, packages: Path) -> Iterator[list[Machine]]:
 
 def _start_applications(machines: list[Machine]) -> None:
     for machine in machines:
-        name, port = f"m{machine.number}", 3000 if machine is machines[0] else 8080
+        name = f"m{machine.number}"
+        port = 3000 if machine is machines[0] else 8080
         machine.types(
             f"hostname {name}; ln -sf /run/systemd/resolve/stub-resolv.conf /etc/resolv.conf"
         )
@@ -94,7 +95,8 @@ def _boot_with_new_address(machine: Machine) -> None:
 def _upgrade(machine: Machine) -> None:
     """The agent runs and answers until all files are replaced, and Envoys keep running."""
     pids = "systemctl show -P MainPID 'proconsul-*' | sort"
-    envoys, agent = machine.types(pids), machine.types("systemctl show -P MainPID proconsul")
+    envoys = machine.types(pids)
+    agent = machine.types("systemctl show -P MainPID proconsul")
     machine.types("dpkg --unpack new/proconsul_*.deb", SLOW_S)
     assert machine.types("systemctl show -P MainPID proconsul") == agent
     assert NEW not in machine.types("proconsul status; getent hosts consul.service.consul")
@@ -189,7 +191,8 @@ def _check_no_local_user_takes_over_an_envoy(machine: Machine) -> None:
 def _as_user_of(machine: Machine, unit: str) -> str:
     status = machine.types(f"cat /proc/$(systemctl show -P MainPID {unit})/status")
     rows = dict(re.findall(r"(?m)^(\w+):(.*)", status))
-    uid, gid = rows["Uid"].split()[0], rows["Gid"].split()[0]
+    uid = rows["Uid"].split()[0]
+    gid = rows["Gid"].split()[0]
     return (
         f"setpriv --reuid {uid} --regid {gid} --groups {','.join([gid, *rows['Groups'].split()])}"
     )

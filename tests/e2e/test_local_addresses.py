@@ -22,6 +22,7 @@ print(*(host for host in sys.argv[1:] if is_own(parse_ip(host))))' "$@"
 @pytest.mark.netns
 def test_all_addresses_of_an_interface_are_own_but_not_all_that_can_be_bound() -> None:
     peers.namespaces()
-    own, others = ["10.1.0.1", "::ffff:10.1.0.2", "::1"], ["10.1.0.3", "192.0.2.1", "2001:db8::1"]
+    own = ["10.1.0.1", "::ffff:10.1.0.2", "::1"]
+    others = ["10.1.0.3", "192.0.2.1", "2001:db8::1"]
     command = ["unshare", "--net", "sh", "-ec", _NETWORK, sys.executable, *own, *others]
     assert subprocess.check_output(command, text=True).split() == own

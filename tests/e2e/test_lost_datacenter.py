@@ -36,9 +36,11 @@ def test_a_primary_that_lost_its_disk_returns_to_its_client_and_its_secondary(
 @pytest.mark.timeout(900)
 def test_a_rebuild_from_before_two_rotations_of_the_mesh_costs_no_call(tmp_path: Path) -> None:
     """Cross-signing would hide the loss of a single root."""
-    dc1, dc2 = {"s1": "server", "gw1": "gateway"}, {"t1": "server,gateway"}
+    dc1 = {"s1": "server", "gw1": "gateway"}
+    dc2 = {"t1": "server,gateway"}
     with setup_federation(tmp_path, dc1, dc2) as federation:
-        s1, web = federation.first, federation.web
+        s1 = federation.first
+        web = federation.web
         s1.run("proconsul snapshot save last.snap")
         for bits in (384, 256):
             key = {"PrivateKeyType": "ec", "PrivateKeyBits": bits}

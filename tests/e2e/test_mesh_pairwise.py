@@ -89,9 +89,11 @@ def _expect(what: object, found: object, expected: object) -> None:
 def _arrives(federation: Federation, call: Call, role: str) -> None:
     """The right instance answers, the caller dials the right gateway, and `mesh why` says both."""
     case = call.case
-    service, datacenter = call.service, case.datacenter
+    service = call.service
+    datacenter = case.datacenter
     if role == "decoy":
-        service, datacenter = call.decoy_service, case.decoy_datacenter
+        service = call.decoy_service
+        datacenter = case.decoy_datacenter
     mode = case.mode if datacenter == "dc2" else ""
     before = federation.dialled(call.caller)
     for _ in range(REPEATS):
@@ -146,7 +148,8 @@ def test_a_busy_grpc_stream_lasts_longer_than_envoys_15_s(federation: Federation
         Case("ingress", "sidecar", "local", "proxy-defaults", "grpc", "splitter"),
     ]
     with Deployment(federation, Batch(cases, "local", ""), random.Random(1)) as deployment:
-        calls, streams = deployment.deploy(), list[Any]()
+        calls = deployment.deploy()
+        streams: list[Any] = []
         for call in calls:
             _wait(_arrives, federation, call, "wanted")
         for call in calls:

@@ -116,7 +116,8 @@ def test_listeners_and_services_get_certificates_by_sds(site: Site) -> None:
 
 def test_limits_of_a_service_override_the_defaults(site: Site) -> None:
     cluster = eventually(lambda: site.gateway.cluster("moody."))
-    limits, check = cluster["circuit_breakers"]["thresholds"][0], cluster["outlier_detection"]
+    limits = cluster["circuit_breakers"]["thresholds"][0]
+    check = cluster["outlier_detection"]
     assert [limits[f"max_{key}"] for key in ("connections", "pending_requests", "requests")] == [
         7,
         80,
@@ -193,7 +194,8 @@ def test_gateways_balance_and_a_terminating_one_verifies_tokens(site: Site) -> N
     with Case(site.mesh) as case:
         case.configure("service-resolver", "legacy", LoadBalancer={"Policy": "random"})
         case.configure("terminating-gateway", case.gateway_name, Services=[{"Name": "legacy"}])
-        sources, jwt = [{"Name": "web", "Action": "allow"}], {"Providers": [{"Name": "remote"}]}
+        sources = [{"Name": "web", "Action": "allow"}]
+        jwt = {"Providers": [{"Name": "remote"}]}
         case.configure("service-intentions", "legacy", JWT=jwt, Sources=sources)
         case.external("legacy", "legacy")
         terminating = case.gateway("terminating", "legacy", Port=site.mesh.port())

@@ -26,7 +26,9 @@ def _says(agent: Api, verdict: str, cause: str = "") -> None:
 def test_the_verdict_agrees_with_real_calls(worlds: Worlds) -> None:
     acl = AclSpec()
     with worlds(world_spec(2, acl=acl)) as world:
-        mesh, here, there = Mesh(world), world.host("dc1-g1"), world.host("dc2-g1")
+        mesh = Mesh(world)
+        here = world.host("dc1-g1")
+        there = world.host("dc2-g1")
         agent = world.api(here, 30.0)
         remote = mesh.service(there, "api", instance="remote")
         mesh.service(here, "api", instance="local")

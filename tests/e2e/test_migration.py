@@ -141,7 +141,8 @@ def test_consul_becomes_ours_and_consul_again(worlds: Worlds) -> None:
     with ThreadPoolExecutor(2) as pool:
         ours = pool.submit(_migrate, worlds, (OURS, THEIRS))
         yardstick = pool.submit(_migrate, worlds, (THEIRS,))
-        seen, theirs = ours.result(), yardstick.result()
+        seen = ours.result()
+        theirs = yardstick.result()
     for name, outcome in (("ours", seen), ("yardstick", theirs)):
         print(f"[measured] {name}: {json.dumps(outcome.errors(), indent=1)}")
         for kind, item in outcome.seen.items():

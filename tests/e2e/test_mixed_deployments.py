@@ -60,7 +60,8 @@ pytestmark = [
 
 SUSPECTED_S = 20.0
 """A member that is suspected is still listed as alive, for at most 18 s with the settings below."""
-FORGOTTEN_S, CONSUL_FORGOT_S = 240.0, 60.0
+FORGOTTEN_S = 240.0
+CONSUL_FORGOT_S = 60.0
 FORGETFUL: Mapping[str, object] = {
     # Consul's manual says that eight hours are the least, but its agents take anything. What failed
     # is looked through every 15 s
@@ -95,7 +96,8 @@ class Pure(threading.Thread):
     def __init__(self, spec: WorldSpec) -> None:
         super().__init__(name="pure deployment", daemon=True)
         self._spec = spec
-        self._ready, self._done = threading.Event(), threading.Event()
+        self._ready = threading.Event()
+        self._done = threading.Event()
         self._world: World | None = None
         self._mark: LogMark | None = None
         self.failure: BaseException | None = None
@@ -203,7 +205,8 @@ def test_the_checks_common_to_all_deployments_pass(
 @contextlib.contextmanager
 def _nothing_refused(world: World) -> Iterator[None]:
     """Writes and reads from everywhere to everywhere go on meanwhile, and no log complains."""
-    mark, stopped = LogMark.now(world), threading.Event()
+    mark = LogMark.now(world)
+    stopped = threading.Event()
     failures: list[str] = []
     done = 0
 
@@ -312,7 +315,8 @@ def test_requests_that_need_connections_of_their_own_do_not_use_up_those_of_a_ga
         next(host for host in run_by(world, software) if host.is_server)
         for software in (OURS, THEIRS)
     )
-    mark, target = LogMark.now(world), f"{path}dc={theirs.datacenter.name}"
+    mark = LogMark.now(world)
+    target = f"{path}dc={theirs.datacenter.name}"
 
     def send(_: int) -> int:
         return world.api(ours, WAIT_TIMEOUT_S).request("GET", target)[0]

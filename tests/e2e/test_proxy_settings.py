@@ -112,7 +112,8 @@ def services(worlds: Worlds) -> Iterator[Services]:
     datacenter = DatacenterSpec("dc1", gateways=0, clients=1, routed=True, agent_config=located)
     spec = WorldSpec((datacenter,), acl=AclSpec())
     with tempfile.TemporaryDirectory() as folder, worlds(spec) as world:
-        mesh, (host,) = Mesh(world, check_interval="500ms"), world.clients("dc1")
+        mesh = Mesh(world, check_interval="500ms")
+        (host,) = world.clients("dc1")
         mesh.configure("proxy-defaults", "global", Config=CONFIG)
         mesh.configure("service-defaults", "api", **API)
         mesh.configure("service-defaults", "web", UpstreamConfig=UPSTREAMS)
@@ -276,7 +277,9 @@ def test_a_log_that_envoy_refuses_does_not_hold_up_intentions(services: Services
 
 @pytest.mark.parametrize("kind", ["mesh-gateway", "ingress-gateway", "terminating-gateway"])
 def test_gateways_have_the_settings_too(services: Services, kind: str) -> None:
-    mesh, host, port = services.mesh, services.web.host, services.mesh.port()
+    mesh = services.mesh
+    host = services.web.host
+    port = services.mesh.port()
     services.log(DisableListenerLogs=kind == "ingress-gateway")
     newest = {"TLSMinVersion": "TLSv1_3"}
     mesh.configure("mesh", "mesh", TLS={"Incoming": newest, "Outgoing": newest})

@@ -72,7 +72,8 @@ class Quorum:
     """One program's servers and clients, and the gaps they had."""
 
     def __init__(self, load: Load) -> None:
-        self.load, self._faults = load, Faults(load.world)
+        self.load = load
+        self._faults = Faults(load.world)
         self.has_revalidated = False
         self.gaps: list[tuple[Step, float, float]] = []
         """(what happened, the longest gap until it was healed, and after that)."""
@@ -183,7 +184,8 @@ async def test_a_leader_that_goes_costs_no_election(worlds: Worlds, how: str) ->
             assert await asyncio.to_thread(world.agent(leader).wait, WAIT_TIMEOUT_S)
             await load.settled()
             await asyncio.sleep(CALM_S)
-            log, gap = world.agent(leader).log.read_text(), load.longest_gap(start, clock())
+            log = world.agent(leader).log.read_text()
+            gap = load.longest_gap(start, clock())
         print(f"[measured] {how} of the leader: no write for {gap:.3f} s")
         assert "leadership handed over" in log, "nobody has to notice its silence"
         if QUIET_MACHINE:
@@ -199,7 +201,8 @@ async def test_a_follower_that_was_cut_off_for_25_s_does_not_depose_the_leader(
     worlds: Worlds,
 ) -> None:
     with worlds(WITH_DEFAULTS) as world:
-        load, faults = Load(world, random.Random(0)), Faults(world)
+        load = Load(world, random.Random(0))
+        faults = Faults(world)
         clock = asyncio.get_running_loop().time
         async with load.running():
             leader = await load.settled()

@@ -55,7 +55,8 @@ def _others(world: World) -> list[tuple[Host, Host]]:
 
 
 def test_reports_about_all_datacenters_include_that_of_consul(world: World) -> None:
-    ours, theirs = world.api(real.server_of(world, OURS)), real.server_of(world, THEIRS)
+    ours = world.api(real.server_of(world, OURS))
+    theirs = real.server_of(world, THEIRS)
     there = theirs.datacenter.name
 
     def check() -> None:
@@ -82,8 +83,10 @@ def test_tags_are_right_and_the_same_on_both_sides(world: World) -> None:
 
 
 def _tags_agree(world: World) -> None:
-    ours, theirs = real.server_of(world, OURS), real.server_of(world, THEIRS)
-    at_ours, at_theirs = real.wan_members(world, ours), real.wan_members(world, theirs)
+    ours = real.server_of(world, OURS)
+    theirs = real.server_of(world, THEIRS)
+    at_ours = real.wan_members(world, ours)
+    at_theirs = real.wan_members(world, theirs)
     assert (
         set(at_ours) == set(at_theirs) == {f"{s.name}.{s.datacenter.name}" for s in (ours, theirs)}
     )
@@ -157,7 +160,8 @@ def test_kv_by_both_commands_both_ways(world: World) -> None:
     for here, there in _others(world):
         away = f"-datacenter={there.datacenter.name}"
         for software in (OURS, THEIRS):
-            key, value = f"cli/{uuid.uuid4().hex}", uuid.uuid4().hex
+            key = f"cli/{uuid.uuid4().hex}"
+            value = uuid.uuid4().hex
             real.command(world, here, software, "kv", "put", away, key, value)
             assert world.api(there).kv_get(key) == value
             assert real.command(world, here, software, "kv", "get", away, key).strip() == value
@@ -208,7 +212,8 @@ def _plain(value: Any) -> Any:
 @pytest.mark.usefixtures("content")
 def test_blocking_queries_across(world: World) -> None:
     for here, there in _others(world):
-        dc, key = there.datacenter.name, f"blocking/{uuid.uuid4().hex}"
+        dc = there.datacenter.name
+        key = f"blocking/{uuid.uuid4().hex}"
         world.api(there).kv_put(key, "1")
 
         def write(there: Host = there, key: str = key) -> None:

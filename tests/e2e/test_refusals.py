@@ -55,7 +55,8 @@ def test_unknown_datacenter(world: World) -> None:
 
 
 def test_no_gateway_at_home(world: World) -> None:
-    here, gateway = world.host("dc1-s1"), world.host("dc1-g1")
+    here = world.host("dc1-s1")
+    gateway = world.host("dc1-g1")
     world.kill_host(gateway)
     measured(
         "primary without gateway: named",
@@ -66,7 +67,8 @@ def test_no_gateway_at_home(world: World) -> None:
 
 
 def test_local_envoy_is_down(world: World) -> None:
-    here, gateway = world.host("dc1-s1"), world.host("dc1-g1")
+    here = world.host("dc1-s1")
+    gateway = world.host("dc1-g1")
     world.envoy(gateway).kill()
     measured(
         "dead local Envoy: named",
@@ -77,7 +79,8 @@ def test_local_envoy_is_down(world: World) -> None:
 
 
 def test_local_envoy_hangs(world: World) -> None:
-    here, gateway = world.host("dc1-s1"), world.host("dc1-g1")
+    here = world.host("dc1-s1")
+    gateway = world.host("dc1-g1")
     world.envoy(gateway).signal(signal.SIGSTOP)
     measured("hung local Envoy: named", lambda: _named(world, here, "dc2", {"gateway-silent"}))
     world.envoy(gateway).signal(signal.SIGCONT)
@@ -90,7 +93,8 @@ def test_local_envoy_hangs(world: World) -> None:
     ids=["local", "remote"],
 )
 def test_gateway_drops_packets(world: World, gateway: str, cause: str) -> None:
-    here, there = world.host("dc1-s1"), world.host(gateway)
+    here = world.host("dc1-s1")
+    there = world.host(gateway)
     assert isinstance(world.network, NetnsNetwork)
     for direction in ("in", "out"):
         world.network.cut(there, direction, on=True)
@@ -101,7 +105,8 @@ def test_gateway_drops_packets(world: World, gateway: str, cause: str) -> None:
 
 
 def test_remote_envoy_is_down(world: World) -> None:
-    here, gateway = world.host("dc1-s1"), world.host("dc2-g1")
+    here = world.host("dc1-s1")
+    gateway = world.host("dc2-g1")
     world.envoy(gateway).kill()
     measured(
         "dead remote Envoy: named",
@@ -112,7 +117,8 @@ def test_remote_envoy_is_down(world: World) -> None:
 
 
 def test_remote_server_is_down(world: World) -> None:
-    here, server = world.host("dc2-s1"), world.host("dc1-s1")
+    here = world.host("dc2-s1")
+    server = world.host("dc1-s1")
     world.agent(server).kill()
     measured(
         "dead remote server: named",

@@ -28,7 +28,8 @@ def run(world: World, *arguments: str, status: int = 0) -> str:
 
 
 def has_forgotten_dc3(world: World, datacenter: str) -> None:
-    server, gateway = world.servers(datacenter)[0], world.gateways(datacenter)[0]
+    server = world.servers(datacenter)[0]
+    gateway = world.gateways(datacenter)[0]
     assert sorted(world.api(gateway).get("/v1/catalog/datacenters")) == ["dc1", "dc2"]
     assert "dc3" not in str(proof.wan_members(world, server))
     states = world.api(gateway).get("/v1/internal/federation-states")
@@ -54,10 +55,8 @@ def test_a_running_datacenter_is_shut_out_everywhere_until_it_is_admitted_again(
         mesh = CallingMesh(world)
         mesh.intention("in-dc3", "in-dc1", "allow")
         mesh.intention("in-dc1", "in-dc1", "allow")
-        stays, goes = (
-            mesh.caller("dc1", "in-dc1", ["dc1", "dc3"]),
-            mesh.caller("dc3", "in-dc3", ["dc1"]),
-        )
+        stays = mesh.caller("dc1", "in-dc1", ["dc1", "dc3"])
+        goes = mesh.caller("dc3", "in-dc3", ["dc1"])
         failover = {"Datacenters": ["dc3"]}
         resolver = {"Kind": "service-resolver", "Name": "cart", "Failover": {"*": failover}}
         mesh.primary.put("/v1/config", resolver)

@@ -31,13 +31,14 @@ def test_a_revoked_server_is_shut_out_everywhere_without_a_rotation(worlds: Worl
     datacenters = DatacenterSpec("dc1", 1), DatacenterSpec("dc2", 2)
     with worlds(replace(managed_spec(2, 1), datacenters=datacenters)) as world:
         proof.whole(world)
-        (primary, survivor, victim), mesh = world.servers(), CallingMesh(world)
+        (primary, survivor, victim) = world.servers()
+        mesh = CallingMesh(world)
         mesh.start("dc1", "dc2")
-        stolen, signer = (
-            world.pki.keys(victim).key.read_text(),
-            settles(lambda: _signer(world, victim)),
-        )
-        key, name, roots = agent_ca.new_key(), AgentName("dc1", "ghost", True), bundles(world)
+        stolen = world.pki.keys(victim).key.read_text()
+        signer = settles(lambda: _signer(world, victim))
+        key = agent_ca.new_key()
+        name = AgentName("dc1", "ghost", True)
+        roots = bundles(world)
         invented = agent_ca.sign_agent(
             signer, name, "consul", agent_ca.signing_request(key), datetime.now(UTC), 3600
         )

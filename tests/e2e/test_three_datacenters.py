@@ -77,7 +77,8 @@ def test_catalog_and_health_across_all_pairs(world: World) -> None:
 
 
 def _finds(world: World, here: Host, there: Host) -> None:
-    name, api = there.datacenter.name, world.api(here)
+    name = there.datacenter.name
+    api = world.api(here)
     if name not in api.get("/v1/catalog/datacenters"):
         raise Missing(f"{here.label} does not know {name}")
     nodes = {node["Node"] for node in api.get("/v1/catalog/nodes", dc=name)}
@@ -99,7 +100,8 @@ def _finds_not(world: World, here: Host, there: Host) -> None:
 
 def test_kv_deletions_across_all_pairs(world: World) -> None:
     for there, here in pairs(world):
-        api, name = world.api(here), there.datacenter.name
+        api = world.api(here)
+        name = there.datacenter.name
         key = f"from/{here.datacenter.name}"
         api.kv_put(key, "x", dc=name)
         assert world.api(there).kv_get(key) == "x"

@@ -14,7 +14,8 @@ pytestmark = [pytest.mark.netns, pytest.mark.peer, pytest.mark.timeout(360)]
 def test_curl_calls_a_service_by_name_and_fails_over_to_another_datacenter(worlds: Worlds) -> None:
     with worlds(spec(DatacenterSpec("dc1", clients=1), DatacenterSpec("dc2"))) as world:
         deployment = Deployment(world, Mode="transparent")
-        mesh, url = deployment.mesh, "http://api.virtual.consul"
+        mesh = deployment.mesh
+        url = "http://api.virtual.consul"
 
         def verdicts() -> list[str]:
             why = mesh.primary.get("/v1/internal/mesh/why", source="web", destination="api")

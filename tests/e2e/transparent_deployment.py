@@ -45,7 +45,9 @@ class Deployment:
 
     def __init__(self, world: World, **proxy: object) -> None:
         assert isinstance(world.network, NetnsNetwork)
-        self.world, self.network, self.mesh = world, world.network, Mesh(world)
+        self.world = world
+        self.network = world.network
+        self.mesh = Mesh(world)
         self.home = world.host("dc1-c1")
         self.network.close_firewall()
         self.network.use_resolver(self.home, "127.0.0.1")

@@ -40,7 +40,8 @@ class Machine:
 
     def __init__(self, number: int, directory: Path, rules: str) -> None:
         self._rules = rules
-        self.number, self.directory = number, directory
+        self.number = number
+        self.directory = directory
         self.namespace = f"pc{os.getpid()}-tour{number}"
         self.address = f"10.9.0.{number}"
         self._steps = 0
@@ -96,7 +97,8 @@ class Machine:
         end = f"end-of-step-{self._steps}"
         self._shell.stdin.write(f"{text}\necho {end} $?\n".encode())
         self._shell.stdin.flush()
-        output, deadline = b"", time.monotonic() + within_s
+        output = b""
+        deadline = time.monotonic() + within_s
         while end.encode() not in output or not output.endswith(b"\n"):
             left_s = max(0.0, deadline - time.monotonic())
             ready, _, _ = select.select([self._shell.stdout], [], [], left_s)

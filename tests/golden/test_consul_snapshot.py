@@ -90,7 +90,8 @@ def _canonical(data: bytes) -> list[str]:
         if type_ == MessageType.CONFIG_ENTRY:  # a raw with two values inside
             unpacker = msgpack.Unpacker(raw=True, strict_map_key=False)
             unpacker.feed(value)
-            kind, request = unpacker.unpack(), unpacker.unpack()
+            kind = unpacker.unpack()
+            request = unpacker.unpack()
             if isinstance(request[b"Entry"], bytes):
                 request[b"Entry"] = msgpack.unpackb(request[b"Entry"], raw=True)
             found.append(repr((type_, _plain([kind, request]))))
@@ -189,7 +190,8 @@ def test_replaying_the_log_gives_the_snapshot() -> None:
     }
     assert str(results[38]) == "Invalid KVS operation 'nonsense'"
     assert results[9] is True  # the CA's roots were set
-    ours, theirs = _canonical(b"".join(fsm.snapshot())), _canonical(SNAPSHOT)
+    ours = _canonical(b"".join(fsm.snapshot()))
+    theirs = _canonical(SNAPSHOT)
     assert _without_provider(ours) == _without_provider(theirs)
 
 

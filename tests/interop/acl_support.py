@@ -133,7 +133,8 @@ def cli(
             input=stdin,
         )  # fmt: skip
         return done.returncode, done.stdout, done.stderr
-    out, err = io.StringIO(), io.StringIO()
+    out = io.StringIO()
+    err = io.StringIO()
     given = io.TextIOWrapper(io.BytesIO(stdin.encode()))
     with (
         mock.patch.dict(os.environ, env, clear=True),

@@ -110,7 +110,8 @@ class AgentProcess:
     """One agent: its configuration, its process (again and again), its HTTP API."""
 
     def __init__(self, command: tuple[str, ...], path: Path, **config: Any) -> None:
-        self.command, self.path = command, path
+        self.command = command
+        self.path = path
         self.address = free_address()
         path.mkdir(parents=True)
         self.config: dict[str, Any] = {

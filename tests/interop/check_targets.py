@@ -103,7 +103,8 @@ class Case:
 class Targets(socketserver.ThreadingTCPServer):
     """One port that speaks HTTP/1.1 in plain text, and only HTTP/2 with TLS."""
 
-    daemon_threads, request_queue_size = True, 1024
+    daemon_threads = True
+    request_queue_size = 1024
 
     def __init__(self, files: CertificateFiles) -> None:
         super().__init__(("127.0.0.1", 0), socketserver.BaseRequestHandler)
@@ -122,11 +123,10 @@ class Targets(socketserver.ThreadingTCPServer):
                 self.shutdown()
 
     def generate(self, seed: int) -> Case:
-        random, first = Random(seed), f"case{seed}-SIDE"
-        scheme, host = (
-            vary(random, SCHEMES, 0.3),
-            f"{vary(random, HOSTS, 0.3)}:{self.server_address[1]}",
-        )
+        random = Random(seed)
+        first = f"case{seed}-SIDE"
+        scheme = vary(random, SCHEMES, 0.3)
+        host = f"{vary(random, HOSTS, 0.3)}:{self.server_address[1]}"
         check = {
             "HTTP": f"{scheme}{vary(random, USERS, 0.4)}{host}/{first}{vary(random, PATHS, 0.5)}",
             "Method": vary(random, ["", "POST", "PUT", "HEAD", "DELETE", "get", "A B"], 0.4),
@@ -134,7 +134,8 @@ class Targets(socketserver.ThreadingTCPServer):
             "Header": vary(random, HEADERS, 0.5),
             "TLSSkipVerify": True,
         }
-        status, (framing, body) = vary(random, STATUSES, 0.4), vary(random, FRAMINGS, 0.6)
+        status = vary(random, STATUSES, 0.4)
+        (framing, body) = vary(random, FRAMINGS, 0.6)
         lines = [
             vary(random, STATUS_LINES, 0.4) % status,
             vary(random, RESPONSE_HEADERS, 0.4),
@@ -166,7 +167,9 @@ class Targets(socketserver.ThreadingTCPServer):
         connection.sendall(moved if location else case.response)
 
     def _serve_http2(self, connection: socket.socket) -> None:
-        http2, fields, body = H2Connection(_SERVER), [], b""
+        http2 = H2Connection(_SERVER)
+        fields = []
+        body = b""
         http2.initiate_connection()
         while data := connection.recv(65536):
             for event in http2.receive_data(data):
@@ -178,7 +181,8 @@ class Targets(socketserver.ThreadingTCPServer):
                 elif isinstance(event, events.DataReceived):
                     body += event.data
                 elif isinstance(event, events.StreamEnded):
-                    method, target = dict(fields)[":method"], dict(fields)[":path"]
+                    method = dict(fields)[":method"]
+                    target = dict(fields)[":path"]
                     _, status, location = self._record(method, target, fields, body)
                     connection.sendall(
                         http2.data_to_send() + _GOAWAY

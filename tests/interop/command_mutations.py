@@ -68,7 +68,9 @@ def _below(field: Field, is_current: bool) -> Iterator[Field]:
 
 
 def _children(field: Field, is_current: bool) -> Iterator[tuple[str | int, Any]]:
-    sample, path, type_ = field.sample, field.path, non_optional(field.type)
+    sample = field.sample
+    path = field.path
+    type_ = non_optional(field.type)
     present = value_at(sample.body, path)
     if path == ("Entry",) and "Kind" in present:
         type_ = ENTRY_TYPES[present["Kind"]]
@@ -98,7 +100,8 @@ def _children(field: Field, is_current: bool) -> Iterator[tuple[str | int, Any]]
 
 def values_for(field: Field, indexes: Sequence[int]) -> list[Any]:
     """Returns the values to try. `indexes` are those of the present rows, for compare-and-set."""
-    type_, present = non_optional(field.type), value_at(field.sample.body, field.path)
+    type_ = non_optional(field.type)
+    present = value_at(field.sample.body, field.path)
     type_ = get_args(type_)[0] if get_origin(type_) is Annotated else type_
     own: Sequence[Any]
     if type_ is str:

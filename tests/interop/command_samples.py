@@ -11,7 +11,8 @@ from proconsul.domain.acl.builtin import CURRENT_RULES
 from proconsul.domain.log.messages import MessageType as M
 from proconsul.wire.gotime import encode_time
 
-ID, OTHER_ID = "abcdef01-0000-4000-8000-00000000000a", "abcdef01-0000-4000-8000-00000000000b"
+ID = "abcdef01-0000-4000-8000-00000000000a"
+OTHER_ID = "abcdef01-0000-4000-8000-00000000000b"
 
 
 class Sample(NamedTuple):

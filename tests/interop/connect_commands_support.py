@@ -20,7 +20,8 @@ class Machine(contextlib.ExitStack):
 
     def __init__(self, agent: AgentProcess) -> None:
         super().__init__()
-        self.agent, self.host = agent, agent.address
+        self.agent = agent
+        self.host = agent.address
 
     def port(self) -> int:
         return free_port(self.host)

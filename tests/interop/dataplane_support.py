@@ -30,10 +30,13 @@ RECORDING = ROOT / "tests/golden/dataplane.json"
 FEATURES = "dataplane.DataplaneService/GetSupportedDataplaneFeatures"
 BOOTSTRAP = "dataplane.DataplaneService/GetEnvoyBootstrapParams"
 SERVERS = "serverdiscovery.ServerDiscoveryService/WatchServers"
-LOGIN, LOGOUT = "acl.ACLService/Login", "acl.ACLService/Logout"
-ROOTS, SIGN = "connectca.ConnectCAService/WatchRoots", "connectca.ConnectCAService/Sign"
+LOGIN = "acl.ACLService/Login"
+LOGOUT = "acl.ACLService/Logout"
+ROOTS = "connectca.ConnectCAService/WatchRoots"
+SIGN = "connectca.ConnectCAService/Sign"
 DNS = "dns.DNSService/Query"
-NODE, NODE_ID = "k1-virtual", "aaaaaaaa-2222-3333-4444-555555555555"
+NODE = "k1-virtual"
+NODE_ID = "aaaaaaaa-2222-3333-4444-555555555555"
 
 
 @dataclass
@@ -67,7 +70,8 @@ class Site:
         """Registers a proxy with the ID `name-pod`, as consul-k8s does."""
         service = {"Kind": kind, "ID": f"{name}-pod", "Service": name, "Port": port, "Proxy": proxy}
         if kind == "connect-proxy":
-            service["Service"], proxy["DestinationServiceName"] = f"{name}-sidecar-proxy", name
+            service["Service"] = f"{name}-sidecar-proxy"
+            proxy["DestinationServiceName"] = name
         node = {
             "Node": NODE,
             "ID": NODE_ID,
@@ -123,12 +127,14 @@ def transcript(site: Site) -> dict[str, Any]:
     site.put("config", {"Kind": "service-defaults", "Name": "web", "Protocol": "http"})
     site.register("web", Config={"own": True})
     site.register("gateway", "mesh-gateway")
-    web, powerless = site.login("web"), site.put("acl/token", {})["SecretID"]
+    web = site.login("web")
+    powerless = site.put("acl/token", {})["SecretID"]
     csr = signing_request(
         LeafRequest("dc1", "web"), site.server.get("/v1/connect/ca/roots")["TrustDomain"]
     )[1]
     tokens = {"none": "", "unknown": NODE_ID, "powerless": powerless, "web": web}
-    proxy, jwt = {2: NODE, 3: "web-pod"}, site.issuer.sign
+    proxy = {2: NODE, 3: "web-pod"}
+    jwt = site.issuer.sign
     requests = {FEATURES: {}, BOOTSTRAP: proxy, SERVERS: {}, ROOTS: {}, SIGN: {1: csr}}
     cases = {
         f"{method} with the token {name}": (method, request, token)

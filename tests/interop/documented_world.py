@@ -81,7 +81,8 @@ def rule_of(permission: str) -> str:
 
 class DocumentedWorld:
     def __init__(self, agents: Agents) -> None:
-        self._issuer, self._tokens = Issuer(), dict[tuple[str, ...], str]()
+        self._issuer = Issuer()
+        self._tokens: dict[tuple[str, ...], str] = {}
         self._gossip_key = new_gossip_key()
         config = acls(agent=MASTER) | {
             "agent_ca": {"enabled": True},
@@ -111,7 +112,8 @@ class DocumentedWorld:
     def _enrol(self) -> None:
         invite = OPERATIONS["PUT /v1/operator/federation/invitation"]
         line = until(lambda: call_json(self.server, "PUT", invite.path, invite.send))["Line"]
-        key, address = agent_ca.new_key(), (self.client.address, 8301)
+        key = agent_ca.new_key()
+        address = (self.client.address, 8301)
         applicant = Applicant("app1", ("client",), address, agent_ca.signing_request(key))
         enrolment = run_blocking(enrol(InvitationLine.parse(line), applicant, ()))
         issued = Issued(enrolment.certificate, "".join(enrolment.roots))
@@ -223,7 +225,9 @@ class DocumentedWorld:
 
     def _value(self, variable: str) -> str:
         """Returns the value of a variable in an example. Objects are new, so that it may delete them."""
-        admin, run, named = self.admin, self.run, {"Name": uuid.uuid4().hex}
+        admin = self.admin
+        run = self.run
+        named = {"Name": uuid.uuid4().hex}
         makers = {
             "ACCESSOR_ID": lambda: admin("PUT acl/token", {})["AccessorID"],
             "ADDRESS": lambda: self.server.address,

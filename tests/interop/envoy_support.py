@@ -175,7 +175,8 @@ def tls_echo(name: str, names: list[str], folder: Path) -> TlsEcho:
         .add_extension(x509.SubjectAlternativeName([x509.DNSName(n) for n in names]), False)
         .sign(key, hashes.SHA256())
     )
-    cert_file, key_file = folder / f"{name}.pem", folder / f"{name}-key.pem"
+    cert_file = folder / f"{name}.pem"
+    key_file = folder / f"{name}-key.pem"
     cert_file.write_bytes(certificate.public_bytes(serialization.Encoding.PEM))
     key_file.write_bytes(
         key.private_bytes(

@@ -72,7 +72,8 @@ class SerfAgent:
     """One `serf agent`."""
 
     def __init__(self, name: str, directory: Path, *arguments: str) -> None:
-        self.name, self.directory = name, directory
+        self.name = name
+        self.directory = directory
         self.port, self.rpc_port = free_ports(2)
         self._arguments = arguments
 

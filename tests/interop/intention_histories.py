@@ -7,7 +7,8 @@ from typing import Any
 
 from tests.interop.agent_support import AgentProcess
 
-IXN, ENTRIES = "/v1/connect/intentions", "/v1/config/service-intentions"
+IXN = "/v1/connect/intentions"
+ENTRIES = "/v1/config/service-intentions"
 PERMISSIONS = [{"Action": "allow", "HTTP": {"PathPrefix": "/v1", "Methods": ["GET"]}}]
 PROVIDER = {
     "Kind": "jwt-provider",
@@ -39,10 +40,8 @@ def write_randomly(server: AgentProcess, rng: random.Random) -> None:
     }
     known = rng.choice([old for old in server.get(IXN) if old.get("ID")] or [row | {"ID": "none"}])
     sources = [{"Name": "web", "Peer": "p", **action}, {"Name": source, **rule}][rng.randrange(2) :]
-    exact, protocol = (
-        f"{IXN}/exact?source={source}&destination={to}",
-        rng.choice(["http", "http", "tcp"]),
-    )
+    exact = f"{IXN}/exact?source={source}&destination={to}"
+    protocol = rng.choice(["http", "http", "tcp"])
     requests = [
         *[("POST", IXN, row), ("PUT", exact, rule)] * 4,
         ("PUT", f"{IXN}/{known['ID']}", row | {"DestinationName": known["DestinationName"]}),

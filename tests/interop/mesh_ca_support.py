@@ -24,11 +24,13 @@ def accepted(leaf: dict[str, Any], roots_pem: str) -> bool:
         contexts = []
         for protocol in (ssl.PROTOCOL_TLS_SERVER, ssl.PROTOCOL_TLS_CLIENT):
             context = ssl.SSLContext(protocol)
-            context.check_hostname, context.verify_mode = False, ssl.CERT_REQUIRED
+            context.check_hostname = False
+            context.verify_mode = ssl.CERT_REQUIRED
             context.load_verify_locations(cadata=roots_pem)
             context.load_cert_chain(file)
             contexts.append(context)
-    there, back = ssl.MemoryBIO(), ssl.MemoryBIO()
+    there = ssl.MemoryBIO()
+    back = ssl.MemoryBIO()
     sides = [
         contexts[0].wrap_bio(there, back, server_side=True),
         contexts[1].wrap_bio(back, there),

@@ -42,7 +42,8 @@ from tests.interop.envoy_support import Client, running_envoy
 from tests.support.control_plane import ControlPlane
 from tests.support.proxy_support import ENVIRONMENT, Agent, chain_of
 
-HOST, DOMAIN = "127.0.0.1", "t.consul"
+HOST = "127.0.0.1"
+DOMAIN = "t.consul"
 GATEWAY_ID = f"spiffe://{DOMAIN}/gateway/mesh/dc/dc1"
 REFUSED = 0
 """The status of a request whose connection was closed."""
@@ -69,7 +70,8 @@ class Authority:
     """A CA that signs whatever it is given."""
 
     def __init__(self, domain: str) -> None:
-        self.domain, self._key = domain, ec.generate_private_key(ec.SECP256R1())
+        self.domain = domain
+        self._key = ec.generate_private_key(ec.SECP256R1())
         self._name = x509.Name([x509.NameAttribute(NameOID.COMMON_NAME, str(uuid.uuid4()))])
         root = self._builder(self._name, self._key)
         self.root = self._sign(root.add_extension(x509.BasicConstraints(True, None), True))
@@ -97,7 +99,8 @@ class Authority:
         return IssuedCert(cert_pem=self._sign(builder), private_key_pem=private.decode())
 
     def _builder(self, name: x509.Name, key: ec.EllipticCurvePrivateKey) -> x509.CertificateBuilder:
-        now, hour = datetime.datetime.now(datetime.UTC), datetime.timedelta(hours=1)
+        now = datetime.datetime.now(datetime.UTC)
+        hour = datetime.timedelta(hours=1)
         serial = x509.random_serial_number()
         return x509.CertificateBuilder(
             self._name, name, key.public_key(), serial, now - hour, now + hour
@@ -141,7 +144,8 @@ async def _answer_http2(reader: asyncio.StreamReader, writer: asyncio.StreamWrit
 @asynccontextmanager
 async def serve_applications() -> AsyncIterator[dict[str, int]]:
     """Yields the port of an application for each protocol."""
-    handlers, ports = {"tcp": _greet_and_echo, "http": _show_request, "grpc": _answer_http2}, {}
+    handlers = {"tcp": _greet_and_echo, "http": _show_request, "grpc": _answer_http2}
+    ports = {}
     with ExitStack() as stack:
         for protocol, serve in handlers.items():
             server = stack.enter_context(closing(await asyncio.start_server(serve, HOST, 0)))
@@ -153,7 +157,8 @@ class Callers:
     """Makes calls with any certificate. `ports` has the listener of each proxy."""
 
     def __init__(self, folder: Path, ports: dict[str, int]) -> None:
-        self._folder, self.ports = folder, ports
+        self._folder = folder
+        self.ports = ports
 
     async def connect(
         self, leaf: IssuedCert, name: str, to: str = "gateway", alpn: Sequence[str] = ()
@@ -161,7 +166,8 @@ class Callers:
         file = self._folder / "caller.pem"
         file.write_text(leaf.cert_pem + leaf.private_key_pem)
         context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
-        context.check_hostname, context.verify_mode = False, ssl.CERT_NONE
+        context.check_hostname = False
+        context.verify_mode = ssl.CERT_NONE
         context.load_cert_chain(file)
         context.set_alpn_protocols(alpn)
         return Client(
@@ -217,7 +223,9 @@ class Exporter(Callers):
         super().__init__(
             folder, {name: free_port() for name in ("gateway", "db", "api", "terminating")}
         )
-        self.agent, self.servers, self.applications = agent, agent.servers, applications
+        self.agent = agent
+        self.servers = agent.servers
+        self.applications = applications
         self.ours, self.acme, self.evil = map(Authority, (DOMAIN, "acme.consul", "evil.consul"))
         self.servers.get = self._leaf
         self.servers.set(methods.CATALOG_LIST_NODES, c.IndexedNodes())

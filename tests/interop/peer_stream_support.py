@@ -14,7 +14,9 @@ class Side:
 
     def __init__(self, agents: Agents, name: str, *commands: tuple[str, ...]) -> None:
         (path := agents.path / name).mkdir()
-        self.name, self.servers, authority = name, list[AgentProcess](), TestAuthority(path)
+        self.name = name
+        self.servers: list[AgentProcess] = []
+        authority = TestAuthority(path)
         for number, command in enumerate(commands):
             files = authority.server(f"{name}{number}", name)
             tls = {"ca_file": files.ca, "cert_file": files.certificate, "key_file": files.key}

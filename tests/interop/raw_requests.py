@@ -137,9 +137,11 @@ def generate(random: Random) -> RawRequest:
         0.3,
     )
     target = vary(random, PREFIXES, 0.1) + path + vary(random, QUERIES, 0.3)
-    headers, is_broken = random.sample(HEADERS, random.randrange(3)), random.random() < 0.1
+    headers = random.sample(HEADERS, random.randrange(3))
+    is_broken = random.random() < 0.1
     if random.random() < 0.15:
-        version, payload = b"HTTP/2", body
+        version = b"HTTP/2"
+        payload = body
         headers += [b"Content-Length: %d" % len(body)] * (is_broken or random.random() < 0.5)
     else:
         version = vary(
@@ -153,7 +155,8 @@ def generate(random: Random) -> RawRequest:
     elif is_broken := is_broken and bool(payload):
         payload = payload[: random.randrange(len(payload))]
     random.shuffle(headers)
-    line_end, cuts = vary(random, [b"\r\n", b"\n"], 0.3), sorted(random.sample(range(200), 3))
+    line_end = vary(random, [b"\r\n", b"\n"], 0.3)
+    cuts = sorted(random.sample(range(200), 3))
     return RawRequest(
         method, target, version, b"\n".join(headers), line_end, body, payload, is_broken, cuts
     )

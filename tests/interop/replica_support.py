@@ -40,7 +40,9 @@ _IMPLIED = {
     b"exported-services": {b"Kind": b"exported-services"},
 }
 """The fields that Go's structs lack."""
-_RAFT, _TERM, _LEADER = b"\x01", 100, "127.0.0.1:1"
+_RAFT = b"\x01"
+_TERM = 100
+_LEADER = "127.0.0.1:1"
 
 
 def saved_state(server: AgentProcess) -> tuple[int, bytes]:
@@ -171,7 +173,8 @@ def _without_zeros(value: Any) -> Any:
 
 def differences(ours: bytes, theirs: bytes, *, is_restored: bool = False) -> list[str]:
     """Returns the rows that only one of two snapshots has."""
-    mine, other = rows_of(ours), rows_of(theirs)
+    mine = rows_of(ours)
+    other = rows_of(theirs)
     if is_restored:  # Consul 1.16 loses manual virtual IPs in a restore
         mine = {re.sub(r"b'ManualIPs': \[.*?\], ", "", row) for row in mine}
     if any(row.startswith("ACL_AUTH_METHOD") for row in other):

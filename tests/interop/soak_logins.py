@@ -75,7 +75,9 @@ def https(
 def test_vault_is_discovered_over_tls_and_rotates_its_key(
     agent: AgentProcess, tmp_path: Path
 ) -> None:
-    port, ca, oidc = free_port(), tmp_path / "vault-ca.pem", "/v1/identity/oidc"
+    port = free_port()
+    ca = tmp_path / "vault-ca.pem"
+    oidc = "/v1/identity/oidc"
     vault = partial(https, port, ca)
     flags = (
         f"-dev-tls-cert-dir={tmp_path} -dev-root-token-id=root -dev-listen-address=127.0.0.1:{port}"
@@ -122,11 +124,9 @@ def test_vault_is_discovered_over_tls_and_rotates_its_key(
 @pytest.fixture
 def kubernetes(tmp_path: Path) -> Iterator[tuple[int, Path]]:
     """Yields the port and the CA file of an API server with RBAC."""
-    port, store, peer = (
-        free_port(),
-        f"http://127.0.0.1:{free_port()}",
-        f"http://127.0.0.1:{free_port()}",
-    )
+    port = free_port()
+    store = f"http://127.0.0.1:{free_port()}"
+    peer = f"http://127.0.0.1:{free_port()}"
     (tmp_path / "users").write_text("root,root,1,system:masters\n")
     (tmp_path / "key").write_bytes(
         Issuer().key.private_bytes(Encoding.PEM, PrivateFormat.TraditionalOpenSSL, NoEncryption())
@@ -150,7 +150,8 @@ def kubernetes(tmp_path: Path) -> Iterator[tuple[int, Path]]:
 def test_service_accounts_of_kubernetes_log_in(
     agent: AgentProcess, kubernetes: tuple[int, Path]
 ) -> None:
-    (port, ca), kube = kubernetes, partial(https, *kubernetes)
+    (port, ca) = kubernetes
+    kube = partial(https, *kubernetes)
 
     def account(namespace: str, name: str, alias: str = "", **spec: Any) -> str:
         path = f"/api/v1/namespaces/{namespace}/serviceaccounts"
@@ -159,7 +160,8 @@ def test_service_accounts_of_kubernetes_log_in(
         return kube(f"{path}/{name}/token", {"spec": spec})["status"]["token"]
 
     kube("/api/v1/namespaces", {"metadata": {"name": "shop"}})
-    reviewer, web = account("default", "reviewer"), account("shop", "web")
+    reviewer = account("default", "reviewer")
+    web = account("shop", "web")
     acl(
         agent,
         f"auth-method create -name k8s -type kubernetes -kubernetes-host https://127.0.0.1:{port} "
@@ -169,7 +171,8 @@ def test_service_accounts_of_kubernetes_log_in(
     acl(agent, f"binding-rule create -method k8s {rule}")
     assert "may create tokenreviews" in login(agent, "k8s", web)[1]
 
-    rbac, named = "/apis/rbac.authorization.k8s.io/v1", {"metadata": {"name": "reviewer"}}
+    rbac = "/apis/rbac.authorization.k8s.io/v1"
+    named = {"metadata": {"name": "reviewer"}}
     rules = [
         {
             "apiGroups": ["authentication.k8s.io"],

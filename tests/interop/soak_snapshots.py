@@ -28,12 +28,14 @@ def test_a_datacenter_of_setup_is_rebuilt_from_a_snapshot_alone(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
     def run(line: str, status: int = 0) -> str:
-        found, output = main(line.split()), "".join(capsys.readouterr())
+        found = main(line.split())
+        output = "".join(capsys.readouterr())
         assert found == status, output
         return output
 
     def start(stack: ExitStack, name: str, flags: str) -> str:
-        address, config = free_address(), tmp_path / name / "config"
+        address = free_address()
+        config = tmp_path / name / "config"
         run(f"setup -dir {config.parent} -address {address} {flags}")
         log = stack.enter_context((tmp_path / f"{name}.log").open("w"))
         argv = [*OURS, "agent", f"-config-dir={config}", f"-client={address}"]

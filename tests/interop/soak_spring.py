@@ -36,7 +36,8 @@ def test_a_spring_application_registers_discovers_and_reads_its_configuration(
         stock = {"Name": "stock", "Address": "127.0.0.9", "Port": 81}
         call_json(agent, "PUT", "/v1/agent/service/register", stock)
         call_json(agent, "PUT", GREETING, "hello")
-        token, show = token_for(agent, RULES), partial(fetch, agent.address, 8080)
+        token = token_for(agent, RULES)
+        show = partial(fetch, agent.address, 8080)
         command = [
             "java", "-cp", f"{home}/target/classes:{home}/target/dependency/*", "shop.Shop",
             "--spring.application.name=shop", "--spring.config.import=consul:",

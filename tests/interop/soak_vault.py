@@ -57,7 +57,8 @@ async def test_intermediates_are_replaced_when_due_or_lost_and_a_promotion_keeps
 ) -> None:
     dc1 = await made_primary()
     await use(dc1, vault.ca_config("a", "a1"))
-    dc2, root = await made_secondary(dc1), dc1.ca.active_root().root_cert
+    dc2 = await made_secondary(dc1)
+    root = dc1.ca.active_root().root_cert
     await use(dc2, vault.ca_config("a", "a2"))
     renewals = (lambda: maintain_keys(dc1.ca), dc2.secondary_of(dc1).renew)
     for datacenter, mount, renew in zip((dc1, dc2), ("a1", "a2"), renewals, strict=True):
@@ -124,7 +125,8 @@ async def test_a_root_under_a_company_ca_and_the_escape_from_a_lost_vault(vault:
 
 def test_a_server_starts_without_vault_and_renews_its_token(vault: Vault, tmp_path: Path) -> None:
     vault.call("sys/mounts/d", type="pki")
-    config, leaf = vault.ca_config("d", "d1"), "/v1/agent/connect/ca/leaf/"
+    config = vault.ca_config("d", "d1")
+    leaf = "/v1/agent/connect/ca/leaf/"
     with contextlib.closing(Agents(tmp_path)) as agents:
         with vault.sealed():
             connect = {"enabled": True, "ca_provider": "vault", "ca_config": config}
@@ -148,7 +150,8 @@ def test_vault_stores_its_data_fails_over_and_hands_out_tokens(tmp_path: Path) -
         "verify_outgoing": True,
     }
     with contextlib.closing(Agents(tmp_path)) as agents, contextlib.ExitStack() as active:
-        server, port = agents.server(OURS, "s1", **tls, **acls()), free_port()
+        server = agents.server(OURS, "s1", **tls, **acls())
+        port = free_port()
         https = {"ports": {"dns": -1, "https": port}, "addresses": {"https": "127.0.0.1"}}
         agent = acl_ready(agents.client(OURS, "c1", server, **https, **tls, **acls(agent=MASTER)))
 
@@ -174,7 +177,8 @@ def test_vault_stores_its_data_fails_over_and_hands_out_tokens(tmp_path: Path) -
         assert may_register(agent, lease["data"]["token"], "web")
         assert not may_register(agent, lease["data"]["token"], "db")
         second = Vault(tmp_path / "v2")
-        second.token, second.unseal_key = first.token, first.unseal_key
+        second.token = first.token
+        second.unseal_key = first.unseal_key
         with second.running(storage=storage):
             until(lambda: (ports("active"), ports("standby")) == ([first.port], [second.port]))
             active.close()

@@ -60,7 +60,8 @@ class Terraform:
     def __init__(
         self, path: Path, agent: AgentProcess, name: str, rules: str, **variables: str
     ) -> None:
-        self._path, self._agent = path, agent
+        self._path = path
+        self._agent = agent
         self._env = {
             "HOME": str(path),
             "CHECKPOINT_DISABLE": "1",

@@ -133,7 +133,8 @@ def _filled(value: Any, saved: dict[str, str]) -> Any:
 
 
 def _played(agent: AgentProcess, steps: list[Step], saved: dict[str, str]) -> list[Any]:
-    played, ids = [], dict[str, str]()
+    played = []
+    ids: dict[str, str] = {}
     for method, target, body in steps:
         path = f"/v1/acl/{_filled(target, saved)}"
         status, head, text = call(agent, method, path, _filled(body, saved))
@@ -195,7 +196,8 @@ def test_tokens_without_acl_write_cannot_manage_acls(both: Pair) -> None:
                 for status, head, text in found
             )
             if target == "tokens":
-                ours, theirs = ours[:2], theirs[:2]
+                ours = ours[:2]
+                theirs = theirs[:2]
             assert ours == theirs, (token, method, target, found)
 
 

@@ -180,7 +180,8 @@ def servers(agents: Agents) -> tuple[Server, Server]:
 
 def _tells_less(ours: tuple[int, Any], theirs: tuple[int, Any]) -> bool:
     """Whether ours keeps to itself what exists, where Consul tells callers who may not see it."""
-    (status, response), text = ours, str(theirs[1])
+    (status, response) = ours
+    text = str(theirs[1])
     if response == "Permission denied":
         unknown = "ACL not found"  # to servers is the agent's own master token, of which ours know
         return (

@@ -76,7 +76,8 @@ def test_a_write_in_the_secondary_comes_back_from_the_primary(pair: Pair) -> Non
     )
     until(lambda: _same(primary, secondary))
     assert len(_rows(secondary, "tokens")) == before + 1
-    secret, accessor = token["SecretID"], token["AccessorID"]
+    secret = token["SecretID"]
+    accessor = token["AccessorID"]
     for agent in pair:
         put = lambda key, agent=agent: call(agent, "PUT", f"/v1/kv/{key}", "1", secret)  # noqa: E731
         until(lambda put=put: put("a/b")[0] == 200)
@@ -98,7 +99,8 @@ def test_a_write_in_the_secondary_comes_back_from_the_primary(pair: Pair) -> Non
 def test_local_tokens_stay_where_they_are(pair: Pair) -> None:
     primary, secondary = pair
     local = call_json(secondary, "PUT", "/v1/acl/token", {"Description": "l", "Local": True})
-    accessor, secret = local["AccessorID"], local["SecretID"]
+    accessor = local["AccessorID"]
+    secret = local["SecretID"]
     assert call_json(secondary, "GET", "/v1/acl/token/self", token=secret)["AccessorID"] == accessor
     missing = 403, ("token does not exist: " if primary.ours else "") + "ACL not found"
     assert call(primary, "GET", f"/v1/acl/token/{accessor}")[::2] == missing

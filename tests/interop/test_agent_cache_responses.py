@@ -88,7 +88,8 @@ def test_same_errors(agents: tuple[AgentProcess, AgentProcess], target: str, con
 def test_changes_arrive_and_wake_the_waiters(
     agents: tuple[AgentProcess, AgentProcess], which: int
 ) -> None:
-    agent, target = agents[which], "/v1/health/service/news?cached"
+    agent = agents[which]
+    target = "/v1/health/service/news?cached"
     assert send(agent, target)[2].strip() == b"[]"
     index = agent.index(target)
     found: list[Response] = []

@@ -81,7 +81,8 @@ def pair(
     first, second = (OURS, THEIRS) if request.param.startswith("ours") else (THEIRS, OURS)
     agents = Agents(path)
     common: dict[str, Any] = {"connect": {"enabled": True}, **DYING}
-    server_tls, client_tls = {}, {}
+    server_tls = {}
+    client_tls = {}
     if request.param.endswith("tls"):
         common |= tls_files(path / "tls")
         server_tls = certificate(path / "tls", "server")
@@ -156,7 +157,8 @@ def test_transactions_through_a_real_agent(pair: Pair) -> None:
 
 @pytest.mark.parametrize("requested", [0, 1])
 def test_a_blocking_query_wakes(pair: Pair, requested: int) -> None:
-    reader, writer = pair.both[requested], pair.both[1 - requested]
+    reader = pair.both[requested]
+    writer = pair.both[1 - requested]
     key = f"blocked-{requested}"
     assert writer.put(f"/v1/kv/{key}", b"before")
     index = reader.index(f"/v1/kv/{key}")

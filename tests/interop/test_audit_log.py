@@ -99,7 +99,8 @@ def test_a_server_records_who_changed_what_through_a_client(agents: Agents, soft
     rules = 'service "db" { policy = "read" intentions = "write" } key "a" { policy = "write" }'
     policy = call(server, "PUT", "/v1/acl/policy", {"Name": software, "Rules": rules})
     token = until(lambda: call(client, "PUT", "/v1/acl/token", {"Policies": [{"Name": software}]}))
-    secret, who = token["SecretID"], {"accessor_id": token["AccessorID"]}
+    secret = token["SecretID"]
+    who = {"accessor_id": token["AccessorID"]}
     recorded(server, object=who | {"policies": [{"id": policy["ID"], "name": software}]})
 
     intention = {
@@ -178,7 +179,8 @@ def assert_statuses(agent: AgentProcess, expected: dict[str, str]) -> None:
 
 
 def test_logins_and_the_secrets_in_legacy_paths(agents: Agents) -> None:
-    (server, client), issuer = agents.all[:2], Issuer()
+    (server, client) = agents.all[:2]
+    issuer = Issuer()
     call(
         client,
         "PUT",
@@ -214,7 +216,8 @@ def test_logins_and_the_secrets_in_legacy_paths(agents: Agents) -> None:
 
 
 def test_each_denial_is_recorded_although_equal_reads_share_responses(agents: Agents) -> None:
-    server, addresses = agents.all[0], list[str]()
+    server = agents.all[0]
+    addresses: list[str] = []
     token = call(server, "PUT", "/v1/acl/token", {"Policies": [{"Name": "global-management"}]})
     with ExitStack() as stack:
         connections = [

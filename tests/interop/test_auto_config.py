@@ -42,10 +42,8 @@ def resolves_web(address: str) -> bool:
 def token_for(address: str, ca_file: str, request: AutoConfigRequest) -> str:
     async def send() -> str:
         tls = TlsContexts(TlsConfig(ca_file=ca_file, verify_outgoing=True))
-        caller, server = (
-            InsecureCaller(tls, "consul.", address),
-            Destination("dc1", "", (address, 8300)),
-        )
+        caller = InsecureCaller(tls, "consul.", address)
+        server = Destination("dc1", "", (address, 8300))
         deadline = asyncio.get_running_loop().time() + 60
         body = await caller.call(server, AUTO_CONFIG_REQUEST.name, encode(request), deadline)
         return decode(body, ClientSettings).agent_token
@@ -54,7 +52,9 @@ def token_for(address: str, ca_file: str, request: AutoConfigRequest) -> str:
 
 
 def test_only_the_right_jwt_introduces_a_client(tmp_path: Path) -> None:
-    files, issuer, jwt = TestAuthority(tmp_path).server("s1", "dc1"), Issuer(), tmp_path / "jwt"
+    files = TestAuthority(tmp_path).server("s1", "dc1")
+    issuer = Issuer()
+    jwt = tmp_path / "jwt"
     tls = {"ca_file": files.ca, "verify_server_hostname": True}
     static = {
         "jwt_validation_pub_keys": [public_pem(issuer.key)],

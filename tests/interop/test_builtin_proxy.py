@@ -41,7 +41,8 @@ class Mesh(NamedTuple):
 
     def web_to(self, name: str, **more: str) -> int:
         """Gives the running proxy of `web` a second upstream, and returns its port."""
-        machine, port = self.machine, self.machine.port()
+        machine = self.machine
+        port = self.machine.port()
         upstreams = [machine.upstream("db", self.web_to_db), machine.upstream(name, port, **more)]
         machine.register("web", self.application, Upstreams=upstreams)
         until(lambda: machine.dial(port))
@@ -50,7 +51,8 @@ class Mesh(NamedTuple):
     def secured(self, *certificate: Any) -> ssl.SSLSocket:
         """Connects to the public listener of `db` directly."""
         context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
-        context.check_hostname, context.verify_mode = False, ssl.CERT_NONE
+        context.check_hostname = False
+        context.verify_mode = ssl.CERT_NONE
         if certificate:
             context.load_cert_chain(*certificate)
         return self.machine.enter_context(context.wrap_socket(self.machine.dial(self.db_public)))
@@ -77,7 +79,8 @@ def mesh(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Mesh]:
 
 
 def test_all_bytes_arrive_also_after_the_caller_has_closed_its_side(mesh: Mesh) -> None:
-    connection, data = mesh.machine.connected(mesh.web_to_db), os.urandom(20_000_000)
+    connection = mesh.machine.connected(mesh.web_to_db)
+    data = os.urandom(20_000_000)
     with ThreadPoolExecutor() as pool, connection.makefile("rb") as responses:
         received = pool.submit(responses.read)
         connection.sendall(data)
@@ -92,7 +95,8 @@ def test_callers_need_a_certificate_of_the_mesh(mesh: Mesh, tmp_path: Path) -> N
 
 
 def test_settings_that_need_envoy_are_named(mesh: Mesh, capfd: pytest.CaptureFixture[str]) -> None:
-    machine, output = mesh.machine, list[str]()
+    machine = mesh.machine
+    output: list[str] = []
     tls = {"Incoming": {"TLSMinVersion": "TLSv1_2"}}
     machine.agent.put("/v1/config", {"Kind": "mesh", "TLS": tls})
     port = machine.register("modest", mesh.application)
@@ -118,13 +122,15 @@ def test_settings_that_need_envoy_are_named(mesh: Mesh, capfd: pytest.CaptureFix
 
 
 def test_envoy_calls_and_is_called_and_only_forbidden_connections_are_cut(mesh: Mesh) -> None:
-    machine, api_to_db = mesh.machine, mesh.machine.port()
+    machine = mesh.machine
+    api_to_db = mesh.machine.port()
     machine.register("api", mesh.application, Upstreams=[machine.upstream("db", api_to_db)])
     mesh.intention("create", "api", "db")
     mesh.intention("create", "web", "api")
     mesh.start("envoy", "api")
     bystander = machine.connected(mesh.web_to_db)
-    from_envoy, to_envoy = machine.connected(api_to_db), machine.connected(mesh.web_to("api"))
+    from_envoy = machine.connected(api_to_db)
+    to_envoy = machine.connected(mesh.web_to("api"))
     mesh.intention("delete", "api", "db")
     mesh.intention("delete", "web", "api")
     until(lambda: not echoes(from_envoy) and not echoes(to_envoy))
@@ -133,7 +139,8 @@ def test_envoy_calls_and_is_called_and_only_forbidden_connections_are_cut(mesh: 
 
 
 def test_the_proxy_of_consul_calls_and_is_called_and_a_wildcard_has_exceptions(mesh: Mesh) -> None:
-    machine, port = mesh.machine, mesh.machine.port()
+    machine = mesh.machine
+    port = mesh.machine.port()
     machine.register("old", mesh.application, Upstreams=[machine.upstream("db", port)])
     machine.run("proxy", "-sidecar-for=old", program=THEIRS)
     mesh.intention("create", "*", "*")
@@ -178,7 +185,8 @@ def test_flags_alone_connect_two_datacenters(tmp_path: Path) -> None:
     second = agents.server(OURS, "s2", datacenter="dc2", retry_join_wan=[first.address], **common)
     with Machine(first) as here, Machine(second) as there:
         here.callback(agents.close)
-        port, profiles = here.port(), f"{here.host}:{here.port()}"
+        port = here.port()
+        profiles = f"{here.host}:{here.port()}"
         callee = there.run(
             "proxy", "-service=db", "-register", "-register-id=a",
             f"-listen={there.host}:{there.port()}",

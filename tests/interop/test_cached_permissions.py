@@ -31,7 +31,8 @@ def pair(tmp_path_factory: pytest.TempPathFactory) -> Iterator[tuple[AgentProces
 def test_a_token_that_was_deleted_or_lost_its_permissions_gets_nothing(
     pair: tuple[AgentProcess, AgentProcess], at: int
 ) -> None:
-    server, agent = pair[0], pair[at]
+    server = pair[0]
+    agent = pair[at]
     name = f"web{at}"
     policy = call_json(server, "PUT", "/v1/acl/policy", {"Name": name, "Rules": WEB})
     tokens = [

@@ -39,7 +39,8 @@ def federation(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Federation]
 
     try:
         for name in ("s1", "s2", "s3"):
-            joins, config = [a.address for a in agents.all], secured(authority.server(name, "dc1"))
+            joins = [a.address for a in agents.all]
+            config = secured(authority.server(name, "dc1"))
             agents.server(OURS, name, bootstrap_expect=3, retry_join=joins, **config)
         first = agents.all[0]
         for command, dc in ((OURS, "dc2"), (THEIRS, "dc3")):
@@ -75,7 +76,8 @@ def read(agent: AgentProcess, path: str) -> tuple[str, list[int]]:
 
 
 def test_views_follow_other_datacenters_unless_consul_serves_them(federation: Federation) -> None:
-    client, path = federation["client"], new_token(federation["s1"])[1] + "&stale&dc="
+    client = federation["client"]
+    path = new_token(federation["s1"])[1] + "&stale&dc="
     for dc, backend in (("dc2", "streaming"), ("dc3", "blocking-query")):
         for port in (1, 2):
             register(federation[dc], port)
@@ -86,7 +88,8 @@ def test_views_follow_other_datacenters_unless_consul_serves_them(federation: Fe
 
 
 def test_a_watch_outlasts_a_hung_leader_and_ends_with_its_token(federation: Federation) -> None:
-    client, (token, path) = federation["client"], new_token(federation["s1"])
+    client = federation["client"]
+    (token, path) = new_token(federation["s1"])
     servers = [federation[name] for name in ("s1", "s2", "s3")]
     seen: list[list[int]] = []
 

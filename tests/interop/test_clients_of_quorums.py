@@ -106,7 +106,8 @@ def test_registrations_look_alike(deployment: Deployment) -> None:
         return found
 
     first, second = until(settled)
-    first, second = _nameless(first), _nameless(second)
+    first = _nameless(first)
+    second = _nameless(second)
     assert first["Checks"] == second["Checks"]
     assert alike_in_1_8(first, second)
     nodes = [server.get(f"/v1/catalog/node/{c.name}")["Node"] for c in deployment.clients]

@@ -176,7 +176,8 @@ def _is_refused_by_endpoints(sample: Sample, body: Any) -> bool:
     ids = (value_at(body, ("ID",)), value_at(node, ("Node", "ID")))
     if value_at(node, ("Verb",)) != "get" and any(id_ and not is_uuid(str(id_)) for id_ in ids):
         return True
-    kind, entry = value_at(sample.body, ("Entry", "Kind")), value_at(body, ("Entry",))
+    kind = value_at(sample.body, ("Entry", "Kind"))
+    entry = value_at(body, ("Entry",))
     if kind == "service-intentions" or value_at(body, ("Mutation",)):
         return bool(re.search(r"'(Namespace|Partition)': '[^']", repr(body)))
     if kind == "jwt-provider":
@@ -234,7 +235,8 @@ def _assert_same_effect(follower: ConsulFollower, base: bytes, commands: list[by
         if "peering already exists with the ID" not in str(result):
             applied.append(command)
     follower.apply(applied)
-    ours, theirs = b"".join(fsm.snapshot()), follower.state()
+    ours = b"".join(fsm.snapshot())
+    theirs = follower.state()
     assert not (found := differences(ours, theirs)), "\n".join(found)
     _assert_mutual_restore(follower, ours, theirs)
     # Consul 1.8.7 writes only its first auth method into a snapshot.
@@ -319,7 +321,8 @@ def histories_of_peerings_and_exports_have_the_same_effect(
 def unknown_fields_and_states_of_peerings_have_the_same_effect(
     follower: ConsulFollower, base: bytes
 ) -> None:
-    field, later = protobuf_wire.field, protobuf_wire.field(99, "later")
+    field = protobuf_wire.field
+    later = protobuf_wire.field(99, "later")
     name = field(1, peering_id := SECRETS[4]) + field(2, "north")
     remote = field(17, field(2, "dc9") + field(3, field(1, "eu") + later) + later)
     history = [
@@ -340,7 +343,8 @@ def histories_of_a_terminating_gateway_have_the_same_effect(
     follower: ConsulFollower, base: bytes, capsys: pytest.CaptureFixture[str]
 ) -> None:
     """Consul 1.16 copies the entry's virtual IPs to the instances, and tells nil from empty in both."""
-    register, entry = SETUP[0], SETUP[-1]
+    register = SETUP[0]
+    entry = SETUP[-1]
     links = (None, [], *([{"Name": name}] for name in ("api", "API", "*", "exit", "other")))
     tagged = ({key: {"Address": "240.0.0.1"}} for key in ("lan", "consul-virtual:api"))
     values: dict[str, list[Any]] = {
@@ -353,7 +357,8 @@ def histories_of_a_terminating_gateway_have_the_same_effect(
         "Connect": [{}, {}, {"Native": True}, {"SidecarService": {}}],
     }
     for rng in _seeds(200):
-        commands, service = [], {key: rng.choice(some) for key, some in values.items()}
+        commands = []
+        service = {key: rng.choice(some) for key, some in values.items()}
         for _ in range(rng.randrange(2, 10)):
             key = rng.choice(list(values))
             service |= {"ID": "exit", key: rng.choice(values[key])}
@@ -382,7 +387,8 @@ def test_both_programs_take_the_same_letters_for_equal(
 
 
 def test_spellings_of_names_have_the_same_effect(follower: ConsulFollower, base: bytes) -> None:
-    register, gateway = SETUP[0], SETUP[-1]
+    register = SETUP[0]
+    gateway = SETUP[-1]
     history = [
         (register, register.body | {"Service": {"ID": "second", "Service": "API"}}),
         (gateway, with_value(gateway.body, ("Entry", "Services"), [{"Name": "*"}])),
@@ -473,15 +479,14 @@ def _rounds(
     leader: AgentProcess, base: bytes, seeds: Iterator[random.Random], is_current: bool
 ) -> Iterator[None]:
     """Sends the requests of each seed, and yields. Every fifth round begins with a restore."""
-    start, requests = _with_rows(leader, base), _fields(is_current, of_requests=True)
+    start = _with_rows(leader, base)
+    requests = _fields(is_current, of_requests=True)
     for number, rng in enumerate(seeds):
         if number % 5 == 0:
             until(lambda: leader.request("PUT", "/v1/snapshot?force", start)[0] == 200)
         for fields in rng.choices(rng.sample(requests, 10) + requests[:2], k=ROUND):
-            sample, body = (
-                fields[0].sample,
-                with_visible_change(mutated(rng, fields, _SETUP_INDEXES)),
-            )
+            sample = fields[0].sample
+            body = with_visible_change(mutated(rng, fields, _SETUP_INDEXES))
             if leader.ours or not _harms_consul_itself(body):
                 print(sample.rpc, ascii(body), end=" -> ")
                 print(_send(leader, rng, sample, body)[:150])

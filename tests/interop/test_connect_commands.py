@@ -85,8 +85,11 @@ def get(machine: Machine, port: int, path: str) -> tuple[int, str]:
 
 
 def test_statistics_and_traces_come_out_as_with_consul(machine: Machine) -> None:
-    host, application = machine.host, machine.application(Application)
-    upstream, prometheus, stats = machine.port(), machine.port(), machine.port()
+    host = machine.host
+    application = machine.application(Application)
+    upstream = machine.port()
+    prometheus = machine.port()
+    stats = machine.port()
     sink = machine.enter_context(socket.socket(type=socket.SOCK_DGRAM))
     sink.bind((host, 0))
     sink.settimeout(30)
@@ -122,13 +125,16 @@ def test_statistics_and_traces_come_out_as_with_consul(machine: Machine) -> None
 def test_metrics_of_another_backend_are_served_over_tls_and_admin_calls_are_logged(
     machine: Machine, tmp_path: Path
 ) -> None:
-    ca, port, backend = certs.create_ca(), machine.port(), machine.application(Application)
+    ca = certs.create_ca()
+    port = machine.port()
+    backend = machine.application(Application)
     pair = certs.create_certificate(ca, certs.CertificateRole.CLIENT, datacenter="dc1")
     flags = ["-prometheus-scrape-path=/merged", f"-prometheus-backend-port={backend}"]
     for name, pem in (("ca", ca.certificate), ("cert", pair.certificate), ("key", pair.key)):
         certs.write_new(tmp_path / name, pem, secret=True)
         flags.append(f"-prometheus-{name}-file={tmp_path / name}")
-    stats, log = machine.port(), tmp_path / "log"
+    stats = machine.port()
+    log = tmp_path / "log"
     config = {
         "envoy_prometheus_bind_addr": f"{machine.host}:{port}",
         "envoy_stats_bind_addr": f"{machine.host}:{stats}",
@@ -217,7 +223,9 @@ def test_proxies_and_upstreams_are_registered_from_files(
 def test_a_service_is_exposed_through_an_ingress_and_a_terminating_gateway(
     machine: Machine, capsys: Output
 ) -> None:
-    agent, ready_port, port = machine.agent, machine.port(), machine.port()
+    agent = machine.agent
+    ready_port = machine.port()
+    port = machine.port()
     agent.put("/v1/agent/service/register", {"Name": "db", "Port": machine.application(echo)})
     agent.put(
         "/v1/config", {"Kind": "terminating-gateway", "Name": "out", "Services": [{"Name": "db"}]}
@@ -257,7 +265,9 @@ def grpc_application(machine: Machine) -> int:
 
 
 def test_checks_go_through_the_sidecar_for_as_long_as_it_exposes_them(machine: Machine) -> None:
-    agent, host, port = machine.agent, machine.host, machine.application(Application)
+    agent = machine.agent
+    host = machine.host
+    port = machine.application(Application)
     target = f"{host}:{grpc_application(machine)}/app"
     machine.register("app", port)
     machine.run("envoy", "-sidecar-for=app")

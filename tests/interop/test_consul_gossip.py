@@ -16,7 +16,9 @@ from proconsul.gossip.core.serf import MemberStatus
 from tests.interop.gossip_support import Ours, consul_binary, eventually, process, run
 
 pytestmark = pytest.mark.peer
-ALIVE, FAILED, LEFT = MemberStatus.ALIVE, MemberStatus.FAILED, MemberStatus.LEFT
+ALIVE = MemberStatus.ALIVE
+FAILED = MemberStatus.FAILED
+LEFT = MemberStatus.LEFT
 CLIENT_TAGS = {
     "role": "node",
     "dc": "dc1",
@@ -34,11 +36,13 @@ class ConsulAgent:
     """One real agent on an address of its own."""
 
     def __init__(self, name: str, host: str, directory: Path, **config: Any) -> None:
-        self.name, self.host = name, host
+        self.name = name
+        self.host = host
         self.directory = directory / name
         self.directory.mkdir()
         http, serf, server, dns = free_ports(4)
-        self.serf_port, self.http_port = serf, http
+        self.serf_port = serf
+        self.http_port = http
         self.config = {
             "node_name": name,
             "data_dir": str(self.directory / "data"),

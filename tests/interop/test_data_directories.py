@@ -43,7 +43,8 @@ def _start(agents: Agents, command: tuple[str, ...], path: Path, name: str) -> A
 
 
 def _shown(agent: AgentProcess) -> Any:
-    services, checks = agent.get("/v1/agent/services"), agent.get("/v1/agent/checks")
+    services = agent.get("/v1/agent/services")
+    checks = agent.get("/v1/agent/checks")
     for check in checks.values():
         if check["CheckID"] != "beats":  # the others are run again
             del check["Output"]

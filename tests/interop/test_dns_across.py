@@ -68,7 +68,8 @@ def test_every_agent_answers_for_every_datacenter(deployment: dict[str, Any]) ->
 
 def test_prepared_queries_fail_over_to_the_other_program(deployment: dict[str, Any]) -> None:
     for dc, other in (("dc1", "dc2"), ("dc2", "dc1")):
-        server, client = deployment[f"{dc}-server"], deployment[f"{dc}-client"]
+        server = deployment[f"{dc}-server"]
+        client = deployment[f"{dc}-client"]
         for failover in ({"NearestN": 1}, {"Datacenters": ["dc9", other]}):
             service = {"Service": f"only-{other}", "Failover": failover, "Near": "_agent"}
             name = f"away-{'-'.join(failover)}"

@@ -17,7 +17,8 @@ from tests.interop.dns_support import DnsQuery, counted, exchange, plain, recurs
 from tests.interop.query_requests import BAD, BAD_TEMPLATES, BY_DNS, GOOD, REQUESTED
 
 pytestmark = needs_consul
-NOERROR, NXDOMAIN = 0, 3
+NOERROR = 0
+NXDOMAIN = 3
 ABOVE = frozenset({
     "consul", "service.consul", "node.consul", "query.consul", "connect.consul", "addr.consul",
     "addr.test.other",
@@ -140,10 +141,8 @@ def test_the_intended_differences_from_consul_remain(pair: list[Any]) -> None:
     try:
         for agent, row in itertools.product(pair, rows):
             assert agent.put("/v1/catalog/register", row) is True
-        text, service = (
-            DnsQuery("wordy.node.consul", "TXT").packed(),
-            DnsQuery("oddly.service.consul", "SRV"),
-        )
+        text = DnsQuery("wordy.node.consul", "TXT").packed()
+        service = DnsQuery("oddly.service.consul", "SRV")
         (answer,) = dnslib.DNSRecord.parse(exchange(ours, text)).rr
         assert [len(part) for part in answer.rdata.data] == [255, 47]
         assert len(dnslib.DNSRecord.parse(exchange(ours, service.packed())).rr) == 1

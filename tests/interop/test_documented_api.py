@@ -68,7 +68,8 @@ def is_denied(reply: Reply, path: str = "") -> bool:
 
 def check_permissions(world: DocumentedWorld, name: str) -> None:
     operation = OPERATIONS[name]
-    needs, filtered = operation.needs or [], operation.filtered
+    needs = operation.needs or []
+    filtered = operation.filtered
     exact = world.token(needs + filtered)
     too_weak = {world.token(fewer + filtered): fewer for fewer in weakened(needs)}
     send = partial(world.send, operation.method, *world.prepare(operation))
@@ -110,7 +111,8 @@ def test_a_read_supports_its_documented_parameters(world: DocumentedWorld, name:
         return world.send("GET", f"{target}{'&' if '?' in target else '?'}{query}", b"", MASTER)
 
     def blocks() -> bool:
-        index, started = get("").headers["X-Consul-Index"], time.monotonic()
+        index = get("").headers["X-Consul-Index"]
+        started = time.monotonic()
         return get(f"index={index}&wait=30ms").status == 200 and time.monotonic() - started > 0.025
 
     assert ("X-Cache" in get("cached").headers) == ("cached" in supports)

@@ -38,10 +38,8 @@ from tests.support.imports_support import GATEWAY, LOCAL_DB, caller, entry, impo
 from tests.support.proxy_support import ENVIRONMENT, Agent, running_agent, sidecar_row
 
 pytestmark = pytest.mark.peer
-EAST_DB, EAST_SERVERS = (
-    "db.default.default.us.external.east.consul",
-    "server.dc1.peering.east.consul",
-)
+EAST_DB = "db.default.default.us.external.east.consul"
+EAST_SERVERS = "server.dc1.peering.east.consul"
 OURS, EAST, WEST = map(Authority, (DOMAIN, "east.consul", "west.consul"))
 STRANGER = "127.9.0.1"
 
@@ -61,7 +59,10 @@ class Machine:
     """Runs Envoys and servers until its stack is closed."""
 
     def __init__(self, agent: Agent, stack: AsyncExitStack, folder: Path) -> None:
-        self.cluster, self._agent, self._stack, self._folder = with_ca(agent), agent, stack, folder
+        self.cluster = with_ca(agent)
+        self._agent = agent
+        self._stack = stack
+        self._folder = folder
         self.accepted = 0
         """The number of connections that have reached one of the servers."""
         self._plane = ControlPlane(lambda proxy, token, *_: agent.source.watch(proxy, token))
@@ -136,7 +137,8 @@ def local_gateway(**config: Any) -> c.NodeService:
 async def test_a_peer_cannot_use_a_gateway_as_a_relay(tmp_path: Path) -> None:
     gateway = local_gateway(peering_source_cidrs=["127.0.0.0/24"])
     async with one_machine(tmp_path) as machine:
-        cluster, inside = machine.cluster, await machine.listen("inside")
+        cluster = machine.cluster
+        inside = await machine.listen("inside")
         cluster.peer_through_gateways()
         cluster.run_servers(HOST, port=await machine.listen("our server"))
         cluster.peer(EAST.bundle("east"), imported("db", "east", HOST, inside))
@@ -178,7 +180,8 @@ async def test_the_permitted_callers_stay_current_while_peerings_come_and_go(
 ) -> None:
     gateway = local_gateway(peering_source_cidrs=[HOST])
     async with one_machine(tmp_path) as machine:
-        port, peers = await machine.listen("peer"), {"east": EAST, "west": WEST}
+        port = await machine.listen("peer")
+        peers = {"east": EAST, "west": WEST}
         await machine.run(gateway)
         peered = set[str]()
         for number, name in enumerate(("east", "west", "east", "west", "west", "east"), 1):
@@ -197,7 +200,8 @@ async def test_the_permitted_callers_stay_current_while_peerings_come_and_go(
 
 
 async def test_a_peer_cannot_shadow_a_route_of_a_gateway(tmp_path: Path) -> None:
-    gateway, our_servers = local_gateway(), f"server.dc1.peering.{DOMAIN}"
+    gateway = local_gateway()
+    our_servers = f"server.dc1.peering.{DOMAIN}"
     async with one_machine(tmp_path) as machine:
         cluster = machine.cluster
         local, server, east, evil = [
@@ -214,7 +218,8 @@ async def test_a_peer_cannot_shadow_a_route_of_a_gateway(tmp_path: Path) -> None
         cluster.dial((EAST_SERVERS, [f"{HOST}:{east}"]), *claims)
         for number, name in enumerate(owners):
             for domain in (f"evil{number}.consul", name.partition(".external.")[2] or DOMAIN):
-                peer, identity = f"{domain.partition('.')[0]}-{number}", f"spiffe://{domain}/svc/db"
+                peer = f"{domain.partition('.')[0]}-{number}"
+                identity = f"spiffe://{domain}/svc/db"
                 row = imported(
                     name.partition(".")[0], peer, HOST, evil, sni=[name], spiffe_id=[identity]
                 )
@@ -257,13 +262,13 @@ async def test_a_call_accepts_only_the_peers_roots_and_the_services_identity(
 async def test_calls_fail_over_to_a_peer_survive_its_changes_and_end_with_the_peering(
     tmp_path: Path, mode: str
 ) -> None:
-    gateway, port, rotated = local_gateway(), free_port(), Authority(EAST.domain)
+    gateway = local_gateway()
+    port = free_port()
+    rotated = Authority(EAST.domain)
     async with one_machine(tmp_path) as machine:
         cluster = machine.cluster
-        old, new = (
-            await machine.listen("old", EAST.leaf("db")),
-            await machine.listen("new", rotated.leaf("db")),
-        )
+        old = await machine.listen("old", EAST.leaf("db"))
+        new = await machine.listen("new", rotated.leaf("db"))
         cluster.register(on_loopback(sidecar_row("db", HOST), free_port()), gateway=gateway)
         cluster.peer(EAST.bundle("east"), imported("db", "east", HOST, old))
         cluster.fail_over("unknown", "east", mode=mode)
@@ -296,7 +301,8 @@ async def test_a_deletion_ends_a_request_that_an_ingress_gateway_has_sent_to_the
         service=c.ServiceName("db"), gateway_kind=c.INGRESS_GATEWAY, port=port, protocol="http"
     )
     async with one_machine(tmp_path) as machine:
-        cluster, stream = machine.cluster, "HTTP/1.1 200 OK\r\ntransfer-encoding: chunked\r\n\r"
+        cluster = machine.cluster
+        stream = "HTTP/1.1 200 OK\r\ntransfer-encoding: chunked\r\n\r"
         east = await machine.listen(stream, EAST.leaf("db"), after=b"\r\n\r\n")
         cluster.peer(EAST.bundle("east"), imported("db", "east", HOST, east, protocol="http"))
         cluster.route(
@@ -357,7 +363,8 @@ def hostile_instance(rng: random.Random, peer: str, domain: str) -> c.CheckServi
     def mostly(usual: Any, *others: Any) -> Any:
         return rng.choice(others) if rng.random() < 0.15 else usual
 
-    service, junk = mostly(rng.choice(["db", "api"]), "DB", *JUNK), rng.choice(JUNK)
+    service = mostly(rng.choice(["db", "api"]), "DB", *JUNK)
+    junk = rng.choice(JUNK)
     sni = mostly(
         f"{service}.a.external.{domain}",
         junk,

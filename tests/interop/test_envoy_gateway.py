@@ -293,7 +293,8 @@ async def test_raft_passes_no_gateway_whatever_else_the_client_offers(tmp_path: 
     async with world(tmp_path) as w:
         w.set(w.dc1())
         w.set(w.dc2())
-        context, rpc = w.server.client_context, "consul/rpc-multi"
+        context = w.server.client_context
+        rpc = "consul/rpc-multi"
         for name in (
             "server.dc2.consul",
             "alpha.server.dc2.consul",
@@ -313,7 +314,8 @@ async def test_raft_passes_no_gateway_whatever_else_the_client_offers(tmp_path: 
 
 async def test_a_gateway_neither_reads_nor_alters_what_it_carries(tmp_path: Path) -> None:
     """The gateways have no key, and a relay between them sees the same bytes as they do."""
-    seen, flips = bytearray(), 0
+    seen = bytearray()
+    flips = 0
 
     async def copy(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         with contextlib.closing(writer), contextlib.suppress(OSError):

@@ -21,7 +21,8 @@ pytestmark = pytest.mark.peer
 
 
 def test_envoy_loads_all_damaged_roots_that_are_accepted(tmp_path: Path) -> None:
-    der, accepted = ssl.PEM_cert_to_DER_cert(root(EAST)), list[str]()
+    der = ssl.PEM_cert_to_DER_cert(root(EAST))
+    accepted: list[str] = []
     with warnings.catch_warnings(action="ignore"):  # as in production, where they are not errors
         for at, byte in enumerate(der):
             for other in {byte ^ 1, byte ^ 4, byte ^ 0x80}:

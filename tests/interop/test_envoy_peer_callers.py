@@ -34,7 +34,8 @@ from tests.interop.peer_callers_support import (
     sni,
 )
 
-NEITHER, BOTH = (False, False), (True, True)
+NEITHER = (False, False)
+BOTH = (True, True)
 LOCAL_DB, LOCAL_API = (service_sni(name, "dc1", DOMAIN) for name in ("db", "api"))
 GARBAGE = "-----BEGIN CERTIFICATE-----\nAAAA\n-----END CERTIFICATE-----\n"
 
@@ -46,7 +47,9 @@ def as_consul_describes(uri: str, subject: str = "", rest: str = "") -> str:
 
 async def test_a_peer_passes_for_no_other_cluster_whatever_its_ca_signs(tmp_path: Path) -> None:
     async with exporting(tmp_path) as cluster:
-        ours, acme, evil = cluster.ours, cluster.acme, cluster.evil
+        ours = cluster.ours
+        acme = cluster.acme
+        evil = cluster.evil
         cluster.intend(allow("*"), allow("*", "acme"))
         await cluster.admits(acme.leaf("web"), "acme")
         own = evil.id("web")
@@ -75,7 +78,9 @@ async def test_a_peer_passes_for_no_other_cluster_whatever_its_ca_signs(tmp_path
 async def test_intentions_and_their_wildcards_apply_to_one_cluster_each(tmp_path: Path) -> None:
     reads = [{"Action": "allow", "HTTP": {"PathPrefix": "/public"}}]
     async with exporting(tmp_path) as cluster:
-        ours, acme, evil = cluster.ours, cluster.acme, cluster.evil
+        ours = cluster.ours
+        acme = cluster.acme
+        evil = cluster.evil
         reader = {"Name": "reader", "Peer": "evil", "Permissions": reads}
         cluster.intend(allow("web"), allow("*", "acme"), deny("web", "acme"), reader)
         await cluster.admits(acme.leaf("shop"), "acme")
@@ -105,7 +110,9 @@ async def test_the_default_policy_allows_only_what_is_exported_and_not_denied(
         cluster.intend(deny("web", "acme"), allow("*", "gone"))
 
     async with exporting(tmp_path, default_allows=True, prepare=prepare) as cluster:
-        acme, evil, gateway = cluster.acme, cluster.evil, cluster.ours.issue(GATEWAY_ID)
+        acme = cluster.acme
+        evil = cluster.evil
+        gateway = cluster.ours.issue(GATEWAY_ID)
         await cluster.admits(acme.leaf("shop"), "acme")
         assert await cluster.reaches(acme.leaf("web"), "acme") == NEITHER
         assert (
@@ -157,10 +164,13 @@ async def test_a_request_waits_for_a_sidecar_that_learns_of_the_export_after_the
 
 async def test_only_our_gateway_says_which_peer_has_called(tmp_path: Path) -> None:
     async with exporting(tmp_path) as cluster:
-        ours, acme, evil = cluster.ours, cluster.acme, cluster.evil
+        ours = cluster.ours
+        acme = cluster.acme
+        evil = cluster.evil
         cluster.intend(allow("web", "acme"), allow("shop", "evil"), allow("ingress"))
         await cluster.admits(acme.leaf("web"), "acme")
-        stolen, gateway = acme.id("web"), ours.issue(GATEWAY_ID)
+        stolen = acme.id("web")
+        gateway = ours.issue(GATEWAY_ID)
         claim = as_consul_describes(stolen)
         forged = {
             "x_forwarded_client_cert": claim,
@@ -206,7 +216,8 @@ async def test_only_our_gateway_says_which_peer_has_called(tmp_path: Path) -> No
 async def test_a_bad_trust_bundle_affects_only_its_own_peer(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    readable, odd = callers.readable_certificates, Authority("odd.consul")
+    readable = callers.readable_certificates
+    odd = Authority("odd.consul")
     # This stands for a certificate that we can read, but Envoy cannot.
     monkeypatch.setattr(
         callers,
@@ -214,7 +225,9 @@ async def test_a_bad_trust_bundle_affects_only_its_own_peer(
         lambda pems: [GARBAGE] if pems == [odd.root] else readable(pems),
     )
     async with exporting(tmp_path, default_allows=True) as cluster:
-        ours, acme, evil = cluster.ours, cluster.acme, cluster.evil
+        ours = cluster.ours
+        acme = cluster.acme
+        evil = cluster.evil
         await cluster.admits(acme.leaf("web"), "acme")
         hostile = [
             evil.bundle("ours", trust_domain=DOMAIN),
@@ -324,7 +337,8 @@ async def test_the_gateway_applies_the_chain_but_no_router_may_name_the_caller(
         cluster.register(limited, cluster.sidecar("api", "http"))
 
     async with exporting(tmp_path, prepare=prepare) as cluster:
-        web, front = cluster.acme.leaf("web"), sni("front", "acme")
+        web = cluster.acme.leaf("web")
+        front = sni("front", "acme")
         await cluster.until(lambda: cluster.hears(web, sni("alias", "acme")))
         await cluster.until(lambda: cluster.status(web, front, path="/old"), 200)
         _, seen = await cluster.fetch(web, front, path="/old")
@@ -356,14 +370,17 @@ async def test_grpc_is_split_between_subsets_and_has_the_intentions_of_its_peer(
         cluster.intend(allow("web", "acme"))
 
     async with exporting(tmp_path, prepare=prepare, proxies=("gateway", "api")) as cluster:
-        web, shop, name = cluster.acme.leaf("web"), cluster.acme.leaf("shop"), sni("api", "acme")
+        web = cluster.acme.leaf("web")
+        shop = cluster.acme.leaf("shop")
+        name = sni("api", "acme")
         for leaf, status in ((web, 200), (web, 503), (shop, 403)):
             await cluster.until(partial(cluster.status, leaf, name), status)
 
 
 async def test_a_terminating_gateway_checks_peers_like_a_sidecar(tmp_path: Path) -> None:
     def prepare(cluster: Exporter) -> None:
-        servers, names = cluster.servers, {"db": "tcp", "api": "http"}
+        servers = cluster.servers
+        names = {"db": "tcp", "api": "http"}
         cluster.register(cluster.proxy(c.TERMINATING_GATEWAY, "terminating"))
         link = GatewayService(gateway_kind=c.TERMINATING_GATEWAY)
         links = [replace(link, service=c.ServiceName(name)) for name in names]
@@ -381,7 +398,8 @@ async def test_a_terminating_gateway_checks_peers_like_a_sidecar(tmp_path: Path)
         cluster.intend(allow("web"), allow("web", "acme"))
 
     async with exporting(tmp_path, prepare=prepare, proxies=("gateway", "terminating")) as cluster:
-        acme, evil = cluster.acme, cluster.evil
+        acme = cluster.acme
+        evil = cluster.evil
         await cluster.admits(acme.leaf("web"), "acme")
         assert await cluster.hears(acme.leaf("web"), sni("alias", "acme"))
         assert await cluster.reaches(acme.leaf("shop"), "acme") == NEITHER

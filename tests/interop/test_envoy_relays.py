@@ -51,15 +51,18 @@ class Triangle:
     """The datacenters a, b and c. Only c has a server and a service."""
 
     def __init__(self, folder: Path) -> None:
-        self.source, self.backend = HandSource(), tls_echo("c", list(NAMES), folder)
+        self.source = HandSource()
+        self.backend = tls_echo("c", list(NAMES), folder)
         self.addresses = {name: ("127.0.0.1", free_port()) for name in ("a", "b", "c", "nowhere")}
         self.envoys: dict[str, EnvoyProcess] = {}
-        self.host, self.options = "127.0.0.1", ProxyOptions()
+        self.host = "127.0.0.1"
+        self.options = ProxyOptions()
         self.more_binds: dict[str, list[Bind]] = {}
 
     def configure(self, name: str, topology: Topology, c_at: str = "c") -> None:
         """`c_at` is whose address this gateway has for c."""
-        others, backend = [], ClusterEndpoint("127.0.0.1", self.backend.port)
+        others = []
+        backend = ClusterEndpoint("127.0.0.1", self.backend.port)
         for other in sorted({*"abc"} - {name}):
             gateways = (
                 ClusterEndpoint(self.host, self.addresses[c_at if other == "c" else other][1]),
@@ -125,7 +128,8 @@ async def triangle(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> AsyncIter
 async def test_connections_outlast_the_setting_and_the_return_from_a_detour(
     triangle: Triangle,
 ) -> None:
-    clients, hub = await triangle.calls(), Topology(1, ("b",))
+    clients = await triangle.calls()
+    hub = Topology(1, ("b",))
     triangle.configure("b", hub)
     triangle.configure("a", hub, c_at="nowhere")
     await triangle.takes("b")
@@ -140,14 +144,13 @@ async def test_connections_outlast_the_setting_and_the_return_from_a_detour(
 async def test_a_relay_with_a_host_name_and_two_addresses_logs_calls_but_no_checks(
     triangle: Triangle, tmp_path: Path
 ) -> None:
-    log, hub = tmp_path / "access.log", Topology(1, ("b",), ("a",))
+    log = tmp_path / "access.log"
+    hub = Topology(1, ("b",), ("a",))
     logs = AccessLogs(
         enabled=True, type="file", path=str(log), text_format="%REQUESTED_SERVER_NAME%"
     )
-    triangle.host, triangle.options = (
-        "localhost",
-        ProxyOptions(logs=logs, keepalive={clusters.TCP_KEEPIDLE: 9}),
-    )
+    triangle.host = "localhost"
+    triangle.options = ProxyOptions(logs=logs, keepalive={clusters.TCP_KEEPIDLE: 9})
     triangle.more_binds["b"] = [Bind("another", "127.0.0.2", free_port())]
     for name in "cba":
         triangle.configure(name, hub)
@@ -167,7 +170,8 @@ async def test_a_relay_with_a_host_name_and_two_addresses_logs_calls_but_no_chec
 async def test_a_full_relay_refuses_further_calls_and_keeps_the_open_ones(
     triangle: Triangle, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    hub, context = Topology(1, ("b",), ("a",)), triangle.backend.client_context
+    hub = Topology(1, ("b",), ("a",))
+    context = triangle.backend.client_context
     triangle.configure("a", hub)
     monkeypatch.setattr(clusters, "CONNECTIONS_MAX", 5)
     monkeypatch.setattr(relays, "CHECKS_RESERVED", 3)
@@ -201,7 +205,8 @@ async def test_a_call_passes_no_gateway_twice_even_while_all_checks_are_outdated
         await triangle.has_checked(name)
     triangle.envoys["c"].process.kill()
     triangle.envoys["c"].process.wait()
-    before, context = await triangle.dials(), triangle.backend.client_context
+    before = await triangle.dials()
+    context = triangle.backend.client_context
     calls = [
         asyncio.wait_for(connect(triangle.addresses[name], context, NAMES[1]), 5)
         for name in "ab" * 10

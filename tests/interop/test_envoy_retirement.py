@@ -45,7 +45,8 @@ async def shows(envoy: EnvoyProcess, path: str, text: str) -> None:
 
 
 def hello(name: str, protocol: str) -> bytes:
-    context, outgoing = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT), ssl.MemoryBIO()
+    context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
+    outgoing = ssl.MemoryBIO()
     context.check_hostname = False
     context.set_alpn_protocols(["unknown", protocol])
     with suppress(ssl.SSLWantReadError):
@@ -93,7 +94,8 @@ async def test_the_matcher_selects_the_chain_that_envoy_would_select(tmp_path: P
     ports = [(free_port(), free_port()) for _ in range(4)]
     names = ("", "a.b.c", "A.B.c", "z.a.b.c", "b.c", "c", "other")
     firsts = [b"\x00plain", *(hello(name, own) for name in names for own in ("h2", "x", "h2c"))]
-    source, seen = HandSource(), set[bytes]()
+    source = HandSource()
+    seen: set[bytes] = set()
     resources = (
         generated_listener(seed, port, has_matcher=port == pair[1])
         for seed, pair in enumerate(ports)
@@ -120,7 +122,9 @@ async def echo(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> No
 
 
 async def test_connections_outlast_changes_and_agents_but_not_their_lease(tmp_path: Path) -> None:
-    port, backend, xds_port = free_port(), free_port(), free_port()
+    port = free_port()
+    backend = free_port()
+    xds_port = free_port()
     cluster = clusters.local_cluster("echo", ClusterEndpoint(HOSTS[0], backend), 5, "tcp")
     source = HandSource()
 

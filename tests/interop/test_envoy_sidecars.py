@@ -40,7 +40,8 @@ class Mesh:
     """A dev agent whose services all have the same application behind them."""
 
     def __init__(self, stack: ExitStack, folder: Path, **config: Any) -> None:
-        self._stack, self._folder = stack, folder
+        self._stack = stack
+        self._folder = folder
         self._ports = {
             name: free_port() for name in ("http", "grpc", "server", "serf_lan", "serf_wan")
         }
@@ -244,7 +245,8 @@ def test_the_first_permission_that_matches_decides(mesh: Mesh) -> None:
     mesh.api("PUT", "/v1/config", {"Kind": "service-defaults", "Name": "api", "Protocol": "http"})
     mesh.api("PUT", "/v1/config", {"Kind": "service-intentions", "Name": "api", "Sources": sources})
     mesh.start("api")
-    web, other = mesh.caller("web", "api"), mesh.caller("myweb", "api")
+    web = mesh.caller("web", "api")
+    other = mesh.caller("myweb", "api")
     wait(lambda: status(web, "/a/b") == 200 and status(other, "/a/b") == 403)
     assert status(web, "/a/admin", role="admin") == 200
     assert status(web, "/a/admin", role="guest") == 403
@@ -292,7 +294,8 @@ def test_new_certificates_close_no_connection(mesh: Mesh) -> None:
 
     mesh.start("db")
     port = mesh.caller("web", "db")
-    connection, before = mesh.established(port), serial_numbers()
+    connection = mesh.established(port)
+    before = serial_numbers()
     key = ec.generate_private_key(ec.SECP256R1())
     pem = key.private_bytes(Encoding.PEM, PrivateFormat.TraditionalOpenSSL, NoEncryption())
     other_key = {"Provider": "consul", "Config": {"PrivateKey": pem.decode()}}
@@ -355,7 +358,8 @@ def test_escape_hatches_of_consul_1_8_work_and_keep_the_intentions(mesh: Mesh) -
     def cluster(port: int) -> str:
         return json.dumps({"name": "own", "connectTimeout": "15s", "hosts": [address(port)]})
 
-    public, local = free_port(), free_port()
+    public = free_port()
+    local = free_port()
     application = cluster(mesh.application_port)
     mesh.start(
         "db",

@@ -42,7 +42,8 @@ from tests.support.proxy_support import sidecar_row
 
 pytestmark = pytest.mark.peer
 INSIDER = "127.9.0.1"
-REMOTE_DB, REMOTE_SERVERS = "db.default.dc2.internal.t.consul", "server.dc2.consul"
+REMOTE_DB = "db.default.dc2.internal.t.consul"
+REMOTE_SERVERS = "server.dc2.consul"
 
 
 async def test_a_wan_address_inside_our_network_is_of_no_use_to_a_stranger(tmp_path: Path) -> None:
@@ -88,7 +89,8 @@ async def test_a_relay_leads_a_stranger_only_to_addresses_with_a_banner(tmp_path
 
 async def run_proxy(machine: Machine, kind: str, application: int, folder: Path) -> Callers:
     """Runs a proxy of `db`, which only `web` may call, and waits until it works."""
-    servers, port = machine.cluster.servers, free_port()
+    servers = machine.cluster.servers
+    port = free_port()
     rows = list(intentions_of(entry("service-intentions", "db", Sources=[allow("web")])))
     servers.set(methods.INTENTION_MATCH, IndexedIntentionMatches(matches=[rows]))
     proxy = c.NodeService(kind, "proxy", "proxy", address=HOST, port=port)
@@ -112,7 +114,8 @@ async def run_proxy(machine: Machine, kind: str, application: int, folder: Path)
 
 
 def bare_hello(protocol: str) -> bytes:
-    context, outgoing = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT), ssl.MemoryBIO()
+    context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
+    outgoing = ssl.MemoryBIO()
     context.set_alpn_protocols([protocol])
     with suppress(ssl.SSLWantReadError):
         context.wrap_bio(ssl.MemoryBIO(), outgoing, server_hostname=LOCAL_DB).do_handshake()
@@ -152,7 +155,9 @@ async def echo(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> No
 async def test_handshakes_fail_while_the_application_does_not_listen_and_no_connection_is_cut(
     tmp_path: Path,
 ) -> None:
-    port, web, payload = free_port(), OURS.leaf("web"), bytes(range(256)) * 8192
+    port = free_port()
+    web = OURS.leaf("web")
+    payload = bytes(range(256)) * 8192
     async with one_machine(tmp_path, Host()) as machine, AsyncExitStack() as stack:
         server = await asyncio.start_server(echo, HOST, port)
         callers = await run_proxy(machine, c.CONNECT_PROXY, port, tmp_path)
@@ -191,7 +196,8 @@ async def test_a_caller_that_closes_right_after_the_handshake_loses_no_data(tmp_
             writer.close()
 
     async with one_machine(tmp_path) as machine, AsyncExitStack() as stack:
-        port, is_starting = free_port(), True
+        port = free_port()
+        is_starting = True
         stack.callback((await asyncio.start_server(collect, HOST, port)).close)
         callers = await run_proxy(machine, c.CONNECT_PROXY, port, tmp_path)
         is_starting = False

@@ -53,10 +53,8 @@ pytestmark = pytest.mark.peer
 
 
 def test_a_mesh_gateways_resources_are_valid(tmp_path: Path) -> None:
-    address, name = (
-        ClusterEndpoint("192.0.2.1", 8443),
-        ClusterEndpoint("gateway.example", 443, healthy=False),
-    )
+    address = ClusterEndpoint("192.0.2.1", 8443)
+    name = ClusterEndpoint("gateway.example", 443, healthy=False)
     snapshot = MeshGatewaySnapshot(
         datacenter="dc1",
         domain="consul",
@@ -95,10 +93,8 @@ def upstream_of(protocol: str, *, through_gateways: bool) -> ResolvedUpstream:
         splits = [kinds.ServiceSplit(100), kinds.ServiceSplit(0, "new")]
         entries.append(kinds.ServiceRouterConfigEntry(kinds.SERVICE_ROUTER, "db", [route]))
         entries.append(kinds.ServiceSplitterConfigEntry(kinds.SERVICE_SPLITTER, "db", splits))
-    chain, endpoints = (
-        chain_of("db", *entries),
-        (ClusterEndpoint("192.0.2.1", 1), ClusterEndpoint("::1", 1)),
-    )
+    chain = chain_of("db", *entries)
+    endpoints = (ClusterEndpoint("192.0.2.1", 1), ClusterEndpoint("::1", 1))
     targets = {
         key: UpstreamTarget(
             target.datacenter, target.sni, "spiffe://t/db", endpoints, through_gateways
@@ -113,7 +109,8 @@ def upstream_of(protocol: str, *, through_gateways: bool) -> ResolvedUpstream:
 def test_sidecars_and_the_other_gateways_get_valid_resources(tmp_path: Path, protocol: str) -> None:
     files = TestAuthority(tmp_path).issue("web", ["web.example"])
     leaf = Leaf("web", Path(files.certificate).read_text(), Path(files.key).read_text())
-    trust, bind = Trust("t.consul", leaf.chain_pem), Bind("public", "127.0.0.1", 1)
+    trust = Trust("t.consul", leaf.chain_pem)
+    bind = Bind("public", "127.0.0.1", 1)
     reads = IntentionPermission("allow", IntentionHTTPPermission(path_prefix="/", methods=["GET"]))
     access = ServiceAccess({"a" * 200: True, "reader": (reads,)}, others=False)
     link = GatewayService(
@@ -164,7 +161,8 @@ def test_sidecars_and_the_other_gateways_get_valid_resources(tmp_path: Path, pro
 def test_a_listener_whose_jwt_keys_are_missing_has_a_valid_fallback(tmp_path: Path) -> None:
     files = TestAuthority(tmp_path).issue("web", ["web.example"])
     leaf = Leaf("web", Path(files.certificate).read_text(), Path(files.key).read_text())
-    trust, bind = Trust("t.consul", leaf.chain_pem), Bind("public", "127.0.0.1", 1)
+    trust = Trust("t.consul", leaf.chain_pem)
+    bind = Bind("public", "127.0.0.1", 1)
     keys = JSONWebKeySet(local=LocalJWKS(filename=str(tmp_path / "missing.json")))
     provider = kinds.JWTProviderConfigEntry(name="login", json_web_key_set=keys).normalize()
     access = ServiceAccess({}, others=True, providers=(provider,))

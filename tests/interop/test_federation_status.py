@@ -122,7 +122,8 @@ def test_a_certificate_without_the_nodes_name(tmp_path: Path) -> None:
 
 def test_consul_refuses_our_certificate_of_another_authority(tmp_path: Path) -> None:
     """Go sends "bad certificate" for what OpenSSL calls an unknown CA."""
-    authority, other = TestAuthority(tmp_path), TestAuthority(tmp_path, "other")
+    authority = TestAuthority(tmp_path)
+    other = TestAuthority(tmp_path, "other")
     alien = other.server("s1", "dc1")
     ours = CertificateFiles(authority.ca_file, alien.certificate, alien.key)
     server, _ = look(tmp_path, authority.server("s1", "dc2"), ours)

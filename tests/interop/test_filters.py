@@ -203,9 +203,11 @@ def _fetch(agent: AgentProcess, path: str, expression: str) -> tuple[int, Any]:
 @pytest.mark.parametrize("path", sorted({path for path, _ in CASES}))
 def test_same_rows_and_errors(agents: tuple[AgentProcess, AgentProcess], path: str) -> None:
     ours, theirs = agents
-    wrong, kinds = [], set()
+    wrong = []
+    kinds = set()
     for expression in (e for p, e in CASES if p == path):
-        first, other = _fetch(ours, path, expression), _fetch(theirs, path, expression)
+        first = _fetch(ours, path, expression)
+        other = _fetch(theirs, path, expression)
         kinds.add(other[0])
         if as_of_1_8(first, other) != other:
             wrong.append(f"{expression!r}\n  ours   {first}\n  theirs {other}")

@@ -42,7 +42,8 @@ def _fill(disk: Path, left: int = 0) -> Path:
 
 
 def _put(agent: AgentProcess, number: int, acknowledged: dict[str, bytes]) -> tuple[int, bytes]:
-    key, value = f"key/{number}", b"%d:" % number + bytes([number % 251]) * 60_000
+    key = f"key/{number}"
+    value = b"%d:" % number + bytes([number % 251]) * 60_000
     status, _, body = agent.request("PUT", f"/v1/kv/{key}", value)
     if status == 200:
         acknowledged[key] = value

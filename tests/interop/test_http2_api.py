@@ -46,7 +46,8 @@ async def test_each_stream_has_its_own_token_and_audit_line(agent: AgentProcess)
 
 
 async def test_a_large_snapshot_travels_in_both_directions(agent: AgentProcess) -> None:
-    token, value = [(b"x-consul-token", MASTER.encode())], os.urandom(250_000).hex()
+    token = [(b"x-consul-token", MASTER.encode())]
+    value = os.urandom(250_000).hex()
     for number in range(8):
         call_json(agent, "PUT", f"/v1/kv/large/{number}", value)
     async with http2_connection(agent.address, 8501) as client:

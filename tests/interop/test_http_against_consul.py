@@ -164,7 +164,8 @@ def consul(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Consul]:
     binary = os.environ.get("PROCONSUL_CONSUL_BIN", str(root / ".peers/root/usr/bin/consul"))
     if not shutil.which(binary):
         pytest.skip("no consul binary: set PROCONSUL_CONSUL_BIN")
-    http_port, rpc_port = free_port(), free_port()
+    http_port = free_port()
+    rpc_port = free_port()
     ports = {"-http-port": http_port, "-server-port": rpc_port, "-dns-port": -1, "-grpc-port": -1,
              "-serf-lan-port": free_port(), "-serf-wan-port": free_port()}  # fmt: skip
     config = tmp_path_factory.mktemp("consul") / "ui.hcl"
@@ -249,7 +250,8 @@ def test_reads_of_the_same_state(consul: Consul, target: str) -> None:
     if target.startswith("/v1/catalog/services"):
         # Consul collects tags in a map: their order changes from one response to the next.
         assert sorted(mine[2]) == sorted(theirs[2])
-        mine, theirs = mine[:2], theirs[:2]
+        mine = mine[:2]
+        theirs = theirs[:2]
     assert as_of_1_8(mine, theirs) == theirs
 
 
@@ -338,7 +340,8 @@ def assert_alike(consul: Consul, ours_url: str, method: str, target: str, body: 
         return  # Go's server, not Consul, refused it: the text is its own.
     texts = lines_of(theirs[2]), lines_of(mine[2])
     if theirs[2].startswith((b"{", b"[")):
-        real, whole = json.loads(theirs[2]), json.loads(mine[2])
+        real = json.loads(theirs[2])
+        whole = json.loads(mine[2])
         if (reduced := as_of_1_8(whole, real)) != whole:
             texts = tuple(lines_of(json.dumps(tree, indent=4).encode()) for tree in (real, reduced))
     if "/agent/health/" in target:  # there Consul walks through a map

@@ -115,7 +115,8 @@ def _compare(request: RawRequest, pair: Pair) -> str:
 
 
 def test_raw_requests_get_the_same_status_and_store_the_same(pair: Pair) -> None:
-    rules, failures = Counter[str](), []
+    rules = Counter[str]()
+    failures = []
     for agent in pair.values():
         agent.put("/v1/txn", _RESET)
     for seed in _seeds(1000):
@@ -143,7 +144,8 @@ def _results(agent: AgentProcess, cases: dict[int, Case]) -> dict[int, tuple[str
         rows = agent.get("/v1/agent/checks")
         return all(row["Output"] for row in rows.values()) and rows
 
-    rows, results = until(finished), {}
+    rows = until(finished)
+    results = {}
     agent.put("/v1/agent/service/deregister/checked")
     for seed, case in cases.items():
         response = re.search(r": (\d{3}\b.*? ?Output: .*)", rows[str(seed)]["Output"], re.DOTALL)
@@ -155,7 +157,9 @@ def _results(agent: AgentProcess, cases: dict[int, Case]) -> dict[int, tuple[str
 
 
 def test_checks_send_the_same_and_get_the_same_status(pair: Pair, tmp_path: Path) -> None:
-    statuses, failures, seeds = Counter[str](), [], _seeds(300)
+    statuses = Counter[str]()
+    failures = []
+    seeds = _seeds(300)
     with Targets(TestAuthority(tmp_path).issue("target", ["localhost"])).running() as targets:
         while cases := {seed: targets.generate(seed) for seed in islice(seeds, 50)}:
             timing = {"Interval": "1s", "Timeout": "60s"}

@@ -18,7 +18,8 @@ def test_a_key_of_consuls_snapshot_is_usable_and_no_route_minds_its_name(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     with closing(Agents(tmp_path)) as agents:
-        ours, theirs = agents.make(OURS, "ours"), agents.make(THEIRS, "theirs")
+        ours = agents.make(OURS, "ours")
+        theirs = agents.make(THEIRS, "theirs")
         for agent in (ours, theirs):
             del agent.config["data_dir"]
             agent.start("-dev")

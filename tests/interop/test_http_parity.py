@@ -139,7 +139,8 @@ class Side:
 
     def request(self, step: Step) -> tuple[int, dict[str, str], Any]:
         """Status, compared headers, and the body with everything volatile replaced."""
-        target, body = self._filled(step.target), step.body
+        target = self._filled(step.target)
+        body = step.body
         if body is not None:
             body = self._filled(body if isinstance(body, str) else json.dumps(body))
         token = MASTER if step.token is None else self.saved.get(step.token, step.token)
@@ -243,7 +244,8 @@ def test_both_respond_alike(sides: tuple[Side, Side], group: str) -> None:
     for step in GROUPS[group]:
         for side in sides if step.awaits else ():
             until(partial(_shows, side, step))
-        mine, real = ours.request(step), theirs.request(step)
+        mine = ours.request(step)
+        real = theirs.request(step)
         body = (
             ""
             if step.body is None
@@ -288,7 +290,8 @@ def test_each_responds_as_it_is_known_to(sides: tuple[Side, Side], unlike: Any) 
 
 def test_headers_and_details_that_differ(sides: tuple[Side, Side]) -> None:
     service = {"ID": "unlike", "Name": "unlike", "Port": 7}
-    hashes, settings = [], []
+    hashes = []
+    settings = []
     for side in sides:
         send = side.agent.request
         assert send("PUT", f"/v1/agent/service/register?token={MASTER}", service)[0] == 200

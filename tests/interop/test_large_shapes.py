@@ -177,7 +177,8 @@ SHAPES = {
 @pytest.fixture(scope="module")
 def clients(tmp_path_factory: pytest.TempPathFactory) -> Iterator[list[AgentProcess]]:
     """Consul's client agent and ours, each with a server of its own kind."""
-    agents, found = Agents(tmp_path_factory.mktemp("shapes")), []
+    agents = Agents(tmp_path_factory.mktemp("shapes"))
+    found = []
     try:
         for command, name in ((THEIRS, "theirs"), (OURS, "ours")):
             server = agents.make(

@@ -27,11 +27,9 @@ def agent(tmp_path_factory: pytest.TempPathFactory) -> Iterator[AgentProcess]:
 def test_a_program_logs_in_and_out(
     agent: AgentProcess, program: tuple[str, ...], tmp_path: Path
 ) -> None:
-    issuer, manage, command = (
-        Issuer(),
-        partial(acl, agent, program=program),
-        partial(run, agent, program=program),
-    )
+    issuer = Issuer()
+    manage = partial(acl, agent, program=program)
+    command = partial(run, agent, program=program)
     manage("auth-method create -name ci -type jwt", "-config", json.dumps(issuer.config()))
     method = manage("auth-method update -name ci -max-token-ttl 5m")
     assert (method["MaxTokenTTL"], method["Config"]) == ("5m0s", issuer.config())
@@ -39,7 +37,8 @@ def test_a_program_logs_in_and_out(
     manage(f"binding-rule update -id {rule[:8]} -selector 'value.team == shop'")
     assert login(agent, "ci", issuer.sign())[0] == 403
 
-    bearer, sink = tmp_path / "jwt", tmp_path / "token"
+    bearer = tmp_path / "jwt"
+    sink = tmp_path / "token"
     bearer.write_text(issuer.sign(team="shop") + "\n")
     command(f"login -method ci -bearer-token-file {bearer} -token-sink-file {sink} -meta job=1")
     assert sink.stat().st_mode & 0o777 == 0o600

@@ -87,7 +87,8 @@ def test_a_secondary_of_the_other_kind(
         for agent in (one, two, client):
             for target in (LEAF + "web", CONFIG):
                 assert agent.request("GET", f"{target}?token=none")[0] == 403
-        old_pem, first = _pem(one), _active(one)["ID"]
+        old_pem = _pem(one)
+        first = _active(one)["ID"]
         config = one.get(CONFIG)
         config["Config"]["PrivateKey"] = new_key()
         one.put(CONFIG, config)

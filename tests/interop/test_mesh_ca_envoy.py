@@ -48,7 +48,8 @@ class _Echo(socketserver.StreamRequestHandler):
 @contextmanager
 def _echo() -> Iterator[int]:
     class Server(socketserver.ThreadingTCPServer):
-        daemon_threads, allow_reuse_address = True, True
+        daemon_threads = True
+        allow_reuse_address = True
 
     with Server((HOST, 0), _Echo) as server:
         threading.Thread(target=server.serve_forever, args=(0.05,), daemon=True).start()
@@ -78,7 +79,8 @@ class Secrets:
         os.rename(fresh, self.folder / name)
 
     def leaf(self, side: str, leaf: dict[str, Any]) -> None:
-        chain, key = {"inline_string": leaf["CertPEM"]}, {"inline_string": leaf["PrivateKeyPEM"]}
+        chain = {"inline_string": leaf["CertPEM"]}
+        key = {"inline_string": leaf["PrivateKeyPEM"]}
         self._put(
             f"{side}-leaf", {"tls_certificate": {"certificate_chain": chain, "private_key": key}}
         )
@@ -149,7 +151,8 @@ class Traffic:
 
     def __init__(self, port: int) -> None:
         self._port = port
-        self.answered, self.refused = 0, list[str]()
+        self.answered = 0
+        self.refused: list[str] = []
         self._ended = threading.Event()
         self._thread = threading.Thread(target=self._run, daemon=True)
 
@@ -200,7 +203,8 @@ def _shows(admin: int, pem: str, where: str, count: int = 1) -> bool:
 
 
 def test_a_rotation_refuses_no_connection(tmp_path: Path) -> None:
-    agents, secrets = Agents(tmp_path), Secrets(tmp_path / "secrets")
+    agents = Agents(tmp_path)
+    secrets = Secrets(tmp_path / "secrets")
     ports = [free_port(HOST) for _ in range(3)]
     try:
         agent = ready(agents.server(OURS, "s0", connect={"enabled": True}))
@@ -226,7 +230,8 @@ def test_a_rotation_refuses_no_connection(tmp_path: Path) -> None:
                 config["Config"]["PrivateKey"] = new_key("rsa", 2048)
                 agent.put(CONFIG, config)
                 assert roots()[0] == old
-                both, new = "".join(roots()), roots()[1]
+                both = "".join(roots())
+                new = roots()[1]
                 # Each side shows a new leaf while the other has never heard of the new root
                 for side in ("server", "client"):
                     fresh = leaf(side, "again")
@@ -248,5 +253,6 @@ def test_a_rotation_refuses_no_connection(tmp_path: Path) -> None:
 
 
 def _other_root() -> str:
-    trust, now = SigningId("11111111-2222-3333-4444-555555555555"), datetime.now(UTC)
+    trust = SigningId("11111111-2222-3333-4444-555555555555")
+    now = datetime.now(UTC)
     return create_root(trust, "other", generate(), 1, now)

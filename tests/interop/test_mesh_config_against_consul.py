@@ -69,7 +69,8 @@ def outcome_of(agent: AgentProcess, method: str, path: str, body: Any = None) ->
 def compare(pair: Pair, method: str, path: str, body: Any = None) -> None:
     ours, theirs = (outcome_of(agent, method, path, body) for agent in pair)
     if "/match?" in path:  # it has the headers of a blocking query only since Consul 1.9
-        ours, theirs = ours[:2], theirs[:2]
+        ours = ours[:2]
+        theirs = theirs[:2]
     assert as_of_1_8(ours, theirs) == theirs, (method, path, body)
 
 

@@ -23,7 +23,8 @@ from tests.support.trees import alike_in_1_8
 
 pytestmark = needs_consul
 
-CONFIG, IXN = "/v1/config", "/v1/connect/intentions"
+CONFIG = "/v1/config"
+IXN = "/v1/connect/intentions"
 KINDS = ("service-defaults", "proxy-defaults", "service-router", "service-splitter", "service-resolver",
          "ingress-gateway", "terminating-gateway")  # fmt: skip
 ENTRIES: tuple[dict[str, Any], ...] = (

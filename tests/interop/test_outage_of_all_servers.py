@@ -33,7 +33,8 @@ def test_envoys_restart_and_dns_answers_without_servers(tmp_path: Path) -> None:
         config["acl"] |= {"token_ttl": "1s", "policy_ttl": "1s"}
         client = acl_ready(agents.client(OURS, "c1", server, ports={"grpc": 8502}, **config))
         register = partial(call, client, "PUT", "/v1/agent/service/register")
-        port, tokens = free_port(), {}
+        port = free_port()
+        tokens = {}
         for name, upstreams in (
             ("db", []),
             ("web", [{"DestinationName": "db", "LocalBindPort": port}]),

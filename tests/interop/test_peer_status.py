@@ -23,7 +23,8 @@ class Pair(NamedTuple):
 def pair(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Pair]:
     """Each test leaves the peering working."""
     with closing(Agents(tmp_path_factory.mktemp("peers"))) as agents:
-        acceptor, dialer = Side(agents, "east", OURS), Side(agents, "west", OURS)
+        acceptor = Side(agents, "east", OURS)
+        dialer = Side(agents, "west", OURS)
         snapshots = {side.name: snapshot_of(side) for side in (acceptor, dialer)}
         token = acceptor.token()
         assert "(token-unused)" in run(acceptor.servers[0], "federation", "status", status=1)

@@ -11,7 +11,8 @@ from tests.interop.peer_stream_support import Side, changes_arrive, deletion_arr
 
 def test_a_peering_carries_services_both_ways_and_survives_a_restart(tmp_path: Path) -> None:
     with closing(Agents(tmp_path)) as agents:
-        acceptor, dialer = Side(agents, "east", OURS), Side(agents, "west", OURS)
+        acceptor = Side(agents, "east", OURS)
+        dialer = Side(agents, "west", OURS)
         dialer.establish(acceptor.token())
         changes_arrive(acceptor, dialer, 1)
 

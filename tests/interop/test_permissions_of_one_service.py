@@ -89,7 +89,8 @@ def test_an_agent_registers_a_mesh_gateway_only_under_the_name_of_one(agent: Age
     token = call_json(
         agent, "PUT", "/v1/acl/token", {"ServiceIdentities": [{"ServiceName": "edge"}]}
     )
-    path, gateway = "/v1/agent/service/register", {"Kind": "mesh-gateway", "Port": 8443}
+    path = "/v1/agent/service/register"
+    gateway = {"Kind": "mesh-gateway", "Port": 8443}
     status, _, text = call(agent, "PUT", path, {**gateway, "Name": "edge"}, token["SecretID"])
     assert (status, "Missing mesh:write" in text) == (403, True)
     migrated = {"Node": "far", "SkipNodeUpdate": True, "Service": {**gateway, "Service": "edge"}}
@@ -103,7 +104,8 @@ def test_a_sidecar_inherits_raw_envoy_configuration_but_cannot_bring_its_own(
 ) -> None:
     identity = {"ServiceIdentities": [{"ServiceName": "app"}]}
     secret = call_json(agent, "PUT", "/v1/acl/token", identity)["SecretID"]
-    path, upstream = "/v1/agent/service/register", {"DestinationName": "db", "LocalBindPort": 9}
+    path = "/v1/agent/service/register"
+    upstream = {"DestinationName": "db", "LocalBindPort": 9}
 
     def with_sidecar(**proxy: Any) -> dict[str, Any]:
         return {"Name": "app", "Port": 1, "Connect": {"sidecar_service": {"Proxy": proxy}}}

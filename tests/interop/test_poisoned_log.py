@@ -114,7 +114,8 @@ def test_a_halted_server_names_the_command_that_skips_the_entry(tmp_path: Path) 
         server.stop()
         raft = server.path / "data/raft"
         with closing(LmdbStore(raft)) as store:
-            index, term = store.last_index() + 1, store.hard_state().term
+            index = store.last_index() + 1
+            term = store.hard_state().term
             poison = Entry(
                 index, term, LogType.COMMAND, b"\0" + pack({"Node": 7, "Token": "s3cret"})
             )

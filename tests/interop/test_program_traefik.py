@@ -62,7 +62,8 @@ def server(tmp_path_factory: pytest.TempPathFactory) -> Iterator[AgentProcess]:
     """Our server, and a Traefik that reads from it."""
     path = tmp_path_factory.mktemp("traefik")
     with denying_server(path, connect={"enabled": True}) as server:
-        token, consul = token_for(server, RULES), f"{server.address}:8500"
+        token = token_for(server, RULES)
+        consul = f"{server.address}:8500"
         options = {
             "entrypoints.web.address": f"{server.address}:{PORT}",
             "log.level": "DEBUG",

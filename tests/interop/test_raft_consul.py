@@ -52,7 +52,8 @@ class Consul:
     """A real server on a loopback address of its own."""
 
     def __init__(self, path: Path) -> None:
-        self.path, self.id = path, str(uuid.uuid4())
+        self.path = path
+        self.id = str(uuid.uuid4())
         self.ports: list[int] = []
         self.rpc, self.http, self.serf = free_ports(3)
         self.address = f"127.0.0.1:{self.rpc}"
@@ -165,7 +166,8 @@ def _bootstrap(consul: Consul) -> None:
 
 async def test_one_quorum_with_a_real_server(tmp_path: Path) -> None:
     (tmp_path / "real").mkdir()
-    consul, our_id = Consul(tmp_path / "real"), str(uuid.uuid4())
+    consul = Consul(tmp_path / "real")
+    our_id = str(uuid.uuid4())
     _bootstrap(consul)
     await _both_lead_in_turn(tmp_path, consul, our_id)
 

@@ -165,7 +165,8 @@ def test_a_server_at_the_address_of_another_does_not_elect_itself(agents: Agents
         until(lambda server=server: sum(row["Voter"] for row in peers(server).values()) == 3)
     for server in servers:
         server.stop()
-    first.address, before = second.address, len(first.log())
+    first.address = second.address
+    before = len(first.log())
     first.config.update(
         bind_addr=first.address, client_addr=first.address, retry_join=[third.address]
     )

@@ -14,7 +14,8 @@ from tests.support.certs import CertificateFiles, TestAuthority
 
 def _shown(address: str, port: int, files: CertificateFiles) -> str:
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
-    context.check_hostname, context.verify_mode = False, ssl.CERT_NONE
+    context.check_hostname = False
+    context.verify_mode = ssl.CERT_NONE
     context.load_cert_chain(files.certificate, files.key)
     context.set_alpn_protocols(["consul/rpc-multi", "http/1.1"])
     with (
@@ -28,7 +29,8 @@ def _shown(address: str, port: int, files: CertificateFiles) -> str:
 
 def test_all_ports_show_it(tmp_path: Path) -> None:
     authority = TestAuthority(tmp_path)
-    files, renewed = authority.server("s1", "dc1"), authority.server("renewed", "dc1")
+    files = authority.server("s1", "dc1")
+    renewed = authority.server("renewed", "dc1")
     before, after = (Path(pair.certificate).read_text() for pair in (files, renewed))
     agents = Agents(tmp_path / "agents")
     try:
@@ -108,7 +110,8 @@ def test_calls_to_servers_and_checks_present_it(tmp_path: Path) -> None:
 def test_the_dialler_through_gateways_presents_it(tmp_path: Path) -> None:
     """A gateway only passes bytes on, so the test responds in its place as a server of the primary."""
     authority = TestAuthority(tmp_path)
-    files, renewed = authority.server("s2", "dc2"), authority.server("renewed", "dc2")
+    files = authority.server("s2", "dc2")
+    renewed = authority.server("renewed", "dc2")
     peer = authority.server("s1", "dc1")
     before, after = (Path(pair.certificate).read_text() for pair in (files, renewed))
     with (

@@ -112,7 +112,8 @@ def test_a_wiped_primary_is_followed_only_after_a_restore_or_the_command(
     servers: Servers, tmp_path: Path
 ) -> None:
     primary, *secondary = servers
-    leader, backup = secondary[0], str(tmp_path / "backup.snap")
+    leader = secondary[0]
+    backup = str(tmp_path / "backup.snap")
     fill(primary, leader, "web")
     before = contents(leader)
     assert cli(primary, OURS, "snapshot", "save", backup)[0] == 0

@@ -24,7 +24,8 @@ from tests.interop.envoy_support import envoy_binary
 pytestmark = [pytest.mark.peer, pytest.mark.extended]
 
 CURRENT_S = 5.0
-ROOT, LATE = str(uuid.UUID(int=1 << 100)), str(uuid.UUID(int=2 << 100))
+ROOT = str(uuid.UUID(int=1 << 100))
+LATE = str(uuid.UUID(int=2 << 100))
 _QUESTION = b"\0\1\0\0\0\1\0\0\0\0\0\0\3ext\7service\6consul\0\0\1\0\1"
 _GOSSIP = {"probe_interval": "250ms", "probe_timeout": "200ms"}
 
@@ -33,7 +34,9 @@ class Datacenter:
     """A server, and a client with the sidecars of `web` and `db`. The default policy is deny."""
 
     def __init__(self, stack: ExitStack, path: Path) -> None:
-        self._stack, self._path, agents = stack, path, Agents(path)
+        self._stack = stack
+        self._path = path
+        agents = Agents(path)
         stack.callback(agents.close)
         tokens = {"initial_management": ROOT, "default": ROOT}
         common: dict[str, Any] = {
@@ -46,7 +49,8 @@ class Datacenter:
             dns_config={"use_cache": True}, enable_central_service_config=True,
             watches=[{"type": "key", "key": "k", "args": ["sh", "-c", "cat > watched"]}], **common,
         )  # fmt: skip
-        self._upstream, self._polled = free_port(), dict[str, Any]()
+        self._upstream = free_port()
+        self._polled: dict[str, Any] = {}
         ready(self.client)
         self._start_sidecar("db", LocalServiceAddress=self.client.address)
         self._start_sidecar(
@@ -98,14 +102,13 @@ class Datacenter:
                     "GET", f"{target}index={index}", timeout=600
                 )
                 if status == 200:
-                    index, self._polled[target.split("/")[2]] = (
-                        headers["X-Consul-Index"],
-                        json.loads(body),
-                    )
+                    index = headers["X-Consul-Index"]
+                    self._polled[target.split("/")[2]] = json.loads(body)
 
     def write(self, version: int, *, allows: bool) -> None:
         """Changes everything that the client follows."""
-        put, sources = self.server.put, [{"Name": "web", "Action": "allow" if allows else "deny"}]
+        put = self.server.put
+        sources = [{"Name": "web", "Action": "allow" if allows else "deny"}]
         put(f"/v1/kv/k?flags={version}")
         put("/v1/config", {"Kind": "proxy-defaults", "Name": "global", "Config": {"v": version}})
         put("/v1/config", {"Kind": "service-intentions", "Name": "db", "Sources": sources})
@@ -117,7 +120,8 @@ class Datacenter:
 
     def stale(self, version: int, *, allows: bool) -> list[str]:
         """Returns the parts of the client that do not show `write` with these arguments."""
-        get, address = self.client.get, f"10.0.0.{version}"
+        get = self.client.get
+        address = f"10.0.0.{version}"
         roots = self.server.get("/v1/connect/ca/roots")
         checks: dict[str, Callable[[], bool]] = {
             "Envoy": lambda: self._call_works() is allows,
@@ -224,7 +228,9 @@ def test_a_client_that_missed_the_restore_is_current_within_seconds(datacenter: 
 def test_a_client_that_met_the_empty_server_is_current_within_seconds(
     datacenter: Datacenter,
 ) -> None:
-    backup, client, server = datacenter.save_and_move_on(), datacenter.client, datacenter.server
+    backup = datacenter.save_and_move_on()
+    client = datacenter.client
+    server = datacenter.server
     server.stop()
     until(lambda: "removing server" in client.log())
     datacenter.start_empty_server()

@@ -59,7 +59,8 @@ def revalidated(agent: AgentProcess) -> int:
 def test_short_and_long_values_are_current(
     federation: Federation, at: int, datacenter: str
 ) -> None:
-    agent, key = federation[at], f"/v1/kv/k{at}?dc={datacenter}&token={MASTER}"
+    agent = federation[at]
+    key = f"/v1/kv/k{at}?dc={datacenter}&token={MASTER}"
     target = f"{key}&raw&consistent"
     assert outcomes(agent, target) == {(404, b"")}
     for value in (b"a", b"b", b"c" * 300_000, b"d" * 300_000, b"a"):
@@ -77,10 +78,8 @@ def test_a_change_of_permissions_and_a_restore_show_in_the_next_read(
     rules = {"Name": "p", "Rules": 'key "secret" { policy = "read" }'}
     policy = call_json(server, "PUT", "/v1/acl/policy", rules)
     token = call_json(server, "PUT", "/v1/acl/token", {"Policies": [{"Name": "p"}]})
-    target, snapshot = (
-        f"/v1/kv/secret?raw&token={token['SecretID']}",
-        f"/v1/snapshot?token={MASTER}",
-    )
+    target = f"/v1/kv/secret?raw&token={token['SecretID']}"
+    snapshot = f"/v1/snapshot?token={MASTER}"
     server.put(f"/v1/kv/secret?token={MASTER}", b"old")
     saved = server.request("GET", snapshot)[2]
     server.put(f"/v1/kv/secret?token={MASTER}", b"new")

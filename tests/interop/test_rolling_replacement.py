@@ -97,13 +97,15 @@ class Writer:
             raise
 
     def _write(self, number: int) -> None:
-        key, value = f"during/{number}", f"value {number}"
+        key = f"during/{number}"
+        value = f"value {number}"
         self._insist(f"/v1/kv/{key}?flags={number}", value)
         self.keys[key] = (number, value)
         self._insist("/v1/kv/latest", str(number))
         self.latest = number
         if number % 10 == 0:
-            name, tag = f"web{number % 7}", f"t{number}"
+            name = f"web{number % 7}"
+            tag = f"t{number}"
             service = {"Service": name, "ID": name, "Port": number % 60000, "Tags": [tag]}
             check = {"Name": "c", "CheckID": f"c-{name}", "Status": "passing", "Output": tag}
             body = {

@@ -12,7 +12,9 @@ from proconsul.gossip.targets import JoinError
 from tests.interop.gossip_support import Ours, SerfAgent, eventually
 
 pytestmark = pytest.mark.peer
-ALIVE, FAILED, LEFT = MemberStatus.ALIVE, MemberStatus.FAILED, MemberStatus.LEFT
+ALIVE = MemberStatus.ALIVE
+FAILED = MemberStatus.FAILED
+LEFT = MemberStatus.LEFT
 
 
 @pytest.mark.parametrize("encrypted", [False, True])
@@ -114,7 +116,8 @@ async def test_leaves_kills_and_rejoins_of_either(tmp_path: Path):
 
 
 async def test_force_leave_goes_both_ways(tmp_path: Path):
-    theirs, victim = SerfAgent("theirs", tmp_path), SerfAgent("victim", tmp_path)
+    theirs = SerfAgent("theirs", tmp_path)
+    victim = SerfAgent("victim", tmp_path)
     async with Ours("ours") as ours, theirs.running():
         async with victim.running():
             await ours.pool.join([theirs.address, victim.address])
@@ -128,7 +131,8 @@ async def test_force_leave_goes_both_ways(tmp_path: Path):
 
 
 async def test_keys_are_listed_installed_used_and_removed_from_their_side(tmp_path: Path):
-    old, new = bytes(range(16)), bytes(range(16, 32))
+    old = bytes(range(16))
+    new = bytes(range(16, 32))
     text = {key: b64encode(key).decode() for key in (old, new)}
     theirs = SerfAgent("theirs", tmp_path, f"-encrypt={text[old]}")
     async with Ours("ours", keys=(old,)) as ours, theirs.running():

@@ -134,7 +134,8 @@ def test_transactions_and_sidecars_follow_the_tags(agent: AgentProcess, field: F
 
 @each_field
 def test_a_filter_selects_by_the_field(agent: AgentProcess, field: Field) -> None:
-    selector, value = field.encode_name, BODY[field.encode_name]
+    selector = field.encode_name
+    value = BODY[field.encode_name]
     if field.name == "ports":
         value = value[0]
     while isinstance(value, dict):

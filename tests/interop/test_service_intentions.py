@@ -23,7 +23,8 @@ from tests.interop.agent_support import (
 
 pytestmark = needs_consul
 
-IXN, ENTRIES = "/v1/connect/intentions", "/v1/config/service-intentions"
+IXN = "/v1/connect/intentions"
+ENTRIES = "/v1/config/service-intentions"
 MESH: dict[str, Any] = {"primary_datacenter": "dc1", "connect": {"enabled": True}}
 PERMISSIONS = [{"Action": "allow", "HTTP": {"PathPrefix": "/v1", "Methods": ["GET"]}}]
 HTTP = {"Kind": "proxy-defaults", "Name": "global", "Config": {"protocol": "http"}}

@@ -36,7 +36,8 @@ def test_a_code_block_does_not_restart_a_numbered_list(site: Path) -> None:
 @pytest.mark.peer
 def test_the_search_finds_a_runbook_without_a_network(site: Path) -> None:
     with chromium() as browser:
-        page, requested = browser.new_page(viewport=DESKTOP), []
+        page = browser.new_page(viewport=DESKTOP)
+        requested = []
         page.set_default_timeout(WAIT_TIMEOUT_MS)
         page.on("request", lambda request: requested.append(request.url))
         page.goto((site / "index.html").as_uri())

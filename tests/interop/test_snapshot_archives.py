@@ -60,7 +60,8 @@ def saved(agent: AgentProcess, path: Path, command: tuple[str, ...] = OURS) -> P
 def test_every_archive_on_every_server(
     both: dict[str, AgentProcess], tmp_path: Path, source: str, target: str
 ) -> None:
-    giver, taker = both[source], both[target]
+    giver = both[source]
+    taker = both[target]
     for agent in (giver, taker):
         wipe(agent)
     for i in range(20):
@@ -87,7 +88,8 @@ def test_every_archive_on_every_server(
 def test_consul_restores_large_tags_and_metadata_that_our_snapshot_has_only_once(
     both: dict[str, AgentProcess], tmp_path: Path
 ) -> None:
-    ours, theirs = both["ours"], both["theirs"]
+    ours = both["ours"]
+    theirs = both["theirs"]
     node = {
         "Node": "large",
         "Address": "10.0.0.1",
@@ -107,7 +109,8 @@ def test_consul_restores_large_tags_and_metadata_that_our_snapshot_has_only_once
 
 
 def test_a_restored_state_survives_a_restart(both: dict[str, AgentProcess], tmp_path: Path) -> None:
-    ours, theirs = both["ours"], both["theirs"]
+    ours = both["ours"]
+    theirs = both["theirs"]
     theirs.put("/v1/kv/restart", "yes")
     path = saved(theirs, tmp_path / "archive")
     assert ours.cli(OURS, "snapshot", "restore", str(path))[0] == 0
@@ -141,7 +144,8 @@ def damaged(path: Path) -> dict[str, bytes]:
 def test_damaged_archives_are_refused_alike_and_change_nothing(
     both: dict[str, AgentProcess], tmp_path: Path
 ) -> None:
-    ours, theirs = both["ours"], both["theirs"]
+    ours = both["ours"]
+    theirs = both["theirs"]
     for agent in (ours, theirs):
         wipe(agent)
         agent.put("/v1/kv/kept", "1")

@@ -27,7 +27,8 @@ class _Through:
     """Every stream takes the gateway at `via`."""
 
     def __init__(self, connect: GatewayConnect, via: tuple[str, int]) -> None:
-        self._connect, self._via = connect, via
+        self._connect = connect
+        self._via = via
 
     async def dial(self, to: Destination, purpose: Purpose, deadline: float) -> Stream:
         name = f"{to.node}.server.{to.datacenter}.consul"
@@ -42,7 +43,8 @@ async def _bytes(data: bytes) -> AsyncIterator[bytes]:
 @pytest.mark.parametrize("command", [OURS, THEIRS], ids=["ours", "theirs"])
 async def test_saved_and_restored_from_afar(command: tuple[str, ...], tmp_path: Path) -> None:
     authority = TestAuthority(tmp_path)
-    files, mine = authority.server("s1", "dc2"), authority.server("s1", "dc1")
+    files = authority.server("s1", "dc2")
+    mine = authority.server("s1", "dc1")
     agents = Agents(tmp_path)
     try:
         server = agents.server(
@@ -65,7 +67,8 @@ async def test_saved_and_restored_from_afar(command: tuple[str, ...], tmp_path: 
         connect = GatewayConnect(TlsContexts(tls), GatewayTraffic())
         gateway = SniGateway({"s1.server.dc2.consul": (address, 8300)})
         async with asyncio.timeout(60), gateway.listening() as via:
-            dialer, deadline = _Through(connect, via), asyncio.get_running_loop().time() + 30
+            dialer = _Through(connect, via)
+            deadline = asyncio.get_running_loop().time() + 30
             save = SnapshotRequest("dc2", op=SnapshotOp.SAVE)
             response, result = await call(dialer, THERE, save, nothing(), deadline)
             archive = b"".join([part async for part in result])

@@ -64,7 +64,9 @@ class Program:
     """A server of one program, and a client agent whose only server the test impersonates."""
 
     def __init__(self, agents: Agents, command: tuple[str, ...], name: str, files: Files) -> None:
-        self.command, self.files, self.is_old = command, files, command == THEIRS
+        self.command = command
+        self.files = files
+        self.is_old = command == THEIRS
         self.token = jwt.encode({"sub": "a"}, rsa.generate_private_key(65537, 2048), "RS256")
         common: dict[str, Any] = {
             **self._paths(),
@@ -93,7 +95,8 @@ class Program:
 
     def observe(self, shape: Shape, files: Files) -> dict[str, bool]:
         """Returns for each port and client whether it accepts the peer."""
-        self.files, is_loaded = files, True
+        self.files = files
+        is_loaded = True
         for agent in (self.server, self.client):
             (agent.path / "agent.json").write_text(json.dumps(agent.config | self._paths()))
             is_loaded &= agent.request("PUT", "/v1/agent/reload")[0] == 200
@@ -150,7 +153,8 @@ class Program:
         assert "Traceback" not in errors
 
     def _check(self, kind: str, port: int) -> None:
-        name, target = f"{kind}-{port}", f"127.0.0.1:{port}"
+        name = f"{kind}-{port}"
+        target = f"127.0.0.1:{port}"
         how = (
             {kind: f"https://{target}"} if kind == "HTTP" else {kind: target, f"{kind}UseTLS": True}
         )
@@ -173,7 +177,8 @@ class Program:
         )
 
     def _login(self, kind: str, port: int) -> None:
-        url, bundle = f"https://localhost:{port}", self.files.bundle
+        url = f"https://localhost:{port}"
+        bundle = self.files.bundle
         config = {
             "jwks": {"JWKSURL": url, "JWKSCACert": bundle},
             "oidc": {"OIDCDiscoveryURL": url, "OIDCDiscoveryCACert": bundle},
@@ -218,7 +223,9 @@ def test_ports_and_clients_accept_the_same_peers_as_consul(
 ) -> None:
     monkeypatch.setenv("VAULT_MAX_RETRIES", "0")
     ordinary = Shape(depth=1, trusted="issuer", text="comments", place="directory")
-    first, counts, failures = write_files(ordinary, tmp_path / "first"), Counter[str](), []
+    first = write_files(ordinary, tmp_path / "first")
+    counts = Counter[str]()
+    failures = []
     with closing(Agents(tmp_path)) as agents, ThreadPoolExecutor(2) as pool:
         programs = Program(agents, OURS, "ours", first), Program(agents, consul, "theirs", first)
         for program in programs:

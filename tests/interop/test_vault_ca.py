@@ -22,7 +22,8 @@ from tests.support.vault_support import Vault
 
 pytestmark = [pytest.mark.peer, pytest.mark.deadline(60)]
 
-CONFIG, LEAF = "/v1/connect/ca/configuration", "/v1/agent/connect/ca/leaf/"
+CONFIG = "/v1/connect/ca/configuration"
+LEAF = "/v1/agent/connect/ca/leaf/"
 
 
 def test_the_root_moves_to_vault_and_back(tmp_path: Path) -> None:
@@ -79,9 +80,11 @@ async def test_the_same_settings_write_nothing_unless_vault_has_another_root(
         dc1 = await made_primary()
         for datacenter in (await made_secondary(dc1), dc1):
             settings = vault.ca_config("root", datacenter.datacenter)
-            config, authority = CAConfiguration(provider="vault", config=settings), datacenter.ca
+            config = CAConfiguration(provider="vault", config=settings)
+            authority = datacenter.ca
             await authority.update_configuration(config)
-            stored, root = authority.config, authority.active_root()
+            stored = authority.config
+            root = authority.active_root()
             await authority.update_configuration(config)
             assert (authority.config, authority.active_root()) == (stored, root)
         vault.call("sys/mounts/root", "DELETE")
@@ -113,7 +116,8 @@ def test_a_standby_redirects_to_the_active_node(tmp_path: Path) -> None:
 
 async def test_the_leader_logs_in_by_password_certificate_or_jwt(tmp_path: Path) -> None:
     """Consul #11573, #16262, #16266. The login of Kubernetes has the same fields as that of a JWT."""
-    key, file = generate(), tmp_path / "jwt"
+    key = generate()
+    file = tmp_path / "jwt"
     file.write_text(jwt.encode({"sub": "s1", "nbf": 1, "exp": 2**32}, key, "ES256") + "\n")
     public = key.public_key().public_bytes(Encoding.PEM, PublicFormat.SubjectPublicKeyInfo).decode()
     with Vault(tmp_path / "vault").running() as vault:

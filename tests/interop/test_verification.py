@@ -36,10 +36,8 @@ async def test_a_busy_server_does_not_reset_the_connection(consul: AgentProcess)
     """The kernel sends a reset if a socket is closed with unread bytes, and Consul logs it."""
     tags = {"role": "consul", "dc": "dc1", "port": "8300", "build": "1.8.7", "vsn": "2"}
     hint = Member("s1", (consul.address, 8301), tags, MemberStatus.ALIVE)
-    to, verifier = (
-        Destination("dc1", "s1", (consul.address, 8300)),
-        Verifier(runtime_config(), DirectDialer()),
-    )
+    to = Destination("dc1", "s1", (consul.address, 8300))
+    verifier = Verifier(runtime_config(), DirectDialer())
     busy = asyncio.create_task(keep_loop_busy())
     for _ in range(20):
         assert (await verifier.verify(to, hint)).is_alive

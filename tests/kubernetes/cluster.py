@@ -59,7 +59,8 @@ def eventually(check: Callable[[], T], timeout_s: float = 180) -> T:
 
 class Cluster:
     def __init__(self, machine: Machine) -> None:
-        self.machine, self.directory = machine, machine.directory
+        self.machine = machine
+        self.directory = machine.directory
         self.url = f"https://{machine.address}:{kube_api.PORT}"
         names = ("localhost", "kubernetes.default.svc", kube_api.API_SERVICE_IP, machine.address)
         self._tls = TestAuthority(self.directory).issue("apiserver", names)
@@ -117,7 +118,8 @@ class Cluster:
         def all_replicas_are_current_and_ready() -> None:
             for plural in ("statefulsets", "deployments"):
                 for item in self.api.get(f"/apis/apps/v1/{plural}")["items"]:
-                    meta, status = item["metadata"], item["status"]
+                    meta = item["metadata"]
+                    status = item["status"]
                     problem = f"{meta['name']}; the logs are in {self.directory}"
                     assert status["observedGeneration"] == meta["generation"], problem
                     for count in ("replicas", "updatedReplicas", "readyReplicas"):
@@ -147,7 +149,8 @@ class Cluster:
         self._kubeconfig.write_text(json.dumps(config))
 
     def _programs(self, images: Object) -> dict[str, list[str]]:
-        tls, machine = self._tls, self.machine
+        tls = self._tls
+        machine = self.machine
         options = {
             "etcd": f"--data-dir {self.directory}/etcd --unsafe-no-fsync --log-level warn",
             "kube-apiserver": f"""--etcd-servers http://127.0.0.1:2379 --authorization-mode RBAC

@@ -17,8 +17,10 @@ Object = dict[str, Any]
 
 PORT = 6443
 ADMIN_TOKEN = "administrator"
-SERVICE_RANGE, API_SERVICE_IP = "10.96.0.0/16", "10.96.0.1"
-POD_RANGE, BRIDGE_IP = "10.244.0.0/24", "10.244.0.1"
+SERVICE_RANGE = "10.96.0.0/16"
+API_SERVICE_IP = "10.96.0.1"
+POD_RANGE = "10.244.0.0/24"
+BRIDGE_IP = "10.244.0.1"
 """All clusters use the same ranges, so no route between their pods is possible."""
 
 

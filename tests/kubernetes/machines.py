@@ -48,7 +48,8 @@ def succeeds(machine: Machine, command: str) -> str:
 
 def set_up(machine: Machine, datacenter: str, primary: Machine | None = None) -> None:
     """Runs `proconsul setup` for a new federation, or with an invitation of `primary`."""
-    node, options = Node(machine, datacenter, f"machine{machine.number}", "server,gateway"), ""
+    node = Node(machine, datacenter, f"machine{machine.number}", "server,gateway")
+    options = ""
     if primary:
         output = succeeds(
             primary, f"proconsul federation invite -role server -role gateway {datacenter}"
@@ -62,7 +63,8 @@ def set_up(machine: Machine, datacenter: str, primary: Machine | None = None) ->
 
 def start_primary(machine: Machine) -> tuple[str, dict[str, str]]:
     """Starts dc1 by hand. Returns its management token, and the federation secret for the chart."""
-    token, gossip_key = str(uuid.uuid4()), succeeds(machine, "consul keygen")
+    token = str(uuid.uuid4())
+    gossip_key = succeeds(machine, "consul keygen")
     succeeds(machine, "consul tls ca create")
     tokens = {"initial_management": token, "agent": token}
     _start(machine, "dc1", token, tokens, {"primary_datacenter": "dc1", "encrypt": gossip_key})

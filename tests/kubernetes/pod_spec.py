@@ -110,7 +110,8 @@ def _data(api: KubeApi, pod: Object, plural: str, name: str) -> dict[str, bytes]
 
 
 def _token(api: KubeApi, pod: Object) -> str:
-    meta, account = pod["metadata"], pod["spec"]["serviceAccountName"]
+    meta = pod["metadata"]
+    account = pod["spec"]["serviceAccountName"]
     bound = {"apiVersion": "v1", "kind": "Pod", "name": meta["name"], "uid": meta["uid"]}
     path = f"/api/v1/namespaces/{meta['namespace']}/serviceaccounts/{account}/token"
     request = {"spec": {"boundObjectRef": bound, "expirationSeconds": 86400}}

@@ -42,7 +42,9 @@ def entering(state: Path) -> list[str]:
 
 class Container:
     def __init__(self, pod: Pod, spec: Object) -> None:
-        self._pod, self._spec, self.name = pod, spec, spec["name"]
+        self._pod = pod
+        self._spec = spec
+        self.name = spec["name"]
         self._state = pod.directory / self.name
         self._process: subprocess.Popen[bytes] | None = None
         self._starts = self._failed_probes = 0
@@ -57,7 +59,9 @@ class Container:
             if now >= self._start_at and (may_restart or not self._starts):
                 self._start()
         elif self._process.poll() is not None:
-            self.exit_code, self._process, self.is_ready = self._process.returncode, None, False
+            self.exit_code = self._process.returncode
+            self._process = None
+            self.is_ready = False
             self._start_at = now + RESTART_DELAY_S
         elif now >= self._probe_at:
             probe = self._spec.get("readinessProbe", {})
@@ -88,7 +92,8 @@ class Container:
         return names | {"ready": self.is_ready, "restartCount": restarts, "state": state}
 
     def _start(self) -> None:
-        pod, manifest = self._pod, self._pod.manifest
+        pod = self._pod
+        manifest = self._pod.manifest
         image = pod.node["images"][self._spec["image"].partition(":")[0]]
         variables = pod_spec.environment(pod.api, manifest, self._spec)
         shutil.rmtree(self._state, ignore_errors=True)
@@ -105,7 +110,8 @@ class Container:
         argv += pod_spec.command(manifest, self._spec, image, variables)
         with (pod.directory / f"{self.name}.log").open("ab") as log, netns.entered(pod.network):
             self._process = subprocess.Popen(argv, stdout=log, stderr=log)
-        self._starts, self.exit_code = self._starts + 1, None
+        self._starts = self._starts + 1
+        self.exit_code = None
         delay_s = self._spec.get("readinessProbe", {}).get("initialDelaySeconds", 0)
         self._probe_at = time.monotonic() + delay_s
 
@@ -129,13 +135,17 @@ class Pod:
     """`node` is the configuration of node.py, and `number` ends the pod's address."""
 
     def __init__(self, api: KubeApi, node: Object, manifest: Object, number: int) -> None:
-        self.api, self.node, self.manifest = api, node, manifest
+        self.api = api
+        self.node = node
+        self.manifest = manifest
         self.ip = f"{BRIDGE_IP.removesuffix('.1')}.{number}"
-        self._link, self.network = f"pod{number}", f"{node['network']}-pod{number}"
+        self._link = f"pod{number}"
+        self.network = f"{node['network']}-pod{number}"
         self.directory = directory_of(Path(node["directory"]), manifest)
         self.volumes: dict[str, Path] = {}
         self.deleted = threading.Event()
-        self._path, self._reported = path_of("pods", manifest), {}
+        self._path = path_of("pods", manifest)
+        self._reported = {}
         self._init = [Container(self, spec) for spec in manifest["spec"].get("initContainers", [])]
         self._main = [Container(self, spec) for spec in manifest["spec"]["containers"]]
         manifest["status"] = {"podIP": self.ip, "hostIP": node["address"]}
@@ -171,7 +181,8 @@ class Pod:
     def _advance(self) -> None:
         spec = self.manifest["spec"]
         if "nodeName" not in spec:
-            name, target = self.manifest["metadata"]["name"], {"name": self.node["name"]}
+            name = self.manifest["metadata"]["name"]
+            target = {"name": self.node["name"]}
             binding = {"metadata": {"name": name}, "target": target}
             self.api.request("POST", f"{self._path}/binding", binding)
             spec["nodeName"] = target["name"]
@@ -212,7 +223,8 @@ class Pod:
             self._reported = status
 
     def _stop(self) -> None:
-        containers, started = [*self._init, *self._main], time.monotonic()
+        containers = [*self._init, *self._main]
+        started = time.monotonic()
         for container in containers:
             container.signal(signal.SIGTERM)
         for container in containers:

@@ -113,7 +113,8 @@ class Release:
     """`token` is a management token of the federation."""
 
     def __init__(self, cluster: Cluster, token: str = "") -> None:
-        self.cluster, self.token = cluster, token
+        self.cluster = cluster
+        self.token = token
 
     def install(self, values: Object, *settings: str) -> None:
         (path := self.cluster.directory / "values.json").write_text(json.dumps(values))
@@ -156,7 +157,8 @@ class Release:
     def api(self, server: Object | None = None) -> Api:
         address = ((server or self.servers()[0])["status"]["podIP"], 8501)
         tls = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
-        tls.check_hostname, tls.verify_mode = False, ssl.CERT_NONE
+        tls.check_hostname = False
+        tls.verify_mode = ssl.CERT_NONE
 
         def connect(timeout_s: float) -> socket.socket:
             return tls.wrap_socket(

@@ -203,7 +203,8 @@ def _machine() -> Serf:
 
 
 def _serf_packets() -> Callable[[bytes], None]:
-    machine, now = _machine(), [0.0]
+    machine = _machine()
+    now = [0.0]
 
     def run(data: bytes) -> None:
         now[0] += 0.01
@@ -215,7 +216,8 @@ def _serf_packets() -> Callable[[bytes], None]:
 
 
 def _serf_streams() -> Callable[[bytes], None]:
-    machine, count = _machine(), [1]
+    machine = _machine()
+    count = [1]
 
     def run(data: bytes) -> None:
         count[0] += 2

@@ -71,7 +71,9 @@ def message(rng: random.Random) -> bytes:
 
 def _service(rng: random.Random) -> Resource:
     name = rng.choice(_SERVICES if rng.random() < 0.95 else _STRINGS)
-    is_sidecar, domain, items = rng.random() < 0.5, rng.choice(_DOMAINS), []
+    is_sidecar = rng.random() < 0.5
+    domain = rng.choice(_DOMAINS)
+    items = []
     for _ in range(rng.choice((0, 1, 1, 2, 3, 8))):
         node = c.Node(rng.choice(_NODE_IDS), rng.choice(_NODES), rng.choice(_HOSTS))
         fields: dict[str, Any] = {
@@ -104,7 +106,8 @@ def _addresses(rng: random.Random) -> Resource:
     return peers.servers(*(f"{host}:{rng.choice((8503, 8503, *_NUMBERS))}" for host in hosts))
 
 
-_RESOURCES, _WEIGHTS = (_service, _list, _bundle, _addresses), (16, 2, 2, 1)
+_RESOURCES = (_service, _list, _bundle, _addresses)
+_WEIGHTS = (16, 2, 2, 1)
 
 
 def _mutated(rng: random.Random, built: Message, chance: float) -> bytes:

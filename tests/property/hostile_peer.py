@@ -37,7 +37,8 @@ from tests.support.virtual_time import VirtualTimeLoop
 SECONDS = float(os.environ.get("FUZZ_SECONDS", "0"))
 SECRET = "classified"
 """It is part of everything that the peer must not learn, including the name of our other peer."""
-_STREAMS, _BURSTS = 5, 8
+_STREAMS = 5
+_BURSTS = 8
 _SMALL_LIMITS = {"SERVICES_MAX": 8, "INSTANCES_MAX": 16}
 _BYTES_PER_INSTANCE = 4375
 """With this much memory, either limit may be reached first."""
@@ -68,7 +69,8 @@ class _History:
     """It is also the session's link: it delivers the peer's messages, and inspects ours."""
 
     def __init__(self, rng: random.Random, counts: Counter[str]) -> None:
-        self._rng, self._counts = rng, counts
+        self._rng = rng
+        self._counts = counts
         self._inbox = asyncio.Queue[bytes]()
         self._is_idle = asyncio.Event()
         self._exported: list[str] = []
@@ -90,9 +92,11 @@ class _History:
         return leader
 
     async def _stream(self) -> None:
-        leader, rng = self._leader, self._rng
+        leader = self._leader
+        rng = self._rng
         row = leader.store.tables.peerings["east"]
-        secret, record = leader.store.peerings.stream_secret(row.id), StreamRecord()
+        secret = leader.store.peerings.stream_secret(row.id)
+        record = StreamRecord()
         self._inbox = asyncio.Queue()
         session = asyncio.ensure_future(Session(leader.context, row, secret, self, record).run())
         for _ in range(_BURSTS):
@@ -101,7 +105,8 @@ class _History:
             self._is_idle.clear()
             for _ in range(rng.randint(1, 6)):
                 self._inbox.put_nowait(hostile_messages.message(rng))
-            is_cut, idle = rng.random() < 0.1, asyncio.ensure_future(self._is_idle.wait())
+            is_cut = rng.random() < 0.1
+            idle = asyncio.ensure_future(self._is_idle.wait())
             timeout_s = rng.random() / 20 if is_cut else None
             await asyncio.wait((session, idle), timeout=timeout_s, return_when="FIRST_COMPLETED")
             idle.cancel()
@@ -194,7 +199,8 @@ def _protected_state(leader: Leader) -> list[object]:
 
 
 def _check_imports(leader: Leader) -> None:
-    t, catalog = leader.store.tables, leader.catalog()
+    t = leader.store.tables
+    catalog = leader.catalog()
     usage = run_to_completion(measure(catalog))
     assert usage.instances <= r.INSTANCES_MAX
     assert usage.memory_bytes <= leader.context.config.peering.max_import_bytes
@@ -221,7 +227,8 @@ def _check_imports(leader: Leader) -> None:
 def _check_snapshot(leader: Leader) -> None:
     restored = Fsm()
     restored.restore(leader.fsm.snapshot())
-    ours, theirs = leader.store.tables, restored.store.tables
+    ours = leader.store.tables
+    theirs = restored.store.tables
     assert (ours.peerings, ours.trust_bundles) == (theirs.peerings, theirs.trust_bundles)
     assert ours.virtual_ips == theirs.virtual_ips
     for peer, catalog in ours.imported.items():

@@ -18,7 +18,8 @@ from proconsul.domain.catalog import types as c
 from proconsul.rpc.table import Method
 from tests.support.services_support import NODE, FakeCatalog, RefusedError, denied, tokens
 
-SERVICES, CHECKS = ("a", "b", "c"), ("x", "y", "z")
+SERVICES = ("a", "b", "c")
+CHECKS = ("x", "y", "z")
 STATES = (c.PASSING, c.WARNING, c.CRITICAL)
 
 _service = st.sampled_from(SERVICES)
@@ -94,7 +95,8 @@ def _same(state: LocalState, catalog: FakeCatalog) -> bool:
 async def test_the_catalog_converges_to_the_agents_state(steps: list[tuple]) -> None:
     with pytest.MonkeyPatch.context() as patch:
         patch.setattr(anti_entropy, "RETRY_S_MIN", 0.001)
-        state, catalog = LocalState(NODE.node, 0.0), _SlowCatalog()
+        state = LocalState(NODE.node, 0.0)
+        catalog = _SlowCatalog()
         sync = AntiEntropy(NODE, state, catalog, tokens(), random.Random(0), 1000.0)
         task = asyncio.get_running_loop().create_task(sync.run())
         try:

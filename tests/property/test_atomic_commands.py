@@ -32,8 +32,10 @@ from proconsul.state.tables import Tables
 from proconsul.state.txn import TxnOutcome
 from proconsul.util.steps import run_to_completion
 
-_NODE, _NAME = st.sampled_from(["n1", "n2", "N2"]), st.sampled_from(["a", "b"])
-_KEY, _SESSION = st.sampled_from(["k", "k1", "k2", "l"]), st.sampled_from(["s1", "s2"])
+_NODE = st.sampled_from(["n1", "n2", "N2"])
+_NAME = st.sampled_from(["a", "b"])
+_KEY = st.sampled_from(["k", "k1", "k2", "l"])
+_SESSION = st.sampled_from(["s1", "s2"])
 _NODE_ID = st.sampled_from(["", "11111111-1111-1111-1111-111111111111"])
 _SERVICE = st.builds(
     NodeService,
@@ -123,7 +125,8 @@ _COMMAND = st.one_of(
 
 def _world() -> Fsm:
     """Returns a state with some rows in the tables that commands change."""
-    fsm, commands = Fsm(), list[tuple[MessageType, object]]()
+    fsm = Fsm()
+    commands: list[tuple[MessageType, object]] = []
     for node, name, behavior in (("n1", "1", "release"), ("n2", "2", "delete")):
         service = NodeService(id="a", service="a", tags=["a"])
         session = Session(id=f"s{name}", node=node, node_checks=["node"], behavior=behavior)
@@ -171,7 +174,8 @@ def test_a_refused_command_changes_nothing(commands: list[bytes]) -> None:
 
 @given(st.lists(_COMMAND, min_size=1, max_size=8))
 def test_a_scan_returns_the_rows_of_its_first_step(commands: list[bytes]) -> None:
-    fsm, expected = _world(), _seen(_world())["dump"]
+    fsm = _world()
+    expected = _seen(_world())["dump"]
     with pytest.MonkeyPatch.context() as patch:
         patch.setattr(catalog_results, "ROWS_PER_STEP", 1)
         scan = fsm.store.catalog.service_dump()
@@ -184,7 +188,8 @@ def test_a_scan_returns_the_rows_of_its_first_step(commands: list[bytes]) -> Non
 @settings(max_examples=400, deadline=None)
 @given(st.lists(_COMMAND, min_size=1, max_size=8))
 def test_the_snapshot_of_every_state_can_be_restored(commands: list[bytes]) -> None:
-    original, restored = _world(), Fsm()
+    original = _world()
+    restored = Fsm()
     for index, command in enumerate(commands, start=20):
         original.apply(index, command)
     restored.restore(list(original.snapshot()))

@@ -92,7 +92,9 @@ def _delete_one_by_one(tx: Transaction) -> None:
 @_SETTINGS
 @given(_worlds)
 def test_a_node_goes_with_all_that_it_has(world: list[tuple[str, NodeService, str]]) -> None:
-    batched, one_by_one, untouched = _store(world), _store(world), _store(world)
+    batched = _store(world)
+    one_by_one = _store(world)
+    untouched = _store(world)
     assert _contents(batched.tables) == _contents(untouched.tables)
 
     def fail(tx: Transaction) -> None:
@@ -159,7 +161,9 @@ def test_a_session_gives_back_all_its_locks(behavior: str, locks: list[tuple[str
         sessions.destroy(tx, ["s1"])
         raise InterruptedError
 
-    batched, expected, untouched = store(), store(), store()
+    batched = store()
+    expected = store()
+    untouched = store()
     with pytest.raises(InterruptedError):
         batched.write(98, fail)
     assert _contents(batched.tables) == _contents(untouched.tables)

@@ -58,7 +58,8 @@ def _copies(item: tuple[str, Any]) -> tuple[Any, ...]:
 
 
 def _assert_equal_replicas(log: Sequence[bytes], restarts_at: Callable[[int], bool]) -> None:
-    replayed, restarted = Fsm(), Fsm()
+    replayed = Fsm()
+    restarted = Fsm()
     for index, command in enumerate(log, 1):
         replayed.apply(index, command)
         restarted.apply(index, command)

@@ -131,7 +131,8 @@ def compare(operator: Operator, found: Any, wanted: str | None) -> bool:
 def test_a_batch_of_rows_is_evaluated_like_each_row_alone(
     expression: str, rows: list[c.CheckServiceNode]
 ) -> None:
-    tree, fields = parse(expression), fields_of(c.CheckServiceNode)
+    tree = parse(expression)
+    fields = fields_of(c.CheckServiceNode)
     wanted = [row for row in rows if holds(tree, row, fields)]
     compiled = compile_filter(expression, c.CheckServiceNode)
     assert run_to_completion(compiled.select(rows)) == wanted

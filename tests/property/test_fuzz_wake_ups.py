@@ -41,7 +41,8 @@ _ROWS = commands(Type.REGISTER, Type.KVS, Type.CONFIG_ENTRY)
 class BlockingQueries(RuleBasedStateMachine):
     def __init__(self, counts: Counter[str]) -> None:
         super().__init__()
-        self.runner, self.counts = asyncio.Runner(loop_factory=VirtualTimeLoop), counts
+        self.runner = asyncio.Runner(loop_factory=VirtualTimeLoop)
+        self.counts = counts
 
     @initialize(
         rules=of(None, None, *RULES),
@@ -122,7 +123,8 @@ def test_every_change_of_a_result_reaches_its_watchers_and_caches(
     caplog.set_level(logging.CRITICAL, "proconsul")
     first = random.SystemRandom().randrange(1 << 32) if _SECONDS else 1
     number = int(os.environ.get("FUZZ_SEED") or first)
-    deadline, counts = time.monotonic() + _SECONDS, Counter[str]()
+    deadline = time.monotonic() + _SECONDS
+    counts = Counter[str]()
     while not counts or time.monotonic() < deadline:
         print(f"FUZZ_SEED={number}")
         machine = seed(number)(lambda: BlockingQueries(counts))

@@ -33,7 +33,9 @@ def test_servers_that_crash_and_lag_still_give_each_change_once(
 ) -> None:
     """Each period of ten seconds has a state, and the servers that run, with their delays."""
     histories: dict[str, list[h.Change]] = {node: [] for node in "abcde"}
-    expected, previous, ran = [], "", set[str]()
+    expected = []
+    previous = ""
+    ran: set[str] = set()
     for number, (state, delays) in enumerate(periods):
         for node, delay_s in delays.items():
             if node not in ran:
@@ -42,7 +44,8 @@ def test_servers_that_crash_and_lag_still_give_each_change_once(
                 histories[node].append(link(10 * number + delay_s, state))
         if state != previous:
             expected.append((number, state))
-        previous, ran = state, set(delays)
+        previous = state
+        ran = set(delays)
     for node in histories.keys() - ran:  # only a running server can report
         histories[node].append(start(10 * len(periods), node))
     assert states(histories) == expected

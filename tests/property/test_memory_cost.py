@@ -42,7 +42,8 @@ pytestmark = pytest.mark.slow
 FACTOR = 8
 CONNECTION_BYTES = 320 << 10
 """A stranger may hold this much, and `FACTOR` times the bytes that it has sent."""
-STREAM_BYTES, QUERY_BYTES = 12 << 10, 2 << 10
+STREAM_BYTES = 12 << 10
+QUERY_BYTES = 2 << 10
 """A request in flight and a cached response need this much more, also for honest clients. Their numbers are
 limited."""
 SETTLE_S = 0.005
@@ -116,7 +117,8 @@ class Stranger(asyncio.Protocol):
         self._settle_s = entrance.settle_s
         self._process = Process(server)
         self._tls: ssl.SSLObject | None = None
-        self._incoming, self._outgoing = ssl.MemoryBIO(), ssl.MemoryBIO()
+        self._incoming = ssl.MemoryBIO()
+        self._outgoing = ssl.MemoryBIO()
         if entrance.kind == "udp":
             port = server.listen(self._process, "udp", (server.address, 0), lambda *_: None)
             self._write = partial(port.sendto, address=self._address)

@@ -27,7 +27,8 @@ from proconsul.state.watch import QueryResult
 from proconsul.util import steps
 from proconsul.util.steps import Steps, run_to_completion
 
-_NODE, _ID = st.sampled_from(["n1", "N2", "n3"]), st.sampled_from(["", "a", "B"])
+_NODE = st.sampled_from(["n1", "N2", "n3"])
+_ID = st.sampled_from(["", "a", "B"])
 _COMMANDS = st.one_of(
     st.builds(
         lambda node, id_, port: encode_command(
@@ -83,7 +84,8 @@ def test_a_snapshot_shows_one_point_in_time(
         for index, command in enumerate(before, start=2):
             fsm.apply(index, command)
         expected = b"".join(fsm.snapshot())
-        chunks, found = fsm.snapshot(), b""
+        chunks = fsm.snapshot()
+        found = b""
         for index, (command, drawn) in enumerate(meanwhile, start=100):
             fsm.apply(index, command)
             found += b"".join(islice(chunks, drawn))
@@ -183,7 +185,8 @@ def test_no_command_shows_in_an_older_snapshot(type_: MessageType, request_: obj
     fsm = Fsm()
     for index, (before, request) in enumerate(_BEFORE, start=2):
         fsm.apply(index, encode_command(before, request))
-    expected, chunks = b"".join(fsm.snapshot()), fsm.snapshot()
+    expected = b"".join(fsm.snapshot())
+    chunks = fsm.snapshot()
     fsm.apply(20, encode_command(type_, request_))
     assert b"".join(chunks) == expected
 
@@ -192,14 +195,16 @@ def test_a_snapshot_that_has_begun_a_node_does_not_show_its_later_rows(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     def registration(name: str) -> bytes:
-        service, check = NodeService(id=name, service=name), HealthCheck(node="n", check_id=name)
+        service = NodeService(id=name, service=name)
+        check = HealthCheck(node="n", check_id=name)
         request = RegisterRequest(node="n", address="10.0.0.1", service=service, check=check)
         return encode_command(MessageType.REGISTER, request)
 
     monkeypatch.setattr(snapshot, "_CHUNK_BYTES", 1)
     fsm = Fsm()
     fsm.apply(2, registration("early"))
-    expected, chunks = b"".join(fsm.snapshot()), fsm.snapshot()
+    expected = b"".join(fsm.snapshot())
+    chunks = fsm.snapshot()
     first = next(chunks)
     fsm.apply(3, registration("late"))
     assert first + b"".join(chunks) == expected

@@ -58,7 +58,8 @@ def random_entry(rng: random.Random) -> dict[str, Any]:
     def target() -> dict[str, str]:
         return {"Service": rng.choice(SERVICES), "ServiceSubset": rng.choice(("", "", "v1", "v2"))}
 
-    name, protocol = rng.choice(SERVICES), rng.choice(PROTOCOLS)
+    name = rng.choice(SERVICES)
+    protocol = rng.choice(PROTOCOLS)
     subsets = {subset: {} for subset in rng.sample(("v1", "v2"), rng.randint(0, 2))}
     listeners = [
         {"Port": port, "Protocol": rng.choice(("tcp", "http")), "Services": [{"Name": service}]}
@@ -84,11 +85,13 @@ class History:
     """Makes the changes and the faults, and checks the secondary after each of its commits."""
 
     def __init__(self, pair: Pair, rng: random.Random) -> None:
-        self.pair, self.rng = pair, rng
+        self.pair = pair
+        self.rng = rng
         self.tokens: list[tuple[str, t.ACLPolicy]] = []
         self.ids = [pair.new_id() for _ in range(6)]
         self.is_foreign = False
-        self.theirs, self.ours = pair.primary.rows(), pair.secondary.rows()
+        self.theirs = pair.primary.rows()
+        self.ours = pair.secondary.rows()
         self.removed: set[Any] = set(STAND_INS)
         """The rows that the real primary has lacked at some time since the last convergence."""
         self.lost: set[Any] = set()
@@ -137,7 +140,8 @@ class History:
 
     async def protocols(self) -> None:
         """Removes the links between services, changes their protocol, and writes the links again."""
-        stored, protocol = self.pair.primary.store.config_entries, self.rng.choice(PROTOCOLS)
+        stored = self.pair.primary.store.config_entries
+        protocol = self.rng.choice(PROTOCOLS)
         links = [entry for kind in LINKING for entry in stored.all(kind).value]
         for entry in links:
             keeps = entry.kind != "service-splitter" and self.rng.random() < 0.5
@@ -150,7 +154,8 @@ class History:
             await self.change("upsert", entry)
 
     async def intention(self) -> None:
-        rng, primary = self.rng, self.pair.primary
+        rng = self.rng
+        primary = self.pair.primary
         rows = primary.store.intentions.stored().value.rows
         op = rng.choice((ixn.CREATE, ixn.CREATE, ixn.UPDATE, ixn.DELETE)) if rows else ixn.CREATE
         row = ixn.Intention(
@@ -169,7 +174,8 @@ class History:
         """Creates, renames or deletes a policy or role. Two of the names have the same hash."""
         name, description = self.rng.choice((("a", "b"), ("ab", ""), ("c", "")))
         row_id = next((link.id for link in self.links(table)), "")
-        rpc, noun = self.pair.primary.rpc, table.noun
+        rpc = self.pair.primary.rpc
+        noun = table.noun
         if row_id and self.rng.random() < 0.3:
             await rpc(METHODS[f"ACL.{noun.title()}Delete"], **{f"{noun}_id": row_id})
         else:
@@ -184,7 +190,8 @@ class History:
 
     async def token(self) -> None:
         """Accessors and secrets are used again, in other combinations."""
-        rng, primary = self.rng, self.pair.primary
+        rng = self.rng
+        primary = self.pair.primary
         accessor = rng.choice(self.ids[:2])
         if create := rng.random() < 0.7:
             await primary.rpc(methods.ACL_TOKEN_DELETE, token_id=accessor)
@@ -217,7 +224,8 @@ class History:
 
     async def replication_token(self) -> None:
         """Sets another token, or weakens the last one just while the lists change."""
-        rng, pair = self.rng, self.pair
+        rng = self.rng
+        pair = self.pair
         if self.tokens and rng.random() < 0.5:
             pair.token, policy = self.tokens[-1]
             for rules in (RULES, rng.choice(WEAK_RULES), RULES):
@@ -236,7 +244,8 @@ class History:
             self.observe(primary)
 
     async def wipe(self) -> None:
-        pair, backup = self.pair, self.pair.primary.backup()
+        pair = self.pair
+        backup = self.pair.primary.backup()
         self.is_foreign = True
         await pair.wipe_primary()
         await self.entries()
@@ -255,7 +264,8 @@ class History:
 
     async def heal(self) -> None:
         pair = self.pair
-        pair.is_cut, pair.token = False, MASTER
+        pair.is_cut = False
+        pair.token = MASTER
         if not pair.secondary.loops["intentions"].status.running:
             await pair.restart_secondary()
         for _ in range(2):  # The second wait outlasts responses that are still in flight.

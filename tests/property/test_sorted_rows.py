@@ -43,7 +43,8 @@ def test_changes_and_their_undoing_match_a_dict_and_leave_parts_alone(
 ) -> None:
     with pytest.MonkeyPatch.context() as patch:
         patch.setattr(sorted_rows, "CHUNK_ROWS_MAX", chunk)
-        table, model = SortedRows[int](index_of=int), dict(start)
+        table = SortedRows[int](index_of=int)
+        model = dict(start)
         table.extend(dict(sorted(start.items())))
         parts: list[tuple[SortedRows[int], dict[str, int]]] = []
         undo: list[Callable[[], object]] = []
@@ -76,7 +77,8 @@ def test_changes_and_their_undoing_match_a_dict_and_leave_parts_alone(
 def test_many_rows_are_taken_in_any_order(batches: list[dict[str, int]], chunk: int) -> None:
     with pytest.MonkeyPatch.context() as patch:
         patch.setattr(sorted_rows, "CHUNK_ROWS_MAX", chunk)
-        table, model = SortedRows[int](index_of=int), dict[str, int]()
+        table = SortedRows[int](index_of=int)
+        model: dict[str, int] = {}
         for batch in batches:
             table.extend(dict(batch))
             model |= batch

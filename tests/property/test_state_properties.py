@@ -48,7 +48,8 @@ def _recorder(woken: set[tuple[str, str]], name: tuple[str, str]) -> Callable[[]
 @_SETTINGS
 @given(st.lists(_ops, max_size=25), st.lists(_keys, min_size=1, max_size=5))
 def test_kv_against_a_model(ops: list[tuple[str, str, bytes, int]], watched: list[str]) -> None:
-    fsm, rows = Fsm(), dict[str, tuple[bytes, int]]()
+    fsm = Fsm()
+    rows: dict[str, tuple[bytes, int]] = {}
     for at, op in enumerate(ops, start=2):
         kind, key, value, expected = op
         before = dict(rows)

@@ -69,7 +69,8 @@ def settle(left: Side, right: Side, cut: int) -> None:
 @settings(max_examples=60, deadline=None)
 @given(OPERATIONS)
 def test_streams_arrive_whole(operations: list[tuple[str, bool, int, int, int]]) -> None:
-    left, right = Side(client=True), Side(client=False)
+    left = Side(client=True)
+    right = Side(client=False)
     for kind, is_left, index, size, cut in operations:
         side = left if is_left else right
         if kind == "open":

@@ -72,8 +72,11 @@ def _with_check(check: c.HealthCheck) -> c.RegisterRequest:
 
 
 # fmt: off
-_NODES, _NAMES, _TEXTS = ("n1", "n2", "N1"), ("web", "db", "Web"), ("a", "b", "c")
-_INSTANCES, _CHECK_IDS = ("s1", "s2", "s3"), ("c1", "c2")
+_NODES = ("n1", "n2", "N1")
+_NAMES = ("web", "db", "Web")
+_TEXTS = ("a", "b", "c")
+_INSTANCES = ("s1", "s2", "s3")
+_CHECK_IDS = ("c1", "c2")
 _NODE = {"node": _NODES, "id": ("", *IDS), "address": ("10.0.0.1", "10.0.0.2")}
 _META = (None, {"zone": "a"})
 _SERVICES = st.one_of(
@@ -92,7 +95,9 @@ _OPERATIONS = st.one_of(
     rows(txn.TxnOp, service=rows(txn.TxnServiceOp, verb=("set", "delete"), node=_NODES, service=_SERVICES)),
     rows(txn.TxnOp, check=rows(txn.TxnCheckOp, verb=("set", "delete"), check=_CHECKS)),
 )
-_PROTOCOLS, _LINKED, _UPSERTS = ("tcp", "http"), ("web", "db", "*"), (k.UPSERT, k.UPSERT, k.DELETE)
+_PROTOCOLS = ("tcp", "http")
+_LINKED = ("web", "db", "*")
+_UPSERTS = (k.UPSERT, k.UPSERT, k.DELETE)
 _CONFIG = st.one_of(
     rows(k.ServiceConfigEntry, kind=k.SERVICE_DEFAULTS, name=_NAMES, protocol=_PROTOCOLS),
     rows(k.ProxyConfigEntry, kind=k.PROXY_DEFAULTS, name="global", config=rows(dict, protocol=_PROTOCOLS)),

@@ -42,7 +42,8 @@ class Subscribers:
     def __init__(
         self, http: HttpInMemory, publisher: EventPublisher, scope: TaskScope, token: str
     ) -> None:
-        self._http, self._token = http, token
+        self._http = http
+        self._token = token
         self.publisher = publisher
         self._rows: dict[Subject, dict[Any, Any]] = {subject: {} for subject in SUBJECTS}
         for subject in SUBJECTS:

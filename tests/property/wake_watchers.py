@@ -29,7 +29,8 @@ from tests.property.wake_subscribers import Subscribers
 from tests.support.http_in_memory import HttpInMemory
 from tests.support.views_in_memory import ClientInMemory
 
-WRITE_S, RESTORE_S = 0.6, 5.0
+WRITE_S = 0.6
+RESTORE_S = 5.0
 """The virtual time in which all watchers must have noticed a write, and a restore."""
 _CACHED = {
     kind.method: kind
@@ -63,7 +64,8 @@ class Watcher:
     """Follows one query as a client does: it sends the index of each response with the next request."""
 
     def __init__(self, call: Call, request: Any) -> None:
-        self._call, self._request = call, request
+        self._call = call
+        self._request = request
         self.result = Result(0, None)
         self.task: asyncio.Task[None] | None = None
 
@@ -131,7 +133,8 @@ class WatchedServer:
 
     def commit(self, command: Command) -> None:
         """Applies a command without any check, completed as a leader would."""
-        (type_, request), store = command, self._http.context.store
+        (type_, request) = command
+        store = self._http.context.store
         if (
             type_ is Type.SESSION
             and request.op == "create"
@@ -145,7 +148,8 @@ class WatchedServer:
 
     async def write(self, command: Command) -> None:
         """Applies a command. If it changes a result, the index must rise and the watchers must have it."""
-        before, authorizer = self._results, await self._authorizer(self._token)
+        before = self._results
+        authorizer = await self._authorizer(self._token)
         self.commit(command)
         await self.check(WRITE_S)
         if await self._authorizer(self._token) is not authorizer:

@@ -99,7 +99,8 @@ class World(HttpInMemory):
         self.apply(MessageType.KVS, kv.KVSRequest(op=op, dir_ent=entry))
 
     def write_catalog(self) -> None:
-        node, name = self.rng.choice(NODES), self.rng.choice(("web", "Web", "db"))
+        node = self.rng.choice(NODES)
+        name = self.rng.choice(("web", "Web", "db"))
         if self.rng.random() < 0.3:
             gone = c.DeregisterRequest(node=node, service_id=self.rng.choice(("", name)))
             self.apply(MessageType.DEREGISTER, gone)
@@ -174,7 +175,8 @@ async def _read(world: World, path: str, token: str) -> int:
     recalled = 0
     for _ in range(4):
         request = _vary(world.rng, path, token)
-        verified, evaluations = world.context.consistent, world.evaluations
+        verified = world.context.consistent
+        evaluations = world.evaluations
         response = await world.send(request)
         if world.evaluations == evaluations:
             recalled += 1
@@ -189,7 +191,9 @@ client = pytest.fixture(running_client, name="client")
 
 @pytest.mark.virtual_time
 async def test_responses_from_views_equal_uncached_ones(client: Client) -> None:
-    rng, http, hits = random.Random(0), client.http, Counter[str]()
+    rng = random.Random(0)
+    http = client.http
+    hits = Counter[str]()
     changes: list[Callable[[], None]] = [
         lambda: client.register(rng.choice(NODES), rng.choice(("web", "db")), rng.randrange(99)),
         lambda: client.allow(nodes=rng.choice(("", "n1"))),
@@ -201,10 +205,8 @@ async def test_responses_from_views_equal_uncached_ones(client: Client) -> None:
         rng.choice(changes)()
         await asyncio.sleep(rng.choice((0.1, 5)))
         for query in ("cached", "cached&passing", "stale", "stale&max_stale=2s") * 2:
-            request, evaluations = (
-                _vary(rng, f"/v1/health/service/web?{query}", "app"),
-                http.evaluations,
-            )
+            request = _vary(rng, f"/v1/health/service/web?{query}", "app")
+            evaluations = http.evaluations
             response = await http.send(request)
             if http.evaluations == evaluations:
                 hits[query] += 1
@@ -244,7 +246,8 @@ async def _outcome(world: World, method: Method, body: bytes) -> bytes | str:
 
 @pytest.mark.parametrize("acls", [False, True])
 async def test_not_modified_means_that_the_server_would_send_the_same_bytes(acls: bool) -> None:
-    world, kinds = World(3, acls=acls), Counter[str]()
+    world = World(3, acls=acls)
+    kinds = Counter[str]()
     requests: list[tuple[Method, QueryOptions]] = [
         (methods.KVS_GET, kv.KeyRequest(key="b")),
         (methods.KVS_GET, kv.KeyRequest(key="a", require_consistent=True)),

@@ -35,7 +35,8 @@ def test_a_follower_that_returns_after_25_s_changes_nothing(how: str, old: tuple
     tried = 0
     for seed in SEEDS:
         world, leader = _led(seed, DEFAULTS, old)
-        term, terms = leader.core.state.term, len(world.checks.leaders)
+        term = leader.core.state.term
+        terms = len(world.checks.leaders)
         for follower in world.servers.values():
             if follower is leader or follower.name in old:
                 continue  # a server without pre-votes raises its term while it is cut off

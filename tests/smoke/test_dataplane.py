@@ -82,7 +82,8 @@ def test_logins_and_denials_are_audited_without_secrets(site: Site) -> None:
 
 def test_dns_shows_what_the_token_of_the_call_may_read(site: Site) -> None:
     site.put("catalog/register", {"Node": "n", "Address": "10.9.8.7", "Service": {"Service": "db"}})
-    query, token = {1: d.dns_query("db.service.consul"), 2: 2}, site.login("reader")
+    query = {1: d.dns_query("db.service.consul"), 2: 2}
+    token = site.login("reader")
     found = [bytes((10, 9, 8, 7)) in site.call(d.DNS, query, secret) for secret in ("", token) * 3]
     assert found == [False, True] * 3
 
@@ -109,15 +110,11 @@ def test_a_stream_waits_for_its_registration_and_ends_with_it(site: Site, kind: 
 
 def test_streams_end_with_their_token_or_its_permission(site: Site) -> None:
     site.register("brief")
-    secret, token = (
-        site.login("brief"),
-        site.put("acl/token", {"ServiceIdentities": [{"ServiceName": "brief"}]}),
-    )
-    waiting, served, demoted = (
-        xds(site, "absent", secret),
-        xds(site, "brief", secret),
-        xds(site, "brief", token["SecretID"]),
-    )
+    secret = site.login("brief")
+    token = site.put("acl/token", {"ServiceIdentities": [{"ServiceName": "brief"}]})
+    waiting = xds(site, "absent", secret)
+    served = xds(site, "brief", secret)
+    demoted = xds(site, "brief", token["SecretID"])
     assert next(served)
     assert next(demoted)
     site.call(d.LOGOUT, {1: secret})
@@ -127,7 +124,8 @@ def test_streams_end_with_their_token_or_its_permission(site: Site) -> None:
 
 @pytest.mark.peer
 def test_real_envoys_follow_intentions_and_central_defaults(site: Site, tmp_path: Path) -> None:
-    address, upstream = site.server.address, free_port()
+    address = site.server.address
+    upstream = free_port()
     with ExitStack() as stack:
         application = stack.enter_context(ThreadingHTTPServer(("127.0.0.1", 0), Application))
         threading.Thread(target=application.serve_forever, daemon=True).start()

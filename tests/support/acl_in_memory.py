@@ -24,7 +24,8 @@ class AclInMemory:
     def __init__(
         self, datacenter: str = "dc1", data_dir: Path | None = None, **settings: Any
     ) -> None:
-        self.now_ns, self.replication_token = NOW_NS, "replication"
+        self.now_ns = NOW_NS
+        self.replication_token = "replication"
         self.forgotten: list[str] = []
         """Secrets and ids of rows by which nobody may be authorized any more."""
         self.elsewhere: list[tuple[str, str]] = []

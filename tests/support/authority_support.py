@@ -40,7 +40,8 @@ class Datacenter:
     """Commands applied synchronously; time stands still unless a test moves it."""
 
     def __init__(self, name: str = "dc1", *, is_primary: bool = True, **initial: Any) -> None:
-        self.datacenter, self.index = name, 0
+        self.datacenter = name
+        self.index = 0
         self.config = SimpleNamespace(
             identity=Identity("s1", "i", name, name if is_primary else "dc1"),
             connect=Connect(ca_provider="consul", ca_config=initial),

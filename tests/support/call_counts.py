@@ -26,7 +26,8 @@ class Calls:
 
     async def most_in_an_iteration(self, work: Callable[[], Any]) -> int:
         """Returns the most calls in one loop iteration while `work` runs, which may be refused."""
-        task, most = asyncio.ensure_future(work()), 0
+        task = asyncio.ensure_future(work())
+        most = 0
         sys.setprofile(self.note)
         try:
             while not task.done():

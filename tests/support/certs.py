@@ -37,7 +37,8 @@ class TestAuthority:
     __test__ = False  # the name is not pytest's
 
     def __init__(self, directory: Path, name: str = "ca") -> None:
-        self._directory, self._name = directory, name
+        self._directory = directory
+        self._name = name
         self._key = ec.generate_private_key(ec.SECP256R1())
         self._subject = x509.Name([x509.NameAttribute(NameOID.COMMON_NAME, f"Test {name}")])
         now = datetime.now(UTC)
@@ -131,12 +132,16 @@ def _der_integer(number: int) -> bytes:
 
 def diffie_hellman_pem(label: Literal["CERTIFICATE", "CERTIFICATE REQUEST", "PRIVATE KEY"]) -> str:
     """Returns an object whose key takes seconds to load, because its prime is tested. It is not signed."""
-    sequence, zero, four = partial(_der, 0x30), _der_integer(0), _der_integer(4)
+    sequence = partial(_der, 0x30)
+    zero = _der_integer(0)
+    four = _der_integer(4)
     group = sequence(_der_integer(2**4423 - 1), _der_integer(5))
     algorithm = sequence(_der(0x06, bytes.fromhex("2a864886f70d010301")), group)
     public = sequence(algorithm, _der(0x03, b"\x00", four))
-    ecdsa, signature = sequence(_der(0x06, bytes.fromhex("2a8648ce3d040302"))), _der(0x03, b"\x00")
-    validity, name = sequence(*[_der(0x17, b"400101000000Z")] * 2), sequence()
+    ecdsa = sequence(_der(0x06, bytes.fromhex("2a8648ce3d040302")))
+    signature = _der(0x03, b"\x00")
+    validity = sequence(*[_der(0x17, b"400101000000Z")] * 2)
+    name = sequence()
     fields = {
         "CERTIFICATE": (sequence(four, ecdsa, name, validity, name, public), ecdsa, signature),
         "CERTIFICATE REQUEST": (sequence(zero, name, public, _der(0xA0)), ecdsa, signature),

@@ -19,7 +19,8 @@ def assert_brief(measure: Callable[[], float], limit_s: float) -> None:
     """Raises AssertionError if `measure` returns more than `limit_s` seconds in every attempt."""
     found: list[str] = []
     for _ in range(ATTEMPTS):
-        took_s, slowness = measure(), max(1.0, _known_work() / KNOWN_WORK_S)
+        took_s = measure()
+        slowness = max(1.0, _known_work() / KNOWN_WORK_S)
         if took_s < limit_s * slowness:
             return
         found.append(f"{took_s:.4f} s on a machine {slowness:.1f} times as slow")

@@ -69,7 +69,9 @@ class RaftInMemory:
     """Raft with a single server. Records what operators change."""
 
     leader = ("i", "127.0.0.1:8300")
-    last_index, last_term, last_contact_s = 3, 1, 0.0
+    last_index = 3
+    last_term = 1
+    last_contact_s = 0.0
     abstains = False
 
     def __init__(self) -> None:
@@ -96,20 +98,25 @@ class ServerInMemory:
     """
 
     def __init__(self) -> None:
-        self.fsm, self.index = Fsm(), 10
+        self.fsm = Fsm()
+        self.index = 10
         self.stall = StallMonitor(RaftInMemory())
-        self.metrics, self.rng = Metrics(), random.Random(0)
+        self.metrics = Metrics()
+        self.rng = random.Random(0)
         self._large_writes = FairSemaphore(LARGE_WRITES_MAX)
         self.write_slot = MethodType(ServerContext.write_slot, self)
         self.writers = Writers(WritesInFlight(self.consistent_read))
-        address, identity = ("127.0.0.1", 8300), Identity("s1", "i", "dc1", "dc1")
+        address = ("127.0.0.1", 8300)
+        identity = Identity("s1", "i", "dc1", "dc1")
         common = runtime_config(
             "s1", identity=identity, rpc_advertise=address, coordinate_update_period_s=0.001
         )
         self.config = ServerConfig(**asdict(common), lan=None)  # type: ignore[arg-type]
-        self.datacenter, self.blocking_limits = "dc1", BlockingLimits()
+        self.datacenter = "dc1"
+        self.blocking_limits = BlockingLimits()
         self.spawn: Any = lambda _name, work: asyncio.ensure_future(work)
-        self.consistent, self.is_empty = 0, False
+        self.consistent = 0
+        self.is_empty = False
         self.refuses = 0
         self.raft: Any = RaftInMemory()
         context: Any = self

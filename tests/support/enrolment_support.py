@@ -46,13 +46,15 @@ class Cluster:
     first: Server
 
     def __init__(self, directory: Path, stack: AsyncExitStack) -> None:
-        self.directory, self._stack = directory, stack
+        self.directory = directory
+        self._stack = stack
         self.initial_tokens = {kind: str(uuid.uuid4()) for kind in token_kinds(["server"])}
 
     async def start(
         self, name: str, datacenter: str, tokens: dict[str, str], *, bootstrap: bool, **acl: Any
     ) -> Server:
-        directory, lan = self.directory / name, gossip(name)
+        directory = self.directory / name
+        lan = gossip(name)
         certificate = str(directory / defaults.AGENT_CERT_FILE)
         keyring = Keyring(base64.b64decode(GOSSIP_KEY))
         config = server_config(

@@ -24,10 +24,12 @@ class Forger:
     """Each message is newer than all earlier ones, and than their refutations."""
 
     def __init__(self, key: str) -> None:
-        self._keyring, self._times = Keyring(base64.b64decode(key)), count(1000, 100)
+        self._keyring = Keyring(base64.b64decode(key))
+        self._times = count(1000, 100)
 
     def alive(self, name: str, address: Address, tags: Mapping[str, str]) -> list[bytes]:
-        host, meta = socket.inet_aton(address[0]), serf.encode_tags(tags, 4)
+        host = socket.inet_aton(address[0])
+        meta = serf.encode_tags(tags, 4)
         return [encode_alive(Alive(next(self._times), name, host, address[1], meta, _VERSIONS))]
 
     def failed(self, name: str) -> list[bytes]:

@@ -46,7 +46,8 @@ class MemoryTransport:
     async def start(self, on_packet: OnPacket, on_stream: OnStream) -> None:
         if self._address in self._network.transports:
             raise GossipBindError(f"cannot bind gossip to {self._address}: address already in use")
-        self._on_packet, self._on_stream = on_packet, on_stream
+        self._on_packet = on_packet
+        self._on_stream = on_stream
         self._network.transports[self._address] = self
 
     def send_packet(self, node: str, address: Address, data: bytes) -> None:

@@ -38,7 +38,8 @@ def message(fields: dict[int, Any]) -> bytes:
 
 class GrpcClient:
     def __init__(self, stream: Stream) -> None:
-        self.stream, self.http2 = stream, H2Connection()
+        self.stream = stream
+        self.http2 = H2Connection()
         self.replies: dict[int, Reply] = defaultdict(Reply)
         self.http2.initiate_connection()
 

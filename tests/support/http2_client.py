@@ -35,7 +35,8 @@ class Reply:
 
 class Http2Client:
     def __init__(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
-        self._reader, self.writer = reader, writer
+        self._reader = reader
+        self.writer = writer
         self.http2 = H2Connection(
             H2Configuration(validate_outbound_headers=False, normalize_outbound_headers=False)
         )
@@ -55,7 +56,9 @@ class Http2Client:
 
     async def send(self, stream: int, body: bytes, *, end: bool = True) -> None:
         """Sends a body, or as much of it as the server accepts."""
-        reply, at, window = self.replies[stream], 0, self.http2.local_flow_control_window
+        reply = self.replies[stream]
+        at = 0
+        window = self.http2.local_flow_control_window
         while at < len(body):
             await self.read_until(lambda: reply.has_ended or window(stream))
             if reply.has_ended or self.is_closed:
@@ -84,7 +87,8 @@ class Http2Client:
                 data = await self._reader.read(1 << 16)
                 received = self.http2.receive_data(data)
             except (OSError, ProtocolError):  # `h2` refuses frames after GOAWAY
-                data, received = b"", []
+                data = b""
+                received = []
             self.is_closed = not data or events.ConnectionTerminated in map(type, received)
             for event in received:
                 self._on_event(event)
@@ -110,7 +114,8 @@ class Http2Client:
 @asynccontextmanager
 async def http2_connection(host: str, port: int) -> AsyncIterator[Http2Client]:
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
-    context.check_hostname, context.verify_mode = False, ssl.CERT_NONE
+    context.check_hostname = False
+    context.verify_mode = ssl.CERT_NONE
     context.set_alpn_protocols(["h2", "http/1.1"])
     reader, writer = await asyncio.open_connection(host, port, ssl=context)
     try:

@@ -39,7 +39,8 @@ from tests.support.configs import changed, runtime_config
 from tests.support.endpoint_support import ServerInMemory
 from tests.support.http_requests import send_request
 
-_LOOKUP_PORT, _MISS = 1, Response(500)
+_LOOKUP_PORT = 1
+_MISS = Response(500)
 
 
 def read_request(path: str, token: str = "", port: int = 5) -> Request:
@@ -66,11 +67,13 @@ class HttpInMemory:
         tokens = self.tokens = resolver(self.context)
         if has_all_reads:
             self._add_other_subsystems()
-        self.resolve_token, self.resolve_token_later = tokens.known, tokens.resolve
+        self.resolve_token = tokens.known
+        self.resolve_token_later = tokens.resolve
         self.metrics = self.context.metrics
         self.is_leader = self.whole = True
         self.is_leaving = False
-        self.age_ns, self.default_token = 0, ""
+        self.age_ns = 0
+        self.default_token = ""
         self.outages: Any = None
         self.request_limits = RequestLimits(self.metrics, lambda: self.is_leader, Rates())
         server: Any = self
@@ -90,7 +93,8 @@ class HttpInMemory:
             self.metrics,
         )
         core = self.core = ServerCore.__new__(ServerCore)  # without the server that it would make
-        core.limit, core._request_limits = CallLimit(self.metrics), self.request_limits
+        core.limit = CallLimit(self.metrics)
+        core._request_limits = self.request_limits
         core.server = SimpleNamespace(  # type: ignore[assignment]
             try_call=forwarder.try_call, still_holds=forwarder.still_holds, call=forwarder.call,
             context=self.context,
@@ -105,7 +109,8 @@ class HttpInMemory:
 
     def serve(self, api: HttpApi, bytes_max: int = BYTES_MAX) -> None:
         """Puts an empty cache in front of `api`."""
-        self.api, self.evaluations = api, 0
+        self.api = api
+        self.evaluations = 0
         self.cache = ResponseCache(self._evaluate, api.agent, lambda: self.default_token, bytes_max)
 
     def _evaluate(self, request: Request) -> HandlerResult:

@@ -20,7 +20,9 @@ from proconsul.runtime.scope import TaskScope
 from proconsul.state.store import Store
 from tests.support.views_in_memory import ID, Client
 
-OURS, EAST, WEST = "ours", "east", "west"
+OURS = "ours"
+EAST = "east"
+WEST = "west"
 
 
 class PeeredClient(Client):

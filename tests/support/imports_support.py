@@ -70,7 +70,8 @@ class Importer:
     """It has the local service `db`, a server and a mesh gateway, all in 10.0.0.0/24."""
 
     def __init__(self, servers: Servers) -> None:
-        self.servers, self._bundles = servers, dict[str, TrustBundle]()
+        self.servers = servers
+        self._bundles: dict[str, TrustBundle] = {}
         self.register(sidecar_row("db", "10.0.0.5"), gateway=GATEWAY)
         self.route("db")
         self.dial()
@@ -80,7 +81,8 @@ class Importer:
 
     def register(self, *proxies: c.CheckServiceNode, gateway: c.NodeService = GATEWAY) -> None:
         """These become all local proxies, and the instances of `db`."""
-        dump, node = methods.INTERNAL_SERVICE_DUMP, c.Node(node="edge", address="10.0.0.8")
+        dump = methods.INTERNAL_SERVICE_DUMP
+        node = c.Node(node="edge", address="10.0.0.8")
         self.servers.set("db.dc1", c.IndexedCheckServiceNodes(nodes=list(proxies)))
         self.servers.set(dump, c.ServiceDump(nodes=list(proxies)))
         self.servers.set(f"{dump} {c.INGRESS_GATEWAY}", c.ServiceDump())
@@ -103,7 +105,8 @@ class Importer:
 
     def peer(self, row: TrustBundle, *instances: c.CheckServiceNode) -> None:
         """Sets all data of a peer. A later peering is younger."""
-        name, older = row.peer_name, self._bundles.get(row.peer_name)
+        name = row.peer_name
+        older = self._bundles.get(row.peer_name)
         self._bundles[name] = replace(
             row, create_index=older.create_index if older else self.servers.index
         )
@@ -120,7 +123,8 @@ class Importer:
         self._publish(peer)
 
     def _publish(self, peer: str) -> None:
-        one, every = self._bundles.get(peer), list(self._bundles.values())
+        one = self._bundles.get(peer)
+        every = list(self._bundles.values())
         self.servers.set(
             f"{methods.PEERING_TRUST_BUNDLE} {peer}", pr.IndexedTrustBundle(bundle=one)
         )
@@ -182,7 +186,8 @@ def sources(resources: ResourceSet, server_name: str) -> list[str]:
     (listener,) = decoded(resources, Listener).values()
     found = []
     for chain in listener.filter_chains:
-        match, guard = chain.filter_chain_match, chain.filters[0]
+        match = chain.filter_chain_match
+        guard = chain.filters[0]
         if server_name not in match.server_names or match.application_protocols:
             continue
         if not guard.HasField("config_discovery"):

@@ -22,7 +22,8 @@ def public_pem(key: Any) -> str:
 
 class Issuer:
     def __init__(self) -> None:
-        self.url, self.key_id = "https://issuer.example", ""
+        self.url = "https://issuer.example"
+        self.key_id = ""
         self.documents: dict[str, Any] = {}
         """JSON by path. Bytes are sent as the whole response."""
         self.requests: list[bytes] = []

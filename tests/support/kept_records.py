@@ -20,7 +20,8 @@ from proconsul.wire.raft import LogType, decode_entry
 def state_in(archive: bytes) -> tuple[int, bytes]:
     """Returns the Raft index and the state in the file that `snapshot save` writes."""
     with tarfile.open(fileobj=io.BytesIO(archive)) as files:
-        meta, state = files.extractfile("meta.json"), files.extractfile("state.bin")
+        meta = files.extractfile("meta.json")
+        state = files.extractfile("state.bin")
         assert meta
         assert state
         return json.load(meta)["Index"], state.read()
@@ -39,7 +40,8 @@ def records_in(state: bytes) -> set[str]:
     """Returns all rows except the table of indexes, without the fields that have Go's zero value."""
     found = set()
     for record in islice(chain.from_iterable(split_records([state])), 1, None):
-        type_, body = MessageType(record[0]), record[1:]
+        type_ = MessageType(record[0])
+        body = record[1:]
         if type_ is MessageType.CONFIG_ENTRY:
             _, kind, body = open_request(body)
             row = unpack_large(body) | {
@@ -67,6 +69,7 @@ def _sparse(tree: Any) -> Any:
 
 def assert_same_records(ours: bytes, theirs: bytes) -> None:
     """Fails with the rows that only one of the states has."""
-    left, right = records_in(ours), records_in(theirs)
+    left = records_in(ours)
+    right = records_in(theirs)
     different = [f"{'ours  ' if row in left else 'theirs'} {row}" for row in sorted(left ^ right)]
     assert not different, "\n".join(different)

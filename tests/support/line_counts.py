@@ -20,7 +20,8 @@ class Lines:
 
     def __init__(self, *ignored: str) -> None:
         """Lines do not count in files whose paths end with one of `ignored`."""
-        self.count, self._ignored = 0, ignored
+        self.count = 0
+        self._ignored = ignored
 
     def clock(self) -> float:
         return self.count * LINE_S
@@ -33,7 +34,8 @@ class Lines:
 
     async def busiest_iteration(self, work: Awaitable[Any]) -> int:
         """Returns the most lines that ran in one loop iteration until `work` was done."""
-        most, tracer = 0, sys.gettrace()
+        most = 0
+        tracer = sys.gettrace()
         use_clock(self.clock)
         sys.settrace(self._trace)
         try:
@@ -49,12 +51,14 @@ class Lines:
 
     def busiest_step(self, steps: Steps[Any]) -> int:
         """Returns the most lines that one of the steps ran."""
-        most, tracer = 0, sys.gettrace()
+        most = 0
+        tracer = sys.gettrace()
         sys.settrace(self._trace)
         try:
             before = self.count
             for _ in steps:
-                most, before = max(most, self.count - before), self.count
+                most = max(most, self.count - before)
+                before = self.count
         finally:
             sys.settrace(tracer)
         return max(most, self.count - before)

@@ -109,7 +109,8 @@ def check(history: Iterable[Operation], steps_max: int = STEPS_MAX) -> HistoryVe
     by_key: defaultdict[str, list[Operation]] = defaultdict(list)
     for operation in history:
         by_key[operation.key].append(operation)
-    spent, undecided = 0, ""
+    spent = 0
+    undecided = ""
     for key, operations in by_key.items():
         ok, steps = _search(operations, steps_max)
         spent += steps
@@ -233,7 +234,8 @@ class _Events:
         self.is_call = [False, *(kind == 0 for _, kind, _ in events), False]
         self.next = [*range(1, size + 2), 0]
         self.prev = [0, *range(size + 1)]
-        self.calls, self.returns = [0] * len(ops), [0] * len(ops)
+        self.calls = [0] * len(ops)
+        self.returns = [0] * len(ops)
         for at, (_, kind, i) in enumerate(events, 1):
             (self.returns if kind else self.calls)[i] = at
 
@@ -277,7 +279,8 @@ def _search(operations: Sequence[Operation], steps_max: int) -> tuple[bool | Non
                 if (*new, after) not in visited:
                     visited.add((*new, after))
                     stack.append((i, base, mask, extra, value))
-                    (base, mask, extra), value = new, after
+                    (base, mask, extra) = new
+                    value = after
                     events.lift(i)
                     at = events.next[0]
                     continue
@@ -296,7 +299,8 @@ def _place(i: int, base: int, mask: int, extra: int, known: int) -> tuple[int, i
         return base, mask, extra | 1 << (i - known)
     mask |= 1 << (i - base)
     while mask & 1:
-        mask, base = mask >> 1, base + 1
+        mask = mask >> 1
+        base = base + 1
     return base, mask, extra
 
 
@@ -320,7 +324,8 @@ def _window(operations: Sequence[Operation], steps_max: int) -> tuple[Operation,
         return ok is False
 
     times = sorted({op.returned for op in operations if op.returned is not None})
-    low, high = 0, len(times) - 1
+    low = 0
+    high = len(times) - 1
     while low < high:
         middle = (low + high) // 2
         if violated(_until(operations, times[middle])):

@@ -56,7 +56,8 @@ class MeshInMemory:
 
     def __init__(self, scope: TaskScope) -> None:
         self.http = HttpInMemory(acls=True, has_all_reads=True)
-        self.apply, self.store = self.http.apply, self.http.context.store
+        self.apply = self.http.apply
+        self.store = self.http.context.store
         _ = scope.spawn("tokens", self.http.tokens.watches.run())
         config = ca.CAConfiguration(cluster_id=_id_of("cluster"), provider="consul")
         self.apply(Type.CONNECT_CA, ca.CARequest(op=ca.CA_SET_CONFIG, config=config))
@@ -89,7 +90,8 @@ class MeshInMemory:
         self, scope: TaskScope, *proxy_ids: str, shares: bool = True
     ) -> dict[str, ResourceSet]:
         """Starts a new control plane. Returns the newest resources of each proxy, which it keeps current."""
-        http, newest = self.http, dict[str, ResourceSet]()
+        http = self.http
+        newest: dict[str, ResourceSet] = {}
         common = common_reads("dc1", cast("Any", http), http.forwarder) if shares else None
         leaves: Any = Servers()
         balancer: Any = SimpleNamespace(admit=lambda _: None, serving=lambda *_: nullcontext())

@@ -29,7 +29,8 @@ class Peered:
     def __init__(self, server: Datacenter | None = None, *, role: str = "dialer") -> None:
         self.server = server = server or Datacenter("dc1")
         context: Any = server
-        context.is_leader, tracker = True, StreamTracker()
+        context.is_leader = True
+        tracker = StreamTracker()
         acl = AclSettings(enabled=True, default_policy="deny")
         server.config = changed(server.config, acl=acl)
         self.reporter = PeeringReporter(context, tracker, context, context)
@@ -38,7 +39,8 @@ class Peered:
         self.row = p.Peering(str(uuid4()), "acme", peer_server_addresses=addresses)
         self.stream = tracker.record(self.row.id)
         self.apply(MessageType.PEERING_WRITE, p.PeeringWriteRequest(self.row))
-        token, secret = str(uuid4()), str(uuid4())
+        token = str(uuid4())
+        secret = str(uuid4())
         steps = {
             "dialer": {"dial": p.Secret(secret)},
             "acceptor": {"generate": p.Secret(token), "exchange": p.Secret(token, secret)},

@@ -37,7 +37,9 @@ from tests.support.configs import changed
 from tests.support.server_support import server_config
 
 OUR_ID = "11111111-0000-0000-0000-000000000000"
-OURS, EAST, WEST = f"{OUR_ID}.consul", "east.consul", "west.consul"
+OURS = f"{OUR_ID}.consul"
+EAST = "east.consul"
+WEST = "west.consul"
 """Trust domains."""
 
 Resource = tuple[str, str, bytes]
@@ -47,7 +49,9 @@ class Leader:
     """A real `ServerContext`, whose commands are applied in order after `commit_s`."""
 
     def __init__(self, index: int = 0, advertise: str = "10.0.0.1", **peering: int) -> None:
-        self.fsm, self.index, self.commit_s = Fsm(), index, 0.0
+        self.fsm = Fsm()
+        self.index = index
+        self.commit_s = 0.0
         self.store = self.fsm.store
         self.log: list[bytes] = []
         self._in_order = asyncio.Lock()

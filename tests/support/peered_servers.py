@@ -139,7 +139,8 @@ async def _serve_port(site: Site, scope: TaskScope, shared: Path | None) -> None
         site.others.append(stream)
         await stream.read()
 
-    server, rng = site.server, random.Random()
+    server = site.server
+    rng = random.Random()
     cache = Cache(server.call, scope, rng, Metrics(), server.config.cache, server.acl.resolve)
     leaves = LeafManager("dc1", server.call, cache, scope, rng, time.time)
     async with aclosing(GrpcPorts(serve_other, server.config.unix_sockets)) as ports:
@@ -155,7 +156,8 @@ class RawPeer:
     """The holder of a token, which sends what the test says."""
 
     def __init__(self, site: Site, token: str) -> None:
-        self.address, self.token = site.address, decode_token(token)
+        self.address = site.address
+        self.token = decode_token(token)
 
     def tls(self) -> ssl.SSLContext:
         context = trust.client_context(self.token.roots or ())

@@ -43,7 +43,9 @@ class Servers:
         self.errors: dict[str, Exception] = {}
         """By datacenter, node or method."""
         self.silent: set[str] = set()
-        self.peers, self.free_bytes, self.calls = PEERS, 50 << 30, 0
+        self.peers = PEERS
+        self.free_bytes = 50 << 30
+        self.calls = 0
         self.client = ProbeClient(self.rpc, "secret", "dc1")
 
     async def rpc(self, method: Method, request: Any) -> Any:
@@ -63,10 +65,8 @@ class Servers:
             for peer in self.peers
         ]
         spare = sum(server.healthy for server in health) - 2
-        raft, disk = (
-            reports.RaftProgress("Leader", 1, 9, 9, 9, 0),
-            reports.Disk(0, self.free_bytes, 0),
-        )
+        raft = reports.RaftProgress("Leader", 1, 9, 9, 9, 0)
+        disk = reports.Disk(0, self.free_bytes, 0)
         return {
             methods.OPERATOR_RAFT_GET_CONFIGURATION: RaftConfigurationResponse(self.peers),
             methods.OPERATOR_SERVER_HEALTH: OperatorHealthReply(True, spare, health),

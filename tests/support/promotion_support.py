@@ -32,7 +32,8 @@ class Federation:
     """One server per datacenter. Their files name `dc1` as the primary."""
 
     def __init__(self, directory: Path, settings: dict[str, Any]) -> None:
-        self._directory, self._settings = directory, settings
+        self._directory = directory
+        self._settings = settings
         self._configs: dict[str, ServerConfig] = {}
         self.servers: dict[str, Server] = {}
         self.replication_tokens: dict[str, str] = {}

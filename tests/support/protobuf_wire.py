@@ -6,7 +6,10 @@ from collections.abc import Iterator
 
 from proconsul.util.errors import WireError
 
-_VARINT, _FIXED64, _BYTES, _FIXED32 = 0, 1, 2, 5
+_VARINT = 0
+_FIXED64 = 1
+_BYTES = 2
+_FIXED32 = 5
 
 
 def field(number: int, value: int | str | bytes) -> bytes:
@@ -84,7 +87,8 @@ def read_varint(data: bytes, at: int) -> tuple[int, int]:
     number = shift = 0
     while (byte := data[at]) & 0x80:
         number |= (byte & 0x7F) << shift
-        at, shift = at + 1, shift + 7
+        at = at + 1
+        shift = shift + 7
         if shift > 63:
             raise OverflowError("number too long")
     return number | byte << shift, at + 1

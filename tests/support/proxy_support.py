@@ -69,7 +69,8 @@ class Servers:
         self.deleted_tokens: set[str] = set()
         self.unsigned: dict[str, Exception] = {}
         """The errors of services that get no certificate."""
-        self._changed, self.index = asyncio.Event(), 10
+        self._changed = asyncio.Event()
+        self.index = 10
         self.set(methods.CONNECT_CA_ROOTS, IndexedCARoots(trust_domain="t.consul"))
         self.set(
             methods.FEDERATION_STATE_LIST_MESH_GATEWAYS, c.DatacenterIndexedCheckServiceNodes()
@@ -131,7 +132,8 @@ class Agent:
 
     def __init__(self, scope: TaskScope, environment: ProxyEnvironment = ENVIRONMENT) -> None:
         self.servers: Any = Servers()
-        self.state, self._scope = LocalState("n", 0.0), scope
+        self.state = LocalState("n", 0.0)
+        self._scope = scope
         self.authorizer: Callable[[], Any] = lambda: EVERYTHING
         self.queries = ProxyQueries("dc1", self.servers, self.servers, scope)
         self.source = ProxySource(

@@ -53,14 +53,17 @@ RULES = 'acl = "write"\noperator = "write"\nservice_prefix "" { policy = "read" 
 class Datacenter(ServerInMemory):
     """The only server of a datacenter. It is its own `ServerContext` and `Forwarding`."""
 
-    is_leader, is_leaving = True, False
+    is_leader = True
+    is_leaving = False
     is_local_token = ServerRoutes.is_local_token
     discovery_token = ServerRoutes.discovery_token
 
     def __init__(self, pair: Pair, name: str) -> None:
         super().__init__()
         context: Any = self
-        self._context, self._pair, self.datacenter = context, pair, name
+        self._context = context
+        self._pair = pair
+        self.datacenter = name
         self.raft.leader = (pair.new_id(), "127.0.0.1:8300")
         self.config = changed(
             self.config, identity=Identity("s", "i", name, "dc1"), **pair.settings
@@ -72,7 +75,8 @@ class Datacenter(ServerInMemory):
             error=lambda _name: None, fail_fast=lambda _to, **_options: nullcontext()
         )
         tokens = resolver(context)
-        self.resolve_token, self.resolve_token_later = tokens.known, tokens.resolve
+        self.resolve_token = tokens.known
+        self.resolve_token_later = tokens.resolve
         self._subsystems = [
             access_control(context, tokens),
             certificate_authority(context, None),
@@ -113,7 +117,8 @@ class Datacenter(ServerInMemory):
 
     def rows(self) -> dict[tuple[str, ...], Any]:
         """Returns the contents of all replicated rows, by kind and key."""
-        store, tables = self.store, self.store.tables
+        store = self.store
+        tables = self.store.tables
         rows: dict[Any, Any] = {key: content(row) for key, row in tables.config_entries.items()}
         for row in store.intentions.stored().value.rows:
             rows["intention", row.id] = row.source_name, row.destination_name, row.action
@@ -204,7 +209,9 @@ class Pair:
     """Both datacenters and the network between them. `token` is the secondary's replication token."""
 
     def __init__(self, seed: int, acl: dict[str, Any], **settings: Any) -> None:
-        self.rng, self.token, self.is_cut = random.Random(seed), MASTER, False
+        self.rng = random.Random(seed)
+        self.token = MASTER
+        self.is_cut = False
         acl = {"enabled": True, "default_policy": "deny", "enable_token_replication": True, **acl}
         self.settings = {
             "acl": AclSettings(tokens=AclTokens(master=MASTER), **acl),
@@ -214,7 +221,8 @@ class Pair:
         }
         self.on_commit: Callable[[Datacenter], None] = lambda _datacenter: None
         self._in_flight: list[asyncio.Timeout] = []
-        self.primary, self.secondary = Datacenter(self, "dc1"), Datacenter(self, "dc2")
+        self.primary = Datacenter(self, "dc1")
+        self.secondary = Datacenter(self, "dc2")
 
     def new_id(self) -> str:
         return str(UUID(int=self.rng.getrandbits(128)))
@@ -255,7 +263,8 @@ class Pair:
     async def restart_secondary(self) -> None:
         """Replaces the secondary's leader by one that has only its snapshot."""
         await self.secondary.stop()
-        backup, self.secondary = self.secondary.backup(), Datacenter(self, "dc2")
+        backup = self.secondary.backup()
+        self.secondary = Datacenter(self, "dc2")
         self.secondary.restore(backup)
         await self.secondary.start()
 
@@ -269,7 +278,8 @@ class Pair:
             await asyncio.sleep(1)
             if not self.secondary.problems() and self.secondary.rows() == self.primary.rows():
                 return
-        ours, theirs = self.secondary.rows(), self.primary.rows()
+        ours = self.secondary.rows()
+        theirs = self.primary.rows()
         both = {key: (ours.get(key), theirs.get(key)) for key in ours | theirs}
         differing = {key: rows for key, rows in both.items() if rows[0] != rows[1]}
         raise AssertionError((self.secondary.problems(), differing))

@@ -18,7 +18,9 @@ from tests.interop.agent_support import free_address, until
 from tests.support import peers
 from tests.support.certs import TestAuthority
 
-BUCKET, KEY_ID, SECRET = "backups", "KEYOFTHETESTS", "secret/of+the-tests"
+BUCKET = "backups"
+KEY_ID = "KEYOFTHETESTS"
+SECRET = "secret/of+the-tests"
 
 
 class S3Server(NamedTuple):
@@ -35,7 +37,8 @@ class S3Server(NamedTuple):
 @contextmanager
 def s3_server(path: Path) -> Iterator[S3Server]:
     """Yields when the bucket accepts objects."""
-    program, host = peers.seaweedfs(), free_address()
+    program = peers.seaweedfs()
+    host = free_address()
     path.mkdir()
     files = TestAuthority(path).issue("s3", [host])
     keys = [{"accessKey": KEY_ID, "secretKey": SECRET}]

@@ -34,7 +34,8 @@ class Secondary:
     entries: tuple[ConfigEntry, ...] = ()
 
     def __post_init__(self) -> None:
-        self.fsm, self.index = Fsm(), 10
+        self.fsm = Fsm()
+        self.index = 10
         self.datacenter = "dc2"
         self.requests: list[tuple[str, DCSpecificRequest]] = []
         self.applied: list[tuple[MessageType, Any]] = []

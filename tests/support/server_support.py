@@ -66,7 +66,8 @@ def client_config(name: str, **fields: object) -> RuntimeConfig:
 
 
 def client(name: str, lan: GossipSettings | None = None, **fields: object) -> ClientCore:
-    config, metrics = client_config(name, **fields), Metrics()
+    config = client_config(name, **fields)
+    metrics = Metrics()
     return ClientCore(config, lan or gossip(name), TlsConfig(), metrics, CallLimit(metrics))
 
 

@@ -255,7 +255,8 @@ class SimNet:
         target = self.hosts.get(packet.address)
         if target is None or target.group != host.group or self.rng.random() < self.loss:
             return
-        data, source = packet.data, host.address
+        data = packet.data
+        source = host.address
 
         def deliver() -> None:
             if target.alive:

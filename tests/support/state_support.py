@@ -15,7 +15,8 @@ class World:
     """A state machine that counts its commands."""
 
     def __init__(self) -> None:
-        self.fsm, self.index = Fsm(), 0
+        self.fsm = Fsm()
+        self.index = 0
 
     def apply(self, type_: MessageType, **request: Any) -> Any:
         self.index += 1

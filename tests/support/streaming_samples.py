@@ -201,7 +201,8 @@ def assert_same_events(kind: str, recorded: dict[str, Any]) -> None:
     response = bytes.fromhex(recorded["rpc"])
     rows: Any
     if kind == "health":
-        subject, rows = Subject(Topic.CONNECT), decode(response, IndexedCheckServiceNodes).nodes
+        subject = Subject(Topic.CONNECT)
+        rows = decode(response, IndexedCheckServiceNodes).nodes
     else:
         subject = Subject(Topic.CONFIG_ENTRIES, kind=kind)
         rows = decode(response, IndexedConfigEntries).entries

@@ -126,7 +126,8 @@ def write_files(shape: Shape, folder: Path) -> Files:
     own = _issue("agent", _key(shape.key, "own"), cas[0], "", _NAMES["all"])
     peer_key = _key("rsa1024" if shape.leaf == "rsa1024" else shape.key, "peer")
     peer = _issue(NAME, peer_key, cas[0], shape.leaf, _NAMES[shape.names])
-    root, stranger = cas[-1], _issue("stranger", _key("p256", "stranger"))
+    root = cas[-1]
+    stranger = _issue("stranger", _key("p256", "stranger"))
     trusted = {
         "root": [root], "issuer": cas[:1], "all": [stranger, *cas], "leaves": [own, peer],
         "stranger": [stranger], "renewed": [_issue("Büro CA 0", root.key, None, "expired"), root],
@@ -137,7 +138,8 @@ def write_files(shape: Shape, folder: Path) -> Files:
         "extra": [stranger, *cas[:-1]], "cross-signed": [*cas[:-1], _issue("Büro CA 0", root.key, stranger)],
     }[shape.sent]  # fmt: skip
     rest = b"".join(ca.pem for ca in sent)
-    chain, key = own.pem + rest, _key_pem(own.key, shape.key_form)
+    chain = own.pem + rest
+    key = _key_pem(own.key, shape.key_form)
     both = {"key first": key + chain, "key last": chain + key}.get(shape.key_form)
     bundle = _styled(
         _bundle(b"".join(ca.pem for ca in trusted), stranger.pem, shape.bundle), shape.text
@@ -167,7 +169,8 @@ def write_files(shape: Shape, folder: Path) -> Files:
 def peer_context(shape: Shape, files: Files, side: int) -> ssl.SSLContext:
     """Returns a context that presents the peer's certificate, however weak, and verifies nothing."""
     context = ssl.SSLContext(side)
-    context.check_hostname, context.verify_mode = False, ssl.CERT_NONE
+    context.check_hostname = False
+    context.verify_mode = ssl.CERT_NONE
     context.maximum_version = shape.version
     context.set_ciphers("DEFAULT:@SECLEVEL=0")
     context.load_cert_chain(files.peer)
@@ -181,7 +184,8 @@ def is_accepted_by(
     address: tuple[str, int] = ("127.0.0.1", 0),
 ) -> bool:
     """Serves as the peer while `client(port)` runs. Returns True if application data arrived."""
-    context, received = peer_context(shape, files, ssl.PROTOCOL_TLS_SERVER), b""
+    context = peer_context(shape, files, ssl.PROTOCOL_TLS_SERVER)
+    received = b""
     context.set_alpn_protocols(["http/1.1", "h2"])
     with ThreadPoolExecutor(1) as pool, socket.create_server(address) as listener:
         running = pool.submit(client, listener.getsockname()[1])
@@ -216,7 +220,8 @@ def _issue(
     hosts: tuple[str, ...] | None = None,
 ) -> _Issued:
     """Returns a CA, or a leaf if `hosts` are given."""
-    subject, signer = x509.Name.from_rfc4514_string(f"CN={name}"), issuer.key if issuer else key
+    subject = x509.Name.from_rfc4514_string(f"CN={name}")
+    signer = issuer.key if issuer else key
     start, end = (datetime.now(UTC) + timedelta(days) for days in _DAYS.get(trait, (-1, 30)))
     builder = x509.CertificateBuilder(
         issuer.certificate.subject if issuer else subject, subject, key.public_key(),

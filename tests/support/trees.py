@@ -81,7 +81,8 @@ def as_of_1_8(ours: Any, theirs: Any) -> Any:
     if isinstance(ours, list | tuple) and len(ours) == len(theirs):
         return type(ours)(map(as_of_1_8, ours, theirs))
     try:
-        whole, wanted = json.loads(ours), json.loads(theirs)
+        whole = json.loads(ours)
+        wanted = json.loads(theirs)
     except (TypeError, ValueError):
         return ours
     reduced = as_of_1_8(whole, wanted)

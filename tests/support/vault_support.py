@@ -29,9 +29,13 @@ class Vault:
         self, home: Path, connect: Callable[..., socket.socket] = socket.create_connection
     ) -> None:
         home.mkdir()
-        self.home, self._connect, self.port = home, connect, free_port()
+        self.home = home
+        self._connect = connect
+        self.port = free_port()
         self.files = TestAuthority(home).server("any", "vault")
-        self.address, self.token, self.unseal_key = f"https://127.0.0.1:{self.port}", "", ""
+        self.address = f"https://127.0.0.1:{self.port}"
+        self.token = ""
+        self.unseal_key = ""
         self._active: Vault | None = None
 
     @contextmanager
@@ -60,7 +64,8 @@ class Vault:
             try:
                 if not until(lambda: self.call("sys/init"), "Vault listens")["initialized"]:
                     created = self.call("sys/init", secret_shares=1, secret_threshold=1)
-                    self.token, self.unseal_key = created["root_token"], created["keys"][0]
+                    self.token = created["root_token"]
+                    self.unseal_key = created["keys"][0]
                 self.unseal()
                 yield self
             finally:
@@ -73,7 +78,8 @@ class Vault:
         with closing(http.client.HTTPConnection("127.0.0.1", self.port)) as connection:
             plain = self._connect(("127.0.0.1", self.port), 60)
             connection.sock = tls.wrap_socket(plain, server_hostname=NAME)
-            method, headers = method or ("POST" if body else "GET"), {"X-Vault-Token": self.token}
+            method = method or ("POST" if body else "GET")
+            headers = {"X-Vault-Token": self.token}
             connection.request(method, f"/v1/{path}", json.dumps(body) if body else None, headers)
             response = connection.getresponse()
             text = response.read()
@@ -89,7 +95,9 @@ class Vault:
     def standby(self, home: Path) -> Vault:
         """Returns another node, which must run with the same storage."""
         other = Vault(home, self._connect)
-        other.files, other.unseal_key, other._active = self.files, self.unseal_key, self
+        other.files = self.files
+        other.unseal_key = self.unseal_key
+        other._active = self
         return other
 
     @contextmanager

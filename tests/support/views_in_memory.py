@@ -37,7 +37,8 @@ ID = "11111111-1111-1111-1111-111111111111"
 
 class ClientInMemory:
     def __init__(self, server: HttpInMemory, scope: TaskScope) -> None:
-        self.server, self._scope = server, scope
+        self.server = server
+        self._scope = scope
         self.publisher = EventPublisher(server.context.store, server.tokens, lambda: True)
         self.change_server()
         self.error: ProconsulError | None = None
@@ -49,7 +50,8 @@ class ClientInMemory:
         core = ClientCore.__new__(ClientCore)  # without its sockets
         self.views = core.views = HealthViews("dc1", self._send, self._fetch, scope)
         core.acl = server.tokens
-        resolve, metrics = self.publisher.authorizer_of, server.metrics
+        resolve = self.publisher.authorizer_of
+        metrics = server.metrics
         cache = Cache(
             core.rpc, scope, random.Random(0), metrics, CacheOptions(), resolve, self.views
         )

@@ -47,7 +47,8 @@ ROOTS = connect.IndexedCARoots(active_root_id="first", trust_domain="a.consul", 
 class Datacenter(ServerInMemory):
     def __init__(self, name: str) -> None:
         super().__init__()
-        self.datacenter, self.primary_appeared = name, Signal()
+        self.datacenter = name
+        self.primary_appeared = Signal()
         self.config = changed(
             self.config, identity=Identity("s1", "i", name, name), connect_enabled=True
         )
@@ -97,7 +98,8 @@ class Datacenter(ServerInMemory):
 
 class TwoDatacenters:
     def __init__(self) -> None:
-        self.dc1, self.dc2 = Datacenter("dc1"), Datacenter("dc2")
+        self.dc1 = Datacenter("dc1")
+        self.dc2 = Datacenter("dc2")
         self.default_allows = True
 
     def gateway(self, where: Datacenter, status: str = "passing") -> None:

@@ -92,8 +92,10 @@ class RowCache(Generic[T]):
     def __init__(
         self, noun: str, ttl_s: float, rows_max: int, monotonic: Callable[[], float]
     ) -> None:
-        self.noun, self.ttl_s = noun, ttl_s
-        self._rows_max, self._monotonic = rows_max, monotonic
+        self.noun = noun
+        self.ttl_s = ttl_s
+        self._rows_max = rows_max
+        self._monotonic = monotonic
         self._entries: dict[str, _CacheEntry[T]] = {}
         self._absent: dict[str, _CacheEntry[T]] = {}
         """Rows that do not exist are kept apart, so that invented tokens cannot push out real ones."""
@@ -125,9 +127,11 @@ class RemoteRows:
         self, settings: AclSettings, environment: Environment, *, may_be_disabled: bool
     ) -> None:
         """With `may_be_disabled`, believe servers that say that ACLs are off. Client agents do."""
-        self._settings, self._env = settings, environment
+        self._settings = settings
+        self._env = environment
         self.acl_datacenter = self._env.acl_datacenter
-        self._may_be_disabled, self._disabled_until = may_be_disabled, 0.0
+        self._may_be_disabled = may_be_disabled
+        self._disabled_until = 0.0
         now = environment.monotonic
         self.tokens: RowCache[ACLToken] = RowCache("token", settings.token_ttl_s, TOKENS_MAX, now)
         self.policies: RowCache[ACLPolicy] = RowCache(
@@ -184,7 +188,9 @@ class RemoteRows:
 
         A cached "not found" is used only while no server responds, since the token may have been too new.
         """
-        known, metrics, now = self.tokens.get(secret), self._env.metrics, self._env.monotonic
+        known = self.tokens.get(secret)
+        metrics = self._env.metrics
+        now = self._env.monotonic
         if known is not None and known.value and self.tokens.is_fresh(known):
             metrics.incr("consul.acl.token.cache_hit", 1)
             until.limit(known.at + self.tokens.ttl_s)
@@ -255,7 +261,9 @@ class RemoteRows:
 
         Raises `AclRemoteError`, `AclNotFoundError`, `TokenChanged`.
         """
-        found, missing, old = list[T](), list[str](), dict[str, T | None]()
+        found: list[T] = []
+        missing: list[str] = []
+        old: dict[str, T | None] = {}
         now = self._env.monotonic()
         for row_id in ids:
             known = cache.get(row_id)

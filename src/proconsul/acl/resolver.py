@@ -51,7 +51,8 @@ class TokenResolver:
     ) -> None:
         """With `may_be_disabled`, believe servers that say that ACLs are off. Client agents do."""
         self.settings = settings
-        self._source, self._env = source, environment
+        self._source = source
+        self._env = environment
         self._remote = RemoteRows(settings, environment, may_be_disabled=may_be_disabled)
         self._rows = TokenRows(source, self._remote, environment)
         allow = settings.allows_by_default
@@ -96,7 +97,9 @@ class TokenResolver:
             return EVERYTHING
         if secret in ROOTS:
             raise errors.RootDeniedError
-        until, changes, began = Until(), self._follow(), self._env.monotonic()
+        until = Until()
+        changes = self._follow()
+        began = self._env.monotonic()
         try:
             token, policies = await self._rows.with_token(
                 secret or ANONYMOUS_SECRET, until, self._rows.policies_of
@@ -189,7 +192,8 @@ class TokenResolver:
 
     def use(self, source: TokenSource, acl_datacenter: str) -> None:
         """Changes where rows are looked up, as after a promotion. `source` must read the same state."""
-        self._source, self._remote.acl_datacenter = source, acl_datacenter
+        self._source = source
+        self._remote.acl_datacenter = acl_datacenter
         self._rows = TokenRows(source, self._remote, self._env)
         self.forget_all()
 

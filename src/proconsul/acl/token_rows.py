@@ -78,7 +78,9 @@ class TokenRows:
     """The rows by which one agent resolves tokens."""
 
     def __init__(self, source: TokenSource, remote: RemoteRows, environment: Environment) -> None:
-        self._source, self._remote, self._env = source, remote, environment
+        self._source = source
+        self._remote = remote
+        self._env = environment
 
     async def with_token(
         self, secret: str, until: Until, find: Callable[[ACLToken, Until], Awaitable[T]]
@@ -97,7 +99,8 @@ class TokenRows:
                         errors.NOT_BOOTSTRAPPED, errors.AclNotFoundError(), errors.DomainError
                     )
                 raise errors.AclNotFoundError
-            now_ns, ends_ns = self._env.unix_ns(), token.expires_ns
+            now_ns = self._env.unix_ns()
+            ends_ns = token.expires_ns
             if ends_ns is not None:
                 if ends_ns < now_ns:
                     raise errors.AclNotFoundError
@@ -133,7 +136,8 @@ class TokenRows:
         until: Until,
     ) -> list[T]:
         """The rows with these ids. Those that do not exist any more are left out."""
-        found, elsewhere = list[T](), list[str]()
+        found: list[T] = []
+        elsewhere: list[str] = []
         for row_id in ids:
             is_final, row = look(row_id)
             if row is not None:

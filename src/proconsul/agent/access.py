@@ -56,7 +56,10 @@ class Access:
         tokens: AgentTokens,
         local: LocalState,
     ) -> None:
-        self._node, self._resolver, self._tokens, self._local = node, resolver, tokens, local
+        self._node = node
+        self._resolver = resolver
+        self._tokens = tokens
+        self._local = local
         self._master = agent_master(node)
         self._valid: set[str] = set()
 
@@ -204,7 +207,8 @@ class Access:
         for other in self._local.services_in_any_case(service_id):
             if not authorizer.service_write(other.service):
                 raise authorizer.denial(MissingPermissionError("service:write", service.service))
-        existing, names = self._local.service(service_id), [service.service]
+        existing = self._local.service(service_id)
+        names = [service.service]
         if go_lower(service_id) == CONSUL_SERVICE:  # only the catalog has it
             names.append(CONSUL_SERVICE)
         if service.kind == CONNECT_PROXY:

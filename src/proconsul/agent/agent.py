@@ -80,9 +80,13 @@ class Agent:
         reload: Callable[[], Awaitable[None]],
     ) -> None:
         """`reload()` reads the configuration again."""
-        self.settings, self.metrics, self.core = settings, metrics, core
-        self.tokens, self._reload = tokens, reload
-        self._rng, self._clock = random.SystemRandom(), SystemClock()
+        self.settings = settings
+        self.metrics = metrics
+        self.core = core
+        self.tokens = tokens
+        self._reload = reload
+        self._rng = random.SystemRandom()
+        self._clock = SystemClock()
         self.scope = TaskScope("agent")
         """Owns the tasks that stop with the agent."""
         self._synchronising: asyncio.Task[None] | None = None
@@ -90,9 +94,13 @@ class Agent:
         self.stopped = asyncio.Event()
         """Set once the agent was told to leave: the process ends."""
         # Calls of HTTP and DNS clients are frequent, so they go directly to the core.
-        self.rpc, self.try_rpc, self.reader = core.rpc, core.try_rpc, core.reader
-        self.state_version, self.snapshot = core.state_version, core.snapshot
-        self.contact_if_unchanged, self.counts_calls = core.contact_if_unchanged, core.counts_calls
+        self.rpc = core.rpc
+        self.try_rpc = core.try_rpc
+        self.reader = core.reader
+        self.state_version = core.state_version
+        self.snapshot = core.snapshot
+        self.contact_if_unchanged = core.contact_if_unchanged
+        self.counts_calls = core.counts_calls
         core.on_lan_event = self._lan_event
         self._make_registrations()
         self._make_mesh()
@@ -106,7 +114,9 @@ class Agent:
 
     def _make_registrations(self) -> None:
         """What is registered here, who may change it, and how it reaches the catalog."""
-        settings, core, tokens = self.settings, self.core, self.tokens
+        settings = self.settings
+        core = self.core
+        tokens = self.tokens
         node = settings.identity.node_name
         self.local = LocalState(
             node, settings.checks.update_interval_s, discard_output=settings.checks.discard_output
@@ -150,7 +160,8 @@ class Agent:
 
     def _make_mesh(self) -> None:
         """Certificates, and the cache that holds the mesh's roots and intentions."""
-        identity, core = self.settings.identity, self.core
+        identity = self.settings.identity
+        core = self.core
         self.cache = Cache(
             core.rpc,
             self.scope,

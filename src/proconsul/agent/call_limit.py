@@ -14,7 +14,8 @@ class CallLimit:
 
     def __init__(self, metrics: Metrics, rate: float = -1.0, burst: int = 1000) -> None:
         """A negative `rate` is no limit."""
-        self._metrics, self._bucket = metrics, TokenBucket(rate, burst)
+        self._metrics = metrics
+        self._bucket = TokenBucket(rate, burst)
 
     @property
     def is_set(self) -> bool:

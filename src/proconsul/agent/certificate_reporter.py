@@ -23,9 +23,13 @@ class CertificateReporter:
     def __init__(
         self, node: str, core: AgentCore, uses: Sequence[Use], leaves: LeafManager, scope: TaskScope
     ) -> None:
-        self._node, self._core, self._uses = node, core, uses
-        self._leaves, self._scope = leaves, scope
-        self._lock, self._waiting = asyncio.Lock(), 0
+        self._node = node
+        self._core = core
+        self._uses = uses
+        self._leaves = leaves
+        self._scope = scope
+        self._lock = asyncio.Lock()
+        self._waiting = 0
 
     def handle_query(self, query: QueryEvent) -> None:
         """Answers the query in a task, if it asks for certificates."""
@@ -37,7 +41,8 @@ class CertificateReporter:
     async def _respond(self, query: QueryEvent) -> None:
         try:
             async with self._lock:
-                loaded, leaves = self._loaded(), self._leaves.of_services()
+                loaded = self._loaded()
+                leaves = self._leaves.of_services()
                 page = await asyncio.to_thread(_page, loaded, leaves, query.payload[0])
             self._core.lan.respond(query, page)
         finally:

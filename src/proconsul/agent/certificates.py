@@ -97,7 +97,8 @@ class CertificateWatch:
 
     def __init__(self, metrics: Metrics, clock: Callable[[], float] = time.time) -> None:
         """`clock` gives seconds since the Unix epoch."""
-        self._metrics, self._clock = metrics, clock
+        self._metrics = metrics
+        self._clock = clock
         self.uses: list[Use] = []
         self._known: dict[str, Certificate] = {}
         self._warned: dict[str, float] = {}
@@ -128,7 +129,8 @@ class CertificateWatch:
             self._metrics.gauge(metric, seconds)
 
     async def _certificate(self, use: Use) -> Certificate | None:
-        pem, known = use.pem(), self._known.get(use.name)
+        pem = use.pem()
+        known = self._known.get(use.name)
         if known is not None and known.pem == pem:
             return known
         self._known.pop(use.name, None)

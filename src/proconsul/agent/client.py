@@ -86,7 +86,9 @@ class ClientCore:
         metrics: Metrics,
         limit: CallLimit,
     ) -> None:
-        self.config, self.metrics, self.limit = config, metrics, limit
+        self.config = config
+        self.metrics = metrics
+        self.limit = limit
         self.on_lan_event: Callable[[PoolEvent], None] = lambda _event: None
         identity = config.identity
         secured = tls.has_ca or tls.has_certificate or config.auto_encrypt.tls
@@ -175,7 +177,8 @@ class ClientCore:
             _ = self._scope.supervise(name, hints.run)
 
     async def _fetch_primary(self, server: Destination, _digest: str) -> None:
-        method, deadline = methods.FEDERATION_ROLES, asyncio.get_running_loop().time() + FETCH_S
+        method = methods.FEDERATION_ROLES
+        deadline = asyncio.get_running_loop().time() + FETCH_S
         body = await self.pool.rpc(server, method.name, encode(RolesRequest()), deadline)
         response = await decode_response(method, body)
         if response.roles.latest >= self._promotion:
@@ -203,7 +206,8 @@ class ClientCore:
         if self._rng.random() * self.lan.member_count() >= REJOINS_MAX:
             return
         for server in self.router.servers(self.config.identity.datacenter):
-            known, claimed = self.lan.member(server.name), namesakes.get(server.name)
+            known = self.lan.member(server.name)
+            claimed = namesakes.get(server.name)
             if known and claimed and server.is_proconsul:
                 _ = self._scope.spawn("copies", introduce(self.lan, known.address, claimed))
 

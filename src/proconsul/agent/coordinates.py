@@ -44,13 +44,17 @@ class CoordinateSender:
         rng: Rng,
         tokens: AgentTokens,
     ) -> None:
-        self._settings, self._lan, self._caller = settings, lan, caller
-        self._rng, self._tokens = rng, tokens
+        self._settings = settings
+        self._lan = lan
+        self._caller = caller
+        self._rng = rng
+        self._tokens = tokens
         self._failures = LogDeduplicator()
 
     async def run(self) -> None:
         """The loop for a supervisor."""
-        settings, identity = self._settings, self._settings.identity
+        settings = self._settings
+        identity = self._settings.identity
         while True:
             base = settings.sync_coordinate_interval_min_s
             if settings.sync_coordinate_rate_target > 0:

@@ -34,7 +34,8 @@ log = logging.getLogger("proconsul.agent")
 TICK_S = 1.0
 UNMOVED_S = 1.0
 """How long silent servers delay the start of an agent that has not moved."""
-SERVER_RETRY_S, CLIENT_RETRY_S = 5.0, 30.0
+SERVER_RETRY_S = 5.0
+CLIENT_RETRY_S = 30.0
 FORMER_S = 72 * 3600.0
 """A former address is asked for this long, which is how long Serf retries a failed member."""
 SERVERS_MAX = 8
@@ -164,7 +165,8 @@ class CopyGuard:
                 self._contest.receive(claim, is_from_server=is_server)
 
     async def _save(self) -> None:
-        config, record = self._config, self._record
+        config = self._config
+        record = self._record
         known = self._core.router.servers(config.datacenter)
         others = {row.address for row in known if row.is_proconsul and row.node != config.node_name}
         servers = tuple(AgentAddress(host, 0, port) for host, port in sorted(others)[:SERVERS_MAX])

@@ -112,7 +112,9 @@ class UserEvents:
         remote_exec: Callable[[FiredEvent], None] | None,
     ) -> None:
         """`remote_exec` runs a command that an event asks for; None ignores such events."""
-        self._node, self._services, self._remote_exec = node_name, services, remote_exec
+        self._node = node_name
+        self._services = services
+        self._remote_exec = remote_exec
         self._recent: deque[ReceivedEvent] = deque(maxlen=EVENTS_MAX)
         self._changed = asyncio.Event()
         self._waiting: deque[ReceivedEvent] = deque()

@@ -59,7 +59,8 @@ class LocalState:
         self.discard_output = discard_output
         self._services: dict[str, ServiceEntry] = {}
         self._checks: dict[str, CheckEntry] = {}
-        self._service_ids, self._check_ids = Spellings(), Spellings()
+        self._service_ids = Spellings()
+        self._check_ids = Spellings()
         self._of_service: dict[str, dict[str, CheckEntry]] = {}
         """The same checks by service ID and check ID. Those of the node are under the empty ID."""
         self._subscribers: dict[str | None, dict[Callable[[], None], None]] = {}
@@ -179,9 +180,11 @@ class LocalState:
                 f'Unknown service "{service_id}". Ensure that the service ID is passed, '
                 "not the service name."
             )
-        entry.deleted, entry.in_sync = True, False
+        entry.deleted = True
+        entry.in_sync = False
         for check in self.check_entries_of(service_id):
-            check.deleted, check.in_sync = True, False
+            check.deleted = True
+            check.in_sync = False
         self._changed(service_id)
 
     def add_check(self, check: HealthCheck, token: str = "", *, now: float) -> None:
@@ -240,7 +243,8 @@ class LocalState:
         entry = self._checks.get(check_id)
         if entry is None or entry.deleted:
             raise LocalStateError(f'Unknown check "{check_id}"')
-        entry.deleted, entry.in_sync = True, False
+        entry.deleted = True
+        entry.in_sync = False
         self._changed(entry.check.service_id)
 
     def update_check(self, check_id: str, status: str, output: str, now: float) -> None:
@@ -275,7 +279,8 @@ class LocalState:
             if due is None:
                 continue
             if due <= now:
-                entry.deferred_until, entry.in_sync = None, False
+                entry.deferred_until = None
+                entry.in_sync = False
                 changed.add(entry.check.service_id)
             elif earliest is None or due < earliest:
                 earliest = due

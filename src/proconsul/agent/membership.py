@@ -18,7 +18,9 @@ class AgentMembership:
     datacenters."""
 
     def __init__(self, datacenter: str, core: AgentCore, access: Access) -> None:
-        self._datacenter, self._core, self._access = datacenter, core, access
+        self._datacenter = datacenter
+        self._core = core
+        self._access = access
 
     async def members(self, wan: bool, token: str) -> Visible[list[Member]]:
         """Returns the members that the caller may see. An agent without a WAN pool has no WAN members."""
@@ -46,7 +48,8 @@ class AgentMembership:
         With `wan_only` it stays a member of the datacenter's pool.
         """
         await self._access.require_operator_write(token)
-        lan, wan = self._core.lan, self._wan() if wan_only else self._core.wan
+        lan = self._core.lan
+        wan = self._wan() if wan_only else self._core.wan
         wan_name = node if "." in node else f"{node}.{self._datacenter}"
         in_lan = not wan_only and lan.member(node) is not None
         in_wan = wan is not None and wan.member(wan_name) is not None

@@ -75,7 +75,9 @@ class RemoteExec:
     """Runs jobs for one agent."""
 
     def __init__(self, identity: Identity, caller: RpcCaller, tokens: AgentTokens) -> None:
-        self._identity, self._caller, self._tokens = identity, caller, tokens
+        self._identity = identity
+        self._caller = caller
+        self._tokens = tokens
 
     async def run(self, event: FiredEvent) -> None:
         """Run one job from start to end. Errors are logged, and reported to the operator if possible."""

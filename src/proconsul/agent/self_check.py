@@ -50,8 +50,12 @@ class SelfChecker:
         leaves: LeafManager,
         scope: TaskScope,
     ) -> None:
-        self._identity, self._core, self._tokens = identity, core, tokens
-        self._local, self._leaves, self._scope = local, leaves, scope
+        self._identity = identity
+        self._core = core
+        self._tokens = tokens
+        self._local = local
+        self._leaves = leaves
+        self._scope = scope
         self._shared = SingleFlight.of_task("self-check", self._check, scope.spawn, PAUSE_S)
         self._waiting = 0
 
@@ -74,7 +78,8 @@ class SelfChecker:
         from proconsul.pki.certificates import facts_of  # agents without TLS never load X.509
 
         assert self._core.tls is not None
-        now_s, validity = time.time(), facts_of(self._core.tls.certificate_pem).validity
+        now_s = time.time()
+        validity = facts_of(self._core.tls.certificate_pem).validity
         found = SelfCheck(now_s, validity.fault(now_s), bad_leaves=self._leaves.count_invalid())
         try:
             async with asyncio.timeout(SELF_CHECK_S):
@@ -122,7 +127,8 @@ class SelfChecker:
 
     def _uses(self) -> Iterator[tuple[str, str, Callable[[Authorizer], bool]]]:
         """Yields the kind and the secret of each token, with a permission that it needs."""
-        tokens, node = self._tokens, self._identity.node_name
+        tokens = self._tokens
+        node = self._identity.node_name
         yield "agent", tokens.agent, lambda authorizer: authorizer.node_write(node)
         if tokens.dns:
             yield "dns", tokens.dns, lambda authorizer: authorizer.node_read(node)

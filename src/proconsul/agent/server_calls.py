@@ -52,16 +52,19 @@ class ServerCalls:
         scope: TaskScope,
         leader: LeaderRoute,
     ) -> None:
-        self._datacenter, self._hold_s = (
-            config.identity.datacenter,
-            config.performance.rpc_hold_timeout_s,
-        )
+        self._datacenter = config.identity.datacenter
+        self._hold_s = config.performance.rpc_hold_timeout_s
         self._primary = config.identity.primary_datacenter
         self._timeout_s = max(config.limits.rpc_client_timeout_s, 0) or CALL_S
-        self._router, self._pool, self._scope = router, pool, scope
-        self._metrics, self._limit, self._blocking = metrics, limit, config.blocking
+        self._router = router
+        self._pool = pool
+        self._scope = scope
+        self._metrics = metrics
+        self._limit = limit
+        self._blocking = config.blocking
         self._clock = asyncio.get_running_loop().time
-        self._failures, self._rng = LogDeduplicator(), random.SystemRandom()
+        self._failures = LogDeduplicator()
+        self._rng = random.SystemRandom()
         self.leader = leader
         self.servers_changed = asyncio.Event()
         """Set it when a server appears."""
@@ -166,7 +169,8 @@ class ServerCalls:
             if blocks:
                 body = encode(with_options(request, min_query_index=0))
             await self._pause(server is not None)
-            server, finish = self._router.find_route(self._datacenter), None
+            server = self._router.find_route(self._datacenter)
+            finish = None
 
     def failed(self, server: ServerMeta, method: Method, error: ProconsulError) -> None:
         """Logs a failed call, and prefers other servers from now on."""

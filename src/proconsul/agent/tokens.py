@@ -117,7 +117,8 @@ class AgentTokens:
     ) -> None:
         """Take over the configuration's tokens, except where the file (`read`) has one."""
         for kind in AgentTokenKind:
-            in_file, in_config = kept.get(kind, ""), configured.get(kind, "")
+            in_file = kept.get(kind, "")
+            in_config = configured.get(kind, "")
             if in_file and in_config:
                 log.warning(
                     '"%s" token present in both the configuration and persisted token store, '

@@ -297,7 +297,8 @@ class _Process:
         return True
 
     async def _join_until_ready(self, agent: Agent) -> None:
-        core, joining = agent.core, self._joining
+        core = agent.core
+        joining = self._joining
         if core.is_alone():
             await wait_alone(agent)
             joining.start(core)
@@ -306,7 +307,8 @@ class _Process:
             await wait_for_cluster(agent, lambda: not joining.has_tried or core.lan.is_rejoining())
 
     def _start_loops(self, agent: Agent) -> None:
-        config, scope = self._config, self._scope
+        config = self._config
+        scope = self._scope
         _ = scope.supervise("runtime-metrics", RuntimeMetrics(self._metrics).run)
         if config.telemetry.enable_host_metrics:
             _ = scope.supervise("host-metrics", HostMetrics(self._metrics, config.data_dir).run)
@@ -410,7 +412,8 @@ class _Process:
         if new.agent_ca.enabled != old.agent_ca.enabled:
             raise ConfigError("agent_ca.enabled cannot change by a reload; restart the agent")
         # These may be wrong, so they are decoded before anything is taken over.
-        (services, checks), plans = build.definitions(new), watch_plans(new)
+        (services, checks) = build.definitions(new)
+        plans = watch_plans(new)
         for path in reloadable(old, new).needs_restart:
             log.warning("changed setting needs a restart of the agent to take effect: %s", path)
         self._tokens.load(build.agent_tokens(new), await asyncio.to_thread(self._tokens.read))

@@ -31,15 +31,19 @@ def create_renewer(
     config: AgentConfig, agent: Agent, reload: Callable[[], None]
 ) -> CertificateRenewer:
     """Returns the agent's renewer, and lets it warn before the root ends. Raises `ProconsulError`."""
-    core, tls, issue = agent.core, agent.core.tls, None
+    core = agent.core
+    tls = agent.core.tls
+    issue = None
     assert tls is not None
     if config.server:
         from proconsul.enrolment.agent_ca import signing
 
         issue = partial(signing.issue, cast("ServerCore", core).server.context)
-    metric, remedy = "consul.agent.tls.ca.expiry", "run `proconsul tls ca rotate`"
+    metric = "consul.agent.tls.ca.expiry"
+    remedy = "run `proconsul tls ca rotate`"
     agent.certificates.uses.append(Use("agent CA", metric, remedy, lambda: tls.authority_pems[0]))
-    identity, source = agent.settings.identity, config.addresses.rpc_bind[0]
+    identity = agent.settings.identity
+    source = config.addresses.rpc_bind[0]
     return CertificateRenewer(
         tls,
         core.call,
@@ -101,7 +105,8 @@ async def watch_replacement(
     config: AgentConfig, agent: Agent, on_replaced: Callable[[], None]
 ) -> None:
     """Calls back once a server's own copy of the membership record says that it was replaced."""
-    membership, tls = cast("ServerCore", agent.core).server.context.membership, agent.core.tls
+    membership = cast("ServerCore", agent.core).server.context.membership
+    tls = agent.core.tls
     assert tls is not None
     own = config.datacenter, config.node_name, claims_of(tls.certificate_pem).key_id
     while not (record := membership.current).replacement(*own):

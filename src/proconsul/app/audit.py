@@ -37,5 +37,6 @@ def record_proxy(log: AuditLog, call: GrpcCall, denial: str) -> None:
         "remote_addr": host_port(call.peer.address) if call.peer.address[0] else "@",
     }
     outcome = outcomes.of_message(denial, outcomes.DENIED) if denial else outcomes.SUCCESS
-    principal, proxy = log.identify(call.token), {"proxy": call.subject}
+    principal = log.identify(call.token)
+    proxy = {"proxy": call.subject}
     log.record(AuditEvent("XDSEvent", time.time_ns(), request, principal, proxy, outcome))

@@ -37,7 +37,8 @@ async def configured(config: AgentConfig) -> AgentConfig:
 
     The first start retries until a server accepts. Later ones try once, because the JWT may have expired.
     """
-    tls, backoff = TlsContexts(tls_config(config)), remote_backoff()
+    tls = TlsContexts(tls_config(config))
+    backoff = remote_backoff()
     caller = InsecureCaller(tls, config.domain, config.addresses.rpc_bind[0])
     while (settings := await _request(config, caller)) is None:
         if received(config.data_dir).tree:
@@ -51,7 +52,8 @@ async def configured(config: AgentConfig) -> AgentConfig:
 
 
 async def _request(config: AgentConfig, caller: InsecureCaller) -> ClientSettings | None:
-    auto, clock = config.auto_config, asyncio.get_running_loop().time
+    auto = config.auto_config
+    clock = asyncio.get_running_loop().time
     for address in await server_addresses(config):
         try:
             jwt = auto.intro_token or await asyncio.to_thread(
@@ -90,7 +92,8 @@ async def _call(
 
 async def server_addresses(config: AgentConfig) -> list[Address]:
     """Resolves `auto_config.server_addresses` to the addresses of RPC ports."""
-    entries, found = list(config.auto_config.server_addresses), list[Address]()
+    entries = list(config.auto_config.server_addresses)
+    found: list[Address] = []
     if any("provider=" in entry for entry in entries):
         entries = await JoinResolver().join_addresses(entries)
     for entry in entries:

@@ -23,7 +23,9 @@ class ServerFinder:
     """Finds the RPC ports of servers: by gossip, or else by the addresses that the agent is to join."""
 
     def __init__(self, config: AgentConfig, agent: Agent, resolver: Callable[[], Resolver]) -> None:
-        self._config, self._agent, self._resolver = config, agent, resolver
+        self._config = config
+        self._agent = agent
+        self._resolver = resolver
 
     async def __call__(self) -> list[Address]:
         config = self._config

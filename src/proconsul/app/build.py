@@ -66,7 +66,8 @@ def runtime_config(config: AgentConfig, tokens: AgentTokens) -> RuntimeConfig:
 
 def server_config(config: RuntimeConfig) -> ServerConfig:
     """Adds the gossip pools and TLS. It reads the keyrings, and raises `ConfigError`."""
-    lan, wan = lan_settings(config), wan_settings(config)
+    lan = lan_settings(config)
+    wan = wan_settings(config)
     return ServerConfig(**asdict(config), lan=lan, wan=wan, rpc_tls=tls_config(config))
 
 

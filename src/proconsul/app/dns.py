@@ -31,7 +31,9 @@ class DnsInterface:
     """All DNS listeners of an agent. Build it by `start_dns`."""
 
     def __init__(self, server: DnsServer, listener: DnsListener, settings: DnsSettings) -> None:
-        self._server, self._listener, self._settings = server, listener, settings
+        self._server = server
+        self._listener = listener
+        self._settings = settings
 
     async def reload(self, config: AgentConfig) -> None:
         """Take over new settings, except for the domains. Raises `ConfigError`."""
@@ -90,7 +92,8 @@ async def dns_settings(config: AgentConfig) -> DnsSettings:
 
 async def _recursor(text: str) -> Recursor:
     """`host`, `host:port`, `::1` or `[::1]:port`; the port is 53 unless given."""
-    host, port = text, DNS_PORT
+    host = text
+    port = DNS_PORT
     try:
         if text.startswith("["):
             host, _, rest = text[1:].partition("]")

@@ -51,15 +51,17 @@ class GrpcInterface:
         audit: RpcAudit | None,
         scope: TaskScope,
     ) -> None:
-        self._agent, self._config, self._scope = agent, config, scope
-        self._secure, self._dns, self._audit = secure, dns, audit
+        self._agent = agent
+        self._config = config
+        self._scope = scope
+        self._secure = secure
+        self._dns = dns
+        self._audit = audit
         self._xds: XdsServer | None = None
         self._has_stream = False
-        self._has_tried, self._changed, self._xds_ready = (
-            asyncio.Event(),
-            asyncio.Event(),
-            asyncio.Event(),
-        )
+        self._has_tried = asyncio.Event()
+        self._changed = asyncio.Event()
+        self._xds_ready = asyncio.Event()
 
     async def start(self) -> None:
         """Returns when the ports are open. A port that is taken is logged, and tried again."""
@@ -80,7 +82,8 @@ class GrpcInterface:
     async def _listen(self) -> None:
         config = self._config
         proxies = self._server.store.catalog.count_proxies if config.server else lambda: 0
-        plain, with_tls = config.addresses.grpc, config.addresses.grpc_tls
+        plain = config.addresses.grpc
+        with_tls = config.addresses.grpc_tls
         ports = GrpcPorts(self._serve, config.unix_sockets, proxies, (*plain, *with_tls))
         async with aclosing(ports):
             try:

@@ -47,9 +47,11 @@ class HttpInterface:
         audit: RpcAudit | None = None,
     ) -> None:
         """Watches run in `scope`."""
-        self._config, self._secure = config, secure
+        self._config = config
+        self._secure = secure
         api = build_api(agent, config, *_console_routes(config))
-        self._api, self._scope = api, scope
+        self._api = api
+        self._scope = scope
         self._watches: Watches | None = None
         self._is_reload = False
         handler: Callable[[Request], HandlerResult] = api
@@ -58,7 +60,8 @@ class HttpInterface:
             from proconsul.interfaces.http.audit import HttpAudit
 
             audited = HttpAudit(api, audit)
-            handler, admit = audited, audited.admit
+            handler = audited
+            admit = audited.admit
         # The shield surrounds the audit log, which then records what an abandoned write has changed.
         self._shield = WriteShield()
         handler = shield_local_writes(api, handler, self._shield)

@@ -40,7 +40,8 @@ def enrol_once(config: AgentConfig) -> None:
     data = Path(config.data_dir)
     if (data / AGENT_CERT_FILE).exists():
         return
-    line, pending = InvitationLine.parse(config.agent_ca.invitation), data / PENDING_KEY_FILE
+    line = InvitationLine.parse(config.agent_ca.invitation)
+    pending = data / PENDING_KEY_FILE
     if (line.datacenter, line.domain) != (config.datacenter, config.domain.rstrip(".")):
         raise ConfigError(
             f"agent_ca.invitation is for the datacenter {line.datacenter} in the domain {line.domain}:"

@@ -16,7 +16,9 @@ class Joining:
     """Runs in `scope`. `fail(reason)` ends the agent, which happens when a join is given up."""
 
     def __init__(self, config: AgentConfig, scope: TaskScope, fail: Callable[[str], None]) -> None:
-        self._config, self._scope, self._fail = config, scope, fail
+        self._config = config
+        self._scope = scope
+        self._fail = fail
         self._resolver: Resolver | None = None
         self.has_tried = not config.join_lan.retry_join
         """False until the first attempt to join the LAN pool has ended, if there is anybody to join."""

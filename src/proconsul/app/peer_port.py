@@ -41,7 +41,8 @@ async def serve_peers(server: Server, leaves: LeafManager, shared: GrpcPorts) ->
         await (await asyncio.shield(port)).serve(stream)
 
     async with TaskScope("peering") as scope:
-        port, shared.serve_peer = scope.spawn("load", load_port()), serve
+        port = scope.spawn("load", load_port())
+        shared.serve_peer = serve
         _ = scope.supervise("certificate", certificate.renew)
         for address in server.config.addresses.peering:
             _ = scope.supervise("port", partial(_listen, address, serve))

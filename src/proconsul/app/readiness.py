@@ -96,7 +96,8 @@ async def _has_leader(agent: Agent) -> bool:
 
 async def _until_alive_in_catalog(agent: Agent) -> None:
     """Waits until `serfHealth` passes. Returns immediately if ACLs hide the node from the agent's token."""
-    identity, index = agent.settings.identity, 0
+    identity = agent.settings.identity
+    index = 0
     while True:
         request = NodeSpecificRequest(
             datacenter=identity.datacenter,

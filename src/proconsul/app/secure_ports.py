@@ -21,7 +21,8 @@ from proconsul.util.errors import ConfigError
 
 log = logging.getLogger("proconsul.agent")
 
-_HTTPS, _GRPC = "HTTPS", "gRPC"
+_HTTPS = "HTTPS"
+_GRPC = "gRPC"
 
 
 def https_context(tls: Tls, auto: AutoTls | None = None) -> ssl.SSLContext:
@@ -101,7 +102,9 @@ class SecurePorts:
         for name, tls in settings.items():
             contexts[name] = (https_context if name == _HTTPS else grpc_context)(tls, auto)
             chains[name], _ = _pair(tls, auto or AutoTls())
-        self._settings, self._contexts, self._chains = settings, contexts, chains
+        self._settings = settings
+        self._contexts = contexts
+        self._chains = chains
 
 
 def _pair(tls: Tls, auto: AutoTls) -> tuple[str, str]:

@@ -121,8 +121,10 @@ class Server:
         `on_failure` is called if the disk or the state machine fails, or if this server must not be in the
         quorum. It has to stop then.
         """
-        self.config, self.metrics = config, metrics
-        self._on_member_event, self._on_failure = on_member_event, on_failure
+        self.config = config
+        self.metrics = metrics
+        self._on_member_event = on_member_event
+        self._on_failure = on_failure
         identity = config.identity
         self._scope = TaskScope("server")
         self._protocols = LoopThread("protocols")
@@ -175,7 +177,8 @@ class Server:
             self._member_event,
             self._verified_event,
         )
-        self.lan, self.wan = network.gossip.lan, network.gossip.wan
+        self.lan = network.gossip.lan
+        self.wan = network.gossip.wan
         self._poll = poll = ServerPoll(config, network)
         self.standing = Standing(
             self.context, self.raft, poll, directory, self._fail, network.gossip.set_cluster
@@ -247,7 +250,8 @@ class Server:
         self.subsystems = subsystems(self)
         self._forwarder = self._make_forwarder()
         self._forwarder.gate = self.recovery_gate.check if config.agent_ca.enabled else None
-        self.try_call, self.still_holds = self._forwarder.try_call, self._forwarder.still_holds
+        self.try_call = self._forwarder.try_call
+        self.still_holds = self._forwarder.still_holds
         self.conditional_reads = ConditionalReads(
             self._forwarder,
             self.routes.request_limits,
@@ -275,7 +279,8 @@ class Server:
 
     def audit_with(self, audit: RpcAudit) -> None:
         """Records the requests that arrive on the server port. Call it before `start`."""
-        self.context.audit, self._forwarder.interceptor = audit, audit.intercept
+        self.context.audit = audit
+        self._forwarder.interceptor = audit.intercept
 
     @property
     def forwarder(self) -> Forwarder:
@@ -283,7 +288,8 @@ class Server:
         return self._forwarder
 
     def _make_forwarder(self) -> Forwarder:
-        config, identity = self.config, self.config.identity
+        config = self.config
+        identity = self.config.identity
         return Forwarder(
             ForwardConfig(
                 identity.datacenter,
@@ -502,7 +508,8 @@ class Server:
             self.store.release_watchers()
 
     def _choose_acl_source(self) -> None:
-        identity, is_behind = self.config.identity, self.readiness.stall.is_behind
+        identity = self.config.identity
+        is_behind = self.readiness.stall.is_behind
         asked = identity.datacenter if is_behind else identity.primary_datacenter
         self.acl.use(store_source(self.context), asked)
 

@@ -41,16 +41,22 @@ class ServerCore:
     ) -> None:
         """`on_failure` is called when the disk or the state machine fails: the server has to stop."""
         server = self.server = Server(config, metrics, self._member_event, on_failure)
-        self.limit, self.pool = limit, server.network.connections
-        self.tls, self.router, self.acl = (
-            server.tls, server.router, server.acl
-        )  # fmt: skip
-        self.lan, self.wan, self.federation = server.lan, server.wan, server.federation
+        self.limit = limit
+        self.pool = server.network.connections
+        self.tls = server.tls
+        self.router = server.router
+        self.acl = server.acl
+        self.lan = server.lan
+        self.wan = server.wan
+        self.federation = server.federation
         self.on_lan_event: Callable[[PoolEvent], None] = lambda _event: None
         self.views: HealthViews | None = None
         self._request_limits = server.routes.request_limits
-        self.start, self.leave, self.aclose = server.start, server.leave, server.aclose
-        self.call, self.snapshot = server.call, server.snapshots.snapshot
+        self.start = server.start
+        self.leave = server.leave
+        self.aclose = server.aclose
+        self.call = server.call
+        self.snapshot = server.snapshots.snapshot
         self.stats = server.stats
         self.reader: ConditionalReader = server.conditional_reads
 
@@ -91,7 +97,8 @@ class ServerCore:
 
     def reconfigure(self, config: AgentConfig) -> None:
         """Open connections, a snapshot in flight and Raft's current interval keep the old settings."""
-        server, raft = self.server, config.raft
+        server = self.server
+        raft = config.raft
         server.config = server.context.config = with_reloaded(server.config, config)
         server.port.limiter.limit = config.limits.rpc_max_conns_per_client
         self._request_limits.change(config.limits.request_limits)
@@ -115,7 +122,8 @@ class ServerCore:
 
     def certificates(self) -> list[Use]:
         """The certificate between agents, and those of the mesh's CA."""
-        identity, connect = self.server.config.identity, self.server.store.connect
+        identity = self.server.config.identity
+        connect = self.server.store.connect
         return [*agent_certificate(self.tls), *mesh_certificates(identity, connect)]
 
     async def federation_status(self, token: str, authorizer: Authorizer) -> FederationStatus:

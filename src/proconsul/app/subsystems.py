@@ -49,7 +49,9 @@ if TYPE_CHECKING:
 
 def subsystems(server: Server) -> list[Subsystem]:
     """Returns all subsystems, in the order in which a new leader prepares them."""
-    context, network, wan = server.context, server.network, server.wan
+    context = server.context
+    network = server.network
+    wan = server.wan
     datacenters = partial(nearest_datacenters, network.router, wan)
     locator = server.federation.locator if server.federation else None
     found = [
@@ -77,7 +79,8 @@ def subsystems(server: Server) -> list[Subsystem]:
         federation_states(context, server.routes, server.gateway_publisher, locator),
     ]
     replicators = replicators_of(found)
-    relay, status = ReportRelay(context, network.router, server.routes), server.status_reporter
+    relay = ReportRelay(context, network.router, server.routes)
+    status = server.status_reporter
     planner = Planner(context, network.gossip, server.routes, server.role_exchange, replicators)
     promotions = Promotions(
         context, server.raft, planner, partial(catch_up, replicators, server.leadership.reassert)

@@ -133,7 +133,8 @@ class Watches:
 
     def __init__(self, api: HttpApi, scope: TaskScope, *, is_reload: bool = False) -> None:
         """`is_reload` means that the agent has been running without watches."""
-        self._api, self._scope = api, scope
+        self._api = api
+        self._scope = scope
         self._running: list[tuple[Plan, asyncio.Task[None]]] = []
         self._is_reload = is_reload
 
@@ -206,7 +207,9 @@ def _convert_long(watch: WatchPlan | None, chunks: Sequence[bytes]) -> tuple[byt
 
 async def _news(progress: WatchProgress, response: Response) -> bytes | None:
     """Returns the JSON for the handler, or None if nothing has changed."""
-    watch, chunks, index = progress.watch, response.chunks, _index(response)
+    watch = progress.watch
+    chunks = response.chunks
+    index = _index(response)
     # Handlers get the response about services as it is, unless `-dev` has indented it.
     is_final = watch.type == "services" and chunks and not chunks[0].startswith(b"{\n")
     if is_final or (chunks and watch.type in LIST_TYPES):

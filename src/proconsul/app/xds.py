@@ -32,7 +32,8 @@ def start_xds(
     catalog: tuple[Server, Balancer] | None,
 ) -> XdsServer:
     """Starts the loops in `scope`. With `catalog`, the proxies of other nodes are served, too."""
-    environment, settings = _environment(agent, config), XdsConfig(acls=config.acl.enabled)
+    environment = _environment(agent, config)
+    settings = XdsConfig(acls=config.acl.enabled)
     queries = ProxyQueries(environment.datacenter, agent.core.call, agent.connect.leaves, scope)
     local = ProxySource(
         environment, queries, agent.local, lambda: agent.tokens.default, agent.access.authorizer
@@ -56,10 +57,8 @@ def start_xds(
         return remote.watch(proxy_id, token, domain, node)
 
     xds = XdsServer(settings, watch)
-    xds.shared.metrics, xds.shared.on_decision = (
-        agent.metrics,
-        partial(_note_decision, agent, audit),
-    )
+    xds.shared.metrics = agent.metrics
+    xds.shared.on_decision = partial(_note_decision, agent, audit)
     _ = scope.supervise("standby", local.run)
     _ = scope.supervise("xds-metrics", xds.shared.measure)
     return xds

@@ -41,7 +41,8 @@ class RpcAudit:
     """The audit log's view of RPC. `store` is None on a client agent."""
 
     def __init__(self, log: AuditLog, store: Store | None) -> None:
-        self.log, self._store = log, store
+        self.log = log
+        self._store = store
 
     async def note_request(self, event: AuditEvent, method: Method, request: Any) -> None:
         """Adds the sender and the object to an event. Call it before the RPC changes them."""

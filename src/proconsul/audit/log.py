@@ -36,10 +36,12 @@ from proconsul.wire.gotime import decode_time, format_time
 
 log = logging.getLogger("proconsul.audit")
 
-LOOKUPS_MAX, LOOKUP_S = 1024, 10.0
+LOOKUPS_MAX = 1024
+LOOKUP_S = 10.0
 """Limits for asking other servers whose token it is. Beyond them, the accessor is `unknown`."""
 SECRET_CHARS_MAX = 1024
-TOKENLESS_BYTES_PER_S, TOKENLESS_BURST_BYTES = 4096, 64 << 20
+TOKENLESS_BYTES_PER_S = 4096
+TOKENLESS_BURST_BYTES = 64 << 20
 """The limit for the lines of unsuccessful requests without a valid token. Any host that reaches a gateway
 can send those, and could otherwise fill the disk or rotate all other events away."""
 REPORT_S = 1.0
@@ -88,7 +90,8 @@ class AuditLog:
         self, sinks: Sequence[AuditSink], agent: Identity, tokens: TokenResolver, metrics: Metrics
     ) -> None:
         self._agent = {"node": agent.node_name, "datacenter": agent.datacenter}
-        self._tokens, self._metrics = tokens, metrics
+        self._tokens = tokens
+        self._metrics = metrics
         self._sinks = [
             FileSink(sink, lambda count: self._notice("lost", events=count)) for sink in sinks
         ]
@@ -130,7 +133,8 @@ class AuditLog:
         if not secret:
             return Principal("", _ANONYMOUS)
         is_final, token = self._tokens.peek(secret)
-        principal, scope = Principal(secret, token), self._scope
+        principal = Principal(secret, token)
+        scope = self._scope
         has_capacity = len(scope) < LOOKUPS_MAX and not scope.closed
         if not is_final and has_capacity and len(secret) <= SECRET_CHARS_MAX:
             principal.lookup = scope.spawn("token", self._look_up(principal))
@@ -143,8 +147,10 @@ class AuditLog:
 
     def record(self, event: AuditEvent) -> None:
         """Queues the line of a finished request, as soon as its sender is known."""
-        principal, outcome = event.principal, event.outcome
-        secret, is_success = "", outcome is SUCCESS
+        principal = event.principal
+        outcome = event.outcome
+        secret = ""
+        is_success = outcome is SUCCESS
         if principal is not None:
             principal.token = principal.token or self._tokens.peek(principal.secret)[1]
             # An invented token must not hide the name of what was changed.
@@ -157,7 +163,8 @@ class AuditLog:
         fields = redact({"request": event.request, "object": event.object}, is_name=True)
         fields["request"] |= {name: value for name in _ORIGIN if (value := event.request.get(name))}
         fields["response"] = {name: value for name, value in response.items() if value}
-        kind, began_ns = event.type, event.began_ns  # `write` must not keep a large request
+        kind = event.type
+        began_ns = event.began_ns  # `write` must not keep a large request
 
         def write(_lookup: object = None) -> None:
             auth = {} if principal is None else {"auth": _auth(principal.token, redact)}
@@ -222,7 +229,9 @@ class AuditLog:
             )
 
     def _report(self, sink: FileSink) -> None:
-        path, problem, labels = sink.settings.path, sink.problem(), (("sink", sink.settings.name),)
+        path = sink.settings.path
+        problem = sink.problem()
+        labels = (("sink", sink.settings.name),)
         if sink.lost > self._reported["consul.audit.lost", sink]:
             log.error("audit events are being lost, because the queue is full: path=%s", path)
         for name, total in (

@@ -23,7 +23,9 @@ class Outcome(NamedTuple):
         return self.name == "denied"
 
 
-SUCCESS, FAILURE, UNKNOWN = Outcome("success"), Outcome("failure"), Outcome("unknown")
+SUCCESS = Outcome("success")
+FAILURE = Outcome("failure")
+UNKNOWN = Outcome("unknown")
 DENIED = Outcome("denied", errors.PermissionDeniedError.MESSAGE)
 UNKNOWN_TOKEN = Outcome("denied", errors.AclNotFoundError.MESSAGE)
 NOT_APPLIED = Outcome("failure", "a condition was not met")

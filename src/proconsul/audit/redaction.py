@@ -17,7 +17,8 @@ from proconsul.audit.objects import listed_fields
 from proconsul.util.redact import HIDDEN, SECRET_CHARS_MIN, redact_credentials
 
 CHARS_MAX = 512
-ITEMS_MAX, UNSUCCESSFUL_ITEMS_MAX = 4096, 16
+ITEMS_MAX = 4096
+UNSUCCESSFUL_ITEMS_MAX = 16
 """Padding must not hide a write, and a request without permissions must not cause a long line."""
 _UUID = re.compile(r"[0-9a-fA-F]{8}(?:-[0-9a-fA-F]{4}){4}[0-9a-fA-F]{8}")
 _UUID_CHARS = 36
@@ -44,7 +45,8 @@ class Redactor:
         """
         self._secret = secret if len(secret) >= SECRET_CHARS_MIN else ""
         self._secret_in_names = "" if keeps_names and not _UUID.fullmatch(secret) else self._secret
-        self._is_secret, self._items_max = is_secret, items_max
+        self._is_secret = is_secret
+        self._items_max = items_max
 
     def redact(self, value: Any, *, is_name: bool = False) -> Any:
         """Returns plain JSON values without empty fields. Of a struct, only the listed fields remain.

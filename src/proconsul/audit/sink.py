@@ -22,7 +22,8 @@ from proconsul.util.errors import ConfigError
 
 QUEUE_BYTES_MAX = 16 << 20
 """About 25,000 events. Anybody can cause a denial, so unsuccessful requests get only half of it."""
-BATCH_BYTES, BATCH_S = 256 * 1024, 0.01
+BATCH_BYTES = 256 * 1024
+BATCH_S = 0.01
 RETRY_S = SYNC_S = 1.0
 HANGING_S = 5.0
 WAIT_S = 2.0
@@ -34,7 +35,8 @@ class FileSink:
 
     def __init__(self, settings: AuditSink, gap_line: Callable[[int], bytes]) -> None:
         """`gap_line(count)` returns the line that stands for lost events. The thread calls it."""
-        self.settings, self._gap_line = settings, gap_line
+        self.settings = settings
+        self._gap_line = gap_line
         self._file = RotatingFile(
             Path(settings.path),
             bytes_max=settings.rotate_bytes,
@@ -53,7 +55,8 @@ class FileSink:
         self._busy_since: float | None = None
         self._sync_at: float | None = None
         """None while everything that was written is on disk."""
-        self._has_tried, self._closing = threading.Event(), threading.Event()
+        self._has_tried = threading.Event()
+        self._closing = threading.Event()
         self._thread = threading.Thread(target=self._run, name="audit", daemon=True)
 
     def open(self) -> None:
@@ -80,7 +83,8 @@ class FileSink:
 
     def problem(self) -> str:
         """Returns why nothing is being written, or ""."""
-        since, error = self._busy_since, self._error
+        since = self._busy_since
+        error = self._error
         if since is not None and time.monotonic() - since > HANGING_S:
             return "the disk does not respond"
         return "" if error is None else error.strerror or str(error)
@@ -96,7 +100,8 @@ class FileSink:
 
     def _run(self) -> None:
         while True:
-            is_closing, self._busy_since = self._closing.is_set(), time.monotonic()
+            is_closing = self._closing.is_set()
+            self._busy_since = time.monotonic()
             due = self.written + len(self._lines)
             try:
                 self._write_batch()

@@ -43,7 +43,9 @@ class ApiError(CommandError):
     """The agent could not be reached, or did not answer 200. It also has the class of the agent's error."""
 
     def __init__(self, text: str, status: int = 0, index: int = 0, body: str = "") -> None:
-        self.args, self.status, self.body = (text,), status, body
+        self.args = (text,)
+        self.status = status
+        self.body = body
         self.index = index
         """The index from which a blocking query continues after a 404."""
 
@@ -244,7 +246,8 @@ class Client:
         with error_prefix("Error connecting to Consul agent", ValueError):
             url = parse_url(f"http://localhost{target}" if is_unix else self._url(target))
             proxy = proxy_for(url, os.environ)
-        headers, target = {"Host": url.authority, **self._headers()}, url.target
+        headers = {"Host": url.authority, **self._headers()}
+        target = url.target
         if body is not None and not isinstance(body, bytes):
             headers["Content-Length"] = str(os.fstat(body.fileno()).st_size)
         peer = proxy or url
@@ -258,7 +261,8 @@ class Client:
                 if url.scheme == "https":
                     connection.set_tunnel(url.host, url.port, credentials)
                 else:
-                    headers, target = headers | credentials, url.absolute
+                    headers = headers | credentials
+                    target = url.absolute
             self._check_listener()
             self._connect(connection, url.host)
             self._check_listener(connection.sock)  # the agent may have stopped in between
@@ -357,7 +361,8 @@ class Client:
         return f"{scheme}://{self.settings.address}{target}"
 
     def _failure(self, method: str, target: str, error: OSError) -> ApiError:
-        request, reason = f'{method.title()} "{self._url(target)}"', os_reason(error)
+        request = f'{method.title()} "{self._url(target)}"'
+        reason = os_reason(error)
         if isinstance(error, ConnectionRefusedError | FileNotFoundError):
             network = "unix" if self.settings.scheme == "unix" else "tcp"
             call = "connect: " if error.strerror else ""
@@ -374,7 +379,8 @@ def _checked(response: http.client.HTTPResponse, *, has_token: bool) -> http.cli
     from proconsul.domain.error_decoder import decode_error
 
     body = response.read().decode("utf-8", "replace")
-    status, index = response.status, int(response.getheader("X-Consul-Index") or 0)
+    status = response.status
+    index = int(response.getheader("X-Consul-Index") or 0)
     error = decode_error(body, ApiError)
     text = f"Unexpected response code: {status} ({body})"
     if status == 403 and not has_token and os.path.isdir(CONFIG_DIRECTORY):

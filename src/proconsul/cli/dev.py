@@ -254,8 +254,10 @@ def _invitation(world: World) -> str:
     command = Path(sys.argv[0]).name if not sys.argv[0].endswith("main.py") else "proconsul"
     if Path(".venv/bin/proconsul").exists():
         command = ".venv/bin/proconsul"
-    first, last = world.servers()[0], world.servers()[-1]
-    here, there = first.datacenter.name, last.datacenter.name
+    first = world.servers()[0]
+    last = world.servers()[-1]
+    here = first.datacenter.name
+    there = last.datacenter.name
     at = f"-http-addr {world.url(last).removeprefix('http://')}"
     lines = ["\nThe agents, on this machine:"]
     lines += [

@@ -31,7 +31,8 @@ def client_view(record: Membership, datacenter: str) -> Membership:
         for row in record.revocations.values()
         if row.kind is Revoked.SIGNER or row.subject in subjects
     )
-    trust, endorsements = record.trust.pruned(), record.latest_endorsements()
+    trust = record.trust.pruned()
+    endorsements = record.latest_endorsements()
     return Membership.of(record.roles, trust, *endorsements, *servers, *revocations)
 
 

@@ -44,7 +44,8 @@ class PeerAdmission:
 
     def refusal(self, peer: PeerInfo) -> str:
         """Returns why the holder of a verified certificate is refused, or ""."""
-        record, domain = self.record, self.identity.domain
+        record = self.record
+        domain = self.identity.domain
         removed = record.roles.removed - {self.identity.datacenter}
         if removed and (names := datacenters_of(peer, domain)) and names <= removed:
             return f"a datacenter that was removed, stop its agents: datacenter={min(names)}"
@@ -52,7 +53,9 @@ class PeerAdmission:
             return ""
         if not (uri := len(peer.uris) == 1 and _AGENT_URI.fullmatch(peer.uris[0])):
             return "a certificate that names no machine"
-        datacenter, is_server, node = uri[1], uri[2] == "server", unquote(uri[3]).lower()
+        datacenter = uri[1]
+        is_server = uri[2] == "server"
+        node = unquote(uri[3]).lower()
         names = {f"client.{datacenter}.{domain.rstrip('.')}"}
         if is_server:
             names = {server_name(datacenter, domain, label) for label in ("", node)}
@@ -82,7 +85,8 @@ class PeerAdmission:
         """
         if not self.record.is_strict:
             return set()  # an older build may have enrolled a successor without listing it
-        rows, own = self.record.machines.values(), self.identity.datacenter
+        rows = self.record.machines.values()
+        own = self.identity.datacenter
         held = {
             (row.datacenter, row.node)
             for row in rows

@@ -25,7 +25,8 @@ ROLES_TAG = "roles"
 """A digest of a server's roles. It is missing until a datacenter is promoted or removed."""
 FETCH_S = 4.0
 FETCHES_MAX = 16
-RETRY_S, RETRY_S_MAX = 0.5, 4.0
+RETRY_S = 0.5
+RETRY_S_MAX = 4.0
 
 
 class RoleHints:
@@ -34,7 +35,8 @@ class RoleHints:
     def __init__(
         self, fetch: Callable[[Destination, str], Awaitable[None]], tag: str = ROLES_TAG
     ) -> None:
-        self._fetch, self._tag = fetch, tag
+        self._fetch = fetch
+        self._tag = tag
         self._pending: dict[str, tuple[Destination, str]] = {}
         self._added = asyncio.Event()
 

@@ -24,7 +24,8 @@ from proconsul.util.clock import Rng
 
 log = logging.getLogger("proconsul.router")
 
-AREA_LAN, AREA_WAN = "lan", "wan"
+AREA_LAN = "lan"
+AREA_WAN = "wan"
 AREA_HINTS = "hints"
 """On a server: all that gossip claims. It gives a call somebody to dial in a datacenter of which no server is
 verified yet, and makes no datacenter known (ADR 39)."""
@@ -122,7 +123,8 @@ def rebalance_interval_s(servers: int, nodes: int, rng: Rng) -> float:
 
 
 def _median(values: list[float]) -> float:
-    ranked, middle = sorted(values), len(values) // 2
+    ranked = sorted(values)
+    middle = len(values) // 2
     return (ranked[middle] + ranked[~middle]) / 2
 
 
@@ -130,7 +132,8 @@ class Router:
     """The known servers by area and datacenter. Serf's events keep them current."""
 
     def __init__(self, local_datacenter: str, rng: Rng) -> None:
-        self._local_datacenter, self._rng = local_datacenter, rng
+        self._local_datacenter = local_datacenter
+        self._rng = rng
         self._areas: dict[str, dict[str, ServerList]] = {}
         self.changes = 0
         """Grows whenever a server is added, changed or removed."""

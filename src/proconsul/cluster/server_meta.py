@@ -77,7 +77,8 @@ def parse_server(name: str, address: str, tags: Mapping[str, str]) -> ServerMeta
         for key, value in tags.items():
             if check := _CHECKED.get(key[:3]):
                 check(value)
-        port, version = int(tags["port"]), int(tags["vsn"])
+        port = int(tags["port"])
+        version = int(tags["vsn"])
     except (KeyError, ValueError):
         return None
     datacenter = tags.get("dc", "")

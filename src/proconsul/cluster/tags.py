@@ -17,7 +17,8 @@ from proconsul.gossip.core.serf.roster import RECONNECT_TAG
 from proconsul.util.goduration import format_duration
 
 PROTOCOL_VERSION = 2
-PROTOCOL_MIN, PROTOCOL_MAX = 2, 3
+PROTOCOL_MIN = 2
+PROTOCOL_MAX = 3
 
 NEW_LEADER_EVENT = "consul:new-leader"
 """The user event with which a new leader informs every agent of its datacenter."""

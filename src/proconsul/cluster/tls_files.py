@@ -63,7 +63,8 @@ def enrol_offline(
     domain: str = defaults.DOMAIN,
 ) -> ListedMachine:
     """Enrols a new key with the primary's signer. The servers learn the row when the machine presents it."""
-    now, key = datetime.now(UTC), agent_ca.new_key()
+    now = datetime.now(UTC)
+    key = agent_ca.new_key()
     request = agent_ca.signing_request(key)
     chain = agent_ca.sign_agent(signer, name, domain, request, now, AgentCaSection().cert_ttl_s)
     row = ListedMachine(

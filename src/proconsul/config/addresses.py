@@ -146,9 +146,11 @@ class AddressBuilder(Struct, frozen=True):
         if not is_any(host):
             return host
         if host == ANY_V4:
-            kind, detect = "private IPv4", sockaddr.private_ipv4
+            kind = "private IPv4"
+            detect = sockaddr.private_ipv4
         else:
-            kind, detect = "public IPv6", sockaddr.public_ipv6
+            kind = "public IPv6"
+            detect = sockaddr.public_ipv6
         remedy = "Set 'bind_addr' (-bind) or 'advertise_addr' (-advertise)"
         try:
             found = detect(self.interfaces())

@@ -12,7 +12,8 @@ from proconsul.settings.agent import AgentConfig
 from proconsul.settings.tls import Tls
 from proconsul.util import defaults
 
-TTL_S_MIN, TTL_S_MAX = 10.0, 365 * 24 * 3600.0
+TTL_S_MIN = 10.0
+TTL_S_MAX = 365 * 24 * 3600.0
 _FILES = ("ca_file", "ca_path", "cert_file", "key_file")
 _VERIFICATIONS = ("verify_incoming_rpc", "verify_outgoing", "verify_server_hostname")
 

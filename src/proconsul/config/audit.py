@@ -51,7 +51,8 @@ def _sink(merged: Merged, name: str, values: Mapping[str, Any]) -> AuditSink:
         only = getattr(default, key)
         if (values.get(key) or only) != only:
             raise error(key, f'"{values[key]}" does not exist', f'Set it to "{only}"')
-    path, mode = values.get("path", ""), values.get("mode") or f"{default.mode:o}"
+    path = values.get("path", "")
+    mode = values.get("mode") or f"{default.mode:o}"
     if os.path.basename(path) in ("", ".", "..") or "\0" in path:
         raise error("path", "must name a file", 'Write it as "/var/log/proconsul/audit.json"')
     if not _MODE.fullmatch(mode):

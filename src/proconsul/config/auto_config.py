@@ -39,7 +39,8 @@ _CONSUL_PATHS = {
     "acl.enable_key_list_policy": "ACL.EnableKeyListPolicy",
     "acl.tokens.agent": "ACL.Tokens.Agent",
 }
-_CLIENT, _SERVER = "auto_config.enabled", "auto_config.authorization.enabled"
+_CLIENT = "auto_config.enabled"
+_SERVER = "auto_config.authorization.enabled"
 _STATIC = "auto_config.authorization.static"
 
 
@@ -59,7 +60,8 @@ def received(data_dir: str) -> ConfigSource:
 
 def _from_consul(response: bytes) -> str:
     """Converts the response that Consul's client has saved to the JSON of a configuration file."""
-    config, tree = json.loads(response).get("Config"), dict[str, Any]()
+    config = json.loads(response).get("Config")
+    tree: dict[str, Any] = {}
     for key, path in _CONSUL_PATHS.items():
         value = reduce(lambda parent, name: (parent or {}).get(name), path.split("."), config)
         if value not in (None, ""):
@@ -111,7 +113,9 @@ def _rules(merged: Merged) -> IntroRules:
 
 def check(config: AgentConfig, refuse: Callable[..., None]) -> None:
     """Refuses settings that cannot work, by calling `refuse(when, key, text, remedy)`."""
-    auto, acl, tls = config.auto_config, config.acl, config.tls
+    auto = config.auto_config
+    acl = config.acl
+    tls = config.tls
     own_ca = {"your own CA files in place of agent_ca": not config.agent_ca.enabled}
     of_client = {
         "server = false": not config.server,

@@ -125,7 +125,8 @@ def _with_addresses(config: AgentConfig, addresses: AddressBuilder) -> AgentConf
 def _with_definitions(config: AgentConfig, merged: Merged) -> AgentConfig:
     source = merged.origin("services")
     services = (without_later_settings(tree, source) for tree in config.service_definitions)
-    checks, entries = config.check_definitions, config.config_entries
+    checks = config.check_definitions
+    entries = config.config_entries
     return replace(
         config,
         service_definitions=tuple(service_body(tree, source) for tree in services),
@@ -199,7 +200,8 @@ def _acl(acl: AclSettings, merged: Merged) -> AclSettings:
 
 
 def _telemetry(telemetry: Telemetry, warnings: list[str]) -> Telemetry:
-    allowed, blocked = list[str](), list[str]()
+    allowed: list[str] = []
+    blocked: list[str] = []
     for rule in telemetry.prefix_filter:
         if not rule:
             warnings.append("Cannot have empty filter rule in prefix_filter")

@@ -62,7 +62,8 @@ class Merged:
         return group(**values)
 
     def _checked(self, field: Declaration, key: str) -> Any:
-        value, options = self.get(key), field.options
+        value = self.get(key)
+        options = field.options
         if options.default_if and options.default_if(value):
             return field.default
         value = tuple(value) if isinstance(value, list) else value

@@ -21,7 +21,8 @@ def reloadable(old: SettingGroup, new: SettingGroup, prefix: str = "") -> Change
     changes = Changes([], [])
     for field in declarations(type(new)):
         path = prefix + field.name
-        before, after = getattr(old, field.name), getattr(new, field.name)
+        before = getattr(old, field.name)
+        after = getattr(new, field.name)
         # A node ID that is not configured was resolved at the start.
         if before == after or path == "argv" or (path, after) == ("node_id", ""):
             continue

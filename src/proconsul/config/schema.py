@@ -83,7 +83,8 @@ def _section_of(struct: type) -> dict[str, Any]:
 
 def _spec_of(type_: Any) -> Any:
     type_ = non_optional(type_)
-    origin, arguments = get_origin(type_), get_args(type_)
+    origin = get_origin(type_)
+    arguments = get_args(type_)
     if type_ in _KIND_OF_TYPE:
         return _KIND_OF_TYPE[type_]
     if origin is Annotated:

@@ -36,7 +36,8 @@ def build(merged: Merged, warnings: list[str]) -> SnapshotSchedule:
 
 def read(merged: Merged) -> SnapshotSchedule:
     """Returns the settings of the block, with their defaults. Raises SettingError."""
-    schedule, s3 = merged.read(SnapshotSchedule), _s3(merged)
+    schedule = merged.read(SnapshotSchedule)
+    s3 = _s3(merged)
     # Consul's sample file and `setup` write their defaults.
     if s3 and schedule.path not in {"", ".", BACKUP_DIRECTORY}:
         raise _wrong(merged, "local_storage.path", "conflicts with aws_storage", "Remove one")
@@ -45,7 +46,8 @@ def read(merged: Merged) -> SnapshotSchedule:
 
 
 def _directory(merged: Merged, path: str) -> str:
-    key, data_dir = "local_storage.path", merged.get("data_dir", "")
+    key = "local_storage.path"
+    data_dir = merged.get("data_dir", "")
     if "://" in path or not path.isprintable():
         raise _wrong(merged, key, "is not a directory", "For S3, set aws_storage.s3_bucket instead")
     if not data_dir and not os.path.isabs(path):

@@ -41,7 +41,11 @@ _PRIVATE_V4 = tuple(
         "192.168.0.0/16",
     )
 )
-IFF_UP, IFF_BROADCAST, IFF_LOOPBACK, IFF_POINTTOPOINT, IFF_MULTICAST = 0x1, 0x2, 0x8, 0x10, 0x1000
+IFF_UP = 0x1
+IFF_BROADCAST = 0x2
+IFF_LOOPBACK = 0x8
+IFF_POINTTOPOINT = 0x10
+IFF_MULTICAST = 0x1000
 _ROUTES = Path("/proc/net/route")
 
 
@@ -78,7 +82,8 @@ def interfaces() -> list[Interface]:
             address = _sockaddr(entry.addr)
             if address is not None:
                 # Labels of IPv4 addresses ("eth0:1") are not interfaces
-                name, mask = entry.name.decode().partition(":")[0], _sockaddr(entry.netmask)
+                name = entry.name.decode().partition(":")[0]
+                mask = _sockaddr(entry.netmask)
                 found.append(
                     Interface(
                         name,

@@ -245,8 +245,10 @@ def _math(operation: str, value: str, interfaces: Interfaces) -> Interfaces:
 
 
 def _moved(operation: str, value: str, interface: Interface) -> Interface:
-    address, network = interface.address, _network(interface).network
-    kind, number = type(address), int(value)
+    address = interface.address
+    network = _network(interface).network
+    kind = type(address)
+    number = int(value)
     if operation == "mask":
         bits = min(number, interface.mask_bits)
         masked = ipaddress.ip_network((address, number), strict=False).network_address

@@ -59,12 +59,14 @@ def shown(value: Any) -> str:
 
 def _chunks(text: str) -> Iterator[tuple[str, str | None]]:
     """Yields literal text and the action after it, which is None after the last text."""
-    offset, trim = 0, False
+    offset = 0
+    trim = False
     for action in _ACTION.finditer(text):
         literal = text[offset : action.start()]
         literal = literal.lstrip() if trim else literal
         yield (literal.rstrip() if action["left"] else literal), action["body"].strip()
-        offset, trim = action.end(), bool(action["right"])
+        offset = action.end()
+        trim = bool(action["right"])
     rest = text[offset:]
     if "{{" in rest:
         raise ValueError(f"unterminated template in {text!r}")
@@ -78,7 +80,9 @@ class _Parser:
         functions: Mapping[str, Function],
         field: TemplateField,
     ) -> None:
-        self._chunks, self._functions, self._field = chunks, functions, field
+        self._chunks = chunks
+        self._functions = functions
+        self._field = field
         self._tokens: list[tuple[str, str]] = []
 
     def parts(self) -> tuple[_Part, str]:
@@ -120,9 +124,11 @@ class _Parser:
         variables: list[str] = []
         match self._tokens:
             case [("variable", name), ("sign", ":=" | "="), *rest]:
-                variables, self._tokens = [name], rest
+                variables = [name]
+                self._tokens = rest
             case [("variable", at), ("sign", ","), ("variable", name), ("sign", ":="), *rest]:
-                variables, self._tokens = [at, name], rest
+                variables = [at, name]
+                self._tokens = rest
             case _:
                 pass
         value = self._pipeline()

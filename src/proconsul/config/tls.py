@@ -48,7 +48,8 @@ def with_legacy_grpc(config: AgentConfig, merged: Merged, warnings: list[str]) -
 
     There, the port has TLS beside `ports.https`, and running Envoys depend on that.
     """
-    addresses, ports = config.addresses, config.ports
+    addresses = config.addresses
+    ports = config.ports
     sockets = tuple(address for address in addresses.grpc if isinstance(address, str))
     tcp = tuple(address for address in addresses.grpc if address not in sockets)
     if config.grpc_tls_is_explicit or not (tcp and addresses.https and merged.get("cert_file")):
@@ -79,7 +80,8 @@ def of_port(merged: Merged, port: Port) -> Tls:
 
 def tls_config(config: AgentConfig) -> TlsConfig:
     """Returns the parameters of the TLS contexts between agents."""
-    tls, automatic = config.tls, config.auto_encrypt.tls
+    tls = config.tls
+    automatic = config.auto_encrypt.tls
     return TlsConfig(
         ca_file=tls.ca_file,
         ca_path=tls.ca_path,
@@ -143,7 +145,8 @@ def check_grpc(
 
     Before Consul 1.14, `ports.grpc` had TLS beside `ports.https`, or with a certificate in `tls {}`.
     """
-    addresses, tls = config.addresses, config.tls_grpc
+    addresses = config.addresses
+    tls = config.tls_grpc
     is_plain = any(not isinstance(address, str) for address in addresses.grpc)
     had_tls = merged.get("tls.grpc.cert_file", merged.get("tls.defaults.cert_file"))
     is_automatic = config.auto_encrypt.tls and merged.get("tls.grpc.use_auto_cert")

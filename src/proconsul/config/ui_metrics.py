@@ -24,7 +24,8 @@ def is_plain_path(path: str) -> bool:
 
 def build(given: UiMetrics, merged: Merged) -> UiMetrics:
     """Raises `SettingError`, which quotes neither the URL nor a header, as they may hold secrets."""
-    url, paths = given.base_url.rstrip("/"), given.path_allowlist
+    url = given.base_url.rstrip("/")
+    paths = given.path_allowlist
     if url and not _is_base_url(url):
         raise merged.error(
             f"{_PROXY}.base_url",
@@ -52,9 +53,11 @@ def _is_base_url(url: str) -> bool:
 
 
 def _headers(merged: Merged) -> dict[str, str]:
-    key, headers = f"{_PROXY}.add_headers", {}
+    key = f"{_PROXY}.add_headers"
+    headers = {}
     for number, header in enumerate(merged.get(key, ()), 1):
-        name, value = header.get("name", "").lower(), header.get("value", "")
+        name = header.get("name", "").lower()
+        value = header.get("value", "")
         if name in _FRAMING:
             raise merged.error(key, f"{key} cannot set {name}", "Remove that header")
         if not (re.fullmatch(_HEADER_NAME, name, re.ASCII) and value.isprintable()):

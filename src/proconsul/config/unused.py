@@ -13,7 +13,8 @@ Unused = dict[str, tuple[Any, str]]
 _SCRAPE = "Set telemetry.prometheus_retention_time and scrape /v1/agent/metrics"
 _SEGMENTS = "Network segments are a feature of Consul Enterprise; remove it"
 _STORES = "Use local_storage, or aws_storage with any S3-compatible store"
-_S3, _VARIABLE = "snapshot_agent.aws_storage", "Set {} in the agent's environment instead"
+_S3 = "snapshot_agent.aws_storage"
+_VARIABLE = "Set {} in the agent's environment instead"
 
 UNSUPPORTED: Unused = {
     "segments": (Blocks, _SEGMENTS),

@@ -34,7 +34,8 @@ class _Rules:
     def __init__(
         self, config: AgentConfig, merged: Merged, warnings: list[str], to_run_here: bool
     ) -> None:
-        self.c, self._to_run_here = config, to_run_here
+        self.c = config
+        self._to_run_here = to_run_here
         self._m = merged
         self._warnings = warnings
 

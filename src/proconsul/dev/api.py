@@ -30,7 +30,8 @@ class ApiError(OSError):
 class _Connection(http.client.HTTPConnection):
     def __init__(self, connect: SocketFactory, timeout_s: float) -> None:
         super().__init__("agent", timeout=timeout_s)
-        self._open, self._timeout_s = connect, timeout_s
+        self._open = connect
+        self._timeout_s = timeout_s
 
     @override
     def connect(self) -> None:
@@ -41,7 +42,8 @@ class Api:
     """The HTTP API of one agent."""
 
     def __init__(self, connect: SocketFactory, timeout_s: float = 10.0, token: str = "") -> None:
-        self.connect, self._timeout_s = connect, timeout_s
+        self.connect = connect
+        self._timeout_s = timeout_s
         self._headers = {"X-Consul-Token": token} if token else {}
 
     def request(

@@ -44,7 +44,8 @@ def wait_for_route(
 
 def detour_steps(mesh: Mesh) -> Iterator[Step]:
     """Starts services in `dc2` and `dc3`, and yields the steps. Each depends on the ones before it."""
-    story, network = _Story(mesh), mesh.world.network
+    story = _Story(mesh)
+    network = mesh.world.network
     yield Step("dc1 is named a relay, and shop in dc2 calls db in dc3 directly", story.name_relay)
     if isinstance(network, NetnsNetwork):
         network.cut_link(*CUT, on=True)
@@ -57,7 +58,8 @@ def detour_steps(mesh: Mesh) -> Iterator[Step]:
 
 class _Story:
     def __init__(self, mesh: Mesh) -> None:
-        self._mesh, self._world = mesh, mesh.world
+        self._mesh = mesh
+        self._world = mesh.world
         here, there = (mesh.world.gateways(name)[0] for name in CUT)
         mesh.service(there, "db")
         self._shop = mesh.service(here, "shop", upstream("db", "dc3", mode="local"))

@@ -59,7 +59,8 @@ class NameServer:
                     made.sendto(self._answer(data), sender)
 
     def _answer(self, data: bytes) -> bytes:
-        query, flags = dns.decode(data), dns.QR | dns.AA | dns.RD | dns.RA
+        query = dns.decode(data)
+        flags = dns.QR | dns.AA | dns.RD | dns.RA
         question = query.question
         if question is None or (name := b".".join(question.name).decode()) not in self.records:
             return dns.encode(query.id, flags | dns.NXDOMAIN, question)

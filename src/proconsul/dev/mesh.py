@@ -117,7 +117,8 @@ class Mesh:
     """Starts services in a running world. Use only one for each world, since it hands out the ports."""
 
     def __init__(self, world: World, check_interval: str = "1s") -> None:
-        self.world, self._check_interval = world, check_interval
+        self.world = world
+        self._check_interval = check_interval
         self._ports = itertools.count(_FIRST_PORT)
         self._envoy_commands: dict[str, Callable[[], list[str]]] = {}
         self.primary = world.api(world.servers()[0])
@@ -136,7 +137,9 @@ class Mesh:
         `instance` is its ID, by default the name. `proxy` and `definition` are further fields of the HTTP
         API, for the sidecar's `Proxy` and for the service.
         """
-        instance, local, public_port = instance or name, self._local(host), self.port()
+        instance = instance or name
+        local = self._local(host)
+        public_port = self.port()
         program, port = self.application(host, instance)
         bound = [
             {"LocalBindAddress": local, "LocalBindPort": self.port(), **wanted}
@@ -185,7 +188,8 @@ class Mesh:
         self, host: Host, name: str, *flags: str, token: str = ""
     ) -> tuple[Process, EnvoyAdmin]:
         """Runs `connect envoy` with these flags. `name` is for its log."""
-        port, ports = self.port(), self.world.network.ports(host)
+        port = self.port()
+        ports = self.world.network.ports(host)
 
         def command() -> list[str]:
             return self.world.programs.proxy(ports, (self._local(host), port), flags, host.software)
@@ -198,7 +202,8 @@ class Mesh:
         """Registers a service with the host's agent. Raises WorldError."""
         if token and "_json" in str(definition):  # only an operator may add raw Envoy configuration
             self.register(host, definition)
-        api, what = self.world.api(host, token=token), f"{definition['Name']} is registered"
+        api = self.world.api(host, token=token)
+        what = f"{definition['Name']} is registered"
         until(lambda: api.put("/v1/agent/service/register", definition), what, WAIT_TIMEOUT_S)
 
     def token(self, *services: str) -> str:

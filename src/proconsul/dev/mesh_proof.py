@@ -23,8 +23,10 @@ class _Story:
     """`web` prefers the instance of `api` in the other datacenter."""
 
     def __init__(self, mesh: Mesh) -> None:
-        self._world, self._mesh = mesh.world, mesh
-        here, there = mesh.world.gateways("dc1")[0], mesh.world.gateways("dc2")[0]
+        self._world = mesh.world
+        self._mesh = mesh
+        here = mesh.world.gateways("dc1")[0]
+        there = mesh.world.gateways("dc2")[0]
         self._mesh.configure("service-resolver", "api", Failover={"*": {"Datacenters": ["dc1"]}})
         self._remote = self._mesh.service(there, "api", instance="api-in-dc2")
         self._local = self._mesh.service(here, "api", instance="api-in-dc1")
@@ -59,7 +61,8 @@ class _Story:
 
     def _used_gateways(self) -> list[str]:
         """Returns a gateway of each datacenter that has passed a call of a service on."""
-        used, counter = {}, r"dc2\.internal.*upstream_cx_total"
+        used = {}
+        counter = r"dc2\.internal.*upstream_cx_total"
         for host in self._world.gateways():
             if any(EnvoyAdmin(self._world.envoy_admin(host)).stats(counter).values()):
                 used[host.datacenter.name] = host.name

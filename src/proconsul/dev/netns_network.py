@@ -177,7 +177,8 @@ class NetnsNetwork:
         """Does nothing, since the kernel counts the packets."""
 
     def evidence(self) -> Evidence:
-        lines, isolated = [], True
+        lines = []
+        isolated = True
         for name, router in self._routers.items():
             counts = self._counts(router)
             elsewhere = counts[netns_rules.ELSEWHERE] + counts[netns_rules.TO_OTHER_GATEWAYS]
@@ -296,7 +297,8 @@ class NetnsNetwork:
         netns.run(netns.command(wan, ["iptables-restore"]), netns_rules.wan_rules(reachable))
 
     def _add_router(self, datacenter: str, hosts: Sequence[Host]) -> None:
-        router, wan = self._namespace(f"{datacenter}-r"), self.wan
+        router = self._namespace(f"{datacenter}-r")
+        wan = self.wan
         self._routers[datacenter] = router
         port = f"site{self._first_site + hosts[0].dc_number}"
         addresses = [self._router_wan(hosts[0].dc_number)]
@@ -321,7 +323,8 @@ class NetnsNetwork:
         self._sysctl(router, "net.ipv4.ip_forward=1")
 
     def _add_host(self, host: Host) -> None:
-        name, router = self._namespace(host.label), self._routers[host.datacenter.name]
+        name = self._namespace(host.label)
+        router = self._routers[host.datacenter.name]
         self._hosts[name] = host
         netns.ip_batch(
             [f"link add eth0 netns {name} type veth peer name {host.label} netns {router}"]

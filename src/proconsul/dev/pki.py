@@ -56,10 +56,8 @@ class Pki:
         self._managed[host.label] = AgentKeys(data / defaults.AGENT_CA_FILE, own, own)
         if own.exists():
             return
-        root, name = (
-            self._root,
-            AgentName(host.datacenter.name, host.name, host.is_server, (host.lan,)),
-        )
+        root = self._root
+        name = AgentName(host.datacenter.name, host.name, host.is_server, (host.lan,))
         record = self._record.merged(Membership.of(Trust().with_root(primary, root), UNLISTED_KEYS))
         role = SERVER if host.is_server else GATEWAY if host.is_gateway else CLIENT
         row = tls_files.enrol_offline(data, name, (role,), root, record)

@@ -6,7 +6,8 @@ import itertools
 import os
 import socket
 
-_FIRST, _COUNT = 22_000, 10_000
+_FIRST = 22_000
+_COUNT = 10_000
 """These are below the ports of outgoing connections, which Linux may take at any moment."""
 _BLOCK = 100
 

@@ -21,7 +21,9 @@ class Process:
         log: Path,
         env: Mapping[str, str] | None = None,
     ) -> None:
-        self.name, self.argv, self.log = name, list(argv), log
+        self.name = name
+        self.argv = list(argv)
+        self.log = log
         self._env = {**os.environ, **(env or {})}
         self._process: subprocess.Popen[bytes] | None = None
 

@@ -38,7 +38,8 @@ class Publisher:
         return asyncio.run_coroutine_threadsafe(listen(), loop).result()
 
     def close(self) -> None:
-        loop, thread = self._loop, self._thread
+        loop = self._loop
+        thread = self._thread
         if loop is None or thread is None:
             return
 

@@ -50,7 +50,8 @@ class Faults:
     def __init__(self, world: World) -> None:
         if not isinstance(world.network, NetnsNetwork):
             raise WorldError("faults need network namespaces")
-        self._world, self._network = world, world.network
+        self._world = world
+        self._network = world.network
         self._present: dict[str, tuple[Fault, Host]] = {}
 
     def inject(self, fault: Fault, host: Host) -> None:

@@ -88,7 +88,8 @@ def _parse(host: Host, data: bytes) -> AgentResponse:
 
 
 def _join_chunks(body: bytes) -> bytes:
-    reader, chunks = io.BytesIO(body), []
+    reader = io.BytesIO(body)
+    chunks = []
     while size := int(reader.readline(), 16):
         chunks.append(reader.read(size + 2)[:size])
     return b"".join(chunks)

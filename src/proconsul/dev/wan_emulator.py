@@ -25,8 +25,11 @@ from proconsul.dev.spec import WanLink, WorldError
 QUEUE_S_MAX = 0.5
 """A link with limited bandwidth drops packets that would wait longer."""
 _DEVICE = "distance"
-_TUNSETIFF, _IFF_TUN, _IFF_NO_PI = 0x400454CA, 0x0001, 0x1000
-_TCP, _SYN = 6, 0x02
+_TUNSETIFF = 0x400454CA
+_IFF_TUN = 0x0001
+_IFF_NO_PI = 0x1000
+_TCP = 6
+_SYN = 0x02
 _READS_MAX = 64
 
 
@@ -57,7 +60,8 @@ class WanEmulator:
         self._process.communicate()
 
     def _command(self, line: str) -> None:
-        commands, replies = self._process.stdin, self._process.stdout
+        commands = self._process.stdin
+        replies = self._process.stdout
         assert commands is not None
         assert replies is not None
         with contextlib.suppress(BrokenPipeError):
@@ -80,7 +84,8 @@ class _Path:
 
     def arrival(self, packet: bytes, now: float) -> float | None:
         """Returns None if the packet is dropped."""
-        link, source = self.link, packet[12:16]
+        link = self.link
+        source = packet[12:16]
         if not self._passes_firewall(packet) or random.random() < link.loss:
             return None
         sent = now
@@ -115,7 +120,8 @@ def _divert(bridge: str) -> int:
 
 def _relay(device: int) -> None:
     """Delays packets, and confirms each command on standard input with one byte, until the input ends."""
-    path, order = _Path(), itertools.count()
+    path = _Path()
+    order = itertools.count()
     in_flight: list[tuple[float, int, bytes]] = []
     while True:
         timeout_s = max(0.0, in_flight[0][0] - time.monotonic()) if in_flight else None

@@ -59,7 +59,8 @@ class World:
         *,
         keep: bool = False,
     ) -> None:
-        self.spec, self.network = spec, network
+        self.spec = spec
+        self.network = network
         self.programs = programs or Programs()
         self.keep = keep
         self._own_directory = directory is None
@@ -298,7 +299,8 @@ class World:
         before = self._running.get(host.label)
         if envoy and before and before.envoy:
             # A gateway may outlive its agent. It gets the new command line at its next start.
-            before.envoy.argv, envoy = envoy.argv, before.envoy
+            before.envoy.argv = envoy.argv
+            envoy = before.envoy
         self._running[host.label] = Running(agent, envoy, before.others if before else [])
 
     def _gateway_command(self, host: Host) -> list[str]:

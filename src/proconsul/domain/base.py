@@ -63,7 +63,8 @@ class GoStruct(msgspec.Struct, frozen=True, gc=False, rename=wire_name):
     def is_same(self, other: Self) -> bool:
         """Returns True if all fields are equal, except for Raft's indexes and those with `Tag.NO_COMPARE`."""
         fields, values = _compared(type(self))
-        mine, theirs = values(self), values(other)
+        mine = values(self)
+        theirs = values(other)
         return mine == theirs or _equal_fields(fields, mine, theirs, is_exact=False)
 
 

@@ -22,7 +22,8 @@ class DomainError(ProconsulError):
 class KnownError(ProconsulError):
     """An error with a fixed `MESSAGE`, which `SEPARATOR` and a detail may follow."""
 
-    MESSAGE, SEPARATOR = "", ": "
+    MESSAGE = ""
+    SEPARATOR = ": "
 
     def __init__(self, detail: str | None = None) -> None:
         super().__init__(self.MESSAGE + ("" if detail is None else self.SEPARATOR + detail))
@@ -76,7 +77,8 @@ class NoServersError(RefusalError):
 
 
 class UnknownServerError(RefusalError):
-    MESSAGE, SEPARATOR = "no such server is alive", ""
+    MESSAGE = "no such server is alive"
+    SEPARATOR = ""
 
 
 class NotReadyForConsistentReadsError(RefusalError):
@@ -86,11 +88,13 @@ class NotReadyForConsistentReadsError(RefusalError):
 class UnknownMethodError(KnownError):
     """The server has no such endpoint. The message is that of Go's net/rpc."""
 
-    MESSAGE, SEPARATOR = "rpc: can't find", " "
+    MESSAGE = "rpc: can't find"
+    SEPARATOR = " "
 
 
 class IllFormedMethodError(UnknownMethodError):
-    MESSAGE, SEPARATOR = "rpc: service/method request ill-formed", ": "
+    MESSAGE = "rpc: service/method request ill-formed"
+    SEPARATOR = ": "
 
 
 class RateExceededError(RefusalError):
@@ -124,7 +128,8 @@ class OverloadedError(KnownError):
 class OverBudgetError(KnownError):
     """A computation took longer than its request may compute."""
 
-    MESSAGE, SEPARATOR = "the request needs more computation than it may use, ask for less", " "
+    MESSAGE = "the request needs more computation than it may use, ask for less"
+    SEPARATOR = " "
 
 
 class AccessDeniedError(RefusalError):
@@ -166,19 +171,22 @@ class MissingPermissionError(PermissionDeniedError):
 class UncheckedTokenError(PermissionDeniedError):
     """No server could resolve the token, and `acl.down_policy` denies the request."""
 
-    MESSAGE, SEPARATOR = "Permission denied: the token could not be checked", ", "
+    MESSAGE = "Permission denied: the token could not be checked"
+    SEPARATOR = ", "
 
 
 class MeshWriteDeniedError(PermissionDeniedError):
     """A registration needs `mesh:write`. The detail says for what."""
 
-    MESSAGE, SEPARATOR = "Permission denied: Missing mesh:write", " "
+    MESSAGE = "Permission denied: Missing mesh:write"
+    SEPARATOR = " "
 
 
 class NoBindingError(PermissionDeniedError):
     """The credential of a login is valid, but it gets no permissions."""
 
-    MESSAGE, SEPARATOR = "Permission denied: no binding rule", " "
+    MESSAGE = "Permission denied: no binding rule"
+    SEPARATOR = " "
 
 
 class AclNotFoundError(AccessDeniedError):
@@ -190,7 +198,8 @@ class RootDeniedError(RefusalError):
 
 
 class BootstrapClosedError(RefusalError):
-    MESSAGE, SEPARATOR = "ACL bootstrap no longer allowed", " "
+    MESSAGE = "ACL bootstrap no longer allowed"
+    SEPARATOR = " "
 
 
 class EnrolmentRefusedError(RefusalError):
@@ -242,11 +251,13 @@ class IntentionNotFoundError(RefusalError):
 
 
 class UnknownServiceError(RefusalError):
-    MESSAGE, SEPARATOR = "Unknown service", " "
+    MESSAGE = "Unknown service"
+    SEPARATOR = " "
 
 
 class UnknownCheckError(RefusalError):
-    MESSAGE, SEPARATOR = "Unknown check", " "
+    MESSAGE = "Unknown check"
+    SEPARATOR = " "
 
 
 class UnknownKindError(RefusalError):
@@ -276,7 +287,8 @@ class LeaderActionsError(RefusalError):
 class ForeignPrimaryError(KnownError):
     """The primary is not the cluster from which this datacenter has its data."""
 
-    MESSAGE, SEPARATOR = "another cluster answers as the primary datacenter", " "
+    MESSAGE = "another cluster answers as the primary datacenter"
+    SEPARATOR = " "
 
     def __init__(self, datacenter: str, reason: str) -> None:
         super().__init__(f"{datacenter}: {reason}; this datacenter keeps its data")

@@ -169,7 +169,8 @@ def _plan(struct: type, wanted: Callable[[Field], bool]) -> list[tuple[Field, bo
 
 @cache
 def _may_hold(type_: Any, wanted: Callable[[Field], bool]) -> bool:
-    pending, seen = [type_], set[type]()
+    pending = [type_]
+    seen: set[type] = set()
     while pending:
         pending += get_args(inner := pending.pop())
         if isinstance(inner, type) and issubclass(inner, Struct) and inner not in seen:

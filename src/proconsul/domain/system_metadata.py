@@ -17,12 +17,14 @@ from proconsul.domain.errors import DomainError
 
 T = TypeVar("T")
 
-KEY_PREFIX, PORTABLE_PREFIX = "proconsul/", "proconsul:"
+KEY_PREFIX = "proconsul/"
+PORTABLE_PREFIX = "proconsul:"
 SERVER_TOKEN = "server-management-token"
 """The key of the secret with which Consul's servers call each other. It allows everything."""
 ONLY_LISTED_KEYS = f"{KEY_PREFIX}only-listed-keys"
 """The key of a row that keeps out the builds that would ignore the membership record (ADR 38)."""
-UPSERT, DELETE = "upsert", "delete"
+UPSERT = "upsert"
+DELETE = "delete"
 
 
 class SystemMetadataEntry(GoStruct, frozen=True, gc=False):

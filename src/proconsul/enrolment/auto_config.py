@@ -37,7 +37,9 @@ log = logging.getLogger("proconsul.enrolment")
 class AutoConfig:
     def __init__(self, context: ServerContext, sites: Sites, rules: IntroRules) -> None:
         """Raises `DomainError` if a key or URL in the rules is invalid."""
-        self._context, self._sites, self._rules = context, sites, rules
+        self._context = context
+        self._sites = sites
+        self._rules = rules
         self._validator = JwtValidator(rules.jwt, context.spawn)
         self._lock = asyncio.Lock()
 
@@ -67,7 +69,8 @@ class AutoConfig:
 
     async def _token(self, node: str) -> str:
         """Returns the secret of a token with only the node's identity. It is created once."""
-        context, found = self._context, list[t.ACLToken]()
+        context = self._context
+        found: list[t.ACLToken] = []
         identities = [t.ACLNodeIdentity(node, context.datacenter)]
 
         def collect(token: t.ACLToken) -> bool:
@@ -91,7 +94,8 @@ class AutoConfig:
         return token.secret_id
 
     def _settings(self, site: Site, secret: str) -> ClientSettings:
-        config, acl = self._context.config, self._context.config.acl
+        config = self._context.config
+        acl = self._context.config.acl
         return ClientSettings(
             primary_datacenter=config.identity.primary_datacenter,
             retry_join=tuple(map(host_port, site.gossip_addresses)),

@@ -40,7 +40,8 @@ from proconsul.util.errors import ProconsulError
 log = logging.getLogger("proconsul.agent.auto-config")
 
 CALL_S = 10.0
-RETRY_S_MIN, RETRY_S_MAX = 1.0, 60.0
+RETRY_S_MIN = 1.0
+RETRY_S_MAX = 60.0
 UNKNOWN_TRUST_DOMAIN = "unknown"
 """The trust domain in the first request. The servers replace it by the right one."""
 QUERY_S = 60.0
@@ -62,8 +63,10 @@ class AutoEncrypt:
     def __init__(
         self, settings: AutoEncryptSettings, tls: TlsContexts, caller: InsecureCaller, rng: Rng
     ) -> None:
-        self._settings, self._tls = settings, tls
-        self._caller, self._rng = caller, rng
+        self._settings = settings
+        self._tls = tls
+        self._caller = caller
+        self._rng = rng
         self._first: IssuedCert | None = None
         self._manual: tuple[str, ...] = ()
         """The CAs of connections between agents, as the servers gave them."""
@@ -133,7 +136,8 @@ class AutoEncrypt:
 
     async def keep_certificate(self, leaves: LeafManager) -> None:
         """Uses every new certificate. If the present one has expired, asks the servers as at the start."""
-        settings, backoff = self._settings, remote_backoff()
+        settings = self._settings
+        backoff = remote_backoff()
         index = 0
         while True:
             if self._first is not None:

@@ -80,12 +80,14 @@ async def enrol(
     request = RedeemRequest(line.secret, applicant)
     failures = dict.fromkeys(_contacts(line, via), _EXPLANATIONS[TimeoutError])
     outcome: asyncio.Future[Enrolment] = asyncio.get_running_loop().create_future()
-    may_be_used, in_flight = False, 0
+    may_be_used = False
+    in_flight = 0
     refusals: list[EnrolmentRefusedError] = []
 
     async def redeem(contact: _Contact, roots: tuple[str, ...]) -> None:
         nonlocal may_be_used, in_flight
-        may_be_used, in_flight = True, in_flight + 1
+        may_be_used = True
+        in_flight = in_flight + 1
         try:
             enrolment = await _call(contact, roots, methods.INVITATION_REDEEM, request)
             if not outcome.done():

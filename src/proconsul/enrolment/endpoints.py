@@ -36,7 +36,9 @@ class _Endpoints:
     def __init__(
         self, context: ServerContext, sites: Sites, tls: TlsContexts | None, lock: asyncio.Lock
     ) -> None:
-        self._context, self._sites, self._tls = context, sites, tls
+        self._context = context
+        self._sites = sites
+        self._tls = tls
         self._lock = lock
         """Serialises enrolments, since machines with different invitations may compete for a name."""
         self._refusals = Throttle()
@@ -64,7 +66,8 @@ class _Endpoints:
                 "a client of Consul cannot receive default_intention_policy, and would allow all calls: "
                 "run proconsul on it, or let ACLs deny by default"
             )
-        datacenter, signed = request.datacenter or self._context.datacenter, None
+        datacenter = request.datacenter or self._context.datacenter
+        signed = None
         ours = AutoConfigRequest(datacenter, request.node, "", request.jwt, request.earlier_token)
         settings = await self.request_settings(ours, call)
         if request.csr:
@@ -130,7 +133,9 @@ class _Endpoints:
 
     async def _enrol(self, request: inv.RedeemRequest, site: Site) -> Enrolment:
         """Makes all checks before the first write, and counts the use before any token exists."""
-        context, applicant, datacenter = self._context, request.applicant, site.datacenter
+        context = self._context
+        applicant = request.applicant
+        datacenter = site.datacenter
         invitation = invitations.authorize(context, request)
         listed = await roles.proven_machine(context, request)
         invitations.check_roles(invitation, applicant.roles, roles.held_roles(listed))

@@ -25,7 +25,8 @@ def keys_of(pool: GossipPool) -> tuple[str, ...]:
 
 
 def _current(context: ServerContext, lan: GossipPool, stored: GossipKeys | None) -> GossipKeys:
-    keys, stored = keys_of(lan), stored or GossipKeys()
+    keys = keys_of(lan)
+    stored = stored or GossipKeys()
     if keys[:1] == stored.keys[:1]:
         return GossipKeys(keys, stored.since_ns)
     return GossipKeys(keys, max(context.unix_ns(), stored.since_ns + 1))

@@ -37,7 +37,8 @@ async def change(context: ServerContext, request: GrantRequest, call: Call) -> l
     if not request.withdraw:
         check_servers(context)
     check_names(request.services)
-    record, name = context.membership.refresh(), f"{request.target}/{request.node}"[:128]
+    record = context.membership.refresh()
+    name = f"{request.target}/{request.node}"[:128]
     holders = (
         record.members(request.target, request.node) if request.target and request.node else []
     )
@@ -69,7 +70,8 @@ async def _commit(
     context: ServerContext, machine: ListedMachine, services: Collection[str], *, is_active: bool
 ) -> None:
     """Grants or withdraws names, on the primary's leader. Raises `GrantRefusedError` for too many."""
-    record, owner = context.membership.refresh(), machine.enrolment_id
+    record = context.membership.refresh()
+    owner = machine.enrolment_id
     if is_active:
         try:
             check_names({*services, *record.granted().get(owner, ())})

@@ -38,7 +38,8 @@ KEPT_NS = 24 * inv.HOUR_NS
 """How long an invitation is listed after it has expired."""
 REAP_S = 600.0
 SECRET_BYTES = 32
-USUAL_SERVERS, USUAL_GATEWAYS = 3, 2
+USUAL_SERVERS = 3
+USUAL_GATEWAYS = 2
 _REMEDY = "create a new one with `proconsul federation invite`"
 
 
@@ -106,7 +107,8 @@ def _with_spoke(context: ServerContext, topology: Topology, name: str) -> Topolo
 
 async def _revoke_planted(context: ServerContext, datacenter: str) -> None:
     """Revokes the keys of a later incarnation, which only an intruder can have listed before it began."""
-    record, now_s = context.membership.current, context.unix_ns() // 10**9
+    record = context.membership.current
+    now_s = context.unix_ns() // 10**9
     if datacenter not in record.roles.removed:
         return
     if planted := [
@@ -142,7 +144,8 @@ def _warnings(context: ServerContext, site: Site) -> tuple[str, ...]:
 def _check_usable(
     context: ServerContext, request: inv.InviteRequest, roles: tuple[str, ...], site: Site
 ) -> None:
-    name, primary = site.datacenter, context.datacenter
+    name = site.datacenter
+    primary = context.datacenter
     if len(context.store.metadata.all(INVITATIONS).value) >= INVITATIONS_MAX:
         raise DomainError(
             f"there are {INVITATIONS_MAX} invitations already, and each is kept for a day after it"
@@ -195,7 +198,8 @@ def summarize(context: ServerContext, invitation: inv.Invitation) -> inv.Invitat
 
 def _users(context: ServerContext, invitation: inv.Invitation) -> list[tuple[str, str]]:
     """Returns the names and keys of the machines that have used it, including revoked ones."""
-    record, planned = context.membership.refresh(), {row.accessor_id for row in invitation.uses}
+    record = context.membership.refresh()
+    planned = {row.accessor_id for row in invitation.uses}
     listed = {
         row.enrolment_id: (row.node, row.key_id)
         for row in record.machines.values()
@@ -216,7 +220,8 @@ def _expiry(invitation: inv.Invitation) -> str:
 
 def _validity(context: ServerContext, invitation: inv.Invitation) -> tuple[str, str]:
     """Returns the status regardless of the uses, and the reason unless it is open."""
-    record, datacenter = context.membership.refresh(), invitation.datacenter
+    record = context.membership.refresh()
+    datacenter = invitation.datacenter
     if not record.roles.admits(datacenter, invitation.incarnation):
         return inv.REVOKED, f"was revoked, because {datacenter} was removed from the federation"
     if invitation.is_revoked or record.revocation(Revoked.INVITATION, invitation.id):
@@ -294,7 +299,8 @@ async def revoke(context: ServerContext, invitation_id: str) -> bool:
 
 async def record_revocations(context: ServerContext) -> None:
     """Adds the revoked invitations to the membership record, also those that an older build has revoked."""
-    record, now_s = context.membership.refresh(), context.unix_ns() // 10**9
+    record = context.membership.refresh()
+    now_s = context.unix_ns() // 10**9
     if rows := [
         Revocation(Revoked.INVITATION, row.id, now_s)
         for row in context.store.metadata.all(INVITATIONS).value

@@ -76,7 +76,8 @@ def sign(context: ServerContext, datacenter: str, applicant: Applicant) -> tuple
         chain = issue(context, name, applicant.csr).certificate
     except SigningRequestError as error:
         raise EnrolmentRefusedError(f"the certificate cannot be signed: {error}") from None
-    key_id, record = key_id_of(load_certificate(chain)), context.membership.refresh()
+    key_id = key_id_of(load_certificate(chain))
+    record = context.membership.refresh()
     earlier = (row for row in record.machines.values() if row.key_id == key_id)
     if record.revocation(Revoked.KEY, key_id) or not all(map(record.belongs, earlier)):
         raise EnrolmentRefusedError(
@@ -101,7 +102,8 @@ def plan(
     It may replace only a dead machine with `permitted_roles`. A new datacenter starts with `founders`
     servers. Raises `EnrolmentRefusedError`, or `DomainError` if a later attempt may succeed.
     """
-    node, roles = applicant.node, tuple(sorted(applicant.roles))
+    node = applicant.node
+    roles = tuple(sorted(applicant.roles))
     own = next((row for row in roster.holders(node) if row.key_id == key_hash), None)
     if own is None:
         _check_former_roles(node, site, roster, permitted_roles)
@@ -123,7 +125,8 @@ def plan(
         founders = max((row.bootstrap_expect for row in roster.planned().values()), default=0)
     is_founder = SERVER in roles and not site.has_started and len(servers) < founders
     if SERVER in roles and _begins_anew(applicant, site, servers):
-        is_founder, founders = True, 1
+        is_founder = True
+        founders = 1
     return Machine(
         node,
         roles,
@@ -137,7 +140,8 @@ def plan(
 
 def _begins_anew(applicant: Applicant, site: Site, others: Collection[str]) -> bool:
     """Raises `EnrolmentRefusedError` for a server that would never get a leader, or would depose one."""
-    name, is_lost = site.datacenter, bool(site.problem) and not others
+    name = site.datacenter
+    is_lost = bool(site.problem) and not others
     if applicant.start == STARTS_EMPTY and not site.problem:
         raise EnrolmentRefusedError(f"{name} still has a leader: leave -start-empty out")
     if applicant.start == NEEDS_STATE and is_lost and site.has_started:
@@ -165,7 +169,8 @@ def _check_former_roles(node: str, site: Site, roster: Roster, permitted: Collec
 
 
 def _check_name_is_free(applicant: Applicant, site: Site, roster: Roster, now_ns: int) -> None:
-    node, datacenter = applicant.node, site.datacenter
+    node = applicant.node
+    datacenter = site.datacenter
     is_alive = any(row.is_alive for row in site.holders)
     if is_alive and not site.problem:
         raise EnrolmentRefusedError(

@@ -48,9 +48,13 @@ class Rejoiner:
 
         `introduce(server)` makes this machine and a server of its datacenter accept each other's keys.
         """
-        self._datacenter, self._rpc_port, self._connections = datacenter, rpc_port, connections
-        self._lan, self._pools = lan, [pool for pool in (lan, wan) if pool is not None]
-        self._keys_as_leader, self._introduce = keys_as_leader, introduce
+        self._datacenter = datacenter
+        self._rpc_port = rpc_port
+        self._connections = connections
+        self._lan = lan
+        self._pools = [pool for pool in (lan, wan) if pool is not None]
+        self._keys_as_leader = keys_as_leader
+        self._introduce = introduce
         for pool in self._pools:
             pool.refresh_keys = partial(self._refresh_keys, pool)
 
@@ -108,7 +112,8 @@ class Rejoiner:
         return True
 
     async def _fetch(self, to: Destination) -> GossipKeys:
-        method, deadline = methods.ENROLMENT_GOSSIP_KEYS, asyncio.get_running_loop().time() + CALL_S
+        method = methods.ENROLMENT_GOSSIP_KEYS
+        deadline = asyncio.get_running_loop().time() + CALL_S
         return decode(
             await self._connections.rpc(to, method.name, encode(Empty()), deadline), GossipKeys
         )

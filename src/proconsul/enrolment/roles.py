@@ -47,7 +47,8 @@ async def release(context: ServerContext, machine: ListedMachine, roles: tuple[s
 
     Raises `EnrolmentRefusedError` if its datacenter needs a role that is not in `roles`.
     """
-    name, members = machine.datacenter, context.membership.refresh().members()
+    name = machine.datacenter
+    members = context.membership.refresh().members()
     others = [row for row in members if row.datacenter == name and row.node != machine.node]
     is_federated = any(row.datacenter != name for row in members)
     for role in (SERVER, GATEWAY) if is_federated else (SERVER,):

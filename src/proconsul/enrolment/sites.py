@@ -49,8 +49,11 @@ class Sites:
     """Describes this datacenter, and asks the leaders of others."""
 
     def __init__(self, context: ServerContext, gossip: ServerGossip, router: Router) -> None:
-        self._context, self._lan, self._router = context, gossip.lan, router
-        self._verified, self._wan = gossip.verified_lan, gossip.wan
+        self._context = context
+        self._lan = gossip.lan
+        self._router = router
+        self._verified = gossip.verified_lan
+        self._wan = gossip.wan
 
     def local(self, node: str) -> Site:
         """Describes this datacenter, and the nodes that have the lower-case name `node`."""
@@ -106,10 +109,8 @@ class Sites:
                 return await context.call(methods.ENROLMENT_SITE, request)
         except (ProconsulError, TimeoutError) as error:
             problem = str(error) or "timeout"
-        servers, listed = (
-            self._router.servers(datacenter),
-            context.membership.current.datacenter(datacenter),
-        )
+        servers = self._router.servers(datacenter)
+        listed = context.membership.current.datacenter(datacenter)
         return Site(
             datacenter,
             keys_of(self._lan),

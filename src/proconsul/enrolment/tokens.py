@@ -39,7 +39,8 @@ UPGRADE_POLL_S = 5.0
 
 async def issue_tokens(context: ServerContext, machine: ListedMachine) -> dict[str, str]:
     """Returns the secrets of the machine's roles by kind. Creates missing tokens, on the primary's leader."""
-    ledger, secrets = context.membership.ledger, dict[str, str]()
+    ledger = context.membership.ledger
+    secrets: dict[str, str] = {}
     earlier = ledger.rows_of(machine)
     for row in earlier:
         token = context.store.acl.token_by_accessor(row.accessor_id).value
@@ -65,11 +66,10 @@ async def create_cluster_token(context: ServerContext, datacenter: str, secret: 
 
     This happens only when a server enrols, so the secret expires with an invitation that nobody uses.
     """
-    record, accessor = context.membership.refresh(), str(uuid.uuid4())
-    ledger, place = (
-        context.membership.ledger,
-        (datacenter, record.roles.incarnation(datacenter), ANY_NODE),
-    )
+    record = context.membership.refresh()
+    accessor = str(uuid.uuid4())
+    ledger = context.membership.ledger
+    place = (datacenter, record.roles.incarnation(datacenter), ANY_NODE)
     row = ledger.listed(secret) or ListedToken(
         token_hash(secret), accessor, *place, REPLICATION, accessor
     )
@@ -82,11 +82,13 @@ async def create_tokens(context: ServerContext, rows: Mapping[str, ListedToken])
     if not rows:
         return
     await context.membership.commit(*rows.values())
-    acl, tokens = context.store.acl, []
+    acl = context.store.acl
+    tokens = []
     for secret, row in rows.items():
         if acl.token_by_secret(secret).value is not None:
             continue
-        is_agent, is_taken = row.kind == AGENT, acl.token_by_accessor(row.accessor_id).value
+        is_agent = row.kind == AGENT
+        is_taken = acl.token_by_accessor(row.accessor_id).value
         service = service_of(row.kind)
         token = t.ACLToken(
             accessor_id=str(uuid.uuid4()) if is_taken else row.accessor_id,
@@ -111,7 +113,8 @@ async def create_tokens(context: ServerContext, rows: Mapping[str, ListedToken])
 
 async def _ensure_policy(context: ServerContext, kind: str) -> t.ACLLink:
     """Returns a link to the policy of a kind of token. Rules that an operator has changed are kept."""
-    name, acl = f"proconsul-{kind}", context.store.acl
+    name = f"proconsul-{kind}"
+    acl = context.store.acl
     # With a fixed ID, the tokens in secondaries keep their link if a restore has lost the policy.
     policy_id = str(uuid.uuid5(uuid.NAMESPACE_URL, f"proconsul://policy/{kind}"))
     policy = acl.stored_by_name(POLICIES, name) or acl.stored(POLICIES, policy_id)
@@ -128,7 +131,8 @@ async def _ensure_policy(context: ServerContext, kind: str) -> t.ACLLink:
 
 async def create_initial_tokens(context: ServerContext) -> None:
     """Creates `acl.initial_tokens` for this server. It happens once, so that they can be revoked."""
-    identity, secrets = context.config.identity, context.config.acl.initial_tokens
+    identity = context.config.identity
+    secrets = context.config.acl.initial_tokens
     if not secrets or not identity.is_primary or not context.raft_servers().has(Capability.RECORDS):
         return
     if context.store.metadata.get(INITIAL_TOKENS_CREATED).value:
@@ -148,7 +152,8 @@ async def create_initial_tokens(context: ServerContext) -> None:
 async def stored_rows(context: ServerContext) -> dict[str, ListedToken]:
     """Returns the rows of the machines' tokens in this datacenter's state, by accessor ID."""
     context.membership.refresh()
-    ledger, found = context.membership.ledger, dict[str, ListedToken]()
+    ledger = context.membership.ledger
+    found: dict[str, ListedToken] = {}
 
     def collect(token: t.ACLToken) -> bool:
         if row := ledger.row_of(token):
@@ -165,8 +170,10 @@ async def reconcile(context: ServerContext) -> None:
     A secondary does not wait for the primary, because only a deletion expires the caches of its agents.
     It needs no fence during a promotion, since all datacenters reach the same result.
     """
-    rows, ledger = await stored_rows(context), context.membership.ledger
-    listed, is_primary = ledger.record.tokens, context.config.identity.is_primary
+    rows = await stored_rows(context)
+    ledger = context.membership.ledger
+    listed = ledger.record.tokens
+    is_primary = context.config.identity.is_primary
     revoked = [
         accessor
         for accessor, row in rows.items()

@@ -51,7 +51,8 @@ class KeyManager:
     """Changes the keys of one pool, one operation at a time."""
 
     def __init__(self, pool: GossipPool) -> None:
-        self._pool, self._lock = pool, asyncio.Lock()
+        self._pool = pool
+        self._lock = asyncio.Lock()
 
     async def operate(self, operation: str, key: str, relay_factor: int) -> KeyOutcome:
         """Runs one of `OPERATIONS` on all members. `key` is base64, and empty for `list`."""

@@ -23,7 +23,8 @@ class KeySaver:
     """Writes the keys of one pool, one write at a time. Use it on the loop of gossip."""
 
     def __init__(self, scope: TaskScope, respond: Callable[[QueryEvent, bytes], None]) -> None:
-        self._scope, self._respond = scope, respond
+        self._scope = scope
+        self._respond = respond
         self._writer: asyncio.Task[None] | None = None
         self._waiting: dict[SaveKeyring, tuple[list[bytes], list[QueryEvent]]] = {}
         """The latest keys for each way to save them, and the queries to answer afterwards."""

@@ -27,7 +27,8 @@ from proconsul.wire.memberlist_crypto import Keyring
 
 log = logging.getLogger("proconsul.agent")
 
-LAN_FILE, WAN_FILE = "serf/local.keyring", "serf/remote.keyring"
+LAN_FILE = "serf/local.keyring"
+WAN_FILE = "serf/remote.keyring"
 """Paths in the data directory."""
 FILE_BYTES_MAX = 64 * 1024
 

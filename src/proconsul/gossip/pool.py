@@ -92,7 +92,8 @@ class GossipPool:
         self._gossip_loop = own if own is not None else self._main_loop
         self._metrics = metrics if metrics is not None else Metrics()
         self._labels: Labels = (("network", config.log_name.rpartition(".")[2]),)
-        self._config, self._transport = config, transport
+        self._config = config
+        self._transport = transport
         self._default_port = default_port
         self._rng: Rng = rng if rng is not None else random.Random()
         self._log = logging.getLogger(f"proconsul.{config.log_name}")
@@ -106,7 +107,8 @@ class GossipPool:
         self._join_slots = asyncio.Semaphore(CONCURRENT_JOINS_MAX)
         self._leaving: asyncio.Future[None] | None = None
         self._queries: dict[int, tuple[asyncio.Future[None], Callable[[QueryReply], None]]] = {}
-        self._keep_keyring, self._newer_key = keep_keyring, newer_key
+        self._keep_keyring = keep_keyring
+        self._newer_key = newer_key
         self._keys = KeySaver(self._scope, self._respond)
         self._newer_key_lock = asyncio.Lock()
         self.left = False
@@ -289,7 +291,8 @@ class GossipPool:
     ) -> tuple[int, list[tuple[str, str]]]:
         """Tries only the newer key. If it is not accepted either, all keys stay as they were."""
         async with self._newer_key_lock:
-            key, keyring = self._newer_key, self.keyring
+            key = self._newer_key
+            keyring = self.keyring
             if key is None or keyring is None:
                 return 0, refusals
             known = keyring.keys
@@ -528,7 +531,9 @@ class GossipPool:
                 self._publish(output)
 
     def _keep_keys(self, event: MemberEvent) -> None:
-        own, keyring, keep = self._config.node_name, self.keyring, self._keep_keyring
+        own = self._config.node_name
+        keyring = self.keyring
+        keep = self._keep_keyring
         joined = event.kind is MemberEventKind.JOIN and any(m.name != own for m in event.members)
         if joined and keyring is not None and keep is not None:
             self._keep_keyring = self._newer_key = None
@@ -542,7 +547,9 @@ class GossipPool:
         """Updates the metrics that describe a state. Call it every few seconds."""
         if self._pump is None or self._pump.closed:
             return
-        stats, metrics, labels = self._pump.serf.stats(), self._metrics, self._labels
+        stats = self._pump.serf.stats()
+        metrics = self._metrics
+        labels = self._labels
         for queue, name in (("event", "Event"), ("intent", "Intent"), ("query", "Query")):
             metrics.sample(f"consul.serf.queue.{name}", int(stats[f"{queue}_queue"]), labels)
         metrics.gauge("consul.memberlist.health.score", int(stats["health_score"]), labels)

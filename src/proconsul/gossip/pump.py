@@ -60,8 +60,11 @@ class Pump:
     ) -> None:
         self.serf = serf
         self.closed = False
-        self._metrics, self._labels = metrics, labels
-        self._transport, self._scope, self._on_output = transport, scope, on_output
+        self._metrics = metrics
+        self._labels = labels
+        self._transport = transport
+        self._scope = scope
+        self._on_output = on_output
         self._loop = asyncio.get_running_loop()
         self._timer: asyncio.TimerHandle | None = None
         self._timer_at = 0.0
@@ -96,7 +99,8 @@ class Pump:
         at = self.serf.get_timer()
         if at is None or self.closed:
             return
-        at, timer = max(at, self._resting_until), self._timer
+        at = max(at, self._resting_until)
+        timer = self._timer
         if timer is not None and self._timer_at == at:
             return
         if timer is not None:

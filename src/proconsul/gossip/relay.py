@@ -32,7 +32,8 @@ class EventRelay:
     """Queues events for `on_event`, and must be created on its loop. Any thread may call `put`."""
 
     def __init__(self, on_event: Callable[[PoolEvent], None], log: logging.Logger) -> None:
-        self._on_event, self._log = on_event, log
+        self._on_event = on_event
+        self._log = log
         self._main_loop = EventLoop()
         self._lock = threading.Lock()
         """Protects all fields below."""

@@ -30,7 +30,8 @@ class SnapshotFile:
     """Writes one file. `snapshot` is the machine's current state, from which the file is rewritten."""
 
     def __init__(self, path: Path, *, rejoin_after_leave: bool) -> None:
-        self.path, self._rejoin_after_leave = path, rejoin_after_leave
+        self.path = path
+        self._rejoin_after_leave = rejoin_after_leave
         self.snapshot = SerfSnapshot()
         self._pending: list[str] = []
         self._scope = TaskScope("serf-snapshot")

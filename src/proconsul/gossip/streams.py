@@ -19,7 +19,8 @@ class GossipStream:
     """The bytes that the machine wants to write, and whether it has closed the stream."""
 
     def __init__(self, on_data: Callable[[bytes], None], on_eof: Callable[[], None]) -> None:
-        self._on_data, self._on_eof = on_data, on_eof
+        self._on_data = on_data
+        self._on_eof = on_eof
         self._pending: deque[bytes] = deque()
         self._pending_bytes = 0
         self._wake = asyncio.Event()

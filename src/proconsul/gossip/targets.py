@@ -38,7 +38,8 @@ def parse_target(text: str, default_port: int) -> JoinTarget:
     node, slash, rest = text.rpartition("/")
     if slash and not node:
         raise TargetError(f"{text!r}: the node name before '/' is empty")
-    host, port = rest, ""
+    host = rest
+    port = ""
     if rest.startswith("["):
         host, bracket, tail = rest[1:].partition("]")
         if not bracket or (tail and not tail.startswith(":")):

@@ -93,7 +93,8 @@ class SocketTransport:
     """UDP and TCP on `(host, port)`. Port 0 takes a free one, and a wildcard both IPv4 and IPv6."""
 
     def __init__(self, host: str, port: int, *, connections_max: int = CONNECTIONS_MAX) -> None:
-        self._host, self._port = host, port
+        self._host = host
+        self._port = port
         self._connections_max = connections_max
         self._address: Address = (host, port)
         self._server: tcp_server.TcpServer | None = None

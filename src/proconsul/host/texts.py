@@ -15,11 +15,16 @@ from proconsul.util import defaults, socket_paths
 
 CONFIG_DIRECTORY = Path(defaults.CONFIG_DIRECTORY)
 DATA_DIRECTORY = Path("/var/lib/proconsul")
-USER, GATEWAY_USER = defaults.AGENT_USER, "proconsul-gateway"
-AGENT_FILE, SECRETS_FILE, FIRST_START_FILE = "agent.hcl", "secrets.hcl", "first-start.hcl"
+USER = defaults.AGENT_USER
+GATEWAY_USER = "proconsul-gateway"
+AGENT_FILE = "agent.hcl"
+SECRETS_FILE = "secrets.hcl"
+FIRST_START_FILE = "first-start.hcl"
 GATEWAY_TOKEN_FILE = "tokens/gateway"
-AGENT_UNIT, GATEWAY_UNIT = "proconsul", "proconsul-gateway"
-SIDECAR_UNIT, DNS_UNIT = "proconsul-sidecar@", "proconsul-dns"
+AGENT_UNIT = "proconsul"
+GATEWAY_UNIT = "proconsul-gateway"
+SIDECAR_UNIT = "proconsul-sidecar@"
+DNS_UNIT = "proconsul-dns"
 SERVICE_TOKEN_PREFIX = "tokens/service-"
 SOCKETS_FILE = "sockets.hcl"
 """It is separate, because a downgrade has to delete it."""

@@ -22,7 +22,8 @@ def install(unit: str, settings: str = "") -> None:
     if not host.UNIT_DIRECTORY.is_dir():
         return
     name = "".join(unit.partition("@")[:2])
-    text, own = texts.units(host.program())[name], host.UNIT_DIRECTORY / f"{name}.service"
+    text = texts.units(host.program())[name]
+    own = host.UNIT_DIRECTORY / f"{name}.service"
     if own.is_symlink():
         raise CommandError(
             f"The unit {name} is masked or linked: remove {own}, and repeat the command"

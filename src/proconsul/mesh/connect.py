@@ -41,9 +41,12 @@ class AgentConnect:
         rpc: RpcCaller,
         default_intention_policy: str = "",
     ) -> None:
-        self._identity, self._cache = identity, cache
-        self.leaves, self._authorizer = leaves, authorizer
-        self._rpc, self._default_policy = rpc, default_intention_policy
+        self._identity = identity
+        self._cache = cache
+        self.leaves = leaves
+        self._authorizer = authorizer
+        self._rpc = rpc
+        self._default_policy = default_intention_policy
 
     async def leaf(
         self, service: str, datacenter: str, token: str, min_index: int, wait_s: float

@@ -181,7 +181,8 @@ def sources_in_another_case(findings: Findings) -> Iterator[str]:
 
 
 def unusable_selectors(findings: Findings) -> Iterator[str]:
-    tables, fields = findings.store.tables, {}
+    tables = findings.store.tables
+    fields = {}
     for method in AUTH_METHODS.rows(tables).values():
         with suppress(ProconsulError):  # the handshakes report it
             fields[method.name] = type(

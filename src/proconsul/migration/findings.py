@@ -175,7 +175,8 @@ class Findings(Struct):
         tables = self.store.tables
         done = {self.rehearsed, *(m.name for m in self.members if m.version == PROCONSUL)}
         for key, node in sorted(tables.nodes.items()):
-            checks, services = tables.checks.get(key, {}).values(), tables.services.get(key, {})
+            checks = tables.checks.get(key, {}).values()
+            services = tables.services.get(key, {})
             if node.node in done or all(check.check_id != "serfHealth" for check in checks):
                 continue
             self.other_agents.append(node.node)

@@ -101,7 +101,8 @@ def _load_files(findings: Findings, config: AgentConfig) -> TlsContexts | None:
 
 def _accept_own_certificate(tls: TlsContexts) -> None:
     """Verifies the agent's certificate as a client certificate. Raises `ssl.SSLError`."""
-    to_server, to_client = ssl.MemoryBIO(), ssl.MemoryBIO()
+    to_server = ssl.MemoryBIO()
+    to_client = ssl.MemoryBIO()
     client = tls.client(verify=False).wrap_bio(to_client, to_server)
     server = tls.server(client_certificate=True).wrap_bio(to_server, to_client, server_side=True)
     for side in (client, server) * 3:
@@ -157,7 +158,8 @@ async def _verify_through_gateway(
 
 
 def _other_peers(findings: Findings, scope: TaskScope) -> Iterator[Attempt]:
-    config, tables = findings.config, findings.store.tables
+    config = findings.config
+    tables = findings.store.tables
     for method in AUTH_METHODS.rows(tables).values():
         if method.type in ("jwt", "kubernetes"):  # the others are missing features
             yield f"the auth method {method.name}", partial(_probe_method, method, scope)

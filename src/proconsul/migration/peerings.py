@@ -27,7 +27,8 @@ from proconsul.util.steps import run_to_completion
 
 def check_peerings(findings: Findings) -> None:
     """Adds obstacles to `findings`, which must have the members, state and configuration."""
-    store, config = findings.store, findings.config
+    store = findings.store
+    config = findings.config
     peerings = [row for row in store.peerings.all().value if not row.has_ended]
     if not peerings:
         return

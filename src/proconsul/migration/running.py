@@ -56,7 +56,8 @@ def check_agent(
 
 
 def _settings_of(agent: dict[str, Any]) -> dict[str, object]:
-    config, debug = agent["Config"], agent["DebugConfig"]
+    config = agent["Config"]
+    debug = agent["DebugConfig"]
     return {
         "data_dir": debug["DataDir"] or ".",
         "datacenter": config["Datacenter"],
@@ -103,7 +104,8 @@ def _reading(findings: Findings, what: str) -> Iterator[None]:
 def _check_members(
     findings: Findings, client: Client, agent: dict[str, Any], *, needs_wan: bool
 ) -> None:
-    datacenter, stats = agent["Config"]["Datacenter"], agent["Stats"]
+    datacenter = agent["Config"]["Datacenter"]
+    stats = agent["Stats"]
     for pool in ("lan", "wan"):
         if f"serf_{pool}" not in stats:
             if needs_wan and len(client.get("/v1/catalog/datacenters")) > 1:

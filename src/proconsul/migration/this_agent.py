@@ -83,7 +83,9 @@ class Rehearsal:
 
     def __init__(self, findings: Findings, client: Client, config: AgentConfig) -> None:
         """Raises `ProconsulError` if the agent would not start, and `OSError`."""
-        self._findings, self._client, self._config = findings, client, config
+        self._findings = findings
+        self._client = client
+        self._config = config
         self._tokens = AgentTokens(build.tokens_directory(config))
         self._settings = build.runtime_config(config, self._tokens)
         self._tokens.load(build.agent_tokens(config), self._tokens.read())
@@ -103,7 +105,8 @@ class Rehearsal:
             ):
                 service = with_defaults(each.service)
                 token = each.token or self._tokens.registration
-                self._services[service.id], self._service_tokens[service.id] = service, token
+                self._services[service.id] = service
+                self._service_tokens[service.id] = token
                 for check_id, how in zip(check_ids(each), each.checks, strict=True):
                     self._checks[check_id] = _Check(how, service.id, token, True)
         for check in checks:
@@ -214,7 +217,8 @@ class Rehearsal:
 
     async def _probe(self, checks: dict[str, CheckType], running: dict[str, Any]) -> None:
         probes = Probes(tls := check_tls(self._config, None))
-        slots, findings = asyncio.Semaphore(PROBES_MAX), self._findings
+        slots = asyncio.Semaphore(PROBES_MAX)
+        findings = self._findings
 
         async def compare(check_id: str) -> None:
             theirs = running[check_id]["Status"]
@@ -223,7 +227,8 @@ class Rehearsal:
                     f"The check {check_id} is critical, so it was not compared"
                 )
                 return
-            status, output = theirs, ""
+            status = theirs
+            output = ""
             for _ in range(2):  # one failure may be chance
                 async with slots:
                     status, output = await probes.probe(CheckSpec(check_id, checks[check_id]))
@@ -249,7 +254,9 @@ class Rehearsal:
         await run_concurrently("checks", map(compare, checks))
 
     def _check_own_tokens(self) -> None:
-        config, tokens, obstacles = self._config, self._tokens, self._findings.obstacles
+        config = self._config
+        tokens = self._tokens
+        obstacles = self._findings.obstacles
         if not self._allows(tokens.agent, "node", config.node_name, "write"):
             # The leader registers the node anyway, but signs no certificate for it.
             (obstacles if config.auto_encrypt.tls else self._findings.warnings).append(

@@ -11,7 +11,8 @@ import mmap
 from typing import Protocol, runtime_checkable
 from weakref import WeakKeyDictionary
 
-READ_BYTES, SHORT_READ_BYTES = 256 * 1024, 16 * 1024
+READ_BYTES = 256 * 1024
+SHORT_READ_BYTES = 16 * 1024
 """The size of a read while the loop iteration has time left, and after it has run out."""
 
 

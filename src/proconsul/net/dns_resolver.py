@@ -30,7 +30,8 @@ class StubResolver:
     """Asks `servers`, or those in resolv.conf, which is read again for each question."""
 
     def __init__(self, servers: Sequence[Address] = (), timeout_s: float = TIMEOUT_S) -> None:
-        self._servers, self._timeout_s = tuple(servers), timeout_s
+        self._servers = tuple(servers)
+        self._timeout_s = timeout_s
 
     async def addresses(self, name: str, kind: str = "A") -> list[str]:
         """Returns the A or AAAA records of `name`. Raises `DnsError`."""
@@ -47,7 +48,8 @@ class StubResolver:
         import dns.exception
         import dns.resolver
 
-        resolver, problem = await asyncio.to_thread(self._configure), "no such host"
+        resolver = await asyncio.to_thread(self._configure)
+        problem = "no such host"
         for candidate in _candidates(name, resolver):
             try:
                 return list(await resolver.resolve(candidate, kind))[:RECORDS_MAX]

@@ -33,22 +33,28 @@ DnsHandler = Callable[[bytes, str, bool], "bytes | Coroutine[Any, Any, bytes | N
 
 BATCH = 64
 """Datagrams that are read before the event loop does other work."""
-QUEUED_BYTES_MAX, QUEUED_PER_CLIENT_MAX = 4 << 20, 1024
+QUEUED_BYTES_MAX = 4 << 20
+QUEUED_PER_CLIENT_MAX = 1024
 """Limits for datagrams that wait because answering takes long. Further ones are dropped."""
 _DATAGRAM_BYTES = 1024
 """The memory of a waiting datagram in addition to its size."""
-TASKS_MAX, TASKS_PER_CLIENT_MAX = 2048, 512
+TASKS_MAX = 2048
+TASKS_PER_CLIENT_MAX = 512
 """Limits for questions that wait for an answer or for the scheduler. Further ones are dropped."""
 MESSAGE_BYTES_MAX = 65535
 RECEIVE_BUFFER_BYTES = 1 << 20
-FIRST_S, IDLE_S = 2.0, 8.0
+FIRST_S = 2.0
+IDLE_S = 8.0
 """How long a TCP connection may wait before its first question, and between questions."""
 STREAM_QUERIES_MAX = 128
-STREAM_READ_BYTES, SHORT_READ_BYTES = 32 * 1024, 2048
+STREAM_READ_BYTES = 32 * 1024
+SHORT_READ_BYTES = 2048
 """The size of a stream's read while the loop iteration has time left, and after it has run out."""
 STREAMS_MAX = 1024
 STREAMS_PER_CLIENT_MAX = 256
-_PKTINFO, _RECVPKTINFO6, _PKTINFO6 = 8, 49, 50
+_PKTINFO = 8
+_RECVPKTINFO6 = 49
+_PKTINFO6 = 50
 _ANCILLARY_BYTES = 64
 
 
@@ -111,7 +117,8 @@ class _Datagrams:
     """One UDP socket."""
 
     def __init__(self, owner: DnsListener, host: str, port: int) -> None:
-        self._owner, self._loop = owner, asyncio.get_running_loop()
+        self._owner = owner
+        self._loop = asyncio.get_running_loop()
         family = socket.AF_INET6 if ":" in host else socket.AF_INET
         self._socket = sock = socket.socket(family, socket.SOCK_DGRAM)
         try:
@@ -177,7 +184,8 @@ class _Datagrams:
             self._answer(data, peer, ancillary)
 
     def _answer(self, data: bytes, peer: Any, ancillary: list[tuple[int, int, bytes]]) -> None:
-        owner, client_host = self._owner, plain_address(peer[0])
+        owner = self._owner
+        client_host = plain_address(peer[0])
         client.set(client_host)
         outcome = owner.handler(data, client_host, False)
         if outcome is None:

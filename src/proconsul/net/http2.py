@@ -106,7 +106,9 @@ class Http2Driver:
 
         `keepalive_s` is the silence after which it gets a ping, and the time that it then has to respond.
         """
-        self._stream, self._stall_s, self._keepalive_s = stream, stall_s, keepalive_s
+        self._stream = stream
+        self._stall_s = stall_s
+        self._keepalive_s = keepalive_s
         self.http2 = _Http2(
             H2Configuration(
                 client_side=is_client,
@@ -123,7 +125,8 @@ class Http2Driver:
         """By the ID of each stream that waits for its window. 0 is the connection."""
         self._settings = self._unparsed = 0
         self._loop = asyncio.get_running_loop()
-        self._silence, self._ping_at = TimeLimit(self._loop), 0.0
+        self._silence = TimeLimit(self._loop)
+        self._ping_at = 0.0
         self._ping_timer: asyncio.TimerHandle | None = None
 
     async def receive(self, on_event: Callable[[events.Event], None]) -> None:
@@ -230,7 +233,8 @@ class Http2Driver:
     async def _read_frame(self) -> bytes:
         """Reads exactly one frame, because `h2` parses all that it gets, and checks lengths too late."""
         header = await self._read(FRAME_HEADER_BYTES)
-        size, kind = int.from_bytes(header[:3]), header[3]
+        size = int.from_bytes(header[:3])
+        kind = header[3]
         self._unparsed = self._unparsed + size if kind == _CONTINUATION else size
         if size > FRAME_BYTES_MAX or self._unparsed > UNPARSED_BYTES_MAX:
             raise WireError("a frame is too large")

@@ -17,7 +17,8 @@ from proconsul.util.errors import WireError
 
 OVERHEAD_BYTES_MAX = 64 << 10
 """The limit for headers and control frames, which cost far more time per byte than the body."""
-_DATA, _GOAWAY = 0, 7
+_DATA = 0
+_GOAWAY = 7
 _STREAM = 1
 
 
@@ -33,7 +34,8 @@ async def exchange(
     """
     http2 = H2Connection(H2Configuration(validate_inbound_headers=False))
     http2.local_settings = Settings(client=True, initial_values={SettingCodes.ENABLE_PUSH: 0})
-    unsent, overhead = memoryview(body), 0
+    unsent = memoryview(body)
+    overhead = 0
     try:
         http2.initiate_connection()
         http2.send_headers(_STREAM, fields, end_stream=not body)

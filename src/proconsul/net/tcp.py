@@ -26,7 +26,9 @@ READ_LOW_WATER = 64 * 1024
 CLOSE_TIMEOUT_S = 5.0
 """How long `aclose` waits until queued bytes are sent."""
 UNACKED_S_MAX = 20.0
-KEEPALIVE_IDLE_S, KEEPALIVE_INTERVAL_S, KEEPALIVE_COUNT = 15, 15, 4
+KEEPALIVE_IDLE_S = 15
+KEEPALIVE_INTERVAL_S = 15
+KEEPALIVE_COUNT = 4
 
 
 class ConnectError(StreamError):
@@ -73,7 +75,8 @@ class TcpStream(asyncio.BufferedProtocol):
     @override
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         self._transport = cast("asyncio.Transport", transport)
-        self._scheduler, self._context = running_scheduler(), copy_context()
+        self._scheduler = running_scheduler()
+        self._context = copy_context()
         self._read_buffer = read_buffer()
         name = transport.get_extra_info("peername")
         is_tcp = isinstance(name, tuple)  # and not a Unix socket
@@ -105,7 +108,9 @@ class TcpStream(asyncio.BufferedProtocol):
 
     @override
     def connection_lost(self, exc: Exception | None) -> None:
-        scheduler, self._scheduler, self._lost = self._scheduler, None, True
+        scheduler = self._scheduler
+        self._scheduler = None
+        self._lost = True
         self._end = f"connection to {self._name} lost: {exc}" if exc else "stream is closed"
         if exc is None or scheduler is None or scheduler.has_time():
             self._report_end()
@@ -116,7 +121,8 @@ class TcpStream(asyncio.BufferedProtocol):
         """Reports a lost connection to everything that uses it, unless that has been done."""
         if self._end is None:
             return
-        error, self._end = StreamError(self._end), None
+        error = StreamError(self._end)
+        self._end = None
         # There is a backlog only if a write has failed. A reader may still get it.
         if (rest := self._backlog.take(None)) and self._receiver is None and not self._closing:
             self._buffer.feed(rest)
@@ -256,7 +262,8 @@ class TcpStream(asyncio.BufferedProtocol):
 
     def attach(self, receiver: Receiver) -> None:
         self._report_end()
-        self._receiver, self._read_paused = receiver, False
+        self._receiver = receiver
+        self._read_paused = False
         if self._lost:
             self._buffer.hand_over(receiver)
             self._receiver = None
@@ -348,7 +355,9 @@ class TcpStream(asyncio.BufferedProtocol):
 
     def _apply_backpressure(self) -> None:
         """Applies backpressure: schedules any backlog, and pauses reading so that no reset overtakes it."""
-        transport, scheduler, size = self._transport, self._scheduler, self._backlog.size
+        transport = self._transport
+        scheduler = self._scheduler
+        size = self._backlog.size
         if transport is None or scheduler is None or transport.is_closing():
             return
         was_throttled = self._is_throttled

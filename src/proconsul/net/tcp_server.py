@@ -32,7 +32,8 @@ class TcpServer:
         max_connections: int = 16384,
         admit: Callable[[TcpStream], bool] | None = None,
     ) -> None:
-        self._handler, self._admit = handler, admit
+        self._handler = handler
+        self._admit = admit
         self._max_connections = max_connections
         self._scope = TaskScope(name)
         self._servers: list[asyncio.Server] = []

@@ -37,7 +37,8 @@ READ_HIGH_WATER = 256 * 1024
 READ_LOW_WATER = 64 * 1024
 _HEADER_BYTES = 5
 """A record begins with its type, its version, and its length in two bytes (RFC 8446, section 5.1)."""
-_SSL2_BIT, _FIXED_CHUNK_BYTES = 0x80, 512
+_SSL2_BIT = 0x80
+_FIXED_CHUNK_BYTES = 512
 """OpenSSL also accepts a first record in the format of SSL 2. After one, chunks have a fixed size."""
 _WITHDRAWN = "connection closed, because it is older than the last rotation of the CA"
 _CUT = "UNEXPECTED_EOF_WHILE_READING"
@@ -114,17 +115,21 @@ class TlsStream:
         server_side: bool,
         server_name: str | None = None,
     ) -> None:
-        self._lower, self.context = lower, context
+        self._lower = lower
+        self.context = context
         self._is_withdrawn = withdrawal_of(context)
         self._filter = filter_of(context)
         self._admitted_by: Refusal = admit_all
-        self._head, self._record_left = b"", 0
+        self._head = b""
+        self._record_left = 0
         """The received part of the next record's header, and how many bytes the current record lacks."""
-        self._incoming, self._outgoing = ssl.MemoryBIO(), ssl.MemoryBIO()
+        self._incoming = ssl.MemoryBIO()
+        self._outgoing = ssl.MemoryBIO()
         self._ssl = context.wrap_bio(
             self._incoming, self._outgoing, server_side=server_side, server_hostname=server_name
         )
-        self._server_side, self._server_name = server_side, server_name
+        self._server_side = server_side
+        self._server_name = server_name
         self._peer = lower.peer
         self._buffer = ReceiveBuffer(self._consumed)
         self._receiver: Receiver | None = None
@@ -158,7 +163,8 @@ class TlsStream:
                 return min(start + _FIXED_CHUNK_BYTES, len(data))
             if len(head) < _HEADER_BYTES:
                 return len(data)
-            self._head, self._record_left = b"", _HEADER_BYTES - known + (head[3] << 8 | head[4])
+            self._head = b""
+            self._record_left = _HEADER_BYTES - known + (head[3] << 8 | head[4])
         end = min(start + self._record_left, len(data))
         self._record_left -= end - start
         return end
@@ -302,12 +308,14 @@ class TlsStream:
         """Continues the handshake until it has succeeded or `failure` is set."""
         received = self._handshake_input
         assert received is not None
-        speaks_first, now = not self._server_side, asyncio.get_running_loop().time()
+        speaks_first = not self._server_side
+        now = asyncio.get_running_loop().time()
         begin_by: float | None = now + QUEUED_SHARE * (deadline - now)
         while speaks_first or await received.wait_for_bytes():
             self._incoming.write(received.take())
             error = await handshake_step(self._ssl, self._peer.address[0], begin_by)
-            speaks_first, begin_by = False, None
+            speaks_first = False
+            begin_by = None
             self._flush()
             if error is None:
                 self._establish(received)
@@ -320,7 +328,8 @@ class TlsStream:
 
     def _establish(self, received: HandshakeInput) -> None:
         """Ends the handshake, and handles what has arrived behind it."""
-        self._handshake_input, self._peer = None, self._describe()
+        self._handshake_input = None
+        self._peer = self._describe()
         self.data_received(received.take())
         if received.error is not None:
             self._fail(received.error)
@@ -331,7 +340,8 @@ class TlsStream:
 
     def _pump(self) -> None:
         """Decrypts received records and passes them on."""
-        decrypt, incoming = self._ssl.read, self._incoming
+        decrypt = self._ssl.read
+        incoming = self._incoming
         try:
             while not self._closing and not self._eof_seen:
                 data = decrypt(RECORD_BYTES)

@@ -108,7 +108,8 @@ class TlsContexts:
 
     def __init__(self, config: TlsConfig) -> None:
         self._contexts: dict[tuple[str, bool, tuple[str, ...]], ssl.SSLContext] = {}
-        self._configured, self._auto = config, AutoTls()
+        self._configured = config
+        self._auto = AutoTls()
         self.config = self._loaded = config
         self._withdrawn = threading.Event()
         self._further_roots: tuple[str, ...] = ()
@@ -144,13 +145,16 @@ class TlsContexts:
         _refuse_expired(loaded, self._loaded.cert_pem)
         probe = _build(loaded, "server", verify=config.has_ca)
         del probe
-        self._configured, self.config, self._loaded = configured, config, loaded
+        self._configured = configured
+        self.config = config
+        self._loaded = loaded
         self._contexts = {}
 
     def trust_also(self, roots: tuple[str, ...]) -> None:
         """Replaces the roots (PEM) that count between agents in addition to the configured ones."""
         if roots != self._further_roots:
-            self._further_roots, self._contexts = roots, {}
+            self._further_roots = roots
+            self._contexts = {}
 
     def mark_connections(self) -> threading.Event:
         """Returns an event that, once set, fails all connections made until now at their next use."""
@@ -201,7 +205,8 @@ class TlsContexts:
         context = contexts.get(key)
         if context is None:
             withdrawn = self._withdrawn  # read first, so that it is never newer than the roots
-            loaded, further = self._loaded, () if role == "check" else self._further_roots
+            loaded = self._loaded
+            further = () if role == "check" else self._further_roots
             context = _build(replace(loaded, ca_pems=loaded.ca_pems + further), role, verify=verify)
             if role == "client":
                 context.__dict__["servers"] = self.servers
@@ -279,7 +284,8 @@ def _refuse_expired(config: TlsConfig, in_use: str) -> None:
         return
     now = datetime.now(UTC)
     try:
-        new, old = _expiry(config.cert_pem), _expiry(in_use)
+        new = _expiry(config.cert_pem)
+        old = _expiry(in_use)
     except ValueError:
         return  # it cannot be loaded either, and that error names the reason
     if new <= now < old:

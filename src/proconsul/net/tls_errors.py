@@ -7,7 +7,8 @@ from collections.abc import Sequence
 
 from proconsul.net.buffer import StreamError
 
-_X509_NOT_YET_VALID, _X509_EXPIRED = 9, 10
+_X509_NOT_YET_VALID = 9
+_X509_EXPIRED = 10
 _X509_SIGNATURE = 7
 _X509_UNKNOWN_CA = frozenset({2, 18, 19, 20, 21, 27})
 
@@ -41,7 +42,8 @@ class TlsNameError(TlsError):
             f"certificate is not valid for {needed!r}; it is valid for: {names}. "
             "Issue the peer a certificate with that name (`tls cert create -server -node ...`)"
         )
-        self.needed, self.offered = needed, tuple(offered)
+        self.needed = needed
+        self.offered = tuple(offered)
 
 
 class TlsUnlistedError(TlsError):

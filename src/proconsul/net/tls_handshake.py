@@ -17,11 +17,13 @@ from proconsul.net.stream import PushStream
 from proconsul.runtime.scheduler import FairSemaphore
 from proconsul.runtime.workers import WorkerPool
 
-STEPS_MAX, STEPS_OF_HOST_MAX = 8, 2
+STEPS_MAX = 8
+STEPS_OF_HOST_MAX = 2
 """How many steps of each queue may wait at the thread: in total, and for the connections of one host."""
 QUEUED_SHARE = 0.8
 """A handshake is dropped if it has not begun after this share of its time, because it could hardly finish."""
-HELD_RECORDS_MAX, HELD_BYTES_MAX = 16, 16 * 1024
+HELD_RECORDS_MAX = 16
+HELD_BYTES_MAX = 16 * 1024
 """Reading pauses when this much waits for the next step. It is enough for an ordinary flight of records."""
 
 
@@ -48,7 +50,8 @@ class HandshakeInput:
 
     def end(self, error: StreamError | None = None) -> None:
         """Notes that nothing more will arrive."""
-        self.has_ended, self.error = True, error
+        self.has_ended = True
+        self.error = error
         self._changed.wake()
 
     async def wait_for_bytes(self) -> bool:
@@ -61,7 +64,8 @@ class HandshakeInput:
 
     def take(self) -> bytes:
         """Removes and returns the held bytes."""
-        data, self._records = bytes(self._held), 0
+        data = bytes(self._held)
+        self._records = 0
         self._held.clear()
         return data
 

@@ -156,7 +156,8 @@ def read_pair(
     cert_file: str, key_file: str, settings: tuple[str, str] = ("cert_file", "key_file")
 ) -> tuple[str, str]:
     """Returns a certificate chain and its matching key as clean PEM. Both may be in one file."""
-    chain, key = _read(cert_file, settings[0]), _read(key_file, settings[1])
+    chain = _read(cert_file, settings[0])
+    key = _read(key_file, settings[1])
     what = f"{settings[0]} {cert_file}, {settings[1]} {key_file}"
     return load_pair(ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT), chain, key, what)
 

@@ -45,8 +45,11 @@ class Acceptor:
     def __init__(
         self, streams: Streams, leader: Callable[[], Destination | None], dialer: Dialer
     ) -> None:
-        self._streams, self._leader, self._dialer = streams, leader, dialer
-        self._context, self._peerings = streams.context, streams.context.store.peerings
+        self._streams = streams
+        self._leader = leader
+        self._dialer = dialer
+        self._context = streams.context
+        self._peerings = streams.context.store.peerings
 
     def exchange_method(self) -> GrpcMethod:
         """Returns `ExchangeSecret`. Followers, also those of Consul, forward it to the server port."""
@@ -56,7 +59,8 @@ class Acceptor:
         return GrpcMethod(protocol.STREAM_RESOURCES, partial(self._stream, on_authenticated))
 
     async def _exchange(self, call: GrpcCall, request: pb.ExchangeRequest) -> pb.ExchangeResponse:
-        peering, secret = self._peering(request.peering_id), request.establishment_secret
+        peering = self._peering(request.peering_id)
+        secret = request.establishment_secret
         stored = self._peerings.secrets(peering.id).establishment if peering else None
         is_valid = peering and peering.is_live and stored and _equal(stored.secret, secret)
         if not self._streams.is_leading:

@@ -23,7 +23,8 @@ log = logging.getLogger("proconsul.peering")
 
 TOKEN_POLL_S = 10.0
 """How often the servers' ACL token is read again. Each new leader replaces it."""
-RETRY_S_MIN, RETRY_S_MAX = 0.05, 5.0
+RETRY_S_MIN = 0.05
+RETRY_S_MAX = 5.0
 QUIET_FAILURES = 6
 """This many failures are not logged, because a leader or its token may not exist yet."""
 
@@ -41,7 +42,8 @@ class ServerCertificate:
     """The TLS context for peers. `renew` must run for as long as `tls` is used."""
 
     def __init__(self, context: ServerContext, leaves: LeafManager) -> None:
-        self._context, self._leaves = context, leaves
+        self._context = context
+        self._leaves = leaves
         self._current: ssl.SSLContext
         self._obtained = asyncio.Event()
 
@@ -52,8 +54,10 @@ class ServerCertificate:
 
     async def renew(self) -> None:
         """Follows renewals and rotations of the CA, until cancelled."""
-        context, backoff = self._context, Backoff(RETRY_S_MIN, RETRY_S_MAX)
-        held, index = "", 0
+        context = self._context
+        backoff = Backoff(RETRY_S_MIN, RETRY_S_MAX)
+        held = ""
+        index = 0
         while True:
             token = context.store.metadata.row(SERVER_TOKEN).value
             request = LeafRequest(context.datacenter, is_server=True, token=token)
@@ -63,7 +67,8 @@ class ServerCertificate:
                     chain = self._chain(leaf.cert_pem)
                     self._current = await asyncio.to_thread(self._load, chain, leaf.private_key_pem)
                     self._obtained.set()
-                held, index = leaf.cert_pem, leaf.modify_index
+                held = leaf.cert_pem
+                index = leaf.modify_index
                 backoff.reset()
             except (ProconsulError, TimeoutError) as error:
                 if backoff.failures == QUIET_FAILURES:

@@ -39,10 +39,13 @@ if TYPE_CHECKING:
 
 T = TypeVar("T")
 
-CONNECT_S, HANDSHAKE_S, OPEN_S = 2.0, 5.0, 10.0
+CONNECT_S = 2.0
+HANDSHAKE_S = 5.0
+OPEN_S = 10.0
 EXCHANGE_S = 7.5
 """The time for all attempts. A local gateway needs a moment to learn its route to a new peer."""
-RETRY_S_MIN, RETRY_S_MAX = 0.1, 3.0
+RETRY_S_MIN = 0.1
+RETRY_S_MAX = 3.0
 FOLLOWERS_MAX = 4
 """The immediate retries through a gateway or a load balancer that has connected us to a follower."""
 DIRECT_EVERY = 4
@@ -71,7 +74,8 @@ async def exchange_secret(
             raise PeerError(Cause.PROTOCOL, "the peer's secret is not a UUID")
         return secret
 
-    backoff, failure = Backoff(RETRY_S_MIN, 0.5), PeerError(Cause.UNREACHABLE, "no response")
+    backoff = Backoff(RETRY_S_MIN, 0.5)
+    failure = PeerError(Cause.UNREACHABLE, "no response")
     with suppress(TimeoutError):
         async with asyncio.timeout(EXCHANGE_S):
             for round_ in itertools.count():
@@ -87,10 +91,13 @@ async def exchange_secret(
 
 async def keep_stream(streams: Streams, peering_id: str, secret: str) -> None:
     """Reopens the stream whenever it ends, until the peering has ended or has another secret."""
-    context, peerings = streams.context, streams.context.store.peerings
-    backoff, clock = Backoff(RETRY_S_MIN, RETRY_S_MAX), asyncio.get_running_loop().time
+    context = streams.context
+    peerings = streams.context.store.peerings
+    backoff = Backoff(RETRY_S_MIN, RETRY_S_MAX)
+    clock = asyncio.get_running_loop().time
     for round_ in itertools.count():
-        peering, began = peerings.with_id(peering_id).value, clock()
+        peering = peerings.with_id(peering_id).value
+        began = clock()
         if peering is None or peerings.stream_secret(peering_id) != secret:
             return
         try:
@@ -129,7 +136,8 @@ async def _first_success(
 ) -> T:
     """Tries the addresses in turn, until `use` returns. Raises the most relevant `PeerError`."""
     tls = await asyncio.to_thread(_tls_context, peering)
-    routes, failures = _routes(context, peering, round_), list[PeerError]()
+    routes = _routes(context, peering, round_)
+    failures: list[PeerError] = []
     for route in routes:
         for _ in range(1 + (FOLLOWERS_MAX if len(routes) <= 2 else 0)):
             try:

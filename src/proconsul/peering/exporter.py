@@ -49,7 +49,9 @@ class Exporter:
     """The resources of one stream. It sends each once after the subscription, and again when it changes."""
 
     def __init__(self, context: ServerContext, peering: Peering) -> None:
-        self._store, self._datacenter, self._peering = context.store, context.datacenter, peering
+        self._store = context.store
+        self._datacenter = context.datacenter
+        self._peering = peering
         self._subscribed: set[str] = set()
         self._wake = asyncio.Event()
         self._exports: dict[str, _Export] = {}
@@ -120,10 +122,12 @@ class Exporter:
 
     def _refresh(self) -> Steps[None]:
         """Marks the services that have changed. Only a new config entry makes it look at all of them."""
-        store, entries_index = self._store, self._store.tables.max_index(CONFIG_ENTRIES)
+        store = self._store
+        entries_index = self._store.tables.max_index(CONFIG_ENTRIES)
         changed = store.changed_since(self._version, "service", "connect", "gateways-of")
         only = changed if entries_index == self._entries_index else None
-        self._version, self._entries_index = store.version, entries_index
+        self._version = store.version
+        self._entries_index = entries_index
         have_sidecars_changed = self._refresh_gateways()
         found = yield from store.exports.to_peer(self._peering.name, self._datacenter, only)
         exports = {
@@ -198,7 +202,8 @@ class Exporter:
 
     def _peer_meta(self, service: str, chain: ExportedChain) -> c.PeerMeta:
         """For TCP, the gateway passes TLS through, so the caller sees the certificate of a target."""
-        domain, datacenter = self._trust_domain, self._datacenter
+        domain = self._trust_domain
+        datacenter = self._datacenter
         targets = () if chain.protocol in HTTP_PROTOCOLS else chain.targets
         identities = [
             names.service_identity(service, datacenter, domain),
@@ -210,7 +215,9 @@ class Exporter:
 
     def _join(self, what: str, items: Iterable[bytes]) -> bytes:
         """Returns a message with the items that fit. A larger one would end the stream for all services."""
-        kept, left_bytes, omitted = list[bytes](), r.RESOURCE_BYTES_MAX, 0
+        kept: list[bytes] = []
+        left_bytes = r.RESOURCE_BYTES_MAX
+        omitted = 0
         for item in items:
             if len(item) + _ITEM_OVERHEAD_BYTES <= left_bytes:
                 kept.append(item)

@@ -35,7 +35,8 @@ from proconsul.util.gocase import go_lower
 
 M = TypeVar("M", bound=Message)
 
-_CHECKS_MAX, _CHAIN_MAX = 64, 8
+_CHECKS_MAX = 64
+_CHAIN_MAX = 8
 _PORTS = range(65536)
 _CONTROL = re.compile(r"[\x00-\x08\x0b-\x1f\x7f-\x9f]")
 """Tags may have tabs and line feeds, because they often hold the rules of a load balancer."""
@@ -91,7 +92,9 @@ def read_instance(payload: bytes, resource_id: str, sender: Sender) -> c.CheckSe
     message = decode(Instance, payload, r.INSTANCE_BYTES_MAX)
     require(len(message.checks) <= _CHECKS_MAX, f"an instance has more than {_CHECKS_MAX} checks")
     row = from_message(message, c.CheckServiceNode)
-    node, service, mesh_name = row.node, row.service, mesh_name_of(resource_id)
+    node = row.node
+    service = row.service
+    mesh_name = mesh_name_of(resource_id)
     require(node.node and service.id, "an instance lacks its node's name or its ID")
     require(go_lower(service.service) == go_lower(resource_id), "an instance has another name")
     kind = c.CONNECT_PROXY if mesh_name else c.TYPICAL
@@ -146,7 +149,8 @@ def _names_in(node: c.Node, service: c.NodeService) -> Iterator[str]:
 
 def _sidecar(row: c.CheckServiceNode, name: str, sender: Sender) -> c.NodeService:
     """Returns the row of a peer's gateway, whose names and address our proxies will use."""
-    service, meta = row.service, row.service.connect.peer_meta or c.PeerMeta()
+    service = row.service
+    meta = row.service.connect.peer_meta or c.PeerMeta()
     require(_MESH_NAME.fullmatch(name), "its name has characters that the mesh does not allow")
     require(service.proxy.destination_service_name == name, "a sidecar names another service")
     domain = claimed_domain(meta)
@@ -183,7 +187,8 @@ def _check_address(host: str, port: int, sender: Sender) -> None:
 
 def read_server_addresses(payload: bytes, sender: Sender) -> list[str]:
     """Returns the addresses that can be dialed, which are at least one."""
-    addresses, problem = list[str](), "the list of addresses is empty"
+    addresses: list[str] = []
+    problem = "the list of addresses is empty"
     for text in decode(Names, payload, r.INSTANCE_BYTES_MAX).names:
         try:
             host, port = parse_host_port(text)

@@ -37,7 +37,9 @@ class ImportLog:
     def __init__(
         self, context: ServerContext, peering: Peering, *, has_ended: bool = False
     ) -> None:
-        self._context, self._peering, self._has_ended = context, peering, has_ended
+        self._context = context
+        self._peering = peering
+        self._has_ended = has_ended
         self._key = go_lower(peering.name)
         self._empty = Tables(is_imported=True)
 
@@ -68,11 +70,13 @@ class ImportLog:
 
     async def commit(self, changes: Iterable[Change]) -> None:
         """Commits changes in order. Each one is atomic."""
-        ops, size_bytes = list[TxnOp](), 0
+        ops: list[TxnOp] = []
+        size_bytes = 0
         for change in changes:
             if size_bytes >= BATCH_BYTES or len(ops) + len(change) > TXN_OPS_MAX:
                 await self._transact(ops, size_bytes)
-                ops, size_bytes = [], 0
+                ops = []
+                size_bytes = 0
             ops += change
             size_bytes += sum(len(encode(op)) for op in change)
         await self._transact(ops, size_bytes)
@@ -106,7 +110,9 @@ class ImportLog:
         await self.commit(change for name in sorted(names) for change in self._repairs(name))
 
     def _repairs(self, name: str) -> Iterator[Change]:
-        t, catalog, key = self._context.store.tables, self.catalog, go_lower(name)
+        t = self._context.store.tables
+        catalog = self.catalog
+        key = go_lower(name)
         if not t.rules.allocates_virtual_ips or "\0" in key:
             return
         row = virtual_ips.find(t, key, self._key)

@@ -24,7 +24,9 @@ Change = list[TxnOp]
 
 _Row = c.Node | c.NodeService | None
 
-_ROW_BYTES, _ITEM_BYTES, _INDEXED_ITEM_BYTES = 1024, 128, 640
+_ROW_BYTES = 1024
+_ITEM_BYTES = 128
+_INDEXED_ITEM_BYTES = 640
 _ID_COPIES = 4
 """An instance's check and the keys of both repeat its ID."""
 _CHAR_BYTES = 4
@@ -68,7 +70,10 @@ class Plan:
 
     def __init__(self, catalog: Tables, peer: str, name: str, usage: Usage, bytes_max: int) -> None:
         self._bytes_max = bytes_max
-        self._catalog, self._peer, self._key, self._usage = catalog, peer, go_lower(name), usage
+        self._catalog = catalog
+        self._peer = peer
+        self._key = go_lower(name)
+        self._usage = usage
         self.changes: list[Change] = []
         self.displaced: set[str] = set()
         """Other services that lose an instance, because this one now has its node and ID."""
@@ -96,7 +101,8 @@ class Plan:
 
     def _put(self, key: InstanceKey, row: c.CheckServiceNode) -> bool:
         """Adds the change that writes an instance, if it differs. Returns False if it exceeds a limit."""
-        old_node, old = self._node(key[0]), self._catalog.service(*key)
+        old_node = self._node(key[0])
+        old = self._catalog.service(*key)
         node = self._nodes.get(key[0]) or self._adapted(row.node, old_node)
         ops = [] if old_node and node.is_same(old_node) else [TxnOp(node=TxnNodeOp("set", node))]
         ops += self._instance_ops(key, replace(row, node=node), old)
@@ -123,11 +129,14 @@ class Plan:
     def _instance_ops(
         self, key: InstanceKey, row: c.CheckServiceNode, old: c.NodeService | None
     ) -> Iterator[TxnOp]:
-        service, check, checks = row.service, overall_check(row), self._checks.get(key, [])
+        service = row.service
+        check = overall_check(row)
+        checks = self._checks.get(key, [])
         # A renamed instance would leave the index of its former name behind.
         if old is not None and (old.service, old.id) != (service.service, service.id):
             yield service_deletion(row.node.node, old.id, self._peer)
-            old, checks = None, []
+            old = None
+            checks = []
         if old is None or not shared_service(old).is_same(service):
             yield TxnOp(service=TxnServiceOp("set", row.node.node, service))
         for stored in checks:
@@ -139,7 +148,8 @@ class Plan:
 
     def _reserve(self, old: tuple[_Row, _Row], new: tuple[_Row, _Row]) -> bool:
         """Counts the change of a node and an instance. Returns False if it would exceed a limit."""
-        usage, is_new = self._usage, old[1] is None
+        usage = self._usage
+        is_new = old[1] is None
         growth = sum(map(_memory_bytes, new)) - sum(map(_memory_bytes, old))
         if is_new and usage.instances >= r.INSTANCES_MAX:
             return False
@@ -151,7 +161,8 @@ class Plan:
 
     def _remove(self, key: InstanceKey) -> None:
         """Adds the change that deletes an instance, and its node if no other service is left there."""
-        services, node = self._catalog.services[key[0]], self._node(key[0])
+        services = self._catalog.services[key[0]]
+        node = self._node(key[0])
         name = self._catalog.nodes[key[0]].node
         self._added[key[0]] = self._added.get(key[0], 0) - 1
         self._usage.instances -= 1

@@ -50,7 +50,9 @@ class Importer:
     """The resources that arrive on one stream. Call `apply` for one at a time."""
 
     def __init__(self, context: ServerContext, peering: p.Peering) -> None:
-        self._context, self._store, self._name = context, context.store, peering.name
+        self._context = context
+        self._store = context.store
+        self._name = peering.name
         self._log = ImportLog(context, peering)
         self._bytes_max = context.config.peering.max_import_bytes
         self._usage: Usage | None = None
@@ -106,7 +108,9 @@ class Importer:
         """Returns the valid instances, and a message if there are others."""
         items = checks.decode(ExportedService, payload, r.RESOURCE_BYTES_MAX).instances
         require(len(items) <= r.INSTANCES_MAX, f"it has more than {r.INSTANCES_MAX} instances")
-        rows, problem, sender = list[c.CheckServiceNode](), "", self._sender()
+        rows: list[c.CheckServiceNode] = []
+        problem = ""
+        sender = self._sender()
         for item in items:
             try:
                 rows.append(checks.read_instance(item, name, sender))
@@ -162,7 +166,8 @@ class Importer:
 
     async def _import_bundle(self, payload: bytes) -> None:
         async with _throttled():
-            bundle, sender = checks.read_bundle(payload, self._name), self._sender()
+            bundle = checks.read_bundle(payload, self._name)
+            sender = self._sender()
 
         def build(_: p.Peering | None = None) -> p.BundleWriteRequest:
             problem = claim_problem(

@@ -33,7 +33,9 @@ class Listing:
     def __init__(
         self, context: ServerContext, tracker: StreamTracker, applied_index: Callable[[], int]
     ) -> None:
-        self._context, self._tracker, self._applied_index = context, tracker, applied_index
+        self._context = context
+        self._tracker = tracker
+        self._applied_index = applied_index
         self._peerings = context.store.peerings
 
     async def get(self, request: pr.PeeringQuery, call: Call) -> pr.IndexedPeering:
@@ -76,7 +78,8 @@ class Listing:
         call.authorizer.require("peering:read")
 
     def _with_streams(self, query: Callable[[], QueryResult[T]]) -> QueryResult[T]:
-        (index, value, watch), streams = query(), self._peerings.streams_version()
+        (index, value, watch) = query()
+        streams = self._peerings.streams_version()
         return QueryResult(max(index, streams.index), value, watch.merged(streams.watch))
 
     def _summary(self, peering: Peering) -> object:

@@ -60,7 +60,9 @@ class Management:
     """The endpoints that change peerings. Each needs `peering:write`."""
 
     def __init__(self, context: ServerContext, tracker: StreamTracker) -> None:
-        self._context, self._store, self._tracker = context, context.store, tracker
+        self._context = context
+        self._store = context.store
+        self._tracker = tracker
         self._changes = FairSemaphore(CHANGES_MAX, of_client=1)
 
     async def generate_token(
@@ -113,7 +115,8 @@ class Management:
             raise DomainError(
                 "connect.enabled must be set to true in the server's configuration for cluster peering"
             )
-        trust_domain, roots = self._store.connect.trust_domain, self._store.connect.roots().value
+        trust_domain = self._store.connect.trust_domain
+        roots = self._store.connect.roots().value
         if not (roots and trust_domain):
             raise CaNotReadyError("CA has not finished initializing")
         pems = [root.root_cert.removesuffix("\n") + "\n" for root in roots]
@@ -154,7 +157,8 @@ class Management:
                 load_certificate(root)
         except CertificateError as error:
             raise DomainError(f"peering token invalid CA: {error}") from None
-        (own_domain, own_roots), roots = self._identity(), _normalized(token.roots)
+        (own_domain, own_roots) = self._identity()
+        roots = _normalized(token.roots)
         is_ours = token.server_name == server_name(self._context.datacenter, own_domain)
         # The domain alone does not show a federation: Consul's test servers all have one cluster ID.
         if is_ours or (token.trust_domain == own_domain and roots & _normalized(own_roots)):
@@ -202,7 +206,8 @@ class Management:
     def _dialer_row(
         self, request: pr.EstablishRequest, token: t.PeeringToken, known: p.Peering | None
     ) -> p.Peering:
-        addresses, remote = token.server_addresses, token.remote
+        addresses = token.server_addresses
+        remote = token.remote
         if known and known.peer_id == token.peer_id and self._tracker.status(known.id).is_connected:
             addresses = known.peer_server_addresses or addresses  # the stream has later ones
         place = p.RemoteLocality(*astuple(remote.locality)) if remote.locality else None

@@ -34,7 +34,9 @@ class PeerPort:
     """Limits and serves the connections of peers. Each server has one."""
 
     def __init__(self, acceptor: Acceptor, tls: Callable[[], Awaitable[ssl.SSLContext]]) -> None:
-        self._acceptor, self._tls, self._limits = acceptor, tls, SharedLimits()
+        self._acceptor = acceptor
+        self._tls = tls
+        self._limits = SharedLimits()
         self._anonymous: dict[_Connection, None] = {}
 
     async def serve(self, plain: PushStream) -> None:
@@ -67,7 +69,9 @@ class _Connection:
     """Closes a connection that has no authenticated stream. It stays in `anonymous` until its first one."""
 
     def __init__(self, plain: PushStream, anonymous: dict[_Connection, None]) -> None:
-        self._plain, self._anonymous, self._calls = plain, anonymous, 0
+        self._plain = plain
+        self._anonymous = anonymous
+        self._calls = 0
         self._timer = asyncio.get_running_loop().call_later(ANONYMOUS_S, self.close)
         anonymous[self] = None
 

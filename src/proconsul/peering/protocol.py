@@ -16,7 +16,8 @@ from proconsul.rpc.grpc.call import GrpcError, Status
 M = TypeVar("M", bound=Message)
 
 SERVICE = "/hashicorp.consul.internal.peerstream.PeerStreamService/"
-EXCHANGE_SECRET, STREAM_RESOURCES = SERVICE + "ExchangeSecret", SERVICE + "StreamResources"
+EXCHANGE_SECRET = SERVICE + "ExchangeSecret"
+STREAM_RESOURCES = SERVICE + "StreamResources"
 MESSAGE_BYTES_MAX = 8 << 20
 """The limit of Consul's dialer, in both directions."""
 KEEPALIVE_S = (8.0, 10.0)

@@ -23,7 +23,9 @@ class ProxyReads:
     """Trust bundles, and the lists of exported and imported services."""
 
     def __init__(self, context: ServerContext) -> None:
-        self._context, self._store, self._scanner = context, context.store, Scanner(context)
+        self._context = context
+        self._store = context.store
+        self._scanner = Scanner(context)
 
     async def bundle(self, request: pr.PeeringQuery, call: Call) -> pr.IndexedTrustBundle:
         """Returns the trust bundle of one peer. It needs `service:write` for any service."""
@@ -57,7 +59,8 @@ class ProxyReads:
 
         The token of a registered gateway suffices. Consul's gateways need `peering:read`, which shows more.
         """
-        name, authorizer = request.service_name, call.authorizer.on_own_node()
+        name = request.service_name
+        authorizer = call.authorizer.on_own_node()
         is_gateway = self._store.catalog.has_instance_of_kind(name, MESH_GATEWAY)
         # Anti-entropy may not have registered it yet.
         if not ((is_gateway or name == MESH_GATEWAY) and authorizer.service_write(name)):
@@ -104,7 +107,8 @@ class ProxyReads:
                 found = yield from self._store.exports.to_peer(
                     peering.name, self._context.datacenter
                 )
-                index, watch = max(index, found.index), watch.merged(found.watch)
+                index = max(index, found.index)
+                watch = watch.merged(found.watch)
                 if names := (yield from acl.rows(found.value.names, call.authorizer.service_read)):
                     services[peering.name] = list(map(ServiceName, names))
             return acl.result(index, pr.IndexedExportedServices(services=services), watch)
@@ -113,7 +117,8 @@ class ProxyReads:
 
     async def exported_to(self, request: ServiceDumpRequest, call: Call) -> IndexedServiceList:
         """Returns the services that are exported to one peer. With `mesh:write`, none is hidden."""
-        peer, authorizer = request.peer_name or "", call.authorizer
+        peer = request.peer_name or ""
+        authorizer = call.authorizer
         refuse(None if peer else "must provide PeerName")
 
         def query(acl: AclFilter) -> Steps[QueryResult[IndexedServiceList]]:

@@ -31,7 +31,8 @@ from proconsul.runtime.scheduler import checkpoint
 from proconsul.runtime.scope import TaskScope
 from proconsul.server.context import ServerContext
 
-HEARTBEAT_S, SILENCE_S = 15.0, 60.0
+HEARTBEAT_S = 15.0
+SILENCE_S = 60.0
 TERMINATION_S = 2.0
 """How long a deletion waits for the peer to close the stream."""
 MESSAGES_PER_S = 2000
@@ -61,10 +62,15 @@ class Session:
         half_close: Callable[[], None] = lambda: None,
     ) -> None:
         """`half_close` closes the dialer's direction. After a deletion, Consul's acceptor waits for that."""
-        self._context, self._peering, self._secret = context, peering, secret
+        self._context = context
+        self._peering = peering
+        self._secret = secret
         self._peerings = context.store.peerings
-        self._link, self._record, self._half_close = link, record, half_close
-        self._exporter, self._importer = Exporter(context, peering), Importer(context, peering)
+        self._link = link
+        self._record = record
+        self._half_close = half_close
+        self._exporter = Exporter(context, peering)
+        self._importer = Importer(context, peering)
         self._sending = asyncio.Lock()
         self._replies = Channel[pb.Request](UNACKNOWLEDGED_MAX)
         self._nonces = itertools.count(1)
@@ -142,7 +148,9 @@ class Session:
         await self._exporter.run(self._send_resource)
 
     async def _send_resource(self, url: str, resource_id: str, payload: bytes) -> None:
-        record, name, nonce = self._record, _NAMES[url] or resource_id, f"{next(self._nonces):08x}"
+        record = self._record
+        name = _NAMES[url] or resource_id
+        nonce = f"{next(self._nonces):08x}"
         response = pb.Response(
             nonce=nonce,
             resource_url=url,
@@ -167,7 +175,8 @@ class Session:
             if data is None:
                 async with asyncio.timeout(SILENCE_S):
                     data = await self._link.receive(MESSAGE_BYTES_MAX)
-            message, data = decode(pb.ReplicationMessage, data), None
+            message = decode(pb.ReplicationMessage, data)
+            data = None
             if self._is_valid():
                 await self._handle(message)
             del message  # it may have megabytes, and the next one may take long
@@ -199,18 +208,22 @@ class Session:
             note_outcome(self._record.refused_exports, name, reason)
 
     async def _handle_resource(self, response: pb.Response) -> None:
-        url, record = response.resource_url, self._record
+        url = response.resource_url
+        record = self._record
         if url not in _NAMES or len(response.nonce) > NONCE_CHARS_MAX:
             raise GrpcError(Status.INVALID_ARGUMENT, "resource with an unknown URL or a long nonce")
-        reply, reason = pb.Request(nonce=response.nonce, resource_url=url), None
+        reply = pb.Request(nonce=response.nonce, resource_url=url)
+        reason = None
         try:
             if response.operation != pb.Response.UPSERT or not response.HasField("resource"):
                 raise DomainError("a resource must have the operation UPSERT, and a value")
             await self._importer.apply(url, response.resource_id, response.resource.value)
         except DomainError as error:
             reason = sanitized(str(error))
-            reply.error.code, reply.error.message = Status.INVALID_ARGUMENT, reason
-        record.last_receive_ns, record.imported = time.time_ns(), self._importer.imported
+            reply.error.code = Status.INVALID_ARGUMENT
+            reply.error.message = reason
+        record.last_receive_ns = time.time_ns()
+        record.imported = self._importer.imported
         note_outcome(record.refused_imports, _NAMES[url] or response.resource_id, reason)
         if url == r.SERVICE_LIST_URL:
             _forget_others(record.refused_imports, record.imported)

@@ -30,7 +30,8 @@ class SharedServices:
     """Lists the exported and the imported services, sorted by name."""
 
     def __init__(self, context: ServerContext) -> None:
-        self._store, self._scanner = context.store, Scanner(context)
+        self._store = context.store
+        self._scanner = Scanner(context)
 
     async def exports(self, request: DCSpecificRequest, call: Call) -> pr.IndexedExports:
         """Returns the config entry with its wildcard expanded. The peerings need not exist."""
@@ -46,7 +47,8 @@ class SharedServices:
                 peers[service.name] |= {each.peer for each in service.consumers or () if each.peer}
             if of_all := peers.pop(WILDCARD, None):
                 names = yield from self._store.catalog.typical_names()
-                index, watch = max(index, names.index), watch.merged(names.watch)
+                index = max(index, names.index)
+                watch = watch.merged(names.watch)
                 for name in names.value:
                     peers[name] |= of_all
             peers.pop(CONSUL_SERVICE, None)
@@ -66,7 +68,8 @@ class SharedServices:
             found = set[tuple[str, str]]()
             for peer in (row.name for row in peerings if row.is_live):
                 dump = yield from self._store.catalog_of(peer).service_dump()
-                index, watch = max(index, dump.index), watch.merged(dump.watch)
+                index = max(index, dump.index)
+                watch = watch.merged(dump.watch)
                 for row in (instance.service for instance in dump.value):
                     is_proxy = row.kind == CONNECT_PROXY
                     found.add(

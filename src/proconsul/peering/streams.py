@@ -32,7 +32,8 @@ if TYPE_CHECKING:
 log = logging.getLogger("proconsul.peering")
 
 MEASURE_S = 5.0
-OPENINGS_PER_S, OPENINGS_BURST = 0.5, 5
+OPENINGS_PER_S = 0.5
+OPENINGS_BURST = 5
 """How often a dialer may open a stream. Each one costs a full export, and renews the limit for writes."""
 
 
@@ -44,7 +45,9 @@ class Streams:
     """The sessions of all peerings. Each server has one instance, whose `run` is a leader routine."""
 
     def __init__(self, context: ServerContext, tracker: StreamTracker) -> None:
-        self.context, self.tracker, self._peerings = context, tracker, context.store.peerings
+        self.context = context
+        self.tracker = tracker
+        self._peerings = context.store.peerings
         self.is_leading = False
         self._sessions: dict[str, tuple[Session, asyncio.Event]] = {}
         """By the ID of the peering. The event is set when the session has ended."""
@@ -83,7 +86,8 @@ class Streams:
             await present[1].wait()
         if not self.is_leading:
             raise NotLeadingError("this server does not lead")
-        ended, record = asyncio.Event(), self.tracker.record(peering.id)
+        ended = asyncio.Event()
+        record = self.tracker.record(peering.id)
         self._sessions[peering.id] = session, ended
         try:
             await self.context.barrier()  # the importer compares with the writes of its predecessor

@@ -91,14 +91,17 @@ class StreamRecord:
     """The peer's reason for each resource whose last version it has refused."""
 
     def connect(self) -> None:
-        self.is_connected, self.since_ns = True, time.time_ns()
+        self.is_connected = True
+        self.since_ns = time.time_ns()
         self.failure = self.refused_attempt = None
-        self.refused_imports, self.refused_exports = {}, {}
+        self.refused_imports = {}
+        self.refused_exports = {}
 
     def fail(self, error: PeerError | None) -> None:
         """Notes that there is no stream. Without an error, it was ended on purpose."""
         if self.is_connected or not self.since_ns:
-            self.is_connected, self.since_ns = False, time.time_ns()
+            self.is_connected = False
+            self.since_ns = time.time_ns()
         self.failure = _next_failure(self.failure, error) if error else None
 
     def refuse_attempt(self, error: PeerError) -> None:

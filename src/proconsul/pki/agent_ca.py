@@ -99,7 +99,8 @@ def sign_agent(
 ) -> str:
     """Returns an agent's certificate chain. Raises `SigningRequestError` for a bad name or request."""
     names = _alternative_names(name, domain.rstrip("."))
-    subject, issuer = common_name(names[0].value[:64]), load_certificate(signer.certificate).subject
+    subject = common_name(names[0].value[:64])
+    issuer = load_certificate(signer.certificate).subject
     end = now + timedelta(seconds=ttl_s)
     usages = [ExtendedKeyUsageOID.SERVER_AUTH, ExtendedKeyUsageOID.CLIENT_AUTH]
     builder = (
@@ -111,7 +112,8 @@ def sign_agent(
 
 
 def _alternative_names(name: AgentName, domain: str) -> list[x509.GeneralName]:
-    datacenter, node = name.datacenter, name.node
+    datacenter = name.datacenter
+    node = name.node
     if not re.fullmatch(_LABEL, datacenter):
         raise SigningRequestError(f"datacenter {datacenter!r}: use letters, digits, - and _")
     if not 0 < len(node) < 256:

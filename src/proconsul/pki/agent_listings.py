@@ -49,7 +49,8 @@ def signer_of(row: ListedMachine | Endorsement | Generation) -> str:
     the signature is valid, or anybody could derive further and larger rows from a signed one.
     """
     try:
-        point, signature = bytes.fromhex(row.signer), bytes.fromhex(row.signature)
+        point = bytes.fromhex(row.signer)
+        signature = bytes.fromhex(row.signature)
         public = ec.EllipticCurvePublicKey.from_encoded_point(ec.SECP256R1(), point)
         public.verify(signature, _signed_bytes(row), ec.ECDSA(hashes.SHA256()))
     except (InvalidSignature, ValueError):

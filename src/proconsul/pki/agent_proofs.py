@@ -69,7 +69,8 @@ def claims_of(chain: str) -> AgentCertificate:
 def sign_request(request: SignedRequest, own: str) -> SignedRequest:
     """Adds the chain in `own`, the content of an agent's file, and a signature by its key."""
     chain, key = split_key(own)
-    private, request = load_key(key), replace(request, certificate=chain)
+    private = load_key(key)
+    request = replace(request, certificate=chain)
     if not isinstance(private, ec.EllipticCurvePrivateKey):
         raise CertificateError("the agent's key is not from the managed CA")
     signature = private.sign(_signed_bytes(request), ec.ECDSA(hashes.SHA256()))
@@ -84,7 +85,8 @@ def verify_request(
     Also returns the signer that vouches for the certificate, at any time. If that is None, the claims
     are unproven, except for the key.
     """
-    chain, claims = _load_chain(request.certificate), claims_of(request.certificate)
+    chain = _load_chain(request.certificate)
+    claims = claims_of(request.certificate)
     public = public_key_of(chain[0])
     if not isinstance(public, ec.EllipticCurvePublicKey):
         raise CertificateError("the certificate's key is not from the managed CA")
@@ -100,7 +102,8 @@ def verify_request(
 def check_valid(pem: str, now: datetime) -> None:
     """Raises `CertificateError` unless the first certificate is valid at `now`."""
     certificate = load_certificate(pem)
-    begins, ends = certificate.not_valid_before_utc, certificate.not_valid_after_utc
+    begins = certificate.not_valid_before_utc
+    ends = certificate.not_valid_after_utc
     if not begins <= now < ends:
         raise CertificateError(
             f"the certificate is valid from {begins:%F %T} to {ends:%F %T}, but the time here is"

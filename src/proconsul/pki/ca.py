@@ -177,7 +177,8 @@ def cross_sign(
 
     With it, peers that trust only the old root can verify leaves of the new one.
     """
-    root, issuer = load_certificate(root_pem), load_certificate(authority.certificate_pem)
+    root = load_certificate(root_pem)
+    issuer = load_certificate(authority.certificate_pem)
     public = public_key_of(root)
     not_after = min(now + max(CROSS_SIGNED, valid), issuer.not_valid_after_utc)
     builder = new_builder(root.subject, issuer.subject, public, serial, now - BACKDATE, not_after)

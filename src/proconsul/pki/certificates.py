@@ -58,7 +58,8 @@ _PRIVATE_KEY = re.compile(
     rb"-----BEGIN (EC |RSA |)PRIVATE KEY-----([A-Za-z0-9+/=\s]+)-----END \1PRIVATE KEY-----"
 )
 """Header lines are refused, because `b64decode` and `cryptography` would then read different keys."""
-_ALGORITHM_IN_PKCS8, _ALGORITHM_IN_REQUEST = (1, 0), (0, 2, 0, 0)
+_ALGORITHM_IN_PKCS8 = (1, 0)
+_ALGORITHM_IN_REQUEST = (0, 2, 0, 0)
 """The paths to the key's algorithm (RFC 5208, section 5; RFC 2986, section 4)."""
 
 
@@ -167,7 +168,8 @@ def check_key(key: PrivateKey) -> None:
         raise CertificateError(
             f"private key has {key.key_size} bits, at most {KEY_BITS_MAX} are allowed"
         )
-    message, digest = b"proconsul", hashes.SHA256()
+    message = b"proconsul"
+    digest = hashes.SHA256()
     try:
         if isinstance(key, rsa.RSAPrivateKey):
             signed = key.sign(message, padding.PKCS1v15(), digest)
@@ -276,7 +278,8 @@ def requested_names(request: x509.CertificateSigningRequest) -> RequestedNames:
     except x509.ExtensionNotFound:
         return RequestedNames()
     uris = names.get_values_for_type(x509.UniformResourceIdentifier)
-    dns, addresses = names.get_values_for_type(x509.DNSName), list[IPv4Address | IPv6Address]()
+    dns = names.get_values_for_type(x509.DNSName)
+    addresses: list[IPv4Address | IPv6Address] = []
     for address in names.get_values_for_type(x509.IPAddress):
         if not isinstance(address, IPv4Address | IPv6Address):
             raise SigningRequestError(f"incoming CSR asks for a whole network: {address}")
@@ -314,7 +317,8 @@ def check_root(root_pem: str, key_pem: str) -> None:
 
     Consul would accept them, and then sign leaves that nobody can verify.
     """
-    root, key = load_certificate(root_pem), load_key(key_pem)
+    root = load_certificate(root_pem)
+    key = load_key(key_pem)
     if public_key_of(root) != key.public_key():
         raise CertificateError("RootCert and PrivateKey do not belong together")
     check_root_chain(root_pem)

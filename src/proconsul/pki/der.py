@@ -6,7 +6,8 @@ afterwards.
 
 from __future__ import annotations
 
-_CONSTRUCTED, _OCTETS = 0x20, 0x04
+_CONSTRUCTED = 0x20
+_OCTETS = 0x04
 
 
 def field(der: bytes, *path: int) -> bytes:

@@ -50,9 +50,11 @@ _STRING_BYTES_MAX = ENTRY_BYTES_MAX + _READ_BYTES
 """The size of the unpacker's buffer. It must hold one read and the data of one entry."""
 _CHEAP_BYTES_MAX = 256
 """The first request in a read of up to this size, such as a heartbeat, bypasses the scheduler."""
-_SHORT_BYTES_MAX, _SHORT_ITEMS_MAX = 64 * 1024, 64
+_SHORT_BYTES_MAX = 64 * 1024
+_SHORT_ITEMS_MAX = 64
 """The size and the number of entries up to which a message is decoded in one call."""
-_APPEND, _NO_ERROR = bytes((RpcType.APPEND_ENTRIES,)), b"\xa0"
+_APPEND = bytes((RpcType.APPEND_ENTRIES,))
+_NO_ERROR = b"\xa0"
 """The first byte of an AppendEntries, and of a response that is not an error."""
 _CLOSED = "raft connection closed by peer"
 _REPEATED_BYTES_MAX = 512
@@ -72,7 +74,8 @@ class Connection:
 
         `check_responder` gets the server's ID from each response, and may raise `WrongServerError`.
         """
-        self.stream, self._inbound = stream, inbound
+        self.stream = stream
+        self._inbound = inbound
         self._check_responder = check_responder
         self._decoder = StreamDecoder(MESSAGE_BYTES_MAX, _ITEMS_MAX, _STRING_BYTES_MAX, ENTRIES_MAX)
         self.lineage = b""
@@ -95,7 +98,8 @@ class Connection:
         Short AppendEntries are offered to `try_handle` as they arrive, and are skipped if it returns True.
         Raises `WireError`, and TimeoutError if a request is not complete `timeout_s` after its first byte.
         """
-        decoder, data = self._decoder, b""
+        decoder = self._decoder
+        data = b""
         if not decoder.buffered:
             offer = partial(self._offer_request, try_handle)
             if not (data := await self.stream.read_unhandled(offer, _READ_BYTES)):
@@ -130,7 +134,8 @@ class Connection:
         return value if found else await self._rest(self._decoder.next)
 
     async def _rest(self, decode: Callable[[], tuple[bool, object]]) -> object:
-        found, value = False, None
+        found = False
+        value = None
         try:
             while not found:
                 self._hold(self._decoder.held)
@@ -215,7 +220,8 @@ class ResponseWriter:
     """Writes the responses of one connection in the order of its requests, each as soon as it is ready."""
 
     def __init__(self, stream: PushStream, server_id: bytes) -> None:
-        self._stream, self._server_id = stream, server_id
+        self._stream = stream
+        self._server_id = server_id
         self._waiting: deque[asyncio.Future[tuple[RaftResponse | None, str]]] = deque()
         self._is_broken = False
 

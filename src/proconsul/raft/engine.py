@@ -85,8 +85,12 @@ class Engine:
     ) -> None:
         """`main_loop` is the event loop of the state machine and of the hooks."""
         self._main_loop = main_loop
-        self.scope, self.transport, self.applier = scope, transport, applier
-        self._store, self._hooks, self._metrics = store, hooks, metrics
+        self.scope = scope
+        self.transport = transport
+        self.applier = applier
+        self._store = store
+        self._hooks = hooks
+        self._metrics = metrics
         self.disk = WorkerPool("raft-disk")
         self.now: Callable[[], float] = lambda: asyncio.get_running_loop().time()
         """Returns the time on the machine's clock."""
@@ -134,7 +138,8 @@ class Engine:
         """Stops voting and answering, because the disk or the state machine has failed."""
         if self.stopped:
             return
-        self._failure, self.stopped = error, True
+        self._failure = error
+        self.stopped = True
         if self._timer is not None:
             self._timer.cancel()
         self.applier.fail_all(Halted(f"raft halted: {error}"))
@@ -334,7 +339,8 @@ class Engine:
         self._timer = None
         if self.stopped:
             return
-        core, now = self.running(), self.now()
+        core = self.running()
+        now = self.now()
         at = core.get_timer()
         if self.full is not None and not self._leading:
             return  # a server that cannot store its own vote must not start an election
@@ -358,14 +364,18 @@ class Engine:
 
     def _timed(self, send: Send) -> Callable[[RaftResponse | None], None]:
         """Returns `done`, extended by a metric of the follower's response time with hashicorp/raft's name."""
-        done, request, started = self.done(send.rid), send.request, self.now()
+        done = self.done(send.rid)
+        request = send.request
+        started = self.now()
         if not isinstance(request, AppendEntriesRequest):
             return done
-        entries, follower = len(request.entries or ()), send.server_id
+        entries = len(request.entries or ())
+        follower = send.server_id
 
         def on_response(response: RaftResponse | None) -> None:
             if response is not None:
-                took_ms, metrics = (self.now() - started) * 1000, self._metrics
+                took_ms = (self.now() - started) * 1000
+                metrics = self._metrics
                 labels = (("peer_id", follower),)
                 if request.is_heartbeat:
                     metrics.sample(f"{_REPLICATION}.heartbeat", took_ms, labels)
@@ -451,7 +461,8 @@ class Engine:
         return future
 
     def _note_leader(self, request: AppendEntriesRequest) -> None:
-        known, now = self.freshness, self.now()
+        known = self.freshness
+        now = self.now()
         if request.is_heartbeat:
             self.freshness = known.after_heartbeat(now)
         else:

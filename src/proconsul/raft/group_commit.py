@@ -17,7 +17,8 @@ from proconsul.runtime.batch_window import BatchWindow
 
 COMMIT_DELAY_S = 0.03
 """How long a proposal may wait for others, as long as more of them keep coming."""
-SIBLINGS_MIN, SIBLINGS_S = 5, 0.005
+SIBLINGS_MIN = 5
+SIBLINGS_S = 0.005
 """A batch waits up to `SIBLINGS_S` while at least `SIBLINGS_MIN` earlier entries are uncommitted and they
 outnumber it. The disks are busy with those entries, so waiting costs little."""
 _POLL_S = 0.001
@@ -30,7 +31,8 @@ class GroupCommit:
         self, submit: Callable[[list[Proposal]], None], uncommitted: Callable[[], int]
     ) -> None:
         """`submit` gets each batch. `uncommitted` returns how many earlier proposals are not committed."""
-        self._submit, self._uncommitted = submit, uncommitted
+        self._submit = submit
+        self._uncommitted = uncommitted
         self._loop = asyncio.get_running_loop()
         self.proposals: list[Proposal] = []
         self._window = BatchWindow(COMMIT_DELAY_S, self._loop.time)
@@ -56,7 +58,8 @@ class GroupCommit:
             self._flush()
 
     def _flush(self) -> None:
-        count, waited_s = len(self.proposals), self._loop.time() - self._window.began
+        count = len(self.proposals)
+        waited_s = self._loop.time() - self._window.began
         if self._holders or not count:
             return
         if self._window.continues():

@@ -151,7 +151,8 @@ def _join(encoded: dict[int, bytes]) -> bytes:
 
 
 def _split(payload: bytes) -> dict[int, bytes]:
-    encoded, at = {}, 0
+    encoded = {}
+    at = 0
     while at < len(payload):
         index, length = _ENTRY.unpack_from(payload, at)
         at += _ENTRY.size + length

@@ -28,7 +28,8 @@ def load(store: RaftStore, snapshots: FileSnapshotStore) -> tuple[Snapshot | Non
     Deletes a snapshot that never had a quorum. Raises `StoreError`, `SnapshotError`, or `Compacted` if log
     and snapshot do not fit together.
     """
-    snapshot, hard = _choose(store, snapshots), store.hard_state()
+    snapshot = _choose(store, snapshots)
+    hard = store.hard_state()
     index, term = (snapshot.meta.index, snapshot.meta.term) if snapshot else (0, 0)
     if hard.term < term:
         raise StoreError(

@@ -106,7 +106,9 @@ class RaftNode:
         self._loop = asyncio.get_running_loop()
         """The loop of the callers. Python needs longer to find it than to read its clock."""
         self._raft_loop = own if own is not None else main_loop
-        self._config, self._store, self._snapshots = config, store, snapshots
+        self._config = config
+        self._store = store
+        self._snapshots = snapshots
         self._rng = random.Random(seed)
         self._metrics = metrics if metrics is not None else Metrics()
         self._applier = Applier(fsm, self._failed, self._metrics, main_loop)
@@ -417,7 +419,8 @@ class RaftNode:
 
     def handle(self, request: RaftRequest) -> asyncio.Future[tuple[RaftResponse | None, str]]:
         """Answers one request (`transport.RaftHandler`)."""
-        may_elect, electable = self._may_elect, True
+        may_elect = self._may_elect
+        electable = True
         if may_elect and isinstance(request, RequestVoteRequest | RequestPreVoteRequest):
             electable = may_elect(request.candidate.decode("utf-8", "replace"))
         return self._engine.handle(request, electable=electable)

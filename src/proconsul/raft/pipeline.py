@@ -39,7 +39,8 @@ class Pipeline:
 
     def __init__(self, timeout_s: float, encoder: RequestEncoder) -> None:
         self.task: asyncio.Task[None] | None = None
-        self._timeout_s, self._encoder = timeout_s, encoder
+        self._timeout_s = timeout_s
+        self._encoder = encoder
         self._unsent: deque[tuple[AppendEntriesRequest, Callable[[RaftResponse | None], None]]]
         self._unsent = deque()
         self._sent: deque[tuple[AppendEntriesRequest, Callable[[RaftResponse | None], None]]] = (

@@ -19,7 +19,9 @@ from proconsul.wire.raft import decode_entry
 FORMAT = 3
 """The format of a log. Format 1 had no checksums, and format 2 no journal."""
 WITHOUT_JOURNAL = 2
-FORMAT_KEY, HARD_KEY, JOURNAL_KEY = b"Format", b"HardState", b"Journal"
+FORMAT_KEY = b"Format"
+HARD_KEY = b"HardState"
+JOURNAL_KEY = b"Journal"
 _META_BYTES = 152
 """The length of a meta page up to the end of the transaction's number (MDB_meta in lmdb.h, 64 bits)."""
 MAP_BYTES = 64 << 20

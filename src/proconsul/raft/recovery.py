@@ -56,7 +56,8 @@ def recover(
     if snapshot is not None:
         with snapshots.open(snapshot) as reader:
             fsm.restore(reader)()
-    index, term = raft_log.snapshot_index, raft_log.snapshot_term
+    index = raft_log.snapshot_index
+    term = raft_log.snapshot_term
     for index in _indexes_after_snapshot(raft_log):
         entry = raft_log.get(index)
         term = entry.term

@@ -42,12 +42,14 @@ class Requests:
     """The requests to one engine."""
 
     def __init__(self, engine: Engine, metrics: Metrics) -> None:
-        self._engine, self._metrics = engine, metrics
+        self._engine = engine
+        self._metrics = metrics
         self._saturation = Saturation(metrics, "consul.raft.thread.main.saturation")
 
     def measure(self) -> None:
         """Updates the metrics that describe a state."""
-        engine, metrics = self._engine, self._metrics
+        engine = self._engine
+        metrics = self._metrics
         if engine.core is None or engine.stopped:
             return
         self._saturation.measure()
@@ -165,7 +167,8 @@ class Requests:
         self, change: Change, server_id: str, address: str, prev_index: int
     ) -> int | None:
         """Returns the new entry's index; None while an earlier change is in progress."""
-        core, now = self._engine.running(), self._engine.now()
+        core = self._engine.running()
+        now = self._engine.now()
         try:
             return core.change(change, server_id, address, prev_index, now)
         except ChangePending:
@@ -213,7 +216,8 @@ class Deadlines:
 
     def _expire(self) -> None:
         self._timer = None
-        waiting, now = self._waiting, asyncio.get_running_loop().time()
+        waiting = self._waiting
+        now = asyncio.get_running_loop().time()
         while waiting and (waiting[0][0] <= now or waiting[0][2].done()):
             _, _, future, what = heappop(waiting)
             settle(future, error=ApplyTimeout(what))

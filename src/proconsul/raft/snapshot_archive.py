@@ -29,7 +29,9 @@ from proconsul.wire.raft import (
     encode_peers,
 )
 
-META, STATE, SUMS = "meta.json", "state.bin", "SHA256SUMS"
+META = "meta.json"
+STATE = "state.bin"
+SUMS = "SHA256SUMS"
 
 _INTEGRITY_FAILURE = "failed checking integrity of snapshot"
 _BLOCK = 512
@@ -90,7 +92,8 @@ def write_archive(out: BinaryIO, meta: ArchiveMeta, state: BinaryIO, mtime: int)
         _put(tar, META, text, mtime)
         sums.append((META, hashlib.sha256(text).hexdigest()))
         tar.write(_header(STATE, meta.size, mtime))
-        digest, left = hashlib.sha256(), meta.size
+        digest = hashlib.sha256()
+        left = meta.size
         while left:
             chunk = state.read(min(left, _COPY_BYTES))
             if not chunk:
@@ -112,7 +115,9 @@ def _header(name: str, size: int, mtime: int) -> bytes:
     import tarfile  # imported late, since it takes 400 KB
 
     info = tarfile.TarInfo(name)
-    info.size, info.mode, info.mtime = size, 0o600, mtime
+    info.size = size
+    info.mode = 0o600
+    info.mtime = mtime
     return info.tobuf(tarfile.GNU_FORMAT)
 
 

@@ -68,7 +68,8 @@ class FileSink:
     """The sink of a `FileSnapshotStore`."""
 
     def __init__(self, store: FileSnapshotStore, meta: SnapshotMeta, name: str) -> None:
-        self._store, self._meta = store, meta
+        self._store = store
+        self._meta = meta
         self._final = store.path / name
         self._tmp = store.path / (name + _TMP)
         self._size = self._crc = 0

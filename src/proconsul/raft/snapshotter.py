@@ -47,7 +47,9 @@ class Snapshotter:
     """The snapshots of one node."""
 
     def __init__(self, engine: Engine, store: FileSnapshotStore, rng: Rng) -> None:
-        self._engine, self._store, self._rng = engine, store, rng
+        self._engine = engine
+        self._store = store
+        self._rng = rng
         self._busy = asyncio.Lock()
         self._receiving: tuple[int, asyncio.Task[object]] | None = None
         """The leader's term, and the task that receives its snapshot."""
@@ -170,7 +172,8 @@ class Snapshotter:
                     engine.running().cancel_restore(meta)
 
     def _activate(self, snapshot: Snapshot, replace: Replace, done: asyncio.Future[object]) -> None:
-        engine, meta = self._engine, snapshot.meta
+        engine = self._engine
+        meta = snapshot.meta
         if not engine.running().may_restore(meta):
             raise LeadershipLost
         engine.applier.restore(snapshot, replace)

@@ -86,7 +86,9 @@ class StateMachine:
     """Runs one `Fsm`. Call all methods on the loop of the state. Any thread may read `index`."""
 
     def __init__(self, fsm: Fsm, on_failure: Callable[[Exception], None], metrics: Metrics) -> None:
-        self._fsm, self._on_failure, self._metrics = fsm, on_failure, metrics
+        self._fsm = fsm
+        self._on_failure = on_failure
+        self._metrics = metrics
         self._waiting: deque[Committed | Restored | Diverged] = deque()
         self._scheduled = False
         self._failure: Exception | None = None
@@ -96,7 +98,8 @@ class StateMachine:
         """Gets the index and the data of each barrier, before any later entry is applied."""
         self.index = self.term = 0
         """The index of the last applied entry."""
-        self._configuration, self._configuration_index = Configuration(), 0
+        self._configuration = Configuration()
+        self._configuration_index = 0
         """The members at `index`."""
         self.rebuilding: tuple[Diverged, Callable[[], None]] | None = None
         """The snapshot that readers still see, and the function that shows them the rebuilt state."""
@@ -120,7 +123,9 @@ class StateMachine:
     def _run(self) -> None:
         self._scheduled = False
         loop = asyncio.get_running_loop()
-        started, applied, waiting = loop.time(), 0, self._waiting
+        started = loop.time()
+        applied = 0
+        waiting = self._waiting
         until = started + SLICE_S
         try:
             while waiting:
@@ -156,7 +161,8 @@ class StateMachine:
             progress()
 
     def _apply(self, committed: Committed, loop: asyncio.AbstractEventLoop) -> None:
-        entry, future = committed.entry, committed.future
+        entry = committed.entry
+        future = committed.future
         result: object = None
         if entry.type is LogType.COMMAND:
             try:
@@ -166,8 +172,10 @@ class StateMachine:
         elif entry.type is LogType.BARRIER and self.on_barrier is not None:
             self.on_barrier(entry.index, entry.data)
         elif (configuration := of_entry(entry)) is not None:
-            self._configuration, self._configuration_index = configuration, entry.index
-        self.index, self.term = entry.index, entry.term
+            self._configuration = configuration
+            self._configuration_index = entry.index
+        self.index = entry.index
+        self.term = entry.term
         if future is not None and not future.done():
             if future.get_loop() is loop:
                 # `settle` would need a system call to find the running loop.
@@ -184,7 +192,8 @@ class StateMachine:
     def _restore(self, restored: Restored) -> None:
         restored.replace()
         meta = restored.meta
-        self.index, self.term = meta.index, meta.term
+        self.index = meta.index
+        self.term = meta.term
         self._configuration = meta.configuration
         self._configuration_index = meta.configuration_index
 

@@ -23,7 +23,8 @@ def collect(state: RaftState, applier: Applier, last_contact_s: float | None) ->
 
     `last_contact_s` is 0 on a leader, None without contact.
     """
-    raft_log, latest = state.log, state.members.latest
+    raft_log = state.log
+    latest = state.members.latest
     ids = [server.id for server in voters(latest)]
     servers = " ".join(
         f"{{Suffrage:{s.suffrage.name.capitalize()} ID:{s.id} Address:{s.address}}}"

@@ -49,7 +49,8 @@ if TYPE_CHECKING:
 
 LOCK_FILE = "in-use.lock"
 _INDEX_MAX = (1 << 64) - 1
-_COMMITTED, _COMMITTED_AT = struct.Struct(">QQ"), 16
+_COMMITTED = struct.Struct(">QQ")
+_COMMITTED_AT = 16
 """The index and term of a committed entry, and their offset in the lock file."""
 _FULL = tuple(os.strerror(code) for code in (errno.ENOSPC, errno.EDQUOT))
 _FULL_BYTES = 1 << 20

@@ -297,7 +297,8 @@ async def _read(
     gate: RequestGate,
     timeout_s: float,
 ) -> None:
-    responses, leader = ResponseWriter(connection.stream, identity.server_id), b""
+    responses = ResponseWriter(connection.stream, identity.server_id)
+    leader = b""
 
     def handle(request: RaftRequest) -> None:
         nonlocal leader

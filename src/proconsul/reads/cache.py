@@ -40,8 +40,10 @@ class ValidatedCache(Generic[V]):
     """Values by key, in at most `bytes_max` of memory. `name` is the label of its metrics."""
 
     def __init__(self, name: str, bytes_max: int, metrics: Metrics) -> None:
-        self._labels, self._metrics = (("cache", name),), metrics
-        self._bytes, self._bytes_max = 0, bytes_max
+        self._labels = (("cache", name),)
+        self._metrics = metrics
+        self._bytes = 0
+        self._bytes_max = bytes_max
         self._entries: OrderedDict[Hashable, Entry[V]] = OrderedDict()
         """The least recently used entry is first."""
         self._recordings: WeakValueDictionary[Hashable, MetricsRecording] = WeakValueDictionary()

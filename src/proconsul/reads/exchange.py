@@ -27,13 +27,15 @@ class Exchange:
 
     def __init__(self, reader: ConditionalReader | None, prefetched: Prefetched | None) -> None:
         """Without `reader`, the handler makes an ordinary RPC."""
-        self.reader, self._prefetched = reader, prefetched
+        self.reader = reader
+        self._prefetched = prefetched
         self.is_open = self.is_cacheable = False
         self.read: TaggedRead | None = None
         """Set after the call if the response can be revalidated."""
 
     def __enter__(self) -> None:
-        self.is_open, self._token = True, _current.set(self)
+        self.is_open = True
+        self._token = _current.set(self)
 
     def __exit__(self, *_: object) -> None:
         self.is_open = False  # callbacks and tasks may have copied the context

@@ -25,9 +25,11 @@ from proconsul.rpc.routing.cross_dc import CALL_S
 from proconsul.util.address import host_port
 from proconsul.util.errors import ProconsulError
 
-BUSY_CALLS, BUSY_S = 100, 2.0
+BUSY_CALLS = 100
+BUSY_S = 2.0
 """A client is busy if it makes this many calls for the leader within this time."""
-CHECK_S, PING_S = 0.5, 1.0
+CHECK_S = 0.5
+PING_S = 1.0
 """How often a busy client asks who leads, and how long a server has to respond."""
 MEMBERS_MAX = 250
 """The largest datacenter in which views move to the leader, since all of them move after an election."""
@@ -41,9 +43,12 @@ class LeaderRoute:
     def __init__(
         self, datacenter: str, router: Router, pool: ConnectionPool, members: Callable[[], int]
     ) -> None:
-        self._datacenter, self._router, self._pool = datacenter, router, pool
+        self._datacenter = datacenter
+        self._router = router
+        self._pool = pool
         self._leader: ServerMeta | None = None
-        self._members, self._views_wait_until = members, -math.inf
+        self._members = members
+        self._views_wait_until = -math.inf
         self._serves_calls = self._serves_views = False
         """What `_leader` is used for. Calls need `run` to watch it, whereas views have heartbeats."""
         self._used: ServerMeta | None = None
@@ -55,7 +60,8 @@ class LeaderRoute:
     def choose(self, now: float) -> ServerMeta | None:
         """Counts a call for the leader. Returns the leader, or None if the router should choose."""
         if now - self._counting_since > BUSY_S:
-            self._calls, self._counting_since = 0, now
+            self._calls = 0
+            self._counting_since = now
         self._calls += 1
         if self._calls == BUSY_CALLS:
             self._busy_at = now
@@ -75,14 +81,17 @@ class LeaderRoute:
             known = self._router.servers(self._datacenter)
             servers = (server for server in known if server.has(Capability.VIEWS))
             named = (server for server in servers if server.node == node)
-            self._leader, self._serves_calls = next(named, None), False
+            self._leader = next(named, None)
+            self._serves_calls = False
 
     def failed(self, server: ServerMeta) -> None:
         """Avoids this server until it is confirmed again."""
         if self._leader is not None and self._leader.name == server.name:
             if self._serves_views:
                 self._views_wait_until = asyncio.get_running_loop().time() + AVOID_S
-            self._leader, self._serves_calls, self._serves_views = None, False, False
+            self._leader = None
+            self._serves_calls = False
+            self._serves_views = False
 
     async def run(self) -> None:
         """Follows the leadership for as long as a direct call may be in flight. Never returns."""
@@ -92,10 +101,12 @@ class LeaderRoute:
                 await self._check()
                 await asyncio.sleep(CHECK_S)
             self._became_busy.clear()
-            self._used, self._serves_calls = None, False
+            self._used = None
+            self._serves_calls = False
 
     async def _check(self) -> None:
-        named, used = await self._ask(), self._used
+        named = await self._ask()
+        used = self._used
         if named == self._leader and self._serves_calls:
             return
         self._serves_calls = False
@@ -105,7 +116,9 @@ class LeaderRoute:
         if is_replaced:
             self._used = None
         if named.has(Capability.BATCHED_RPC) and await self._responds(named):
-            self._leader, self._used, self._serves_calls = named, named, True
+            self._leader = named
+            self._used = named
+            self._serves_calls = True
         if used is not None and is_replaced and not await self._responds(used):
             # A follower would also give up its calls to a former leader, long before their deadline.
             self._router.failed(used)
@@ -117,7 +130,8 @@ class LeaderRoute:
         others = [server for server in servers if server != self._used]
         if not others or not any(server.has(Capability.BATCHED_RPC) for server in servers):
             return None
-        to, address = others[self._failed_checks % len(others)].destination, ""
+        to = others[self._failed_checks % len(others)].destination
+        address = ""
         body = encode(DCSpecificRequest(datacenter=self._datacenter))
         deadline = asyncio.get_running_loop().time() + PING_S
         with suppress(ProconsulError):

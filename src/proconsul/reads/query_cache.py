@@ -66,7 +66,9 @@ class QueryCache:
         return flight
 
     def _clear(self) -> None:
-        self._flights, self._rows, self._version = {}, 0, self._store.version
+        self._flights = {}
+        self._rows = 0
+        self._version = self._store.version
 
     def _evaluate(self, query: Scan[ResultT], acl: AclFilter) -> Steps[QueryResult[ResultT]]:
         result = query(acl)

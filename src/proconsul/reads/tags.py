@@ -46,8 +46,10 @@ class ConditionalReads:
         metrics: Metrics,
     ) -> None:
         """`consistent_read()` returns once a quorum has confirmed that this server leads."""
-        self._forwarder, self._limits = forwarder, limits
-        self._consistent_read, self._scope = consistent_read, scope
+        self._forwarder = forwarder
+        self._limits = limits
+        self._consistent_read = consistent_read
+        self._scope = scope
         self._cache = ValidatedCache[Dependencies]("tags", BYTES_MAX, metrics)
         self._unverified: list[tuple[bytes, Entry[Dependencies], Callable[[bool], None]]] = []
         """The `consistent` reads that wait for the next round with the quorum."""
@@ -141,7 +143,9 @@ class ConditionalReads:
         """Asks the quorum once for all reads that arrived before the round began."""
         try:
             while self._unverified:
-                reads, self._unverified, leads = self._unverified, [], True
+                reads = self._unverified
+                self._unverified = []
+                leads = True
                 try:
                     await self._consistent_read()
                 except ProconsulError:

@@ -39,11 +39,13 @@ T = TypeVar("T")
 Respond: TypeAlias = Callable[[Any, bytes], Awaitable[list[bytes]]]
 """Takes a request and its encoding, and returns the encoded response in parts."""
 
-SMALL_READ_BYTES, SMALL_WRITE_BYTES = 512, 2048
+SMALL_READ_BYTES = 512
+SMALL_WRITE_BYTES = 2048
 """Larger requests are counted. Reads have a lower threshold, because they may wait for minutes."""
 FREE_BYTES = 16 * 1024
 """How much of a decoded request is not counted."""
-INLINE_BYTES_MAX, INLINE_VALUES_MAX = 16 * 1024, 4096
+INLINE_BYTES_MAX = 16 * 1024
+INLINE_VALUES_MAX = 4096
 """Requests with more bytes are prescanned on a thread, and those with more values are decoded there."""
 INLINE_RESPONSE_BYTES_MAX = 256 * 1024
 """Larger responses are decoded on a thread."""
@@ -76,7 +78,8 @@ class Admission:
         `resolve_authorizer` may ask other servers, and may raise `DomainError`.
         """
         self._acls = acls
-        self._cached_authorizer, self._resolve_authorizer = cached_authorizer, resolve_authorizer
+        self._cached_authorizer = cached_authorizer
+        self._resolve_authorizer = resolve_authorizer
         self._memory = ByteBudget[Hashable](REQUESTS_BYTES_MAX)
         self._waiting = ByteBudget[Hashable](WAITING_BYTES_MAX)
         self._unidentified = ByteBudget[Hashable](UNIDENTIFIED_BYTES_MAX)

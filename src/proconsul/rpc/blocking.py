@@ -69,7 +69,8 @@ async def block(
     if min_index == 0 or index > min_index:
         return max(index, 1), value
     loop = asyncio.get_running_loop()
-    deadline, catch_up_by = loop.time() + timeout_s, loop.time() + AHEAD_S
+    deadline = loop.time() + timeout_s
+    catch_up_by = loop.time() + AHEAD_S
     while True:
         known = [value] if until_changed and max(index, 1) == min_index else []
         del value  # otherwise many long waits would keep many old states in memory

@@ -66,12 +66,15 @@ class Dependencies:
     def read(self, watch: Validator, index: int | None) -> None:
         """Notes the watch of a query and the index of its response."""
         self._watches += 1
-        self.watch, self.index = watch, index
+        self.watch = watch
+        self.index = index
 
     def called(self, method: Method, request: Any, authorizer: Authorizer | None) -> None:
         """Notes a call that this agent has answered from its own state or from a view."""
         self._calls += 1
-        self.method, self.request, self.authorizer = method, request, authorizer
+        self.method = method
+        self.request = request
+        self.authorizer = authorizer
 
 
 _current: ContextVar[Dependencies | None] = ContextVar("dependencies", default=None)

@@ -67,7 +67,10 @@ class HopError(ProconsulError):
     def __init__(self, hop: DialStage, datacenter: str, message: str, gateway: str = "") -> None:
         via = f" via gateway {gateway}" if gateway else ""
         super().__init__(f"{hop.value} failed towards datacenter {datacenter!r}{via}: {message}")
-        self.hop, self.datacenter, self.gateway, self.reason = hop, datacenter, gateway, message
+        self.hop = hop
+        self.datacenter = datacenter
+        self.gateway = gateway
+        self.reason = message
 
 
 class Destination(Struct, frozen=True):

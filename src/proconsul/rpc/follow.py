@@ -30,7 +30,8 @@ async def follow(
     A `ProconsulError` or `TimeoutError` goes to `on_error`, before `backoff` counts it. The next query
     does not block, because after a restore the same index may stand for other data.
     """
-    index, backoff = 0, backoff or Backoff(FIRST_RETRY_S, QUERY_RETRY_S)
+    index = 0
+    backoff = backoff or Backoff(FIRST_RETRY_S, QUERY_RETRY_S)
     while True:
         try:
             response = await fetch(index)

@@ -167,14 +167,18 @@ class Forwarder:
         `accessor(token)` returns the ID by which errors name a token. `shield` runs the handlers of writes.
         """
         self._shield = shield or WriteShield()
-        self._check_write, self._accessor = check_write, accessor
+        self._check_write = check_write
+        self._accessor = accessor
         self.interceptor: Interceptor | None = None
         self.gate: Callable[[Method | None, PeerInfo | None], None] | None = None
         """Raises if a call must be refused. The peer is None for a call of this process."""
         self._token_watches = token_watches or TokenWatches(server.resolve_token_later)
-        self._config, self._server, self._table = config, server, table
+        self._config = config
+        self._server = server
+        self._table = table
         self.primary_datacenter = config.primary_datacenter
-        self._metrics, self._rng = metrics, rng
+        self._metrics = metrics
+        self._rng = rng
         self._cross_dc = CrossDatacenter(server, metrics, config.blocking)
         self._encoder = Encoder(CACHE_S)
         self._forwarded_queries = ByteBudget[Hashable](config.queries_max)
@@ -248,7 +252,8 @@ class Forwarder:
         self, endpoint: Endpoint, peer: PeerInfo, request: Any, body: bytes
     ) -> list[bytes]:
         if (prepared := self._prepare(endpoint, request)) is not request:
-            request, body = prepared, encode(prepared)
+            request = prepared
+            body = encode(prepared)
         response = await self._route(endpoint, request, body, peer.address)
         if isinstance(response, Encoded):
             return [response.body]
@@ -368,7 +373,8 @@ class Forwarder:
         """Returns the request with the endpoint's changes; the same object if there are none."""
         if endpoint.prepare is not None:
             request = endpoint.prepare(request)
-        method, primary = endpoint.method, self.primary_datacenter
+        method = endpoint.method
+        primary = self.primary_datacenter
         is_for_primary = method.route is Routing.PRIMARY and not method.is_local(request)
         if is_for_primary and request.datacenter != primary:
             return msgspec.structs.replace(request, datacenter=primary)
@@ -395,12 +401,14 @@ class Forwarder:
         self, endpoint: Endpoint, request: Any, source: tuple[str, int] | None
     ) -> Any:
         """Resolves the token before the handler runs, and again after a blocking query."""
-        server, token = self._server, getattr(request, "token", "")
+        server = self._server
+        token = getattr(request, "token", "")
         refusal: errors.DomainError | None = None
         try:
             authorizer = server.resolve_token(token) or await server.resolve_token_later(token)
         except errors.DomainError as error:
-            refusal, authorizer = error, NOBODY
+            refusal = error
+            authorizer = NOBODY
         if refusal is not None:
             if endpoint.token_last:
                 await self._raise_other_errors(endpoint, request, source)
@@ -477,13 +485,16 @@ class Forwarder:
         datacenter = getattr(request, method.datacenter_field) if routed else ""
         if datacenter not in ("", self._config.datacenter):
             if (stripped := self._without_local_token(method, request)) is not request:
-                request, body = stripped, b""
+                request = stripped
+                body = b""
             there = partial(self._cross_dc.send, method, datacenter, request)
             response = await self._forward(method, request, body or encode(request), there, source)
             return await self._for_caller(method, request, response, keeps_encoding)
-        loop, give_up = asyncio.get_running_loop(), 0.0
+        loop = asyncio.get_running_loop()
+        give_up = 0.0
         while True:
-            changed, began = self._changed, loop.time()
+            changed = self._changed
+            began = loop.time()
             is_ours = self.can_serve(method, request)
             if source is not None and not method.is_read and not is_ours:
                 self._refuse_if_deposed(began)
@@ -498,7 +509,8 @@ class Forwarder:
                     method, request, body or encode(request), leader, source
                 )
             except (ProconsulError, TimeoutError) as error:
-                now, hold_s = loop.time(), self._config.hold_s
+                now = loop.time()
+                hold_s = self._config.hold_s
                 has_waited = now - began >= hold_s and not isinstance(error, HopError)
                 if not give_up or has_waited:
                     give_up = now + hold_s  # a query may have waited at the leader for minutes

@@ -93,7 +93,9 @@ class SharedLimits:
 
 rate_log = logging.getLogger("proconsul.rpc.rate_limit")
 
-DISABLED, PERMISSIVE, ENFORCING = "disabled", "permissive", "enforcing"
+DISABLED = "disabled"
+PERMISSIVE = "permissive"
+ENFORCING = "enforcing"
 
 BURST_S = 10
 """Requests that were not made during this time may be made in a burst later."""
@@ -103,10 +105,12 @@ class RequestLimits:
     """Counts requests. If the mode is `enforcing`, it refuses those above the limit."""
 
     def __init__(self, metrics: Metrics, is_leader: Callable[[], bool], rates: Rates) -> None:
-        self._metrics, self._is_leader = metrics, is_leader
+        self._metrics = metrics
+        self._is_leader = is_leader
         self._lines = Throttle()
         self._rates = rates
-        self._reads, self._writes = _bucket(rates.read_rate), _bucket(rates.write_rate)
+        self._reads = _bucket(rates.read_rate)
+        self._writes = _bucket(rates.write_rate)
 
     @property
     def enabled(self) -> bool:
@@ -131,7 +135,8 @@ class RequestLimits:
         now = asyncio.get_running_loop().time()
         if (self._reads if method.is_read else self._writes).take(now):
             return
-        kind, mode = "global/read" if method.is_read else "global/write", self._rates.mode
+        kind = "global/read" if method.is_read else "global/write"
+        mode = self._rates.mode
         labels = (("limit_type", kind), ("op", method.name), ("mode", mode))
         self._metrics.incr("consul.rpc.rate_limit.exceeded", 1, labels)
         if self._lines.take(now) is None:

@@ -125,7 +125,9 @@ def _registered(
     instances: Iterable[c.CheckServiceNode], name: str, datacenter: str
 ) -> Steps[tuple[dict[str, list[c.CheckServiceNode]], set[str], set[str]]]:
     """Returns all services, the local upstreams of one, and the services that have it as an upstream."""
-    services, called, callers = defaultdict[str, list[c.CheckServiceNode]](list), set(), set()
+    services = defaultdict[str, list[c.CheckServiceNode]](list)
+    called = set()
+    callers = set()
     for row in instances:
         services[row.service.service].append(row)
         owner = row.service.proxy.destination_service_name
@@ -147,7 +149,8 @@ def _inferred(
     services: Iterable[list[c.CheckServiceNode]], name: str, side: str
 ) -> Steps[set[str]]:
     """Returns the possible neighbours of a service by transparent proxies, which need no upstreams."""
-    in_mesh, transparent = set[str](), set[str]()
+    in_mesh: set[str] = set()
+    transparent: set[str] = set()
     for instances in services:
         for row in instances:
             in_mesh.add(c.mesh_name(row.service))

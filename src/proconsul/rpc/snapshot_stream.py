@@ -36,7 +36,8 @@ DIAL_S = 10.0
 SLOT_WAIT_S = 60.0
 RESPONSE_S = 900.0
 """The time for the response once the body is sent. A server may take several minutes for a restore."""
-PENDING_MAX, PENDING_OF_CLIENT_MAX = 8, 2
+PENDING_MAX = 8
+PENDING_OF_CLIENT_MAX = 2
 """How many requests of one agent wait for the response of another server, and how many of one client."""
 
 
@@ -45,7 +46,8 @@ class SnapshotBody:
 
     def __init__(self, read: Callable[[], Awaitable[bytes]], close: Callable[[], None]) -> None:
         """`read` returns b"" at the end. `close` never raises and may be called twice."""
-        self._read, self._close = read, close
+        self._read = read
+        self._close = close
 
     def __aiter__(self) -> SnapshotBody:
         return self

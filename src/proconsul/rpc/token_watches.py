@@ -43,7 +43,8 @@ class TokenWatches:
     @contextmanager
     def while_unchanged(self, token: str, authorizer: Authorizer) -> Iterator[None]:
         """Cancels the block, without an error, once `token` no longer resolves to `authorizer`."""
-        limit, queries = TimeLimit(), self._queries.setdefault(token, {})
+        limit = TimeLimit()
+        queries = self._queries.setdefault(token, {})
         queries[limit] = authorizer
         try:
             with limit:

@@ -53,8 +53,10 @@ class RateLimiter:
     """Allows `rate` rounds per second on average and `burst` without delay (golang.org/x/time/rate)."""
 
     def __init__(self, rate: float, burst: int) -> None:
-        self._rate, self._burst = rate, float(burst)
-        self._tokens, self._at = float(burst), 0.0
+        self._rate = rate
+        self._burst = float(burst)
+        self._tokens = float(burst)
+        self._at = 0.0
 
     async def wait(self) -> None:
         """Returns when the next round may start."""

@@ -20,7 +20,8 @@ class BatchWindow:
     __slots__ = ("_clock", "_quiet_iterations", "_seconds_max", "_seen", "began", "count")
 
     def __init__(self, seconds_max: float, clock: Callable[[], float]) -> None:
-        self._seconds_max, self._clock = seconds_max, clock
+        self._seconds_max = seconds_max
+        self._clock = clock
         self.count = self._seen = self._quiet_iterations = 0
         self.began = 0.0
         """The time of the first event, on `clock`."""
@@ -28,7 +29,8 @@ class BatchWindow:
     def begin(self) -> None:
         """Opens the window with the first event."""
         self.count = self._seen = 1
-        self._quiet_iterations, self.began = 0, self._clock()
+        self._quiet_iterations = 0
+        self.began = self._clock()
 
     def continues(self) -> bool:
         """Returns True if more events are likely to come. Call it once in each loop iteration.

@@ -58,13 +58,15 @@ class ByteBudget(Generic[K]):
         self.release(owner)
         readers, size = self._readers.get(id(buffer), (0, size))
         self._readers[id(buffer)] = readers + 1, size
-        self._buffers[owner], self._sizes[owner] = buffer, size
+        self._buffers[owner] = buffer
+        self._sizes[owner] = size
         if not readers:
             self.total += size
 
     def release(self, owner: K) -> None:
         """Frees all bytes of `owner`, if it has any."""
-        size, buffer = self._sizes.pop(owner, 0), self._buffers.pop(owner, None)
+        size = self._sizes.pop(owner, 0)
+        buffer = self._buffers.pop(owner, None)
         if buffer is not None and (others := self._readers.pop(id(buffer))[0] - 1):
             self._readers[id(buffer)] = others, size
         else:
@@ -128,7 +130,8 @@ class Account:
             return
         if not self.size:
             self._owner = owner
-        more, is_moderate = size - self.size, size <= MODERATE_BYTES
+        more = size - self.size
+        is_moderate = size <= MODERATE_BYTES
         if not self._budget.try_add(self._owner, more, is_moderate=is_moderate, held=self.size):
             raise BusyError
         self.size = size

@@ -22,7 +22,8 @@ class Channel(Generic[T]):
 
     def __init__(self, bound: int, policy: Overflow = Overflow.DROP_OLDEST) -> None:
         self._items: deque[T] = deque()
-        self._bound, self._policy = bound, policy
+        self._bound = bound
+        self._policy = policy
         self._ready = asyncio.Event()
         self.dropped = 0
 

@@ -30,11 +30,13 @@ Encode: TypeAlias = Callable[[], Iterator[bytes]]
 BATCH_ROWS_MAX = 32
 CHUNK_BYTES = 32 * 1024
 """The intended size of a batch."""
-SHORT_ROWS, SHORT_BYTES = 64, 256 * 1024
+SHORT_ROWS = 64
+SHORT_BYTES = 256 * 1024
 """A body within both limits is encoded synchronously. Its largest batch does not count."""
 ENCODING_BYTES_MAX = 64 << 20
 """The budget for partly encoded bodies. One body may use a quarter of it."""
-SLOTS, SLOTS_OF_CLIENT = 4, 2
+SLOTS = 4
+SLOTS_OF_CLIENT = 2
 """How many bodies may be encoded outside of that budget."""
 BODY_BYTES_MAX = 512 << 20
 """A body can be far larger than the state, because each instance repeats its node and the node's checks."""
@@ -42,7 +44,8 @@ ROWS_MAX = 4_000_000
 """The limit for the rows that unfinished bodies keep alive. Most are only references to rows of tables."""
 ROW_BYTES = 512
 """The estimated memory of such a row."""
-CACHE_ENTRIES_MAX, CACHE_BYTES_MAX = 1024, 64 << 20
+CACHE_ENTRIES_MAX = 1024
+CACHE_BYTES_MAX = 64 << 20
 
 
 class ResponseTooLargeError(ProconsulError):
@@ -51,13 +54,15 @@ class ResponseTooLargeError(ProconsulError):
 
 def join_batches(rows: Iterable[bytes], separator: bytes = b"") -> Iterator[bytes]:
     """Joins encoded rows to batches. Rows are encoded one by one, since any of them may have megabytes."""
-    batch, size = [], 0
+    batch = []
+    size = 0
     for row in rows:
         batch.append(row)
         size += len(row)
         if size >= CHUNK_BYTES or len(batch) == BATCH_ROWS_MAX:
             yield separator.join(batch)
-            batch, size = [], 0
+            batch = []
+            size = 0
     if batch:
         yield separator.join(batch)
 
@@ -99,7 +104,8 @@ class Encoder:
     def _begin(
         self, key: Hashable, value: object, rows: int, encode: Encode
     ) -> asyncio.Task[Chunks]:
-        owner, size = client.get(), max(rows * ROW_BYTES, MODERATE_BYTES)
+        owner = client.get()
+        size = max(rows * ROW_BYTES, MODERATE_BYTES)
         if not self._rows.try_add(owner, size, is_moderate=size <= MODERATE_BYTES):
             raise BusyError
 
@@ -142,7 +148,8 @@ class Encoder:
 
 def _join_short(parts: Iterator[bytes]) -> bytes | None:
     """Returns the whole body, or None as soon as it has turned out to be long."""
-    body, size = [], 0
+    body = []
+    size = 0
     for part in parts:
         body.append(part)
         size += len(part)
@@ -153,7 +160,9 @@ def _join_short(parts: Iterator[bytes]) -> bytes | None:
 
 def _collect(parts: Iterator[bytes], account: Account | None) -> Steps[Chunks]:
     """Joins small parts to chunks. Raises `BusyError` if `account` cannot hold them."""
-    chunks, chunk, size = [], b"", 0
+    chunks = []
+    chunk = b""
+    size = 0
     for part in parts:
         if len(chunk) >= CHUNK_BYTES:
             chunks.append(chunk)

@@ -69,7 +69,8 @@ class Trimmer:
 
     def __init__(self, heap: Heap | None, resident_bytes: Callable[[], int]) -> None:
         """`resident_bytes` returns the memory of the process without mapped files."""
-        self._heap, self._resident_bytes = heap, resident_bytes
+        self._heap = heap
+        self._resident_bytes = resident_bytes
         self._mark = heap.free_bytes() if heap is not None else 0
         """The free bytes after the last trim, or fewer if some were used again."""
         self._resident_mark = resident_bytes()
@@ -80,13 +81,15 @@ class Trimmer:
         """Trims on a thread if much memory has become free. Returns True if it did."""
         if self._heap is None:
             return False
-        free, resident = self._heap.free_bytes(), self._resident_bytes()
+        free = self._heap.free_bytes()
+        resident = self._resident_bytes()
         self._mark = min(self._mark, free)
         self._resident_mark = min(self._resident_mark, resident)
         if max(free - self._mark, min(free, resident - self._resident_mark)) < TRIM_BYTES_MIN:
             return False
         await asyncio.to_thread(self._heap.trim)
-        self._mark, self._resident_mark = self._heap.free_bytes(), self._resident_bytes()
+        self._mark = self._heap.free_bytes()
+        self._resident_mark = self._resident_bytes()
         return True
 
 

@@ -39,7 +39,8 @@ QUANTUM_S = SLICE_S / 4
 LONG_S = 0.02
 """A client's computation that has used the least time runs first. Beyond this time they run one after the
 other, because each unfinished one holds memory."""
-WAITING_MAX, WAITING_OF_CLIENT_MAX = 4096, 1024
+WAITING_MAX = 4096
+WAITING_OF_CLIENT_MAX = 1024
 """How many computations may be queued: in total, and for one client."""
 SPINS_MAX = 8
 """After so many iterations with queued work, the thread sleeps for a moment. A loop with short iterations
@@ -65,8 +66,10 @@ class Scheduler:
         """True from the start of a slice until the loop has iterated with all queues empty."""
         self._flows: dict[Hashable, list[tuple[tuple[float, ...], int, Callable[[], object]]]] = {}
         """A heap of (priority, serial, callback) for each key in `_new` or `_old`."""
-        self._new, self._old = deque[Hashable](), deque[Hashable]()
-        self._serials, self._spins = count(), count(1)
+        self._new = deque[Hashable]()
+        self._old = deque[Hashable]()
+        self._serials = count()
+        self._spins = count(1)
 
     def has_time(self) -> bool:
         """Returns True if more work may start in this loop iteration."""
@@ -121,7 +124,8 @@ class Scheduler:
             self._schedule()
 
     def _run_quantum(self, flow: Hashable) -> None:
-        queue, self._deadline = self._flows[flow], self.clock() + QUANTUM_S
+        queue = self._flows[flow]
+        self._deadline = self.clock() + QUANTUM_S
         try:
             heappop(queue)[-1]()
             while queue and self.clock() < self._deadline:
@@ -168,7 +172,8 @@ class _Ticket(asyncio.Future[None]):
 
     def __init__(self, scheduler: Scheduler, flow: Hashable) -> None:
         super().__init__()
-        self._scheduler, self._flow = scheduler, flow
+        self._scheduler = scheduler
+        self._flow = flow
 
     @override
     def add_done_callback(
@@ -187,7 +192,8 @@ class _Throttled(Coroutine[Any, Any, T]):
     __slots__ = ("_error", "_has_begun", "_has_waited", "_host", "_scheduler", "cr_await")
 
     def __init__(self, coroutine: Coroutine[Any, Any, T], host: str) -> None:
-        self._scheduler, self._host = running_scheduler(), host
+        self._scheduler = running_scheduler()
+        self._host = host
         self.cr_await = coroutine
         """Has the same name as in Python's coroutines, where lists of tasks look for it."""
         self._error: BaseException | None = None
@@ -207,7 +213,9 @@ class _Throttled(Coroutine[Any, Any, T]):
             _cancel_again()  # only a cancellation can arrive this early
             return self.cr_await.send(None)
         finally:
-            self._has_begun, self._has_waited, self._error = True, False, None
+            self._has_begun = True
+            self._has_waited = False
+            self._error = None
 
     __next__ = send
 
@@ -236,7 +244,8 @@ class FairSemaphore:
     """A semaphore whose queue one client cannot fill: it competes with at most `of_client` requests."""
 
     def __init__(self, slots: int, *, of_client: int | None = None) -> None:
-        self._of_client, self._shared = of_client or slots, asyncio.Semaphore(slots)
+        self._of_client = of_client or slots
+        self._shared = asyncio.Semaphore(slots)
         self._by_client = WeakValueDictionary[Hashable, asyncio.Semaphore]()
 
     @asynccontextmanager
@@ -305,7 +314,8 @@ def start_steps(steps: Steps[T], *, internal: bool = False) -> asyncio.Future[T]
 
 def queue_steps(steps: Steps[T], *, internal: bool = False) -> asyncio.Future[T]:
     """Does the same as `start_steps`, but runs no step before it returns."""
-    scheduler, flow = running_scheduler(), (_Computation, None if internal else client.get())
+    scheduler = running_scheduler()
+    flow = (_Computation, None if internal else client.get())
     is_full = (
         scheduler.computations >= WAITING_MAX or scheduler.queued(flow) >= WAITING_OF_CLIENT_MAX
     )
@@ -340,8 +350,13 @@ class _Computation(Generic[T]):
         self, scheduler: Scheduler, steps: Steps[T], flow: Hashable, limit_s: float
     ) -> None:
         self.result: asyncio.Future[T] = asyncio.get_running_loop().create_future()
-        self._scheduler, self._steps, self._flow, self._limit_s = scheduler, steps, flow, limit_s
-        self._context, self._created, self._used_s = copy_context(), scheduler.clock(), 0.0
+        self._scheduler = scheduler
+        self._steps = steps
+        self._flow = flow
+        self._limit_s = limit_s
+        self._context = copy_context()
+        self._created = scheduler.clock()
+        self._used_s = 0.0
         self._enqueue()
 
     def _enqueue(self) -> None:

@@ -35,7 +35,8 @@ class SingleFlight(Generic[T]):
         cancels: bool = True,
     ) -> None:
         """With `cancels`, the work is cancelled when its last waiter has left. The next one restarts it."""
-        self._begin, self._cancels = begin, cancels
+        self._begin = begin
+        self._cancels = cancels
         self.fresh_s = fresh_s
         self._work: asyncio.Future[T] | None = None
         self._finished_at = math.inf
@@ -56,7 +57,8 @@ class SingleFlight(Generic[T]):
     def start(self) -> asyncio.Future[T]:
         """Returns the work that is in flight or fresh, or else begins it."""
         if self._work is None or self._work.get_loop().time() - self._finished_at >= self.fresh_s:
-            self._work, self._finished_at = self._begin(), math.inf
+            self._work = self._begin()
+            self._finished_at = math.inf
             if self.fresh_s < math.inf:
                 self._work.add_done_callback(self._note_finished)
         return self._work

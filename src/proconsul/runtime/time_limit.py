@@ -46,12 +46,14 @@ class TimeLimit:
         """Removes the timer."""
         if self._timer is not None:
             self._timer.cancel()
-            self._timer, self._timer_at = None, math.inf
+            self._timer = None
+            self._timer_at = math.inf
 
     def __enter__(self) -> None:
         self._task = asyncio.current_task(self._loop)
         assert self._task is not None
-        self._earlier_cancellations, self.has_expired = self._task.cancelling(), False
+        self._earlier_cancellations = self._task.cancelling()
+        self.has_expired = False
         if self._deadline < self._timer_at:
             self._set_timer()
 
@@ -69,7 +71,9 @@ class TimeLimit:
         self._timer = self._loop.call_at(self._timer_at, self._on_timer, context=Context())
 
     def _on_timer(self) -> None:
-        due, self._timer, self._timer_at = self._timer_at, None, math.inf
+        due = self._timer_at
+        self._timer = None
+        self._timer_at = math.inf
         if self._task is None:
             return
         if self._deadline > due:

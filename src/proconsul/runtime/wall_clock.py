@@ -15,7 +15,8 @@ class WallClock:
     """Notices jumps at every reading, so also one that is undone before the next periodic check."""
 
     def __init__(self, wall: Callable[[], float]) -> None:
-        self._wall, self._has_jumped = wall, False
+        self._wall = wall
+        self._has_jumped = False
         self._offset_s: float | None = None
 
     def __call__(self) -> float:
@@ -25,7 +26,8 @@ class WallClock:
         if self._offset_s is None:
             self._offset_s = offset_s
         elif abs(offset_s - self._offset_s) > CLOCK_CHECK_S:
-            self._offset_s, self._has_jumped = offset_s, True
+            self._offset_s = offset_s
+            self._has_jumped = True
         return now
 
     def take_jump(self) -> bool:
@@ -41,7 +43,8 @@ async def until_clock_jumps(clock: WallClock | None = None) -> AsyncIterator[Non
 
     Pass the `clock` from which other tasks compute their timers meanwhile.
     """
-    loop, limit = asyncio.get_running_loop(), asyncio.timeout(None)
+    loop = asyncio.get_running_loop()
+    limit = asyncio.timeout(None)
     wall = clock or WallClock(time.time)
     wall()
     timer: asyncio.TimerHandle

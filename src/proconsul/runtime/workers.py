@@ -41,7 +41,9 @@ class WorkerPool(Executor):
     ) -> None:
         """`calls_max` limits the calls in flight. Omit it only if the callers are limited already."""
         self._calls_max = calls_max
-        self._name, self._threads_max, self._idle_s = name, threads, idle_s
+        self._name = name
+        self._threads_max = threads
+        self._idle_s = idle_s
         self._calls: SimpleQueue[Callable[[], object]] = SimpleQueue()
         self._lock = threading.Lock()
         """Protects the two counts."""

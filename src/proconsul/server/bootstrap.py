@@ -31,7 +31,8 @@ log = logging.getLogger("proconsul.server")
 PEER_QUERIES_MAX = 6
 PEER_QUERY_S = 5.0
 COMMIT_POLL_S = 0.01
-UNVERIFIED_S, UNVERIFIED_POLL_S = 12.0, 0.05
+UNVERIFIED_S = 12.0
+UNVERIFIED_POLL_S = 0.05
 
 Bootstrap = Callable[[Sequence[RaftPeer]], Awaitable[None]]
 """Founds a cluster of these servers. Raises `ConfigurationError` if this server has one."""
@@ -133,9 +134,13 @@ class Bootstrapper:
     ) -> None:
         self._bootstrap = bootstrap
         self._has_had_leader = has_had_leader
-        self._identity, self._expect = identity, expect
-        self._raft, self._pool, self._servers = raft, pool, servers
-        self._is_settled, self._scope = is_settled, scope
+        self._identity = identity
+        self._expect = expect
+        self._raft = raft
+        self._pool = pool
+        self._servers = servers
+        self._is_settled = is_settled
+        self._scope = scope
         self._looking: asyncio.Task[None] | None = None
         self.waiting = expect > 0
         """True as long as this server may have to begin a cluster."""
@@ -153,7 +158,8 @@ class Bootstrapper:
             self.waiting = False
             return
         await self._wait_for_unverified()
-        datacenter, servers = self._identity.datacenter, self._servers()
+        datacenter = self._identity.datacenter
+        servers = self._servers()
         if servers is None:
             log.error(
                 "More than %d servers have joined, not beginning a cluster. Encrypt gossip to keep "
@@ -203,7 +209,8 @@ class Bootstrapper:
         """
         method = "Status.Peers" if may_vote(server) else "Status.RaftStats"
         body = encode(DCSpecificRequest(datacenter=self._identity.datacenter))
-        loop, backoff = asyncio.get_running_loop(), Backoff(first_s=0.2, max_s=5.0, jitter=0)
+        loop = asyncio.get_running_loop()
+        backoff = Backoff(first_s=0.2, max_s=5.0, jitter=0)
         while (is_needed and not self._raft.has_state) or backoff.failures < PEER_QUERIES_MAX:
             try:
                 response = await self._pool.rpc(

@@ -62,7 +62,8 @@ COMMAND_BYTES_MAX = 8 << 20
 """The largest Raft entry. A follower that lags has to receive it within a heartbeat, or it calls an election.
 Consul splits requests above 512 KB, and its own limits keep them far below this."""
 
-LARGE_WRITE_BYTES, LARGE_WRITES_MAX = 128 * 1024, 2
+LARGE_WRITE_BYTES = 128 * 1024
+LARGE_WRITES_MAX = 2
 
 
 class CallDatacenter(Protocol):
@@ -105,7 +106,8 @@ class ServerContext:
         replicas: ReplicaTracker,
         fence: Callable[[ServerContext], Fence],
     ) -> None:
-        self.config, self.metrics = config, metrics
+        self.config = config
+        self.metrics = metrics
         self.datacenter = config.identity.datacenter
         self.store = store
         """The replicated state. It is the same object for as long as the server lives."""
@@ -126,8 +128,11 @@ class ServerContext:
         """`spawn(name, coroutine)` starts a task that is cancelled when the server stops."""
         self.shield = WriteShield()
         """Completes the writes of callers that have gone. Only dispatchers use it."""
-        self._raft, self._readiness, self._scope = raft, readiness, scope
-        self.replicas, self.stall = replicas, readiness.stall
+        self._raft = raft
+        self._readiness = readiness
+        self._scope = scope
+        self.replicas = replicas
+        self.stall = readiness.stall
         self.integrity = IntegrityAlerts(config.state_dir, metrics)
         self._clock = asyncio.get_running_loop().time
         self._in_flight = WritesInFlight(self.barrier)
@@ -237,7 +242,8 @@ class ServerContext:
             found.append(Requirement(f"the record {record.name}", Capability.RECORDS))
         if problem := self.raft_servers().unstorable(found):
             raise DomainError(problem)
-        key, encoded = record.key(record_id), record.encode(value)
+        key = record.key(record_id)
+        encoded = record.encode(value)
         if record.is_portable:
             await self.apply(MessageType.CONNECT_CA, records.command(key, encoded))
         else:

@@ -61,7 +61,8 @@ async def _other_voter_stays(me: str, raft: RaftNode, gossip: ServerGossip) -> b
 
     Servers are asked if they can respond, because gossip no longer reaches a member that has left.
     """
-    lan, others = gossip.verified_lan, _voters(raft) - {me}
+    lan = gossip.verified_lan
+    others = _voters(raft) - {me}
     alive = {server.meta.id: server for server in lan.servers() if server.is_alive}
     for peer in raft.configuration()[0].servers:
         server = alive.get(peer.id) if peer.id in others else None

@@ -31,13 +31,15 @@ class FreedAddresses:
     """Proposes the `ADDRESS_COMMANDS` of a datacenter that allocates virtual IPs."""
 
     def __init__(self, store: Store, propose: Callable[[bytes], Awaitable[object]]) -> None:
-        self._store, self._propose = store, propose
+        self._store = store
+        self._propose = propose
         self._deletions = 0
         """The commands in flight that may release an address."""
 
     async def propose(self, type_: MessageType, request: Any, data: bytes) -> object:
         """Returns the result of the command `data`, which encodes `request`. Raises Raft's errors."""
-        must_retire, deletes = self._takes_freed_address(type_, request), _deletes(type_, request)
+        must_retire = self._takes_freed_address(type_, request)
+        deletes = _deletes(type_, request)
         self._deletions += deletes
         try:
             if not must_retire:

@@ -33,7 +33,8 @@ from proconsul.wire.raft import RaftPeer
 
 log = logging.getLogger("proconsul.server")
 
-LAN_SNAPSHOT, WAN_SNAPSHOT = "serf/local.snapshot", "serf/remote.snapshot"
+LAN_SNAPSHOT = "serf/local.snapshot"
+WAN_SNAPSHOT = "serf/remote.snapshot"
 
 PEERS_S = 5.0
 CLUSTER_CHARS = 8
@@ -65,10 +66,14 @@ class ServerGossip:
         `on_event(is_wan, event)` gets the events of both pools, and `on_verified` those of `verified_lan`.
         The router knows of an event before they do.
         """
-        config, metrics = context.config, context.metrics
+        config = context.config
+        metrics = context.metrics
         self._datacenter = context.datacenter
-        self._router, self._connections, self._on_event = router, connections, on_event
-        self._lan_index, self.wan_index = ServerIndex(), ServerIndex()
+        self._router = router
+        self._connections = connections
+        self._on_event = on_event
+        self._lan_index = ServerIndex()
+        self.wan_index = ServerIndex()
         self.lan = make_pool(
             config.lan,
             SocketTransport(*config.lan.bind),
@@ -105,7 +110,8 @@ class ServerGossip:
             )
         self._lan_changed = asyncio.Event()
         self._cluster = ""
-        self._context, self._on_verified = context, on_verified
+        self._context = context
+        self._on_verified = on_verified
 
     # -- life ------------------------------------------------------------------------------
 

@@ -44,8 +44,11 @@ class LeaderRoutines:
         readiness: Readiness,
         subsystems: Sequence[Subsystem],
     ) -> None:
-        self._context, self._raft, self._lan = context, raft, gossip.lan
-        self._readiness, self._subsystems = readiness, subsystems
+        self._context = context
+        self._raft = raft
+        self._lan = gossip.lan
+        self._readiness = readiness
+        self._subsystems = subsystems
         self.members = MemberReconciler(context, gossip, raft, subsystems)
         self.is_over = False
         """If True, tasks of this term that still run must not change `readiness`."""
@@ -116,7 +119,9 @@ class ServerLeadership:
     def __init__(
         self, scope: TaskScope, readiness: Readiness, new_routines: Callable[[], LeaderRoutines]
     ) -> None:
-        self._scope, self._readiness, self._new_routines = scope, readiness, new_routines
+        self._scope = scope
+        self._readiness = readiness
+        self._new_routines = new_routines
         self.leader_routines: LeaderRoutines | None = None
         """The routines of the current term; None while another server leads."""
         self._task: asyncio.Future[None] | None = None
@@ -193,7 +198,8 @@ class ServerLeadership:
 
         If the block raises, the state has not changed, and the routines continue.
         """
-        leader_routines, was_established = self.leader_routines, self._readiness.is_established
+        leader_routines = self.leader_routines
+        was_established = self._readiness.is_established
         self._readiness.is_established = False
         try:
             yield
@@ -207,7 +213,8 @@ class ServerLeadership:
 
         Raises `LeadershipLost`.
         """
-        leader_routines, task = self.leader_routines, self._task
+        leader_routines = self.leader_routines
+        task = self._task
         if leader_routines is None or task is None:
             raise LeadershipLost
         task.cancel()

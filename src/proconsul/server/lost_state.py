@@ -27,7 +27,9 @@ if TYPE_CHECKING:
 
 log = logging.getLogger("proconsul.server")
 
-SEARCH_S_MIN, SEARCH_S_MAX, SEARCH_PAUSE_S = 3.0, 10.0, 0.5
+SEARCH_S_MIN = 3.0
+SEARCH_S_MAX = 10.0
+SEARCH_PAUSE_S = 0.5
 """The minimum lets gossip and the exchange of the record find servers that our copy does not list."""
 
 
@@ -44,7 +46,8 @@ async def begin_alone(
 
     The setting `bootstrap` begins none, because it applies to every start and is not a decision to recover.
     """
-    config, record = context.config, context.membership.current
+    config = context.config
+    record = context.membership.current
     has_lost_record = config.agent_ca.enabled and not (
         record.datacenters or await _is_first_server(context)
     )
@@ -100,7 +103,8 @@ async def _servers_with_state(context: ServerContext, standing: Standing) -> lis
 
 async def is_empty_primary(context: ServerContext) -> bool:
     """Returns True if a primary has neither ACLs nor a signer, and is not a federation's first server."""
-    config, store = context.config, context.store
+    config = context.config
+    store = context.store
     if not (config.agent_ca.enabled and config.acl.enabled and config.identity.is_primary):
         return False
     ca = store.metadata.get(AGENT_CA).value

@@ -48,7 +48,9 @@ class MemberReconciler:
         lan = gossip.verified_lan
         self._grace = RestartGrace(context, gossip.lan, self._requeue)
         self._subsystems = subsystems
-        self._context, self._lan, self._raft = context, lan, raft
+        self._context = context
+        self._lan = lan
+        self._raft = raft
         self._raft_members = RaftMembers(context.config, raft, lan)
         self._replacements = Replacements(context, raft, lan)
         self._changed: Channel[tuple[Member, bool]] = Channel(QUEUE_MEMBERS, Overflow.DROP_OLDEST)

@@ -23,7 +23,8 @@ if TYPE_CHECKING:
 
 log = logging.getLogger("proconsul.federation")
 
-RECHECK_S, RETRY_S = 600.0, 5.0
+RECHECK_S = 600.0
+RETRY_S = 5.0
 
 
 class MembershipTracker:
@@ -33,7 +34,8 @@ class MembershipTracker:
     """
 
     def __init__(self, context: ServerContext) -> None:
-        self._context, self._identity = context, context.config.identity
+        self._context = context
+        self._identity = context.config.identity
         self.configured_primary = self._identity.primary_datacenter
         self.current = Membership()
         """It is replaced and never changed, so that other threads may read it."""
@@ -76,12 +78,15 @@ class MembershipTracker:
 
     def learn(self, other: Membership) -> None:
         """Merges a copy, which must have been committed in some datacenter."""
-        before, merged = self.current, self.current.merged(other)
+        before = self.current
+        merged = self.current.merged(other)
         if merged == before:
             return
-        self.current, previous = merged, self._identity.primary_datacenter
+        self.current = merged
+        previous = self._identity.primary_datacenter
         self.on_change(merged)
-        latest, primary = self.roles.latest, self.roles.primary(self.configured_primary)
+        latest = self.roles.latest
+        primary = self.roles.primary(self.configured_primary)
         if latest != before.roles.latest or primary != self._identity.primary_datacenter:
             self._identity.primary_datacenter = primary
             log.warning(
@@ -115,7 +120,8 @@ class MembershipTracker:
         It also commits all that was learned from others. Each row is one entry of the log, in the order of
         `Membership.encode`. Raises Raft's errors, and `DomainError` beside a server of Consul.
         """
-        context, added = self._context, Membership.of(*rows)
+        context = self._context
+        added = Membership.of(*rows)
         if rows and not self.storable(added):
             self.learn(added)
             return self.current

@@ -34,7 +34,9 @@ log = logging.getLogger("proconsul.federation")
 
 T = TypeVar("T")
 
-ROW_BYTES_MAX, ROLES_BYTES_MAX, TRUST_BYTES_MAX = 2 << 10, 48 << 10, 512 << 10
+ROW_BYTES_MAX = 2 << 10
+ROLES_BYTES_MAX = 48 << 10
+TRUST_BYTES_MAX = 512 << 10
 PRIMARY_FACTOR = 4
 """The primary may exceed the last two limits, so that it can remove a datacenter that has filled them."""
 UNIX_S_MAX = 253_402_300_799
@@ -109,7 +111,8 @@ class _Validator:
 
     def _are_valid_roles(self, roles: Roles) -> bool:
         topology = roles.relaying or Topology()
-        counts, numbers = [*roles.removals.values(), topology.version], list[int]()
+        counts = [*roles.removals.values(), topology.version]
+        numbers: list[int] = []
         for row in roles.history:
             counts += row.epoch, row.removals
             numbers += row.at_ns, row.index, *(index for _, index in row.replicated)

@@ -59,9 +59,13 @@ class ServerPort:
         feature_methods: Callable[[], Awaitable[Sequence[GrpcMethod]]],
     ) -> None:
         """`own` is the event loop on which connections are accepted. `feature_methods` are for gRPC."""
-        config, identity = context.config, context.config.identity
-        self._address, self._own, self._metrics = config.addresses.rpc_bind, own, context.metrics
-        self._forwarder, self._feature_methods = forwarder, feature_methods
+        config = context.config
+        identity = context.config.identity
+        self._address = config.addresses.rpc_bind
+        self._own = own
+        self._metrics = context.metrics
+        self._forwarder = forwarder
+        self._feature_methods = feature_methods
         self._grpc_parts = context, routes, publisher, forwarder.dispatch
         listener_config = ListenerConfig(
             identity.datacenter,

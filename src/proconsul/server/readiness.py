@@ -22,7 +22,8 @@ class Readiness:
 
     def __init__(self, raft: RaftNode, on_whole: Callable[[], None]) -> None:
         """`on_whole()` is called when `is_whole` becomes true."""
-        self._raft, self._on_whole = raft, on_whole
+        self._raft = raft
+        self._on_whole = on_whole
         self.stall = StallMonitor(raft)
         self.is_whole = False
         """True if this server leads and has applied all earlier writes."""
@@ -42,7 +43,8 @@ class Readiness:
 
     def became_whole(self) -> None:
         """Notes that this leader has applied all earlier writes."""
-        self.is_whole, self._to_catch_up = True, None
+        self.is_whole = True
+        self._to_catch_up = None
         self._on_whole()
 
     def lead_no_more(self) -> None:

@@ -47,7 +47,8 @@ def count_query(context: ServerContext, metric: str, request: ServiceSpecificReq
 
     Other names are not counted by themselves: callers could fill the memory with names that they invent.
     """
-    catalog, service = context.store.catalog, request.service_name
+    catalog = context.store.catalog
+    service = request.service_name
     known = not request.peer_name and catalog.has_service(service)
     context.metrics.incr(metric, 1, (("service", catalog.spelled(service)),) if known else ())
 
@@ -111,7 +112,8 @@ class Scanner:
     """Answers the queries over many rows of one group of endpoints."""
 
     def __init__(self, context: ServerContext) -> None:
-        self._context, self._cache = context, QueryCache(context.store)
+        self._context = context
+        self._cache = QueryCache(context.store)
 
     def scan(
         self,

@@ -37,8 +37,11 @@ class ReplicaTracker:
         router: Router,
         servers_for: Callable[[Iterable[RaftPeer]], list[ServerMeta]],
     ) -> None:
-        self._identity, self._raft, self._store = identity, raft, store
-        self._router, self._servers_for = router, servers_for
+        self._identity = identity
+        self._raft = raft
+        self._store = store
+        self._router = router
+        self._servers_for = servers_for
         self.joining: ServerMeta | None = None
         """A server that is just being added to Raft."""
 
@@ -69,7 +72,8 @@ class ReplicaTracker:
             found.append(COMMAND_NEEDS[type_])
         if not found:
             return None
-        sets, needs = [self.current()], guarded_needs(found)
+        sets = [self.current()]
+        needs = guarded_needs(found)
         is_copied = type_ in _REPLICATED and getattr(request, "op", "") != "delete"
         if needs and is_copied and self._identity.is_primary:
             sets += self._our_secondaries()

@@ -32,7 +32,9 @@ class ServerRoutes:
         tokens: TokenResolver,
         scope: TaskScope,
     ) -> None:
-        self._context, self._raft, self._readiness = context, raft, readiness
+        self._context = context
+        self._raft = raft
+        self._readiness = readiness
         self._router = network.router
         self.send = network.connections.rpc
         self.is_leaving = False
@@ -72,7 +74,8 @@ class ServerRoutes:
     def leader(self) -> Destination | None:
         source = self._raft.leader, self._router.changes
         if source != self._leader_source:
-            self._leader_source, self._leader = source, self._destination_of(source[0])
+            self._leader_source = source
+            self._leader = self._destination_of(source[0])
         return self._leader
 
     def _destination_of(self, leader: tuple[str, str] | None) -> Destination | None:

@@ -26,7 +26,8 @@ class _Index:
     """An index that has to move while it is below the end of the log."""
 
     def __init__(self) -> None:
-        self._value, self._checks = 0, 0
+        self._value = 0
+        self._checks = 0
 
     def is_stuck(self, value: int, end: int) -> bool:
         self._checks = self._checks + 1 if self._value == value < end else 0
@@ -45,7 +46,8 @@ class StallMonitor:
         self.is_quarantined = False
         """True while the state is known to be wrong. That has the same effects as being behind."""
         self._late_checks = 0
-        self._durable, self._applied = _Index(), _Index()
+        self._durable = _Index()
+        self._applied = _Index()
 
     @property
     def is_behind(self) -> bool:
@@ -77,7 +79,8 @@ class StallMonitor:
             on_change()
 
     def _check(self) -> str:
-        raft, end = self._raft, self._raft.last_index
+        raft = self._raft
+        end = self._raft.last_index
         self._late_checks = self._late_checks + 1 if raft.behind_s > STALL_S else 0
         faults = {
             QUARANTINED: self.is_quarantined,

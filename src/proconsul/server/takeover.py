@@ -59,10 +59,12 @@ def pending_digest(data_dir: Path) -> str:
 
     Raises `OSError`, and `ConfigError` for a `peers.json` that would be ignored.
     """
-    ours, peers = raft_directory(data_dir), data_dir / "raft/peers.json"
+    ours = raft_directory(data_dir)
+    peers = data_dir / "raft/peers.json"
     if ours != peers.parent and peers.exists():
         raise ConfigError(f"{peers} is in Consul's directory: move it to {ours}, or delete it")
-    logs, digest = _consul_logs(data_dir), hashlib.sha256()
+    logs = _consul_logs(data_dir)
+    digest = hashlib.sha256()
     for path in logs:
         with path.open("rb") as file:
             digest.update(file.read(_DIGEST_BYTES))
@@ -79,7 +81,9 @@ class Takeover:
 
     def __init__(self, config: ServerConfig, raft: RaftNode, network: ServerNetwork) -> None:
         assert config.state_dir is not None
-        self._config, self._raft, self._network = config, raft, network
+        self._config = config
+        self._raft = raft
+        self._network = network
         self._data_dir = config.state_dir
         raft.abstains = True
 
@@ -90,7 +94,8 @@ class Takeover:
 
         Raises `ProconsulError` with the remedy, or `OSError`.
         """
-        raft, index = self._raft, await self._wait_for_leader()
+        raft = self._raft
+        index = await self._wait_for_leader()
         follow()
         while min(raft.applied_index, raft.durable_index) < index or declines_vote():  # noqa: ASYNC110 - it happens once
             await asyncio.sleep(POLL_S)
@@ -100,7 +105,8 @@ class Takeover:
 
     async def _wait_for_leader(self) -> int:
         clock = asyncio.get_running_loop().time
-        deadline, warn_at = clock() + LEADER_WAIT_S, clock() + WARN_S
+        deadline = clock() + LEADER_WAIT_S
+        warn_at = clock() + WARN_S
         while True:
             try:
                 return await self._leader_index()

@@ -13,8 +13,10 @@ from proconsul.state.usage import usage
 
 def measure_usage(context: ServerContext, lan: Iterable[Member]) -> None:
     """Sets the gauges. It does not scan keys or instances."""
-    tables, gauge = context.store.tables, context.metrics.gauge
-    counts, labels = usage(tables), (("datacenter", context.datacenter),)
+    tables = context.store.tables
+    gauge = context.metrics.gauge
+    counts = usage(tables)
+    labels = (("datacenter", context.datacenter),)
     gauge("consul.state.nodes", counts.nodes, labels)
     gauge("consul.state.services", counts.services, labels)
     gauge("consul.state.service_instances", counts.service_instances, labels)

@@ -20,7 +20,8 @@ from proconsul.server.in_flight import WritesInFlight
 R = TypeVar("R")
 T = TypeVar("T")
 
-WRITES_MAX, LONG_WRITES_MAX = 64, 4
+WRITES_MAX = 64
+LONG_WRITES_MAX = 4
 """The limits for one client's ordinary writes and, separately, for its slow transactions."""
 
 
@@ -40,7 +41,8 @@ class Writers:
         """Returns a handler that calls `write` once the current `client` has capacity for it."""
 
         async def handler(request: R, call: Call) -> T:
-            key, is_long = _client_key(), may_be_long is not None and may_be_long(request)
+            key = _client_key()
+            is_long = may_be_long is not None and may_be_long(request)
             if (slots := self._slots.get((key, is_long))) is None:
                 slots = asyncio.Semaphore(LONG_WRITES_MAX if is_long else WRITES_MAX)
                 self._slots[key, is_long] = slots

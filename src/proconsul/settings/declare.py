@@ -120,7 +120,8 @@ def declarations(group: type[SettingGroup]) -> tuple[Declaration, ...]:
 
 def _declaration(group: type[SettingGroup], name: str, hint: Any) -> Declaration:
     type_, options = get_args(hint) if get_origin(hint) is Annotated else (hint, _PLAIN)
-    block, stem = group.block, name.removesuffix("_s")
+    block = group.block
+    stem = name.removesuffix("_s")
     key = (block.key if options.key is None else options.key).format(stem)
     return Declaration(
         group,

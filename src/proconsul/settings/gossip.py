@@ -15,7 +15,8 @@ def _gossip_key(_key: str, encoded: str) -> bytes | None:
     # A key that was read from a file often ends with a line break, which Go's decoder ignores
     if not (encoded := encoded.replace("\r", "").replace("\n", "")):
         return None
-    problem, remedy = "encrypt has invalid key", "Create a key with: proconsul keygen"
+    problem = "encrypt has invalid key"
+    remedy = "Create a key with: proconsul keygen"
     try:
         key = base64.b64decode(encoded, validate=True)
     except ValueError:

@@ -103,7 +103,8 @@ def _check_token(tx: Transaction, token: t.ACLToken, options: r.ACLTokenBatchSet
 
 def _has_privileges(tx: Transaction, token: t.ACLToken) -> bool:
     """Whether a token has an identity, or a link that leads somewhere."""
-    policies, roles = POLICIES.rows(tx.t), ROLES.rows(tx.t)
+    policies = POLICIES.rows(tx.t)
+    roles = ROLES.rows(tx.t)
     return bool(
         token.service_identities
         or token.node_identities

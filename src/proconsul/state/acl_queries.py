@@ -40,7 +40,8 @@ class AclQueries:
     __slots__ = ("_expiring", "_expiring_version", "_refresh", "_tables", "_watches")
 
     def __init__(self, tables: Callable[[], Tables], watches: WatchRegistry) -> None:
-        self._tables, self._watches = tables, watches
+        self._tables = tables
+        self._watches = watches
         self._refresh: dict[MessageType, Callable[[Any], Any]] = {
             TOKENS.record: self._refreshed_token,
             ROLES.record: self._refreshed_role,
@@ -72,7 +73,8 @@ class AclQueries:
 
     def by_ids(self, table: Table[Row], ids: Iterable[str]) -> Steps[QueryResult[list[Row]]]:
         """The rows that exist, each once. Tokens are found by their accessors, expired or not."""
-        result, seen = self._result(table, list[Row]()), set[str]()
+        result = self._result(table, list[Row]())
+        seen: set[str] = set()
         for count, row_id in enumerate(ids, start=1):
             _check_id(row_id, table)
             if (key := uuid_key(row_id)) not in seen:
@@ -164,7 +166,8 @@ class AclQueries:
         if self._expiring_version != version:
             tokens = TOKENS.rows(self._tables()).values()
             expiring = ((at_ns, row) for row in tokens if (at_ns := row.expires_ns) is not None)
-            self._expiring, self._expiring_version = sorted(expiring, key=itemgetter(0)), version
+            self._expiring = sorted(expiring, key=itemgetter(0))
+            self._expiring_version = version
         expired = self._expiring[: bisect_left(self._expiring, now_ns, key=itemgetter(0))]
         return [token for _, token in expired if token.local is local][:limit]
 

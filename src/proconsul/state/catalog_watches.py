@@ -27,7 +27,8 @@ class CatalogWatches:
     __slots__ = ("_peer", "_registry")
 
     def __init__(self, registry: WatchRegistry, peer: str = "") -> None:
-        self._registry, self._peer = registry, peer
+        self._registry = registry
+        self._peer = peer
 
     def watch(
         self, keys: tuple[Hashable, ...], index_now: Callable[[], int] | None = None

@@ -209,7 +209,8 @@ class ConfigEntryQueries:
     __slots__ = ("_tables", "_watches")
 
     def __init__(self, tables: Callable[[], Tables], watches: WatchRegistry) -> None:
-        self._tables, self._watches = tables, watches
+        self._tables = tables
+        self._watches = watches
 
     def all(self, kind: str = "") -> QueryResult[list[c.ConfigEntry]]:
         """Returns the entries of one kind, or of all kinds but intentions, sorted by kind and name."""

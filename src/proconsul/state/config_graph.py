@@ -107,7 +107,8 @@ def affected_chains(
     """The services whose chains, and the ingress gateways whose listeners, a change may break."""
     if isinstance(proposed, c.IngressGatewayConfigEntry):
         return proposed.related_services(), [proposed]
-    entries, services = tables.config_entries, set[str]()
+    entries = tables.config_entries
+    services: set[str] = set()
     if kind == c.PROXY_DEFAULTS:
         others = list(entries.values())
     else:
@@ -143,7 +144,8 @@ def loaded_resolvers(service: str, entries: ChainEntries) -> set[str]:
 
 
 def _reachable(names: set[str], find: Callable[[str], c.ConfigEntry | None]) -> set[str]:
-    found, pending = set(names), list(names)
+    found = set(names)
+    pending = list(names)
     while pending:
         if entry := find(pending.pop()):
             pending += (new := entry.related_services() - found)

@@ -28,7 +28,8 @@ _ONLY = ""
 
 def apply(tx: Transaction, request: CARequest) -> bool | int | None:
     """Applies an operation of the CA. As in Consul, returns whether it happened, or the serial number."""
-    config, state = request.config or CAConfiguration(), request.provider_state
+    config = request.config or CAConfiguration()
+    state = request.provider_state
     match request.op:
         case domain.CA_SET_CONFIG:
             if config.modify_index:
@@ -64,7 +65,8 @@ def adopt_current_rules(tx: Transaction) -> None:
 
     A new cluster of Consul 1.16 creates its CA before it sets the flag that selects its rules here.
     """
-    row, index = tx.t.ca_config.get(_ONLY), tx.t.max_index(CA_ROOTS)
+    row = tx.t.ca_config.get(_ONLY)
+    index = tx.t.max_index(CA_ROOTS)
     if row is not None and index and row.modify_index == index + 1:
         row = replace(row, create_index=min(row.create_index, index), modify_index=index)
         tx.put(tx.t.ca_config, _ONLY, row)
@@ -206,7 +208,8 @@ class ConnectQueries:
 
     def roots_and_config(self) -> QueryResult[tuple[list[CARoot], CAConfiguration | None]]:
         """Both, with a watch on both. The trust domain contains the cluster ID of the configuration."""
-        roots, config = self.roots(), self.config()
+        roots = self.roots()
+        config = self.config()
         created = config.value.create_index if config.value else 0
         return QueryResult(
             max(roots.index, created, self.trust_domain_index),

@@ -53,7 +53,8 @@ class CoordinateQueries:
     def all(self, *, readable: bool = True) -> QueryResult[list[NodeCoordinate]]:
         """All, by node and segment; if they are not `readable`, only their index."""
         t = self._tables()
-        index, watch = max(t.max_index(COORDINATES), 1), Watch(self._watches, (COORDINATES,))
+        index = max(t.max_index(COORDINATES), 1)
+        watch = Watch(self._watches, (COORDINATES,))
         found = chain.from_iterable(map(dict.values, t.coordinates.values())) if readable else ()
         rows = sorted(found, key=lambda row: (go_lower(row.node), row.segment))
         return QueryResult(index, rows, watch)
@@ -65,7 +66,8 @@ class CoordinateQueries:
 
     def of_node(self, node: str) -> QueryResult[list[NodeCoordinate]]:
         """A node's coordinates, one for each segment."""
-        t, key = self._tables(), go_lower(node)
+        t = self._tables()
+        key = go_lower(node)
         found = t.coordinates.get(key, {})
         watch = Watch(self._watches, (("coordinate", key),))
         rows = [found[segment] for segment in sorted(found)]

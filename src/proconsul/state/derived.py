@@ -73,7 +73,8 @@ class DerivedRows:
         checks: Mapping[str, HealthCheck],
     ) -> None:
         """Notes where a restore would derive something else for the rows of a node."""
-        peer, node = go_lower(peer), go_lower(name)
+        peer = go_lower(peer)
+        node = go_lower(name)
         names = self._spellings.get((peer, node), {})
         if any(names.get(key, node) != name for key in services):
             self._found.append(_Derived(spellings=_Spellings(peer, node, names)))

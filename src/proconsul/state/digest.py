@@ -125,7 +125,8 @@ def _catalog(peer: str, keys: Iterable[str], snapshot: ReadSnapshot[NodeRows]) -
             continue
         node, services, checks, _ = rows
         # The read snapshot's groups are only valid until the first row is yielded.
-        services, checks = services.copy(), checks.copy()
+        services = services.copy()
+        checks = checks.copy()
         yield peer, key, replace(node, locality=UNSET, peer_name=UNSET)
         for service in services.values():
             yield peer, key, replace(service, locality=UNSET, socket_path=UNSET, peer_name=UNSET)

@@ -82,7 +82,8 @@ def routed_names(t: Tables) -> set[str]:
 def chain_problem(service: str, entries: ChainEntries) -> str:
     """Returns why a service's chain cannot be exported, or "". Failover to a peer is allowed, and unused."""
     for resolver in filter(None, map(entries.resolver, sorted(loaded_resolvers(service, entries)))):
-        redirect, failovers = resolver.redirect, (resolver.failover or {}).values()
+        redirect = resolver.redirect
+        failovers = (resolver.failover or {}).values()
         if redirect and (redirect.datacenter or redirect.peer):
             found = f"cross-{'datacenter' if redirect.datacenter else 'peer'} resolver redirect"
         elif any(

@@ -67,8 +67,10 @@ class ExportQueries:
         entries: ConfigEntryQueries,
         peerings: PeeringQueries,
     ) -> None:
-        self._tables, self._watches = tables, watches
-        self._entries, self._peerings = entries, peerings
+        self._tables = tables
+        self._watches = watches
+        self._entries = entries
+        self._peerings = peerings
 
     def watch(self) -> Watch:
         """Returns a watch for everything that a stream may have to send to a peer."""
@@ -81,12 +83,14 @@ class ExportQueries:
         """Returns the exports to a peer: all, or `only` these names in lower case. `datacenter` is ours."""
         index, peering, watch = self._peerings.get(peer)
         entries_index, entry, entries_watch = self._entry()
-        index, watch = max(index, entries_index), watch.merged(entries_watch)
+        index = max(index, entries_index)
+        watch = watch.merged(entries_watch)
         is_active = peering is not None and peering.is_live
         names = entry.names_for(peering.name) if entry and peering and is_active else set()
         if not names:
             return QueryResult(index, Exports([], {}), watch)
-        t, keys = self._tables(), (SERVICES, GATEWAY_SERVICES)
+        t = self._tables()
+        keys = (SERVICES, GATEWAY_SERVICES)
         index = max(index, t.max_index(*keys), self._watches.local_index(*keys))
         watch = watch.merged(Watch(self._watches, keys))
         services = names - {c.WILDCARD}

@@ -50,7 +50,8 @@ class FederationQueries:
         self._watches = watches
 
     def get(self, datacenter: str) -> QueryResult[FederationState | None]:
-        t, datacenter = self._tables(), go_lower(datacenter)
+        t = self._tables()
+        datacenter = go_lower(datacenter)
         row = t.federation_states.get(datacenter)
         watch = Watch(self._watches, (("federation", datacenter),))
         return QueryResult(max(t.max_index(FEDERATION_STATES), 1), row, watch)

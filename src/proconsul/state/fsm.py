@@ -113,7 +113,8 @@ class Fsm:
 
     def rebuild(self) -> Callable[[], None]:
         """Continues with an empty state. Readers see the old one until the returned function is called."""
-        self._written, self._chunker = Store(), ChunkAssembler()
+        self._written = Store()
+        self._chunker = ChunkAssembler()
 
         def publish() -> None:
             self._written.tables.index = self._written.index_rows()

@@ -35,8 +35,10 @@ class GatewayQueries:
         catalog: CatalogQueries,
         entries: ConfigEntryQueries,
     ) -> None:
-        self._tables, self._watches = tables, watches
-        self._catalog, self._entries = catalog, entries
+        self._tables = tables
+        self._watches = watches
+        self._catalog = catalog
+        self._entries = entries
 
     def gateways_of(self, service: str) -> Steps[QueryResult[list[CheckServiceNode]]]:
         """Returns the instances of ingress gateways that listen for a service."""
@@ -60,19 +62,22 @@ class GatewayQueries:
 
     def services_of(self, gateway: str) -> QueryResult[list[GatewayService]]:
         """Returns the services behind a gateway. A wildcard means all that have the listener's protocol."""
-        t, name = self._tables(), go_lower(gateway)
+        t = self._tables()
+        name = go_lower(gateway)
         index = max(t.max_index(GATEWAY_SERVICES), self._watches.local_index(GATEWAY_SERVICES), 1)
         watch = Watch(self._watches, (GATEWAY_SERVICES,))
         entries = self._protocol(name)  # all entries have the same index and watch
         keys = (key for key in t.gateway_services if key[0] == name and key[1] != WILDCARD)
-        rows, uses_entries = [], False
+        rows = []
+        uses_entries = False
         for row in effective_links(t, keys):
             is_wildcard = row.gateway_kind == INGRESS_GATEWAY and row.from_wildcard
             uses_entries |= is_wildcard
             if not is_wildcard or self._protocol(row.service.name).value == row.protocol:
                 rows.append(row)
         if uses_entries:
-            index, watch = max(index, entries.index), watch.merged(entries.watch)
+            index = max(index, entries.index)
+            watch = watch.merged(entries.watch)
         return QueryResult(index, rows, watch)
 
     def _protocol(self, service: str) -> QueryResult[str]:

@@ -46,7 +46,8 @@ from proconsul.util.gocase import go_lower
 
 KINDS = (INGRESS_GATEWAY, TERMINATING_GATEWAY)
 """The kinds of config entries from which this table is derived."""
-_SERVICE, _DESTINATION = "service", "destination"
+_SERVICE = "service"
+_DESTINATION = "destination"
 
 
 def entry_written(
@@ -63,7 +64,8 @@ def entry_written(
     if not changes_links(t, existing, entry):
         return
     _drop(tx, entry.name)
-    rows, gateway = services_behind(entry), go_lower(entry.name)
+    rows = services_behind(entry)
+    gateway = go_lower(entry.name)
     if t.rules.links_gateways_by_kind and entry.KIND == TERMINATING_GATEWAY:
         rows = [replace(row, service_kind=_service_kind(t, row.service.name)) for row in rows]
     has_wildcard = any(row.service.name == WILDCARD for row in rows)
@@ -88,7 +90,8 @@ def changes_links(t: Tables, existing: ConfigEntry | None, entry: ConfigEntry) -
 
 def _wildcard_matches(tx: Transaction, gateway_kind: str) -> list[tuple[str, str]]:
     """Returns the names that a wildcard stands for, each with its `service_kind` if Consul sets that."""
-    t, names = tx.t, sorted(_typical_names(tx))
+    t = tx.t
+    names = sorted(_typical_names(tx))
     if t.rules.links_gateways_by_kind:
         names = [name for name in names if gateway_kind in _gateway_kinds_for(t, name)]
     external = (
@@ -128,7 +131,8 @@ def effective_links(t: Tables, keys: Iterable[GatewayKey]) -> Iterator[GatewaySe
 
 def _spelled_locally(t: Tables, row: GatewayService) -> GatewayService:
     """An imported sidecar rewrites the row of our service, perhaps with its name in other letters."""
-    key, name = go_lower(row.service.name), row.service.name
+    key = go_lower(row.service.name)
+    name = row.service.name
     sidecars = (t.services[node][at] for node, at in t.connect_names.get(key, ()))
     spellings = chain(t.service_names.get(key, {}).values(), map(mesh_name, sidecars))
     first = next(spellings, name)
@@ -174,8 +178,10 @@ def entry_deleted(tx: Transaction, kind: str, name: str) -> None:
 
 def service_written(tx: Transaction, service: NodeService) -> None:
     """Must be called before an instance is written. Gateways with a wildcard lead to its service as well."""
-    is_local, tx = tx.parent is None, tx.parent or tx  # Consul also links imported proxies
-    t, name = tx.t, service.service
+    is_local = tx.parent is None
+    tx = tx.parent or tx  # Consul also links imported proxies
+    t = tx.t
+    name = service.service
     if not t.gateway_names:
         return
     is_typical = is_local and not service.kind and name != CONSUL_SERVICE
@@ -196,7 +202,8 @@ def _link_wildcards(
     tx: Transaction, name: str, kind: str | UnsetType, index: int, also: str = ""
 ) -> None:
     """Links a service to the wildcards that match it, and to those of the kind of gateway `also`."""
-    rows, wildcards = tx.t.gateway_services, sorted(tx.t.gateway_names.get(WILDCARD, ()))
+    rows = tx.t.gateway_services
+    wildcards = sorted(tx.t.gateway_names.get(WILDCARD, ()))
     matching = {also, *_gateway_kinds_for(tx.t, name)} if wildcards else ()
     for gateway, _, port in wildcards:
         # Unlike Consul, we keep the TLS settings that the entry has for the service by name.
@@ -214,7 +221,8 @@ def _set_service_kind(tx: Transaction, name: str, kind: str | UnsetType, index: 
 
 def service_deleted(tx: Transaction, service: NodeService) -> None:
     """Must be called after an instance was deleted. Wildcards may no longer lead to its service."""
-    t, name = tx.t, service.service
+    t = tx.t
+    name = service.service
     if t.rules.links_gateways_by_kind:
         is_in_mesh = service.kind == CONNECT_PROXY or service.connect.native
         if is_in_mesh and connect_target(service) not in t.connect_names:
@@ -294,7 +302,8 @@ def _destination_vanished(tx: Transaction, name: str) -> None:
 
 def _typical_names(tx: Transaction) -> set[str]:
     """Returns the names of all services that are not proxies, as their first instance spells them."""
-    services, names = tx.t.services, set[str]()
+    services = tx.t.services
+    names: set[str] = set()
 
     def is_typical(key: InstanceKey) -> bool:
         return not services[key[0]][key[1]].kind

@@ -72,10 +72,8 @@ def _chain_problem(entry: c.ServiceIntentionsConfigEntry, lookup: Callable[[str,
         except ChainError as error:
             return str(error)
     else:
-        defaults, proxy = (
-            lookup(c.SERVICE_DEFAULTS, name),
-            lookup(c.PROXY_DEFAULTS, c.PROXY_CONFIG_GLOBAL),
-        )
+        defaults = lookup(c.SERVICE_DEFAULTS, name)
+        proxy = lookup(c.PROXY_DEFAULTS, c.PROXY_CONFIG_GLOBAL)
         protocol = protocol_of(defaults, proxy)
     if protocol in HTTP_PROTOCOLS or name == c.WILDCARD or not entry.has_permissions:
         return ""

@@ -27,12 +27,14 @@ def note_row(tx: Transaction, key: str, old: Intention | None, new: Intention | 
     """Notes that the row with this key is inserted, replaced or deleted."""
     t = tx.t
     if old is not None:
-        source, to = go_lower(old.source_name), go_lower(old.destination_name)
+        source = go_lower(old.source_name)
+        to = go_lower(old.destination_name)
         tx.ungroup(t.intention_rows, to, key)
         tx.ungroup(t.intention_sources, source, (to, key))
         _changed(tx, to, (INTENTIONS_FROM, source))
     if new is not None:
-        source, to = go_lower(new.source_name), go_lower(new.destination_name)
+        source = go_lower(new.source_name)
+        to = go_lower(new.destination_name)
         tx.put(tx.group(t.intention_rows, to), key, new)
         tx.put(tx.group(t.intention_sources, source), (to, key), None)
         _changed(tx, to, (INTENTIONS_FROM, source))
@@ -42,7 +44,9 @@ def note_entry(
     tx: Transaction, name: str, old: ConfigEntry | None, new: ConfigEntry | None
 ) -> None:
     """Notes that a `service-intentions` entry is inserted, replaced or deleted."""
-    to, before, after = go_lower(name), _sources(old), _sources(new)
+    to = go_lower(name)
+    before = _sources(old)
+    after = _sources(new)
     is_alike = old and new and _for_all_sources(old) == _for_all_sources(new)
     for source in before | after:
         if source not in after:

@@ -121,8 +121,10 @@ class IntentionQueries:
     __slots__ = ("_ranked", "_ranked_version", "_tables", "_watches")
 
     def __init__(self, tables: Callable[[], Tables], watches: WatchRegistry) -> None:
-        self._tables, self._watches = tables, watches
-        self._ranked, self._ranked_version = Ranked(), (-1, 0)
+        self._tables = tables
+        self._watches = watches
+        self._ranked = Ranked()
+        self._ranked_version = (-1, 0)
 
     @property
     def is_migrated(self) -> bool:
@@ -147,7 +149,8 @@ class IntentionQueries:
         The result is that of the last step. With `only_verdicts`, the watch of a source ignores the other
         sources of its entries, although they change the modify index of its intentions.
         """
-        names, is_source = (go_lower(entry.name), ixn.WILDCARD), side == ixn.MATCH_SOURCE
+        names = (go_lower(entry.name), ixn.WILDCARD)
+        is_source = side == ixn.MATCH_SOURCE
 
         def destinations() -> Iterable[str]:
             by_source = self._tables().intention_sources
@@ -163,7 +166,8 @@ class IntentionQueries:
 
     def to(self, destination: str) -> Ranked:
         """Returns the intentions for all spellings of a name in lower case, without those for `*`."""
-        t, key = self._tables(), (destination, self.is_migrated)
+        t = self._tables()
+        key = (destination, self.is_migrated)
         if (ranked := t.ranked_intentions.get(key)) is None:
             rows = () if self.is_migrated else t.intention_rows.get(destination, {}).values()
             sources = intentions_of(entry) if (entry := self.entry(destination)) else []

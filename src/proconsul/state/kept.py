@@ -69,7 +69,8 @@ def put(tx: Transaction, type_: MessageType, message: Message) -> None:
 
 def apply_resource(tx: Transaction, body: bytes) -> None:
     """Writes or deletes a resource if its UID and version match (`internal/storage/raft`)."""
-    type_, request = MessageType.RESOURCE_OPERATION, parse(proto.resource_pb2.Operation, body)
+    type_ = MessageType.RESOURCE_OPERATION
+    request = parse(proto.resource_pb2.Operation, body)
     is_write = request.write.HasField("resource")
     subject = request.write.resource if is_write else request.delete
     key = _resource_key(subject.id)
@@ -89,10 +90,12 @@ def _entry_key(kind: str, struct: bytes) -> tuple[str, str]:
 
 def apply_entry(tx: Transaction, op: str, kind: str, struct: bytes) -> bool:
     """Writes or deletes a config entry of a kind that we lack. Returns True if that changed the state."""
-    type_, key = MessageType.CONFIG_ENTRY, _entry_key(kind, struct)
+    type_ = MessageType.CONFIG_ENTRY
+    key = _entry_key(kind, struct)
     if op not in {c.UPSERT, c.UPSERT_CAS, _UPSERT_WITH_STATUS, c.DELETE, c.DELETE_CAS}:
         raise StateError(f"invalid config entry operation type: {op}")
-    record, entry = tx.t.kept.get(type_, {}).get(key), msgpack.unpack_large(struct)
+    record = tx.t.kept.get(type_, {}).get(key)
+    entry = msgpack.unpack_large(struct)
     stored = msgpack.unpack_large(open_request(record)[2]) if record else {}
     if op.endswith("-cas") and entry.get(b"ModifyIndex", 0) != stored.get(b"ModifyIndex", 0):
         return False

@@ -80,7 +80,8 @@ def insert(tx: Transaction, row: DirEntry) -> None:
 
 def note_lock(tx: Transaction, key: str, session: str) -> None:
     """Notes which session holds the lock of `key` from now on; "" if none does."""
-    holder, session = tx.t.locks.get(key) or "", uuid_key(session)
+    holder = tx.t.locks.get(key) or ""
+    session = uuid_key(session)
     if holder == session:
         return
     if holder:
@@ -240,7 +241,8 @@ class KvQueries:
         Keys in none of the `scopes` do not count for the index; others that are not `readable` do.
         """
         index, parts, watch = yield from self._selected(prefix, scopes)
-        keys, found = chain.from_iterable(parts), list[str]()
+        keys = chain.from_iterable(parts)
+        found: list[str] = []
 
         def cut(key: str) -> str:
             at = key.find(separator, len(prefix))
@@ -263,11 +265,17 @@ class KvQueries:
         """Returns the rows below `prefix` that are in `scopes`. They may be read while the table changes."""
         if scopes is None:
             scopes = [Scope(prefix, is_prefix=True)]
-        t, watch = self._tables(), self._watch(prefix, scopes)
-        kvs, tombstones, index_of_all = t.kvs, t.tombstones, t.max_index(KVS, TOMBSTONES)
+        t = self._tables()
+        watch = self._watch(prefix, scopes)
+        kvs = t.kvs
+        tombstones = t.tombstones
+        index_of_all = t.max_index(KVS, TOMBSTONES)
         if len(scopes) > SCOPES_PER_STEP:
-            kvs, tombstones = kvs.part(prefix), tombstones.part()
-        index, cut_at, parts = 0, self._watches.local_index(TOMBSTONES), list[_Part]()
+            kvs = kvs.part(prefix)
+            tombstones = tombstones.part()
+        index = 0
+        cut_at = self._watches.local_index(TOMBSTONES)
+        parts: list[_Part] = []
         for number, scope in enumerate(scopes):
             if number and not number % SCOPES_PER_STEP:
                 yield

@@ -238,7 +238,8 @@ class PeeringQueries:
     __slots__ = ("_streams_index", "_tables", "_watches")
 
     def __init__(self, tables: Callable[[], Tables], watches: WatchRegistry) -> None:
-        self._tables, self._watches = tables, watches
+        self._tables = tables
+        self._watches = watches
         self._streams_index = 1
 
     def all(self) -> QueryResult[list[p.Peering]]:
@@ -259,7 +260,8 @@ class PeeringQueries:
 
     def stream_secret(self, peering_id: str) -> str:
         """Returns the secret with which a stream may run now, or "" unless a live peering has one."""
-        row, stream = with_id(self._tables(), peering_id), self.secrets(peering_id).stream
+        row = with_id(self._tables(), peering_id)
+        stream = self.secrets(peering_id).stream
         return stream.secret if row and row.is_live and stream else ""
 
     def bundles(self) -> QueryResult[list[p.TrustBundle]]:
@@ -270,7 +272,8 @@ class PeeringQueries:
 
     def bundle(self, name: str) -> QueryResult[p.TrustBundle | None]:
         """Returns the trust bundle of a peering, if that is live."""
-        t, key = self._tables(), go_lower(name)
+        t = self._tables()
+        key = go_lower(name)
         is_live = key in t.peerings and t.peerings[key].is_live
         return self._result(t.trust_bundles.get(key) if is_live else None)
 

@@ -53,7 +53,9 @@ def _check(tables: Tables, query: PreparedQuery) -> None:
     """Refuses what Consul's servers refuse. Templates that only we cannot render are stored nevertheless."""
     if not query.id:
         raise StateError("Missing Query ID")
-    own, name, rows = uuid_key(query.id), go_lower(query.name), QUERIES.rows(tables)
+    own = uuid_key(query.id)
+    name = go_lower(query.name)
+    rows = QUERIES.rows(tables)
     named = QUERIES.named(tables, name)
     if named is not None and uuid_key(named.id) != own:
         raise StateError(f"name '{query.name}' aliases an existing query name")
@@ -115,7 +117,8 @@ class PreparedQueries:
     __slots__ = ("_index", "_tables", "_version", "_watches")
 
     def __init__(self, tables: Callable[[], Tables], watches: WatchRegistry) -> None:
-        self._tables, self._watches = tables, watches
+        self._tables = tables
+        self._watches = watches
         self._index = _Index({}, {}, {}, [])
         self._version = (-1, 0)
 
@@ -160,7 +163,9 @@ class PreparedQueries:
     def unnamed_bytes(self, *, without: str) -> Counter[str]:
         """Returns the bytes of the queries that need no permissions, by session. `without` is an ID to
         skip."""
-        index, found, without = self._current(), Counter[str](), uuid_key(without)
+        index = self._current()
+        found = Counter[str]()
+        without = uuid_key(without)
         for key, entry in index.ids.items():
             if entry.query.acl_prefix is None and key != without:
                 if not entry.counted_bytes:
@@ -173,7 +178,8 @@ class PreparedQueries:
         version = (self._watches.generation, self._tables().index.get(QUERIES.index, 0))
         if self._version == version:
             return self._index
-        known, (ids, names, prefixes, _) = self._index.ids, _Index({}, {}, {}, [])
+        known = self._index.ids
+        (ids, names, prefixes, _) = _Index({}, {}, {}, [])
         for key, query in QUERIES.rows(self._tables()).items():
             entry = known.get(key)
             entry = ids[key] = (
@@ -184,5 +190,6 @@ class PreparedQueries:
             if query.is_template:
                 prefixes[go_lower(query.name)] = entry
         lengths = sorted({len(prefix) for prefix in prefixes}, reverse=True)
-        self._index, self._version = _Index(ids, names, prefixes, lengths), version
+        self._index = _Index(ids, names, prefixes, lengths)
+        self._version = version
         return self._index

@@ -58,7 +58,8 @@ class ReadSnapshots(Generic[V]):
 
     def __init__(self, look: Get[V], copy: Callable[[V], V]) -> None:
         """`look` returns a row that is valid until the table changes, and `copy` makes it independent."""
-        self._look, self._copy = look, copy
+        self._look = look
+        self._copy = copy
         self._newest: weakref.ref[ReadSnapshot[V]] | None = None
 
     def __bool__(self) -> bool:

@@ -79,9 +79,11 @@ def load(chunks: Iterable[bytes]) -> tuple[Tables, ChunkAssembler]:
 
 
 def _load(batches: Iterator[list[bytes]]) -> tuple[Tables, ChunkAssembler]:
-    tables, chunker = Tables(), ChunkAssembler()
+    tables = Tables()
+    chunker = ChunkAssembler()
     index = decode_large(next(batches)[0], SnapshotHeader).last_index
-    entries, indexes = list[bytes](), dict[str, int]()
+    entries: list[bytes] = []
+    indexes: dict[str, int] = {}
     derived_records: list[memoryview] = []
     for records in batches:
         tx = Transaction(tables, index, preserve=True)
@@ -114,13 +116,15 @@ def split_records(chunks: Iterable[bytes]) -> Iterator[list[bytes]]:
     A group may be empty.
     """
     unpacker = msgpack.Unpacker(max_buffer_size=0)
-    skip, tell = unpacker.skip, unpacker.tell
+    skip = unpacker.skip
+    tell = unpacker.tell
     begun: list[bytes] = []  # the parts of the next record that were in earlier chunks
     offset = record_offset = 0  # where the chunk and the next record begin in the snapshot
     chunks = iter(chunks)
     for chunk in chunks:
         unpacker.feed(chunk)
-        start, records = 0, list[bytes]()
+        start = 0
+        records: list[bytes] = []
         try:
             while start < len(chunk):
                 is_header = not record_offset
@@ -130,9 +134,11 @@ def split_records(chunks: Iterable[bytes]) -> Iterator[list[bytes]]:
                     skip()
                 skip()
                 record_offset = tell()
-                record, start = chunk[start : record_offset - offset], record_offset - offset
+                record = chunk[start : record_offset - offset]
+                start = record_offset - offset
                 if begun:
-                    record, begun = b"".join((*begun, record)), []
+                    record = b"".join((*begun, record))
+                    begun = []
                 records.append(record)
                 if is_header or len(records) == _BATCH_RECORDS:
                     yield records

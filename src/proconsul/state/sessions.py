@@ -59,7 +59,8 @@ def insert(tx: Transaction, session: Session) -> None:
 
 
 def _remove(tx: Transaction, session: Session) -> None:
-    key, node = uuid_key(session.id), go_lower(session.node)
+    key = uuid_key(session.id)
+    node = go_lower(session.node)
     tx.remove(tx.t.sessions, key)
     tx.ungroup(tx.t.node_sessions, node, key)
     for check_id in session.check_ids():
@@ -120,21 +121,24 @@ class SessionQueries:
         self._watches = watches
 
     def get(self, session_id: str) -> QueryResult[Session | None]:
-        t, session_id = self._tables(), uuid_key(session_id)
+        t = self._tables()
+        session_id = uuid_key(session_id)
         watch = Watch(self._watches, (("session", session_id),))
         return QueryResult(max(t.max_index(SESSIONS), 1), t.sessions.get(session_id), watch)
 
     def all(self, *, readable: bool = True) -> QueryResult[list[Session]]:
         """All, by ID; if they are not `readable`, only their index."""
         t = self._tables()
-        index, watch = max(t.max_index(SESSIONS), 1), Watch(self._watches, (SESSIONS,))
+        index = max(t.max_index(SESSIONS), 1)
+        watch = Watch(self._watches, (SESSIONS,))
         found = t.sessions.values() if readable else ()
         rows = sorted(found, key=lambda row: row.id)
         return QueryResult(index, rows, watch)
 
     def of_node(self, node: str, *, readable: bool = True) -> QueryResult[list[Session]]:
         """Those of one node, by ID; if they are not `readable`, only their index."""
-        t, key = self._tables(), go_lower(node)
+        t = self._tables()
+        key = go_lower(node)
         index = max(t.max_index(SESSIONS), 1)
         watch = Watch(self._watches, (("node-sessions", key),))
         found = t.node_sessions.get(key, {}).values() if readable else ()

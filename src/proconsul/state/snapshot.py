@@ -108,7 +108,8 @@ def _records(
         for _, row in sorted(t.federation_states.items())
     ]
     index = (IndexEntry(*item) for item in for_snapshot(t, indexes))
-    chunks, guard = chunker.dump(), _GuardCollector()
+    chunks = chunker.dump()
+    guard = _GuardCollector()
     derived = DerivedRows(t)
     return [
         guard.encode(MessageType.SERVICE_VIRTUAL_IP, list(t.virtual_ips.values())),
@@ -158,7 +159,8 @@ def _registrations(
 ) -> Iterator[tuple[MessageType, bytes]]:
     for node, own_services, own_checks, _ in filter(None, map(snapshot.get, keys)):
         # They are copied before the first record, since the read snapshot's rows are only valid until then.
-        services, checks = own_services.copy(), own_checks.copy()
+        services = own_services.copy()
+        checks = own_checks.copy()
         derived.note_node(node.peer_name or "", node.node, services, checks)
         request = _node_request(node)
         yield MessageType.REGISTER, encode(guard.note(request))

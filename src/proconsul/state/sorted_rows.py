@@ -22,7 +22,8 @@ CHUNK_ROWS_MAX = 512
 """A larger chunk is split, so that copying one before a write stays cheap."""
 _UNKNOWN = -1
 _LAST_CHARACTER = "\U0010ffff"
-_KEYS, _NEWEST = attrgetter("keys"), attrgetter("newest")
+_KEYS = attrgetter("keys")
+_NEWEST = attrgetter("newest")
 
 
 class _Chunk(Struct, Generic[V], eq=False, gc=False):
@@ -36,7 +37,8 @@ class _Chunk(Struct, Generic[V], eq=False, gc=False):
 
     def between(self, start: int, end: int | None = None) -> _Chunk[V]:
         """Returns a copy of the rows at these places. It is empty if there are none."""
-        keys, rows = self.keys[start:end], self.rows
+        keys = self.keys[start:end]
+        rows = self.rows
         return _Chunk(keys, {key: rows[key] for key in keys})
 
 
@@ -133,7 +135,8 @@ class SortedRows(Generic[V]):
 
     def _range(self, prefix: str) -> tuple[dict[str, V], list[_Chunk[V]], dict[str, V]]:
         """Returns the rows with `prefix`: those of the first chunk, whole chunks, and those of the last."""
-        first, last = bisect_left(self._last, prefix), _behind(self._last, prefix)
+        first = bisect_left(self._last, prefix)
+        last = _behind(self._last, prefix)
         ends: list[dict[str, V]] = [{}, {}]
         for end, place in enumerate((first, last) if first < last else (first,)):
             if place < len(self._chunks):
@@ -186,7 +189,8 @@ class SortedRows(Generic[V]):
             for key, row in rows.items():
                 self.put(key, row)
             return
-        whole, size = _Chunk(keys, rows), CHUNK_ROWS_MAX
+        whole = _Chunk(keys, rows)
+        size = CHUNK_ROWS_MAX
         chunks = [whole.between(start, start + size) for start in range(0, len(keys), size)]
         self._replace(len(self._last), len(self._last), self._with_newest(chunks))
 
@@ -197,7 +201,8 @@ class SortedRows(Generic[V]):
             return part
         first = bisect_left(self._last, prefix)
         last = min(_behind(self._last, prefix), len(self._last) - 1)
-        head, tail = self._chunks[first], self._chunks[last]
+        head = self._chunks[first]
+        tail = self._chunks[last]
         before = head.between(0, bisect_left(head.keys, prefix))
         after = tail.between(_behind(tail.keys, prefix))
         self._replace(first, last + 1, _joined(before, after))

@@ -50,7 +50,8 @@ class Store:
         """Called with keys that lost their lock with a session, and for how many ns to wait."""
         self.restored_index = 0
         """The highest index of the last snapshot that was loaded."""
-        tables, watches = self._current, self._watches
+        tables = self._current
+        watches = self._watches
         self.catalog = CatalogQueries(tables, CatalogWatches(watches))
         self.kv = KvQueries(tables, watches)
         self.federation = FederationQueries(tables, watches)

@@ -63,7 +63,8 @@ class MetadataQueries:
     """Reads of records. Each read decodes them. All but the portable ones share one index and watch."""
 
     def __init__(self, tables: Callable[[], Tables], watches: WatchRegistry) -> None:
-        self._tables, self._watches = tables, watches
+        self._tables = tables
+        self._watches = watches
 
     def get(self, record: Record[T], record_id: str = "") -> QueryResult[T | None]:
         """Returns one record, or None."""
@@ -76,7 +77,8 @@ class MetadataQueries:
 
     def all(self, record: Record[T]) -> QueryResult[list[T]]:
         """Returns all records of a kind, ordered by ID."""
-        rows, prefix = METADATA.rows(self._tables()), record.key()
+        rows = METADATA.rows(self._tables())
+        prefix = record.key()
         keys = sorted(key for key in rows if key.startswith(prefix))
         return self._result([record.decode(rows[key].value) for key in keys])
 

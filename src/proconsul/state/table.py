@@ -86,7 +86,8 @@ class Table(Struct, Generic[Row], frozen=True):
 
     def insert(self, tx: Transaction, row: Row, unknown: Unknown | None = None) -> None:
         """Insert or replace a row that has its indexes. Raises `WireError` if it has no key."""
-        key, name = self.key(row), self.name(row)
+        key = self.key(row)
+        name = self.name(row)
         if not key:
             raise WireError(f"record of type {int(self.record)} without an ID")
         self._clear(tx, key)
@@ -108,7 +109,8 @@ class Table(Struct, Generic[Row], frozen=True):
 
     def _clear(self, tx: Transaction, key: str) -> None:
         """Remove what is kept beside a row."""
-        row, names = self.rows(tx.t).get(key), tx.t.names.get(self.record, {})
+        row = self.rows(tx.t).get(key)
+        names = tx.t.names.get(self.record, {})
         if row is not None and names.get(name := self.name(row)) == key:
             tx.ungroup(tx.t.names, self.record, name)
         if (self.record, key) in tx.t.unknown:

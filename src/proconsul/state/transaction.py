@@ -72,7 +72,9 @@ class Transaction:
         if (key := go_lower(peer)) not in self.t.imported:
             self.put(self.t.imported, key, Tables(is_imported=True))
         part = Transaction(self.t.imported[key], self.index, preserve=self.preserve)
-        part.parent, part.peer, part._undo = self, key, self._undo
+        part.parent = self
+        part.peer = key
+        part._undo = self._undo
         return part
 
     # -- tables that are dicts

@@ -114,7 +114,8 @@ def _names(op: TxnOp) -> tuple[str, ...]:
 
 
 def _kv(tx: Transaction, op: TxnKVOp) -> Results:
-    entry, key = op.dir_ent, op.dir_ent.key
+    entry = op.dir_ent
+    key = op.dir_ent.key
     row: DirEntry | None = tx.t.kvs.get(key)
     match op.verb:
         case domain.KV_SET:
@@ -230,7 +231,8 @@ def _node(tx: Transaction, op: TxnNodeOp) -> Results:
 
 
 def _service(tx: Transaction, op: TxnServiceOp) -> Results:
-    wanted, node = op.service, op.node
+    wanted = op.service
+    node = op.node
     existing = tx.t.service(node, wanted.id)
     name = f'service "{wanted.id}" on node "{node}"'
     match op.verb:

@@ -58,8 +58,10 @@ def release(
 
     As in Consul, a sidecar without its service does not hold the address.
     """
-    names, tx = tx.t.service_names, tx.parent or tx
-    t, key = tx.t, go_lower(service)
+    names = tx.t.service_names
+    tx = tx.parent or tx
+    t = tx.t
+    key = go_lower(service)
     row = t.virtual_ips.get((go_lower(peer), key))
     if row is None or not t.rules.allocates_virtual_ips or key in names:
         return
@@ -96,7 +98,8 @@ def with_tags(tx: Transaction, service: NodeService) -> NodeService:
     """Returns an instance with the virtual IPs of the services that it represents, and allocates these."""
     if tx.preserve:
         return service
-    tags, local = None, tx.parent or tx  # imported services share the counter
+    tags = None
+    local = tx.parent or tx  # imported services share the counter
     if (name := mesh_name(service)) and local.t.rules.allocates_virtual_ips:
         tags = {v.TAG: ServiceAddress(allocate(local, name, service.peer_name or ""), service.port)}
     if service.kind == c.TERMINATING_GATEWAY and tx.t.has_flag(v.ENABLED_FOR_GATEWAYS):
@@ -116,7 +119,8 @@ def gateway_tags(tx: Transaction, entry: c.ConfigEntry) -> dict[str, ServiceAddr
 
 def assign_manual(tx: Transaction, request: v.ServiceVirtualIP) -> v.ManualVIPsResponse:
     """Replaces the manual addresses of a service. Other services that have one of them lose it."""
-    rows, wanted = tx.t.virtual_ips, set(request.manual_ips or ())
+    rows = tx.t.virtual_ips
+    wanted = set(request.manual_ips or ())
     if (own := rows.get(_key(request.service))) is None:
         return v.ManualVIPsResponse()
     taken = wanted - {""}

@@ -91,14 +91,16 @@ class WatchRegistry:
         The replicated indexes must equal Consul's, and some of them stand still or fall when rows leave a
         result. Queries therefore also count these indexes, which a Consul server does not maintain.
         """
-        indexes, floor = self._local_indexes, self._local_floor
+        indexes = self._local_indexes
+        floor = self._local_floor
         return max(indexes.get(key, floor) for key in keys) if indexes else floor
 
     def raise_local(self, keys: Iterable[Hashable], index: int) -> None:
         """Sets the local index of `keys` to that of the command that is being committed."""
         self._local_indexes.update(dict.fromkeys(keys, index))
         if len(self._local_indexes) > LOCAL_INDEXES_MAX:
-            self._local_indexes, self._local_floor = {}, index
+            self._local_indexes = {}
+            self._local_floor = index
 
     def local_index_rows(self) -> dict[str, int]:
         """Returns the local indexes as rows of a snapshot's index table. Consul keeps them without use."""
@@ -109,7 +111,8 @@ class WatchRegistry:
 
     def take_local_indexes(self, table: dict[str, int]) -> None:
         """Moves the rows of `local_index_rows` out of a restored index table."""
-        self._local_indexes, self._local_floor = {}, table.pop(_LOCAL, 0)
+        self._local_indexes = {}
+        self._local_floor = table.pop(_LOCAL, 0)
         for name in [name for name in table if name.startswith(_LOCAL)]:
             topic, dot, rest = name.removeprefix(_LOCAL).partition(".")
             self._local_indexes[(topic, rest) if dot else topic] = table.pop(name)
@@ -183,13 +186,16 @@ class WatchRegistry:
         for tree in trees:
             for key in list(self._by_key):
                 kind, name = key[:2] if isinstance(key, tuple) else ("", "")
-                is_key, is_prefix = kind == _KV, kind == _KV_PREFIX
+                is_key = kind == _KV
+                is_prefix = kind == _KV_PREFIX
                 has_changed = (is_key and name in tree) or (is_prefix and tree.has_prefix(name))
                 yield key if has_changed else None
 
     def _keep_changes(self, touched: AbstractSet[Hashable]) -> None:
         """Notes that the present version changed `touched`. Forgets older changes if there are too many."""
-        version, of_kv, others = self.version, self._kv_changed, self._changed
+        version = self.version
+        of_kv = self._kv_changed
+        others = self._changed
         if len(touched) > _CHANGES_KEPT:
             self._known_since = version
             return
@@ -201,10 +207,12 @@ class WatchRegistry:
                 others.pop(key, None)
                 others[key] = version
         if len(of_kv) > _CHANGES_KEPT:
-            self._kv_changed, self._kv_known_since = {}, version
+            self._kv_changed = {}
+            self._kv_known_since = version
         if len(others) > _CHANGES_KEPT:
             newer = list(others.items())[-_CHANGES_KEPT // 2 :]
-            self._changed, self._known_since = dict(newer), max(newer[0][1], self._known_since)
+            self._changed = dict(newer)
+            self._known_since = max(newer[0][1], self._known_since)
 
     def has_changed(self, keys: tuple[Hashable, ...], since: int) -> bool:
         """Whether a commit after the version `since` may have touched one of `keys`."""
@@ -212,7 +220,8 @@ class WatchRegistry:
             return True
         if since < self._kv_known_since and any(map(_is_of_kv, keys)):
             return True
-        of_kv, others = self._kv_changed, self._changed
+        of_kv = self._kv_changed
+        others = self._changed
         if any((of_kv.get(key) or others.get(key, 0)) > since for key in keys):
             return True
         prefixes = tuple(key[1] for key in keys if isinstance(key, tuple) and key[0] == _KV_PREFIX)

@@ -22,7 +22,9 @@ class HostMetrics:
     """Sets gauges for memory, cores, uptime, and the disk of `data_dir` unless that is empty."""
 
     def __init__(self, metrics: Metrics, data_dir: str, proc: Path = Path("/proc")) -> None:
-        self._metrics, self._data_dir, self._proc = metrics, data_dir, proc
+        self._metrics = metrics
+        self._data_dir = data_dir
+        self._proc = proc
         self._ticks: dict[str, dict[str, int]] = {}
         """The last reading, by core and state."""
 
@@ -45,7 +47,8 @@ class HostMetrics:
 
     def _memory(self) -> None:
         sizes = {row[0]: int(row[1]) * 1024 for row in self._rows("meminfo")}
-        total, available = sizes["MemTotal:"], sizes["MemAvailable:"]
+        total = sizes["MemTotal:"]
+        available = sizes["MemAvailable:"]
         gauge = self._metrics.gauge
         gauge("consul.host.memory.total", total)
         gauge("consul.host.memory.available", available)
@@ -61,7 +64,8 @@ class HostMetrics:
             before = self._ticks.get(core, {})
             self._ticks[core] = dict(zip(_CPU_STATES, map(int, columns), strict=False))
             spent = {state: n - before.get(state, 0) for state, n in self._ticks[core].items()}
-            whole, labels = sum(spent.values()), (("cpu", core),)
+            whole = sum(spent.values())
+            labels = (("cpu", core),)
             gauge("consul.host.cpu.total", _percent(whole - spent["idle"], whole), labels)
             for state in ("user", "system", "idle", "iowait"):
                 gauge(f"consul.host.cpu.{state}", _percent(spent[state], whole), labels)
@@ -72,8 +76,10 @@ class HostMetrics:
     def _disk(self) -> None:
         if not self._data_dir:
             return
-        disk, labels = os.statvfs(self._data_dir), (("path", self._data_dir),)
-        used, used_inodes = disk.f_blocks - disk.f_bfree, disk.f_files - disk.f_ffree
+        disk = os.statvfs(self._data_dir)
+        labels = (("path", self._data_dir),)
+        used = disk.f_blocks - disk.f_bfree
+        used_inodes = disk.f_files - disk.f_ffree
         gauge = self._metrics.gauge
         gauge("consul.host.disk.size", disk.f_blocks * disk.f_frsize, labels)
         gauge("consul.host.disk.used", used * disk.f_frsize, labels)

@@ -53,10 +53,15 @@ class RotatingFile:
         mode: int | None = None,
     ) -> None:
         """A limit of 0 is none, and `archives_max` -1 keeps no old file. `mode` overrides the umask."""
-        self._path, self._suffix = path, path.suffix or ".log"
-        self._bytes_max, self._age_s_max, self._archives_max = bytes_max, age_s_max, archives_max
+        self._path = path
+        self._suffix = path.suffix or ".log"
+        self._bytes_max = bytes_max
+        self._age_s_max = age_s_max
+        self._archives_max = archives_max
         self._mode = mode
-        self._fd, self._size, self._since = -1, 0, 0.0
+        self._fd = -1
+        self._size = 0
+        self._since = 0.0
         self.is_regular = False
 
     def _stamped(self) -> Path:
@@ -69,8 +74,10 @@ class RotatingFile:
         flags = os.O_WRONLY | os.O_APPEND | os.O_CREAT
         fd = os.dup(stream) if stream else os.open(path, flags, self._mode or 0o640)
         self.close()
-        self._fd, status = fd, os.fstat(fd)
-        self._size, self._since = status.st_size, time.monotonic()
+        self._fd = fd
+        status = os.fstat(fd)
+        self._size = status.st_size
+        self._since = time.monotonic()
         self.is_regular = not stream and stat.S_ISREG(status.st_mode)
         if self.is_regular and self._mode and self._mode != stat.S_IMODE(status.st_mode):
             os.fchmod(fd, self._mode)
@@ -133,7 +140,9 @@ class RotatingFile:
 
     def close(self) -> None:
         """Closes the file if it is open. Never raises."""
-        fd, self._fd, self.is_regular = self._fd, -1, False
+        fd = self._fd
+        self._fd = -1
+        self.is_regular = False
         with suppress(OSError):
             os.close(fd)
 
@@ -197,7 +206,8 @@ class Syslog(logging.Handler):
     def __init__(self, facility: str, path: str = SYSLOG) -> None:
         """`facility` is one of `FACILITIES`."""
         super().__init__()
-        self._facility, self._path = FACILITIES[facility.upper()], path
+        self._facility = FACILITIES[facility.upper()]
+        self._path = path
         self._socket: socket.socket | None = None
 
     @override

@@ -42,7 +42,8 @@ _VOLATILE = re.compile(
 """The parts in which repetitions of the same message differ."""
 _SUPPRESSED = "suppressed"
 """Attribute of a record: how many similar ones were not written since the last; None if it is not written."""
-_TEXT, _LINES = "full_text", "monitor_lines"
+_TEXT = "full_text"
+_LINES = "monitor_lines"
 """Attributes of a record: its message, and its lines by format. They are made once for all outputs."""
 _VOLATILE_CHARS_MAX = 1024
 """The rest of a message is compared as it is, because searching it would take milliseconds."""
@@ -254,7 +255,8 @@ class Monitor(logging.Handler):
         if len(self._lines) >= MONITOR_LINES_MAX:
             self.dropped += 1
             return
-        lines, form = vars(record).setdefault(_LINES, {}), type(self.formatter)
+        lines = vars(record).setdefault(_LINES, {})
+        form = type(self.formatter)
         if form not in lines:
             lines[form] = self.format(record) + "\n"
         self._lines.append(lines[form])
@@ -263,7 +265,8 @@ class Monitor(logging.Handler):
 
     def take(self) -> str:
         """Returns the oldest lines; "" if there are none. If some remain, `wake` is called again."""
-        taken, chars = list[str](), 0
+        taken: list[str] = []
+        chars = 0
         self.acquire()  # `emit` runs under this lock, and must see whether its line is the first
         while self._lines and chars < TAKEN_CHARS:
             taken.append(self._lines.popleft())

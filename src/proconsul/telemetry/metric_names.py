@@ -36,7 +36,8 @@ class MetricNames(Struct, frozen=True):
 
     def of(self, name: str, *, is_gauge: bool = False) -> list[str]:
         """Returns the names that others see: usually one, and none if the metric is filtered out."""
-        own, host = name.removeprefix(_OWN_PREFIX), self.host if is_gauge else ""
+        own = name.removeprefix(_OWN_PREFIX)
+        host = self.host if is_gauge else ""
         aliases = [new + own[len(old) :] for old, new in _ALIASES.items() if own.startswith(old)]
         full = (".".join(filter(None, (self.prefix, host, end))) for end in (own, *aliases))
         return list(filter(self.allows, full))

@@ -53,8 +53,11 @@ class Aggregate:
 
     def ingest_all(self, values: list[float]) -> None:
         """Adds all `values`. The list must not be empty."""
-        count, total, squares = len(values), sum(values), sum(map(operator.mul, values, values))
-        least, greatest = min(values), max(values)
+        count = len(values)
+        total = sum(values)
+        squares = sum(map(operator.mul, values, values))
+        least = min(values)
+        greatest = max(values)
         # Python changes threads only at calls and loops, so that no other thread sees half of this update.
         self.count += count
         self.sum += total
@@ -147,7 +150,8 @@ class Metrics:
         if (recorded := recording.current()) is not None and recorded.has_capacity:
             recorded.counters.append((self.incr, name, value, labels))
         # The usual case is written out here and in `sample`, because each write records seven values.
-        key, interval = (name, labels) if labels else name, self._current
+        key = (name, labels) if labels else name
+        interval = self._current
         series = interval.counters.get(key)
         now = self._wall()
         if series is None or not interval.start <= now < self._ends:
@@ -161,7 +165,8 @@ class Metrics:
         """Records one value. Consul's timers are in milliseconds."""
         if (recorded := recording.current()) is not None and recorded.has_capacity:
             recorded.timers.append((self.sample, name, labels))
-        key, interval = (name, labels) if labels else name, self._current
+        key = (name, labels) if labels else name
+        interval = self._current
         series = interval.samples.get(key)
         now = self._wall()
         if series is None or not interval.start <= now < self._ends:
@@ -327,11 +332,13 @@ class Metrics:
 
 def _quantiles(flat: str, labels: Labels, newest: Aggregate, *, is_recent: bool) -> str:
     """Returns the lines of a summary for Prometheus. Old values have no quantiles, so that alerts end."""
-    values, lines = sorted(newest.recent or ()) if is_recent else [], []
+    values = sorted(newest.recent or ()) if is_recent else []
+    lines = []
     for quantile in _QUANTILES:
         at = _number(values[int(quantile * len(values))]) if values else "NaN"
         lines.append(f"{flat}{_braces((*labels, ('quantile', str(quantile))))} {at}\n")
-    (count, total), shown = newest.totals(), _braces(labels)
+    (count, total) = newest.totals()
+    shown = _braces(labels)
     return f"{''.join(lines)}{flat}_sum{shown} {_number(total)}\n{flat}_count{shown} {count}\n"
 
 

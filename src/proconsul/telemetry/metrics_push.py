@@ -82,7 +82,10 @@ class MetricsPush:
         self, metrics: Metrics, address: str, style: Style, *, stream: bool = False
     ) -> None:
         """`stream` sends over TCP, which statsite needs."""
-        self._metrics, self._address, self._style, self._stream = metrics, address, style, stream
+        self._metrics = metrics
+        self._address = address
+        self._style = style
+        self._stream = stream
         self._sent_until = 0.0
 
     async def run(self) -> None:
@@ -117,11 +120,13 @@ class MetricsPush:
         kind = socket.SOCK_STREAM if self._stream else socket.SOCK_DGRAM
         target: Any
         if self._address.startswith("unix://"):
-            family, target = socket.AF_UNIX, self._address.removeprefix("unix://")
+            family = socket.AF_UNIX
+            target = self._address.removeprefix("unix://")
         else:
             host, _, port = self._address.rpartition(":")
             found = await loop.getaddrinfo(host.strip("[]") or "127.0.0.1", int(port), type=kind)
-            family, target = found[0][0], found[0][4]
+            family = found[0][0]
+            target = found[0][4]
         connection = socket.socket(family, kind)
         connection.setblocking(False)
         try:

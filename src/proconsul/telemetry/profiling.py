@@ -87,7 +87,8 @@ def _shown(frame: FrameType) -> Frame:
 
 def heap_samples() -> dict[Stack, tuple[int, int]]:
     """Returns (objects, bytes) by type, and one entry for everything that the garbage collector ignores."""
-    counts, sizes = Counter[type](), Counter[type]()
+    counts = Counter[type]()
+    sizes = Counter[type]()
     for value in gc.get_objects():  # without the frozen ones
         kind = type(value)
         counts[kind] += 1

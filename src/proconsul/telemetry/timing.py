@@ -27,12 +27,14 @@ class Saturation:
     """Samples the share of the time, from 0 to 1, in which one thread computes."""
 
     def __init__(self, metrics: Metrics, name: str) -> None:
-        self._metrics, self._name = metrics, name
+        self._metrics = metrics
+        self._name = name
         self._last: tuple[float, float] | None = None
 
     def measure(self) -> None:
         """Adds a sample for the time since the last call. Always call it on the same thread."""
-        now, busy_s = time.monotonic(), time.thread_time()
+        now = time.monotonic()
+        busy_s = time.thread_time()
         then, busy_before_s = self._last or (now, busy_s)
         self._last = now, busy_s
         if now > then:

@@ -32,7 +32,9 @@ def parse_duration_ns(text: str) -> int:
         match = _PART.match(rest)
         if match is None or not (match[1] or len(match[2] or "") > 1):
             raise ValueError(f'time: invalid duration "{text}"')
-        whole, fraction, unit = match[1], (match[2] or ".")[1:], match[3]
+        whole = match[1]
+        fraction = (match[2] or ".")[1:]
+        unit = match[3]
         if not unit:
             raise ValueError(f'time: missing unit in duration "{text}"')
         if unit not in _UNIT_NS:

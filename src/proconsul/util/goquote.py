@@ -44,7 +44,8 @@ def go_unquote(inside: str, quote: str) -> str | None:
         return None
     if "\\" not in inside:
         return inside
-    out, at = bytearray(), 0
+    out = bytearray()
+    at = 0
     while at < len(inside):
         char = inside[at]
         if char != "\\":

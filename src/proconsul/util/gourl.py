@@ -48,7 +48,8 @@ def parse_url(text: str) -> Url:
         raise ValueError("a URL must begin with http:// or https:// and contain a host")
     if _BAD_ESCAPE.search(userinfo) or _BAD_ESCAPE.search(parts.path):
         raise ValueError("invalid URL escape: write a percent sign as %25")
-    host, path = (parts.hostname or "127.0.0.1").replace("%25", "%"), parts.path or "/"
+    host = (parts.hostname or "127.0.0.1").replace("%25", "%")
+    path = parts.path or "/"
     if not authority.isascii():
         host = host.encode("idna").decode()
         authority = f"{host}:{parts.port}" if parts.port else host

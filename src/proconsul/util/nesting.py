@@ -22,7 +22,9 @@ class Nesting(NamedTuple):
 
 def nesting_of(value: object) -> Nesting:
     """Measures a value. One that is neither a list nor a map has no levels."""
-    levels, items, level = 0, 0, [value]
+    levels = 0
+    items = 0
+    level = [value]
     while containers := [item for item in level if isinstance(item, _CONTAINERS)]:
         level = []
         for container in filter(None, containers):
@@ -30,5 +32,6 @@ def nesting_of(value: object) -> Nesting:
         items += sum(
             max(MAP_VALUES_MIN - len(row), 0) for row in containers if isinstance(row, dict)
         )
-        levels, items = levels + 1, items + len(level)
+        levels = levels + 1
+        items = items + len(level)
     return Nesting(levels, items)

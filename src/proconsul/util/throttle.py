@@ -23,7 +23,8 @@ class Throttle:
         `now` is in seconds on the monotonic clock.
         """
         if now - self._began >= PERIOD_S:
-            self._began, self._lines = now, 0
+            self._began = now
+            self._lines = 0
         if self._lines >= self._lines_max:
             self._suppressed += 1
             return None
@@ -55,8 +56,10 @@ class TokenBucket:
     """
 
     def __init__(self, rate: float, burst: int) -> None:
-        self.rate, self.burst = rate, burst
-        self._left, self._at = float(burst), 0.0
+        self.rate = rate
+        self.burst = burst
+        self._left = float(burst)
+        self._at = 0.0
 
     def take(self, now: float, count: int = 1) -> bool:
         """Counts events, all or none. Returns False if there are too many.
@@ -66,7 +69,8 @@ class TokenBucket:
         if self.rate < 0:
             return True
         filled = self._left + (now - self._at) * self.rate
-        self._left, self._at = min(float(self.burst), filled), now
+        self._left = min(float(self.burst), filled)
+        self._at = now
         if self._left < count:
             return False
         self._left -= count

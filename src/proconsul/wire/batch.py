@@ -16,10 +16,12 @@ from proconsul.util.errors import WireError
 
 T = TypeVar("T")
 
-OFFER_METHOD, OFFER = "Status.Ping", b"\x81\xa5Batch\x01"
+OFFER_METHOD = "Status.Ping"
+OFFER = b"\x81\xa5Batch\x01"
 CALLS_MAX = 192
 """How many calls may lack their final reply. A server ends the stream of a caller that sends more."""
-REQUEST_BYTES_MAX, RESPONSE_BYTES_MAX = 4 << 10, 32 << 10
+REQUEST_BYTES_MAX = 4 << 10
+RESPONSE_BYTES_MAX = 32 << 10
 """Longer requests and responses travel on streams of their own."""
 FULL_BYTES = 64 << 10
 """A message is sent as soon as its bodies have this size."""
@@ -67,7 +69,8 @@ class BatchDecoder(Generic[T]):
 
     def feed(self, data: bytes) -> list[T]:
         """Returns the items of all messages that are complete now. Raises `WireError`."""
-        data, start = self.rest + data, 0
+        data = self.rest + data
+        start = 0
         items: list[T] = []
         while len(data) >= start + 4:
             size = int.from_bytes(data[start : start + 4], "big")

@@ -18,14 +18,29 @@ from proconsul.util.errors import WireError
 Name = tuple[bytes, ...]
 """The labels without the root's, in their original case."""
 
-A, NS, CNAME, SOA, PTR, TXT, AAAA, SRV, OPT, AXFR, ANY, DS = (
-    1, 2, 5, 6, 12, 16, 28, 33, 41, 252, 255, 43,
-)  # fmt: skip
+A = 1
+NS = 2
+CNAME = 5
+SOA = 6
+PTR = 12
+TXT = 16
+AAAA = 28
+SRV = 33
+OPT = 41
+AXFR = 252
+ANY = 255
+DS = 43
 CLASS_IN = 1
 
 NOERROR, FORMERR, SERVFAIL, NXDOMAIN, NOTIMP, REFUSED = range(6)
 
-QR, AA, TC, RD, RA, AD, CD = 0x8000, 0x0400, 0x0200, 0x0100, 0x0080, 0x0020, 0x0010
+QR = 0x8000
+AA = 0x0400
+TC = 0x0200
+RD = 0x0100
+RA = 0x0080
+AD = 0x0020
+CD = 0x0010
 OPCODE_MASK = 0x7800
 RCODE_MASK = 0x000F
 
@@ -238,7 +253,9 @@ def decode(data: bytes, records_max: int = 1 << 16) -> Message:
 
 def _name_at(data: bytes, offset: int) -> tuple[Name, int]:
     labels: list[bytes] = []
-    budget, pointers, end = NAME_BYTES_MAX, 0, -1
+    budget = NAME_BYTES_MAX
+    pointers = 0
+    end = -1
     size = len(data)
     while True:
         if offset >= size:
@@ -292,7 +309,8 @@ def _kept(data: bytes, record: Record, rdata: slice) -> tuple[bytes | Name, ...]
 
 
 def _subnet(options: bytes) -> Subnet | None:
-    offset, found = 0, None
+    offset = 0
+    found = None
     while offset < len(options):
         if offset + 4 > len(options):
             raise WireError("EDNS option cut off")

@@ -90,7 +90,8 @@ class _Parser:
         return HclError(f"At {token.at}: {reason}")
 
     def _items(self, *, within: bool, at: str) -> Items:
-        scanner, found = self._scanner, list[Item]()
+        scanner = self._scanner
+        found: list[Item] = []
         while True:
             if within:
                 closing = scanner.scan().kind is TokenKind.RBRACE
@@ -178,7 +179,8 @@ class _Parser:
 
     def _list(self, opening: Token) -> Values:
         self._descend(opening)
-        found, need_comma = list[HclNode](), False
+        found: list[HclNode] = []
+        need_comma = False
         while True:
             token = self._scanner.scan()
             if need_comma and token.kind not in {TokenKind.COMMA, TokenKind.RBRACK}:

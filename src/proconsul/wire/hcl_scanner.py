@@ -76,7 +76,9 @@ class Scanner:
     def __init__(self, text: str) -> None:
         self._text = text
         self._offset = 0
-        self._line, self._line_start, self._counted = 1, 0, 0
+        self._line = 1
+        self._line_start = 0
+        self._counted = 0
         self._ends_read = 0
         """Go counts another column each time that it reads the end, for example after a word or a comment."""
         self.token = Token(TokenKind.EOF, "", "", 0, "1:1")
@@ -153,7 +155,9 @@ class Scanner:
     def _string(self, start: int, at: str) -> Token:
         if (plain := _PLAIN_STRING.match(self._text, start)) is not None:
             return self._made(TokenKind.STRING, plain.end(), start, at, plain[1])
-        text, offset, braces = self._text, start + 1, 0
+        text = self._text
+        offset = start + 1
+        braces = 0
         parts: list[str] = []
         while True:
             char = text[offset : offset + 1]
@@ -170,7 +174,8 @@ class Scanner:
                 offset = escape.end()
                 continue
             if not braces and text.startswith("${", offset):
-                braces, char = 1, "${"
+                braces = 1
+                char = "${"
             elif braces:
                 braces += {"{": 1, "}": -1}.get(char, 0)
             parts.append(char)

@@ -30,7 +30,9 @@ def compress_steps(data: bytes) -> Steps[bytes]:
     """Encodes `data` in steps."""
     out = bytearray()
     bits = n_bits = 0
-    width, overflow, high = _WIDTH_MIN, 1 << _WIDTH_MIN, _EOF
+    width = _WIDTH_MIN
+    overflow = 1 << _WIDTH_MIN
+    high = _EOF
     table: dict[int, int] = {}
     lookup = table.get
     code = -1
@@ -60,7 +62,9 @@ def compress_steps(data: bytes) -> Steps[bytes]:
             if high == _CODE_MAX:
                 bits |= _CLEAR << n_bits
                 n_bits += width
-                width, overflow, high = _WIDTH_MIN, 1 << _WIDTH_MIN, _EOF
+                width = _WIDTH_MIN
+                overflow = 1 << _WIDTH_MIN
+                high = _EOF
                 table.clear()
                 continue
             table[key] = high
@@ -109,8 +113,11 @@ class Decompressor:
     def feed(self, data: bytes | memoryview, size_max: int) -> bytes:
         """Returns the output for `data`, at most `size_max` bytes. Raises `WireError`."""
         out = bytearray()
-        table, last, width = self._table, self._last, self._width
-        bits, n_bits = self._bits, self._n_bits
+        table = self._table
+        last = self._last
+        width = self._width
+        bits = self._bits
+        n_bits = self._n_bits
         overflow = 1 << width
         mask = overflow - 1
         position = 0
@@ -130,7 +137,9 @@ class Decompressor:
             n_bits -= width
             if code == _CLEAR:
                 del table[_FIRST:]
-                width, mask, overflow = _WIDTH_MIN, (1 << _WIDTH_MIN) - 1, 1 << _WIDTH_MIN
+                width = _WIDTH_MIN
+                mask = (1 << _WIDTH_MIN) - 1
+                overflow = 1 << _WIDTH_MIN
                 last = None
                 continue
             if code == _EOF:
@@ -153,5 +162,8 @@ class Decompressor:
             last = entry
         if len(out) > size_max:
             raise WireError(f"lzw: more than {size_max} bytes of output")
-        self._last, self._width, self._bits, self._n_bits = last, width, bits, n_bits
+        self._last = last
+        self._width = width
+        self._bits = bits
+        self._n_bits = n_bits
         return bytes(out)

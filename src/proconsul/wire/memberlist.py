@@ -17,7 +17,8 @@ from proconsul.wire.msgpack import as_bytes, as_text, as_uint, pack, unpack_smal
 
 META_BYTES_MAX = 512
 NAME_BYTES_MAX = 1024
-VERSION_MIN, VERSION_MAX = 1, 5
+VERSION_MIN = 1
+VERSION_MAX = 5
 MAP_ITEMS_MAX = 64
 
 

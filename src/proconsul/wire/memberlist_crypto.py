@@ -123,7 +123,8 @@ class Keyring:
         version = _version_of(sealed)
         from cryptography.exceptions import InvalidTag
 
-        nonce, ciphertext = sealed[1 : 1 + NONCE_BYTES], sealed[1 + NONCE_BYTES :]
+        nonce = sealed[1 : 1 + NONCE_BYTES]
+        ciphertext = sealed[1 + NONCE_BYTES :]
         for _, cipher in self._ring.copy():
             if len(sealed) > _SINGLE_STEP_BYTES:
                 yield

@@ -51,15 +51,18 @@ PLAIN_BYTES_MAX = MessageCost.TABLE.value
 """The limit for the same after decompression."""
 NODES_MAX = 100_000
 _HEADER_BYTES = 5
-_CHUNK_BYTES, _PACKED_CHUNK_BYTES = 8192, 512
+_CHUNK_BYTES = 8192
+_PACKED_CHUNK_BYTES = 512
 """How much is passed to the decoder in one call, and to LZW, which may expand it thousands of times."""
-_STEP_BYTES, _PACKED_FACTOR = 32 << 10, 8
+_STEP_BYTES = 32 << 10
+_PACKED_FACTOR = 8
 """How much is read in one step, and how many times a compressed byte counts."""
 _VALUE_BYTES_MAX = 64 << 10
 """The limit for a header or a row."""
 _ROWS_PER_STEP = 256
 _ROW_BYTES = 512
-_SMALL_BYTES, _RATIO_MAX = 1 << 20, 32
+_SMALL_BYTES = 1 << 20
+_RATIO_MAX = 32
 """Compression reduces the tables of clusters to a fifth. Data that expand much more are an attack."""
 
 
@@ -269,10 +272,12 @@ class StreamReader:
         if not self._plain:
             yield from self._need(1)
             self._plain = memoryview(self._take())
-        chunk, self._plain = self._plain[:_CHUNK_BYTES], self._plain[_CHUNK_BYTES:]
+        chunk = self._plain[:_CHUNK_BYTES]
+        self._plain = self._plain[_CHUNK_BYTES:]
         self._step_bytes += len(chunk)
         if self._kind < 0 and chunk:
-            self._kind, chunk = chunk[0], chunk[1:]
+            self._kind = chunk[0]
+            chunk = chunk[1:]
         self._decoded += len(chunk)
         if self._kind in COSTS:  # All other kinds are refused with memberlist's own error.
             check_cost(self._kind, self._decoded)

@@ -78,7 +78,8 @@ def _is_too_deep(data: bytes, levels: int) -> bool:
 def _cut(data: bytes) -> bytes:
     unpacker = msgpack.Unpacker(max_buffer_size=len(data))
     unpacker.feed(data)
-    kept, unread = bytearray(), list[int]()  # the number of unread items in each open container
+    kept = bytearray()
+    unread: list[int] = []  # the number of unread items in each open container
     while (start := unpacker.tell()) < len(data):
         items = 0
         if data[start] in _LISTS:

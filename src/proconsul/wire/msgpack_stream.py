@@ -39,7 +39,8 @@ class StreamDecoder:
         text_bytes_max: int = _VALUE_BYTES_MAX,
         long_items_max: int = 0,
     ) -> None:
-        self._limit, self._items_max = value_bytes_max, items_max
+        self._limit = value_bytes_max
+        self._items_max = items_max
         self._long_items_max = long_items_max
         self._fed = self._begin = 0
         """The offsets in the unpacker's input at which the fed bytes end and the present value begins."""
@@ -104,11 +105,13 @@ class StreamDecoder:
 
     def _read_map(self, long_key: bytes) -> Steps[dict[Any, Any]]:
         """Reads a map field by field, and its long list item by item. Yields when it needs more bytes."""
-        unpacker, fields = self._unpacker, dict[Any, Any]()
+        unpacker = self._unpacker
+        fields: dict[Any, Any] = {}
         if (count := (yield from _wait_for(unpacker.read_map_header))) > _FIELDS_MAX:
             raise ValueError(f"a map has {count} fields, but at most {_FIELDS_MAX} are allowed")
         for _ in range(count):
-            key, length = (yield from _wait_for(unpacker.unpack)), None
+            key = yield from _wait_for(unpacker.unpack)
+            length = None
             if key == long_key:
                 with suppress(ValueError):  # It is not a list, and probably nil.
                     length = yield from _wait_for(unpacker.read_array_header)
@@ -125,9 +128,11 @@ class StreamDecoder:
     def _found(self, value: Any) -> tuple[bool, Any]:
         if self._unpacker.tell() - self._begin > _KEPT_BYTES_MAX:
             rest = self._unpacker.read_bytes(self.buffered)
-            self._unpacker, self._fed = self._new_unpacker(), len(rest)
+            self._unpacker = self._new_unpacker()
+            self._fed = len(rest)
             self._unpacker.feed(rest)
-        self._counter.items, self._begin = 0, self._unpacker.tell()
+        self._counter.items = 0
+        self._begin = self._unpacker.tell()
         return True, value
 
     def next_raw(self, size_max: int) -> bytes:

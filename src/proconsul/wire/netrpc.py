@@ -53,7 +53,8 @@ class TooLargeError(WireError):
 
     def __init__(self, method: str, seq: int, bytes_max: int) -> None:
         super().__init__(f"the request of {method} is larger than {bytes_max} bytes")
-        self.method, self.seq = method, seq
+        self.method = method
+        self.seq = seq
 
 
 class RpcRequest(msgspec.Struct, frozen=True):
@@ -188,7 +189,8 @@ class _Splitter:
         """Moves the body's bytes up to the position `end` from `_pending` to `_body`."""
         if self._bytes_max_of is not None and end - self._body_start > self._body_max:
             raise TooLargeError(_text(header, "ServiceMethod"), _seq(header), self._body_max)
-        start, stop = max(self._body_start - self._base, 0), end - self._base
+        start = max(self._body_start - self._base, 0)
+        stop = end - self._base
         self._body.write(memoryview(self._pending)[start:stop])
         del self._pending[:stop]
         self._base = end
@@ -229,7 +231,8 @@ class _Splitter:
         if len(self._pending) <= _REPARSED_BYTES_MAX:
             self._drop_unpacker()
         pair = self._header, self._body.getvalue()
-        self._header, self._body = None, io.BytesIO()
+        self._header = None
+        self._body = io.BytesIO()
         return pair
 
 
@@ -240,7 +243,8 @@ class MessageDecoder(Generic[T]):
     """
 
     def __init__(self, build: Callable[[_ParsedHeader, bytes], T], limits: _Limits) -> None:
-        self._build, self._limits = build, limits
+        self._build = build
+        self._limits = limits
         self._splitter = _Splitter(limits)
         self._short: T | None = None
         """A message that arrived alone and in one chunk. It precedes everything in the splitter."""

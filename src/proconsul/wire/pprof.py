@@ -37,7 +37,9 @@ def encode_profile(
     import gzip  # idle agents do not load it
 
     profile = proto.profile_pb2.Profile(unix_ns=unix_ns, duration_ns=duration_ns, period=period)
-    strings, functions, locations = _Ids[str](), _Ids[tuple[int, int]](), _Ids[Frame]()
+    strings = _Ids[str]()
+    functions = _Ids[tuple[int, int]]()
+    locations = _Ids[Frame]()
     for kind, unit in kinds:
         profile.sample_types.add(type=strings[kind], unit=strings[unit])
     profile.period_type.CopyFrom(profile.sample_types[-1])

@@ -159,7 +159,8 @@ def decode_relay(data: bytes) -> Relay:
     """Decodes the header. The rest is the message to pass on. Raises `WireError`."""
     if len(data) > MESSAGE_BYTES_MAX:
         raise WireError(f"serf relay of {len(data)} bytes")
-    size, fields = size_of_first(data[1:]), _map(data[1:])
+    size = size_of_first(data[1:])
+    fields = _map(data[1:])
     to = _as_map(fields.get(b"DestAddr"))
     return Relay(
         _address(to.get(b"IP"), to.get(b"Port")),

@@ -23,7 +23,8 @@ from proconsul.wire.serf import (
 
 _VALUE_BYTES = 128
 """Reading a value costs about as much as reading this many of its bytes."""
-_BATCH_BYTES, _COST_BYTES_MAX = 128_000, 128_000_000
+_BATCH_BYTES = 128_000
+_COST_BYTES_MAX = 128_000_000
 """The cost of one batch, and the limit for one state, which is enough for 200,000 members."""
 _AHEAD_BYTES = MESSAGE_BYTES_MAX + 16
 """The unpacker is fed this far ahead, so that it always has the whole next string."""
@@ -64,7 +65,9 @@ def decode_state(data: bytes) -> Steps[SerfPushPull]:
 
 def _state(items: _Items) -> Steps[SerfPushPull]:
     clocks = dict.fromkeys((b"LTime", b"EventLTime", b"QueryLTime"), 0)
-    times, left, history = dict[str, int](), list[str](), list[RecentEvents]()
+    times: dict[str, int] = {}
+    left: list[str] = []
+    history: list[RecentEvents] = []
     for _ in range((yield from items.count("map"))):
         match (yield from items.next()):
             case b"StatusLTimes":
@@ -89,7 +92,8 @@ def _state(items: _Items) -> Steps[SerfPushPull]:
 
 def _recent_events(items: _Items) -> Steps[RecentEvents]:
     """Reads the events of one Lamport time."""
-    ltime, events = 0, list[tuple[str, bytes]]()
+    ltime = 0
+    events: list[tuple[str, bytes]] = []
     for _ in range((yield from items.count("map"))):
         match (yield from items.next()):
             case b"LTime":
@@ -103,7 +107,8 @@ def _recent_events(items: _Items) -> Steps[RecentEvents]:
 
 
 def _event(items: _Items) -> Steps[tuple[str, bytes]]:
-    name, payload = "", b""
+    name = ""
+    payload = b""
     for _ in range((yield from items.count("map"))):
         match (yield from items.next()):
             case b"Name":

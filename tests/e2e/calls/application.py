@@ -62,7 +62,8 @@ class Application:
             if "upgrade" in headers:
                 break
             if path == "/health":
-                status, body = 200 if self.healthy else 503, b""
+                status = 200 if self.healthy else 503
+                body = b""
             else:
                 status, body = await self._respond(service, reader)
             writer.write(wire.head(f"HTTP/1.1 {status} -", {"content-length": len(body)}) + body)

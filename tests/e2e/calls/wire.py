@@ -23,7 +23,13 @@ PREFACE = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n"
 BROKEN = (OSError, EOFError)
 """The errors of a call that fails."""
 
-_DATA, _HEADERS, _RESET, _SETTINGS, _PING, _GOAWAY, _WINDOW_UPDATE = 0, 1, 3, 4, 6, 7, 8
+_DATA = 0
+_HEADERS = 1
+_RESET = 3
+_SETTINGS = 4
+_PING = 6
+_GOAWAY = 7
+_WINDOW_UPDATE = 8
 _END_STREAM = _ACK = 1
 _END_HEADERS = _INITIAL_WINDOW_SIZE = 4
 _WINDOW = 1 << 30

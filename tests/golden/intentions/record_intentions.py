@@ -24,11 +24,9 @@ TYPES = (MessageType.INTENTION, MessageType.CONFIG_ENTRY, MessageType.SYSTEM_MET
 
 def record(agents: Agents, binary: str) -> bytes:
     """Our follower receives the log, since we cannot read Consul's own files."""
-    consul, rng, states = (
-        ready(agents.server((binary,), "consul", performance=STEADY)),
-        random.Random(2),
-        {},
-    )
+    consul = ready(agents.server((binary,), "consul", performance=STEADY))
+    rng = random.Random(2)
+    states = {}
     for _ in range(1000):
         write_randomly(consul, rng)
         states[consul.index(ENTRIES)] = stored(consul)

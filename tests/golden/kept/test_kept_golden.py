@@ -39,7 +39,8 @@ from tests.support.protobuf_wire import field
 LOG, STATES = unpack_large(
     lzma.decompress(Path(__file__).with_name("history.msgpack.xz").read_bytes())
 )
-PEERED, ENDED = 0, 1
+PEERED = 0
+ENDED = 1
 
 
 def restored(stage: int) -> Fsm:

@@ -62,7 +62,8 @@ def test_state_and_files_are_reported(snapshot: Path, capsys: pytest.CaptureFixt
 
 def _peering_obstacles(snapshot: Path, *commands: tuple[MessageType, Any]) -> str:
     index, state = state_in(snapshot.read_bytes())
-    fsm, findings = Fsm(), Findings()
+    fsm = Fsm()
+    findings = Findings()
     fsm.restore([state])
     for type_, request in commands:
         assert not isinstance(fsm.apply(index + 1, encode_command(type_, request)), Exception)
@@ -118,7 +119,8 @@ async def test_a_restore_needs_force(snapshot: Path) -> None:
     server = Server(server_config("s1"), Metrics())
     async with running(server):
         await until(lambda: server.ready_for_consistent_reads)
-        tables, restore = server.store.tables, server.snapshots.snapshot
+        tables = server.store.tables
+        restore = server.snapshots.snapshot
         with pytest.raises(DomainError, match=r"nothing was restored.*API gateway.*-force"):
             await restore(SnapshotRequest(op=SnapshotOp.RESTORE), body())
         assert server.store.tables is tables
@@ -134,7 +136,8 @@ def test_a_current_consul_without_virtual_ips_gets_a_warning(version: str) -> No
 
 
 def test_keys_that_a_url_could_name_differently_are_found() -> None:
-    fsm, findings = Fsm(), Findings()
+    fsm = Fsm()
+    findings = Findings()
     for index, key in enumerate(("a/b", "a/../b", "a "), 1):
         request = KVSRequest(op="set", dir_ent=DirEntry(key=key))
         fsm.apply(index, encode_command(MessageType.KVS, request))

@@ -83,7 +83,8 @@ class Tape:
         while True:
             while (end := _values(data[1:], 1)) is None:
                 data += yield
-            request, data = data[: 1 + end], data[1 + end :]
+            request = data[: 1 + end]
+            data = data[1 + end :]
             if request[0] == 2:
                 left = msgpack.unpackb(request[1:], raw=True)[b"Size"]
                 while len(data) < left:
@@ -119,7 +120,10 @@ class Consul:
     """One server with ports of its own, known to the other one by its proxy's address."""
 
     def __init__(self, binary: str, path: Path, name: str, tape: Tape) -> None:
-        self.binary, self.path, self.name, self.id = binary, path / name, name, str(uuid.uuid4())
+        self.binary = binary
+        self.path = path / name
+        self.name = name
+        self.id = str(uuid.uuid4())
         self.path.mkdir()
         sockets = [socket.create_server(("127.0.0.1", 0)) for _ in range(3)]
         self.rpc, self.http, self.serf = (s.getsockname()[1] for s in sockets)

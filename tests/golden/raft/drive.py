@@ -260,7 +260,8 @@ def sessions(server: Server) -> None:
         body = {"Name": name, "Node": "outside", "NodeChecks": [], "LockDelay": "1ms", **more}
         return str(_json(server, "PUT", "/v1/session/create", body)["ID"])
 
-    kept, ended = create("kept", TTL="86400s"), create("ended")
+    kept = create("kept", TTL="86400s")
+    ended = create("ended")
     deleting = create("deleting", Behavior="delete", NodeChecks=["node"])
     checked = create("checked", ServiceChecks=[{"ID": "c"}])
     _json(server, "PUT", f"/v1/kv/l/kept?acquire={kept}&flags=7", b"1")

@@ -149,7 +149,8 @@ def _records(data: bytes) -> Counter[str]:
         if type_ == MessageType.CONFIG_ENTRY:  # a raw with two values inside
             inner = msgpack.Unpacker(raw=True, strict_map_key=False)
             inner.feed(value)
-            kind, request = inner.unpack(), inner.unpack()
+            kind = inner.unpack()
+            request = inner.unpack()
             if isinstance(request[b"Entry"], bytes):
                 request[b"Entry"] = msgpack.unpackb(request[b"Entry"], raw=True)
             value = [kind, request]
@@ -171,7 +172,8 @@ def _plain(value: Any) -> Any:
 
 def test_applying_the_log_leads_to_consuls_state() -> None:
     fsm, _ = _apply()
-    ours, theirs = _records(b"".join(fsm.snapshot())), _records(STATES["after"])
+    ours = _records(b"".join(fsm.snapshot()))
+    theirs = _records(STATES["after"])
     local_index = "INDEX [(b'Key', b'proconsul.node_last_extinction'), (b'Value', 80)]"
     assert sorted((ours - theirs).elements()) == [local_index]
     assert [record for record in sorted((theirs - ours).elements()) if not _derived(record)] == []

@@ -15,7 +15,8 @@ class Api:
     """One agent's HTTP API, with a token."""
 
     def __init__(self, agent: AgentProcess, token: str = MASTER) -> None:
-        self.agent, self.token = agent, token
+        self.agent = agent
+        self.token = token
 
     def __call__(self, method: str, target: str, body: Any = None, timeout: float = 15.0) -> Any:
         """The response as JSON, or as text; whatever the status."""

@@ -50,7 +50,8 @@ class Recorder:
     """Between callers and one server; keeps what differs in shape."""
 
     def __init__(self, kept: dict[str, list[dict[str, str]]], server: str) -> None:
-        self._kept, self._to = kept, Destination("", server, (server, 8300))
+        self._kept = kept
+        self._to = Destination("", server, (server, 8300))
         self._metrics = Metrics()
         self._pool = ConnectionPool(DirectDialer(None, "consul", server), self._metrics)
 

@@ -54,7 +54,8 @@ def drive(client: AgentProcess) -> None:
 
 async def capture(path: Path) -> None:
     with closing(Agents(path)) as agents:
-        shown, common = free_address(), acls(agent=MASTER)
+        shown = free_address()
+        common = acls(agent=MASTER)
         server = agents.server(
             current(), "s1", advertise_addr=shown, serf_lan=shown, serf_wan=shown, **common
         )

@@ -104,7 +104,8 @@ def server() -> Any:
 def test_every_message_is_read_and_no_field_of_a_request_is_ignored() -> None:
     ignored = set()
     for row in VECTORS:
-        method, body = m.METHODS[row["method"]], bytes.fromhex(row["request"])
+        method = m.METHODS[row["method"]]
+        body = bytes.fromhex(row["request"])
         request = decode(body, method.request)
         if isinstance(request, GoStruct) and not isinstance(request, SelfMarshalled):
             ignored |= set(used_paths(decode_whole(body, type(request))[1]))
@@ -114,7 +115,8 @@ def test_every_message_is_read_and_no_field_of_a_request_is_ignored() -> None:
 
 
 def test_proxies_get_the_responses_that_consul_gave(server: Any) -> None:
-    seen, found = set(), []
+    seen = set()
+    found = []
     for method, request, theirs in calls(*REPLAYED, *COMPARED):
         if method in REPLAYED:
             server.call(method, request)

@@ -159,7 +159,8 @@ def packed(tree: Any) -> bytes:
 
 def again(data: bytes, type_: Any) -> list[str]:
     """How `data` differs once it was decoded as `type_` and encoded."""
-    ours, theirs = encode(decode(data, type_)), canonical(tree_of(data))
+    ours = encode(decode(data, type_))
+    theirs = canonical(tree_of(data))
     if packed(tree_of(ours)) == packed(theirs):
         return []
     return differences(tree_of(ours), theirs) or ["the order of fields"]

@@ -27,10 +27,8 @@ pytestmark = starts_from(granted_client)
 
 
 def deploy(federation: Federation) -> tuple[AddedService, AddedService]:
-    web, api = (
-        AddedService(federation["s1"], "web", ["api"]),
-        AddedService(federation["app"], "api"),
-    )
+    web = AddedService(federation["s1"], "web", ["api"])
+    api = AddedService(federation["app"], "api")
     federation.until(lambda: web.calls(api, "api"), 30)
     return web, api
 
@@ -43,7 +41,8 @@ def files_of(machine: Machine) -> dict[Path, bytes]:
 def test_a_call_finds_its_service_wherever_it_runs_and_dns_stays_local(
     federation: Federation,
 ) -> None:
-    (web, api), s1 = deploy(federation), federation["s1"]
+    (web, api) = deploy(federation)
+    s1 = federation["s1"]
     assert s1.dig("api.service.consul") == "NXDOMAIN"
     assert not any(federation.token.encode() in data for data in files_of(api.machine).values())
     near = AddedService(s1, "api", options="-shared")
@@ -57,7 +56,8 @@ def test_a_call_finds_its_service_wherever_it_runs_and_dns_stays_local(
 
 
 def test_a_machine_gets_only_its_granted_names(federation: Federation) -> None:
-    app, before = federation["app"], files_of(federation["app"])
+    app = federation["app"]
+    before = files_of(federation["app"])
     for machine, name in ((app, "db"), (federation["t1"], "api")):
         refusal = machine.as_root(f"services add {name} -port 80")
         assert f"`proconsul machines grant dc2/{machine} {name}`" in refusal.output
@@ -81,7 +81,9 @@ def test_a_machine_gets_only_its_granted_names(federation: Federation) -> None:
 
 
 def test_the_token_of_a_service_changes_only_its_own_instance(federation: Federation) -> None:
-    (web, api), s1, t1 = deploy(federation), federation["s1"], federation["t1"]
+    (web, api) = deploy(federation)
+    s1 = federation["s1"]
+    t1 = federation["t1"]
     elsewhere = {"Node": "t1", "SkipNodeUpdate": True, "Service": {"Service": "api"}}
     for machine, token, path, body in (
         (t1, api.token, "agent/service/register", {"Name": "api"}),
@@ -102,7 +104,8 @@ def test_the_token_of_a_service_changes_only_its_own_instance(federation: Federa
 def test_services_outlast_a_restore_from_before_them_a_promotion_and_reboots(
     federation: Federation,
 ) -> None:
-    s1, before = federation["s1"], federation.snapshot("dc1")
+    s1 = federation["s1"]
+    before = federation.snapshot("dc1")
     web, api = deploy(federation)
     s1.run(f"snapshot restore {before}")
     federation.until(lambda: web.is_accepted_by(s1) and api.is_accepted_by(s1), 15)
@@ -117,7 +120,9 @@ def test_services_outlast_a_restore_from_before_them_a_promotion_and_reboots(
 
 
 def test_no_restore_undoes_a_withdrawal(federation: Federation) -> None:
-    (web, api), s1, t1 = deploy(federation), federation["s1"], federation["t1"]
+    (web, api) = deploy(federation)
+    s1 = federation["s1"]
+    t1 = federation["t1"]
     snapshots = {server: federation.snapshot(server.datacenter) for server in (s1, t1)}
     s1.run("machines withdraw dc2/app api")
     federation.until(lambda: not web.calls(api, "api"), 10)
@@ -138,7 +143,8 @@ def test_no_restore_undoes_a_withdrawal(federation: Federation) -> None:
 def test_repeating_the_command_replaces_a_deleted_token_and_keeps_the_ports(
     federation: Federation,
 ) -> None:
-    s1, path = federation["s1"], federation["s1"].config / "service-web.json"
+    s1 = federation["s1"]
+    path = federation["s1"].config / "service-web.json"
     assert "api at 127.0.0.1:20000" in s1.as_root("services add web -port 80 -upstream api").output
     changed = s1.as_root("services add web -port 81 -upstream db,api").output
     assert "db at 127.0.0.1:20001" in changed
@@ -157,7 +163,8 @@ def test_repeating_the_command_replaces_a_deleted_token_and_keeps_the_ports(
 
 
 def test_a_dry_run_and_a_removal_leave_nothing_behind(federation: Federation) -> None:
-    s1, app = federation["s1"], federation["app"]
+    s1 = federation["s1"]
+    app = federation["app"]
 
     def traces() -> object:
         return (

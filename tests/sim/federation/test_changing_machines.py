@@ -13,7 +13,10 @@ from tests.sim.federation.layouts import one_server, starts_from
 from tests.support.simulation.federation import Federation
 from tests.support.simulation.services import AddedService
 
-S, G, C, BOTH = "server", "gateway", "client", "server,gateway"
+S = "server"
+G = "gateway"
+C = "client"
+BOTH = "server,gateway"
 EVERY_CHANGE = (C, S, G, BOTH, C, G, S, BOTH, G, C, BOTH, S, C)
 
 
@@ -34,8 +37,10 @@ def until_whole(federation: Federation) -> None:
 @pytest.mark.extended
 def test_a_machine_keeps_its_service_through_every_change_of_roles(federation: Federation) -> None:
     assert len(set(pairwise(EVERY_CHANGE))) == 4 * 3
-    app, t1 = federation["app"], federation["t1"]
-    web, api = AddedService(federation["s1"], "web", ["api"]), AddedService(app, "api")
+    app = federation["app"]
+    t1 = federation["t1"]
+    web = AddedService(federation["s1"], "web", ["api"])
+    api = AddedService(app, "api")
     t1.run("intention create web api")
     (app.config / "local.hcl").write_text('node_meta { rack = "7" }')
     for roles in EVERY_CHANGE[1:]:
@@ -43,7 +48,8 @@ def test_a_machine_keeps_its_service_through_every_change_of_roles(federation: F
         assert result, result.output
         until_whole(federation)
         federation.until(lambda: web.calls(api, "api"))
-        node, tokens = t1.get("/v1/catalog/node/app"), t1.run("acl token list")
+        node = t1.get("/v1/catalog/node/app")
+        tokens = t1.run("acl token list")
         assert node["Node"]["Meta"]["rack"] == "7"
         for has_role, service, kind in (
             (app.is_server, "consul", "replication"),
@@ -73,13 +79,16 @@ def test_the_only_server_keeps_its_data_when_it_gains_and_loses_a_role(
 def test_a_machine_cannot_give_itself_a_role(
     federation: Federation, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    app, t1, line = federation["app"], federation["t1"], federation.invite("dc2", "-role client")
+    app = federation["app"]
+    t1 = federation["t1"]
+    line = federation.invite("dc2", "-role client")
     assert "federation invite -role server -uses 1 dc2" in app.change_roles(S).output
     assert "not for a server" in app.change_roles(S, f"-join {line}").output
     assert "the last server" in t1.change_roles(G, f"-join {line}").output
     assert "the last gateway" in t1.change_roles(S, f"-join {line}").output
 
-    sign, of_server = credentials.sign_claim, credentials.read_identity(t1.data)
+    sign = credentials.sign_claim
+    of_server = credentials.read_identity(t1.data)
     monkeypatch.setattr(credentials, "sign_claim", lambda claim, *_: sign(claim, *of_server))
     assert "only its own roles" in app.change_roles(S, f"-join {line}").output
     monkeypatch.setattr(credentials, "sign_claim", lambda claim, *own: sign(type(claim)(), *own))
@@ -90,9 +99,11 @@ def test_a_machine_cannot_give_itself_a_role(
 def test_a_spent_invitation_gives_no_role_back_and_a_revocation_closes_all(
     federation: Federation,
 ) -> None:
-    s1, new = federation["s1"], federation.machine("dc2", "new", G)
+    s1 = federation["s1"]
+    new = federation.machine("dc2", "new", G)
     first, second = (federation.invite("dc2", "-role gateway -uses 1") for _ in range(2))
-    shared, snapshot = federation.invite("dc2", "-role client -uses 5"), federation.snapshot("dc1")
+    shared = federation.invite("dc2", "-role client -uses 5")
+    snapshot = federation.snapshot("dc1")
     federation.join(new, first)
     for roles, line in ((C, shared), (G, second), (C, shared)):
         assert new.change_roles(roles, f"-join {line}")
@@ -105,7 +116,8 @@ def test_a_spent_invitation_gives_no_role_back_and_a_revocation_closes_all(
 
 @pytest.mark.slow
 def test_a_gateway_that_adds_the_server_role_founds_its_datacenter(federation: Federation) -> None:
-    first, join = federation.machine("dc3", "u1", G), f"-join {federation.invite('dc3')}"
+    first = federation.machine("dc3", "u1", G)
+    join = f"-join {federation.invite('dc3')}"
     assert first.set_up(join)
     assert first.change_roles(BOTH, join)
     federation.until(first.status)
@@ -114,9 +126,11 @@ def test_a_gateway_that_adds_the_server_role_founds_its_datacenter(federation: F
 def test_the_primarys_leader_becomes_a_client_and_no_restore_undoes_that(
     federation: Federation,
 ) -> None:
-    s1, s2 = federation["s1"], federation.add("dc1", "s2", BOTH)
+    s1 = federation["s1"]
+    s2 = federation.add("dc1", "s2", BOTH)
     until_whole(federation)
-    snapshot, token = federation.snapshot("dc1"), s1.agent.tokens.replication
+    snapshot = federation.snapshot("dc1")
+    token = s1.agent.tokens.replication
     result = s1.change_roles(C)
     assert result, result.output
     until_whole(federation)
@@ -130,7 +144,8 @@ def test_the_primarys_leader_becomes_a_client_and_no_restore_undoes_that(
 def test_machines_boot_with_new_addresses_and_need_help_only_if_all_do(
     federation: Federation,
 ) -> None:
-    t1, app = federation["t1"], federation["app"]
+    t1 = federation["t1"]
+    app = federation["app"]
     for machine in federation.machines.values():
         machine.move()
         federation.sleep(20)
@@ -145,7 +160,8 @@ def test_machines_boot_with_new_addresses_and_need_help_only_if_all_do(
 
 @pytest.mark.slow
 def test_a_name_is_free_as_soon_as_members_does_not_show_it_alive(federation: Federation) -> None:
-    t1, app = federation["t1"], federation["app"]
+    t1 = federation["t1"]
+    app = federation["app"]
     federation.sleep(5)
     app.power_off()
     federation.until(lambda: t1.try_run("members -status failed"))
@@ -162,14 +178,14 @@ def test_a_name_is_free_as_soon_as_members_does_not_show_it_alive(federation: Fe
 def test_the_only_server_of_a_secondary_is_replaced_under_its_name(
     federation: Federation, has_snapshot: bool
 ) -> None:
-    s1, app, old = federation["s1"], federation["app"], federation["t1"]
+    s1 = federation["s1"]
+    app = federation["app"]
+    old = federation["t1"]
     app.run("kv put kept yes")
     option = f"-from-snapshot {federation.snapshot('dc2')}" if has_snapshot else "-start-empty"
     old.power_off()
-    new, join = (
-        federation.machine("dc2", "t1", BOTH),
-        f"-join {federation.invite('dc2', '-uses 1')}",
-    )
+    new = federation.machine("dc2", "t1", BOTH)
+    join = f"-join {federation.invite('dc2', '-uses 1')}"
     assert "shows it as alive" in new.set_up(f"{join} {option}").output
     federation.until(lambda: s1.try_run("members -wan -status failed"))
     assert "Add -from-snapshot FILE, or add -start-empty" in new.set_up(join).output
@@ -188,7 +204,9 @@ def test_the_only_server_of_a_secondary_is_replaced_under_its_name(
 def test_a_replaced_only_server_that_reaches_no_other_gets_no_writes_from_a_redirected_client(
     federation: Federation,
 ) -> None:
-    s1, app, old = federation["s1"], federation["app"], federation["t1"]
+    s1 = federation["s1"]
+    app = federation["app"]
+    old = federation["t1"]
     old.power_off()
     federation.until(lambda: s1.try_run("members -wan -status failed"))
     new = federation.machine("dc2", "t1", BOTH)
@@ -212,7 +230,9 @@ def test_a_replaced_only_server_that_reaches_no_other_gets_no_writes_from_a_redi
 def test_a_client_leaves_a_replaced_server_that_returns_after_a_rotation(
     federation: Federation,
 ) -> None:
-    s1, app, old = federation["s1"], federation["app"], federation["t1"]
+    s1 = federation["s1"]
+    app = federation["app"]
+    old = federation["t1"]
     old.power_off()
     federation.until(lambda: s1.try_run("members -wan -status failed"))
     new = federation.machine("dc2", "t1", BOTH)
@@ -250,7 +270,9 @@ def test_an_only_server_that_starts_alone_accepts_writes_after_15_s(federation: 
 def test_the_status_reports_a_replacement_that_a_lost_primary_has_forgotten(
     federation: Federation,
 ) -> None:
-    s1, t1, old = federation["s1"], federation["t1"], federation.add("dc1", "job", C)
+    s1 = federation["s1"]
+    t1 = federation["t1"]
+    old = federation.add("dc1", "job", C)
     federation.sleep(5)
     snapshot = federation.snapshot("dc1")
     old.power_off()
@@ -268,10 +290,8 @@ def test_the_status_reports_a_replacement_that_a_lost_primary_has_forgotten(
 
 
 def test_no_server_starts_empty_beside_a_leader(federation: Federation) -> None:
-    new, options = (
-        federation.machine("dc2", "t2", S),
-        f"-start-empty -join {federation.invite('dc2')}",
-    )
+    new = federation.machine("dc2", "t2", S)
+    options = f"-start-empty -join {federation.invite('dc2')}"
     assert "leave -start-empty out" in new.set_up(options).output
 
 
@@ -283,7 +303,8 @@ def test_one_command_rotates_the_gossip_key_and_absent_machines_follow(
         files = federation.directory.glob("*/data/serf/*.keyring")
         return {key for file in files for key in json.loads(file.read_text())}
 
-    old, snapshot = keys(), federation.snapshot("dc1")
+    old = keys()
+    snapshot = federation.snapshot("dc1")
     federation["app"].power_off()
     federation.sleep(30)
     federation["t1"].run("keyring -rotate")
@@ -298,7 +319,8 @@ def test_one_command_rotates_the_gossip_key_and_absent_machines_follow(
 def test_root_on_a_server_recovers_a_management_token_even_without_the_primary(
     federation: Federation,
 ) -> None:
-    s1, t1 = federation["s1"], federation["t1"]
+    s1 = federation["s1"]
+    t1 = federation["t1"]
     s1.run(
         f"acl token delete -id {s1.get('/v1/acl/token/self')['AccessorID']}",
         token=s1.agent.tokens.replication,

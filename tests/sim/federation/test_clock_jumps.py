@@ -30,7 +30,8 @@ def test_calls_work_again_after_the_clocks_are_corrected(
 ) -> None:
     (s1,) = federation.of("dc1")
     t1, c2 = federation.of("dc2")
-    web, api = Service(s1, "web", ["api.dc2"]), Service(c2, "api")
+    web = Service(s1, "web", ["api.dc2"])
+    api = Service(c2, "api")
     s1.run("intention create web api")
     federation.until(lambda: web.calls(api))
     for name in machines.split():
@@ -57,7 +58,8 @@ def test_calls_work_again_after_the_clocks_are_corrected(
 def test_a_leaf_from_a_jump_between_two_checks_of_the_clock_is_replaced(
     federation: Federation,
 ) -> None:
-    (s1,), path = federation.add_datacenter("dc1", s1="server"), "/v1/agent/connect/ca/leaf/"
+    (s1,) = federation.add_datacenter("dc1", s1="server")
+    path = "/v1/agent/connect/ca/leaf/"
     s1.get(path + "web")
     federation.sleep(0.5)
     s1.clock_offset_s = 86400

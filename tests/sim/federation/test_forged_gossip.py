@@ -15,7 +15,8 @@ from tests.support.forged_gossip import RELAY_PORTS, Forger, relay
 from tests.support.simulation.federation import Federation
 from tests.support.simulation.machine import Machine
 
-LAN, WAN = 8301, 8302
+LAN = 8301
+WAN = 8302
 NEWER = {
     "Kind": "terminating-gateway",
     "Name": "edge",
@@ -29,7 +30,8 @@ def forger_on(machine: Machine) -> Forger:
 
 def lie(machine: Machine, messages: Callable[[Forger], list[bytes]], port: int = LAN) -> None:
     """Keeps telling the servers of the machine's datacenter."""
-    forger, servers = forger_on(machine), machine.federation.servers(machine.datacenter)
+    forger = forger_on(machine)
+    servers = machine.federation.servers(machine.datacenter)
     machine.spawn(forger.repeat(lambda: messages(forger), [(s.address, port) for s in servers]))
 
 
@@ -72,7 +74,8 @@ def large_primary_and_secondary(federation: Federation) -> None:
 @starts_from(large_primary)
 def test_servers_that_relay_to_a_real_one_never_enter_raft(federation: Federation) -> None:
     s1, s2, _, c1 = federation.machines.values()
-    before, tags = beliefs(s1), tags_of(s2)
+    before = beliefs(s1)
+    tags = tags_of(s2)
     c1.spawn(relay(c1.address, s2.address))
     lie(c1, lambda forger: forger.relayed_servers(c1.address, tags))
     federation.sleep(30)
@@ -130,7 +133,9 @@ def test_a_server_that_leaves_or_is_forced_to_is_still_removed(federation: Feder
 @starts_from(large_primary_and_secondary)
 def test_forged_versions_block_no_write_revocation_or_promotion(federation: Federation) -> None:
     s1, s2, _, c1, t1 = federation.machines.values()
-    server, client, remote = as_consul(s2), as_consul(c1), as_consul(t1)
+    server = as_consul(s2)
+    client = as_consul(c1)
+    remote = as_consul(t1)
     lie(
         c1,
         lambda f: (
@@ -164,7 +169,8 @@ def test_a_datacenter_cannot_veto_its_removal(federation: Federation) -> None:
 @starts_from(large_primary_and_secondary)
 def test_gossip_invents_no_datacenter(federation: Federation, liar: str) -> None:
     s1, *_ = federation.machines.values()
-    machine, tags = federation[liar], tags_of(s1) | {"dc": "dc9", "port": str(RELAY_PORTS[0])}
+    machine = federation[liar]
+    tags = tags_of(s1) | {"dc": "dc9", "port": str(RELAY_PORTS[0])}
     machine.spawn(relay(machine.address, federation.server(machine.datacenter).address))
     lie(machine, lambda forger: forger.alive("x.dc9", (machine.address, 1), tags), WAN)
     federation.sleep(20)
@@ -213,7 +219,8 @@ def test_random_lies_change_nothing_that_servers_believe_about_each_other(
     federation: Federation, seed: int
 ) -> None:
     s1, s2, s3, c1, t1 = federation.machines.values()
-    rng, before = random.Random(seed), {server: beliefs(server) for server in (s1, s2, s3, t1)}
+    rng = random.Random(seed)
+    before = {server: beliefs(server) for server in (s1, s2, s3, t1)}
     c1.spawn(relay(c1.address, s2.address))
     lie(c1, lambda forger: random_lie(rng, forger, federation, LAN))
     lie(c1, lambda forger: random_lie(rng, forger, federation, WAN), WAN)

@@ -181,7 +181,8 @@ def test_the_remedy_works_if_the_gateways_of_both_sides_have_moved(
 @pytest.mark.slow
 def test_a_sidecar_whose_token_a_restore_has_deleted_is_named(federation: Federation) -> None:
     s1, c1 = federation.add_datacenter("dc1", s1="server,gateway", c1="client")
-    snapshot, api = federation.snapshot("dc1"), Service(c1, "api")
+    snapshot = federation.snapshot("dc1")
+    api = Service(c1, "api")
     federation.until(s1.status)
     s1.run(f"snapshot restore {snapshot}")
     federation.until(lambda: "api-sidecar-proxy" in s1.status().output, 40)

@@ -58,7 +58,8 @@ def _record(server: Machine) -> Membership:
 
 def _send(intruder: Machine, server: Machine, *rows: Row, **greeting: Any) -> None:
     """Runs one exchange with the intruder's key. Its own agent does not get the rows."""
-    record, dialer = Membership.of(*rows), DirectDialer(intruder.agent.core.tls)
+    record = Membership.of(*rows)
+    dialer = DirectDialer(intruder.agent.core.tls)
     hello = Hello(intruder.datacenter, intruder.name, RolesResponse("dc1", record.roles), (), "")
 
     async def exchange() -> None:
@@ -84,7 +85,8 @@ def test_a_removed_server_changes_nothing_by_replaying_signed_rows(
     (u1,) = federation.add_datacenter("dc3", u1="server,gateway")
     s1.run("federation remove dc2")
     federation.sleep(3)
-    before, padding = _record(s1), " " * 100
+    before = _record(s1)
+    padding = " " * 100
     rows = tuple(replace(row, signature=row.signature + padding) for row in before.members())
     signed = tuple(
         replace(row, signer=row.signer + padding) for row in before.endorsements.values()
@@ -105,7 +107,8 @@ def test_malformed_rows_and_roles_are_left_out(
     s1, t1 = pair
     _send(t1, s1, FORMER_PRIMARY)
     federation.sleep(3)
-    before, root = _record(s1), agent_ca.create_root(2, datetime.now(UTC)).root
+    before = _record(s1)
+    root = agent_ca.create_root(2, datetime.now(UTC)).root
     for row in (
         Revocation(Revoked.KEY, "UNLISTED"),
         Revocation(Revoked.KEY, "a", reason="x" * 10_000),
@@ -151,7 +154,8 @@ def test_no_planted_row_keeps_a_signer_or_hides_a_server(
     federation: Federation, pair: tuple[Machine, Machine]
 ) -> None:
     s1, t1 = pair
-    (own,), (signer,) = _record(s1).members("dc2"), Thief(t1).signers
+    (own,) = _record(s1).members("dc2")
+    (signer,) = Thief(t1).signers
     client = replace(GHOST, roles=("client",))
     _send(t1, s1, Revocation(Revoked.SIGNER, own.key_id), client, replace(GHOST, key_id="ff"))
     s1.try_run("machines revoke -force dc2/t1")
@@ -195,5 +199,6 @@ def test_claiming_the_secret_of_a_local_token_does_not_stop_replication(
     claim = TokenClaim(held=(HeldToken("dns", local, is_own=True),))
     signed = sign_claim(claim, *split_key(Thief(t1).identities[0]))
     s1.wait(s1.agent.core.call(methods.MACHINES_CLAIM_TOKENS, signed), unit="agent")
-    later, acl = json.loads(s1.run(create))["SecretID"], t1.agent.core.server.store.acl
+    later = json.loads(s1.run(create))["SecretID"]
+    acl = t1.agent.core.server.store.acl
     federation.until(lambda: acl.token_by_secret(later).value, 10)

@@ -52,7 +52,8 @@ class Release:
 
     def start_pod(self, name: str) -> Machine:
         """Starts a server with the settings that the chart derives from the values."""
-        others, pod = self.federation.servers("dc2"), self.federation.machine("dc2", name, "server")
+        others = self.federation.servers("dc2")
+        pod = self.federation.machine("dc2", name, "server")
         pod.config.mkdir(parents=True)
         files = self.certificate
         wan = self.values["global"]["federation"]
@@ -115,7 +116,8 @@ def test_the_secret_of_a_revoked_invitation_is_worthless(
 def test_a_cluster_needs_no_new_secret_after_a_restore_and_rotations(
     federation: Federation, release: Release
 ) -> None:
-    s1, before = federation["s1"], federation.snapshot("dc1")
+    s1 = federation["s1"]
+    before = federation.snapshot("dc1")
     pod = release.install()
     assert pod.get("/v1/agent/self", release.token)["Config"]["PrimaryDatacenter"] == "dc1"
     s1.run(f"snapshot restore {before}")
@@ -134,10 +136,8 @@ def test_a_cluster_needs_no_new_secret_after_a_restore_and_rotations(
 def test_only_local_tokens_that_read_the_whole_catalog_discover_elsewhere(
     federation: Federation, release: Release
 ) -> None:
-    pod, rules = (
-        release.install(),
-        'service "consul" { policy = "read" }\nnode_prefix "" { policy = "read" }',
-    )
+    pod = release.install()
+    rules = 'service "consul" { policy = "read" }\nnode_prefix "" { policy = "read" }'
     policy = pod.put("/v1/acl/policy", {"Name": "narrow", "Rules": rules})
     federation.sleep(2)
     narrow, identity = (
@@ -156,7 +156,9 @@ def test_only_local_tokens_that_read_the_whole_catalog_discover_elsewhere(
 def test_a_removal_ends_the_tokens_and_logins_of_the_chart_also_after_a_restore(
     federation: Federation, release: Release
 ) -> None:
-    s1, pod, issuer = federation["s1"], release.install(), Issuer()
+    s1 = federation["s1"]
+    pod = release.install()
+    issuer = Issuer()
     method = {"Name": METHOD, "Type": "jwt", "TokenLocality": "global", "Config": issuer.config()}
     pod.put("/v1/acl/auth-method?dc=dc1", method, release.token)
     rule = {"AuthMethod": METHOD, "BindType": "service", "BindName": "mesh-gateway"}
@@ -176,7 +178,8 @@ def test_a_removal_ends_the_tokens_and_logins_of_the_chart_also_after_a_restore(
 def test_a_promotion_and_the_status_know_which_servers_are_pods(
     federation: Federation, release: Release
 ) -> None:
-    s1, pod = federation["s1"], release.install()
+    s1 = federation["s1"]
+    pod = release.install()
     plan = federation.until(
         lambda: s1.run("federation promote -dry-run dc2")
     )  # once it is verified

@@ -92,7 +92,8 @@ def start_empty_and_restore(federation: Federation, datacenter: str, snapshot: P
 
 def assert_whole(federation: Federation, restored: str) -> None:
     """Every machine works with its own tokens, and a global write reaches all datacenters."""
-    machines, until = federation.machines.values(), federation.until
+    machines = federation.machines.values()
+    until = federation.until
     for machine in machines:
         until(machine.is_ready)
     for machine in machines:
@@ -131,15 +132,14 @@ def test_one_procedure_recovers_any_datacenter(
 ) -> None:
     name = ROLES[role]
     caller, called = ("c2", "c1") if name == "dc1" else ("c1", "c2")
-    web, api = (
-        Service(federation[caller], "web", [f"api.{name}"]),
-        Service(federation[called], "api"),
-    )
+    web = Service(federation[caller], "web", [f"api.{name}"])
+    api = Service(federation[called], "api")
     snapshot = save(federation, name)
     if role in ("promoted", "former"):
         promote(federation, "dc2")
         federation.sleep(60)
-    primary, key = federation.primary, rotate_gossip_key(federation.server())
+    primary = federation.primary
+    key = rotate_gossip_key(federation.server())
 
     loss(federation.server(name))
     federation.sleep(60)
@@ -158,8 +158,10 @@ def test_nobody_is_locked_out_after_a_power_failure_that_cost_all_state(
     federation: Federation, procedure: Callable[[Federation, str, Path], None]
 ) -> None:
     *servers, c1 = federation.of("dc1")
-    web, api = Service(servers[1], "web", ["api.dc1"]), Service(c1, "api")
-    snapshot, roots = save(federation, "dc1"), (c1.data / "tls/ca.pem").read_text()
+    web = Service(servers[1], "web", ["api.dc1"])
+    api = Service(c1, "api")
+    snapshot = save(federation, "dc1")
+    roots = (c1.data / "tls/ca.pem").read_text()
     c1.power_off()
     for server in servers:
         server.lose_state()
@@ -193,7 +195,8 @@ def test_an_empty_primary_founds_nothing_and_gives_other_machines_no_token(
     federation: Federation,
 ) -> None:
     s1, c1, c2 = federation.add_datacenter("dc1", s1="server", c1="client", c2="client")
-    web, api = Service(c1, "web", ["api.dc1"]), Service(c2, "api")
+    web = Service(c1, "web", ["api.dc1"])
+    api = Service(c2, "api")
     s1.run("intention create web api")
     federation.until(lambda: web.calls(api))
     s1.lose_state()
@@ -284,10 +287,8 @@ def test_setup_names_the_remedy_if_the_primary_knows_no_address_to_join(
     """A recovered primary has a datacenter's membership record before it has met its servers in gossip."""
     (s1,) = federation.of("dc1")
     monkeypatch.setattr("proconsul.enrolment.provisioning._join_addresses", lambda *_: ())
-    c1, invitation = (
-        federation.machine("dc1", "c1", "client"),
-        federation.invite("dc1", "-role client"),
-    )
+    c1 = federation.machine("dc1", "c1", "client")
+    invitation = federation.invite("dc1", "-role client")
     assert "setup -via ADDRESS" in c1.set_up(f"-join {invitation}").output
 
     assert c1.converge(f"-via {s1.address}")
@@ -302,7 +303,8 @@ def test_a_datacenter_that_was_removed_since_the_snapshot_gets_nothing(
     s1, gw1 = federation.add_datacenter("dc1", s1="server", gw1="gateway")
     (t1,) = federation.add_datacenter("dc2", t1="server,gateway")
     (u1,) = federation.add_datacenter("dc3", u1="server,gateway")
-    web, api = Service(u1, "web", ["api.dc1"]), Service(gw1, "api")
+    web = Service(u1, "web", ["api.dc1"])
+    api = Service(gw1, "api")
     s1.run("intention create web api")
     federation.until(lambda: web.calls(api))
     snapshot = save(federation, "dc1")
@@ -333,7 +335,9 @@ def test_a_datacenter_that_was_removed_since_the_snapshot_gets_nothing(
 def test_a_deposed_primary_accepts_no_write_before_it_has_heard_of_that(
     federation: Federation,
 ) -> None:
-    s1, t1, snapshot = federation["s1"], federation["t1"], save(federation, "dc1")
+    s1 = federation["s1"]
+    t1 = federation["t1"]
+    snapshot = save(federation, "dc1")
     key = rotate_gossip_key(s1)
     s1.lose_disk()
     promote(federation, "dc2", force=True)
@@ -388,7 +392,9 @@ def test_a_server_whose_certificate_has_expired_returns_with_a_snapshot_from_bef
 def test_status_asks_to_repeat_a_recovery_whose_certificate_cannot_be_renewed(
     federation: Federation,
 ) -> None:
-    s1, t1, snapshot = federation["s1"], federation["t1"], save(federation, "dc1")
+    s1 = federation["s1"]
+    t1 = federation["t1"]
+    snapshot = save(federation, "dc1")
     retire_signer(federation, "dc1", "rotation")
     s1.lose_state()
     federation.cut([s1], [t1])
@@ -412,7 +418,9 @@ def test_status_asks_to_repeat_a_recovery_whose_certificate_cannot_be_renewed(
 def test_status_asks_to_repeat_a_recovery_that_the_survivors_refuse_later(
     federation: Federation, change: str
 ) -> None:
-    s1, t1, snapshot = federation["s1"], federation["t1"], save(federation, "dc1")
+    s1 = federation["s1"]
+    t1 = federation["t1"]
+    snapshot = save(federation, "dc1")
     for _ in range(2):
         retire_signer(federation, "dc1", change)
     s1.lose_disk()
@@ -516,7 +524,8 @@ def test_a_whole_federation_is_rebuilt_from_snapshots_alone(federation: Federati
 def test_the_snapshot_of_a_secondary_suffices_if_nothing_else_is_left(
     federation: Federation,
 ) -> None:
-    t1, snapshot = federation["t1"], save(federation, "dc2")
+    t1 = federation["t1"]
+    snapshot = save(federation, "dc2")
     for machine in (t1, federation.machines.pop("s1"), federation.machines.pop("c1")):
         machine.lose_disk()
     assert "add -force" in t1.set_up(f"-from-snapshot {snapshot}").output

@@ -50,7 +50,8 @@ def test_dc2_keeps_working_after_a_snapshot_from_before_it_joined(federation: Fe
     assert accepts(s1, *issued)
     off.power_on()
     assert c2.dig("s1.node.dc1.consul") == [s1.address]
-    web, api = Service(s1, "web", ["api.dc2"]), Service(c2, "api")
+    web = Service(s1, "web", ["api.dc2"])
+    api = Service(c2, "api")
     federation.until(lambda: s1.status() and t1.status() and web.calls(api), 30)
     s1.run("intention create -replace -deny web api")
     federation.until(lambda: not web.calls(api), 5)
@@ -100,7 +101,8 @@ def test_a_machine_regains_the_tokens_that_a_forced_promotion_has_lost(
 def test_a_deleted_token_is_replaced_and_no_restore_brings_it_back(federation: Federation) -> None:
     (s1,) = federation.of("dc1")
     (t1,) = federation.of("dc2")
-    snapshot, old = federation.snapshot("dc1"), secrets(t1)
+    snapshot = federation.snapshot("dc1")
+    old = secrets(t1)
     for secret in old.values():
         delete(s1, secret)
     federation.until(

@@ -140,7 +140,8 @@ def test_a_revocation_is_completed_although_it_ends_the_callers_connection(
 @starts_from(server_and_client)
 def test_a_replaced_machine_stays_out_after_a_restore(federation: Federation) -> None:
     s1, c1 = federation.of("dc1")
-    thief, snapshot = Thief(c1), federation.snapshot("dc1")
+    thief = Thief(c1)
+    snapshot = federation.snapshot("dc1")
     c1.lose_disk()
     federation.until(lambda: "failed" in s1.run("members"))
     federation.join(c1)

@@ -50,7 +50,8 @@ def test_a_denial_arrives_after_the_only_gateway_has_moved(
     t1, *_, gw2 = federation.add_datacenter(
         "dc2", t1="server", t2="server", t3="server", gw2="gateway"
     )
-    web, api = Service(gw1, "web", ["api.dc2"]), Service(gw2, "api")
+    web = Service(gw1, "web", ["api.dc2"])
+    api = Service(gw2, "api")
     gw1.run("intention create web api")
     if is_promoted:
         federation.until(lambda: federation.promote("dc2"))
@@ -166,7 +167,8 @@ def test_a_restored_state_has_the_removal_and_the_routes_from_its_first_moment(
     s1.run("federation remove dc3")
     s2.move_gateway()
     federation.sleep(20)
-    seen, replace_all = [], Store.replace_all
+    seen = []
+    replace_all = Store.replace_all
 
     def observe(store: Store, tables: object) -> None:
         replace_all(store, tables)
@@ -188,10 +190,8 @@ def test_a_client_cannot_exchange_the_record(federation: Federation) -> None:
     hello = Hello("dc1", "s1", server.role_exchange.describe(), rows, "")
 
     async def greet(machine: Machine) -> Hello:
-        to, deadline = (
-            Destination("dc1", "s1", (s1.address, 8300)),
-            federation.network.kernel.now + 5,
-        )
+        to = Destination("dc1", "s1", (s1.address, 8300))
+        deadline = federation.network.kernel.now + 5
         stream = await DirectDialer(machine.agent.core.tls).dial(to, Purpose.MEMBERSHIP, deadline)
         return await Session(stream, is_caller=True).greet(hello, lambda _: None)
 

@@ -87,7 +87,8 @@ def test_the_status_is_not_green_if_the_peerings_of_a_secondary_were_not_checked
 def test_the_unfiltered_report_needs_the_certificate_of_a_server(servers: list[Machine]) -> None:
     server = servers[0]
     client = PeerInfo(("10.0.0.9", 1), dns_names=("client.dc1.consul",), tls=True)
-    name, request = methods.INTERNAL_UNFILTERED_PEERING_STATUS.name, encode(DCSpecificRequest())
+    name = methods.INTERNAL_UNFILTERED_PEERING_STATUS.name
+    request = encode(DCSpecificRequest())
     with pytest.raises(PermissionDeniedError, match="certificate of a server"):
         server.wait(
             server.agent.core.server.forwarder.dispatch(name, request, client), unit="agent"

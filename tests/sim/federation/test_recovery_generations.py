@@ -57,8 +57,10 @@ def has_set_aside(server: Machine) -> bool:
 def test_a_lost_server_that_reaches_only_another_datacenter_accepts_no_write(
     federation: Federation, name: str, has_snapshot: bool
 ) -> None:
-    old, snapshot = federation.server(name), federation.snapshot(name)
-    before, new = lineage_of(old), federation.machine(name, "new", "server,gateway")
+    old = federation.server(name)
+    snapshot = federation.snapshot(name)
+    before = lineage_of(old)
+    new = federation.machine(name, "new", "server,gateway")
     old.power_off()
     federation.cut([old], [new])
     federation.cut([new], [old])
@@ -88,7 +90,8 @@ def test_a_lost_server_that_reaches_only_another_datacenter_accepts_no_write(
 def test_a_lost_quorum_accepts_no_write_before_it_hears_of_its_successor(
     federation: Federation,
 ) -> None:
-    s1, old = federation["s1"], [federation["t1"], federation.add("dc2", "t2", "server")]
+    s1 = federation["s1"]
+    old = [federation["t1"], federation.add("dc2", "t2", "server")]
     federation.until(lambda: federation.has_all_voters("dc2"))
     new = federation.machine("dc2", "new", "server,gateway")
     for server in old:
@@ -113,7 +116,9 @@ def test_a_lost_quorum_accepts_no_write_before_it_hears_of_its_successor(
 def test_a_recovery_follows_a_generation_from_the_future(
     federation: Federation, recovery: str
 ) -> None:
-    s1, t1, snapshot = federation["s1"], federation["t1"], federation.snapshot("dc2")
+    s1 = federation["s1"]
+    t1 = federation["t1"]
+    snapshot = federation.snapshot("dc2")
     learn(s1, row := next_generation(t1, signer=t1))
     federation.until(lambda: has_set_aside(t1))
     federation.sleep(2)
@@ -138,8 +143,10 @@ def test_a_recovery_follows_a_generation_from_the_future(
 def test_only_a_present_server_of_a_datacenter_raises_its_generation(
     federation: Federation,
 ) -> None:
-    s1, t1 = federation["s1"], federation["t1"]
-    genuine, forged = next_generation(s1, signer=s1), next_generation(s1, signer=t1)
+    s1 = federation["s1"]
+    t1 = federation["t1"]
+    genuine = next_generation(s1, signer=s1)
+    forged = next_generation(s1, signer=t1)
     learn(t1, forged, replace(forged, key_id=genuine.key_id))
     federation.sleep(2)
     record = context_of(s1).membership.current
@@ -154,7 +161,8 @@ def test_only_a_present_server_of_a_datacenter_raises_its_generation(
 
 @starts_from(two_datacenters)
 def test_a_secondary_replicates_nothing_from_a_superseded_primary(federation: Federation) -> None:
-    s1, t1 = federation["s1"], federation["t1"]
+    s1 = federation["s1"]
+    t1 = federation["t1"]
     s1.agent.core.server.standing.set_aside = lambda _reason: None
     learn(t1, next_generation(s1, signer=s1))
     s1.run("intention create web api")
@@ -166,7 +174,8 @@ def test_a_secondary_replicates_nothing_from_a_superseded_primary(federation: Fe
 
 @starts_from(only_primary)
 def test_a_restore_ignores_the_generation_of_a_rehearsal(federation: Federation) -> None:
-    s1, snapshot = federation["s1"], federation.snapshot("dc1")
+    s1 = federation["s1"]
+    snapshot = federation.snapshot("dc1")
     image = s1.save_disk()
     s1.lose_state()
     federation.rebuild(s1, snapshot)
@@ -189,7 +198,8 @@ def test_an_image_from_before_an_empty_start_supersedes_nothing(
 ) -> None:
     federation["t1"].lose_disk()
     federation.sleep(60)
-    s1, t1 = federation["s1"], federation["t1"]
+    s1 = federation["s1"]
+    t1 = federation["t1"]
     assert t1.set_up(f"-start-empty -join {federation.invite('dc2')}")
     image = t1.save_disk()
     federation.until(t1.is_ready)
@@ -240,7 +250,8 @@ def test_bootstrap_once_supersedes_no_server_that_responds(
 def test_a_machine_proves_a_change_of_roles_that_every_server_has_lost(
     federation: Federation, before: str, after: str
 ) -> None:
-    s1, changed = federation["s1"], federation.add("dc1", "changed", before)
+    s1 = federation["s1"]
+    changed = federation.add("dc1", "changed", before)
     federation.until(lambda: federation.has_all_voters("dc1"))
     snapshot = federation.snapshot("dc1")
     assert changed.change_roles(after, token=federation.token)
@@ -263,7 +274,8 @@ def test_a_machine_proves_a_change_of_roles_that_every_server_has_lost(
 def test_only_a_recovered_primary_removes_an_unknown_datacenter_without_force(
     federation: Federation,
 ) -> None:
-    s1, snapshot = federation["s1"], federation.snapshot("dc1")
+    s1 = federation["s1"]
+    snapshot = federation.snapshot("dc1")
     assert "there is no datacenter" in s1.try_run("federation remove dc2").output
     assert "This would remove dc2" in s1.run("federation remove -dry-run -force dc2")
     assert not s1.try_run("federation remove -force no.name")
@@ -283,7 +295,8 @@ def test_a_lost_server_that_was_revoked_acknowledges_no_write_after_its_return(
     federation: Federation,
 ) -> None:
     """Its successor has another name, and it does not get the record with the later generation."""
-    s1, old = federation["s1"], federation.machines.pop("t1")
+    s1 = federation["s1"]
+    old = federation.machines.pop("t1")
     old.power_off()
     federation.until(lambda: s1.try_run("members -wan -status failed"))
     new = federation.machine("dc2", "t2", "server,gateway")

@@ -24,7 +24,8 @@ def report(machine: Machine, command: str) -> Any:
 
 
 def call_from_dc2_to_dc3(federation: Federation) -> None:
-    api, web = Service(federation["u1"], "api"), Service(federation["t1"], "web", ["api.dc3"])
+    api = Service(federation["u1"], "api")
+    web = Service(federation["t1"], "web", ["api.dc3"])
     federation["s1"].run("intention create web api")
     web.listen()
     federation.until(lambda: web.calls(api) and federation["t1"].try_run("mesh why web api"))

@@ -34,7 +34,8 @@ def hub(federation: Federation) -> list[Machine]:
 @starts_from(hub_and_spokes)
 def test_spokes_call_each_other_through_the_hub(federation: Federation, hub: list[Machine]) -> None:
     a1, b1, c1 = hub
-    web, api = Service(b1, "web", ["api.dc3"]), Service(c1, "api")
+    web = Service(b1, "web", ["api.dc3"])
+    api = Service(c1, "api")
     a1.run("intention create web api")
     federation.until(lambda: web.calls(api), 20)
     federation.cut_link("dc1", "dc3", both=False)

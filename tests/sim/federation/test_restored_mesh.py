@@ -31,7 +31,8 @@ def promotion(federation: Federation) -> None:
 
 
 def rotation(federation: Federation) -> None:
-    server, path = federation.server(), "/v1/connect/ca/configuration"
+    server = federation.server()
+    path = "/v1/connect/ca/configuration"
     config = server.get(path)["Config"] | {"PrivateKey": new_key(), "RootCert": ""}
     server.put(path, {"Provider": "consul", "Config": config})
 
@@ -94,14 +95,16 @@ def test_an_earlier_snapshot_costs_no_call(
     api = Service(federation["gw2"], "api", ["web.dc1"])
     federation.server().run("intention create * *")
     federation.until(lambda: web.calls(api) and api.calls(web))
-    server, snapshot = federation.server(name), federation.snapshot(name)
+    server = federation.server(name)
+    snapshot = federation.snapshot(name)
     (first,) = roots_of(server)
     change(federation)
     federation.sleep(HANDOVER_S)
     before = roots_of(server)
 
     recover(server, snapshot)
-    started, failed_at = federation.now, []
+    started = federation.now
+    failed_at = []
     while (elapsed_s := federation.now - started) < HANDOVER_S:
         if not (web.calls(api) and api.calls(web)):
             failed_at.append(elapsed_s)
@@ -121,7 +124,8 @@ def test_an_earlier_snapshot_costs_no_call(
 def test_a_replaced_root_does_not_become_active_again(
     federation: Federation, loses_state: bool
 ) -> None:
-    s1, snapshot = federation["s1"], federation.snapshot("dc1")
+    s1 = federation["s1"]
+    snapshot = federation.snapshot("dc1")
     (first,) = roots_of(s1)
     rotation(federation)
     federation.sleep(1)
@@ -138,8 +142,10 @@ def test_a_replaced_root_does_not_become_active_again(
 @pytest.mark.extended
 @starts_from(separate_gateways)
 def test_a_quorum_that_is_recovered_from_an_old_log_keeps_the_roots(federation: Federation) -> None:
-    s1, t1 = federation["s1"], federation["t1"]
-    (first,), image = roots_of(s1), s1.save_disk()
+    s1 = federation["s1"]
+    t1 = federation["t1"]
+    (first,) = roots_of(s1)
+    image = s1.save_disk()
     rotation(federation)
     federation.sleep(5)
     before = roots_of(s1)
@@ -178,7 +184,9 @@ def test_a_primary_refutes_other_roots_once_its_recovery_is_over(
 def test_a_primary_that_is_rebuilt_alone_learns_the_roots_at_the_first_contact(
     federation: Federation, away_s: int
 ) -> None:
-    s1, t1, snapshot = federation["s1"], federation["t1"], federation.snapshot("dc1")
+    s1 = federation["s1"]
+    t1 = federation["t1"]
+    snapshot = federation.snapshot("dc1")
     (first,) = roots_of(s1)
     rotation(federation)
     federation.sleep(5)

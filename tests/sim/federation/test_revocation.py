@@ -33,7 +33,8 @@ def _membership(server: Machine) -> Any:
 def _presents_forged_row(thief: Thief, server: Machine) -> bool:
     """Returns True if the last invented identity is renewed with a row that the thief has signed."""
     identity = thief.identities[-1]
-    held, csr = claims_of(identity), agent_ca.signing_request(split_key(identity)[1])
+    held = claims_of(identity)
+    csr = agent_ca.signing_request(split_key(identity)[1])
     row = ListedMachine(held.name.datacenter, held.name.node, held.key_id, "forged", ("server",))
     request = SignedRequest(
         csr=csr, is_due=True, listing=MACHINES.encode(sign_listing(thief.signers[-1], row))
@@ -71,7 +72,8 @@ def test_a_secondary_injects_no_root_no_signer_and_no_machine_of_another_datacen
 ) -> None:
     (s1,) = federation.of("dc1")
     (t1,) = federation.of("dc2")
-    (signer,), before = Thief(t1).signers, _membership(s1).current
+    (signer,) = Thief(t1).signers
+    before = _membership(s1).current
     root = agent_ca.create_root(2, datetime.now(UTC), signer)
     trust = before.trust.with_root("dc1", root).with_signers(signer.public("dc1"))
     ghost = ListedMachine("dc1", "ghost", "00", "forged", ("server",))
@@ -100,7 +102,8 @@ def test_a_revoked_server_gets_nothing_and_serves_nobody(
     *servers, c1 = federation.of("dc1")
     leader = federation.leader("dc1")
     victim = next(server for server in servers if (server is leader) == is_leader)
-    other, thief = next(server for server in servers if server is not victim), Thief(victim)
+    other = next(server for server in servers if server is not victim)
+    thief = Thief(victim)
     thief.invent("dc1", "ghost")
     assert all(_pings(*pair) for pair in ((c1, victim), (other, victim), (victim, other)))
     roots = _membership(other).current.trust.roots

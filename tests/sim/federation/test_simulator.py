@@ -30,7 +30,8 @@ def test_a_call_passes_both_gateways_only_while_an_intention_allows_it(
 ) -> None:
     (s1,) = federation.of("dc1")
     t1, _, c2 = federation.add_datacenter("dc2", t1="server", gw2="gateway", c2="client")
-    web, api = Service(s1, "web", ["api.dc2"]), Service(c2, "api")
+    web = Service(s1, "web", ["api.dc2"])
+    api = Service(c2, "api")
     s1.run("intention create web api")
     federation.until(lambda: web.calls(api))
     assert s1.dig("api.service.dc2.consul") == [c2.address]

@@ -25,7 +25,8 @@ def until_servers_reach_primary(federation: Federation) -> None:
 
 
 def test_servers_recover_from_addresses_that_they_do_not_advertise(federation: Federation) -> None:
-    t1, t2 = federation["t1"], federation["t2"]
+    t1 = federation["t1"]
+    t2 = federation["t2"]
     assert not any(
         "source_ips" in row["ServiceMeta"] for row in t1.get("/v1/catalog/service/consul")
     )

@@ -64,7 +64,8 @@ def test_a_stalled_server_serves_neither_old_data_nor_a_deleted_token(
     other, follower = (server for server in servers if server is not leader)
     stalled = leader if leads else follower
     prefer(c1, stalled)
-    web, api = Service(other, "web", ["api.dc1"]), Service(c1, "api")
+    web = Service(other, "web", ["api.dc1"])
+    api = Service(c1, "api")
     other.run("intention create web api")
     accessor, secret = new_token(other)
     federation.until(lambda: web.calls(api) and c1.http("GET", "/v1/agent/self", token=secret))

@@ -160,7 +160,8 @@ def test_three_founders_meet_although_the_first_knows_no_other(federation: Feder
 @starts_from(server_and_client)
 def test_the_operator_restarts_a_rotation_whose_new_key_is_lost(federation: Federation) -> None:
     s1, c1 = federation.of("dc1")
-    snapshot, root = federation.snapshot("dc1"), _bundle(s1)
+    snapshot = federation.snapshot("dc1")
+    root = _bundle(s1)
     c1.power_off()
     s1.run("tls ca rotate -detach")
     federation.until(lambda: _bundle(s1) != root)

@@ -86,7 +86,8 @@ def test_a_surviving_client_follows_a_new_cluster(
 
 @starts_from(server_and_client)
 def test_a_forged_cluster_means_nothing_with_the_managed_ca(federation: Federation) -> None:
-    c1, lan = federation["c1"], federation["s1"].agent.core.lan
+    c1 = federation["c1"]
+    lan = federation["s1"].agent.core.lan
     c1.wait(c1.agent.core.lan.update_tags({"cluster": "forged"}), unit="agent")
     federation.sleep(2)
     assert (lan.member("c1").tags["cluster"], lan.cluster()) == ("forged", "")

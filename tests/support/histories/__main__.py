@@ -39,9 +39,11 @@ def main() -> int:
     parser = argparse.ArgumentParser("python -m tests.support.histories", description=__doc__)
     parser.add_argument("histories", nargs="+", help="SEED, SEED+COUNT, or the text of a history")
     parser.add_argument("--shrink", action="store_true", help="shorten the histories that fail")
-    options, failures = parser.parse_args(), 0
+    options = parser.parse_args()
+    failures = 0
     for history in _histories(options.histories):
-        started, outcome = time.process_time(), play(history)
+        started = time.process_time()
+        outcome = play(history)
         print(
             f"seed {history.seed}: {'FAILED' if outcome.failure else 'passed'} in"
             f" {time.process_time() - started:.1f} s of CPU, {outcome.refused} steps refused,"

@@ -88,7 +88,8 @@ def generate(seed: int, length: int = 12) -> History:
     shapes = tuple(rng.choices(list(SHAPES), (3, 3, 3, 2, 1), k=rng.choice((2, 2, 3))))
     weights = WEIGHTS | (LATER_WEIGHTS if seed >= LATER_SEEDS else {})
     if seed >= RELAY_SEEDS:
-        shapes, weights = _shapes_with_relays(rng), weights | RELAY_WEIGHTS
+        shapes = _shapes_with_relays(rng)
+        weights = weights | RELAY_WEIGHTS
     if seed % RELAY_SEEDS >= DISK_SEEDS:
         weights |= DISK_WEIGHTS | {"lose_state": 1, "lose_disk": 1}
         if seed < RELAY_SEEDS:
@@ -122,9 +123,12 @@ class _Generator:
     """Tracks what the federation would be if all steps succeeded, so that most of them make sense."""
 
     def __init__(self, rng: random.Random, start: History) -> None:
-        self._rng, self._primary, self._faults = rng, "dc1", 0
+        self._rng = rng
+        self._primary = "dc1"
+        self._faults = 0
         self._machines = {name: list(machines) for name, machines in start.layout().items()}
-        self._relays, self._has_relays = start.declared("relay"), start.seed >= RELAY_SEEDS
+        self._relays = start.declared("relay")
+        self._has_relays = start.seed >= RELAY_SEEDS
         self._spokes = start.declared("spoke")
         self._has_disks = start.seed % RELAY_SEEDS >= DISK_SEEDS
         self._servers = {
@@ -155,7 +159,8 @@ class _Generator:
     def _arguments(self, kind: str) -> tuple[object, ...] | None:
         choice = self._rng.choice
         datacenter = choice([name for name, machines in self._machines.items() if machines])
-        machine, age = choice(self._machines[datacenter]), self._rng.randrange(4)
+        machine = choice(self._machines[datacenter])
+        age = self._rng.randrange(4)
         target = choice((datacenter, machine))
         if kind in ("promote", "force", "remove") and datacenter == self._primary:
             return None
@@ -212,7 +217,8 @@ class _Generator:
         }.get(kind, (machine,))
 
     def _route_arguments(self, kind: str, datacenter: str) -> tuple[object, ...] | None:
-        rng, names = self._rng, [name for name, machines in self._machines.items() if machines]
+        rng = self._rng
+        names = [name for name, machines in self._machines.items() if machines]
         relays = {*self._relays} & {*names}
         match kind:
             case "relays":

@@ -72,7 +72,8 @@ def writes_survive(ledger: Ledger) -> None:
 
 def calls_follow(ledger: Ledger, action: str) -> None:
     """Sets the intention to "allow" or "deny". The calls between all datacenters follow it in time."""
-    federation, pairs = ledger.federation, list(product(ledger.services.values(), repeat=2))
+    federation = ledger.federation
+    pairs = list(product(ledger.services.values(), repeat=2))
 
     def all_calls_follow() -> bool:
         for (web, _), (_, api) in pairs:

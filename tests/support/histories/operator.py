@@ -38,7 +38,8 @@ UNCONFIRMED = 2
 class Operator:
     def __init__(self, ledger: Ledger, service: Callable[..., Service]) -> None:
         self._service = service
-        self._ledger, self._federation = ledger, ledger.federation
+        self._ledger = ledger
+        self._federation = ledger.federation
         self.routes = Routes(ledger)
         self._serials = count(1)
         self._rebuilt: set[str] = set()
@@ -58,7 +59,8 @@ class Operator:
     def can_spare(self, server: Machine) -> bool:
         """True if the other servers are a quorum that has all data."""
         others = [other for other in self._federation.servers(server.datacenter) if other != server]
-        path, voters = "/v1/operator/raft/configuration?stale", set()
+        path = "/v1/operator/raft/configuration?stale"
+        voters = set()
         for other in others:
             if response := other.http("GET", path):
                 voters |= {peer["Node"] for peer in response.json()["Servers"] if peer["Voter"]}
@@ -126,7 +128,8 @@ class Operator:
                 self._ledger.forget_copy(clone)
         self._federation.heal()
         for machine in list(self._federation.network.hosts.values()):
-            machine.is_disk_full, machine.clock_offset_s = False, 0.0
+            machine.is_disk_full = False
+            machine.clock_offset_s = 0.0
             if isinstance(machine, Machine) and machine.datacenter not in self._ledger.lost:
                 machine.power_on()
 
@@ -142,7 +145,8 @@ class Operator:
         return problems
 
     def _outstanding(self) -> Iterator[Callable[[], object]]:
-        ledger, federation = self._ledger, self._federation
+        ledger = self._ledger
+        federation = self._federation
         for machine in ledger.machines:
             if machine in ledger.replaced_disks and "agent" not in machine.running:
                 ledger.erase(machine, whole_disk=True)  # Its agent has exited with that reason.
@@ -176,11 +180,11 @@ class Operator:
 
         The other servers keep their data. If `only` names the server to set up, they also stay off.
         """
-        ledger, federation, primary = self._ledger, self._federation, self._federation.primary
-        snapshot, servers = (
-            ledger.rewind(datacenter, ledger.lost[datacenter]),
-            federation.servers(datacenter),
-        )
+        ledger = self._ledger
+        federation = self._federation
+        primary = self._federation.primary
+        snapshot = ledger.rewind(datacenter, ledger.lost[datacenter])
+        servers = federation.servers(datacenter)
         ledger.lost[datacenter] = 0  # If this snapshot is refused, the newest one is tried next.
         for server in servers:
             server.power_off()

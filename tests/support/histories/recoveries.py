@@ -133,7 +133,8 @@ def readmit(ledger: Ledger, steps: list[Any]) -> list[str]:
     """Carries out the status's remedy for one datacenter that has old disks. Returns the commands."""
     federation = ledger.federation
     for step in steps:
-        words, successor = step["Argv"][1:], step["Datacenter"]
+        words = step["Argv"][1:]
+        successor = step["Datacenter"]
         if (
             "-skip" not in words
             or words[-1] in ledger.skipped

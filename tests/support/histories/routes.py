@@ -14,7 +14,8 @@ from tests.support.histories.ledger import Ledger
 from tests.support.simulation.machine import Machine
 from tests.support.simulation.network import WAN_DELAY_S, Trail
 
-SWITCH_S, RETURN_S = 10, 60
+SWITCH_S = 10
+RETURN_S = 60
 """How long traffic may take to leave a broken link, and to return to a repaired one."""
 
 
@@ -37,7 +38,8 @@ class Setting(NamedTuple):
 
 class Routes:
     def __init__(self, ledger: Ledger) -> None:
-        self._ledger, self._federation = ledger, ledger.federation
+        self._ledger = ledger
+        self._federation = ledger.federation
         self._named: set[str] = set()
         """The datacenters that an operator has ever named as relays."""
         self._promised = Setting()
@@ -56,14 +58,17 @@ class Routes:
     @contextmanager
     def changing(self) -> Iterator[None]:
         """Surrounds a command that may change the setting. If servers disagreed before, any copy may win."""
-        ledger, federation, has_agreed = self._ledger, self._federation, False
+        ledger = self._ledger
+        federation = self._federation
+        has_agreed = False
         with suppress(AssertionError):
             has_agreed = len(set(map(Setting.of, self._servers))) == 1
         ledger.knows_setting = set()
         yield
         if has_agreed and self._named:
             leader = federation.leader(federation.primary)
-            self._promised, ledger.knows_setting = Setting.of(leader), {leader}
+            self._promised = Setting.of(leader)
+            ledger.knows_setting = {leader}
 
     def set_relays(self, *names: str) -> None:
         self._named.update(names)
@@ -89,7 +94,8 @@ class Routes:
             federation.relays |= {*setting.relays}
             federation.spokes &= {*setting.spokes}
             self.setting_holds()
-            federation.relays, federation.spokes = {*setting.relays}, {*setting.spokes}
+            federation.relays = {*setting.relays}
+            federation.spokes = {*setting.spokes}
 
     def repair_links(self) -> None:
         """Repairs lasting failures, too, until every pair has a route."""
@@ -100,7 +106,9 @@ class Routes:
             self._federation.broken_links = set(self.lasting)
 
     def all_have_routes(self) -> bool:
-        names, setting, works = self._ledger.datacenters, self._promised, self._federation.has_link
+        names = self._ledger.datacenters
+        setting = self._promised
+        works = self._federation.has_link
         with suppress(AssertionError):
             setting = Setting.of(self._federation.server())
         return all(
@@ -113,13 +121,15 @@ class Routes:
 
     def setting_holds(self) -> None:
         """All servers have the same relays and spokes, and only a command has changed them."""
-        ledger, copies = self._ledger, {server: Setting.of(server) for server in self._servers}
+        ledger = self._ledger
+        copies = {server: Setting.of(server) for server in self._servers}
         setting, *others = set(copies.values())
         assert not others, f"no single setting of relays: {copies}"
         assert setting == self._promised or not ledger.knows_setting, (
             f"{self._promised} became {setting}"
         )
-        self._promised, ledger.knows_setting = setting, {*copies}
+        self._promised = setting
+        ledger.knows_setting = {*copies}
 
     def streams_keep_to_routes(self) -> None:
         """No stream, not even a check, loops or is forwarded by a third datacenter that was never named.
@@ -151,7 +161,8 @@ class Routes:
 
     def traffic_is_direct(self) -> None:
         """New calls take their first choice. So do RPCs on pooled connections, as their duration shows."""
-        federation, setting = self._federation, self._promised
+        federation = self._federation
+        setting = self._promised
         started = federation.network.kernel.now
         self._call_all()
         for trail, seen_at in federation.network.trails.items():

@@ -86,7 +86,9 @@ def _problem(check: Callable[..., object], *arguments: object) -> str:
 
 class _Run:
     def __init__(self, federation: Federation, outcome: Outcome) -> None:
-        self._federation, self._outcome, self._ledger = federation, outcome, Ledger(federation)
+        self._federation = federation
+        self._outcome = outcome
+        self._ledger = Ledger(federation)
         self._operator = Operator(
             self._ledger,
             partial(AddedService, options="-shared")
@@ -94,7 +96,8 @@ class _Run:
             else Service,
         )
         self._steps = Steps(self._ledger, self._operator)
-        self._has_faults, self._routes = False, self._operator.routes
+        self._has_faults = False
+        self._routes = self._operator.routes
         outcome.remedies = self._operator.remedies
         self._disk_steps = DiskSteps(self._ledger, self._operator)
         self._budgets = Budgets(self._ledger)
@@ -105,7 +108,8 @@ class _Run:
         self.failures: list[str] = []
 
     def summarise(self) -> None:
-        outcome, ledger = self._outcome, self._ledger
+        outcome = self._outcome
+        ledger = self._ledger
         if overruns := self._budgets.overruns:
             self.failures.append(
                 f"{len(overruns)} calls failed beyond the budget, from {overruns[0]} to {overruns[-1]}"
@@ -131,7 +135,9 @@ class _Run:
 
     def build(self) -> None:
         """Each datacenter gets two snapshots: from before the next one joined, and with all services."""
-        history, federation, relays = self._outcome.history, self._federation, []
+        history = self._outcome.history
+        federation = self._federation
+        relays = []
         for datacenter, roles in history.layout().items():
             self._note(f"{datacenter}: {roles}")
             is_spoke = relays and datacenter in history.declared("spoke")
@@ -231,7 +237,8 @@ class _Run:
 
     def _settle(self) -> None:
         """Repairs the services. If the status is then green, earlier steps excuse nothing any more."""
-        ledger, unsettled = self._ledger, self._circumstances.unsettled
+        ledger = self._ledger
+        unsettled = self._circumstances.unsettled
         if self._has_faults or ledger.lost or not unsettled:
             return
         with suppress(AssertionError):
@@ -249,14 +256,17 @@ class _Run:
         primary = invariants.agreed_primary(self._ledger)
         if primary != self._federation.primary:  # One of two forced promotions has lost.
             self._ledger.policies = set()
-        self._federation.primary, self._ledger.primaries = primary, {primary}
+        self._federation.primary = primary
+        self._ledger.primaries = {primary}
 
     def finish(self) -> None:
         self._note("the faults end")
         self._operator.end_faults()
-        remedies, rounds = self._operator.remedies, 0
+        remedies = self._operator.remedies
+        rounds = 0
         while problem := self._wait_until_healthy():
-            status, before = _problem(invariants.status_is_green, self._ledger), len(remedies)
+            status = _problem(invariants.status_is_green, self._ledger)
+            before = len(remedies)
             if status and rounds < ROUNDS:
                 self._operator.follow_remedies(is_first=not rounds)
             if 0 < rounds < ROUNDS:
@@ -290,7 +300,8 @@ class _Run:
 
     def _wait_until_healthy(self) -> str:
         """Returns the problem that remains, or ""."""
-        federation, started = self._federation, self._federation.now
+        federation = self._federation
+        started = self._federation.now
         while True:
             self.verify()
             waited_s = federation.now - started
@@ -300,7 +311,8 @@ class _Run:
             federation.sleep(3 + waited_s / 4)
 
     def _check(self) -> None:
-        ledger, unfinished = self._ledger, self._operator.rebuild()
+        ledger = self._ledger
+        unfinished = self._operator.rebuild()
         disagreement = _problem(self._learn_primary)
         assert not unfinished, f"a runbook fails: {unfinished[0]}"
         assert not disagreement, disagreement

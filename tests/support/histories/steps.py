@@ -17,13 +17,16 @@ from tests.support.simulation.thief import Thief
 
 class Steps:
     def __init__(self, ledger: Ledger, operator: Operator) -> None:
-        self._ledger, self._operator, self._federation = ledger, operator, ledger.federation
+        self._ledger = ledger
+        self._operator = operator
+        self._federation = ledger.federation
 
     # -- operations
 
     def invite(self, name: str, roles: str, spoke: str = "") -> None:
         """Adds a machine, or brings a removed datacenter back. A repair finishes an interrupted setup."""
-        federation, datacenter = self._federation, datacenter_of(name)
+        federation = self._federation
+        datacenter = datacenter_of(name)
         if not federation.of(datacenter):
             self._operator.finish_expulsions(datacenter)
             roles = "server,gateway"
@@ -46,7 +49,8 @@ class Steps:
         self._expel(self._operator.revocation(machine), datacenter, [machine], [])
 
     def remove(self, datacenter: str) -> None:
-        ledger, machines = self._ledger, self._ledger.select(datacenter)
+        ledger = self._ledger
+        machines = self._ledger.select(datacenter)
         precondition(datacenter != self._federation.primary, "it is the primary")
         callers = list(ledger.services.pop(datacenter, ())[:1])
         ledger.expulsions = [e for e in ledger.expulsions if e.datacenter != datacenter]
@@ -78,7 +82,9 @@ class Steps:
 
     def replace(self, name: str) -> None:
         """A machine dies, and one with another address gets its name. The old one returns at the repair."""
-        (old,), ledger, federation = self._ledger.select(name), self._ledger, self._federation
+        (old,) = self._ledger.select(name)
+        ledger = self._ledger
+        federation = self._federation
         datacenter = old.datacenter
         precondition(old.units, "it has no key")
         precondition(datacenter not in ledger.lost, "its datacenter is lost")
@@ -104,11 +110,9 @@ class Steps:
 
     def withdraw(self, name: str) -> None:
         """Adds a service, saves a snapshot that has its token, and withdraws its name."""
-        (machine,), ledger, primary = (
-            self._ledger.select(name),
-            self._ledger,
-            self._federation.primary,
-        )
+        (machine,) = self._ledger.select(name)
+        ledger = self._ledger
+        primary = self._federation.primary
         service = AddedService(machine, f"job{len(ledger.withdrawn)}")
         ledger.withdrawn[service] = set()
         self.snapshot(primary)
@@ -134,7 +138,8 @@ class Steps:
         self._ledger.rotations += 1
 
     def rotate_mesh(self) -> None:
-        server, path = self._federation.server(), "/v1/connect/ca/configuration"
+        server = self._federation.server()
+        path = "/v1/connect/ca/configuration"
         config = server.get(path)["Config"] | {"PrivateKey": new_key(), "RootCert": ""}
         server.put(path, {"Provider": "consul", "Config": config})
 

@@ -20,7 +20,10 @@ class SimClient:
     def __init__(
         self, world: SimWorld, name: str, keys: int, pause_s: float, *, knowing: bool = False
     ) -> None:
-        self._world, self._name, self._keys, self._pause_s = world, name, keys, pause_s
+        self._world = world
+        self._name = name
+        self._keys = keys
+        self._pause_s = pause_s
         self._target = ""
         self._seen: dict[str, str] = {}
         """The last value by key that it has read or written. A CAS expects it."""
@@ -118,7 +121,9 @@ class _Attempt:
     """One operation. It is repeated until it is answered, undecided or out of time."""
 
     def __init__(self, client: SimClient, kind: OperationKind, key: str) -> None:
-        self._client, self._kind, self._key = client, kind, key
+        self._client = client
+        self._kind = kind
+        self._key = key
         self._data, self._argument = client.command(kind, key)
         if kind is OperationKind.READ:
             self._argument = None
@@ -134,7 +139,8 @@ class _Attempt:
         """Makes an attempt."""
         if self._ended:
             return
-        world, server = self._client.world, self._client.target(self._kind)
+        world = self._client.world
+        server = self._client.target(self._kind)
         self._tries += 1
         self._open = True
         for delay in world.network.transit_s(self._client.name, server.name)[:1]:

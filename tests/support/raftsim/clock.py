@@ -38,7 +38,8 @@ class Timeline:
 
     def run(self, duration_s: float) -> None:
         """Lets `duration_s` seconds pass."""
-        events, until = self._events, self.now + duration_s
+        events = self._events
+        until = self.now + duration_s
         while events and events[0][0] <= until:
             when, _, life, action = heapq.heappop(events)
             if not life.alive:

@@ -82,7 +82,8 @@ class SimDisk:
 
     def choose_image(self) -> None:
         """Selects the snapshot from which the server boots."""
-        self.image, self._abandoned = self._boot_image(), []
+        self.image = self._boot_image()
+        self._abandoned = []
 
     def _boot_image(self) -> Image | None:
         """Returns the newest snapshot that the log does not contradict, as `raft.loading` does."""

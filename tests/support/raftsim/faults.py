@@ -22,7 +22,8 @@ class SimFaults:
     """Causes faults in a world until `stop`, which also repairs everything."""
 
     def __init__(self, world: SimWorld, focus: Sequence[str], *, stopped: bool) -> None:
-        self._world, rng = world, world.rng
+        self._world = world
+        rng = world.rng
         kinds: dict[str, Callable[[], None]] = {
             "crash": self._crash,
             "crash leader": self._crash_leader,
@@ -120,12 +121,14 @@ class SimFaults:
             self._down(server, self._world.rng.uniform(0.1, 1.0))
 
     def _pause(self) -> None:
-        server, duration_s = self._any(), self._lasting_s()
+        server = self._any()
+        duration_s = self._lasting_s()
         self._world.note(f"{server.name} is paused for {duration_s:.2f} s")
         server.pause(duration_s)
 
     def _pause_leader(self) -> None:
-        leader, duration_s = self._world.leader(), self._lasting_s()
+        leader = self._world.leader()
+        duration_s = self._lasting_s()
         if leader is not None:
             self._world.note(f"leader {leader.name} is paused for {duration_s:.2f} s")
             leader.pause(duration_s)
@@ -200,7 +203,8 @@ class SimFaults:
         self._cut(pairs, self._lasting_s(), f"one way: {pairs}")
 
     def _swizzle(self) -> None:
-        rng, names = self._world.rng, self._world.names
+        rng = self._world.rng
+        names = self._world.names
         group = rng.sample(names, rng.randint(2, len(names)))
         step = rng.uniform(0.05, 0.8)
         healing = rng.sample(group, len(group))
@@ -210,7 +214,8 @@ class SimFaults:
             self._later(i * step, cut)
 
     def _degrade_network(self) -> None:
-        network, rng = self._world.network, self._world.rng
+        network = self._world.network
+        rng = self._world.rng
         network.loss = rng.choice([0.0, 0.02, 0.1, 0.3])
         network.duplication = rng.choice([0.0, 0.05, 0.3])
         self._world.note(f"loss {network.loss}, duplication {network.duplication}")
@@ -221,7 +226,8 @@ class SimFaults:
         self._later(self._lasting_s(), clear)
 
     def _slow_link(self) -> None:
-        links, rng = self._world.network.slow_links, self._world.rng
+        links = self._world.network.slow_links
+        rng = self._world.rng
         pair = self._any().name, self._any().name
         links[pair] = rng.uniform(0.05, 0.6)
 
@@ -232,7 +238,9 @@ class SimFaults:
 
     def _slow_leader(self) -> None:
         """Delays all messages to the leader, so that the others may already have another one."""
-        links, rng, leader = self._world.network.slow_links, self._world.rng, self._world.leader()
+        links = self._world.network.slow_links
+        rng = self._world.rng
+        leader = self._world.leader()
         if leader is None:
             return
         pairs = [(name, leader.name) for name in self._world.names]

@@ -83,10 +83,12 @@ class Invariants:
                 self._elected(server, event.term)
             elif isinstance(event, Diverged):
                 self._commit_seen[server.name] = 0
-        name, pending = server.name, self._pending_changes[server.name]
+        name = server.name
+        pending = self._pending_changes[server.name]
         if out.truncate_from:
             # A snapshot that does not match the log replaces it. This may also happen at boot
-            commit, restored = self._commit_seen[name], server.core.state.log.snapshot_index
+            commit = self._commit_seen[name]
+            restored = server.core.state.log.snapshot_index
             _require(
                 out.truncate_from > commit or commit == restored,
                 f"{name} deletes its log from {out.truncate_from} on, below its commit index",
@@ -146,7 +148,8 @@ class Invariants:
 
     def _elected(self, server: SimServer, term: int) -> None:
         """Checks election safety and leader completeness."""
-        name, log = server.name, server.core.state.log
+        name = server.name
+        log = server.core.state.log
         other = self.leaders.setdefault(term, name)
         _require(other == name, f"election safety: {other} and {name} lead term {term}")
         for committed_in, index, entry_term in reversed(self._commits):
@@ -161,7 +164,8 @@ class Invariants:
 
     def committed(self, server: SimServer, commit: int) -> None:
         """Checks a commit up to `commit`: a quorum has the entries, and all servers have the same ones."""
-        name, state = server.name, server.core.state
+        name = server.name
+        state = server.core.state
         for index in range(self._commit_seen[name] + 1, commit + 1):
             term = state.log.term(index)
             known = self._committed.setdefault(index, term)
@@ -239,7 +243,8 @@ class Invariants:
 
     def requested(self, server: SimServer, request: RaftRequest) -> None:
         """Checks that everything that a request promises is durable before it is sent."""
-        name, hard = server.name, server.disk.hard
+        name = server.name
+        hard = server.disk.hard
         if isinstance(request, RequestVoteRequest):
             _require(hard.term >= request.term, f"{name} asks for votes in a term not yet durable")
             if (hard.vote_term, hard.candidate) == (request.term, request.candidate):
@@ -251,7 +256,8 @@ class Invariants:
 
     def responded(self, server: SimServer, request: RaftRequest, response: RaftResponse) -> None:
         """Checks that everything that a response promises is durable before it is sent."""
-        name, disk = server.name, server.disk
+        name = server.name
+        disk = server.disk
         if isinstance(request, RequestVoteRequest):
             if isinstance(response, RequestVoteResponse) and response.granted:
                 self._vote(name, request.term, request.candidate, server)

@@ -32,8 +32,11 @@ class _Call:
     def __init__(
         self, source: SimServer, send: Send, request: RaftRequest, image: Image | None
     ) -> None:
-        self.source, self.life = source, source.life
-        self.send, self.request, self.image = send, request, image
+        self.source = source
+        self.life = source.life
+        self.send = send
+        self.request = request
+        self.image = image
         self.responded = False
 
 
@@ -41,7 +44,9 @@ class SimRaftNetwork:
     """Delivers requests and responses. The world fills `servers`."""
 
     def __init__(self, time: Timeline, rng: Rng, checks: Invariants) -> None:
-        self._time, self._rng, self._checks = time, rng, checks
+        self._time = time
+        self._rng = rng
+        self._checks = checks
         self.servers: dict[str, SimServer] = {}
         self.old: frozenset[str] = frozenset()
         """Servers without support for pre-votes."""
@@ -72,14 +77,16 @@ class SimRaftNetwork:
 
         Nobody waits for the response.
         """
-        state, image = source.core.state, source.disk.image
+        state = source.core.state
+        image = source.disk.image
         if image is not None and state.role is Role.LEADER and target != source.name:
             send = Send(0, target, target, None, SendMode.SNAPSHOT)
             self._request(source, send)
 
     def transit_s(self, source: str, target: str) -> list[float]:
         """Returns the delays after which a message arrives: one, two or none."""
-        rng, path = self._rng, (source, target)
+        rng = self._rng
+        path = (source, target)
         if path in self.cut or (self.loss and rng.random() < self.loss):
             return []
         delays = [self._delay(path)]
@@ -94,7 +101,8 @@ class SimRaftNetwork:
         return delay + self.slow_links.get(path, 0.0) if self.slow_links else delay
 
     def _request(self, source: SimServer, send: Send) -> None:
-        request, image = send.request, None
+        request = send.request
+        image = None
         if send.channel is SendMode.SNAPSHOT:
             image = source.disk.image
             assert image is not None, "a snapshot is sent that does not exist"
@@ -148,7 +156,8 @@ class SimRaftNetwork:
 
 
 def _install(source: SimServer, image: Image) -> InstallSnapshotRequest:
-    meta, state = image.meta, source.core.state
+    meta = image.meta
+    state = source.core.state
     return InstallSnapshotRequest(
         state.term, state.candidate_name, meta.index, meta.term,
         encode_configuration(meta.configuration), meta.configuration_index, 0,

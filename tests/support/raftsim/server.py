@@ -60,7 +60,8 @@ class SimServer:
     """A server. Its name, disk and clock are permanent, and the rest is new after each boot."""
 
     def __init__(self, world: SimWorld, name: str) -> None:
-        self.world, self.name = world, name
+        self.world = world
+        self.name = name
         self.disk = SimDisk(world.rng)
         self._rate = world.rng.uniform(1 / world.drift, world.drift)
         """Seconds on its clock per second of the simulation."""
@@ -76,7 +77,8 @@ class SimServer:
 
     def boot(self) -> None:
         """Starts from the data on the disk."""
-        world, disk = self.world, self.disk
+        world = self.world
+        disk = self.disk
         self.life = Life()
         self._unwritten: list[RaftOutput] = []
         self._writing: list[RaftOutput] = []
@@ -110,7 +112,8 @@ class SimServer:
 
     def pump(self) -> None:
         """Executes the machine's outputs, then sets its timer."""
-        world, core = self.world, self.core
+        world = self.world
+        core = self.core
         while self.life.alive and (out := core.take_output()) is not None:
             world.checks.output(self, out)
             world.network.send(self, out.send)
@@ -170,7 +173,8 @@ class SimServer:
             self._written()
 
     def _sync(self) -> None:
-        disk, time = self.disk, self.world.time
+        disk = self.disk
+        time = self.world.time
         if disk.failing:
             disk.failing = False
             self.world.note(f"{self.name} halts: sync failed")
@@ -227,7 +231,8 @@ class SimServer:
         self.pump()
 
     def _received(self, token: object, image: Image, term: int) -> None:
-        core, ok = self.core, True
+        core = self.core
+        ok = True
         if not core.snapshot_wanted(image.meta):
             core.snapshot_aborted(self.now())
         elif core.state.term != term or core.state.role is Role.LEADER or self.disk.full:
@@ -247,7 +252,8 @@ class SimServer:
         self, rid: int, response: RaftResponse | None, snapshot_index: int | None
     ) -> None:
         """Receives the response to a request of this server, or None after a failure."""
-        core, now = self.core, self.now()
+        core = self.core
+        now = self.now()
         if response is None:
             core.failed(rid, now)
         elif snapshot_index is not None:
@@ -262,8 +268,10 @@ class SimServer:
     def _restore(self, image: Image | None, meta: SnapshotMeta) -> None:
         self.values = dict(image.values) if image is not None else {}
         self.digest = image.digest if image is not None else 0
-        self.applied_index, self._applied_term = meta.index, meta.term
-        self._members, self._members_index = meta.configuration, meta.configuration_index
+        self.applied_index = meta.index
+        self._applied_term = meta.term
+        self._members = meta.configuration
+        self._members_index = meta.configuration_index
 
     def _apply(self, commit: int) -> None:
         self.world.checks.committed(self, commit)
@@ -281,13 +289,15 @@ class SimServer:
                 on_result(ClientResult(True, result))
 
     def _applied(self, entry: Entry) -> object:
-        self.applied_index, self._applied_term = entry.index, entry.term
+        self.applied_index = entry.index
+        self._applied_term = entry.term
         self.digest = hash((self.digest, entry.index, entry.term, entry.data))
         self.world.checks.applied(self, entry)
         if entry.type is LogType.CONFIGURATION:
             configuration = of_entry(entry)
             assert configuration is not None
-            self._members, self._members_index = configuration, entry.index
+            self._members = configuration
+            self._members_index = entry.index
             return None
         if entry.type is not LogType.COMMAND:
             return None
@@ -328,7 +338,8 @@ class SimServer:
         """
         if self._taking or self.disk.full:
             return
-        rng, last = self.world.rng, self.core.state.log.last_index
+        rng = self.world.rng
+        last = self.core.state.log.last_index
         try:
             meta = self.core.begin_restore(last + rng.randint(0, 30))
         except RaftError:

@@ -84,7 +84,8 @@ class SimWorld:
         self.faults = SimFaults(self, focus, stopped=peaceful)
         self._bootstrap()
         count = 0 if peaceful else rng.randint(1, 4)
-        keys, pause_s = rng.randint(1, 3), rng.choice([0.02, 0.1, 0.3])
+        keys = rng.randint(1, 3)
+        pause_s = rng.choice([0.02, 0.1, 0.3])
         self._clients = [SimClient(self, f"c{i}", keys, pause_s) for i in range(count)]
         if not peaceful:
             self._clients.append(SimClient(self, "k", keys, 0.08, knowing=True))
@@ -152,7 +153,8 @@ class SimWorld:
 
     def _read_all(self) -> None:
         """Reads all keys at the end, since acknowledged writes must still exist."""
-        leader, called = self.leader(), self.time.now
+        leader = self.leader()
+        called = self.time.now
         assert leader is not None
 
         def seen(key: str, outcome: ClientResult) -> None:

@@ -42,16 +42,19 @@ def block_on(work: Awaitable[Any]) -> Any:
 async def run_blocking(call: Callable[[], Any], output: Any = None, token: str = "") -> Any:
     """Returns `call()`, which prints to `output` and finds the token in its environment."""
     child = greenlet(lambda _: call())
-    resume, value = child.switch, None
+    resume = child.switch
+    value = None
     while True:
         with redirect_stdout(output), redirect_stderr(output), _exported(token):
             work = resume(value)
         if child.dead:
             return work
         try:
-            resume, value = child.switch, await work
+            resume = child.switch
+            value = await work
         except BaseException as error:  # noqa: BLE001 - raised again in the greenlet
-            resume, value = child.throw, error
+            resume = child.throw
+            value = error
 
 
 @contextmanager
@@ -92,7 +95,8 @@ class BlockingSocket:
 
 class _Response(io.RawIOBase):
     def __init__(self, reader: asyncio.StreamReader, transport: asyncio.Transport) -> None:
-        self._reader, self._transport = reader, transport
+        self._reader = reader
+        self._transport = transport
 
     def readable(self) -> bool:
         return True

@@ -35,7 +35,8 @@ from tests.support.simulation.network import Trail
 
 log = logging.getLogger("proconsul.simulation.envoy")
 
-RECONNECT_S, HANDSHAKE_S = 1.0, 10.0
+RECONNECT_S = 1.0
+HANDSHAKE_S = 10.0
 MARK = b"\r\n\r\n\0\r\nQUIT\n\x20\0\0\0"
 """A PROXY header without addresses."""
 _NOT_TLS = "raw_buffer", "", ()
@@ -47,7 +48,8 @@ class Envoy:
     """One proxy, in the running process."""
 
     def __init__(self, bootstrap: bytes) -> None:
-        self._process, self._id = current(), json.loads(bootstrap)["node"]["id"]
+        self._process = current()
+        self._id = json.loads(bootstrap)["node"]["id"]
         token = re.search(rb'"x-consul-token",\s*"value": "(.*?)"', bootstrap)
         self._token = token[1].decode() if token else ""
         self.resources = ResourceSet()
@@ -81,7 +83,8 @@ class Envoy:
             log.warning("the agent refuses %s: %s", self._id, error)
 
     def _apply(self, resources: ResourceSet) -> None:
-        self.resources, process = resources, self._process
+        self.resources = resources
+        process = self._process
         listeners = (self._get(LISTENER, name) for name in resources.of_type(LISTENER))
         self._listeners = {rules.address(listener): listener for listener in listeners}
         for address in self._ports.keys() - self._listeners.keys():
@@ -127,7 +130,8 @@ class Envoy:
             if listener is None or await stream.peek() is None:
                 stream.abort()
                 return
-            trail, caller = stream.transport.trail, ""
+            trail = stream.transport.trail
+            caller = ""
             is_transit = rules.expects_mark(listener)
             if is_transit and await stream.read_exactly(len(MARK)) != MARK:
                 raise StreamError("no PROXY header")
@@ -227,7 +231,8 @@ class Envoy:
         return endpoints[turn % len(endpoints)]
 
     async def _connect(self, name: str, proxy: Any, trail: Trail) -> Any:
-        cluster, problem = self._get(CLUSTER, name), ""
+        cluster = self._get(CLUSTER, name)
+        problem = ""
         # The first member of an aggregate is the best healthy one.
         if cluster.HasField("cluster_type"):
             return await self._connect(
@@ -255,7 +260,8 @@ class Envoy:
     async def _secure(self, stream: Any, socket: Any, *, accepts: bool) -> tuple[Any, str]:
         """Returns the stream with TLS, and the peer's SPIFFE ID."""
         settings = rules.settings(socket)
-        common, deadline = settings.common_tls_context, self._process.time() + HANDSHAKE_S
+        common = settings.common_tls_context
+        deadline = self._process.time() + HANDSHAKE_S
         validation = common.combined_validation_context
         roots = self._get(SECRET, validation.validation_context_sds_secret_config.name)
         leaf = self._get(SECRET, common.tls_certificate_sds_secret_configs[0].name).tls_certificate

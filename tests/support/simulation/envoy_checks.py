@@ -36,8 +36,11 @@ class CheckedCluster:
     """`ask(address, marks, name, trail)` returns the response to a check, or None if it is lost."""
 
     def __init__(self, process: Process, cluster: Any, ask: Callable[..., bytes | None]) -> None:
-        self.cluster, self._process, self._ask = cluster, process, ask
-        (check,), balancing = cluster.health_checks, cluster.common_lb_config
+        self.cluster = cluster
+        self._process = process
+        self._ask = ask
+        (check,) = cluster.health_checks
+        balancing = cluster.common_lb_config
         if not balancing.HasField("healthy_panic_threshold"):
             raise NotImplementedError("the model of Envoy panics only if no endpoint is healthy")
         self._may_panic = bool(balancing.healthy_panic_threshold.value)
@@ -67,14 +70,10 @@ class CheckedCluster:
                     self._endpoints[address] = _Endpoint(address)
                     self._process.call_soon(self._check, self._endpoints[address])
                 endpoint = self._endpoints[address]
-                endpoint.priority, endpoint.is_marked = (
-                    group.priority,
-                    rules.gets_mark(self.cluster, row),
-                )
-                endpoint.is_listed, endpoint.is_listed_healthy = (
-                    True,
-                    row.health_status != UNHEALTHY,
-                )
+                endpoint.priority = group.priority
+                endpoint.is_marked = rules.gets_mark(self.cluster, row)
+                endpoint.is_listed = True
+                endpoint.is_listed_healthy = row.health_status != UNHEALTHY
         self._prune()
 
     def _prune(self) -> None:
@@ -117,7 +116,8 @@ class CheckedCluster:
         endpoint.streak = 0 if passes == endpoint.passes else endpoint.streak + 1
         if endpoint.passes is None or endpoint.streak >= self._thresholds[passes]:
             log.info("%s at %s: passes=%s", self.cluster.name, endpoint.address[0], passes)
-            endpoint.passes, endpoint.streak = passes, 0
+            endpoint.passes = passes
+            endpoint.streak = 0
             for stream in () if passes else list(endpoint.streams):
                 stream.abort()
             self._prune()

@@ -13,7 +13,8 @@ from google.protobuf import symbol_database
 
 from proconsul.util.address import Address
 
-_SNI, _ALPN = 0, 16
+_SNI = 0
+_ALPN = 16
 
 
 @lru_cache(1024)
@@ -45,7 +46,9 @@ def parse_hello(record: bytes) -> tuple[str, tuple[str, ...]]:
     rest = record[43:]
     for width in (1, 2, 1):  # the session, the ciphers and the compression methods
         _, rest = _vector(rest, width)
-    rest, extensions, protocols = rest[2:], {_SNI: b"", _ALPN: b""}, []
+    rest = rest[2:]
+    extensions = {_SNI: b"", _ALPN: b""}
+    protocols = []
     while rest:
         kind = int.from_bytes(rest[:2])
         extensions[kind], rest = _vector(rest[2:], 2)

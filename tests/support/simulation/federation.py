@@ -313,5 +313,6 @@ class Federation:
         with warnings.catch_warnings(action="ignore"), mock.patch.object(sys, "unraisablehook", id):
             self.network.kernel.close()
             for host in self.network.hosts.values():
-                host.running, host.xds = {}, None
+                host.running = {}
+                host.xds = None
             gc.collect()

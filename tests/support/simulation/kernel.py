@@ -41,7 +41,9 @@ class Handle:
     __slots__ = ("args", "at", "callback", "context", "process")
 
     def __init__(self, process: Process, callback: Any, args: Any, context: Context | None) -> None:
-        self.process, self.callback, self.args = process, callback, args
+        self.process = process
+        self.callback = callback
+        self.args = args
         self.context = copy_context() if context is None else context
 
     def cancel(self) -> None:
@@ -73,7 +75,8 @@ class Kernel:
         assert current() is None, (
             "simulated code must await, and cannot call the scenario's methods"
         )
-        deadline, timers = self.now + seconds, self.timers
+        deadline = self.now + seconds
+        timers = self.timers
         if isinstance(scenario := getcurrent(), _Scenario):
             scenario.parent.switch(deadline, is_done)
             return
@@ -105,7 +108,8 @@ class Kernel:
                         del waiting[scenario]
 
     def _run_ready(self) -> None:
-        ready, running = self.ready, current()
+        ready = self.ready
+        running = current()
         for _ in range(CALLBACKS_MAX):
             if not ready:
                 return
@@ -140,7 +144,8 @@ class Process(asyncio.AbstractEventLoop):
     """The event loop of one program on a host. Work for threads runs on it, too, and takes no time."""
 
     def __init__(self, host: Host) -> None:
-        self.host, self.kernel = host, host.network.kernel
+        self.host = host
+        self.kernel = host.network.kernel
         self.is_alive = True
         self.tasks: set[asyncio.Task[Any]] = set()
         self.sockets: dict[Any, None] = {}
@@ -174,7 +179,8 @@ class Process(asyncio.AbstractEventLoop):
         return self.call_at(self.kernel.now + delay, callback, *args, context=context)
 
     def call_at(self, when: float, callback: Any, *args: Any, context: Any = None) -> Handle:
-        kernel, handle = self.kernel, Handle(self, callback, args, context)
+        kernel = self.kernel
+        handle = Handle(self, callback, args, context)
         handle.at = when
         heappush(kernel.timers, (max(when, kernel.now) + TICK_S, next(kernel.serials), handle))
         return handle

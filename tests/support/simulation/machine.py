@@ -59,9 +59,11 @@ class Machine(Host):
 
     def __init__(self, federation: Federation, name: str, datacenter: str, roles: str) -> None:
         super().__init__(federation.network, name, datacenter, federation.new_address(datacenter))
-        self.federation, self.roles = federation, roles.split(",")
+        self.federation = federation
+        self.roles = roles.split(",")
         self.directory = federation.directory / f"{name}-{self.address}"
-        self.config, self.data = self.directory / "config", self.directory / "data"
+        self.config = self.directory / "config"
+        self.data = self.directory / "data"
         self.units: dict[str, list[str]] = {}
         """The commands that start with the machine: "agent", "gateway", and sidecars by service."""
         self.running: dict[str, Process] = {}
@@ -328,7 +330,8 @@ class Machine(Host):
         twin = Machine(self.federation, self.name, self.datacenter, ",".join(image.roles))
         twin.return_disk(image, by_block=by_block)
         twin.reboots = self.reboots + 1000  # It has another boot ID.
-        old, new = str(self.directory), str(twin.directory)  # Real copies have the same paths.
+        old = str(self.directory)
+        new = str(twin.directory)  # Real copies have the same paths.
         for path in twin.config.rglob("*.hcl"):
             path.write_text(path.read_text().replace(old, new))
         for words in twin.units.values():

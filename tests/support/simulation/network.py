@@ -22,9 +22,13 @@ from proconsul.util.address import Address, is_ip
 from tests.support.simulation.disks import Disks
 from tests.support.simulation.kernel import Kernel, Process
 
-LAN_DELAY_S, WAN_DELAY_S = 0.0005, 0.01
-RETRANSMIT_S, SYN_ATTEMPTS = 1.0, 127
-_FIN, _RESET, _KEEPALIVE = object(), object(), object()
+LAN_DELAY_S = 0.0005
+WAN_DELAY_S = 0.01
+RETRANSMIT_S = 1.0
+SYN_ATTEMPTS = 127
+_FIN = object()
+_RESET = object()
+_KEEPALIVE = object()
 
 
 def os_error(code: int) -> OSError:
@@ -46,7 +50,8 @@ class Network:
 
     def __init__(self, firewall: Callable[[Any, Any, Address], bool]) -> None:
         """`firewall` gets the source, the destination and the dialled address. False drops the packet."""
-        self.kernel, self.firewall = Kernel(), firewall
+        self.kernel = Kernel()
+        self.firewall = firewall
         self.started_at = int(time.time())
         self.disks = Disks()
         self.hosts: dict[str, Host] = {}
@@ -72,8 +77,12 @@ class Host:
     """A machine as its processes see it."""
 
     def __init__(self, network: Network, name: str, datacenter: str, address: str) -> None:
-        self.network, self.name, self.datacenter, self.address = network, name, datacenter, address
-        self.is_on, self.is_disk_full = True, False
+        self.network = network
+        self.name = name
+        self.datacenter = datacenter
+        self.address = address
+        self.is_on = True
+        self.is_disk_full = False
         self.source_address = ""
         """If set, connections to other hosts come from this address, as with a second interface."""
         self.clock_offset_s = 0.0
@@ -108,7 +117,8 @@ class Host:
 
     def port_at(self, kind: str, address: Address) -> Port | None:
         """A public address is translated to the private one."""
-        ip, number = address[0] if self.owns(address[0]) else self.address, address[1]
+        ip = address[0] if self.owns(address[0]) else self.address
+        number = address[1]
         return self.ports.get((kind, ip, number)) or self.ports.get((kind, "0.0.0.0", number))
 
     async def connect(self, process: Process, address: Address, factory: Any) -> tuple[Any, Any]:
@@ -126,7 +136,9 @@ class Host:
         path = self, address, target
         near = Connection(process, path, local, address)
         far = Connection(port.process, path, port.getsockname(), local)
-        near.peer, far.peer, far.context = far, near, port.context.copy()
+        near.peer = far
+        far.peer = near
+        far.context = port.context.copy()
         port.process.call_soon(far.open, port.receiver, context=far.context)
         near.open(factory)
         return near, near.protocol
@@ -136,9 +148,13 @@ class Port:
     """A listening TCP socket as an `asyncio.Server`, or a UDP socket as a transport."""
 
     def __init__(self, process: Process, key: tuple[str, str, int], receiver: Any) -> None:
-        self.process, self._key, self.receiver = process, key, receiver
-        self.context, self.sockets = copy_context(), [self]
-        process.host.ports[key], process.sockets[self] = self, None
+        self.process = process
+        self._key = key
+        self.receiver = receiver
+        self.context = copy_context()
+        self.sockets = [self]
+        process.host.ports[key] = self
+        process.sockets[self] = None
 
     def getsockname(self) -> Address:
         return self._key[1:]
@@ -169,12 +185,15 @@ class Connection(asyncio.Transport):
 
     def __init__(self, process: Process, path: Any, local: Address, remote: Address) -> None:
         super().__init__({"sockname": local, "peername": remote})
-        self.process, self.context, self._path = process, copy_context(), path
+        self.process = process
+        self.context = copy_context()
+        self._path = path
         self.peer: Connection
         self.trail = Trail(path[0])
         """At the accepting end. A proxy replaces it by that of the stream that it forwards."""
         self.protocol: Any = None
-        self._network, self._delay_s = process.host.network, path[0].delay_s(path[2])
+        self._network = process.host.network
+        self._delay_s = path[0].delay_s(path[2])
         self._unsent: list[Any] = []
         self._unread: deque[Any] = deque()
         self._is_closed = self._is_paused = self._has_sent_fin = False
@@ -227,12 +246,15 @@ class Connection(asyncio.Transport):
     def _transmit(self, waited_s: float) -> None:
         source, address, target = self._path
         if self._network.route(source, address) is target:
-            segments, self._unsent, receiver = self._unsent, [], self.peer
+            segments = self._unsent
+            self._unsent = []
+            receiver = self.peer
             if receiver._is_closed:
                 if receiver._unsent:
                     receiver._unsent.append(_RESET)
                     return
-                segments, receiver = [_RESET], self
+                segments = [_RESET]
+                receiver = self
             receiver._unread += segments
             receiver.process.call_soon(receiver._deliver, context=receiver.context)
         elif waited_s < UNACKED_S_MAX:

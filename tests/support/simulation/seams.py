@@ -133,7 +133,8 @@ def _calendar() -> Iterator[None]:
 
 def _certificate_clock(patch: pytest.MonkeyPatch) -> None:
     """Makes OpenSSL check certificates at the machine's time, for which `ssl` has no interface."""
-    openssl, wrap_bio = ctypes.CDLL(getattr(_ssl, "__file__", None)), ssl.SSLContext.wrap_bio
+    openssl = ctypes.CDLL(getattr(_ssl, "__file__", None))
+    wrap_bio = ssl.SSLContext.wrap_bio
     openssl.SSL_get0_param.restype = ctypes.c_void_p
     openssl.X509_VERIFY_PARAM_set_time.argtypes = ctypes.c_void_p, ctypes.c_long
     offset = object.__basicsize__ + ctypes.sizeof(ctypes.c_void_p)  # of `ssl` in `PySSLSocket`
@@ -226,7 +227,9 @@ def _sockets(patch: pytest.MonkeyPatch) -> None:
 
 def _disks(patch: pytest.MonkeyPatch) -> None:
     """Files are real. On a full disk, Raft's log takes nothing, and other writes fail at their sync."""
-    open_log, write_log, close_log = LmdbStore.__init__, LmdbStore.write, LmdbStore.close
+    open_log = LmdbStore.__init__
+    write_log = LmdbStore.write
+    close_log = LmdbStore.close
 
     def open_until_exit(store: LmdbStore, *args: Any) -> None:
         open_log(store, *args)

@@ -19,7 +19,9 @@ class Service:
 
     def __init__(self, machine: Machine, name: str, upstreams: Sequence[str] = ()) -> None:
         """Registers and starts it. An upstream is written like "api.dc2"."""
-        self.machine, self.name, self.upstreams = machine, name, upstreams
+        self.machine = machine
+        self.name = name
+        self.upstreams = upstreams
         self.label = f"{name}.{machine.datacenter}"
         self.response = f"{self.label} on {machine}".encode()
         self.token = ""
@@ -27,7 +29,8 @@ class Service:
 
     def deploy(self) -> None:
         """Registers the service with a new token, and restarts its sidecar."""
-        machine, identity = self.machine, {"ServiceIdentities": [{"ServiceName": self.name}]}
+        machine = self.machine
+        identity = {"ServiceIdentities": [{"ServiceName": self.name}]}
         token = machine.put("/v1/acl/token", identity)["SecretID"]
         upstreams = [
             {"DestinationName": name, "Datacenter": datacenter, "LocalBindPort": self._port(label)}
@@ -63,7 +66,8 @@ class Service:
 
     def listen(self) -> None:
         """Starts the application unless it runs."""
-        machine, address = self.machine, ("127.0.0.1", self._port())
+        machine = self.machine
+        address = ("127.0.0.1", self._port())
         if machine.is_on and not machine.port_at("tcp", address):
             machine.listen(Process(machine), "tcp", address, lambda: _Application(self.response))
 

@@ -41,10 +41,8 @@ class Thief:
 
     def invent(self, datacenter: str, node: str) -> None:
         """Certifies a server with each stolen signer."""
-        name, now = (
-            AgentName(datacenter, node, True),
-            datetime.fromtimestamp(self.victim.wall(), UTC),
-        )
+        name = AgentName(datacenter, node, True)
+        now = datetime.fromtimestamp(self.victim.wall(), UTC)
         for signer in self.signers:
             request = agent_ca.signing_request(key := agent_ca.new_key())
             chain = agent_ca.sign_agent(signer, name, "consul", request, now, 86400)
@@ -97,7 +95,8 @@ class Thief:
     def _gets_signer(self, server: Machine, identity: str) -> bool:
         if (state := _ca_state(server)) is None:
             return False
-        csr, root = agent_ca.signing_request(agent_ca.new_key()), state.trust.roots[-1]
+        csr = agent_ca.signing_request(agent_ca.new_key())
+        root = state.trust.roots[-1]
         request = sign_request(SignedRequest(csr=csr, root_id=root.key_id), identity)
         response = self.call(server, enrolment.AGENT_CA_SIGN_INTERMEDIATE, request, identity)
         return bool(response and response.certificate)

@@ -86,7 +86,8 @@ class World:
     """A resolver with nothing of its own, and a clock."""
 
     def __init__(self, **settings: Any) -> None:
-        self.servers, self.now = Servers(), 100.0
+        self.servers = Servers()
+        self.now = 100.0
         loop = asyncio.get_running_loop()
         self.resolver = TokenResolver(
             AclSettings(**{"enabled": True, "default_policy": "deny", **settings}),
@@ -244,7 +245,8 @@ async def test_a_client_takes_acls_for_off_while_its_servers_say_so() -> None:
 
 async def test_a_token_that_lost_a_policy_meanwhile_is_looked_up_again() -> None:
     world = World()
-    world.servers.tokens["s"], world.servers.next_token = TOKEN, ACLToken(secret_id="s")
+    world.servers.tokens["s"] = TOKEN
+    world.servers.next_token = ACLToken(secret_id="s")
     assert not await world.reads()
     assert world.servers.requests == [
         methods.ACL_TOKEN_READ,

@@ -180,7 +180,8 @@ async def test_whether_a_hidden_service_or_check_exists_is_not_revealed() -> Non
 
 
 async def test_a_check_follows_only_services_that_the_caller_may_read() -> None:
-    access, follows = world(), CheckType(alias_service="web1")
+    access = world()
+    follows = CheckType(alias_service="web1")
     for token in ("web", "reader"):
         await access.require_alias_read(token, [follows])
     await access.require_alias_read("db", [CheckType(alias_service="none"), CheckType(tcp="x:1")])

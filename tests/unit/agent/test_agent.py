@@ -200,7 +200,8 @@ async def test_a_service_that_is_critical_too_long_goes(tmp_path: Path) -> None:
 async def test_others_are_served_while_a_registration_waits_for_the_disk(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    served, fsync = threading.Event(), os.fsync
+    served = threading.Event()
+    fsync = os.fsync
 
     def slow(handle: int) -> None:
         assert served.wait(10), "the event loop waited for the disk"
@@ -271,9 +272,11 @@ async def test_the_first_comparison_waits_for_the_first_probes(
 
 
 async def test_reloaded_settings_reach_catalog_and_limits() -> None:
-    first, second = _agent("s1"), _agent("c1", server=False)
+    first = _agent("s1")
+    second = _agent("c1", server=False)
     async with _running(first, second):
-        server, plain = _server(first), second.core
+        server = _server(first)
+        plain = second.core
         assert isinstance(plain, ClientCore)
         host, port = server.lan.local().address
         await second.membership.join(f"{host}:{port}", False, "")
@@ -299,9 +302,11 @@ async def test_reloaded_settings_reach_catalog_and_limits() -> None:
 
 
 async def test_requests_of_clients_are_limited_and_the_agents_own_calls_are_not() -> None:
-    first, second = _agent("s1"), _agent("c1", server=False)
+    first = _agent("s1")
+    second = _agent("c1", server=False)
     async with _running(first, second):
-        server, plain = _server(first), second.core
+        server = _server(first)
+        plain = second.core
         assert isinstance(plain, ClientCore)
         host, port = server.lan.local().address
         await second.membership.join(f"{host}:{port}", False, "")
@@ -322,7 +327,8 @@ def _meta(server: Server, node: str) -> object:
 
 
 async def test_clients_register_through_servers_and_send_their_coordinates() -> None:
-    first, second = _agent("s1"), _agent("c1", server=False)
+    first = _agent("s1")
+    second = _agent("c1", server=False)
     async with _running(first, second, services=(WEB,)):
         server = _server(first)
         host, port = first.core.lan.local().address

@@ -12,7 +12,8 @@ from proconsul.agent.tokens import FILE, KIND_BY_URL, AgentTokenKind, AgentToken
 
 
 async def test_the_agents_token_is_the_default_one_unless_it_has_its_own() -> None:
-    tokens, heard = AgentTokens(), list[AgentTokenKind]()
+    tokens = AgentTokens()
+    heard: list[AgentTokenKind] = []
     end = tokens.subscribe(heard.append)
     tokens.load({AgentTokenKind.DEFAULT: "d"}, {})
     assert (tokens.default, tokens.agent, tokens.replication) == ("d", "d", "")

@@ -47,7 +47,8 @@ async def test_one_name_leaves_capacity_for_others_until_the_agent_is_full(tmp_p
 @pytest.mark.usefixtures("four_rows_of_a_name")
 async def test_large_texts_count_with_their_size() -> None:
     async with _registrations() as (registrations, _):
-        text, refused = "x" * 40_000, pytest.raises(DefinitionError, match="would take more")
+        text = "x" * 40_000
+        refused = pytest.raises(DefinitionError, match="would take more")
         with refused:
             proxy = ConnectProxyConfig(config={"a": text})
             await registrations.register_services([_service("a", proxy=proxy)])

@@ -21,7 +21,9 @@ async def test_a_certificate_is_reported_from_its_renewal_to_its_expiry(
     caplog.set_level(logging.INFO)
     authority = TestAuthority(tmp_path)  # whose certificates live 48 hours, 24 of them from now on
     pems = [Path(authority.issue(n, [n]).certificate).read_text() for n in ("first", "second")]
-    metrics, now, shown = Metrics(), time.time(), [pems[0]]
+    metrics = Metrics()
+    now = time.time()
+    shown = [pems[0]]
     clock = [now]
     watch = CertificateWatch(metrics, lambda: clock[0])
     watch.uses.append(Use("agent TLS", AGENT_METRIC, "renew it", lambda: shown[0]))

@@ -27,7 +27,8 @@ class Store:
     def __init__(self, spec: dict[str, Any] | None, *, refuses: str = "") -> None:
         self.keys: dict[str, bytes] = {}
         self.requests: list[bool] = []
-        self._spec, self._refuses = spec, refuses
+        self._spec = spec
+        self._refuses = refuses
 
     async def __call__(self, method: Method, request: Any) -> Any:
         assert request.token == "t"

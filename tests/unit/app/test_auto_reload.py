@@ -14,7 +14,8 @@ from proconsul.config.load import load_config
 async def test_a_changed_file_is_reloaded_once_it_is_whole(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    settings, certificate = tmp_path / "conf", tmp_path / "ca.pem"
+    settings = tmp_path / "conf"
+    certificate = tmp_path / "ca.pem"
     settings.mkdir()
     certificate.touch()
     first = settings / "a.hcl"

@@ -29,7 +29,8 @@ async def test_a_server_that_was_down_too_long_starts_only_for_a_recovery(tmp_pa
 
 
 async def test_a_clock_that_is_behind_does_not_move_the_record_back(tmp_path: Path) -> None:
-    record, later = tmp_path / "raft/last-seen", str(int(time.time()) + 200 * 86400)
+    record = tmp_path / "raft/last-seen"
+    later = str(int(time.time()) + 200 * 86400)
     record.parent.mkdir()
     record.write_text(later)
     before = record.stat().st_ino

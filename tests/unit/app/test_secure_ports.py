@@ -17,7 +17,8 @@ from tests.support.certs import CertificateFiles, TestAuthority
 
 def test_a_reload_shows_renewed_files_or_leaves_all_as_it_was(tmp_path: Path) -> None:
     authority = TestAuthority(tmp_path)
-    first, second = authority.issue("a", ["a.example"]), authority.issue("b", ["b.example"])
+    first = authority.issue("a", ["a.example"])
+    second = authority.issue("b", ["b.example"])
     tls = Tls(cert_file=first.certificate, key_file=first.key)
     ports = SecurePorts(tls, None)
     before = ports.uses()[0].pem()
@@ -33,9 +34,11 @@ def test_a_reload_shows_renewed_files_or_leaves_all_as_it_was(tmp_path: Path) ->
 def _is_accepted(ports: SecurePorts, client: CertificateFiles) -> bool:
     """Whether a client with this certificate gets through a handshake."""
     dialling = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
-    dialling.check_hostname, dialling.verify_mode = False, ssl.CERT_NONE
+    dialling.check_hostname = False
+    dialling.verify_mode = ssl.CERT_NONE
     dialling.load_cert_chain(client.certificate, client.key)
-    to_server, to_client = ssl.MemoryBIO(), ssl.MemoryBIO()
+    to_server = ssl.MemoryBIO()
+    to_client = ssl.MemoryBIO()
     near = dialling.wrap_bio(to_client, to_server)
     far = ports.https().wrap_bio(to_server, to_client, server_side=True)
     for side in (near, far, near):
@@ -49,7 +52,8 @@ def _is_accepted(ports: SecurePorts, client: CertificateFiles) -> bool:
 
 
 def test_a_ca_that_was_replaced_is_not_trusted_any_more(tmp_path: Path) -> None:
-    old, new = TestAuthority(tmp_path, "old"), TestAuthority(tmp_path, "new")
+    old = TestAuthority(tmp_path, "old")
+    new = TestAuthority(tmp_path, "new")
     clients = [authority.issue("client", ["client"]) for authority in (old, new)]
     own = old.issue("server", ["server"])
     tls = Tls(

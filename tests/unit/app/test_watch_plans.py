@@ -110,7 +110,8 @@ async def test_the_agent_is_queried_within_the_process(tmp_path: Path) -> None:
 
 
 async def test_a_reload_runs_no_handler_again_for_what_it_knows(tmp_path: Path) -> None:
-    reported, other = tmp_path / "told", tmp_path / "other"
+    reported = tmp_path / "told"
+    other = tmp_path / "other"
     api = build_api(Agent(), runtime_config())  # type: ignore[arg-type]
 
     def plan(file: Path) -> Plan:

@@ -69,7 +69,9 @@ def filled(kind: Any, label: str = "", depth: int = 0) -> Any:
         kind = get_args(kind)[0]
     kind = non_optional(kind)
     kind = ServiceIntentionsConfigEntry if kind is ConfigEntry else kind
-    origin, arguments, canary = get_origin(kind), get_args(kind), f"canary-{label}"
+    origin = get_origin(kind)
+    arguments = get_args(kind)
+    canary = f"canary-{label}"
     if origin is dict:
         return {canary: filled(arguments[1], label, depth)}
     if origin in (list, tuple):
@@ -125,11 +127,13 @@ def test_every_listed_field_exists_and_holds_no_secret() -> None:
 
 
 async def test_every_write_and_every_denial_is_recorded_without_secrets(cluster: Cluster) -> None:
-    expected, port = [], 0
+    expected = []
+    port = 0
     async with audited(cluster.first) as path:
         for method in methods.METHODS.values():
             for token in ("", "canary-unknown.token", ROOT):
-                request, port = filled(method.request), port + 1
+                request = filled(method.request)
+                port = port + 1
                 options = {"token": token, "datacenter": "dc1", "filter": "", "peer_name": ""}
                 request = replace(
                     request, **{k: v for k, v in options.items() if hasattr(request, k)}
@@ -245,7 +249,8 @@ def test_a_chosen_secret_stays_only_in_the_names_of_a_change(keeps_names: bool) 
 
 
 async def test_a_sender_cannot_hide_its_origin_by_using_it_as_the_token(cluster: Cluster) -> None:
-    address, name = "192.168.100.200:1", "client.dc1.consul"
+    address = "192.168.100.200:1"
+    name = "client.dc1.consul"
     peer = PeerInfo(("192.168.100.200", 1), dns_names=(name,))
     async with audited(cluster.first) as path:
         for token in (address, name):
@@ -257,7 +262,8 @@ async def test_a_sender_cannot_hide_its_origin_by_using_it_as_the_token(cluster:
 
 
 async def test_a_flood_without_a_token_is_counted_and_displaces_nothing(cluster: Cluster) -> None:
-    server, write = cluster.first, KVSRequest(op="set", dir_ent=DirEntry(key="a"))
+    server = cluster.first
+    write = KVSRequest(op="set", dir_ent=DirEntry(key="a"))
     # The error quotes this name, which must not get the event past the limit.
     intruder = replace(applicant("a"), node="leadership lost" + "\1" * 500)
     with patch.multiple(audit_log, TOKENLESS_BYTES_PER_S=0, TOKENLESS_BURST_BYTES=10_000):
@@ -320,7 +326,8 @@ def test_every_response_with_a_field_for_secrets_is_audited() -> None:
 
 
 async def test_a_read_is_recorded_if_it_reveals_a_secret(cluster: Cluster) -> None:
-    server, secret = cluster.first, cluster.initial_tokens["dns"]
+    server = cluster.first
+    secret = cluster.initial_tokens["dns"]
     accessor = server.acl.accessor(secret)
     by_accessor = acl.ACLTokenGetRequest(token_id=accessor, token_id_type=ID_ACCESSOR)
     reads = [

@@ -53,7 +53,8 @@ def test_malformed_tags_are_no_server(change: dict[str, str]) -> None:
 
 def test_a_copy_of_a_server_is_not_queried_in_its_place() -> None:
     router = Router("dc1", Random(1))
-    original, copy = server("s1"), replace(server("s1", address="10.0.0.9"), name="copy.dc2")
+    original = server("s1")
+    copy = replace(server("s1", address="10.0.0.9"), name="copy.dc2")
     router.add_area(AREA_WAN, [original])
     router.add_server(AREA_WAN, copy)
     router.remove_server(AREA_WAN, copy)
@@ -62,7 +63,8 @@ def test_a_copy_of_a_server_is_not_queried_in_its_place() -> None:
 
 def test_rotation_on_failure() -> None:
     router = Router("dc1", Random(1))
-    one, two = server("s1"), server("s2")
+    one = server("s1")
+    two = server("s2")
     router.add_area(AREA_WAN, [one, two])
     assert router.find_route("dc2") == one
     router.failed(two)  # not in use: nothing changes

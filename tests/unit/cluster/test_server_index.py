@@ -10,7 +10,8 @@ SERVER = ServerMeta("s1", "s1", "dc2", ("10.0.0.1", 8300), "ID")
 
 
 def test_the_responses_follow_the_life_of_a_server() -> None:
-    index, responses = ServerIndex(), []
+    index = ServerIndex()
+    responses = []
     for kind in (Kind.JOIN, Kind.FAILED, Kind.LEAVE, Kind.REAP):
         index.changed(kind, "s1", SERVER)
         responses.append((index.has_alive("dc2"), index.has_host("dc2", "10.0.0.1")))

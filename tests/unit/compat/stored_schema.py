@@ -69,7 +69,8 @@ def stored_fields() -> Iterator[tuple[type, Field, Capability]]:
 
 
 def _shape(type_: Any) -> str:
-    origin, arguments = get_origin(type_), get_args(type_)
+    origin = get_origin(type_)
+    arguments = get_args(type_)
     if origin is Annotated:
         return _shape(arguments[0])
     inner = [_shape(part) for part in arguments if part not in (NoneType, UnsetType, ...)]

@@ -20,7 +20,8 @@ NEWER = [{"Name": "db", "DisableAutoHostRewrite": True}]
 
 
 def test_a_snapshot_has_a_guard_only_while_a_row_needs_it() -> None:
-    world, restored = World(), Fsm()
+    world = World()
+    restored = Fsm()
     for services, needed in ((NEWER, Capability.HOST_REWRITE_OPT_OUT), ([], Capability.NONE)):
         world.entry("terminating-gateway", "edge", Services=services)
         restored.restore(world.fsm.snapshot())
@@ -46,7 +47,8 @@ def test_a_copy_for_all_releases_loses_only_the_guarded_fields() -> None:
 
 
 def test_a_record_that_an_earlier_build_wrote_is_typed_and_is_no_state_of_the_ca() -> None:
-    world, restored = World(), Fsm()
+    world = World()
+    restored = Fsm()
     row = {"ID": "proconsul:primary-fingerprint", "RootCert": '{"cluster_id":"a"}'}
     world.apply(MessageType.CONNECT_CA, Op="set-provider-state", ProviderState=row)
     restored.restore(world.fsm.snapshot())

@@ -11,7 +11,8 @@ from proconsul.config import sockaddr
 from proconsul.config.sockaddr import Interface
 from proconsul.config.sockaddr_functions import expand
 
-UP, LOOPBACK = sockaddr.IFF_UP, sockaddr.IFF_UP | sockaddr.IFF_LOOPBACK
+UP = sockaddr.IFF_UP
+LOOPBACK = sockaddr.IFF_UP | sockaddr.IFF_LOOPBACK
 
 
 def interface(name: str, address: str, flags: int = UP, **more: Any) -> Interface:

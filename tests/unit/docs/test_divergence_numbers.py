@@ -10,7 +10,8 @@ import pytest
 from tests.unit.docs.code_values import value_at
 
 PAGE = Path(__file__).resolve().parents[3] / "docs/reference/divergence.md"
-KIB, MIB = 1024, 1024 * 1024
+KIB = 1024
+MIB = 1024 * 1024
 NUMBERS = [
     # words of the page; where in proconsul; value there
     ("is tried last for 60 s", "federation.transport.locator:FAILURE_MEMORY_S", 60),

@@ -16,7 +16,8 @@ from tests.unit.docs.code_values import value_at
 
 ROOT = Path(__file__).resolve().parents[3]
 PAGE = (ROOT / "docs/reference/ports-files-limits.md").read_text(encoding="utf-8")
-KIB, MIB = 1024, 1024 * 1024
+KIB = 1024
+MIB = 1024 * 1024
 LIMITS = [
     # beginning of a row; words in it; where in proconsul; value there
     ("Connections of one client", "20 times", "rpc.limits:GATEWAY_FACTOR", 20),

@@ -36,7 +36,8 @@ class Servers:
     """What the insecure calls reach: the first address never answers."""
 
     def __init__(self, primary: Datacenter) -> None:
-        self.primary, self.requests = primary, list[tuple[str, int]]()
+        self.primary = primary
+        self.requests: list[tuple[str, int]] = []
         self.refusals = 0
 
     async def call(self, to: Destination, method: str, body: bytes, _deadline: float) -> bytes:
@@ -61,7 +62,8 @@ async def _made(days_ago: int = 0) -> tuple[AutoEncrypt, Servers, TlsContexts]:
     primary = Datacenter("dc1")
     primary.now_ns = time.time_ns() - days_ago * 86_400 * 10**9
     await primary.ca.initialize_primary()
-    servers, tls = Servers(primary), TlsContexts(TlsConfig())
+    servers = Servers(primary)
+    tls = TlsContexts(TlsConfig())
 
     async def addresses() -> list[tuple[str, int]]:
         return [("10.0.0.1", 8300), ("10.0.0.2", 8300)]
@@ -140,7 +142,9 @@ async def test_only_an_expired_certificate_is_replaced_while_renewals_fail(
 ) -> None:
     automatic, servers, tls = await _made(days_ago)
     await automatic.obtain()
-    first, calls, retried = tls.auto.cert_pem, list[int](), asyncio.Event()
+    first = tls.auto.cert_pem
+    calls: list[int] = []
+    retried = asyncio.Event()
     servers.primary.now_ns = time.time_ns()
 
     async def fail(_request: LeafRequest, index: int, _wait: float) -> CachedLeaf:

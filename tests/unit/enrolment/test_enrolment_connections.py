@@ -74,7 +74,8 @@ def test_any_damage_to_the_line_is_noticed_but_wrapping_is_not_damage() -> None:
 
 
 async def test_a_peer_without_a_certificate_can_only_enrol(cluster: Cluster) -> None:
-    address, rpc = cluster.first.config.addresses.rpc_advertise, Purpose.RPC_SINGLE.alpn
+    address = cluster.first.config.addresses.rpc_advertise
+    rpc = Purpose.RPC_SINGLE.alpn
     invite = ("Invitation.Create", encode(InviteRequest(token=ROOT, target="dc1")))
     roots = ("Enrolment.Roots", b"\x80")
     await _call(address, [enrolment.ALPN], roots)
@@ -102,7 +103,8 @@ async def test_a_hello_may_arrive_in_parts_and_a_silent_peer_is_dropped(
     cluster: Cluster, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(enrolment, "REQUEST_S", 0.01)
-    incoming, outgoing = ssl.MemoryBIO(), ssl.MemoryBIO()
+    incoming = ssl.MemoryBIO()
+    outgoing = ssl.MemoryBIO()
     tls = _anonymous(enrolment.ALPN).wrap_bio(incoming, outgoing)
     tcp = await connect(cluster.first.config.addresses.rpc_advertise, _deadline())
     with suppress(ssl.SSLWantReadError):
@@ -122,7 +124,8 @@ async def test_a_hello_may_arrive_in_parts_and_a_silent_peer_is_dropped(
 async def test_an_impostor_never_sees_the_secret(
     cluster: Cluster, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    line, key = await cluster.invite("dc1", "client", uses=2), new_key()
+    line = await cluster.invite("dc1", "client", uses=2)
+    key = new_key()
     client = await enrol(line, applicant("server", key=key))
     other_ca = tls_files.create_first(cluster.directory / "x", AgentName("dc1", "s1", True))
     forged = (cluster.directory / "x" / defaults.AGENT_CERT_FILE).read_text()

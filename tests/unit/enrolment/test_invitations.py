@@ -168,7 +168,8 @@ async def test_concurrent_machines_share_neither_a_use_nor_a_name(cluster: Clust
 
 
 async def test_the_same_key_repeats_its_join_but_gets_no_second_name(cluster: Cluster) -> None:
-    line, key = await cluster.invite("dc1", "client"), new_key()
+    line = await cluster.invite("dc1", "client")
+    key = new_key()
     got = await enrol(line, applicant("web", key=key))
     for again in (line, await cluster.invite("dc1", "client")):
         assert (await enrol(again, applicant("web", key=key))).tokens == got.tokens
@@ -180,7 +181,8 @@ async def test_the_same_key_repeats_its_join_but_gets_no_second_name(cluster: Cl
 async def test_a_join_that_is_interrupted_after_any_write_can_be_finished(
     cluster: Cluster, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    line, machine = await cluster.invite("dc1", "gateway"), applicant("g1", "gateway")
+    line = await cluster.invite("dc1", "gateway")
+    machine = applicant("g1", "gateway")
     context = cluster.first.context
     apply = context.apply
     pending = [MessageType.SYSTEM_METADATA, MessageType.ACL_POLICY_SET, MessageType.ACL_TOKEN_SET]
@@ -205,7 +207,8 @@ async def test_a_join_that_is_interrupted_after_any_write_can_be_finished(
 
 async def test_a_new_leader_finishes_a_join_and_replaces_the_dead_one(cluster: Cluster) -> None:
     second, _ = await cluster.add_server("s2")
-    line, machine = await cluster.invite("dc1", "client"), applicant("web")
+    line = await cluster.invite("dc1", "client")
+    machine = applicant("web")
     got = await enrol(line, machine)
     with refused("living node"):
         await enrol(await cluster.invite(), applicant("s2", "server"))
@@ -246,7 +249,8 @@ async def test_a_new_datacenter_forms_through_a_gateway_in_any_order(cluster: Cl
     await cluster.add_gateway()
     with pytest.raises(DomainError, match="no datacenter dc2"):
         await cluster.invite("dc2", "client")
-    line, later = await cluster.invite("dc2", servers=2), await cluster.invite("dc2")
+    line = await cluster.invite("dc2", servers=2)
+    later = await cluster.invite("dc2")
     got = [
         await enrol(line, applicant("g1", "gateway", host="10.0.0.9")),
         await enrol(line, applicant("s1", "server", host="10.0.0.1")),
@@ -300,7 +304,8 @@ async def test_revoked_initial_tokens_stay_revoked(cluster: Cluster) -> None:
 
 async def test_a_removed_datacenter_needs_a_new_invitation(cluster: Cluster) -> None:
     await cluster.add_gateway()
-    line, context = await cluster.invite("dc2"), cluster.first.context
+    line = await cluster.invite("dc2")
+    context = cluster.first.context
     got = await enrol(line, applicant("t1", "server"))
     await context.update_record(ROLES, lambda _: Roles().with_removal("dc2", removed=True))
     with refused("removed"):
@@ -342,7 +347,8 @@ async def test_an_old_server_prevents_grants_but_not_withdrawals(
     cluster: Cluster, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     await enrol(await cluster.invite("dc1", "client"), applicant("n1"))
-    server, grant = cluster.first, GrantRequest(ROOT, target="dc1", node="n1", services=("web",))
+    server = cluster.first
+    grant = GrantRequest(ROOT, target="dc1", node="n1", services=("web",))
     assert await server.call(methods.MACHINES_GRANT, grant) == ["web"]
     monkeypatch.setattr(server.context.replicas, "refusal_anywhere", lambda *_: "s2 is too old")
     with pytest.raises(GrantRefusedError, match="s2 is too old"):

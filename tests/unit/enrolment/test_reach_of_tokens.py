@@ -118,7 +118,8 @@ async def test_no_token_of_a_gateway_writes_for_another_machine_or_datacenter(
 async def test_a_gateway_token_of_an_earlier_release_writes_only_its_own_gateway(
     cluster: Cluster,
 ) -> None:
-    server, rules = cluster.first, 'service "mesh-gateway" { policy = "write" }'
+    server = cluster.first
+    rules = 'service "mesh-gateway" { policy = "write" }'
     token = await new_token(server, rules, "gateway token of enrolled node g1 in dc1")
     await add_gateways(server, "g1", "g2")
     both = [txn.TxnOp(service=txn.TxnServiceOp("set", node, GATEWAY)) for node in ("g1", "g2")]
@@ -170,7 +171,8 @@ async def with_mesh(tmp_path: Path) -> AsyncIterator[Server]:
 async def test_only_a_gateway_of_this_datacenter_gets_the_certificate_that_speaks_for_peers(
     with_mesh: Server,
 ) -> None:
-    server, tokens = with_mesh, {}
+    server = with_mesh
+    tokens = {}
     for name, rules, description in (
         (
             "enrolled",

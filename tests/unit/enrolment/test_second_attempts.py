@@ -32,7 +32,8 @@ async def warning(cluster: Cluster) -> str:
 
 
 async def test_a_gateway_cannot_repeat_its_join_as_a_server(cluster: Cluster) -> None:
-    line, key = await cluster.invite(uses=1), new_key()
+    line = await cluster.invite(uses=1)
+    key = new_key()
     await enrol(line, applicant("g1", "gateway", key))
     with pytest.raises(EnrolmentRefusedError, match="enrolled as a gateway"):
         await enrol(line, applicant("g1", "server", key))
@@ -41,7 +42,8 @@ async def test_a_gateway_cannot_repeat_its_join_as_a_server(cluster: Cluster) ->
 async def test_a_machine_that_never_started_is_revoked_with_its_key_and_its_invitation(
     cluster: Cluster,
 ) -> None:
-    line, thief = await cluster.invite("dc1", "client", uses=2), applicant("web")
+    line = await cluster.invite("dc1", "client", uses=2)
+    thief = applicant("web")
     await enrol(line, thief)
     await cluster.first.call(methods.MACHINES_REVOKE, RevokeRequest(token=ROOT, node="web"))
     with pytest.raises(EnrolmentRefusedError, match=r"invitation \w+ was revoked"):
@@ -88,7 +90,8 @@ async def test_a_machine_that_is_revoked_during_its_enrolment_gets_no_secrets(
 def test_a_datacenter_gives_up_its_state_only_if_it_is_lost_and_on_request() -> None:
     def founders(start: str, problem: str) -> int:
         server = replace(applicant("t1", "server"), start=start)
-        site, roster = Site("dc2", (), (), (), (), problem=problem), provisioning.Roster((), ())
+        site = Site("dc2", (), (), (), (), problem=problem)
+        roster = provisioning.Roster((), ())
         return provisioning.plan(
             server, "key", site, roster, permitted_roles=["server"], founders=3, now_ns=0
         ).bootstrap_expect
@@ -104,7 +107,8 @@ def test_a_datacenter_gives_up_its_state_only_if_it_is_lost_and_on_request() -> 
 async def become_client(
     cluster: Cluster, node: str, certificate: str, key: str, *, signer: str
 ) -> None:
-    line, client = await cluster.invite("dc1", "client"), applicant(node, "client", key)
+    line = await cluster.invite("dc1", "client")
+    client = applicant(node, "client", key)
     proof = sign_claim(client.role_claim(line.secret), certificate, signer)
     await enrol(line, replace(client, proof=proof))
 
@@ -124,14 +128,16 @@ async def test_a_server_that_the_quorum_needs_keeps_its_role(cluster: Cluster) -
     await enrol(await cluster.invite(), applicant("never-started", "server"))
     pem = (cluster.directory / "s1" / defaults.AGENT_CERT_FILE).read_text()
     start = pem.rindex("-----BEGIN")
-    certificate, key = pem[:start], pem[start:]
+    certificate = pem[:start]
+    key = pem[start:]
     with pytest.raises(EnrolmentRefusedError, match="dc1 would lose its quorum"):
         await become_client(cluster, "s1", certificate, key, signer=key)
     assert cluster.first.context.membership.ledger.restorable(cluster.initial_tokens["replication"])
 
 
 async def test_an_enrolment_without_a_listing_deletes_the_earlier_listing(cluster: Cluster) -> None:
-    key, data = new_key(), cluster.directory / "web"
+    key = new_key()
+    data = cluster.directory / "web"
     got = await enrol(await cluster.invite("dc1", "client"), applicant("web", key=key))
     tls_files.install_enrolment(data, key, got)
     assert tls_files.read_listing(data)

@@ -65,7 +65,8 @@ async def test_only_the_key_of_a_listed_machine_claims_a_token(cluster: Cluster)
 async def test_a_machine_gets_no_token_of_another_role_and_touches_none_of_others(
     cluster: Cluster,
 ) -> None:
-    own, others = await client(cluster), cluster.initial_tokens["dns"]
+    own = await client(cluster)
+    others = cluster.initial_tokens["dns"]
     before = cluster.first.context.membership.current
     for held in (
         HeldToken("replication", SECRET, True),

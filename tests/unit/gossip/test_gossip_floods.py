@@ -81,7 +81,8 @@ async def test_a_sender_of_many_datagrams_delays_only_itself() -> None:
 
     async with gossip_world() as world:
         pool = await world.pool("a")
-        pump, ticks = pool._pump, iter(range(10**9))
+        pump = pool._pump
+        ticks = iter(range(10**9))
         use_clock(lambda: next(ticks) * SLICE_S / 5)
         assert pump is not None
         for number in range(20):
@@ -117,7 +118,8 @@ async def test_gossip_rests_after_a_long_timer_although_the_next_one_is_due(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     async with gossip_world() as world:
-        serf, loop = (await world.pool("a"))._machine(), asyncio.get_running_loop()
+        serf = (await world.pool("a"))._machine()
+        loop = asyncio.get_running_loop()
         assert isinstance(loop, VirtualTimeLoop)
         spans: list[tuple[float, float]] = []
 
@@ -142,7 +144,8 @@ async def test_peers_that_do_not_read_our_state_lose_their_streams_beyond_a_limi
         for ltime in range(1, 112):  # the state now has a megabyte
             event = wire.UserEventMessage(ltime, "e", random.Random(ltime).randbytes(9000))
             pump.serf.node.handle_user_event(event)
-        peers, served = [], []
+        peers = []
+        served = []
         for _ in range(10):
             peer, ours = memory_pair()
             peers.append(peer)

@@ -133,7 +133,8 @@ async def test_three_join_one_leaves_one_dies_and_is_pruned():
 
 async def test_events_are_delivered_once_and_old_ones_can_be_ignored():
     async with gossip_world() as world:
-        a, b = await world.pool("a"), await world.pool("b")
+        a = await world.pool("a")
+        b = await world.pool("b")
         await a.user_event("before", b"1")
         await b.join([place(a)], ignore_old=True)
         c = await world.pool("c")
@@ -241,7 +242,8 @@ async def test_a_lone_node_tries_its_snapshot_until_the_reconnect_timeout(
 
 async def test_failed_members_are_reconnected_and_reaped():
     async with gossip_world() as world:
-        a, b = await world.pool("a", reconnect_interval_s=0.1), await world.pool("b")
+        a = await world.pool("a", reconnect_interval_s=0.1)
+        b = await world.pool("b")
         c = await world.pool("c", reap_interval_s=0.1, reconnect_timeout_s=0.0)
         await a.join([place(b), place(c)])
         await eventually(lambda: len(b.members()) == len(c.members()) == 3, "all see all")

@@ -43,7 +43,9 @@ class Inbox:
 
 
 async def test_packets_arrive_with_their_source(kind: Kind):
-    one, two, inbox = kind.make(), kind.make(), Inbox()
+    one = kind.make()
+    two = kind.make()
+    inbox = Inbox()
     await one.start(Inbox().packet, Inbox().stream)
     await two.start(inbox.packet, inbox.stream)
     one.send_packet("two", two.address, b"hello")
@@ -58,7 +60,9 @@ async def test_packets_arrive_with_their_source(kind: Kind):
 
 
 async def test_streams_are_served_and_closed_with_the_transport(kind: Kind):
-    one, two, inbox = kind.make(), kind.make(), Inbox()
+    one = kind.make()
+    two = kind.make()
+    inbox = Inbox()
     await one.start(inbox.packet, inbox.stream)
     await two.start(inbox.packet, inbox.stream)
     deadline = asyncio.get_running_loop().time() + 5
@@ -79,7 +83,8 @@ async def test_streams_are_served_and_closed_with_the_transport(kind: Kind):
 
 
 async def test_an_address_in_use_is_refused_by_name(kind: Kind):
-    one, inbox = kind.make(), Inbox()
+    one = kind.make()
+    inbox = Inbox()
     await one.start(inbox.packet, inbox.stream)
     two = kind.make(one.address[1])
     with pytest.raises(GossipBindError, match=str(one.address[1])):
@@ -105,7 +110,8 @@ async def test_a_port_that_somebody_has_is_named(kind_of_socket: socket.SocketKi
 
 
 async def test_accepted_connections_are_bounded():
-    transport, inbox = SocketTransport("127.0.0.1", 0, connections_max=1), Inbox()
+    transport = SocketTransport("127.0.0.1", 0, connections_max=1)
+    inbox = Inbox()
     await transport.start(inbox.packet, inbox.stream)
     deadline = asyncio.get_running_loop().time() + 5
     first = await transport.open_stream("", transport.address, deadline)

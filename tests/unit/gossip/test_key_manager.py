@@ -22,7 +22,8 @@ from tests.support.gossip_in_memory import MemoryNetwork, MemoryTransport
 pytestmark = pytest.mark.virtual_time
 
 
-OLD, NEW = b"o" * 16, b"n" * 32
+OLD = b"o" * 16
+NEW = b"n" * 32
 
 
 def encoded_key(key: bytes) -> str:
@@ -37,7 +38,8 @@ class Pair:
         self.kept: dict[str, list[bytes]] = {}
         self.proven: dict[str, list[bytes]] = {}
         self.full: set[str] = set()
-        self._encrypted, self._mult = encrypted, query_timeout_mult
+        self._encrypted = encrypted
+        self._mult = query_timeout_mult
 
     def pool(self, name: str, key: bytes = OLD, newer: bytes | None = None) -> GossipPool:
         def prove(keys: Sequence[bytes]) -> None:
@@ -66,7 +68,8 @@ class Pair:
 
     async def run(self, *operations: tuple[str, str], cut: str = "") -> list[KeyOutcome]:
         """The outcomes of operations that the first node begins; `cut` names one off the net."""
-        a, b = self.pool("a"), self.pool("b")
+        a = self.pool("a")
+        b = self.pool("b")
         try:
             await a.start()
             await b.start()
@@ -120,7 +123,8 @@ async def test_keys_are_kept_once_another_member_understood_them() -> None:
 @pytest.mark.parametrize("newer", [OLD, b"x" * 16], ids=["right", "wrong"])
 async def test_a_newer_key_takes_the_place_of_those_that_nobody_understands(newer: bytes) -> None:
     pair = Pair()
-    first, away = pair.pool("a"), pair.pool("away", NEW, newer)
+    first = pair.pool("a")
+    away = pair.pool("away", NEW, newer)
     try:
         await first.start()
         await away.start()
@@ -166,10 +170,8 @@ async def test_keys_are_saved_on_a_thread_and_waiting_queries_share_one_write() 
         writes.append((threading.current_thread() is threading.main_thread(), list(keys)))
 
     async with TaskScope("test") as scope:
-        saver, keyring = (
-            KeySaver(scope, lambda query, _: responded.append(query.id)),
-            Keyring(OLD),
-        )
+        saver = KeySaver(scope, lambda query, _: responded.append(query.id))
+        keyring = Keyring(OLD)
         for number in range(20):
             if number == 19:
                 keyring.add(NEW)

@@ -11,7 +11,8 @@ import pytest
 from proconsul.gossip import keyring_file
 from proconsul.util.errors import ConfigError
 
-ONE, TWO = b"1" * 16, b"2" * 32
+ONE = b"1" * 16
+TWO = b"2" * 32
 
 
 def text(*keys: bytes) -> str:

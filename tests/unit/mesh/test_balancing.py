@@ -26,7 +26,9 @@ class Server:
     """One of several servers, which has the streams of all 90 proxies."""
 
     def __init__(self, servers: int, *, is_enabled: bool = True) -> None:
-        self.has_leader, self.shed, self._stack = True, list[int](), ExitStack()
+        self.has_leader = True
+        self.shed: list[int] = []
+        self._stack = ExitStack()
         context: Any = SimpleNamespace(
             store=SimpleNamespace(catalog=SimpleNamespace(count_proxies=lambda: 90)),
             config=SimpleNamespace(
@@ -89,7 +91,8 @@ async def test_a_server_that_leaves_sheds_all_streams_unless_it_is_the_last(
 
 
 async def test_proxies_that_return_may_stay() -> None:
-    server, shed = Server(3), []
+    server = Server(3)
+    shed = []
     for second in range(int(PINNED_S)):
         shed.append(server.shed_within(1))
         for proxy in shed[second - int(MOVING_S)] if second >= MOVING_S else ():

@@ -46,7 +46,9 @@ async def test_a_host_that_begins_to_wait_overtakes_those_that_send_all_the_time
 async def chunks(reads: list[bytes]) -> list[bytes]:
     """Returns what a TLS stream gets if each read is handled before the next one comes."""
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
-    tls, backlog, found = TlsStream(memory_pair()[0], context, server_side=True), Backlog(), []
+    tls = TlsStream(memory_pair()[0], context, server_side=True)
+    backlog = Backlog()
+    found = []
     for data in reads:
         backlog.append(data)
         while backlog.size:
@@ -93,7 +95,8 @@ class SlowReceiver:
 
 @on_both_loops
 async def test_a_loop_iteration_handles_one_slow_chunk_and_the_end_comes_last() -> None:
-    receiver, counts = SlowReceiver(), [0]
+    receiver = SlowReceiver()
+    counts = [0]
 
     async def handle(stream: TcpStream) -> None:
         await stream.peek()  # buffered bytes must be delivered in chunks, too
@@ -185,7 +188,8 @@ async def test_a_receiver_that_is_attached_while_a_reset_waits_is_notified_once(
         def connection_lost(self, error: StreamError) -> None:
             errors.append(error)
 
-    stream, scheduler = await detached_stream(), running_scheduler()
+    stream = await detached_stream()
+    scheduler = running_scheduler()
     scheduler.has_time()
     scheduler.spend(1.0)
     stream.connection_lost(ConnectionResetError("reset by peer"))

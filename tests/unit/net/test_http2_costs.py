@@ -25,7 +25,9 @@ pytestmark = pytest.mark.deadline(30)
 
 async def test_a_grpc_client_keeps_only_known_settings_and_a_small_header_table() -> None:
     ours, theirs = memory_pair()
-    table, window, unknown = 1, 4, 999
+    table = 1
+    window = 4
+    unknown = 999
     theirs.write_nowait(
         frame(SETTINGS, 0, 0, struct.pack(">HIHIHI", table, 1 << 30, unknown, 1, window, 7))
     )

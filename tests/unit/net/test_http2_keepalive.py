@@ -17,7 +17,8 @@ from tests.support.memory_stream import memory_pair
 async def test_a_frame_that_waits_for_the_scheduler_is_not_silence(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    (ours, theirs), peer = memory_pair(), H2Connection()
+    (ours, theirs) = memory_pair()
+    peer = H2Connection()
     settings = {SettingCodes.MAX_HEADER_LIST_SIZE: 4096}
     driver = Http2Driver(ours, settings, stall_s=60, keepalive_s=(30, 20))
     receiving = asyncio.create_task(throttle(driver.receive(lambda _: None)))

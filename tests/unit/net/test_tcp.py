@@ -121,7 +121,8 @@ async def test_a_receiver_that_pauses_while_it_gets_what_was_buffered_stays_paus
 
 
 async def test_a_connection_that_arrives_as_the_server_closes_is_dropped() -> None:
-    closed, other = TcpServer(greet), TcpServer(greet)
+    closed = TcpServer(greet)
+    other = TcpServer(greet)
     await other.start("127.0.0.1", 0)
     stream = await connect(other.address, soon())
     await closed.aclose()

@@ -105,7 +105,8 @@ def authority(tmp_path: Path) -> TestAuthority:
 
 
 async def test_both_sides_know_who_the_other_is(authority: TestAuthority) -> None:
-    one, two = authority.server("s1", "dc1"), authority.server("s2", "dc2")
+    one = authority.server("s1", "dc1")
+    two = authority.server("s2", "dc2")
     client, server = await shake(contexts(one), contexts(two))
     assert isinstance(client, TlsStream)
     assert isinstance(server, TlsStream)
@@ -149,7 +150,8 @@ async def test_clients_certificate_of_an_unknown_authority(
 
 
 async def test_expired(authority: TestAuthority) -> None:
-    good, bad = authority.server("s2", "dc2"), authority.server("s1", "dc1", expired=True)
+    good = authority.server("s2", "dc2")
+    bad = authority.server("s1", "dc1", expired=True)
     client, _ = await shake(contexts(bad), contexts(good))
     assert isinstance(client, TlsExpiredError)
     _, server = await shake(contexts(good), contexts(bad), name="s2.server.dc2.consul")
@@ -239,9 +241,12 @@ def test_bad_settings_are_explained(
 
 
 async def test_replaced_files_are_shown_from_the_reload_on(authority: TestAuthority) -> None:
-    old, new = authority.server("s1", "dc1"), authority.server("s2", "dc1")
-    before, after = Path(old.certificate).read_text(), Path(new.certificate).read_text()
-    known, dialler = contexts(old), contexts(new)
+    old = authority.server("s1", "dc1")
+    new = authority.server("s2", "dc1")
+    before = Path(old.certificate).read_text()
+    after = Path(new.certificate).read_text()
+    known = contexts(old)
+    dialler = contexts(new)
 
     async def is_shown(pem: str) -> bool:
         client, _ = await shake(known, dialler, name="server.dc1.consul")
@@ -284,7 +289,8 @@ def test_a_file_that_is_half_written_is_named_and_changes_nothing(
 
 
 def test_another_ones_key_is_named_as_such(authority: TestAuthority) -> None:
-    files, other = authority.server("s1", "dc1"), authority.server("s2", "dc1")
+    files = authority.server("s1", "dc1")
+    other = authority.server("s2", "dc1")
     with pytest.raises(ConfigError, match="the key does not belong to the certificate"):
         contexts(files, key_file=other.key)
 
@@ -310,7 +316,8 @@ async def test_certificates_of_both_cas_are_accepted_while_one_replaces_the_othe
 def test_a_working_certificate_is_not_replaced_by_one_that_has_expired(
     authority: TestAuthority,
 ) -> None:
-    files, ended = authority.server("s1", "dc1"), authority.server("s1", "dc1", expired=True)
+    files = authority.server("s1", "dc1")
+    ended = authority.server("s1", "dc1", expired=True)
     known = contexts(files)
     with pytest.raises(ConfigError, match=r"ended on .* The one in use stays"):
         known.reload(replace(known.config, cert_file=ended.certificate, key_file=ended.key))
@@ -349,7 +356,8 @@ def test_a_context_that_is_built_during_a_reload_is_not_kept(
     authority: TestAuthority, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Two threads ask for contexts: one of them once went on with a certificate that was replaced."""
-    known, built = TlsContexts(TlsConfig(ca_file=authority.ca_file)), tls_config._build
+    known = TlsContexts(TlsConfig(ca_file=authority.ca_file))
+    built = tls_config._build
 
     def while_reloading(*arguments: Any, **options: Any) -> ssl.SSLContext:
         monkeypatch.setattr(tls_config, "_build", built)

@@ -33,7 +33,8 @@ class SlowServer:
         self.context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
         self.context.load_cert_chain(files.certificate, files.key)
         self.context.sni_callback = self._block
-        self.entered, self.released = threading.Event(), threading.Event()
+        self.entered = threading.Event()
+        self.released = threading.Event()
         self.blocked_the_loop = False
 
     def _block(self, *_: object) -> None:
@@ -44,7 +45,8 @@ class SlowServer:
 async def test_the_loop_continues_while_openssl_computes(tmp_path: Path) -> None:
     server = SlowServer(tmp_path)
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
-    context.check_hostname, context.verify_mode = False, ssl.CERT_NONE
+    context.check_hostname = False
+    context.verify_mode = ssl.CERT_NONE
     near, far = memory_pair()
     deadline = asyncio.get_running_loop().time() + 3 * TIMEOUT_S
     accepting = asyncio.create_task(server_handshake(far, server.context, deadline=deadline))
@@ -60,7 +62,8 @@ async def test_the_loop_continues_while_openssl_computes(tmp_path: Path) -> None
 async def test_reading_pauses_while_openssl_computes(
     size: int, held: int, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    server, pauses = SlowServer(tmp_path), list[None]()
+    server = SlowServer(tmp_path)
+    pauses: list[None] = []
     near, far = memory_pair()
     monkeypatch.setattr(far, "pause_reading", lambda: pauses.append(None))
     deadline = asyncio.get_running_loop().time() + 3 * TIMEOUT_S

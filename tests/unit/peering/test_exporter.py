@@ -37,7 +37,8 @@ class Peer:
     """The other end of a stream, which the leader knows as `east`."""
 
     def __init__(self, leader: Leader, stream: Exporter) -> None:
-        self.leader, self.exporter = leader, stream
+        self.leader = leader
+        self.exporter = stream
         self.received: list[Resource] = []
         self.reading = asyncio.Event()
         self.reading.set()
@@ -136,7 +137,8 @@ async def test_the_gateways_appear_as_sidecars(
 
 
 async def test_each_change_sends_only_the_resources_that_differ(peer: Peer) -> None:
-    leader, db = peer.leader, instance("db")
+    leader = peer.leader
+    db = instance("db")
     await leader.export(east=["*"])
     await peer.news()
     output = [replace(check, output="new") for check in db.checks or ()]
@@ -158,7 +160,9 @@ async def test_each_change_sends_only_the_resources_that_differ(peer: Peer) -> N
 
 @pytest.mark.parametrize("seed", range(4))
 async def test_the_changes_add_up_to_what_a_new_stream_sends(peer: Peer, seed: int) -> None:
-    leader, rng, known = peer.leader, random.Random(seed), dict[str, bytes]()
+    leader = peer.leader
+    rng = random.Random(seed)
+    known: dict[str, bytes] = {}
     for _ in range(40):
         for _ in range(rng.randint(1, 3)):
             await _change_anything(leader, rng)
@@ -174,7 +178,8 @@ async def test_the_changes_add_up_to_what_a_new_stream_sends(peer: Peer, seed: i
 
 
 async def _change_anything(leader: Leader, rng: random.Random) -> None:
-    name, node = rng.choice(("web", "Web", "db", "api")), rng.choice(("n1", "n2", "edge"))
+    name = rng.choice(("web", "Web", "db", "api"))
+    node = rng.choice(("n1", "n2", "edge"))
     host = c.Node(node=node, address=rng.choice(("10.0.0.1", "10.0.0.2")))
     of_node = c.HealthCheck(node, "node", status=rng.choice(("passing", "critical")))
     changes = (

@@ -51,7 +51,8 @@ def _named(sni: str, *identities: str) -> Resource:
     return service(sidecar("web", connect=c.ServiceConnect(peer_meta=meta)))
 
 
-_SNI, _ID = f"web.default.default.us.external.{EAST}", f"spiffe://{EAST}/ns/default/dc/dc1/svc/web"
+_SNI = f"web.default.default.us.external.{EAST}"
+_ID = f"spiffe://{EAST}/ns/default/dc/dc1/svc/web"
 _LOCAL_HOSTS = (
     "127.0.0.1", "::1", "::ffff:127.0.0.1", "0.0.0.0", "169.254.169.254", "fe80::1%eth0", "240.0.0.1",
     "224.0.0.1", "localhost", "A.LOCALHOST.", "127.1", "0x7f000001", "/run/socket",
@@ -148,7 +149,8 @@ async def test_a_peer_neither_adds_nor_renames_a_service_of_our_wildcard_gateway
     await leader.write_entry("terminating-gateway", "out", Services=[{"Name": "*"}])
     await leader.register(instance("db"))
     await leader.register(instance("web", connect=c.ServiceConnect(native=True)))
-    east, t = await leader.importer(), leader.store.tables
+    east = await leader.importer()
+    t = leader.store.tables
     for name in ("WEB", "DB", "new"):
         await east.apply(*service(sidecar(name)))
     links = effective_links(t, [key for key in t.gateway_services if key[1] != "*"])
@@ -222,14 +224,16 @@ async def test_ending_the_stream_before_the_deletions_does_not_exceed_a_limit(
 ) -> None:
     monkeypatch.setattr(r, "INSTANCES_MAX", 100)
     for round_ in range(8):
-        east, rows = await leader.importer(), [instance("web", f"{round_}-{n}") for n in range(100)]
+        east = await leader.importer()
+        rows = [instance("web", f"{round_}-{n}") for n in range(100)]
         with suppress(TimeoutError):
             await asyncio.wait_for(east.apply(*service(*rows)), 0.2)
         assert len(leader.instances("web")) <= 100
 
 
 async def test_new_streams_do_not_raise_the_rate_of_writes(leader: Leader) -> None:
-    loop, _ = asyncio.get_running_loop(), await leader.importer()
+    loop = asyncio.get_running_loop()
+    _ = await leader.importer()
     for tags in ([], ["t" * 500] * 50):
         began = loop.time()
         leader.log.clear()
@@ -241,7 +245,8 @@ async def test_new_streams_do_not_raise_the_rate_of_writes(leader: Leader) -> No
 
 
 async def test_renaming_services_for_ever_does_not_grow_the_state(leader: Leader) -> None:
-    east, sizes = await leader.importer(), []
+    east = await leader.importer()
+    sizes = []
     for n in range(100, 130):
         await east.apply(*service(sidecar(f"s{n}", node=f"g{n}")))
         await east.apply(*service(instance(f"t{n}", id="same", tags=[f"{n}"])))
@@ -256,7 +261,8 @@ async def test_wasting_virtual_ips_gets_slower_and_leaves_half_of_them(
     leader: Leader, lost: int, least_s: float | None
 ) -> None:
     leader.store.tables.free_virtual_ips[True] = v.FreeVirtualIP(v.raw_offset(lost), True)
-    east, loop = await leader.importer(), asyncio.get_running_loop()
+    east = await leader.importer()
+    loop = asyncio.get_running_loop()
     began = loop.time()
     with suppress(DomainError):
         await east.apply(*service(sidecar("web")))

@@ -28,7 +28,9 @@ class Resolver:
     """A DNS server whose recursor knows `aliases`, and asks that server for names in its domain."""
 
     def __init__(self, client: PeeredClient) -> None:
-        self.client, self.aliases, self.recursions = client, dict[str, str](), 0
+        self.client = client
+        self.aliases: dict[str, str] = {}
+        self.recursions = 0
         self.requests: list[Any] = []
         self.is_client = False
         core = client.server.core

@@ -87,7 +87,8 @@ async def test_a_new_stream_writes_nothing_if_nothing_has_changed(leader: Leader
 
 
 async def test_only_the_difference_is_written(leader: Leader) -> None:
-    east, rows = await leader.importer(), [instance("web", f"n{n}") for n in range(200)]
+    east = await leader.importer()
+    rows = [instance("web", f"n{n}") for n in range(200)]
     await east.apply(*service(*rows))
     assert max(map(len, leader.log)) < 2 * BATCH_BYTES
     leader.log.clear()
@@ -177,10 +178,8 @@ async def test_a_cluster_on_loopback_accepts_a_peer_on_loopback() -> None:
 
 async def test_a_deletion_leaves_nothing_of_the_peer_and_all_of_another(leader: Leader) -> None:
     for name, domain in (("east", EAST), ("west", WEST)):
-        importer, rows = (
-            await leader.importer(name),
-            [instance("db", id=f"{n}") for n in range(300)],
-        )
+        importer = await leader.importer(name)
+        rows = [instance("db", id=f"{n}") for n in range(300)]
         for resource in (bundle(domain), service(sidecar("web", domain)), service(*rows)):
             await importer.apply(*resource)
     leader.log.clear()
@@ -198,7 +197,8 @@ async def test_a_deletion_leaves_nothing_of_the_peer_and_all_of_another(leader: 
 
 @pytest.mark.parametrize("delay_s", [0.0, 0.011, 0.05, 0.15, 0.3])
 async def test_no_write_follows_the_deletion_of_the_peering(leader: Leader, delay_s: float) -> None:
-    east, leader.commit_s = await leader.importer(dials=True), 0.1
+    east = await leader.importer(dials=True)
+    leader.commit_s = 0.1
     rows = [instance("web", f"n{n}") for n in range(200)]
     importing = asyncio.ensure_future(east.apply(*service(*rows)))
     await asyncio.sleep(delay_s)

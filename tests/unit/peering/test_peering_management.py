@@ -43,7 +43,8 @@ class Site:
     """A leader, and the outcome of its next exchange of secrets."""
 
     def __init__(self, server: Server) -> None:
-        self.server, self.peerings = server, server.context.store.peerings
+        self.server = server
+        self.peerings = server.context.store.peerings
         self.failure: PeerError | None = None
         self.may_finish = asyncio.Event()
         self.may_finish.set()
@@ -86,7 +87,8 @@ async def site(monkeypatch: pytest.MonkeyPatch) -> AsyncIterator[Site]:
 
 
 async def test_a_new_token_revokes_the_old_one_and_keeps_the_peering(site: Site) -> None:
-    first, second = await site.generate(meta={"a": "b"}), await site.generate()
+    first = await site.generate(meta={"a": "b"})
+    second = await site.generate()
     assert first.peer_id == second.peer_id == site.row().id
     assert (site.row().state, site.row().meta) == (p.PENDING, {"a": "b"})
     assert first.establishment_secret != second.establishment_secret
@@ -161,7 +163,8 @@ async def test_a_failed_attempt_leaves_no_peering(site: Site, through_gateways: 
     if through_gateways:
         await site.use_gateways()
     site.failure = PeerError(Cause.UNREACHABLE, "connection refused")
-    error, dialer = await site.establish(), "mesh gateways" if through_gateways else "servers"
+    error = await site.establish()
+    dialer = "mesh gateways" if through_gateways else "servers"
     assert f"our {dialer} reach the addresses in the token" in error
     assert all(address in error for address in TOKEN.server_addresses or ())
     (early,) = site.stored_during_exchange
@@ -176,7 +179,8 @@ async def test_a_failed_renewal_never_replaces_the_roots_or_the_secret(
     if through_gateways:
         await site.use_gateways()
     await site.establish()
-    before, secret = site.row(), site.peerings.stream_secret(site.row().id)
+    before = site.row()
+    secret = site.peerings.stream_secret(site.row().id)
     site.failure = PeerError(Cause.TOKEN_REFUSED, "")
     assert "a new peering token must be generated" in await site.establish(FORGED)
     assert site.stored_during_exchange[-1].peer_ca_pems == [ROOT]  # type: ignore[union-attr]
@@ -204,9 +208,11 @@ async def test_a_peer_cannot_choose_the_class_of_our_error(site: Site) -> None:
 async def test_a_terminated_peering_starts_anew_without_the_old_roots(
     site: Site, is_dialer: bool
 ) -> None:
-    create, apply = site.establish if is_dialer else site.generate, site.server.context.apply
+    create = site.establish if is_dialer else site.generate
+    apply = site.server.context.apply
     await create()
-    old, bundle = site.row(), p.TrustBundle("acme.consul", "acme", root_pems=[ROOT])
+    old = site.row()
+    bundle = p.TrustBundle("acme.consul", "acme", root_pems=[ROOT])
     await apply(MessageType.PEERING_TRUST_BUNDLE_WRITE, p.BundleWriteRequest(bundle))
     await apply(MessageType.PEERING_TERMINATE, p.TerminateRequest(old.id))
     await create()

@@ -111,7 +111,8 @@ def test_a_read_needs_its_permission(
 
 
 def test_exports_that_the_token_cannot_read_are_hidden() -> None:
-    site, web = Site(), [c.ServiceName("web")]
+    site = Site()
+    web = [c.ServiceName("web")]
     assert site.read(m.INTERNAL_EXPORTED_SERVICES, WEB).services == {"east": web, "west": web}
     assert site.read(m.INTERNAL_EXPORTED_TO_PEER, WEB, peer_name="west").services == web
     assert (

@@ -25,7 +25,9 @@ class Cluster:
     """An acceptor, which has generated a token for `shop`."""
 
     def __init__(self, cluster_id: str = "ours") -> None:
-        self.fsm, self.index, self.token = Fsm(), 0, str(uuid4())
+        self.fsm = Fsm()
+        self.index = 0
+        self.token = str(uuid4())
         config = CAConfiguration(cluster_id=cluster_id, provider="consul")
         self.apply(MessageType.CONNECT_CA, CARequest(op=CA_SET_CONFIG, config=config))
         self.apply(MessageType.PEERING_WRITE, p.PeeringWriteRequest(SHOP))
@@ -72,7 +74,8 @@ class Cluster:
 
 def test_a_used_token_stays_used_and_the_stream_keeps_its_secret() -> None:
     cluster = Cluster()
-    snapshot, secret = cluster.snapshot(), cluster.establish()
+    snapshot = cluster.snapshot()
+    secret = cluster.establish()
     cluster.restore(snapshot)
     assert cluster.secrets == p.Secrets(SHOP.id, None, p.Secret(secret))
     assert [row.root_pems for row in cluster.fsm.store.peerings.bundles().value] == [[secret]]
@@ -92,7 +95,8 @@ def test_a_deleted_peering_stays_deleted_through_repeated_restores(end: Any) -> 
 
 
 def test_a_deletion_outlasts_the_restore_of_a_snapshot_from_before_the_peering() -> None:
-    cluster, before = Cluster(), Fsm()
+    cluster = Cluster()
+    before = Fsm()
     config = CAConfiguration(cluster_id="ours", provider="consul")
     before.apply(
         1, encode_command(MessageType.CONNECT_CA, CARequest(op=CA_SET_CONFIG, config=config))
@@ -105,14 +109,16 @@ def test_a_deletion_outlasts_the_restore_of_a_snapshot_from_before_the_peering()
 
 
 def test_a_snapshot_that_is_newer_than_the_state_keeps_its_peerings() -> None:
-    newer, older = Cluster(), Cluster()
+    newer = Cluster()
+    older = Cluster()
     secret = newer.establish()
     older.restore(newer.snapshot())
     assert older.secrets.stream == p.Secret(secret)
 
 
 def test_the_snapshot_of_another_cluster_keeps_its_peerings() -> None:
-    theirs, ours = Cluster("theirs"), Cluster()
+    theirs = Cluster("theirs")
+    ours = Cluster()
     ours.delete()
     ours.restore(theirs.snapshot())
     assert ours.secrets.establishment == p.Secret(theirs.token)

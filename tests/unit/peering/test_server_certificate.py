@@ -81,7 +81,8 @@ async def test_an_old_token_verifies_the_server_after_two_rotations(
     async with one_site() as site, asyncio.timeout(60):
         peer = RawPeer(site, await site.token())
         for bits in (384, 521):
-            before, config = await certificate(), site.server.store.connect.config().value
+            before = await certificate()
+            config = site.server.store.connect.config().value
             assert config
             await site.call("ConnectCA.ConfigurationSet", config=_with_key(config, bits))
             while await certificate() == before:  # noqa: ASYNC110 - only a handshake shows it
@@ -98,7 +99,8 @@ async def test_the_dialer_sends_no_secret_to_a_service_that_has_the_servers_name
         stream = await server_handshake(plain, tls, deadline=asyncio.get_running_loop().time() + 30)
         received.append(await stream.read())
 
-    name, received = "server.dc1.peering.id.consul", list[bytes]()
+    name = "server.dc1.peering.id.consul"
+    received = list[bytes]()
     files = TestAuthority(tmp_path).issue("web", [name])
     tls = grpc_context(Tls(cert_file=files.certificate, key_file=files.key))
     tls.sni_callback = None

@@ -41,7 +41,8 @@ async def rewrite(dialer: Site, secret: str = "", **fields: object) -> None:
 
 async def test_both_sides_send_much_concurrently_and_report_it() -> None:
     async with peered() as both:
-        names, tags = [f"s{number}" for number in range(6)], [f"{n:0200}" for n in range(100)]
+        names = [f"s{number}" for number in range(6)]
+        tags = [f"{n:0200}" for n in range(100)]
         await asyncio.gather(*(site.export(name, tags=tags) for site in both for name in names))
         await until(lambda: all(site.imported == names for site in both))
         for site in both:
@@ -53,7 +54,8 @@ async def test_both_sides_send_much_concurrently_and_report_it() -> None:
 @pytest.mark.parametrize("side", [0, 1], ids=["acceptor", "dialer"])
 async def test_a_deletion_ends_the_stream_and_removes_the_data_on_both_sides(side: int) -> None:
     async with peered() as both:
-        deleting, other = both[side], both[1 - side]
+        deleting = both[side]
+        other = both[1 - side]
         await asyncio.gather(*(site.export("web") for site in both))
         await until(lambda: all(site.imported for site in both))
         await deleting.call("Peering.Delete", name="peer")
@@ -69,7 +71,8 @@ async def test_a_deletion_ends_the_stream_and_removes_the_data_on_both_sides(sid
 @pytest.mark.parametrize("side", [0, 1], ids=["acceptor", "dialer"])
 async def test_an_unknown_state_stops_the_stream_and_removes_nothing(side: int) -> None:
     async with peered() as both:
-        site, other = both[side], both[1 - side]
+        site = both[side]
+        other = both[1 - side]
         await other.export("web")
         await until(lambda: site.imported)
         assert site.row
@@ -104,7 +107,8 @@ async def test_the_stream_returns_after_the_routines_restart_and_after_a_new_tok
             await until(lambda count=number + 1: len(dialer.imported) == count)
         await dialer.establish(await acceptor.token())
         assert acceptor.row
-        secrets, peering_id = acceptor.server.store.peerings.secrets, acceptor.row.id
+        secrets = acceptor.server.store.peerings.secrets
+        peering_id = acceptor.row.id
         await until(lambda: not (secrets(peering_id).stream or p.Secret()).pending_secret)
         await dialer.export("web")
         await until(lambda: acceptor.imported)

@@ -43,7 +43,8 @@ def test_diffie_hellman_keys_are_refused_before_their_prime_is_tested() -> None:
         load_request(diffie_hellman_pem("CERTIFICATE REQUEST"))
     with pytest.raises(CertificateError, match="neither EC nor RSA"):
         load_key(diffie_hellman_pem("PRIVATE KEY"))
-    root, key = diffie_hellman_pem("CERTIFICATE"), ec.generate_private_key(ec.SECP256R1())
+    root = diffie_hellman_pem("CERTIFICATE")
+    key = ec.generate_private_key(ec.SECP256R1())
     with pytest.raises(CertificateError, match=r"unsupported key type$"):
         facts_of(root)
     with pytest.raises(CertificateError, match=r"unsupported key type$"):

@@ -184,7 +184,8 @@ def test_an_invalid_key_is_never_shown() -> None:
 def test_a_damaged_key_is_noticed_when_it_is_given_not_whenever_it_signs() -> None:
     """Looking for the factors of its primes takes seconds of everybody's time at each load."""
     good, other = (rsa.generate_private_key(65537, 2048) for _ in range(2))
-    n, rest = good.private_numbers().public_numbers.n, other.private_numbers()
+    n = good.private_numbers().public_numbers.n
+    rest = other.private_numbers()
     numbers = (0, n, 65537, rest.d, rest.p, rest.q, rest.dmp1, rest.dmq1, rest.iqmp)
     body = b"".join(
         _der(2, number.to_bytes(number.bit_length() // 8 + 1, "big")) for number in numbers

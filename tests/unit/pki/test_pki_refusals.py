@@ -22,7 +22,8 @@ from proconsul.pki.certificates import (
     pem_of,
 )
 
-NOW, DAY = datetime(2030, 1, 1, tzinfo=UTC), timedelta(days=1)
+NOW = datetime(2030, 1, 1, tzinfo=UTC)
+DAY = timedelta(days=1)
 TRUST = SigningId("11111111-2222-3333-4444-555555555555")
 KEY, ROOT_KEY = (ec.generate_private_key(ec.SECP256R1()) for _ in range(2))
 RSA_KEY = rsa.generate_private_key(65537, 2048)
@@ -81,7 +82,8 @@ def test_an_agent_gets_no_certificate_for_an_invalid_name(name: AgentName, messa
 
 
 def test_agents_cannot_use_rsa_keys() -> None:
-    key, chain = key_pem_of(RSA_KEY), certificate(RSA_KEY, uris=("proconsul://agent/dc1/client/a",))
+    key = key_pem_of(RSA_KEY)
+    chain = certificate(RSA_KEY, uris=("proconsul://agent/dc1/client/a",))
     with pytest.raises(SigningRequestError, match="only EC P-256"):
         agent_ca.sign_intermediate(SIGNER, "dc2", agent_ca.signing_request(key), NOW)
     with pytest.raises(CertificateError, match="key is not from the managed CA"):

@@ -57,7 +57,9 @@ class Member:
     """A node with its listener."""
 
     def __init__(self, path: Path, name: str, config: Config = FAST) -> None:
-        self.path, self.name, self.config = path, name, config
+        self.path = path
+        self.name = name
+        self.config = config
         self.fsm = Recorder()
         self.leading: list[bool] = []
         self.failures: list[Exception] = []

@@ -78,7 +78,8 @@ async def test_a_commit_waits_for_the_next_loop_iteration_once_the_slice_is_used
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     monkeypatch.setattr(state_machine, "SLICE_S", -1.0)  # one step in each loop iteration
-    applier, log = Applier(_Fsm(), lambda _: None, Metrics()), Log(MemoryLogStore())
+    applier = Applier(_Fsm(), lambda _: None, Metrics())
+    log = Log(MemoryLogStore())
     applier.start(log)
     log.append([Entry(index, 2, LogType.COMMAND, b"x") for index in (1, 2)])
     applier.committed(1)

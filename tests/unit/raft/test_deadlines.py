@@ -14,7 +14,8 @@ from proconsul.raft.requests import Deadlines
 @pytest.mark.asyncio_loop  # uvloop rounds its clock and its timers to milliseconds
 async def test_each_future_ends_at_its_own_time_whatever_the_order() -> None:
     loop = asyncio.get_running_loop()
-    deadlines, began = Deadlines(), loop.time()
+    deadlines = Deadlines()
+    began = loop.time()
     ended: dict[str, float] = {}
     futures: dict[str, asyncio.Future[Any]] = {}
     for name, after_s in (("late", 0.2), ("soon", 0.05), ("never", 60.0), ("middle", 0.1)):

@@ -30,7 +30,8 @@ def log_of(*commands: bytes) -> MemoryStore:
 
 
 def test_an_entry_that_cannot_be_applied_is_named_and_nothing_changes(tmp_path: Path) -> None:
-    store, snapshots = log_of(WRITE, POISON, WRITE), FileSnapshotStore(tmp_path)
+    store = log_of(WRITE, POISON, WRITE)
+    snapshots = FileSnapshotStore(tmp_path)
     with pytest.raises(EntryNotApplied, match="skip-entry -data-dir=DIR -index=2"):
         recover(RaftFsm(), store, snapshots, SURVIVOR)
     assert (store.first_index(), store.last_index()) == (1, 3)
@@ -43,7 +44,8 @@ def test_a_recovery_that_met_a_full_disk_can_be_repeated(
     def fail(_descriptor: int) -> None:
         raise OSError(errno.ENOSPC, os.strerror(errno.ENOSPC))
 
-    store, snapshots = log_of(WRITE, WRITE), FileSnapshotStore(tmp_path)
+    store = log_of(WRITE, WRITE)
+    snapshots = FileSnapshotStore(tmp_path)
     with monkeypatch.context() as full_disk:
         full_disk.setattr(os, "fsync", fail)
         with pytest.raises(RaftError, match="No space left on device"):

@@ -45,7 +45,8 @@ class Disk(LmdbStore):
 
 
 async def _members(path: Path, names: str) -> tuple[list[Member], dict[str, Disk]]:
-    members, disks = [Member(path, name) for name in names], {}
+    members = [Member(path, name) for name in names]
+    disks = {}
 
     def opener(name: str, directory: Path) -> Disk:
         disks[name] = Disk(directory)
@@ -63,7 +64,8 @@ async def _members(path: Path, names: str) -> tuple[list[Member], dict[str, Disk
 
 async def test_a_full_disk_refuses_writes_until_there_is_space(tmp_path: Path) -> None:
     (member,), disks = await _members(tmp_path, "a")
-    node, disk = member.node, disks["a"]
+    node = member.node
+    disk = disks["a"]
     await leader_of([member])
     await node.apply(b"before", soon())
     disk.full = True
@@ -163,7 +165,8 @@ async def test_a_disk_that_fails_otherwise_halts(tmp_path: Path) -> None:
 
 async def test_writes_that_arrive_during_a_sync_share_the_next_one(tmp_path: Path) -> None:
     (member,), disks = await _members(tmp_path, "a")
-    node, disk = member.node, disks["a"]
+    node = member.node
+    disk = disks["a"]
     await leader_of([member])
     await node.barrier(soon())
     disk.batches.clear()

@@ -53,7 +53,8 @@ def test_a_batch_of_new_entries_costs_one_sync(
 ) -> None:
     store = LmdbStore(tmp_path)
     store.write([RaftOutput(1, HardState(1))])
-    before, synced = (tmp_path / "data.mdb").read_bytes(), []
+    before = (tmp_path / "data.mdb").read_bytes()
+    synced = []
     sync = os.fdatasync
 
     def counted(fd: int) -> None:

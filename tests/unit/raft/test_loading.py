@@ -87,7 +87,8 @@ def test_a_snapshot_that_never_had_a_quorum_gives_way_to_the_log(
     tmp_path: Path, terms: list[int], term: int
 ) -> None:
     """A leader put a snapshot from outside at 6; that of a later term knew nothing of it."""
-    store, raft_log = FileSnapshotStore(tmp_path), log_of(terms)
+    store = FileSnapshotStore(tmp_path)
+    raft_log = log_of(terms)
     take(store, 3)
     take(store, 6, term=term)
     assert last_members(raft_log, store) == ONE
@@ -153,7 +154,8 @@ def test_a_snapshot_whose_name_cannot_be_synced_is_taken_back(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     store = FileSnapshotStore(tmp_path)
-    sync, failures = snapshots_module.sync_directory, [OSError("I/O error")]
+    sync = snapshots_module.sync_directory
+    failures = [OSError("I/O error")]
 
     def fails_once(path: Path) -> None:
         if path == store.path and failures:

@@ -185,7 +185,8 @@ async def test_a_leader_without_quorum_gives_up(tmp_path: Path) -> None:
 
 
 async def test_a_server_that_keeps_nothing() -> None:
-    fsm, snapshots = Recorder(), MemorySnapshotStore()
+    fsm = Recorder()
+    snapshots = MemorySnapshotStore()
     node = RaftNode(
         NodeConfig("a", "127.0.0.1:1", FAST), fsm, Transport(nowhere), MemoryStore(), snapshots
     )
@@ -213,7 +214,8 @@ async def test_a_state_machine_that_fails_halts_the_server(tmp_path: Path) -> No
 
 async def test_a_timer_that_is_due_already_is_armed_twice_under_uvloop() -> None:
     """uvloop's `call_at` gives a handle without `when` for a time that is past."""
-    config, fsm = NodeConfig("me", "127.0.0.1:1", FAST), Recorder()
+    config = NodeConfig("me", "127.0.0.1:1", FAST)
+    fsm = Recorder()
     node = RaftNode(config, fsm, Transport(nowhere), MemoryStore(), MemorySnapshotStore())
     await node.start()
     engine = node._engine

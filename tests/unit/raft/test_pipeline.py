@@ -76,7 +76,8 @@ async def test_a_response_without_a_request_ends_the_pipeline(count: int) -> Non
 
 
 async def test_the_time_limit_begins_with_the_request_or_with_the_previous_response() -> None:
-    leader, clock = Leader(), asyncio.get_running_loop().time
+    leader = Leader()
+    clock = asyncio.get_running_loop().time
     await asyncio.sleep(3.5 * TIMEOUT_S)
     await leader.send(2)
     await asyncio.sleep(0.9 * TIMEOUT_S)

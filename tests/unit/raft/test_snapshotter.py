@@ -54,7 +54,8 @@ class Slow(Recorder):
 
     def __init__(self) -> None:
         super().__init__()
-        self.go, self.loading = asyncio.Event(), False
+        self.go = asyncio.Event()
+        self.loading = False
         self.go.set()
 
     @override
@@ -172,8 +173,10 @@ class _slow_commit:
     """Commits rename, and then wait; (they have come so far, they may go on)."""
 
     def __init__(self, store: FileSnapshotStore) -> None:
-        self._store, self._create = store, store.create
-        self.reached, self.go = threading.Event(), threading.Event()
+        self._store = store
+        self._create = store.create
+        self.reached = threading.Event()
+        self.go = threading.Event()
 
     def __enter__(self) -> tuple[threading.Event, threading.Event]:
         def create(meta: object) -> object:
@@ -214,7 +217,8 @@ async def test_a_snapshot_that_cannot_be_read_is_refused_and_the_server_goes_on(
 async def test_a_refused_snapshot_is_not_deleted_on_the_loop(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    abort, on_a_loop = FileSink.abort, list[bool]()
+    abort = FileSink.abort
+    on_a_loop: list[bool] = []
 
     def recorded(sink: FileSink) -> None:
         on_a_loop.append(asyncio._get_running_loop() is not None)
@@ -341,7 +345,8 @@ async def test_a_restore_without_leadership_changes_nothing(tmp_path: Path) -> N
 
 async def test_a_restore_that_no_quorum_confirms_in_time_is_undecided(tmp_path: Path) -> None:
     node, fsm = await _alone(tmp_path)
-    store, go = node._store, threading.Event()
+    store = node._store
+    go = threading.Event()
     write = store.write
 
     def slow(outputs: Sequence[RaftOutput]) -> None:

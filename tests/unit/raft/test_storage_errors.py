@@ -20,7 +20,8 @@ ENTRY = Entry(1, 1, LogType.COMMAND, b"a command")
 
 def fail(monkeypatch: pytest.MonkeyPatch, name: str, *calls: int, code: int = errno.EIO) -> None:
     """Lets these calls of a function of `os` fail. The next call has the number 0."""
-    function, numbers = getattr(os, name), itertools.count()
+    function = getattr(os, name)
+    numbers = itertools.count()
 
     def failing(*arguments: object) -> object:
         if next(numbers) in calls:

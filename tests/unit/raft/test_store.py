@@ -132,7 +132,8 @@ def test_a_start_that_was_killed_leaves_the_directory_free(tmp_path: Path) -> No
 
 def _conf(path: Path, change: Callable[[lmdb.Transaction, Any, Any], None]) -> None:
     env = lmdb.open(str(path), max_dbs=4)
-    logs, conf = env.open_db(b"logs"), env.open_db(b"conf")
+    logs = env.open_db(b"logs")
+    conf = env.open_db(b"conf")
     with env.begin(write=True) as txn:
         change(txn, logs, conf)
     env.close()

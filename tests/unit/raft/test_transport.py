@@ -75,7 +75,8 @@ class _Handler:
 
 
 async def test_a_call_that_times_out_takes_no_old_connection_next_time() -> None:
-    handler, serving = _Handler(), []
+    handler = _Handler()
+    serving = []
     server = Transport(_nowhere)
     dialled = 0
 
@@ -86,7 +87,8 @@ async def test_a_call_that_times_out_takes_no_old_connection_next_time() -> None
         serving.append(asyncio.create_task(server.serve(theirs, handler)))
         return ours
 
-    client, heartbeat = Transport(dial), AppendEntriesRequest(1, b"a:1")
+    client = Transport(dial)
+    heartbeat = AppendEntriesRequest(1, b"a:1")
     both = [client.call("b", "b:1", heartbeat, 5.0) for _ in range(2)]
     await asyncio.gather(*both)
     assert dialled == 2  # both are kept
@@ -117,7 +119,8 @@ async def test_a_leader_that_takes_no_response_is_reported_too() -> None:
             self.lost = leader
 
     leader, _ = memory_pair()
-    stream, handler = Deaf(PeerInfo(("192.0.2.1", 99))), Handler()
+    stream = Deaf(PeerInfo(("192.0.2.1", 99)))
+    handler = Handler()
     leader.join(stream)
     leader.write_nowait(encode_request(AppendEntriesRequest(1, b"a:1")))
     async with asyncio.timeout_at(soon()):
@@ -184,7 +187,9 @@ async def test_a_server_without_pre_votes_is_found_out_once_until_it_restarts(
         return decode_request(kind, value)
 
     monkeypatch.setattr("proconsul.raft.connection.decode_request", decode)
-    server, handler, serving = Transport(_nowhere), _Voter(), []
+    server = Transport(_nowhere)
+    handler = _Voter()
+    serving = []
     streams: list[PushStream] = []
 
     async def dial(_id: str, _address: str, _deadline: float) -> PushStream:
@@ -286,7 +291,8 @@ async def test_entries_leave_in_the_same_step_and_once_encoded(
         ours, far[address] = memory_pair()
         return ours
 
-    leader, responses = Transport(dial), []
+    leader = Transport(dial)
+    responses = []
     async with TaskScope("test") as scope:
         for number in (1, 2):
             request = AppendEntriesRequest(1, b"a:1", number)
@@ -306,7 +312,8 @@ async def test_entries_leave_in_the_same_step_and_once_encoded(
 
 async def test_unfinished_requests_are_limited_over_all_connections() -> None:
     begun = b"\x81\xa7Entries\xdc\x04\x00" + (b"\x81\xa4Data\xda\xff\xff" + bytes(0xFFFF)) * 28
-    server, handler = Transport(_nowhere), _Handler()
+    server = Transport(_nowhere)
+    handler = _Handler()
     server._inbound = unfinished = ByteBudget[Holder](9 << 19)
     use_clock(float)
     pairs = [memory_pair() for _ in range(5)]
@@ -331,7 +338,8 @@ async def test_a_heartbeat_does_not_wait_behind_floods_of_requests_on_other_conn
             terms.append(request.term)
             return super().handle(request)
 
-    server, pairs = Transport(_nowhere), [memory_pair() for _ in range(31)]
+    server = Transport(_nowhere)
+    pairs = [memory_pair() for _ in range(31)]
     for ours, _ in pairs[:-1]:
         ours.write_nowait(flood)
     pairs[-1][0].write_nowait(encode_request(AppendEntriesRequest(7, b"a:1")))
@@ -348,7 +356,8 @@ async def test_no_more_requests_are_handled_once_a_response_cannot_be_written() 
         def write_nowait(self, data: bytes) -> None:
             raise StreamError("stream is closed")
 
-    stream, handler = Gone(PeerInfo(("192.0.2.1", 1))), Mock(wraps=_Handler())
+    stream = Gone(PeerInfo(("192.0.2.1", 1)))
+    handler = Mock(wraps=_Handler())
     stream._buffer.feed(encode_request(AppendEntriesRequest(1, b"a:1")) * 100)
     await Transport(_nowhere).serve(stream, handler)
     assert int(handler.handle.call_count) == 2
@@ -368,7 +377,8 @@ async def test_the_largest_configuration_can_be_received_together_with_its_snaps
 
 @pytest.mark.parametrize("size", [1, 7, 40, 1000])
 async def test_repeated_requests_are_read_correctly_however_they_are_cut(size: int) -> None:
-    first, second = AppendEntriesRequest(1, b"a:1"), AppendEntriesRequest(2, b"a:1")
+    first = AppendEntriesRequest(1, b"a:1")
+    second = AppendEntriesRequest(2, b"a:1")
     bursts = [[first], [first], [first, second], [first, second], [second], [second], [first]]
     leader, stream = memory_pair()
     connection = Connection(stream)
@@ -389,7 +399,8 @@ async def test_short_requests_are_served_synchronously_but_only_so_many_may_wait
     request = encode_request(
         AppendEntriesRequest(1, b"a:1", entries=(Entry(1, 1, LogType.COMMAND, b"x"),))
     )
-    (leader, stream), handler = memory_pair(), _Handler()
+    (leader, stream) = memory_pair()
+    handler = _Handler()
     counted = Mock(wraps=handler)
     serving = asyncio.create_task(Transport(_nowhere).serve(stream, counted))
     await leader.write(request)  # The first one has to pass the gate.
@@ -419,8 +430,10 @@ async def test_short_requests_are_served_synchronously_but_only_so_many_may_wait
 async def test_requests_wait_for_the_gate_and_need_its_lineage(
     tag: bytes, is_handled: bool
 ) -> None:
-    (leader, stream), transport = memory_pair(), Transport(_nowhere)
-    handler, lineage = Mock(wraps=_Handler()), Lineage("c", 1, "h")
+    (leader, stream) = memory_pair()
+    transport = Transport(_nowhere)
+    handler = Mock(wraps=_Handler())
+    lineage = Lineage("c", 1, "h")
     transport.gate.change(lineage, is_open=False)
     serving = asyncio.create_task(transport.serve(stream, handler))
     await leader.write(encode_request(AppendEntriesRequest(1, b"a:1"), tag))

@@ -24,7 +24,10 @@ class Servers:
     """The pool of a client with the servers `a`, `b` and `consul`."""
 
     def __init__(self) -> None:
-        self.leader, self.silent, self.requests, self.aborted = "a", "", 0, list[str]()
+        self.leader = "a"
+        self.silent = ""
+        self.requests = 0
+        self.aborted: list[str] = []
         router = Router("dc1", random.Random(0))
         for name in ("a", "b", "consul"):
             router.add_server(
@@ -74,7 +77,8 @@ async def test_after_an_election_only_calls_to_a_silent_former_leader_are_given_
     servers: Servers, leader: str, silent: str, route: str, aborted: list[str]
 ) -> None:
     await servers.route_after(100)
-    servers.leader, servers.silent = leader, silent
+    servers.leader = leader
+    servers.silent = silent
     assert (await servers.route_after(100), servers.aborted) == (route, aborted)
 
 

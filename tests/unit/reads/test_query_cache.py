@@ -28,11 +28,14 @@ class World:
     """A server with a state; counts evaluations, each of which takes `steps` loop iterations."""
 
     def __init__(self, steps: int = 0) -> None:
-        self.fsm, self.everyone = Fsm(), AllowAll()
+        self.fsm = Fsm()
+        self.everyone = AllowAll()
         one_step_at_a_time()
         self.store = self.fsm.store
         self.reads = QueryCache(self.store)
-        self.steps, self.count, self.ended = steps, 0, 0
+        self.steps = steps
+        self.count = 0
+        self.ended = 0
 
     def evaluate(self, _acl: object) -> Steps[QueryResult[IndexedKeyList]]:
         self.count += 1
@@ -64,7 +67,8 @@ async def test_a_caller_that_queries_the_same_gets_the_same_object() -> None:
 
 
 async def test_requests_that_differ_are_separate_queries() -> None:
-    world, other = World(), AllowAll()
+    world = World()
+    other = AllowAll()
     for _ in range(2):
         await world.send_request()
         await world.send_request("N")

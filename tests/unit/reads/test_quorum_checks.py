@@ -90,7 +90,8 @@ async def test_decisions_that_bypass_the_log_always_need_the_quorum(
 @asynccontextmanager
 async def _http_api(role: str) -> AsyncIterator[tuple[Server, Get]]:
     """Yields a leader, and a function that returns the status of a GET to it or to its client."""
-    port, is_server = free_port(), role == "server"
+    port = free_port()
+    is_server = role == "server"
     leader = ServerCore(server_config("s1", rpc_hold_timeout_s=0), Metrics(), CallLimit(Metrics()))
     cores = (
         {"s1": leader} if is_server else {"s1": leader, "c1": client("c1", rpc_hold_timeout_s=0)}
@@ -141,7 +142,9 @@ async def test_a_quorum_check_does_not_confirm_reads_that_arrive_after_it(
     async with _http_api(role) as (server, get):
         for _ in range(REPEATS):
             assert await get("kv/a?consistent") == 200
-        verify, confirmed, delivered = server.raft.verify_leader, asyncio.Event(), asyncio.Event()
+        verify = server.raft.verify_leader
+        confirmed = asyncio.Event()
+        delivered = asyncio.Event()
 
         async def verify_slowly(deadline: float) -> None:
             await verify(deadline)

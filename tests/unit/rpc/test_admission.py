@@ -87,7 +87,9 @@ async def test_the_decoded_size_of_requests_is_limited_over_all_streams(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     monkeypatch.setattr(admission, "REQUESTS_BYTES_MAX", 8 << 20)
-    waits_ns, release, body = list[int](), asyncio.Event(), _large_query(8000)
+    waits_ns: list[int] = []
+    release = asyncio.Event()
+    body = _large_query(8000)
     assert len(body) < 40_000
     forwarder = _waiting_forwarder(waits_ns, release)
     calls = await _start_calls(forwarder, body, 6)
@@ -102,7 +104,8 @@ async def test_large_blocking_queries_wait_briefly_once_they_hold_too_much(
     monkeypatch: pytest.MonkeyPatch, items: int
 ) -> None:
     monkeypatch.setattr(admission, "WAITING_BYTES_MAX", 64 << 10)
-    waits_ns, release = list[int](), asyncio.Event()
+    waits_ns: list[int] = []
+    release = asyncio.Event()
     forwarder = _waiting_forwarder(waits_ns, release)
     calls = await _start_calls(forwarder, _large_query(items), 2)
     calls += await _start_calls(forwarder, _large_query(10), 1)
@@ -118,10 +121,12 @@ async def test_callers_without_a_token_share_one_part_of_the_memory_whatever_the
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     monkeypatch.setattr(admission, "REQUESTS_BYTES_MAX", 8 << 20)
-    release, calls = asyncio.Event(), list[asyncio.Task[list[bytes]]]()
+    release = asyncio.Event()
+    calls: list[asyncio.Task[list[bytes]]] = []
     forwarder = _waiting_forwarder([], release, acls=True)
     for number, token in enumerate([""] * 8 + ["real"]):
-        body, peer = _large_query(8000, token), PeerInfo((f"192.0.2.{number}", 99))
+        body = _large_query(8000, token)
+        peer = PeerInfo((f"192.0.2.{number}", 99))
         calls.append(asyncio.create_task(forwarder.dispatch("Health.ServiceNodes", body, peer)))
         await asyncio.sleep(1)
     release.set()

@@ -22,7 +22,9 @@ class _Table:
     """One value with an index; `watchers` counts who waits."""
 
     def __init__(self, index: int) -> None:
-        self.index, self.evaluated, self.generation = index, 0, 0
+        self.index = index
+        self.evaluated = 0
+        self.generation = 0
         self.callbacks: list[object] = []
 
     def add(self, callback: object) -> None:
@@ -48,7 +50,8 @@ async def now(store: Store) -> QueryResult[DirEntry | None]:
 
 
 def test_waits_are_bounded_and_jittered() -> None:
-    limits, rng = BlockingLimits(300.0, 600.0), random.Random(0)
+    limits = BlockingLimits(300.0, 600.0)
+    rng = random.Random(0)
     for requested_s, least, most in ((0, 300, 318.75), (10, 10, 10.625), (9999, 600, 637.5)):
         waits = [wait_s(int(requested_s * 1e9), limits, rng) for _ in range(100)]
         assert least <= min(waits) < max(waits) <= most
@@ -130,13 +133,15 @@ async def test_queries_that_time_out_together_return_a_few_at_a_time() -> None:
     while before < len(waiting):
         await asyncio.sleep(0)
         done = sum(map(asyncio.Task.done, waiting))
-        most, before = max(most, done - before), done
+        most = max(most, done - before)
+        before = done
     assert most < len(waiting) // 2
 
 
 async def test_a_response_that_takes_long_is_not_made_anew_for_changes_of_something_else() -> None:
     """It once was, without a pause: each evaluation was overtaken by the next write."""
-    store, evaluated = Store(), 0
+    store = Store()
+    evaluated = 0
     store.write(5, lambda tx: kv.set_entry(tx, DirEntry.of("k/1", b"old")))
 
     async def slow() -> QueryResult[list[DirEntry]]:

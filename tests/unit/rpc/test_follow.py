@@ -12,7 +12,9 @@ from proconsul.runtime.backoff import Backoff
 
 
 async def test_each_query_blocks_on_the_last_index_unless_the_last_query_failed() -> None:
-    errors, reported, backoff = [NoLeaderError(), TimeoutError()], [], Backoff(0, 0)
+    errors = [NoLeaderError(), TimeoutError()]
+    reported = []
+    backoff = Backoff(0, 0)
     fetch = AsyncMock(side_effect=[QueryMeta(7), QueryMeta(3), *errors, QueryMeta(0), QueryMeta(9)])
     async with aclosing(follow(fetch, reported.append, backoff)) as responses:
         assert [(await anext(responses)).index for _ in range(4)] == [7, 3, 0, 9]

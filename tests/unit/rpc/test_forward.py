@@ -104,7 +104,8 @@ async def test_agents_without_a_token_each_have_a_share_of_forwarded_queries(
     monkeypatch.setattr("proconsul.rpc.admission.caller", lambda *_, **__: ANONYMOUS)
     server = FakeServer(led_by=server_at("s1"), outcomes=[encode(RESPONSE)])
     server.before_send = lambda _: asyncio.sleep(1)
-    forwarder, query = new_forwarder(server), encode(kv.KeyRequest(key="a", min_query_index=7))
+    forwarder = new_forwarder(server)
+    query = encode(kv.KeyRequest(key="a", min_query_index=7))
 
     async def responded(host: str) -> int:
         calls = (forwarder.dispatch("KVS.Get", query, PeerInfo((host, 1))) for _ in range(100))
@@ -227,7 +228,8 @@ async def test_a_leader_that_lost_the_lead_meanwhile_passes_the_call_on(refusal:
     server = FakeServer(is_leader=True, outcomes=[encode(True)])
 
     def refuse() -> None:
-        server.is_leader, server.led_by = False, server_at("s2")
+        server.is_leader = False
+        server.led_by = server_at("s2")
         raise refusal
 
     assert await new_forwarder(server, on_apply=refuse).call(methods.KVS_APPLY, LOCAL_WRITE) is True

@@ -15,7 +15,8 @@ from proconsul.rpc.table import Method
 from proconsul.settings.limits import Rates
 from proconsul.telemetry.metrics import Metrics
 
-READ, WRITE = methods.KVS_GET, methods.KVS_APPLY
+READ = methods.KVS_GET
+WRITE = methods.KVS_APPLY
 
 
 class Limited:

@@ -66,7 +66,8 @@ class _Dialer:
     """Leads to a `_Caller`, or to whatever `peer` does."""
 
     def __init__(self, peer: Any) -> None:
-        self.peer, self.tasks = peer, set[asyncio.Task[None]]()
+        self.peer = peer
+        self.tasks: set[asyncio.Task[None]] = set()
 
     async def dial(self, to: Destination, purpose: Purpose, _deadline: float) -> MemoryStream:
         assert (to, purpose) == (TO, Purpose.RPC_SNAPSHOT)
@@ -103,7 +104,8 @@ async def test_refusals_carry_the_peers_message() -> None:
 async def test_a_flood_of_requests_opens_few_connections_at_a_time(
     clients: int, connections: int
 ) -> None:
-    caller, may_answer = _Caller(), asyncio.Event()
+    caller = _Caller()
+    may_answer = asyncio.Event()
     caller.error = NoLeaderError()
 
     async def slow_server(stream: MemoryStream) -> None:

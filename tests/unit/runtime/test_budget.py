@@ -65,7 +65,8 @@ async def test_a_request_pays_only_for_its_own_task_and_only_until_it_ends() -> 
 def test_a_shared_buffer_counts_once_while_anybody_holds_it(
     changes: list[tuple[int, bytes]],
 ) -> None:
-    budget, model = ByteBudget[int](100), dict[int, bytes]()
+    budget = ByteBudget[int](100)
+    model: dict[int, bytes] = {}
     for owner, buffer in changes:
         model[owner] = buffer
         if buffer:

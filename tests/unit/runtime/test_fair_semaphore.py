@@ -12,7 +12,8 @@ from proconsul.runtime.scheduler import FairSemaphore
 
 @pytest.mark.virtual_time
 async def test_a_client_with_many_requests_delays_another_by_one_round() -> None:
-    slots, served = FairSemaphore(2), list[str]()
+    slots = FairSemaphore(2)
+    served: list[str] = []
 
     async def request(name: str) -> None:
         client.set(name)

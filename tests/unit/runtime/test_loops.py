@@ -15,7 +15,9 @@ TIMEOUT_S = 10.0
 
 async def test_a_caller_that_is_cancelled_ends_though_the_work_ended_in_that_moment() -> None:
     """A leader once kept its routines running after it lost leadership, because both events coincided."""
-    other, goes_on, has_ended = LoopThread("other"), threading.Event(), threading.Event()
+    other = LoopThread("other")
+    goes_on = threading.Event()
+    has_ended = threading.Event()
 
     async def work() -> None:  # noqa: ASYNC124 - what runs on another loop is a coroutine
         goes_on.wait(TIMEOUT_S)

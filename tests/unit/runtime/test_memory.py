@@ -14,7 +14,8 @@ MB = 1 << 20
 
 class FakeHeap:
     def __init__(self) -> None:
-        self.free, self.trims = 8 * MB, 0
+        self.free = 8 * MB
+        self.trims = 0
 
     def free_bytes(self) -> int:
         return self.free
@@ -38,7 +39,8 @@ async def test_the_heap_is_trimmed_when_much_has_become_free_and_not_again() -> 
 async def test_the_heap_is_trimmed_when_returned_memory_was_used_and_freed_between_two_looks() -> (
     None
 ):
-    heap, resident = FakeHeap(), [50 * MB]
+    heap = FakeHeap()
+    resident = [50 * MB]
     heap.free = 300 * MB
     trimmer = Trimmer(heap, lambda: resident[0])
     assert not await trimmer.trim_if_needed()
@@ -59,7 +61,8 @@ async def test_memory_that_is_freed_below_something_in_use_is_given_back() -> No
         pytest.skip("the C library is not glibc 2.33 or newer")
     library = ctypes.CDLL(None)
     library.malloc.restype = ctypes.c_void_p
-    library.malloc.argtypes, library.free.argtypes = [ctypes.c_size_t], [ctypes.c_void_p]
+    library.malloc.argtypes = [ctypes.c_size_t]
+    library.free.argtypes = [ctypes.c_void_p]
     blocks = [library.malloc(64 * 1024) for _ in range(1000)]
     trimmer = Trimmer(heap, lambda: 0)  # now, as what other tests left free may be in use again
     for block in blocks:

@@ -22,7 +22,8 @@ class Tasks:
     """Throttled tasks whose steps advance a clock, and note their client and their loop iteration."""
 
     def __init__(self) -> None:
-        self.now, self.iteration = 0.0, 0
+        self.now = 0.0
+        self.iteration = 0
         running_scheduler().clock = lambda: self.now
         self.gate = asyncio.Event()
         self.steps: list[tuple[str, int]] = []
@@ -125,7 +126,8 @@ async def test_an_error_reaches_a_waiting_task_and_leaves_no_cycle() -> None:
 
     gc.disable()
     try:
-        tasks, future = Tasks(), asyncio.get_running_loop().create_future()
+        tasks = Tasks()
+        future = asyncio.get_running_loop().create_future()
         waiting = asyncio.create_task(throttle(waits(future)))
         await asyncio.sleep(0)
         tasks.gate.set()

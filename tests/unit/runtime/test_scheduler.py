@@ -157,7 +157,8 @@ async def test_an_error_reaches_the_caller_and_frees_the_data(load: Load) -> Non
         raise ValueError(len(rows))
 
     rows = {1}
-    kept, steps = weakref.ref(rows), failing(rows)
+    kept = weakref.ref(rows)
+    steps = failing(rows)
     del rows
     gc.disable()
     try:

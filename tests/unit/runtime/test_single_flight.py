@@ -32,7 +32,8 @@ async def test_work_is_cancelled_only_without_waiters(
     cancels: bool, others: int, is_cancelled: bool
 ) -> None:
     flight = SingleFlight(_begin, cancels=cancels)
-    work, waiters = flight.start(), [asyncio.ensure_future(flight) for _ in range(1 + others)]
+    work = flight.start()
+    waiters = [asyncio.ensure_future(flight) for _ in range(1 + others)]
     await asyncio.sleep(0.1)
     waiters[0].cancel()
     await asyncio.sleep(2)

@@ -61,7 +61,8 @@ async def test_small_writes_continue_a_few_at_a_time() -> None:
         await gate.work()
         return Response(200)
 
-    gate, server = Gate(), HttpServer(write)
+    gate = Gate()
+    server = HttpServer(write)
     connections = [HttpConnection(server) for _ in range(TASKS)]
     for connection in connections:
         connection.connection_made(Mock(asyncio.Transport, get_extra_info=lambda _name: None))
@@ -92,7 +93,8 @@ async def test_dns_questions_continue_a_few_at_a_time(kind: socket.SocketKind) -
 
 
 async def test_cache_entries_are_refreshed_a_few_at_a_time() -> None:
-    gate, everything = Gate(), AllowAll()
+    gate = Gate()
+    everything = AllowAll()
 
     async def resolve_token(_token: str) -> AllowAll:
         return everything

@@ -16,7 +16,8 @@ async def sleep_within(limit: TimeLimit, *, limit_s: float, sleep_s: float) -> N
 
 @pytest.mark.parametrize("earlier_limit_s", [0.01, 60])
 async def test_a_block_ends_at_its_own_deadline(earlier_limit_s: float) -> None:
-    limit, clock = TimeLimit(), asyncio.get_running_loop().time
+    limit = TimeLimit()
+    clock = asyncio.get_running_loop().time
     with limit.until(clock() + earlier_limit_s):
         started = clock()
     with pytest.raises(TimeoutError):
@@ -39,7 +40,8 @@ async def test_a_cancellation_at_the_deadline_is_not_swallowed() -> None:
 
 
 async def test_a_block_without_a_deadline_gets_the_earliest_one() -> None:
-    limit, loop = TimeLimit(), asyncio.get_running_loop()
+    limit = TimeLimit()
+    loop = asyncio.get_running_loop()
     started = loop.time()
     for after_s in (30, 20, 25):
         loop.call_later(10, limit.shorten, started + after_s)

@@ -53,7 +53,8 @@ async def test_a_client_that_abandons_its_computations_does_not_occupy_all_threa
         started.append(True)
         release.wait()
 
-    started, release = list[bool](), threading.Event()
+    started = list[bool]()
+    release = threading.Event()
     client.set("greedy")
     for _ in range(5):
         with pytest.raises(TimeoutError):

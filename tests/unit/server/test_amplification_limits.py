@@ -54,7 +54,8 @@ def test_servers_and_agents_refuse_the_same_services(fields: dict[str, Any], tex
 
 
 def test_long_tags_many_checks_and_kinds_of_later_versions_are_accepted() -> None:
-    server, service = ServerInMemory(), replace(WEB, kind="destination", tags=[LONG] * 20)
+    server = ServerInMemory()
+    service = replace(WEB, kind="destination", tags=[LONG] * 20)
     check = c.HealthCheck(service_id="web", service_tags=service.tags, output=LONG * 10)
     checks = [replace(check, check_id=str(number)) for number in range(300)]
     server.call(methods.CATALOG_REGISTER, registration(service=service, checks=checks))
@@ -80,7 +81,8 @@ def test_data_that_other_rows_repeat_is_limited(fields: dict[str, Any], text: st
 
 
 def test_tags_times_checks_are_limited_over_several_requests() -> None:
-    server, service = ServerInMemory(), replace(WEB, tags=["x" * 1_000_000])
+    server = ServerInMemory()
+    service = replace(WEB, tags=["x" * 1_000_000])
     *checks, last = (
         c.HealthCheck(node="ok-node", check_id=str(n), service_id="WEB") for n in range(34)
     )
@@ -97,7 +99,8 @@ def test_known_mesh_gateways_may_change_when_no_more_are_admitted(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     monkeypatch.setattr(endpoints, "MESH_GATEWAYS_MAX", 1)
-    server, gateway = ServerInMemory(), replace(WEB, kind=c.MESH_GATEWAY, port=1)
+    server = ServerInMemory()
+    gateway = replace(WEB, kind=c.MESH_GATEWAY, port=1)
     server.call(methods.CATALOG_REGISTER, registration(service=gateway))
     server.call(methods.CATALOG_REGISTER, registration(service=replace(gateway, port=2)))
     with pytest.raises(RequestError, match="has 1 mesh gateways already"):
@@ -139,14 +142,16 @@ def test_a_transaction_does_not_return_a_large_value_many_times() -> None:
 @pytest.mark.parametrize("op", [txn.TxnOp(), txn.TxnOp(kv=txn.TxnKVOp("get", kv.DirEntry.of("k")))])
 def test_a_transaction_without_a_write_does_not_reach_the_log(op: txn.TxnOp) -> None:
     server = ServerInMemory()
-    before, reader = server.index, authorizer_for('key "k" { policy = "read" }')
+    before = server.index
+    reader = authorizer_for('key "k" { policy = "read" }')
     assert server.call(methods.TXN_APPLY, txn.TxnRequest(ops=[op]), reader).errors
     assert server.index == before
 
 
 def test_large_queries_are_not_kept() -> None:
     server = ServerInMemory()
-    reads, authorizer = QueryCache(server.store), AllowAll()
+    reads = QueryCache(server.store)
+    authorizer = AllowAll()
     for tags in (["a"], ["a"] * 5000, [LONG] * 20):
         request = o.ServiceSpecificRequest(service_tags=tags)
         reads.get("m", request, authorizer, server.store.catalog.nodes)
@@ -160,7 +165,8 @@ def test_errors_do_not_repeat_long_texts() -> None:
 
 
 def test_a_session_may_depend_on_thousands_of_checks() -> None:
-    server, names = ServerInMemory(), [f"{number:0150}" for number in range(2000)]
+    server = ServerInMemory()
+    names = [f"{number:0150}" for number in range(2000)]
     checks = [c.HealthCheck(check_id=name, status=c.PASSING) for name in names]
     server.call(methods.CATALOG_REGISTER, registration(checks=checks))
     session = s.Session(node="ok-node", node_checks=names)

@@ -26,7 +26,8 @@ BUSY_S = 10.0
 
 def longest_silence_s(followers: list[Server], seconds: float) -> float:
     """Computes without a pause, like an unbounded request. Returns the longest time without a heartbeat."""
-    end, longest = time.monotonic() + seconds, 0.0
+    end = time.monotonic() + seconds
+    longest = 0.0
     while time.monotonic() < end:
         sorted(str(number) for number in range(1000))
         longest = max(longest, *(server.raft.last_contact_s or 0.0 for server in followers))

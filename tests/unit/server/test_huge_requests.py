@@ -82,7 +82,8 @@ def variants(type_: Any, valid: Any, texts: tuple[str, ...], counts: tuple[int, 
     if type_ in VARIED:
         yield from ((f" of {len(text)}", text) for text in texts)
     elif get_origin(type_) in {list, dict}:
-        inner, is_list = get_args(type_)[-1], get_origin(type_) is list
+        inner = get_args(type_)[-1]
+        is_list = get_origin(type_) is list
         yield from ((f" of {count}", _many(type_, count)) for count in counts)
         for path, value in deeper(inner, _item(inner, 0)):
             yield f"[]{path}", [value] if is_list else {"a": value}
@@ -137,7 +138,8 @@ async def test_no_large_field_of_an_anonymous_request_reaches_the_log(
     server = Server(config, Metrics())
     async with running(server):
         await until(lambda: server.ready_for_consistent_reads and _is_quiet(server))
-        peer, before = PeerInfo(("10.0.0.2", 1)), server.store.version
+        peer = PeerInfo(("10.0.0.2", 1))
+        before = server.store.version
         for name, method in METHODS.items():
             for path, body in requests(method, "", texts=TEXTS, counts=COUNTS):
                 with suppress(ProconsulError):
@@ -173,10 +175,12 @@ async def test_no_free_form_or_byte_field_lets_an_unreadable_value_into_the_log(
         VALID, methods.CATALOG_REGISTER, {"Address": "10.0.0.1", "Service": _SERVICE}
     )
     config = server_config("s1", bootstrap=True, connect_enabled=True, reconcile_s=600)
-    server, stored = Server(config, Metrics()), list[str]()
+    server = Server(config, Metrics())
+    stored: list[str] = []
     async with running(server):
         await until(lambda: server.ready_for_consistent_reads and _is_quiet(server))
-        propose, commands = server.context._raft.apply, list[bytes]()
+        propose = server.context._raft.apply
+        commands: list[bytes] = []
 
         def note(data: bytes, deadline: float) -> Any:
             commands.append(data)

@@ -31,7 +31,8 @@ def _counted(steps: Steps[Any]) -> tuple[int, Any]:
 
 
 def _register(store: Store, **fields: Any) -> None:
-    request, index = registration(**fields), store.last_index() + 1
+    request = registration(**fields)
+    index = store.last_index() + 1
     store.write(index, lambda tx: ensure_registration(tx, request))
 
 
@@ -40,7 +41,8 @@ def _web(number: int, **fields: Any) -> c.NodeService:
 
 
 def test_long_tags_are_also_sorted_with_a_filter() -> None:
-    server, tags = ServerInMemory(), [f"{'x' * 60_000}{number}" for number in range(12)]
+    server = ServerInMemory()
+    tags = [f"{'x' * 60_000}{number}" for number in range(12)]
     for number, tag in enumerate(tags):
         _register(server.store, service=_web(number, tags=[tag]))
     response = server.call(
@@ -50,7 +52,8 @@ def test_long_tags_are_also_sorted_with_a_filter() -> None:
 
 
 def test_instances_with_many_tags_are_found_by_tag_without_an_index_of_each() -> None:
-    store, many = Store(), [f"tag-{number}" for number in range(1000)]
+    store = Store()
+    many = [f"tag-{number}" for number in range(1000)]
     for number, tags in enumerate([[*many, "V1"], ["v1"], many, ["v2"]]):
         _register(store, service=_web(number, tags=tags))
     found = run_to_completion(store.catalog.check_service_nodes("web", tags=["v1"])).value

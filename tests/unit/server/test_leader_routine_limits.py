@@ -102,7 +102,8 @@ async def test_old_tokens_with_long_rules_are_upgraded_in_small_commands(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     monkeypatch.setattr(leader, "ROUND_S", 0.001)
-    acls, sizes = AclInMemory(), list[int]()
+    acls = AclInMemory()
+    sizes: list[int] = []
     apply = acls.server.apply
 
     async def measured(type_: MessageType, request: Any) -> Any:

@@ -59,9 +59,13 @@ def _put(key: str) -> kv.KVSRequest:
 
 async def _writing(server: Server, stop: asyncio.Event) -> float:
     """Write until told to stop; the longest time one write took. None may be refused."""
-    clock, longest, number, unknown = asyncio.get_running_loop().time, 0.0, 0, 0
+    clock = asyncio.get_running_loop().time
+    longest = 0.0
+    number = 0
+    unknown = 0
     while not stop.is_set():
-        started, number = clock(), number + 1
+        started = clock()
+        number = number + 1
         try:
             await server.call(methods.KVS_APPLY, _put(f"w{number}"))
         except errors.OutcomeUnknownError:

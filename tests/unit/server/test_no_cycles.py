@@ -32,7 +32,8 @@ def _alive(name: str) -> int:
 
 
 async def test_a_closed_http_connection_leaves_no_cycle() -> None:
-    server, before = HttpServer(lambda _: Response(200, b"")), _alive("Incoming")
+    server = HttpServer(lambda _: Response(200, b""))
+    before = _alive("Incoming")
     reader, writer = await asyncio.open_connection(*await server.listen_tcp("127.0.0.1", 0))
     writer.write(b"GET / HTTP/1.1\r\nHost: a\r\nConnection: close\r\n\r\n")
     await reader.read()

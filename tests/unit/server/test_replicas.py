@@ -42,7 +42,8 @@ class Leader:
             servers=[SimpleNamespace(id=name, address=name) for name in ("s1", "s2")]
         )
         raft: Any = SimpleNamespace(is_leader=True, configuration=lambda: (peers, 1))
-        self.fsm, self.router = Fsm(), Router("dc1", random.Random(0))
+        self.fsm = Fsm()
+        self.router = Router("dc1", random.Random(0))
         known = [] if tags is None else [server("s2", tags)]
         self.replicas = ReplicaTracker(
             Identity("s1", "s1", "dc1", "dc1"), raft, self.fsm.store, self.router, lambda _: known
@@ -71,7 +72,8 @@ def test_unknown_capabilities_of_a_newer_server_are_ignored() -> None:
 
 
 def test_a_server_that_gossip_forgot_does_not_block_a_field_in_use() -> None:
-    leader, command = Leader(None), encode_command(MessageType.CONFIG_ENTRY, WRITE)
+    leader = Leader(None)
+    command = encode_command(MessageType.CONFIG_ENTRY, WRITE)
     assert leader.fsm.apply(1, encode_guard(Capability.HOST_REWRITE_OPT_OUT, command)) is True
     assert leader.check()
 
@@ -86,7 +88,9 @@ def test_the_primary_waits_for_our_older_secondaries_but_not_for_consul() -> Non
 
 
 def test_a_write_is_passed_only_to_a_server_that_can_check_it() -> None:
-    router, old, new = Router("dc1", random.Random(0)), server("old", OLDER), server("new", CURRENT)
+    router = Router("dc1", random.Random(0))
+    old = server("old", OLDER)
+    new = server("new", CURRENT)
     router.add_area(AREA_LAN, [old, new])
     router.check_write("dc1", WRITE, via=new)
     with pytest.raises(ProconsulError, match="upgrade the server old"):

@@ -171,7 +171,9 @@ def _gauge(metrics: Metrics, name: str, status: str | None = None) -> float | No
 
 
 async def test_clients_come_fail_and_leave() -> None:
-    server, stays, fails = Server(server_config("s1"), Metrics()), client("c1"), client("c2")
+    server = Server(server_config("s1"), Metrics())
+    stays = client("c1")
+    fails = client("c2")
     async with running(server, stays, fails):
         for name in ("c1", "c2"):
             await until(lambda n=name: statuses(server, n).get("serfHealth") == c.PASSING)
@@ -218,7 +220,8 @@ async def test_the_leaders_loops_survive_refused_writes_and_bugs(
     monkeypatch.setattr(leader_module, "RETRY_S", 0.01)
     monkeypatch.setattr(leader_module, "LEAD_AGAIN_S", 0.01)
     server = Server(server_config("s1"), Metrics())
-    apply, refusals = server.context.apply, [3, 3]
+    apply = server.context.apply
+    refusals = [3, 3]
 
     async def refusing(type_: object, request: object, **options: object) -> object:
         name = type(request).__name__
@@ -404,7 +407,8 @@ async def test_members_are_not_looked_through_for_each_of_them(
 
 
 async def test_a_client_that_lost_its_id_takes_over_its_name_before_it_was_missed() -> None:
-    server, killed = Server(server_config("s1"), Metrics()), client("c1")
+    server = Server(server_config("s1"), Metrics())
+    killed = client("c1")
     async with running(server, killed):
         await until(lambda: statuses(server, "c1").get("serfHealth") == c.PASSING)
         address = killed.lan.local().address

@@ -40,7 +40,8 @@ class _State:
     """Commands applied synchronously."""
 
     def __init__(self) -> None:
-        self.fsm, self.index = RaftFsm(), 0
+        self.fsm = RaftFsm()
+        self.index = 0
         self.store = self.fsm.store
 
     async def apply(self, type_: MessageType, request: Any) -> Any:

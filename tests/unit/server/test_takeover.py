@@ -38,7 +38,8 @@ async def test_servers_that_are_all_replaced_do_not_start_empty(
 
 async def test_the_state_comes_from_the_leader_whenever_consul_has_run(tmp_path: Path) -> None:
     config = server_config("b", _of_consul(tmp_path))
-    leader, server = Server(server_config("a"), Metrics()), Server(config, Metrics())
+    leader = Server(server_config("a"), Metrics())
+    server = Server(config, Metrics())
     async with running(leader, server):
         await until(lambda: not server.raft.abstains)
         assert server.raft.applied_index

@@ -47,7 +47,8 @@ def of_key(verb: str) -> txn.TxnRequest:
 async def test_a_write_waits_for_only_a_few_of_another_client(
     method: Method, request_: Any, limit: int
 ) -> None:
-    server, order = Server(server_config("s1", bootstrap=True), Metrics()), list[str]()
+    server = Server(server_config("s1", bootstrap=True), Metrics())
+    order: list[str] = []
 
     async def write(name: str) -> None:
         client.set(name)

@@ -63,7 +63,8 @@ async def test_authorization_waits_only_for_writes_to_the_same_rows() -> None:
 
 @pytest.mark.virtual_time
 async def test_an_endless_series_of_writes_makes_nobody_wait_for_ever() -> None:
-    writes, clock = WritesInFlight(Log().barrier), asyncio.get_running_loop().time
+    writes = WritesInFlight(Log().barrier)
+    clock = asyncio.get_running_loop().time
     began = clock()
     series = asyncio.gather(*(writes.track(ROW, asyncio.sleep(n)) for n in range(100)))
     await asyncio.sleep(0)

@@ -31,7 +31,8 @@ A1, A2, A3 = ("7a000000-0000-0000-0000-00000000000" + n for n in "123")
 
 class World:
     def __init__(self) -> None:
-        self.fsm, self.index = Fsm(), 9
+        self.fsm = Fsm()
+        self.index = 9
         self.acl = self.fsm.store.acl
 
     def apply(self, type_: MessageType, request: Any) -> None:
@@ -150,7 +151,8 @@ def test_expired_tokens_come_in_the_order_of_their_expiry() -> None:
 
 
 def test_a_write_wakes_the_queries_that_wait_for_its_table_or_links_to_it() -> None:
-    world, woken = World(), list[str]()
+    world = World()
+    woken: list[str] = []
     run_to_completion(world.acl.all(POLICIES)).watch.add(lambda: woken.append("policies"))
     run_to_completion(world.acl.all(ROLES)).watch.add(lambda: woken.append("roles"))
     world.policies(ACLPolicy(id=P1, name="one"))
@@ -192,7 +194,8 @@ def test_a_watch_of_one_row_wakes_at_any_of_its_kind() -> None:
 
 def test_many_tokens_are_listed_in_steps() -> None:
     """A server with 20,000 tokens did nothing else for 30 ms."""
-    world, many = World(), 40 * ROWS_PER_STEP
+    world = World()
+    many = 40 * ROWS_PER_STEP
     world.tokens(*(_token(f"{n:08}{A1[8:]}", f"{n * 7 % many:05}") for n in range(many)))
     pauses = list(world.acl.tokens(local=True, global_=True))
     assert len(pauses) >= 2 * 40  # to choose them, and to renew their links

@@ -7,7 +7,8 @@ import pytest
 from proconsul.state.sorted_rows import SortedRows
 from proconsul.state.watch import WatchRegistry, kv_key, kv_prefix_key
 
-WEB, DB = ("service", "web"), ("service", "db")
+WEB = ("service", "web")
+DB = ("service", "db")
 
 
 @pytest.fixture(params=["many keys", "a tree"])

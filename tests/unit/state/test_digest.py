@@ -86,7 +86,8 @@ def test_a_changed_row_of_any_table_changes_a_digest_but_their_order_does_not(st
 
 @pytest.mark.parametrize("field", DirEntry.__struct_fields__)
 def test_each_field_of_a_key_counts(field: str) -> None:
-    fsm, row = Fsm(), DirEntry.of("k", b"v")
+    fsm = Fsm()
+    row = DirEntry.of("k", b"v")
     fsm.store.tables.kvs.put("k", row)
     before = digests(fsm)
     value = {"key": "l", "session": "s", "raw_value": raw_bytes(b"w")}.get(field, 1)
@@ -95,17 +96,20 @@ def test_each_field_of_a_key_counts(field: str) -> None:
 
 
 def test_the_order_of_a_map_does_not_count() -> None:
-    first, second = World(), World()
+    first = World()
+    second = World()
     first.apply(MessageType.REGISTER, Node="n", NodeMeta={"a": "1", "b": "2"})
     second.apply(MessageType.REGISTER, Node="n", NodeMeta={"b": "2", "a": "1"})
     assert digests(first.fsm) == digests(second.fsm)
 
 
 def test_writes_after_the_checkpoint_do_not_show() -> None:
-    fsm, half = Fsm(), len(current.LOG) // 2
+    fsm = Fsm()
+    half = len(current.LOG) // 2
     for index, command in current.LOG[:half]:
         fsm.apply(index, command)
-    expected, steps = digests(fsm), digest(fsm.store.tables, b"key")
+    expected = digests(fsm)
+    steps = digest(fsm.store.tables, b"key")
     for index, command in current.LOG[half:]:
         fsm.apply(index, command)
     assert run_to_completion(steps) == expected != digests(fsm)
@@ -116,14 +120,16 @@ def test_digests_under_another_key_have_nothing_in_common() -> None:
 
 
 def test_a_restart_between_new_tags_and_the_next_write_of_a_check_changes_nothing() -> None:
-    world, service = World(), {"ID": "web", "Service": "web"}
+    world = World()
+    service = {"ID": "web", "Service": "web"}
     check = {"Node": "n", "CheckID": "c", "ServiceID": "web"}
     world.apply(MessageType.REGISTER, Node="n", Service=service, Check=check)
     world.apply(MessageType.REGISTER, Node="n", Service=service | {"Tags": ["new"]})
     snapshot = b"".join(world.fsm.snapshot())
     replicas = world.fsm, restored(snapshot), restored(without_derived_rows(snapshot))
     for fsm in replicas:
-        world.fsm, world.index = fsm, 2
+        world.fsm = fsm
+        world.index = 2
         world.apply(MessageType.REGISTER, Node="n", Check=check)
         assert digests(fsm) == digests(replicas[0])
     assert [fsm.store.tables.checks["n"]["c"].modify_index for fsm in replicas] == [3, 3, 1]

@@ -94,14 +94,16 @@ def test_a_query_that_begins_before_a_command_ends_with_the_rows_from_before(
     query = world.fsm.store.catalog.service_dump("")
     next(query)
     world.apply(MessageType.DEREGISTER, Node="large")
-    response, woken = run_to_completion(query), list[bool]()
+    response = run_to_completion(query)
+    woken: list[bool] = []
     response.watch.add(lambda: woken.append(True))
     assert (len(response.value), woken) == (ROWS, [True])
 
 
 def test_all_locks_are_delayed_before_a_watcher_is_woken(world: World) -> None:
     _locks(world)
-    store, delayed = world.fsm.store, list[str]()
+    store = world.fsm.store
+    delayed: list[str] = []
 
     version = store.version
 

@@ -60,7 +60,8 @@ LARGE = {
 
 @pytest.mark.parametrize("name", LARGE)
 def test_a_large_row_of_consul_is_accepted_and_saved_again(name: str) -> None:
-    data, fsm = HEADER + LARGE[name](), Fsm()
+    data = HEADER + LARGE[name]()
+    fsm = Fsm()
     fsm.restore([data])
     saved = b"".join(fsm.snapshot())
     assert len(saved) >= len(data)

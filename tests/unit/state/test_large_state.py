@@ -47,7 +47,8 @@ def _chunks() -> Iterator[bytes]:
 def test_a_list_of_very_many_keys_shows_the_state_of_its_first_step() -> None:
     fsm = Fsm()
     fsm.restore(_chunks())
-    names, beginnings = fsm.store.kv.keys("k"), fsm.store.kv.keys("k", "0")
+    names = fsm.store.kv.keys("k")
+    beginnings = fsm.store.kv.keys("k", "0")
     next(names)
     for op, key in (("delete", "k090000"), ("set", "k090000-new")):
         request = KVSRequest(op=op, dir_ent=DirEntry.of(key, b""))
@@ -72,7 +73,8 @@ def test_a_list_for_a_token_with_hundreds_of_rules_takes_many_steps_and_shows_on
 
 def test_a_config_entry_is_soon_evaluated_where_thousands_of_services_are_behind_it() -> None:
     """Every server applies it synchronously. Each service took 25 microseconds."""
-    fsm, index = Fsm(), 0
+    fsm = Fsm()
+    index = 0
 
     def write(entry: dict[str, Any]) -> float:
         nonlocal index
@@ -135,7 +137,9 @@ def test_a_command_with_text_that_is_not_utf8_is_soon_applied() -> None:
 def test_config_entries_that_have_nothing_to_do_with_a_change_are_not_looked_at(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    fsm, index, looked_at = Fsm(), 0, 0
+    fsm = Fsm()
+    index = 0
+    looked_at = 0
 
     def compiled(service: str, entries: ChainEntries) -> tuple[str, str]:
         nonlocal looked_at
@@ -170,7 +174,8 @@ def test_the_error_of_a_damaged_snapshot_keeps_none_of_its_rows() -> None:
 
 
 def test_a_snapshot_may_be_split_at_any_byte() -> None:
-    original, restored = Fsm(), Fsm()
+    original = Fsm()
+    restored = Fsm()
     for index, key in enumerate(("a", "b" * 300), 1):
         request = KVSRequest(op="set", dir_ent=DirEntry.of(key, b"value"))
         original.apply(index, encode_command(MessageType.KVS, request))

@@ -72,7 +72,8 @@ def test_neither_side_can_take_the_part_of_the_other(world: World) -> None:
 
 
 def test_a_deletion_ends_secrets_and_trust_and_cannot_be_undone(world: World) -> None:
-    peerings, name = world.fsm.store.peerings, p.NameRequest("EAST")
+    peerings = world.fsm.store.peerings
+    name = p.NameRequest("EAST")
     assert "first marking" in refused(world.command(M.PEERING_DELETE, name))
     assert peerings.bundle("east").value
 
@@ -130,7 +131,8 @@ def log(world: World, type_: M, row: bytes) -> None:
 
 
 def test_a_stored_row_keeps_unknown_fields_and_empty_messages() -> None:
-    world, known = World(), field(1, ID) + field(2, "east") + field(4, b"")
+    world = World()
+    known = field(1, ID) + field(2, "east") + field(4, b"")
     remote = field(17, field(2, "dc9") + field(3, field(1, "eu") + field(98, 1)) + field(97, 2))
     log(world, M.PEERING_WRITE, known + remote + LATER)
     indexes = field(11, world.index) + field(12, world.index)
@@ -139,7 +141,8 @@ def test_a_stored_row_keeps_unknown_fields_and_empty_messages() -> None:
 
 def test_a_stored_row_does_not_depend_on_the_order_of_its_map() -> None:
     def row_with(keys: str) -> list[bytes]:
-        world, meta = World(), (field(5, field(1, key) + field(2, "v")) for key in keys)
+        world = World()
+        meta = (field(5, field(1, key) + field(2, "v")) for key in keys)
         log(world, M.PEERING_WRITE, field(1, ID) + field(2, "east") + b"".join(meta))
         return stored(world)
 

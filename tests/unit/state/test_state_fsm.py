@@ -49,7 +49,8 @@ def test_deeply_nested_settings_that_a_consul_leader_let_in_stop_nobody() -> Non
         settings = {"a": settings}
     proxy = ConnectProxyConfig(config=settings)
     request = RegisterRequest(node="n", address="1.1.1.1", service=NodeService(id="w", proxy=proxy))
-    command, fsm = encode_command(MessageType.REGISTER, request), Fsm()
+    command = encode_command(MessageType.REGISTER, request)
+    fsm = Fsm()
     for index in (5, 6):  # the second time it is compared with the first
         assert fsm.apply(index, command) is None
 
@@ -229,7 +230,8 @@ def test_a_snapshot_has_large_tags_and_the_metadata_of_a_node_only_once() -> Non
         service=NodeService(id="w", service="web", tags=["t" * 60_000]),
         checks=[HealthCheck(node="n", check_id=f"c{n}", service_id="w") for n in range(100)],
     )
-    fsm, restored = Fsm(), Fsm()
+    fsm = Fsm()
+    restored = Fsm()
     fsm.apply(5, encode_command(MessageType.REGISTER, request))
     snapshot = b"".join(fsm.snapshot())
     assert len(snapshot) < 200_000

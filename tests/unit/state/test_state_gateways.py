@@ -33,7 +33,8 @@ class World:
     """A state machine and the index of its last command."""
 
     def __init__(self) -> None:
-        self.fsm, self.index = Fsm(), 10
+        self.fsm = Fsm()
+        self.index = 10
 
     def apply(self, type_: MessageType, request: Any) -> Any:
         self.index += 1
@@ -103,7 +104,8 @@ def test_an_ingress_wildcard_matches_a_service_only_while_it_is_in_the_mesh() ->
     w.entry(HTTP)
     w.entry(EDGE | {"Listeners": [{"Port": 80, "Protocol": "http", "Services": [{"Name": "*"}]}]})
     w.register("web")
-    stored, gateways = dict(w.fsm.store.tables.gateway_services), w.fsm.store.gateways
+    stored = dict(w.fsm.store.tables.gateway_services)
+    gateways = w.fsm.store.gateways
     w.register("lone", "connect-proxy", proxy=ConnectProxyConfig(destination_service_name="db"))
     assert w.names("edge") == []
     w.register("side", "connect-proxy", proxy=ConnectProxyConfig(destination_service_name="web"))

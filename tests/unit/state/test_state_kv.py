@@ -261,7 +261,8 @@ def test_a_deleted_tree_wakes_the_queries_that_wait_for_one_of_its_keys(
     monkeypatch.setattr(kv, "TOUCHED_MAX", touched_max)
     for name in ("s", "t/1", "t/2", "u"):
         world.kv("set", name)
-    queries, woken = world.fsm.store.kv, list[bool]()
+    queries = world.fsm.store.kv
+    woken: list[bool] = []
     watch = run_to_completion(queries.entries(key)).watch if is_prefix else queries.get(key).watch
     watch.add(lambda: woken.append(True))
     world.kv("delete-tree", "t/")

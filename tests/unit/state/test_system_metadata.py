@@ -6,7 +6,8 @@ from proconsul.domain.log.messages import MessageType, encode_command
 from proconsul.domain.system_metadata import Record, SystemMetadataEntry
 from proconsul.state.fsm import Fsm
 
-COUNTER, COUNTERS = Record("counter", int), Record("counters", int)
+COUNTER = Record("counter", int)
+COUNTERS = Record("counters", int)
 
 
 def write(fsm: Fsm, index: int, key: str, value: str, expected: int = 0) -> object:
@@ -25,7 +26,8 @@ def test_a_record_changes_only_at_the_expected_index() -> None:
 
 
 def test_records_survive_a_snapshot_and_are_listed_by_kind() -> None:
-    fsm, restored = Fsm(), Fsm()
+    fsm = Fsm()
+    restored = Fsm()
     for index, key in enumerate((COUNTER.key("b"), COUNTER.key("a"), COUNTERS.key()), 1):
         write(fsm, index, key, str(index))
     restored.restore(fsm.snapshot())

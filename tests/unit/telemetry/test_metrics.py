@@ -71,7 +71,8 @@ def test_series_are_bounded() -> None:
 
 
 def test_values_are_added_up_in_batches_without_a_loss() -> None:
-    registry, count = Metrics(), 3 * module.PENDING_MAX + 5
+    registry = Metrics()
+    count = 3 * module.PENDING_MAX + 5
     for value in range(1, count + 1):
         registry.sample("consul.kvs.apply", value)
     assert len(registry._current.samples["consul.kvs.apply"].pending) == 5

@@ -17,7 +17,8 @@ async def test_no_garbage_is_collected_while_frames_of_other_threads_are_read(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     """Another thread could run during a collection, and its frames would then be freed memory."""
-    stop, enabled = threading.Event(), list[bool]()
+    stop = threading.Event()
+    enabled: list[bool] = []
     stack_of = profiling._stack_of
 
     def noted(frame: FrameType) -> Stack:

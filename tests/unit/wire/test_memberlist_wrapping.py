@@ -29,7 +29,8 @@ from proconsul.wire.memberlist_stream import (
 )
 
 _NONCE = b"n" * 12
-_KEY, _OTHER = b"k" * 16, b"o" * 32
+_KEY = b"k" * 16
+_OTHER = b"o" * 32
 _ROWS = tuple(
     ml.NodeRow(f"n{i}", b"\x7f\0\0\1", i, b"meta", i, ml.NodeState(i % 4), b"\1\5\2\2\5\4")
     for i in range(130)
@@ -74,7 +75,8 @@ def test_encryption_round_trip_and_sizes(version: int, size: int) -> None:
 
 
 def test_key_rotation() -> None:
-    old, new = Keyring(_KEY), Keyring(_KEY)
+    old = Keyring(_KEY)
+    new = Keyring(_KEY)
     new.add(_OTHER)
     new.use(_OTHER)
     assert new.primary == _OTHER
@@ -184,10 +186,12 @@ def test_fields_are_bounded() -> None:
 
 def work(data: bytes) -> tuple[StreamReader, int]:
     """Have `data` read to its end, and count the calls."""
-    reader, calls = StreamReader(), 1
+    reader = StreamReader()
+    calls = 1
     message = reader.feed(data)
     while message is None and reader.busy:
-        message, calls = reader.work(), calls + 1
+        message = reader.work()
+        calls = calls + 1
     assert message is not None
     return reader, calls
 

@@ -21,7 +21,8 @@ def new_decoder() -> StreamDecoder:
 
 
 def decoded(data: bytes, chunk_bytes: int) -> list[object]:
-    decoder, values = new_decoder(), []
+    decoder = new_decoder()
+    values = []
     for at in range(0, len(data), chunk_bytes):
         decoder.feed(data[at : at + chunk_bytes])
         while decoder.buffered and (result := decoder.next_map(b"Entries"))[0]:
@@ -82,7 +83,8 @@ def test_only_the_data_of_a_raft_entry_may_be_long() -> None:
 
 
 def test_the_buffer_of_a_long_string_is_freed_when_its_map_ends() -> None:
-    decoder, data = new_decoder(), msgpack.pack({b"Entries": [{b"Data": bytes(1 << 20)}]})
+    decoder = new_decoder()
+    data = msgpack.pack({b"Entries": [{b"Data": bytes(1 << 20)}]})
     tracemalloc.start()
     try:
         decoder.feed(data + b"rest")

@@ -67,7 +67,8 @@ def test_pipelined_requests_in_any_chunks() -> None:
 def test_a_long_body_is_counted_while_it_arrives(received_bytes: int) -> None:
     body = b"\xdd" + (1_000_000).to_bytes(4, "big") + bytes(n % 127 for n in range(1_000_000))
     data = encode_request("ACL.TokenBatchRead", 1, body) + encode_request("Status.Ping", 2, b"\x80")
-    decoder, got = request_decoder(), []
+    decoder = request_decoder()
+    got = []
     for start in range(0, len(data), received_bytes):
         assert got or decoder.held_bytes >= start - 100
         decoder.feed(data[start : start + received_bytes])

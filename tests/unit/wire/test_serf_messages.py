@@ -102,7 +102,8 @@ def test_a_state_with_many_names_is_decoded_in_steps():
     names = [f"n{number}" for number in range(50_000)]
     moments = [wire.RecentEvents(at, (("e", b""),) * 500) for at in range(50)]
     state = wire.SerfPushPull(1, dict.fromkeys(names, 1), names, 1, moments, 1)
-    steps, count = decode_state(encode_state(state)), 0
+    steps = decode_state(encode_state(state))
+    count = 0
     while (found := next(steps, state)) is None:
         count += 1
     assert found is state

@@ -83,10 +83,8 @@ class JwtValidator:
         return payload
 
     def _identity(self, claims: dict[str, Any]) -> LoginIdentity:
-        mapped, keys = (
-            map_claims(self._config, claims),
-            (self._config.claim_mappings or {}).values(),
-        )
+        mapped = map_claims(self._config, claims)
+        keys = (self._config.claim_mappings or {}).values()
         return LoginIdentity(mapped, {f"value.{key}": mapped.value.get(key, "") for key in keys})
 
 

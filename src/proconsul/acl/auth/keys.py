@@ -144,7 +144,8 @@ class RemoteKeys:
         if len(key_set.keys) > KEYS_MAX:
             return f"the issuer publishes more than {KEYS_MAX} keys"
         self._keys = await compute(_signing_keys, key_set)
-        self._keys_attempt, self._expires_at = self._attempts, clock() + KEYS_TTL_S
+        self._keys_attempt = self._attempts
+        self._expires_at = clock() + KEYS_TTL_S
         return f"the issuer publishes no {_USABLE}" if key_set.keys and not self._keys else ""
 
     async def _discover(self) -> str:

@@ -80,7 +80,8 @@ class KubernetesValidator:
 
     def __init__(self, config: KubernetesConfig) -> None:
         """Does no I/O. Raises `DomainError` for invalid settings."""
-        host, reviewer = config.host, config.service_account_jwt.strip()
+        host = config.host
+        reviewer = config.service_account_jwt.strip()
         required = {"Host": host, "CACert": config.ca_cert, "ServiceAccountJWT": reviewer}
         for name, value in required.items():
             if not value:
@@ -97,7 +98,8 @@ class KubernetesValidator:
         if read_header(reviewer) is None:
             raise DomainError("Config.ServiceAccountJWT is not a valid JWT")
         self._headers = {"Authorization": f"Bearer {reviewer}", "Accept": "application/json"}
-        self._connections, self._waiting = asyncio.Semaphore(CONNECTIONS_MAX), 0
+        self._connections = asyncio.Semaphore(CONNECTIONS_MAX)
+        self._waiting = 0
         self.blank = _identity(_Account())
 
     async def probe(self) -> None:

@@ -67,8 +67,12 @@ class AliasChecks:
         update: Update,
         authorizer_for: ResolveAuthorizer,
     ) -> None:
-        self._datacenter, self._state, self._caller = datacenter, state, caller
-        self._tokens, self._update, self._authorizer_for = tokens, update, authorizer_for
+        self._datacenter = datacenter
+        self._state = state
+        self._caller = caller
+        self._tokens = tokens
+        self._update = update
+        self._authorizer_for = authorizer_for
 
     async def follow(self, spec: CheckSpec) -> None:
         """Report to the check until cancelled."""
@@ -78,7 +82,8 @@ class AliasChecks:
             await self._follow_local(spec)
 
     async def _follow_local(self, spec: CheckSpec) -> None:
-        changed, readable_name = asyncio.Event(), ""
+        changed = asyncio.Event()
+        readable_name = ""
         service_ids = ("", spec.how.alias_service)  # the empty ID stands for the node's own checks
         unsubscribes = [self._state.subscribe(changed.set, each) for each in service_ids]
         try:
@@ -188,7 +193,8 @@ def evaluate(
     Of the worst checks, it quotes the one whose failure has passed through the fewest aliases. Without
     `reads_node`, the node's checks count, but their names and outputs are hidden.
     """
-    output, found = "No checks found.", False
+    output = "No checks found."
+    found = False
     failing: tuple[tuple[bool, int], HealthCheck] | None = None
     for check in checks:
         if spec.how.alias_node and not equal_fold(check.node, spec.how.alias_node):
@@ -196,7 +202,8 @@ def evaluate(
         own = check.service_id == spec.how.alias_service
         if check.service_id and not own:
             continue
-        found, output = found or own, "All checks passing."
+        found = found or own
+        output = "All checks passing."
         if check.status in (CRITICAL, WARNING):
             hops = check.output.count(_QUOTING) if check.type == "alias" else 0
             rank = (check.status != CRITICAL, hops)

@@ -61,13 +61,12 @@ async def run_in_container(
         unexpected = f"for container {container} with status {status}: {shown}"
         raise ProbeError(f"{failed} {errors.get(status, unexpected)}")
 
-    path, unknown = (
-        f"/containers/{quote(container, safe='')}/exec",
-        f"for unknown container {container}",
-    )
+    path = f"/containers/{quote(container, safe='')}/exec"
+    unknown = f"for unknown container {container}"
     created = await call("create", path, request, {404: unknown, 409: stopped})
     exec_id = quote(_field(created, "Id", "", "create", container), safe="")
-    path, unknown = f"/exec/{exec_id}", f"for container {container}: invalid exec id {exec_id}"
+    path = f"/exec/{exec_id}"
+    unknown = f"for container {container}: invalid exec id {exec_id}"
     output = await call(
         "start", f"{path}/start", {"Detach": False, "Tty": True}, {404: unknown, 409: stopped}
     )

@@ -45,7 +45,8 @@ class ExposedChecks:
         self, state: LocalState, spec: Callable[[str], CheckSpec | None], ports: tuple[int, int]
     ) -> None:
         """`spec` looks up a running check by its ID. `ports` are the first and the last port to use."""
-        self._state, self._spec = state, spec
+        self._state = state
+        self._spec = spec
         self._ports = range(ports[0], ports[1] + 1) if ports[0] > 0 else range(0)
         self._routes: dict[str, _Route] = {}
         self._resumed: dict[str, int] = {}
@@ -102,10 +103,12 @@ class ExposedChecks:
         """Returns the routes by check ID."""
         if self._version == self._state.version:
             return self._routes
-        wanted, before = list(self._wanted()), self._routes
+        wanted = list(self._wanted())
+        before = self._routes
         kept = {before[id_].port for id_, _, _ in wanted if id_ in before}
         free = self._free_ports({*kept, *self._resumed.values()})
-        self._version, self._routes = self._state.version, {}
+        self._version = self._state.version
+        self._routes = {}
         for check_id, sidecar, how in wanted:
             if check_id in before:
                 self._routes[check_id] = before[check_id]._replace(sidecar=sidecar, how=how)

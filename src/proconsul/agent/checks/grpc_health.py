@@ -65,7 +65,8 @@ async def _call(
     writer: asyncio.StreamWriter,
 ) -> bytes:
     fields = [(name.encode(), value.encode()) for name, value in headers.items()]
-    body, metadata = b"", dict[bytes, bytes]()
+    body = b""
+    metadata: dict[bytes, bytes] = {}
     async with aclosing(exchange(reader, writer, fields, frame(request))) as parts:
         async for part in parts:
             if isinstance(part, dict):

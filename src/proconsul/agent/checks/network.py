@@ -136,7 +136,8 @@ async def http_probe(
     for `server_name`. A long `body` should be given in chunks, which are sent one at a time. With
     `admin_ports`, Envoy's admin interface is refused, also after a redirect.
     """
-    headers, chunks = headers or {}, [body.encode()] if isinstance(body, str) else body
+    headers = headers or {}
+    chunks = [body.encode()] if isinstance(body, str) else body
     usual = {"User-Agent": USER_AGENT, "Accept": "text/plain, text/*, */*"}
     # At a start, this waits for other imports, which must not count against the target.
     await load("proconsul.net.http.client")
@@ -161,7 +162,8 @@ async def http_probe(
                 elif urlsplit(response.location).scheme:
                     headers = without(headers, "Host")
                 if response.status not in _REDIRECTS_AS_IS:
-                    method, chunks = ("HEAD" if method == "HEAD" else "GET"), []
+                    method = "HEAD" if method == "HEAD" else "GET"
+                    chunks = []
         problem = f"stopped after {redirects_max} redirects"
     except TimeoutError:
         problem = "context deadline exceeded (Client.Timeout exceeded while awaiting headers)"
@@ -182,7 +184,9 @@ async def _refuse_admin(ports: AdminPorts, method: str, url: Url, body: Sequence
 ALPN = "h2"
 """The protocol name of HTTP/2 in TLS."""
 _PREFACE = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n"
-_SETTINGS, _PING, _GOAWAY = 4, 6, 7
+_SETTINGS = 4
+_PING = 6
+_GOAWAY = 7
 _ACK = 1
 _FRAME_BYTES_MAX = 16_384
 """The largest frame that a server may send to a client without other settings."""
@@ -215,7 +219,9 @@ async def _ping(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> N
     writer.write(_PREFACE + _frame(_SETTINGS) + _frame(_PING, payload=bytes(8)))
     while True:
         head = await reader.readexactly(9)
-        size, kind, flags = int.from_bytes(head[:3], "big"), head[3], head[4]
+        size = int.from_bytes(head[:3], "big")
+        kind = head[3]
+        flags = head[4]
         if size > _FRAME_BYTES_MAX or kind == _GOAWAY:
             raise ProbeError("HTTP2 ping failed: the server does not speak HTTP/2")
         await reader.readexactly(size)

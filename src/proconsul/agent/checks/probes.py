@@ -73,7 +73,8 @@ class AgentTls:
 
     def __init__(self, context: Callable[..., ssl.SSLContext], server_name: str) -> None:
         """`context(verify, alpn="")` makes a TLS context. Certificates must be for `server_name`."""
-        self.context, self.server_name = context, server_name
+        self.context = context
+        self.server_name = server_name
 
 
 def check_tls(config: AgentConfig, contexts: TlsContexts | None) -> AgentTls | None:
@@ -178,7 +179,8 @@ class Probes:
 
     async def _ping(self, spec: CheckSpec) -> tuple[str, str]:
         context = await self._context(spec, ALPN) if spec.how.h2ping_use_tls else None
-        address, timeout_s = parse_host_port(spec.how.h2ping), spec.timeout_s or TIMEOUT_S
+        address = parse_host_port(spec.how.h2ping)
+        timeout_s = spec.timeout_s or TIMEOUT_S
         await http2_ping(*address, timeout_s, context, self._server_name(spec))
         return PASSING, "HTTP2 ping was successful"
 

@@ -25,7 +25,8 @@ from proconsul.util.redact import redact_credentials
 log = logging.getLogger("proconsul.checks")
 
 INTERVAL_S_MIN = 1.0
-FIRST_RETRY_S, FIRST_RETRY_S_MAX = 0.1, 1.0
+FIRST_RETRY_S = 0.1
+FIRST_RETRY_S_MAX = 1.0
 QUICK_RETRIES_S = 60.0
 
 Update = Callable[[str, str, str], None]
@@ -44,8 +45,11 @@ class CheckRunner:
         follow_alias: Callable[[CheckSpec], Coroutine[Any, Any, None]] | None = None,
     ) -> None:
         """`follow_alias` runs a check that shows the health of something else, until it is cancelled."""
-        self._update, self._scope, self._rng = update, scope, rng
-        self._probes, self._follow_alias = probes or Probes(), follow_alias
+        self._update = update
+        self._scope = scope
+        self._rng = rng
+        self._probes = probes or Probes()
+        self._follow_alias = follow_alias
         self._specs: dict[str, CheckSpec] = {}
         self._tasks: dict[str, asyncio.Task[None]] = {}
         self._ttl: dict[str, asyncio.TimerHandle] = {}
@@ -131,7 +135,10 @@ class _Probing:
     """Runs one check again and again, and reports its results."""
 
     def __init__(self, spec: CheckSpec, probes: Probes, update: Update, rng: Rng) -> None:
-        self._spec, self._probes, self._update, self._rng = spec, probes, update, rng
+        self._spec = spec
+        self._probes = probes
+        self._update = update
+        self._rng = rng
         # The counters begin at their limits, so that the first result is reported immediately.
         self._successes = spec.how.success_before_passing
         self._failures = spec.how.failures_before_critical
@@ -163,10 +170,12 @@ class _Probing:
         """Report a result, unless `success_before_passing` or `failures_before_...` hold it back."""
         spec = self._spec
         if status in (PASSING, WARNING):
-            self._successes, self._failures = self._successes + 1, 0
+            self._successes = self._successes + 1
+            self._failures = 0
             held = self._successes < spec.how.success_before_passing
         else:
-            self._successes, self._failures = 0, self._failures + 1
+            self._successes = 0
+            self._failures = self._failures + 1
             warned = spec.how.failures_before_warning or spec.how.failures_before_critical
             held = self._failures < min(warned, spec.how.failures_before_critical)
             if not held and self._failures < spec.how.failures_before_critical:

@@ -34,7 +34,9 @@ class OutputTail:
     """The last bytes of an output, and its total length."""
 
     def __init__(self, size: int) -> None:
-        self._size, self._data, self._total = size, bytearray(), 0
+        self._size = size
+        self._data = bytearray()
+        self._total = 0
 
     def add(self, data: bytes) -> None:
         self._total += len(data)

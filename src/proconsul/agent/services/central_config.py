@@ -60,8 +60,12 @@ class CentralConfig:
         enabled: bool,
     ) -> None:
         """`changed(service, token)` is called when config entries change a registered service."""
-        self._datacenter, self._caller, self._scope = datacenter, caller, scope
-        self._tokens, self._changed, self._enabled = tokens, changed, enabled
+        self._datacenter = datacenter
+        self._caller = caller
+        self._scope = scope
+        self._tokens = tokens
+        self._changed = changed
+        self._enabled = enabled
         self._files = files
         self._registered: dict[str, _Registered] = {}
         self._defaults: dict[str, ServiceConfigResponse] = {}
@@ -75,7 +79,8 @@ class CentralConfig:
         if not self._concerns(service):
             return None
         service_id = service.id or service.service
-        known, request = self._registered.get(service_id), self._request(service, token, 0)
+        known = self._registered.get(service_id)
+        request = self._request(service, token, 0)
         if (
             known is not None
             and known.is_cut_off
@@ -148,7 +153,8 @@ class CentralConfig:
             self._changed(merged(known.service, response), known.token)
 
     def _keep(self, service: NodeService, response: ServiceConfigResponse) -> None:
-        before, self._defaults[service.id] = self._defaults.get(service.id), response
+        before = self._defaults.get(service.id)
+        self._defaults[service.id] = response
         if before is None or merged(service, before) != merged(service, response):
             name = request_for(service).name
             self._files.save_defaults(StoredDefaults(service.id, name, response.to_wire()))
@@ -170,7 +176,8 @@ class CentralConfig:
         )
 
     async def _follow(self, registered: _Registered) -> None:
-        service_id, complaint = registered.service.id, ""
+        service_id = registered.service.id
+        complaint = ""
 
         def fetch(index: int) -> Awaitable[ServiceConfigResponse]:
             request = self._request(registered.service, registered.token, index)
@@ -180,12 +187,14 @@ class CentralConfig:
             nonlocal complaint
             if (text := str(error) or type(error).__name__) != complaint:
                 log.error("error handling service update: error watching service config: %s", text)
-            complaint, registered.is_cut_off = text, not is_refusal(error)
+            complaint = text
+            registered.is_cut_off = not is_refusal(error)
             if not registered.is_cut_off:
                 registered.answered.set()
 
         async for response in follow(fetch, report):
-            complaint, registered.is_cut_off = "", False
+            complaint = ""
+            registered.is_cut_off = False
             before = merged(registered.service, self._defaults.get(service_id))
             self._keep(registered.service, response)
             after = merged(registered.service, response)

@@ -23,7 +23,8 @@ class ConfiguredDefinitions:
         """`token` returns the token for definitions that have none."""
         self._token = token
         self._given: tuple[Sequence[ServiceDefinition], Sequence[CheckDefinition]] = ((), ())
-        self._registrations, self._state = registrations, state
+        self._registrations = registrations
+        self._state = state
         self._services: dict[str, NodeService] = {}
         """The configured services, by ID."""
         self._checks: set[str] = set()
@@ -37,7 +38,8 @@ class ConfiguredDefinitions:
         self, services: Sequence[ServiceDefinition], checks: Sequence[CheckDefinition]
     ) -> None:
         """Register these, and remove what only the last call registered. Raises `ProconsulError`."""
-        given, token = (services, checks), self._token()
+        given = (services, checks)
+        token = self._token()
         checks = [replace(check, token=check.token or token) for check in checks]
         services = await self._with_sidecars(
             [replace(service, token=service.token or token) for service in services]
@@ -52,7 +54,8 @@ class ConfiguredDefinitions:
         for check_id in self._checks - check_ids:
             if self._state.check(check_id) is not None:
                 self._registrations.remove_check(check_id)
-        self._services, self._checks = by_id, check_ids
+        self._services = by_id
+        self._checks = check_ids
         for service in services:
             self._registrations.add_service(service, local=True)
             await checkpoint()

@@ -42,8 +42,10 @@ def defined_by(definition: ServiceDefinition, settings: RuntimeConfig, *, local:
 
     `local` is True if the definition comes from the configuration and not over HTTP.
     """
-    service, token = with_defaults(definition.service), definition.token
-    checks, claims = {}, [service_claim(service, token)]
+    service = with_defaults(definition.service)
+    token = definition.token
+    checks = {}
+    claims = [service_claim(service, token)]
     for check_id, how in zip(check_ids(definition), definition.checks, strict=True):
         require_runnable(how, settings, local=local)
         check = service_check(settings.identity.node_name, service, check_id, how)
@@ -78,7 +80,8 @@ def with_defaults(service: NodeService) -> NodeService:
 
 def check_ids(definition: ServiceDefinition) -> list[str]:
     """The IDs of a service's checks."""
-    types, default = definition.checks, f"service:{service_id_of(definition)}"
+    types = definition.checks
+    default = f"service:{service_id_of(definition)}"
     return [
         check.check_id or (f"{default}:{number}" if len(types) > 1 else default)
         for number, check in enumerate(types, 1)

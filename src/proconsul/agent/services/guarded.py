@@ -40,16 +40,21 @@ class GuardedRegistrations:
         has_managed_ca: bool,
     ) -> None:
         """`settled()` returns when the servers have been sent all changes."""
-        self._node, self._registrations, self._state = identity.node_name, registrations, state
-        self._access, self._settled = access, settled
-        self._datacenter, self._rpc = identity.datacenter, rpc
+        self._node = identity.node_name
+        self._registrations = registrations
+        self._state = state
+        self._access = access
+        self._settled = settled
+        self._datacenter = identity.datacenter
+        self._rpc = rpc
         self._has_managed_ca = has_managed_ca
 
     async def add_service(
         self, definition: ServiceDefinition, *, replace_existing_checks: bool, token: str
     ) -> None:
         """Register a service with its checks and its sidecar. Raises `ProconsulError`."""
-        access, registrations = self._access, self._registrations
+        access = self._access
+        registrations = self._registrations
         definition = replace(definition, token=token or definition.token)
         # This comes first, so that callers without permission cause no further work.
         await access.require_service_write(definition.token, definition.service)
@@ -80,7 +85,8 @@ class GuardedRegistrations:
 
     async def _check_role(self, definition: ServiceDefinition) -> None:
         """Raises `PermissionDeniedError` for a mesh gateway or a server that the token may not register."""
-        service, token = definition.service, definition.token
+        service = definition.service
+        token = definition.token
         authorizer = await self._access.authorizer(token)
         if self._has_managed_ca and announces_server(service):
             authorizer.require("node:write", self._node)

@@ -36,7 +36,9 @@ class Maintenance:
         clock: Clock,
         remove_check: Callable[[str], None],
     ) -> None:
-        self._state, self._files, self._clock = state, files, clock
+        self._state = state
+        self._files = files
+        self._clock = clock
         self._remove_check = remove_check
 
     async def begin(self, service_id: str | None, reason: str, token: str = "") -> None:

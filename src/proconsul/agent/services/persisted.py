@@ -57,7 +57,8 @@ class Registration:
     """The files of one registration: either all of them take effect, or none does."""
 
     def __init__(self, services: Path | None, checks: Path | None) -> None:
-        self._services, self._checks = services, checks
+        self._services = services
+        self._checks = checks
         self._paths: dict[Path, None] = {}
         """An ordered set of the files that were begun."""
 

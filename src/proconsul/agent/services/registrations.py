@@ -78,7 +78,9 @@ class Registrations:
         tls: AgentTls | None = None,
     ) -> None:
         """Checks run in `scope`. `resolve` decides which services alias checks may follow."""
-        self._settings, self._state, self._clock = settings, state, clock
+        self._settings = settings
+        self._state = state
+        self._clock = clock
         self._files = Persisted(settings.data_path)
         self.flushed = self._files.flushed
         self._resumed = Resumed()
@@ -280,7 +282,8 @@ class Registrations:
         Raises `LocalStateError` if it is not one.
         """
         self.runner.heartbeat(check_id, status, output)
-        check, spec = self._state.check(check_id), self.runner.spec(check_id)
+        check = self._state.check(check_id)
+        spec = self.runner.spec(check_id)
         if check is None or spec is None:
             return
         expires = int(self._clock.wall() + spec.ttl_s)
@@ -341,7 +344,8 @@ class Registrations:
 
     def _restore_check(self, stored: StoredCheck) -> None:
         """The check starts as critical, unless its last status or report is still valid."""
-        check_id, how = stored.check.check_id, stored.chk_type
+        check_id = stored.check.check_id
+        how = stored.chk_type
         if self._state.check(check_id) is not None:
             log.debug("check exists, not restoring from file: check=%s", check_id)
             self._files.forget_check(check_id)

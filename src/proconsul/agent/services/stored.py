@@ -12,7 +12,8 @@ from proconsul.domain.catalog.types import HealthCheck, NodeService
 from proconsul.domain.fields import Tag, untagged
 from proconsul.domain.requirements import guarded_needs, guarded_requirements
 
-REMOTE, LOCAL = "remote", "local"
+REMOTE = "remote"
+LOCAL = "local"
 """Where a definition came from: HTTP, or the agent's configuration."""
 
 

@@ -65,8 +65,12 @@ class AntiEntropy:
         cluster_size: Callable[[], int] = lambda: 1,
     ) -> None:
         """`cluster_size` returns the number of nodes. In large clusters, comparisons are less frequent."""
-        self._state, self._caller, self._tokens, self._rng = state, caller, tokens, rng
-        self._interval_s, self._cluster_size = interval_s, cluster_size
+        self._state = state
+        self._caller = caller
+        self._tokens = tokens
+        self._rng = rng
+        self._interval_s = interval_s
+        self._cluster_size = cluster_size
         self._writer = CatalogWriter(node, state, caller, tokens)
         self._delivery = Delivery()
         self._wake = asyncio.Event()
@@ -182,7 +186,9 @@ class AntiEntropy:
         is tried again either way: the comparison finds it, or it is remembered.
         """
         writer = self._writer
-        blocked, writer.blocked, writer.has_unknown_token = writer.blocked, [], False
+        blocked = writer.blocked
+        writer.blocked = []
+        writer.has_unknown_token = False
         try:
             await self._compare()
         except ProconsulError as error:

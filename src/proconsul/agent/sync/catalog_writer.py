@@ -74,7 +74,9 @@ class CatalogWriter:
         self, node: NodeIdentity, state: LocalState, caller: RpcCaller, tokens: AgentTokens
     ) -> None:
         self.node = node
-        self._state, self._caller, self._tokens = state, caller, tokens
+        self._state = state
+        self._caller = caller
+        self._tokens = tokens
         self.blocked: list[ServiceEntry | CheckEntry] = []
         """What ACLs kept from being written since the last comparison."""
         self.has_unknown_token = False
@@ -159,7 +161,8 @@ class CatalogWriter:
         log.info("Synced service: service=%s", service.id)
         entry.in_sync = entry.service is service
         for check, result in zip(sent, results, strict=True):
-            check.in_sync, check.in_catalog = check.check is result, result
+            check.in_sync = check.check is result
+            check.in_catalog = result
 
     def _unsent_checks(self, entry: ServiceEntry) -> list[CheckEntry]:
         """Returns the service's unsent checks that fit into one request. The others are sent afterwards.
@@ -174,7 +177,8 @@ class CatalogWriter:
         if len(unsent) <= 1:
             return unsent
         unsent.sort(key=lambda check: _WORST_FIRST.get(check.check.status, 0))
-        fitting, size = list[CheckEntry](), 0
+        fitting: list[CheckEntry] = []
+        size = 0
         for check in unsent:
             size += len(encode(check.check))
             if fitting and size > CHECKS_BYTES_MAX:
@@ -201,7 +205,8 @@ class CatalogWriter:
             await self._send_status(entry)
             return
         log.info("Synced check: check=%s", check.check_id)
-        entry.in_sync, entry.in_catalog = entry.check is check, check
+        entry.in_sync = entry.check is check
+        entry.in_catalog = check
 
     async def _register_check(self, request: RegisterRequest) -> None:
         """Sends the check alone if a server cannot store its service, so that health stays current."""
@@ -221,7 +226,8 @@ class CatalogWriter:
 
         The rest of the row stays as it is, so that a registration gains nothing from that token.
         """
-        check, stored = entry.check, entry.in_catalog
+        check = entry.check
+        stored = entry.in_catalog
         if stored is None or stored.status == check.status or entry.deleted:
             return
         updated = msgspec.structs.replace(stored, status=check.status, output=check.output)
@@ -244,7 +250,8 @@ class CatalogWriter:
     async def _withdraw_if_dead(self, entry: CheckEntry) -> None:
         """Deregister a critical service. Consul's servers allow that, although they refuse its status."""
         service = self._state.service_entries().get(entry.check.service_id)
-        since, now = entry.critical_since, asyncio.get_running_loop().time()
+        since = entry.critical_since
+        now = asyncio.get_running_loop().time()
         if service is None or since is None or now - since < WITHDRAW_AFTER_S:
             return
         if await self._deregister(service, service_id=service.service.id):
@@ -285,7 +292,8 @@ class CatalogWriter:
             service_id=service_id,
             check_id=check_id,
         )
-        own, denials = entry.token or self._tokens.default, []
+        own = entry.token or self._tokens.default
+        denials = []
         for token in dict.fromkeys((self._tokens.agent, own)):
             try:
                 await self._caller(

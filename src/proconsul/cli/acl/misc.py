@@ -58,7 +58,8 @@ def set_agent_token(parsed: Parsed) -> None:
     token = load_data(given).decode("utf-8", "surrogateescape")
     if kind not in _KINDS:
         raise CommandError("Unknown token type")
-    client, shown = connect(parsed), go_quote(kind)
+    client = connect(parsed)
+    shown = go_quote(kind)
     s.attempt(
         f"Failed to set ACL token {shown}",
         lambda: client.put_json(f"/v1/agent/token/{_KINDS[kind]}", {"Token": token}),

@@ -18,7 +18,8 @@ _FIELDS = (
     "Namespace",
 )  # fmt: skip
 _STUB_FIELDS = tuple(field for field in _FIELDS if field != "Rules")
-_LIST, _PATH = "/v1/acl/policies", "/v1/acl/policy"
+_LIST = "/v1/acl/policies"
+_PATH = "/v1/acl/policy"
 _EITHER = "Must specify either the -id or -name parameters"
 _ID = s.id_flag("policy", "ID")
 _NAME = string_flag("name", "The name of the policy.")
@@ -132,7 +133,8 @@ def update(parsed: Parsed) -> None:
     client = connect(parsed)
     policy_id = _found(client, parsed)
     rules = s.attempt("Error loading data source", lambda: s.data_source(parsed["rules"]))
-    path, shown = f"{_PATH}/{policy_id}", go_quote(policy_id)
+    path = f"{_PATH}/{policy_id}"
+    shown = go_quote(policy_id)
     policy = {
         "ID": policy_id,
         "Name": parsed["name"],

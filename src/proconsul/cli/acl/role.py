@@ -13,7 +13,8 @@ _FIELDS = (
     "ID", "Name", "Description", "Policies", "ServiceIdentities", "NodeIdentities", "TemplatedPolicies",
     "Hash!", "CreateIndex", "ModifyIndex", "Namespace",
 )  # fmt: skip
-_LIST, _PATH = "/v1/acl/roles", "/v1/acl/role"
+_LIST = "/v1/acl/roles"
+_PATH = "/v1/acl/role"
 _ID = s.id_flag("role", "ID")
 _NAME = string_flag("name", "The name of the role.")
 _DESCRIPTION = string_flag("description", "A description of the role")
@@ -74,9 +75,13 @@ def read(parsed: Parsed) -> None:
     client = connect(parsed)
     if parsed["id"]:
         role_id = s.selected_id(client, parsed, "role", _LIST)
-        shown, path, how = go_quote(role_id), f"{_PATH}/{role_id}", "ID"
+        shown = go_quote(role_id)
+        path = f"{_PATH}/{role_id}"
+        how = "ID"
     elif parsed["name"]:
-        shown, path, how = go_quote(parsed["name"]), f"{_PATH}/name/{parsed['name']}", "name"
+        shown = go_quote(parsed["name"])
+        path = f"{_PATH}/name/{parsed['name']}"
+        how = "name"
     else:
         raise CommandError("Must specify either the -id or -name parameters")
     row = s.attempt(f"Error reading role {shown}", lambda: client.get_or_none(path))
@@ -97,8 +102,10 @@ def update(parsed: Parsed) -> None:
         raise CommandError("Cannot update a role without specifying the -id parameter")
     client = connect(parsed)
     role_id = s.selected_id(client, parsed, "role", _LIST)
-    services, nodes = s.service_identities(parsed), s.node_identities(parsed)
-    path, shown = f"{_PATH}/{role_id}", go_quote(role_id)
+    services = s.service_identities(parsed)
+    nodes = s.node_identities(parsed)
+    path = f"{_PATH}/{role_id}"
+    shown = go_quote(role_id)
     old = s.attempt("Error when retrieving current role", lambda: client.get_or_none(path))
     if old is None:
         raise CommandError(f"Role not found with ID {shown}")

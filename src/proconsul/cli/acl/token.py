@@ -236,7 +236,8 @@ def update(parsed: Parsed) -> None:
     """
     if not parsed["id"]:
         raise CommandError("Cannot update a token without specifying the -id parameter")
-    client, accessor = connect(parsed), _found(parsed)
+    client = connect(parsed)
+    accessor = _found(parsed)
     path = f"{_PATH}/{accessor}"
     token = s.attempt("Error when retrieving current token", lambda: client.get(path))
     if parsed["upgrade-legacy"]:
@@ -291,7 +292,8 @@ def clone(parsed: Parsed) -> None:
     """
     if not parsed["id"]:
         raise CommandError("Cannot update a token without specifying the -id parameter")
-    client, accessor = connect(parsed), _found(parsed)
+    client = connect(parsed)
+    accessor = _found(parsed)
     body = {"Description": parsed["description"]}
     _show(parsed, s.write(client, f"{_PATH}/{accessor}/clone", body, "Error cloning token"))
 

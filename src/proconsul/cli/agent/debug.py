@@ -26,8 +26,10 @@ from proconsul.config.goflags import Parsed, bool_flag, duration_flag, string_fl
 from proconsul.util.goduration import format_duration
 
 VERSION = 1
-INTERVAL_S, DURATION_S = 30.0, 300.0
-INTERVAL_S_MIN, DURATION_S_MIN = 5.0, 10.0
+INTERVAL_S = 30.0
+DURATION_S = 300.0
+INTERVAL_S_MIN = 5.0
+DURATION_S_MIN = 10.0
 RESPONSE_S = 10.0
 PROFILE_S_MAX = 300
 """The longest CPU profile that our agents take."""
@@ -40,7 +42,8 @@ class _Capture:
 
     def __init__(self, client: Client, parsed: Parsed) -> None:
         self._client = client
-        self._interval_s, self._duration_s = parsed["interval"], parsed["duration"]
+        self._interval_s = parsed["interval"]
+        self._duration_s = parsed["duration"]
         self._directory = Path(parsed["output"] or f"consul-debug-{int(time.time())}")
         self._targets = [
             "members" if name == "cluster" else name for name in parsed["capture"] or TARGETS
@@ -92,7 +95,8 @@ class _Capture:
     def run(self, version: str) -> int:
         """Collects and saves the data. Returns the exit status."""
         saved = f"{self._directory}{ARCHIVE if self._archive else ''}"
-        interval, duration = format_duration(self._interval_s), format_duration(self._duration_s)
+        interval = format_duration(self._interval_s)
+        duration = format_duration(self._duration_s)
         out("==> Starting debugger and capturing static information...")
         out(f"     Agent Version: '{version}'")
         out(f"          Interval: '{interval}'")
@@ -158,7 +162,8 @@ class _Capture:
 
     def _dynamic(self) -> None:
         """Takes one log and one CPU profile for the whole time, and the rest in each interval."""
-        deadline, threads = time.monotonic() + self._duration_s, []
+        deadline = time.monotonic() + self._duration_s
+        threads = []
         if "logs" in self._targets:  # it is not joined, as there may be no further lines
             self._start(self._logs, deadline)
         if "pprof" in self._targets:

@@ -31,7 +31,9 @@ class _Job:
     """One command in progress."""
 
     def __init__(self, client: Client, parsed: Parsed, spec: dict[str, Any]) -> None:
-        self._client, self._parsed, self._spec = client, parsed, spec
+        self._client = client
+        self._parsed = parsed
+        self._spec = spec
         self._news: queue.Queue[News] = queue.Queue()
         self._over = threading.Event()
         self._session = ""
@@ -63,7 +65,8 @@ class _Job:
             rows = self._client.get("/v1/health/service/consul", {"passing": "1"})
             if not rows:
                 raise CommandError("Failed to find Consul server in remote datacenter")
-            node, own_agent = rows[0]["Node"]["Node"], foreign["Config"]
+            node = rows[0]["Node"]["Node"]
+            own_agent = foreign["Config"]
             self.say(f"Binding session to remote node {node}@{self._parsed['datacenter']}")
             name = f"Remote Exec via {own_agent['NodeName']}@{own_agent['Datacenter']}"
             body |= {"Name": name, "Node": node, "Checks": [], "NodeChecks": []}
@@ -139,7 +142,9 @@ class _Job:
 
     def _read(self) -> None:
         """Reports each new key below our directory. It runs on a thread."""
-        index, seen, directory = 0, set[str](), self._directory + "/"
+        index = 0
+        seen: set[str] = set()
+        directory = self._directory + "/"
         wait = format_duration(self._parsed["wait"])
         while not self._over.is_set():
             query = {"keys": "", "wait": wait, **({"index": str(index)} if index else {})}
@@ -205,7 +210,8 @@ def run(parsed: Parsed) -> int:
 
     $ cat script.sh | proconsul exec -node='^db' -
     """
-    command, args = " ".join(parsed.args), list(parsed.args)
+    command = " ".join(parsed.args)
+    args = list(parsed.args)
     spec: dict[str, Any] = {}
     if command == "-":
         if not parsed["shell"]:

@@ -28,7 +28,9 @@ def run(parsed: Parsed) -> int:
 
     $ proconsul maint
     """
-    enable, disable, service = parsed["enable"], parsed["disable"], parsed["service"]
+    enable = parsed["enable"]
+    disable = parsed["disable"]
+    service = parsed["service"]
     if enable and disable:
         raise CommandError("Only one of -enable or -disable may be provided")
     if not enable and parsed["reason"]:

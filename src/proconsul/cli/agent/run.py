@@ -54,8 +54,10 @@ def _at(priority: int, text: str) -> str:
 
 def banner(config: AgentConfig, node_id: str) -> str:
     """Returns the summary of an agent's settings, in Consul's format. Some tests parse it."""
-    ports, addresses = config.ports, config.addresses
-    outgoing, auto_encrypt = config.tls.verify_outgoing, config.auto_encrypt
+    ports = config.ports
+    addresses = config.addresses
+    outgoing = config.tls.verify_outgoing
+    auto_encrypt = config.auto_encrypt
     rows = {
         "Version": f"'{CONSUL_VERSION}' (proconsul {VERSION})",
         "Node ID": f"'{node_id}'",

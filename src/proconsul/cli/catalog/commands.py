@@ -109,7 +109,9 @@ def list_services(parsed: Parsed) -> None:
     $ proconsul catalog services -node=n1
     """
     _no_arguments(parsed)
-    client, node, query = connect(parsed), parsed["node"], _query(parsed)
+    client = connect(parsed)
+    node = parsed["node"]
+    query = _query(parsed)
     services: dict[str, list[str]] = {}
     what = "services for node" if node else "services"
     with error_prefix(f"Error listing {what}"):

@@ -33,7 +33,8 @@ def run(parsed: Parsed) -> None:
     nodes = list(parsed.args)
     if not 1 <= len(nodes) <= 2:
         raise UsageError("One or two node names must be specified")
-    client, wan = connect(parsed), parsed["wan"]
+    client = connect(parsed)
+    wan = parsed["wan"]
     if len(nodes) == 1:
         with error_prefix("Unable to look up agent info"):
             config = client.get("/v1/agent/self")["Config"]

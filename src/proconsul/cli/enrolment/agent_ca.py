@@ -77,7 +77,8 @@ def rotate(parsed: Parsed) -> None:
 
     $ proconsul tls ca rotate -skip dc1/web7 -skip dc3
     """
-    client, skip = connect(parsed), ",".join(parsed["skip"])
+    client = connect(parsed)
+    skip = ",".join(parsed["skip"])
     with error_prefix("Error rotating the agents' CA"):
         status = decode_report(client.get(PATH), RotationStatus)
         if status.phase == "stable":
@@ -103,7 +104,9 @@ def rotate(parsed: Parsed) -> None:
 
 def _follow(client: Client, deadline: float) -> RotationStatus:
     """Prints the progress until the rotation ends, also through elections. Returns the last status."""
-    phase, reported, quiet_until = "", "", 0.0
+    phase = ""
+    reported = ""
+    quiet_until = 0.0
     while True:
         try:
             status = decode_report(client.get(PATH), RotationStatus)
@@ -115,7 +118,8 @@ def _follow(client: Client, deadline: float) -> RotationStatus:
             if status.phase == "stable":
                 return status
             if status.phase != phase:
-                phase, quiet_until = status.phase, time.monotonic() + REPORT_AFTER_S
+                phase = status.phase
+                quiet_until = time.monotonic() + REPORT_AFTER_S
                 out(_PHASES[phase])
             rows = status.waiting
             title = (
@@ -128,6 +132,7 @@ def _follow(client: Client, deadline: float) -> RotationStatus:
                 f"The rotation is not complete, and continues without this command.\n{report}".strip()
             )
         if report not in ("", reported) and now >= quiet_until:
-            reported, quiet_until = report, now + REPORT_AFTER_S
+            reported = report
+            quiet_until = now + REPORT_AFTER_S
             out(report)
         time.sleep(POLL_S)

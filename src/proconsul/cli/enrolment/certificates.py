@@ -36,7 +36,8 @@ def list_all(parsed: Parsed) -> int:
     """
     if parsed.args:
         raise UsageError("This command takes no arguments; select rows with -kind and -within")
-    kinds, horizon = set(parsed["kind"] or KINDS), _horizon(parsed["within"])
+    kinds = set(parsed["kind"] or KINDS)
+    horizon = _horizon(parsed["within"])
     if unknown := kinds.difference(KINDS):
         raise UsageError(f'Unknown kind "{min(unknown)}": use {", ".join(KINDS)}')
     with error_prefix("Error listing the certificates"):

@@ -132,7 +132,8 @@ def list_all(parsed: Parsed) -> None:
 
 
 def _row(row: InvitationSummary) -> list[str]:
-    roles, nodes = ",".join(row.roles), ",".join(row.nodes)
+    roles = ",".join(row.roles)
+    nodes = ",".join(row.nodes)
     used = f"{len(row.nodes)} of {row.uses}"
     return [
         row.id,

@@ -83,7 +83,8 @@ def list_all(parsed: Parsed) -> None:
 
 
 def _cells(row: MachineSummary) -> list[str]:
-    roles, keys = ",".join(row.roles), ",".join(key[:KEY_CHARS] for key in row.keys)
+    roles = ",".join(row.roles)
+    keys = ",".join(key[:KEY_CHARS] for key in row.keys)
     return [
         row.datacenter,
         row.node,
@@ -154,7 +155,8 @@ def revoke_certificate(parsed: Parsed) -> int:
 
 
 def _revoke(parsed: Parsed, name: str) -> int:
-    client, as_json = connect(parsed), wants_json(parsed)
+    client = connect(parsed)
+    as_json = wants_json(parsed)
     query = {
         "node": name,
         "key": parsed["key"],
@@ -189,9 +191,11 @@ def _send(client: Client, query: dict[str, str], deadline: float) -> Any:
 
 
 def _lines(report: RevocationReport, parsed: Parsed) -> Iterator[str]:
-    machine, is_done = report.machine, not parsed["dry-run"]
+    machine = report.machine
+    is_done = not parsed["dry-run"]
     assert machine is not None
-    name, key = printable(f"{machine.datacenter}/{machine.node}"), machine.keys[0][:KEY_CHARS]
+    name = printable(f"{machine.datacenter}/{machine.node}")
+    key = machine.keys[0][:KEY_CHARS]
     verb = "Revoked" if is_done else "This would revoke"
     yield f"{verb} {name} ({' and '.join(machine.roles)}, key {key}) and its tokens."
     if report.closed_invitation:

@@ -43,8 +43,10 @@ def ca_create(parsed: Parsed) -> None:
     """
     from proconsul.pki import certs
 
-    domain, days = parsed["domain"], _days(parsed)
-    certificate, key = Path(f"{domain}-agent-ca.pem"), Path(f"{domain}-agent-ca-key.pem")
+    domain = parsed["domain"]
+    days = _days(parsed)
+    certificate = Path(f"{domain}-agent-ca.pem")
+    key = Path(f"{domain}-agent-ca-key.pem")
     for path in (certificate, key):
         if path.exists():
             raise CommandError(f"{path} already exists.")
@@ -125,7 +127,8 @@ def cert_create(parsed: Parsed) -> None:
     role = roles[0]
     if parsed["node"] and role is not certs.CertificateRole.SERVER:
         raise CommandError("-node requires -server")
-    domain, datacenter = parsed["domain"], parsed["dc"]
+    domain = parsed["domain"]
+    datacenter = parsed["dc"]
     certificate, key = _free_names(f"{datacenter}-{role.value}-{domain}")
     ca_file = parsed["ca"].replace("#DOMAIN#", domain, 1)
     key_file = parsed["key"].replace("#DOMAIN#", domain, 1)

@@ -41,8 +41,10 @@ def promote(parsed: Parsed) -> int:
     $ proconsul federation promote -force dc2
     """
     target = only_argument(parsed, "datacenter")
-    client, force = connect(parsed), parsed["force"]
-    path, query = f"{_PATH}/promote/{target}", {"force": str(force).lower()}
+    client = connect(parsed)
+    force = parsed["force"]
+    path = f"{_PATH}/promote/{target}"
+    query = {"force": str(force).lower()}
     hint = "" if force else " (if the primary is lost, use -force)"
     with error_prefix(f"Error planning the promotion of {target}{hint}"):
         plan = decode_report(client.get(path, query), PromotionPlan)
@@ -73,7 +75,8 @@ def promote(parsed: Parsed) -> int:
 
 def _wait(client: Client, datacenter: str, plan: PromotionPlan) -> int:
     """Returns the epoch once `datacenter` has the target as its primary. It outlasts elections."""
-    deadline, reason = time.monotonic() + FOLLOW_S, "it is still in the previous epoch"
+    deadline = time.monotonic() + FOLLOW_S
+    reason = "it is still in the previous epoch"
     while time.monotonic() < deadline:
         try:
             with error_prefix("the last request failed"):

@@ -34,7 +34,9 @@ def relays(parsed: Parsed) -> None:
     $ proconsul federation relays -spoke dc2 dc1
     $ proconsul federation relays -none
     """
-    names, added, removed = _names(parsed.args), _names(parsed["spoke"]), _names(parsed["no-spoke"])
+    names = _names(parsed.args)
+    added = _names(parsed["spoke"])
+    removed = _names(parsed["no-spoke"])
     if (parsed["none"] and (names or added)) or {*added} & {*removed}:
         raise UsageError("These options contradict each other: give only one of them")
     if any(name.startswith("-") for name in names):
@@ -52,7 +54,8 @@ def relays(parsed: Parsed) -> None:
             document = json.loads(client.put_json(_PATH, body))
     found = decode_report(document, RelaysResponse)
     if before.spokes and set(before.relays).isdisjoint(found.relays):
-        spokes, old = printable(",".join(before.spokes)), printable(" ".join(before.relays))
+        spokes = printable(",".join(before.spokes))
+        old = printable(" ".join(before.relays))
         err(
             f"==> Warning: no former relay is left, which cuts {spokes} off unless the firewalls allow the"
             f" new links. To go back, run `proconsul federation relays -spoke {spokes} {old}`"

@@ -37,7 +37,8 @@ def remove(parsed: Parsed) -> None:
         raise UsageError("-undo has no dry run: give only one of them")
     if parsed["undo"] and parsed["force"]:
         raise UsageError("-undo cannot be forced: give only one of them")
-    client, path = connect(parsed), f"/v1/operator/federation/remove/{target}"
+    client = connect(parsed)
+    path = f"/v1/operator/federation/remove/{target}"
     if parsed["undo"]:
         with error_prefix(f"Error admitting {target}"):
             document = json.loads(client.delete(path))

@@ -50,14 +50,16 @@ def show(parsed: Parsed) -> int:
 
 def _show_impact(parsed: Parsed, report: FederationStatus) -> None:
     """Comes after the diagnosis, which must not wait for the catalogs."""
-    here, links = report.datacenter, dict[str, list[str]]()
+    here = report.datacenter
+    links: dict[str, list[str]] = {}
     for row in report.datacenters:
         inbound = {problem.fault for problem in row.problems if problem.inbound}
         for fault in row.cut_by:
             ends = (row.datacenter, here) if fault in inbound else (here, row.datacenter)
             links.setdefault(fault, []).append("/".join(ends))
     for fault, cut in list(links.items())[:FAULTS_MAX]:
-        part, routes = fault.strip("/").replace("/", " of "), ", ".join(cut).replace("/", " to ")
+        part = fault.strip("/").replace("/", " of ")
+        routes = ", ".join(cut).replace("/", " to ")
         out("\n".join(["", f"Cause: {part} (cuts {routes})", *affected(parsed, cut)]))
 
 
@@ -190,7 +192,8 @@ def _replication(status: ReplicationRow | None, *, is_cut: bool) -> Iterator[str
 
 
 def _summary(row: DatacenterRow) -> list[str]:
-    alive, failed = row.alive_servers, row.failed_servers
+    alive = row.alive_servers
+    failed = row.failed_servers
     return [
         row.datacenter + (" (own)" if row.local else " (primary)" if row.primary else ""),
         "NO" if not row.reachable else "PARTLY" if row.problems else "yes",

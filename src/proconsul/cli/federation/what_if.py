@@ -86,14 +86,16 @@ def _quorum(row: Quorum) -> list[str]:
 
 
 def _service(row: ChangedService) -> list[str]:
-    left, places = f"{row.after} of {row.before}", ", ".join(map(_place, row.fails_over_to))
+    left = f"{row.after} of {row.before}"
+    places = ", ".join(map(_place, row.fails_over_to))
     return [row.name, row.datacenter, row.outcome, left, places, ", ".join(row.remains_in)]
 
 
 def _route(row: ChangedRoute) -> list[str]:
     callers = ", ".join(row.callers) or ("(DNS)" if row.via == "dns" else "(DNS and HTTP)")
     destination = row.destination + (" (query)" if row.via == "query" else "")
-    now, then = _place(row.before), _place(row.after)
+    now = _place(row.before)
+    then = _place(row.after)
     return [callers, row.datacenter, destination, row.outcome, now, then]
 
 

@@ -155,16 +155,19 @@ def put(parsed: Parsed) -> None:
         )
     client = connect(parsed)
     query = {"flags": str(parsed["flags"])} if parsed["flags"] else {}
-    done, refused = f"Data written to: {key}", ""
+    done = f"Data written to: {key}"
+    refused = ""
     if parsed["cas"]:
         query["cas"] = str(parsed["modify-index"])
         refused = f"Error! Did not write to {key}: CAS failed"
     elif parsed["acquire"]:
         query["acquire"] = parsed["session"]
-        done, refused = f"Lock acquired on: {key}", "Error! Did not acquire lock"
+        done = f"Lock acquired on: {key}"
+        refused = "Error! Did not acquire lock"
     elif parsed["release"]:
         query["release"] = parsed["session"]
-        done, refused = f"Lock released on: {key}", "Error! Did not release lock"
+        done = f"Lock released on: {key}"
+        refused = "Error! Did not release lock"
     what = f"Did not write to {key}" if parsed["cas"] else "Failed writing data"
     with error_prefix(f"Error! {what}"):
         response = client.put(f"/v1/kv/{key}", data, query)
@@ -191,7 +194,9 @@ def delete(parsed: Parsed) -> None:
     $ proconsul kv delete -recurse web/
     """
     key = key_argument(parsed)
-    cas, recurse, index = parsed["cas"], parsed["recurse"], parsed["modify-index"]
+    cas = parsed["cas"]
+    recurse = parsed["recurse"]
+    index = parsed["modify-index"]
     if not key and not recurse:
         raise CommandError("Error! Missing KEY argument")
     if cas and not index:
@@ -201,7 +206,8 @@ def delete(parsed: Parsed) -> None:
     if recurse and cas:
         raise CommandError("Cannot specify both -cas and -recurse!")
     query: dict[str, str] = {}
-    failed, done = f"Error deleting key {key}", f"Deleted key: {key}"
+    failed = f"Error deleting key {key}"
+    done = f"Deleted key: {key}"
     if recurse:
         query["recurse"] = ""
         failed = f"Error! Did not delete prefix {key}"

@@ -73,8 +73,11 @@ class Lockable(ABC):
     """The behaviour of the session, or "" for the default."""
 
     def __init__(self, client: Client, prefix: str, name: str, once_s: float, retries: int) -> None:
-        self._client, self._prefix = client, prefix.rstrip("/")
-        self._name, self._once_s, self._retries = name, once_s, retries
+        self._client = client
+        self._prefix = prefix.rstrip("/")
+        self._name = name
+        self._once_s = once_s
+        self._retries = retries
         self._key = f"{self._prefix}/{KEY}" if self._prefix else KEY
         self._session: _Session | None = None
 
@@ -87,7 +90,8 @@ class Lockable(ABC):
         """Yields the wait of each query in seconds, until the time is up."""
         if not self._once_s:
             yield from repeat(WAIT_S)
-        deadline, left_s = time.monotonic() + self._once_s, self._once_s
+        deadline = time.monotonic() + self._once_s
+        left_s = self._once_s
         while left_s >= 0:
             yield left_s
             left_s = deadline - time.monotonic()
@@ -124,7 +128,8 @@ class Lockable(ABC):
         threading.Thread(target=self._watch, args=(lost,), daemon=True).start()
 
     def _watch(self, lost: Callable[[], None]) -> None:
-        index, retries = 0, self._retries
+        index = 0
+        retries = self._retries
         while True:
             query: dict[str, Any] = {"consistent": "", **({"index": str(index)} if index else {})}
             try:
@@ -137,7 +142,8 @@ class Lockable(ABC):
                 if retries <= 0 or error.status not in (0, 500):
                     break
                 time.sleep(MONITOR_RETRY_S)
-                retries, index = retries - 1, 0
+                retries = retries - 1
+                index = 0
             except CommandError:
                 break
         lost()

@@ -40,7 +40,8 @@ def recover(parsed: Parsed) -> None:
                 "This server has no replication token: see docs/how-to/runbooks/lost-token.md"
             )
         actor = f"{os.environ.get('SUDO_USER') or f'uid {os.getuid()}'} on {machine.name}"
-        token, path = _token(client, actor), machine.folder / MANAGEMENT_TOKEN_FILE
+        token = _token(client, actor)
+        path = machine.folder / MANAGEMENT_TOKEN_FILE
         syslog.syslog(
             syslog.LOG_AUTHPRIV | syslog.LOG_WARNING,
             f"{actor} recovered the management token {token['AccessorID']}",

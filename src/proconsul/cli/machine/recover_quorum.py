@@ -96,7 +96,8 @@ def _recover(directory: Path, request: recovery.RecoveryRequest) -> Sequence[Ser
             response = _exchange(directory.parent, request)
             _show(response)
             return response.others
-        uid, gid = os.geteuid(), os.getegid()
+        uid = os.geteuid()
+        gid = os.getegid()
     if not request.is_forced:
         raise CommandError(
             "Nothing was changed, because the agent is stopped and cannot compare its log with the others."

@@ -29,7 +29,9 @@ def show(parsed: Parsed) -> int:
     """
     if parsed.args:
         raise UsageError("This command takes no arguments")
-    as_json, directory, findings = wants_json(parsed), directory_of(parsed), []
+    as_json = wants_json(parsed)
+    directory = directory_of(parsed)
+    findings = []
     with machine_errors("Error reading this machine"):
         try:
             machine = Installed.load(directory)

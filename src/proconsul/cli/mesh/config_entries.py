@@ -185,7 +185,8 @@ def delete(parsed: Parsed) -> None:
         raise CommandError("Cannot specify -filename with -kind or -name")
     else:
         entry = _decode(load_file(parsed["filename"]))
-        kind, name = entry.kind, entry.name
+        kind = entry.kind
+        name = entry.name
     if parsed["cas"] != bool(parsed["modify-index"]):
         raise CommandError("Must specify -cas and a -modify-index greater than 0 together")
     query = {"cas": str(parsed["modify-index"])} if parsed["cas"] else {}

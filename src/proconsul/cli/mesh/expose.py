@@ -83,7 +83,8 @@ def _listener(entry: dict[str, Any], port: int, protocol: str) -> dict[str, Any]
 
 def _allow(client: Client, gateway: str, service: str) -> None:
     """An intention with permissions stays, because replacing it would allow more than its author wanted."""
-    known, pair = Finder(client).find(gateway, service), f'"{gateway}" -> "{service}"'
+    known = Finder(client).find(gateway, service)
+    pair = f'"{gateway}" -> "{service}"'
     if known is None:
         intention = {"SourceName": gateway, "DestinationName": service, "Action": "allow"}
         client.post("/v1/connect/intentions", json.dumps(intention).encode())

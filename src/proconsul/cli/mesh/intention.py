@@ -22,7 +22,8 @@ _DEFAULT_NAMESPACE = re.compile(r"^(peer:[^/]+/)?default/")
 
 def _part(row: dict[str, Any], side: str) -> str:
     """Returns the name of a side, with its peer, and with its namespace unless that is the default one."""
-    namespace, name = row.get(f"{side}NS") or "", row.get(f"{side}Name") or ""
+    namespace = row.get(f"{side}NS") or ""
+    name = row.get(f"{side}Name") or ""
     peer = f"peer:{row[f'{side}Peer']}/" if row.get(f"{side}Peer") else ""
     return peer + (f"{namespace}/{name}" if namespace not in ("", "default") else name)
 
@@ -244,7 +245,8 @@ def list_all(parsed: Parsed) -> int:
         return 2  # as in Consul
     rows = [["ID", "Source", "Action", "Destination", "Precedence"]]
     for row in intentions:
-        source, destination = _part(row, "Source"), _part(row, "Destination")
+        source = _part(row, "Source")
+        destination = _part(row, "Destination")
         rows.append([row.get("ID", ""), source, _action(row), destination, str(row["Precedence"])])
     out(columnize(rows))
     return 0

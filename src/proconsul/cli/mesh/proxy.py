@@ -122,7 +122,8 @@ def _from_flags(flags: Parsed) -> ProxyConfig:
     if flags["listen"]:
         if not flags["service-addr"]:
             raise UsageError("-service-addr must be specified with -listen")
-        (host, port), (local_host, local_port) = flags["listen"], flags["service-addr"]
+        (host, port) = flags["listen"]
+        (local_host, local_port) = flags["service-addr"]
         public = Public((host or ANY_ADDRESS, port), (local_host or LOOPBACK, local_port))
     return ProxyConfig(flags["service"], public, tuple(flags["upstream"]))
 

@@ -20,7 +20,8 @@ from proconsul.config.goflags import Parsed, int_flag, string_flag, strings_flag
 from proconsul.domain.catalog.types import CONNECT_PROXY, OUTBOUND_PORT
 from proconsul.mesh.envoy.settings import Settings
 
-_INBOUND, _OUTPUT = "CONSUL_PROXY_INBOUND", "CONSUL_PROXY_OUTPUT"
+_INBOUND = "CONSUL_PROXY_INBOUND"
+_OUTPUT = "CONSUL_PROXY_OUTPUT"
 _JUMPS = (f"-A PREROUTING -p tcp -j {_INBOUND}", f"-A OUTPUT -j {_OUTPUT}")
 _BIND_SETTINGS = ("envoy_prometheus_bind_addr", "envoy_stats_bind_addr", "envoy_ready_bind_addr")
 _TIMEOUT_S = 60
@@ -91,11 +92,13 @@ def _registered_ports(client: Client, proxy_id: str, node: str) -> _Ports:
     if service.get("Kind") != CONNECT_PROXY:
         raise CommandError(f"service {proxy_id} is not a proxy service: give the ID of a sidecar")
     proxy = service["Proxy"]
-    settings, expose = Settings(proxy.get("Config")), proxy.get("Expose") or {}
+    settings = Settings(proxy.get("Config"))
+    expose = proxy.get("Expose") or {}
     exposed = [settings.text(name).rpartition(":")[2] for name in _BIND_SETTINGS]
     exposed += [path.get("ListenerPort") for path in expose.get("Paths") or ()]
     if expose.get("Checks") and not node:
-        checks, instance = client.get("/v1/agent/checks"), proxy.get("DestinationServiceID")
+        checks = client.get("/v1/agent/checks")
+        instance = proxy.get("DestinationServiceID")
         exposed += [c.get("ExposedPort") for c in checks.values() if c["ServiceID"] == instance]
     return _Ports(
         settings.number("bind_port") or service["Port"],
@@ -107,9 +110,11 @@ def _registered_ports(client: Client, proxy_id: str, node: str) -> _Ports:
 def _outbound_rules(flags: Parsed, ports: _Ports) -> Iterator[str]:
     if flags["consul-dns-ip"] or flags["consul-dns-port"]:
         server = _ipv4("consul-dns-ip", flags["consul-dns-ip"] or "127.0.0.1")
-        match, target = "--dport 53", server
+        match = "--dport 53"
+        target = server
         if flags["consul-dns-port"]:
-            match, target = f"-d {server} {match}", f"{server}:{_port(flags['consul-dns-port'])}"
+            match = f"-d {server} {match}"
+            target = f"{server}:{_port(flags['consul-dns-port'])}"
         for protocol in ("udp", "tcp"):
             yield f"-p {protocol} {match} -j DNAT --to-destination {target}"
     for user in (flags["proxy-uid"], *flags["exclude-uid"]):

@@ -51,7 +51,8 @@ def _find(tree: Any, key: str) -> Iterator[Any]:
 
 def _upstreams(dump: Any) -> tuple[dict[str, Any], dict[str, Any]]:
     """Returns the listeners of explicit upstreams by ID, and the chains of a transparent proxy by address."""
-    by_id, by_ip = dict[str, Any](), dict[str, Any]()
+    by_id: dict[str, Any] = {}
+    by_ip: dict[str, Any] = {}
     for state in _find(dump, "active_state"):
         listener = state["listener"]
         if selected := set(_find(listener.pop("filter_chain_matcher", None), "value")):
@@ -123,10 +124,8 @@ def _check_envoy(parsed: Parsed) -> Iterator[_Finding]:
 
 
 def _check_upstream(parsed: Parsed) -> Iterator[_Finding]:
-    dump, name = (
-        _admin(parsed, "/config_dump"),
-        parsed["upstream-envoy-id"] or parsed["upstream-ip"],
-    )
+    dump = _admin(parsed, "/config_dump")
+    name = parsed["upstream-envoy-id"] or parsed["upstream-ip"]
     by_id, by_ip = _upstreams(dump)
     if not (clusters := _clusters(dump, (by_id | by_ip).get(name))):
         yield False, f'No listener for upstream "{name}": check the registration and the intentions'

@@ -93,7 +93,8 @@ def remove_peer(parsed: Parsed) -> None:
     $ proconsul operator raft remove-peer -id=8fd3c5a1-9a5e-44a5-8a3f-0c1de5a6d2b7
     $ proconsul operator raft remove-peer -address=10.0.0.3:8300
     """
-    address, server_id = parsed["address"], parsed["id"]
+    address = parsed["address"]
+    server_id = parsed["id"]
     if not address and not server_id:
         raise CommandError(
             "Error removing peer: an address or id is required for the peer to remove"

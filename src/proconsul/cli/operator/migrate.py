@@ -27,7 +27,8 @@ _NAMES_SHOWN = 5
 
 
 def _examine(parsed: Parsed) -> Findings:
-    findings, flags = Findings(), list(parsed.args)
+    findings = Findings()
+    flags = list(parsed.args)
     paths = [*parsed["config-dir"], *parsed["config-file"]]
     with error_prefix("Error reading the configuration", OSError):
         if parsed["snapshot"]:
@@ -90,7 +91,8 @@ def check(parsed: Parsed) -> int:
         )
     if parsed["snapshot"] and parsed["agent-only"]:
         raise UsageError("-agent-only needs the running agent: leave -snapshot out")
-    as_json, findings = wants_json(parsed), _examine(parsed)
+    as_json = wants_json(parsed)
+    findings = _examine(parsed)
     report = _report(findings)
     if as_json:
         out(json.dumps(report, indent=4))

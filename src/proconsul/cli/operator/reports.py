@@ -45,7 +45,8 @@ def show_state(parsed: Parsed) -> None:
 
 
 def _line(row: dict[str, Any], key: str, width: int) -> str:
-    label, value = re.sub(r"\B(?=[A-Z])", " ", key) + ":", row[key]
+    label = re.sub(r"\B(?=[A-Z])", " ", key) + ":"
+    value = row[key]
     return f"{label:{width}}{json.dumps(value) if isinstance(value, bool) else value}"
 
 

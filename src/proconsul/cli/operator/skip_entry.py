@@ -99,7 +99,8 @@ def _describe(entry: Entry) -> str:
     rows.append(("Size", f"{len(entry.data)} bytes"))
     if entry.extensions:
         return f"{columnize(rows)}\nThis is one chunk of a large command."
-    number, body = entry.data[0] & ~IGNORE_UNKNOWN_TYPE_FLAG, entry.data[1:]
+    number = entry.data[0] & ~IGNORE_UNKNOWN_TYPE_FLAG
+    body = entry.data[1:]
     name = MessageType(number).name if number in set(MessageType) else "unknown"
     try:
         if number == MessageType.GUARD and (inner := bytes_of(decode(body, Guard).command)):

@@ -46,7 +46,8 @@ def generate_token(flags: Parsed) -> None:
 
     $ proconsul peering generate-token -name acme
     """
-    name, is_json = required(flags, "name"), wants_json(flags)
+    name = required(flags, "name")
+    is_json = wants_json(flags)
     external = flags["server-external-addresses"]
     body = {
         "PeerName": name,
@@ -111,7 +112,8 @@ def read(flags: Parsed) -> None:
 
     $ proconsul peering read -name acme
     """
-    is_json, peering = wants_json(flags), _fetch(flags)
+    is_json = wants_json(flags)
+    peering = _fetch(flags)
     out(compact_json(peering) if is_json else "\n".join(map(printable, _describe(peering))))
 
 

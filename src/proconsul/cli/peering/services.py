@@ -84,7 +84,8 @@ def imported(flags: Parsed) -> None:
 
 
 def _show(flags: Parsed, kind: str, title: str, peers: Callable[[Any], list[str]]) -> None:
-    is_json, query = wants_json(flags), {"filter": flags["filter"]} if flags["filter"] else {}
+    is_json = wants_json(flags)
+    query = {"filter": flags["filter"]} if flags["filter"] else {}
     with error_prefix(f"Error reading {kind} services"):
         rows = connect(flags).get(f"/v1/{kind}-services", query)
     lines = table(["Service", title], ([row["Service"], ", ".join(peers(row))] for row in rows))

@@ -97,7 +97,8 @@ def inspect(parsed: Parsed) -> None:
     """
     as_json = wants_json(parsed)
     shows_keys = parsed["kvdetails"] or parsed["kvfilter"] or "kvdepth" in parsed.given
-    types, keys = _Usage(), _Usage()
+    types = _Usage()
+    keys = _Usage()
     with _open(parsed) as (meta, records):
         for record in records:
             _count(types, _type_name(record), record)

@@ -39,7 +39,8 @@ class _Item(Enum):
 def parse(text: str) -> dict[str, str]:
     """Returns the arguments in order; none for an empty string. Raises `ArgsError`."""
     args: dict[str, str] = {}
-    tokens, key = _tokens(text.strip(_SPACE)), ""
+    tokens = _tokens(text.strip(_SPACE))
+    key = ""
     for first in tokens:
         key = _key(*first, key, args)
         if next(tokens, None) != (_Item.EQUAL, ""):

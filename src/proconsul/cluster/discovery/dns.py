@@ -22,7 +22,8 @@ class DnsProvider:
 
     async def addrs(self, args: Mapping[str, str]) -> list[str]:
         """Returns addresses, with a port if one is known. Raises `DiscoveryError`."""
-        host, kind = args.get("host", ""), args.get("type", "").upper()
+        host = args.get("host", "")
+        kind = args.get("type", "").upper()
         if not host:
             raise DiscoveryError("discover-dns: host is required")
         if kind and kind not in _KINDS:
@@ -67,7 +68,8 @@ class SrvProvider:
 
     async def addrs(self, args: Mapping[str, str]) -> list[str]:
         """Returns `name:port` of each SRV record. Raises `DiscoveryError`."""
-        service, domain = args.get("service", ""), args.get("domain", "")
+        service = args.get("service", "")
+        domain = args.get("domain", "")
         if not service or not domain:
             raise DiscoveryError("discover-srv: service or domain is required")
         resolver = _resolver(args, "discover-srv")
@@ -91,7 +93,8 @@ def _resolver(args: Mapping[str, str], provider: str) -> StubResolver:
         return StubResolver((), timeout_s)
     host, colon, port = server.rpartition(":")
     if not colon or (":" in host and not host.startswith("[")):
-        host, port = server, "53"
+        host = server
+        port = "53"
     try:
         literal = str(ipaddress.ip_address(host.strip("[]")))
         return StubResolver([(literal, int(port))], timeout_s)

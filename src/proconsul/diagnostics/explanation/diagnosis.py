@@ -63,7 +63,10 @@ class _Leg(NamedTuple):
 
 def diagnose(facts: Facts) -> Report:
     """Returns the report. It is final if no request was added to `facts.missing`."""
-    call, paths, verdicts, problems = facts.call, list[Path](), [], list[Hop]()
+    call = facts.call
+    paths: list[Path] = []
+    verdicts = []
+    problems: list[Hop] = []
     for branch in _limited(facts, entrances(facts)):
         verdict, own = _follow(facts, branch)
         verdicts.append(verdict)
@@ -95,7 +98,8 @@ def _limited(facts: Facts, found: Sequence[Entrance]) -> Iterator[_Branch]:
 
 
 def _branches(facts: Facts, entrance: Entrance) -> Iterator[_Branch]:
-    name, hop = facts.call.destination, Hop("chain", facts.call.datacenter)
+    name = facts.call.destination
+    hop = Hop("chain", facts.call.datacenter)
     first = (*entrance.earlier, entrance.hop)
     if entrance.overrides is None:
         yield _Branch(explain_silence(facts, first))
@@ -128,7 +132,8 @@ def _branches(facts: Facts, entrance: Entrance) -> Iterator[_Branch]:
 
 def _ranking(chain: chains.CompiledDiscoveryChain, resolver: chains.DiscoveryResolver) -> str:
     """Returns a sentence about the targets that a `service-failover` entry has added, or ""."""
-    failover, targets = resolver.failover, chain.targets or {}
+    failover = resolver.failover
+    targets = chain.targets or {}
     if failover is None or not failover.nearest:
         return ""
     ranked = [targets[key] for key in failover.targets or ()]
@@ -156,7 +161,8 @@ def _shares(chain: chains.CompiledDiscoveryChain) -> Iterator[tuple[str, chains.
 
 
 def _of_query(facts: Facts, source: Hop, overrides: DiscoveryChainRequest) -> _Branch:
-    name, hop = facts.call.destination, Hop("chain", overrides.evaluate_in_datacenter)
+    name = facts.call.destination
+    hop = Hop("chain", overrides.evaluate_in_datacenter)
     request = PreparedQueryExecuteRequest(
         datacenter=hop.datacenter, query_id_or_name=name, connect=True
     )
@@ -166,7 +172,8 @@ def _of_query(facts: Facts, source: Hop, overrides: DiscoveryChainRequest) -> _B
         return _Branch((source, hop.fails("no-query", reason, "Create it with POST /v1/query.")))
     if found.error:
         return _Branch((source, found.unknown_hop(hop)))
-    result, here = found.response, facts.call.datacenter
+    result = found.response
+    here = facts.call.datacenter
     mode = overrides.override_mesh_gateway.mode
     for kind, key in gateway_mode_entries(result.service):
         if not mode and result.datacenter != here:
@@ -191,7 +198,9 @@ def _follow(facts: Facts, branch: _Branch) -> tuple[Verdict, list[Path]]:
     """Returns the verdict of a branch, and a path for each of its targets."""
     if not branch.targets:
         return _all(branch.hops), [Path(facts.call.destination, _all(branch.hops), branch.hops)]
-    paths, outcomes, is_taken = [], set(), False
+    paths = []
+    outcomes = set()
+    is_taken = False
     legs = [_target_hops(facts, target, branch.query_result) for target in branch.targets]
     has_healthy = any(
         _all(leg.connecting) is not Verdict.FAILS and not leg.is_last_resort for leg in legs
@@ -213,7 +222,9 @@ def _follow(facts: Facts, branch: _Branch) -> tuple[Verdict, list[Path]]:
 
 
 def _target_hops(facts: Facts, target: chains.DiscoveryTarget, query_result: Fact | None) -> _Leg:
-    name, here, there = target.service, facts.call.datacenter, target.datacenter
+    name = target.service
+    here = facts.call.datacenter
+    there = target.datacenter
     if peer := target.peer:
         return _Leg(hops_to_peer(facts, target, peer), [peer_intention_hop(facts, name, peer)])
     connecting = gateway_hops(facts, target)

@@ -75,7 +75,8 @@ def _repair(rows: InstanceRows) -> str:
 
 def gateway_hops(facts: Facts, target: DiscoveryTarget) -> list[Hop]:
     """Returns the hops between the datacenters of the source and of the target."""
-    here, there = facts.call.datacenter, target.datacenter
+    here = facts.call.datacenter
+    there = target.datacenter
     if here == there:
         return []
     states = facts.get(
@@ -83,9 +84,11 @@ def gateway_hops(facts: Facts, target: DiscoveryTarget) -> list[Hop]:
     )
     if states.error:
         return [states.unknown_hop(Hop("remote-gateway", here))]
-    registered, hops = states.response.datacenter_nodes or {}, next_hops(facts, there)
+    registered = states.response.datacenter_nodes or {}
+    hops = next_hops(facts, there)
     rows = registered.get(there) or ()
-    first, remote = first_gateways(target, here), Hop("remote-gateway", there)
+    first = first_gateways(target, here)
+    remote = Hop("remote-gateway", there)
     if not first:
         return [_direct(facts, target, rows)]
     if first == here:  # gateways know each other only from the federation states
@@ -165,7 +168,8 @@ def destination_hop(
     facts: Facts, target: DiscoveryTarget, proxies: Fact
 ) -> tuple[Hop, InstanceRows]:
     """Evaluates the proxies that accept calls for a target. Also returns the healthy ones."""
-    hop, here = Hop("destination", target.datacenter), facts.call.datacenter
+    hop = Hop("destination", target.datacenter)
+    here = facts.call.datacenter
     if proxies.error:
         return proxies.unknown_hop(hop), ()
     if not (rows := proxies.response.nodes):
@@ -208,7 +212,8 @@ def _without_proxies(facts: Facts, hop: Hop, target: DiscoveryTarget) -> Hop:
 
 def external_hop(facts: Facts, target: DiscoveryTarget) -> Hop:
     """Evaluates the instances behind a terminating gateway."""
-    hop, subset = Hop("external-service", target.datacenter), target.subset
+    hop = Hop("external-service", target.datacenter)
+    subset = target.subset
     found = facts.instances(target.service, hop.datacenter, connect=False, subset=subset.filter)
     if found.error:
         return found.unknown_hop(hop)
@@ -224,7 +229,8 @@ def external_hop(facts: Facts, target: DiscoveryTarget) -> Hop:
 
 def instances_hop(facts: Facts, service: str, datacenter: str) -> Hop:
     """Evaluates what a lookup of a service finds, whether or not it is in the mesh."""
-    hop, found = Hop("instances", datacenter), facts.instances(service, datacenter, connect=False)
+    hop = Hop("instances", datacenter)
+    found = facts.instances(service, datacenter, connect=False)
     if found.error:
         return found.unknown_hop(hop)
     if not (rows := found.response.nodes):
@@ -247,7 +253,8 @@ def count_healthy(
     hop: Hop, rows: InstanceRows, kind: str, *, wan: bool = False, only_passing: bool = False
 ) -> tuple[Hop, InstanceRows]:
     """Returns the hop with its instances, failing ones first, and the healthy instances."""
-    healthy, failing = list[catalog.CheckServiceNode](), list[catalog.CheckServiceNode]()
+    healthy: list[catalog.CheckServiceNode] = []
+    failing: list[catalog.CheckServiceNode] = []
     for row in rows:
         (healthy if health_of(row, only_passing=only_passing)[0] else failing).append(row)
     lines = first_lines([*failing[:DETAILS_MAX], *healthy[:DETAILS_MAX]], wan=wan)

@@ -32,7 +32,8 @@ _EVERY_REQUEST = (None, IntentionHTTPPermission(), IntentionHTTPPermission(path_
 
 def intention_hop(facts: Facts, service: str, datacenter: str, proxies: InstanceRows) -> Hop:
     """Evaluates by the copy of the intentions in `datacenter`. `proxies` are those that enforce them."""
-    hop, source = Hop("intention", datacenter), facts.call.source
+    hop = Hop("intention", datacenter)
+    source = facts.call.source
     peer = facts.call.source_peer
     entry = mesh_requests.IntentionMatchEntry(ixn.DEFAULT_NAMESPACE, service)
     match = mesh_requests.IntentionQueryMatch(ixn.MATCH_DESTINATION, [entry])

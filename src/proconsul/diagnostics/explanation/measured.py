@@ -51,7 +51,8 @@ def measure(
     facts: Facts, target: DiscoveryTarget, hops: list[Hop], proxies: InstanceRows
 ) -> list[Hop]:
     """Returns the hops to a target with those that are measured. `proxies` are its healthy ones, if known."""
-    here, there = facts.call.datacenter, target.datacenter
+    here = facts.call.datacenter
+    there = target.datacenter
     if not facts.can_measure or any(
         h.verdict is Verdict.FAILS and h.hop not in _ROUTE_HOPS for h in hops
     ):
@@ -92,7 +93,8 @@ def explain_silence(facts: Facts, hops: Sequence[Hop]) -> tuple[Hop, ...]:
 
 def explain_denial(facts: Facts, hop: Hop, service: str) -> Hop:
     """Names replication as the cause if only an outdated copy of the intentions denies the call."""
-    here, there = facts.call.datacenter, hop.datacenter
+    here = facts.call.datacenter
+    there = hop.datacenter
     if not facts.can_measure or hop.verdict is not Verdict.FAILS or here == there:
         return hop
     if intention_hop(facts, service, here, ()).verdict is not Verdict.WORKS:
@@ -130,7 +132,8 @@ def _probe_report(facts: Facts, datacenter: str) -> Fact:
 
 def _with_relay(facts: Facts, target: DiscoveryTarget, hops: list[Hop]) -> list[Hop]:
     """Adds the route in use if there are relays, and if the token may read the servers' probes."""
-    here, there = facts.call.datacenter, target.datacenter
+    here = facts.call.datacenter
+    there = target.datacenter
     first = first_gateways(target, here)
     if not first or (choices := next_hops(facts, there)) == (there,):
         return hops
@@ -177,7 +180,8 @@ def _clocks(facts: Facts, datacenters: Sequence[str]) -> Iterator[Hop]:
 
 def _to_destination(facts: Facts, target: DiscoveryTarget, proxies: InstanceRows) -> Iterator[Hop]:
     """Dials what the source's sidecar dials. An agent in another datacenter uses the gateways there."""
-    here, there = facts.call.datacenter, target.datacenter
+    here = facts.call.datacenter
+    there = target.datacenter
     first = first_gateways(target, here)
     if target.external or not (first or facts.home in (here, there)):
         return

@@ -168,7 +168,8 @@ def _unhealthy_hop(facts: Facts, service: str, peer: str) -> Iterator[Hop]:
 
 
 def _export_hop(facts: Facts, row: PeerRow) -> Hop:
-    hop, name = Hop("export", facts.call.datacenter), facts.call.destination
+    hop = Hop("export", facts.call.datacenter)
+    name = facts.call.destination
     if go_lower(name) not in map(go_lower, row.exported):
         remedy = remedies.export(hop.datacenter, name, row.name)
         reason = f"the service {name} is not exported to {row.name}"
@@ -182,7 +183,8 @@ def _handshake_hop(
     facts: Facts, peer: str, gateways: InstanceRows, *, is_local: bool
 ) -> Iterator[Hop]:
     """Dials what the sidecar dials, and verifies the answer with the peer's roots alone."""
-    here, hop = facts.call.datacenter, Hop("handshake", peer_label(peer))
+    here = facts.call.datacenter
+    hop = Hop("handshake", peer_label(peer))
     read = facts.get(methods.PEERING_READ, PeeringQuery(datacenter=here, name=peer)).response
     roots = "\n".join((read and read.peering and read.peering.peer_ca_pems) or ())
     names = names_of(gateways[0])

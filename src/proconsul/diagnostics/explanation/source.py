@@ -43,7 +43,8 @@ class Entrance(NamedTuple):
 
 def entrances(facts: Facts) -> list[Entrance]:
     """Returns at least one entrance."""
-    name, hop = facts.call.source, Hop("source", facts.call.datacenter)
+    name = facts.call.source
+    hop = Hop("source", facts.call.datacenter)
     if peer := facts.call.source_peer:
         *earlier, last = hops_from_peer(facts, peer)
         is_exported = last.hop != "peering" and earlier[-1].verdict is Verdict.WORKS
@@ -97,7 +98,8 @@ def _with_defaults(facts: Facts, sidecars: InstanceRows) -> InstanceRows:
 
 
 def _of_sidecars(facts: Facts, hop: Hop, sidecars: InstanceRows) -> list[Entrance]:
-    call, lacking = facts.call, []
+    call = facts.call
+    lacking = []
     groups: dict[Entrance, list[catalog.CheckServiceNode]] = {}
     for row in sidecars:
         upstreams = [up for up in row.service.proxy.upstreams or () if _is_for(call, up)]
@@ -155,7 +157,8 @@ def _of_upstream(
 
 
 def _of_transparent(facts: Facts, hop: Hop, proxy: catalog.ConnectProxyConfig) -> Entrance:
-    source, name = proxy.destination_service_name, facts.call.destination
+    source = proxy.destination_service_name
+    name = facts.call.destination
     if peer := facts.call.upstream_peer:  # every imported service is an upstream
         hop = hop.works(
             f"The sidecar accepts redirected calls for {name}.virtual.{peer}.peer.consul."
@@ -184,7 +187,8 @@ def _of_transparent(facts: Facts, hop: Hop, proxy: catalog.ConnectProxyConfig) -
 
 
 def _of_ingress(facts: Facts, hop: Hop, gateways: InstanceRows) -> Entrance:
-    name, destination = facts.call.source, facts.call.destination
+    name = facts.call.source
+    destination = facts.call.destination
     if facts.call.upstream_peer:
         reason = "A listener of an ingress gateway cannot name a peer."
         return Entrance(hop.fails("no-upstream", reason, _BY_RESOLVER))

@@ -33,7 +33,8 @@ class _Authority(NamedTuple):
 
 def datacenter_hop(facts: Facts, datacenter: str) -> Hop:
     """Evaluates the servers of a datacenter other than the source's."""
-    hop, error = Hop("datacenter", datacenter), shortened(facts.roots(datacenter).error)
+    hop = Hop("datacenter", datacenter)
+    error = shortened(facts.roots(datacenter).error)
     if not error:
         return hop.works("Its servers answer.")
     remedy = f"Run `proconsul federation status` on a server of {facts.call.datacenter}."
@@ -55,9 +56,11 @@ def datacenter_hop(facts: Facts, datacenter: str) -> Hop:
 
 def certificates_hop(facts: Facts, datacenter: str) -> Hop:
     """Compares the authorities of the source's datacenter and of `datacenter`, which may be the same."""
-    sides, lines = [], []
+    sides = []
+    lines = []
     for name in dict.fromkeys((facts.call.datacenter, datacenter)):
-        hop, found = Hop("certificates", name), facts.roots(name)
+        hop = Hop("certificates", name)
+        found = facts.roots(name)
         if found.error:
             return found.unknown_hop(hop)
         active = next((root for root in found.response.roots or () if root.active), None)

@@ -43,7 +43,9 @@ class CallsReport(GoStruct, frozen=True):
 
 def calls(inventory: Inventory, service: str = "") -> CallsReport:
     """Returns all calls, or those from or to `service`."""
-    routes, now, found = Routes(inventory), Situation(inventory, Loss()), dict[ListedCall, None]()
+    routes = Routes(inventory)
+    now = Situation(inventory, Loss())
+    found: dict[ListedCall, None] = {}
     for origin in inventory.reachable:
         for route in routes.of_proxies(origin):
             roles = _roles(now, route)

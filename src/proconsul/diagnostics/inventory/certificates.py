@@ -142,7 +142,8 @@ def report(
     now: datetime,
 ) -> CertificatesReport:
     """Joins the datacenters. A certificate that is used in several places gets one row."""
-    table, rotation = _Table(now), []
+    table = _Table(now)
+    rotation = []
     for name, found in collected.items():
         if found is not None:
             table.add_datacenter(name, found)
@@ -226,6 +227,7 @@ class _Table:
         for found, row in self._rows.values():
             signer = self._signers.get(found.signer_key or found.issuer)
             if signer is not None and signer is not row:
-                row.signed_by, row.issuer = signer.id, signer.name
+                row.signed_by = signer.id
+                row.issuer = signer.name
             rows.append(row)
         return sorted(rows, key=lambda row: (row.valid_until, row.id))

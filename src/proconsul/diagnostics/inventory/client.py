@@ -50,7 +50,8 @@ class InventoryClient:
     """The requests for one report. They accept stale responses, so they work without leaders."""
 
     def __init__(self, rpc: RpcCaller, token: str) -> None:
-        self._rpc, self._token = rpc, token
+        self._rpc = rpc
+        self._token = token
         self.gaps: list[Gap] = []
 
     async def call(

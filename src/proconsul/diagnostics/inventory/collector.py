@@ -34,7 +34,8 @@ async def collect(
     """Returns the facts by datacenter. `with_servers` adds Raft's members and routes (`operator:read`)."""
 
     async def fetch(name: str) -> DatacenterFacts:
-        found, request = DatacenterFacts(name), DCSpecificRequest(datacenter=name)
+        found = DatacenterFacts(name)
+        request = DCSpecificRequest(datacenter=name)
         with_imports = ServiceDumpRequest(datacenter=name, peer_name="")
         dump = await client.call(methods.INTERNAL_SERVICE_DUMP, with_imports)
         kinds = sorted(ENTRY_TYPES.keys() - {SERVICE_INTENTIONS})
@@ -93,7 +94,8 @@ def _nearest(origin: str, names: list[str], maps: Sequence[DatacenterMap]) -> li
     }
     distances_s = {}
     for name in names:
-        ours, theirs = positions.get(origin, ()), positions.get(name, ())
+        ours = positions.get(origin, ())
+        theirs = positions.get(name, ())
         known = [here.distance_to(there) for here in ours for there in theirs]
         distances_s[name] = median(known) if known else math.inf
     return sorted(set(names) - {origin}, key=lambda name: (distances_s[name], name))

@@ -96,7 +96,8 @@ class DatacenterFacts:
 
     def _add(self, row: catalog.CheckServiceNode) -> None:
         """Gateways and servers are evaluated again for each route, so their checks are condensed here."""
-        name, checks = go_lower(row.service.service), row.checks or ()
+        name = go_lower(row.service.service)
+        checks = row.checks or ()
         if peer := row.node.peer_name or row.service.peer_name:
             target = catalog.connect_target(row.service)
             self.imported.setdefault((go_lower(peer), target or name, bool(target)), []).append(row)

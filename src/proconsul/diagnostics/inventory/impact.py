@@ -44,7 +44,8 @@ class Impact(GoStruct, frozen=True):
 
 def impact(inventory: Inventory, links: Links, last_known: Mapping[str, Sequence[str]]) -> Impact:
     """Returns what depends on the links (from, to). `last_known` has the services of silent datacenters."""
-    routes, now = Routes(inventory), Situation(inventory, Loss())
+    routes = Routes(inventory)
+    now = Situation(inventory, Loss())
     calls = {
         call
         for origin in inventory.reachable
@@ -59,7 +60,8 @@ def impact(inventory: Inventory, links: Links, last_known: Mapping[str, Sequence
     )
     services = []
     for far in sorted({to for _, to in links}):
-        facts, sources = inventory.datacenters.get(far), {near for near, to in links if to == far}
+        facts = inventory.datacenters.get(far)
+        sources = {near for near, to in links if to == far}
         names = [rows[0].service.service for rows in facts.services.values()] if facts else None
         others = [
             dc for dc in inventory.reachable if any((s, dc.name) not in links for s in sources)
@@ -76,7 +78,8 @@ def impact(inventory: Inventory, links: Links, last_known: Mapping[str, Sequence
 def _cut_calls(now: Situation, route: CallRoute, links: Links) -> Iterator[CutCall]:
     """A branch is affected if a target behind a link comes before its first usable one."""
     for branch in route.branches:
-        cut, instead = "", ""
+        cut = ""
+        instead = ""
         for target in branch:
             if target.datacenter != route.origin and (route.origin, target.datacenter) in links:
                 cut = cut or target.datacenter

@@ -42,7 +42,8 @@ def changed_links(inventory: Inventory, now: Situation, then: Situation) -> Iter
     for source in (facts.name for facts in inventory.reachable if facts.name in remaining):
         inventory.check_budget()
         for to in remaining:
-            before, after = now.next_hop(source, to), then.next_hop(source, to)
+            before = now.next_hop(source, to)
+            after = then.next_hop(source, to)
             if before and before != after:
                 later = route(source, after, to) if after else None
                 yield ChangedLink(source, to, route(source, before, to), later)

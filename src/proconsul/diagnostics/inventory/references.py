@@ -85,10 +85,8 @@ def _in_upstreams(
     for row in proxies:
         for upstream in row.service.proxy.upstreams or ():
             if upstream.datacenter == target:
-                name, field = (
-                    f"{row.node.node}/{row.service.id}",
-                    f"Upstream {upstream.destination_name}",
-                )
+                name = f"{row.node.node}/{row.service.id}"
+                field = f"Upstream {upstream.destination_name}"
                 yield Reference("proxy", name, field, datacenter)
 
 
@@ -110,7 +108,8 @@ async def _in_acls(client: InventoryClient, datacenter: str, target: str) -> lis
     )
     if tokens := await client.optional("tokens", methods.ACL_TOKEN_LIST, all_tokens):
         for token in tokens.tokens or ():
-            name, where = token.accessor_id, datacenter if token.local else ""
+            name = token.accessor_id
+            where = datacenter if token.local else ""
             found += (
                 Reference("token", name, field, where) for field in _identities(token, target)
             )

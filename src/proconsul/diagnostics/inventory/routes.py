@@ -74,7 +74,8 @@ def dns_route(origin: DatacenterFacts, service: str) -> CallRoute:
     others = dns_failover(service, ChainEntries.of(origin.entry), origin.ranking, origin.name)
     names = [origin.name, *(neighbor.datacenter for neighbor in others)]
     targets = [DiscoveryTarget(service=service, datacenter=name) for name in names]
-    wanted, query = Wanted(service, origin.name), ServiceQuery(service=service)
+    wanted = Wanted(service, origin.name)
+    query = ServiceQuery(service=service)
     return CallRoute(origin.name, wanted, [], [targets] if others else [], query)
 
 
@@ -232,7 +233,8 @@ def _by_chain(origin: DatacenterFacts, route: CallRoute) -> CallRoute:
     )
     entries = without_failover(ChainEntries.of(origin.entry), origin.undecided)
     chain = compile_chain(request, entries)
-    nodes, targets = chain.nodes or {}, chain.targets or {}
+    nodes = chain.nodes or {}
+    targets = chain.targets or {}
     reached = {chain.start_node}
     for node in nodes.values():
         reached.update(step.next_node for step in node.routes or ())

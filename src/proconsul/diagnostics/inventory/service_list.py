@@ -63,7 +63,9 @@ class ServiceLists:
     """The lists of all tokens that have asked recently."""
 
     def __init__(self, datacenter: str, rpc: RpcCaller, scope: TaskScope) -> None:
-        self._datacenter, self._rpc, self._scope = (datacenter, rpc, scope)
+        self._datacenter = datacenter
+        self._rpc = rpc
+        self._scope = scope
         self._lists: dict[tuple[str, Authorizer], _List] = {}
 
     async def get(self, token: str, authorizer: Authorizer, seen: int, wait_s: float) -> Listing:
@@ -125,7 +127,8 @@ class _List:
             self._waiting -= 1
             self._used_at = self._clock()
         names = sorted(self._contacts)
-        version, contacts = self._version, [self._contacts[name] for name in names]
+        version = self._version
+        contacts = [self._contacts[name] for name in names]
         rows = await compute(merge, [self._rows.get(name, {}) for name in names])
         return Listing(version, contacts, rows)
 
@@ -155,12 +158,15 @@ class _List:
             try:
                 index, size = await self._refresh(name, index)
             except FAILURES as error:
-                index, size = 0, await self._note_failure(name, error)
+                index = 0
+                size = await self._note_failure(name, error)
             await asyncio.sleep(PAUSE_S * (1 + size / INSTANCES_PER_PAUSE))
 
     async def _note_failure(self, name: str, error: Exception) -> int:
         """Marks the datacenter's services as unknown, or drops them after a refusal. Returns their number."""
-        cause, rows, heard = cause_of(error), {}, self._heard.get(name)
+        cause = cause_of(error)
+        rows = {}
+        heard = self._heard.get(name)
         if cause == "denied":
             self._read.pop(name, None)
         else:
@@ -171,7 +177,8 @@ class _List:
                 heard = self._heard[name] = datetime.fromtimestamp(int(unix_s), UTC)
         contact = self._contacts[name]
         if (contact.status, contact.last_contact, self._rows.get(name)) != (cause, heard, rows):
-            self._rows[name], self._contacts[name] = rows, Contact(name, cause, str(error), heard)
+            self._rows[name] = rows
+            self._contacts[name] = Contact(name, cause, str(error), heard)
             self._announce()
         return len(rows)
 
@@ -181,7 +188,8 @@ class _List:
         self._heard[name] = datetime.now(UTC).replace(microsecond=0)
         rows = await compute(summarise, name, dump.nodes or ())
         if rows != self._rows.get(name, {}) or self._contacts[name].status != "ok":
-            self._rows[name], self._contacts[name] = rows, Contact(name, "ok")
+            self._rows[name] = rows
+            self._contacts[name] = Contact(name, "ok")
             self._read[name] = rows
             self._announce()
         return dump.index, len(dump.nodes or ())

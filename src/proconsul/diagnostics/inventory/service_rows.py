@@ -28,7 +28,8 @@ def summarise(
     datacenter: str, instances: Sequence[catalog.CheckServiceNode]
 ) -> dict[str, ServiceRow]:
     """Returns the rows of one datacenter by name. A sidecar counts as a part of its instance."""
-    severities, sidecars = {}, dict[tuple[str, str], int]()
+    severities = {}
+    sidecars: dict[tuple[str, str], int] = {}
     for row in instances:
         states = (_SEVERITY.get(check.status, 0) for check in row.checks or ())
         severities[row.node.node, row.service.id] = max(states, default=0)
@@ -41,7 +42,9 @@ def summarise(
             groups.setdefault(row.service.service, []).append(row)
     rows = {}
     for name, group in groups.items():
-        counts, tags, in_mesh = [0, 0, 0], set[str](), False
+        counts = [0, 0, 0]
+        tags: set[str] = set()
+        in_mesh = False
         for row in group:
             key = row.node.node, row.service.id
             counts[max(severities[key], sidecars.get(key, 0))] += 1
@@ -69,7 +72,8 @@ def merge(datacenters: Sequence[Mapping[str, ServiceRow]]) -> list[ServiceRow]:
         for name, row in services.items():
             if (known := rows.setdefault(name, row)) is not row:
                 tags = row.tags if row.tags == known.tags else sorted({*known.tags, *row.tags})
-                in_mesh, instances = known.in_mesh or row.in_mesh, known.instances | row.instances
+                in_mesh = known.in_mesh or row.in_mesh
+                instances = known.instances | row.instances
                 kind = known.kind if known.instances else row.kind or known.kind
                 rows[name] = ServiceRow(
                     name, kind, in_mesh, tags, instances, known.unknown + row.unknown

@@ -61,7 +61,8 @@ class Situation:
     """The inventory without the parts that are lost."""
 
     def __init__(self, inventory: Inventory, loss: Loss) -> None:
-        self._inventory, self.loss = inventory, loss
+        self._inventory = inventory
+        self.loss = loss
 
     def count_healthy(self, datacenter: DatacenterFacts, service: str) -> int:
         """Returns the number of a service's own healthy instances, without its proxies."""
@@ -93,7 +94,8 @@ class Situation:
 
     def next_hop(self, origin: str, other: str, *, for_servers: bool = True) -> str:
         """Returns the datacenter that `origin` dials for `other`: that one, a relay, or "" for none."""
-        facts, loss = self._inventory.datacenters.get(origin), self.loss
+        facts = self._inventory.datacenters.get(origin)
+        loss = self.loss
         hops = facts.next_hops.get(other, (other,)) if facts else (other,)
         for hop in hops:
             is_cut = self._is_broken(origin, hop) or self._is_broken(hop, other)
@@ -171,7 +173,8 @@ class Situation:
     def _in_peer(self, route: CallRoute, target: DiscoveryTarget, peer: str) -> Place:
         """The instances are the peer's gateways, or for a lookup its own. A loss never includes them."""
         self._inventory.check_budget()
-        home, healthy = self._inventory.datacenters.get(target.datacenter or route.origin), None
+        home = self._inventory.datacenters.get(target.datacenter or route.origin)
+        healthy = None
         if home is not None:
             connect = route.query is None or route.query.connect or bool(route.callers)
             rows = home.imported.get((go_lower(peer), go_lower(target.service), connect), [])
@@ -184,7 +187,8 @@ class Situation:
 
     def _healthy(self, route: CallRoute, target: DiscoveryTarget) -> int | None:
         self._inventory.check_budget()
-        name, query = target.datacenter, route.query
+        name = target.datacenter
+        query = route.query
         if name in self.loss.datacenters or name not in self._inventory.datacenters:
             return 0
         if query is not None and not self.can_query(route.wanted.datacenter, name):

@@ -76,7 +76,8 @@ def what_if(inventory: Inventory, loss: Loss) -> Prediction:
     """Returns the effects of the loss. Raises `UnknownPartError`."""
     _check_names(inventory, loss)
     comparison = _Comparison(inventory, loss)
-    now, then = comparison.now, comparison.then
+    now = comparison.now
+    then = comparison.then
     routes = comparison.changed_routes()
     services = comparison.changed_services(routes)
     quorums = [
@@ -133,11 +134,13 @@ class _Comparison:
     """Compares the inventory now with the inventory after the loss. The worst outcomes come first."""
 
     def __init__(self, inventory: Inventory, loss: Loss) -> None:
-        self._inventory, self._loss = inventory, loss
+        self._inventory = inventory
+        self._loss = loss
         self._remaining = [
             facts for facts in inventory.reachable if facts.name not in loss.datacenters
         ]
-        self.now, self.then = Situation(inventory, Loss()), Situation(inventory, loss)
+        self.now = Situation(inventory, Loss())
+        self.then = Situation(inventory, loss)
         self.routes = Routes(inventory)
 
     def changed_routes(self) -> list[ChangedRoute]:

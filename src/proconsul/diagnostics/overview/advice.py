@@ -40,7 +40,8 @@ def _about_finding(finding: Probe) -> Advice:
 
 
 def _about_quorum(overview: Overview) -> Iterator[Advice]:
-    voters, quorum = overview.voters, overview.quorum
+    voters = overview.voters
+    quorum = overview.quorum
     if not voters:
         remedy = "Start and join as many servers as bootstrap_expect says."
         yield Advice(Severity.CRITICAL, "not-bootstrapped", "Raft has no members yet.", remedy)
@@ -80,7 +81,9 @@ def _about_snapshots(overview: Overview) -> Iterator[Advice]:
 
 
 def _about_server(server: ServerRow) -> Iterator[Advice]:
-    node, raft, disk = server.node, server.raft, server.disk
+    node = server.node
+    raft = server.raft
+    disk = server.disk
     if server.state is State.FAILS:
         remedy = f"Start it. If it is gone for good, run `proconsul force-leave {node}`."
         yield Advice(Severity.WARNING, "server-down", f"{node} does not answer.", remedy, node)

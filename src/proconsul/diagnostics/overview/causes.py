@@ -19,7 +19,8 @@ from proconsul.federation.status import blame
 from proconsul.federation.status.causes import Cause
 from proconsul.federation.status.health.findings import Finding
 
-_LINK, _VIEW = blame.LINK, "view"
+_LINK = blame.LINK
+_VIEW = "view"
 _FOLLOW_A_CUT = {
     f"{blame.HEALTH}/{finding}"
     for finding in (
@@ -73,7 +74,8 @@ def root_causes(
     for link in sorted(links, key=lambda link: link.source != home):
         if link.problem and link.state is not State.UNKNOWN:
             fault = link.problem.fault or f"{blame.DATACENTER}/{link.to}"
-            label, cut = f"{link.source} → {link.to}", f"{link.source}/{link.to}"
+            label = f"{link.source} → {link.to}"
+            cut = f"{link.source}/{link.to}"
             cut = cut if link.state is State.FAILS and blame.cuts_calls(fault) else ""
             symptoms.append(_Symptom(fault, _LINK, label, link.state, link.problem, link=cut))
     symptoms += (symptom for datacenter in datacenters for symptom in _of_whole(datacenter))
@@ -103,26 +105,28 @@ def _of_members(datacenter: rows.Datacenter) -> Iterator[_Symptom]:
     for kind, noun, parts in members:
         for part in parts:
             if part.problem and part.state is State.FAILS:
-                node, fault = (
-                    part.node or part.address,
-                    part.problem.fault or f"{kind}/{datacenter.name}",
-                )
+                node = part.node or part.address
+                fault = part.problem.fault or f"{kind}/{datacenter.name}"
                 yield _Symptom(fault, kind, f"{noun} {node}", State.DEGRADED, part.problem, node)
 
 
 def _of_whole(datacenter: rows.Datacenter) -> Iterator[_Symptom]:
     """Yields the problems of its replication, and its own unless that repeats the problem of a part."""
-    name, view, problem = datacenter.name, datacenter.view, datacenter.problem
+    name = datacenter.name
+    view = datacenter.view
+    problem = datacenter.problem
     for kind in datacenter.replication if view is Freshness.LIVE else ():
         if kind.problem:
             part = blame.REPLICATION if kind.state is State.FAILS else blame.DATACENTER
-            fault, label = kind.problem.fault or f"{part}/{name}", f"Replication in {name}"
+            fault = kind.problem.fault or f"{part}/{name}"
+            label = f"Replication in {name}"
             yield _Symptom(fault, blame.REPLICATION, label, kind.state, kind.problem)
     is_repeated = problem and datacenter.state is State.DEGRADED and not problem.fault
     if problem and view is not Freshness.PENDING and not is_repeated:
         part = _VIEW if view in {Freshness.DENIED, Freshness.LIMITED} else blame.DATACENTER
         fails_inside = view is Freshness.LIVE and datacenter.state is State.FAILS
-        fault, cut = problem.fault or f"{part}/{name}", f"{name}/{name}" if fails_inside else ""
+        fault = problem.fault or f"{part}/{name}"
+        cut = f"{name}/{name}" if fails_inside else ""
         yield _Symptom(fault, blame.DATACENTER, "", datacenter.state, problem, link=cut)
 
 
@@ -137,7 +141,8 @@ def _of_mesh(
     }
     for link in links:
         if link.state is State.WORKS and (problem := problems.get(link.to)):
-            fault, cut = problem.fault or f"{blame.GATEWAY}/{link.to}", f"{link.source}/{link.to}"
+            fault = problem.fault or f"{blame.GATEWAY}/{link.to}"
+            cut = f"{link.source}/{link.to}"
             yield _Symptom(fault, _LINK, "", State.DEGRADED, problem, link=cut)
 
 
@@ -146,7 +151,8 @@ def _consequences(
 ) -> Iterator[tuple[str, str]]:
     """Yields pairs of a fault and the fault that explains it. The first explanation counts."""
     cuts = {symptom.link: symptom.fault for symptom in symptoms if symptom.link}
-    keys, unrouted = f"{blame.GOSSIP_KEY}/", Cause.GATEWAY_ROUTES_NOTHING.value
+    keys = f"{blame.GOSSIP_KEY}/"
+    unrouted = Cause.GATEWAY_ROUTES_NOTHING.value
     without_servers = {symptom.fault for symptom in symptoms if symptom.problem.cause == unrouted}
     nodes: dict[str, set[str]] = {}
     for symptom in symptoms:

@@ -46,7 +46,9 @@ class ProbeClient:
     """The requests of one token. `home` is the datacenter of this agent."""
 
     def __init__(self, rpc: RpcCaller, token: str, home: str) -> None:
-        self.rpc, self.token, self.home = rpc, token, home
+        self.rpc = rpc
+        self.token = token
+        self.home = home
 
     async def datacenters(self) -> ProbeResult[list[str] | None]:
         """Returns the datacenters that have a server in the WAN pool."""

@@ -38,7 +38,9 @@ class LiveMatrix:
         spawn: Spawn,
         wall: Callable[[], float] = time.time,
     ) -> None:
-        self._client, self._spawn, self._wall = (client, spawn, wall)
+        self._client = client
+        self._spawn = spawn
+        self._wall = wall
         self._observations: dict[str, Observation] = {}
         self._polls: dict[str, SingleFlight[None]] = {}
         """Has the same keys as `_observations`, and always the agent's own datacenter."""
@@ -85,7 +87,8 @@ class LiveMatrix:
         if matrix.fingerprint != self._fingerprint:
             # With the time as its base, the index still grows after the agent has restarted.
             self._index = max(self._index + 1, int(self._wall() * 1000))
-        self._fingerprint, self._composed_at = matrix.fingerprint, clock()
+        self._fingerprint = matrix.fingerprint
+        self._composed_at = clock()
         return self._index, matrix
 
     async def _list(self) -> None:

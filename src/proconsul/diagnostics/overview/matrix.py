@@ -86,11 +86,16 @@ class MatrixReport(ReportRecord, frozen=True):
 
 def compose(home: str, observations: Mapping[str, Observation], now: float) -> Matrix:
     """Returns the matrix. `observations` includes `home`, and `now` is in Unix seconds."""
-    names, own = sorted(observations), observations[home]
+    names = sorted(observations)
+    own = observations[home]
     outside = own if own.view is Freshness.LIVE else Observation()
-    datacenters, links, hashes, states = [], [], [], set[State]()
+    datacenters = []
+    links = []
+    hashes = []
+    states: set[State] = set()
     for name in names:
-        observation, probe = observations[name], outside.towards(name)
+        observation = observations[name]
+        probe = outside.towards(name)
         is_overdue = (
             observation.view is not Freshness.DENIED and now - observation.seen_at > OVERDUE_S
         )
@@ -105,7 +110,8 @@ def compose(home: str, observations: Mapping[str, Observation], now: float) -> M
         states.update(row.state for row in (datacenter, *outgoing))
         hashes.append(hash(tuple(_watched_fields(datacenter, outgoing))))
     status = own.probe_report.status if own.probe_report else Status("", "", ())
-    primary, topology = status.primary_datacenter, (status.relays, status.spokes)
+    primary = status.primary_datacenter
+    topology = (status.relays, status.spokes)
     causes = root_causes(home, primary, datacenters, links)
     return Matrix(
         primary, worst(states), datacenters, links, causes, hash((*hashes, topology)), *topology
@@ -133,16 +139,19 @@ def not_known(source: str, to: str) -> Problem:
 def _datacenter(
     name: str, observation: Observation, outside: Observation, now: float
 ) -> rows.Datacenter:
-    is_live, probe_report = observation.view is Freshness.LIVE, observation.probe_report
+    is_live = observation.view is Freshness.LIVE
+    probe_report = observation.probe_report
     observer = observation if is_live else outside
-    probe, leader = observer.towards(name), leader_of(observation.peers)
+    probe = observer.towards(name)
+    leader = leader_of(observation.peers)
     if probe and observer.probe_report:
         servers = rows.servers(probe, leader, from_inside=is_live)
         evaluate = rows.own_gateways if is_live else rows.far_gateways
         gateways = evaluate(probe, observer.probe_report.gateways.get(name, ()))
     else:
         servers, gateways = _unobserved(name, observation)
-    replication, last_seen = _replication(observation), observation.last_seen
+    replication = _replication(observation)
+    last_seen = observation.last_seen
     return rows.Datacenter(
         *_finding(observation, probe, (*servers, *gateways, *replication), outside.towards(name)),
         name=name,

@@ -154,7 +154,8 @@ def gateway_row(gateway: RegisteredGateway, finding: Finding) -> MatrixGateway:
 
 def replication(replica: ReplicaProgress, to_primary: DatacenterProbe | None) -> MatrixReplication:
     """Evaluates one kind. Its blocking query may not have noticed yet that the primary is cut off."""
-    known, error = (replica.kind, replica.index, replica.last_success), replica.last_error
+    known = (replica.kind, replica.index, replica.last_success)
+    error = replica.last_error
     if not replica.running:
         reason = "Only the leader replicates, and no leader has reported."
         problem = Problem("not-leader", reason, "Check that there is a leader that runs proconsul.")

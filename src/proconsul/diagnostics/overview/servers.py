@@ -43,7 +43,8 @@ class ServerOverviews:
     """The overviews for one token. `wall` returns Unix seconds."""
 
     def __init__(self, client: ProbeClient, wall: Callable[[], float] = time.time) -> None:
-        self._client, self._wall = client, wall
+        self._client = client
+        self._wall = wall
         self._last: dict[str, tuple[float, Overview]] = {}
         """Has only datacenters that have answered, so invented names cannot fill it."""
 
@@ -115,7 +116,8 @@ class ServerOverviews:
 def _server(
     peer: RaftServer, health: ServerHealth | None, reply: ProbeResult[ServerDetails]
 ) -> ServerRow:
-    state, problem = _state(health, reply.problem), reply.problem
+    state = _state(health, reply.problem)
+    problem = reply.problem
     row = ServerRow(
         peer.node, peer.id, peer.address, peer.leader, peer.voter, state, problem=problem
     )

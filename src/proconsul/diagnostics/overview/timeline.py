@@ -68,7 +68,9 @@ def _compose(
     home: str, results: Mapping[str, ProbeResult[list[h.ServerHistory]]], now: float
 ) -> Timeline:
     """Each datacenter reports about itself. For one that does not, ours knows the published gateways."""
-    own, sources, changes = results[home].value or [], [], list[h.Change]()
+    own = results[home].value or []
+    sources = []
+    changes: list[h.Change] = []
     from_outside = _merged(own)
     for name, result in sorted(results.items()):
         found = _merged(result.value) if result.value and name != home else from_outside

@@ -37,7 +37,9 @@ class Viewers:
     """At most `TOKENS_MAX` viewers. The one that has been idle for longest is evicted for a new one."""
 
     def __init__(self, home: str, rpc: RpcCaller, spawn: Spawn) -> None:
-        self._home, self._rpc, self._spawn = home, rpc, spawn
+        self._home = home
+        self._rpc = rpc
+        self._spawn = spawn
         self._viewers: dict[str, Viewer] = {}
 
     @contextmanager

@@ -64,7 +64,8 @@ def connection_hops(probe: Probe, gateway: str, here: str, there: str) -> list[H
 
 def _passed(probe: Probe, gateway: str, here: str, there: str) -> Iterator[Hop]:
     """Yields all hops, each with its text for success."""
-    peer, address = probe.peer, gateway or probe.address
+    peer = probe.peer
+    address = gateway or probe.address
     yield Hop("dns", here).works(_lookup(address, probe))
     kind = "gateway" if gateway else "server"
     yield Hop("tcp", here).works(f"The {kind} at {address} accepts the connection.")
@@ -90,9 +91,11 @@ def _tls(hop: Hop, probe: Probe) -> Hop:
     peer = probe.peer
     if peer is None:
         lines = [f"needed name: {probe.needed_name}"] if probe.needed_name else []
-        reason, names = "The connection is set up without an error of TLS.", probe.offered_names
+        reason = "The connection is set up without an error of TLS."
+        names = probe.offered_names
     elif peer.server_name:
-        lines, names = [f"requested name: {peer.server_name}"], peer.names
+        lines = [f"requested name: {peer.server_name}"]
+        names = peer.names
         reason = "The certificate is accepted." if names else "TLS works, but verifies no name."
     else:
         return hop.works("TLS is not configured, so the connection is not encrypted.")

@@ -35,7 +35,9 @@ class PathTest:
         client: ProbeClient,
         facts: Callable[[MeshCall], Facts],
     ) -> None:
-        self._source, self._to, self._client = source, to, client
+        self._source = source
+        self._to = to
+        self._client = client
         self._here = source.datacenter or client.home
         caller, source_peer = split_imported_name(source.service)
         callee, peer = split_imported_name(to.service)
@@ -43,7 +45,8 @@ class PathTest:
 
     async def run(self) -> Report:
         """Returns the report. Errors of servers are a part of it."""
-        source, to = self._source, self._to
+        source = self._source
+        to = self._to
         if source.service and to.service:
             return replace(await self._between_services(), source=source.text, destination=to.text)
         there = to.datacenter or self._client.home
@@ -58,7 +61,8 @@ class PathTest:
         return Report(source.text, to.text, self._here, verdict, problem, (*used, *extra))
 
     async def _between_services(self) -> Report:
-        facts, wanted = self._facts, self._to.datacenter
+        facts = self._facts
+        wanted = self._to.datacenter
         asking = (self._client.token, self._client.rpc)
         report = await explain(facts, *asking)
         if wanted and report.problem and report.problem.cause == "no-upstream":
@@ -85,7 +89,8 @@ class PathTest:
 
     async def _between_servers(self, there: str) -> list[Path]:
         """Returns at least one used path."""
-        here, client = self._here, self._client
+        here = self._here
+        client = self._client
         if self._source.server:
             reply = await client.probe_report(here, self._source.server)
         else:
@@ -107,7 +112,9 @@ class PathTest:
         return paths
 
     async def _to_servers(self, source: Hop, probe: DatacenterProbe) -> list[Path]:
-        here, there, node = self._here, probe.datacenter, self._to.server
+        here = self._here
+        there = probe.datacenter
+        node = self._to.server
         servers = [server for server in probe.servers if node in {"", server.node}]
         if not servers:
             reason = f"{here} knows no such server in {there}."

@@ -38,7 +38,8 @@ from proconsul.domain.acl.rules import (
 from proconsul.domain.errors import MissingPermissionError, PermissionDeniedError
 from proconsul.util.defaults import ANONYMOUS_SECRET
 
-UNPRIVILEGED_BYTES_MAX, UNPRIVILEGED_VALUES_MAX = 64 * 1024, 16_384
+UNPRIVILEGED_BYTES_MAX = 64 * 1024
+UNPRIVILEGED_VALUES_MAX = 16_384
 """Larger requests are decoded only after `require_for_large_request`."""
 
 Permission: TypeAlias = Literal[
@@ -67,15 +68,20 @@ class Authorizer:
 
     def __init__(self, rules: PolicyRules, *, default_allow: bool) -> None:
         self._default = default_allow
-        self._acl, self._keyring = level_of(rules.acl), level_of(rules.keyring)
+        self._acl = level_of(rules.acl)
+        self._keyring = level_of(rules.keyring)
         self._operator = level_of(rules.operator)
-        self._mesh, self._peering = level_of(rules.mesh), level_of(rules.peering)
+        self._mesh = level_of(rules.mesh)
+        self._peering = level_of(rules.peering)
         names = {
             kind: Names(rules.exact.get(kind, ()), rules.prefix.get(kind, ())) for kind in Resource
         }
-        self._agents, self._events = names[Resource.AGENT], names[Resource.EVENT]
-        self._keys, self._nodes = names[Resource.KEY], names[Resource.NODE]
-        self._queries, self._services = names[Resource.QUERY], names[Resource.SERVICE]
+        self._agents = names[Resource.AGENT]
+        self._events = names[Resource.EVENT]
+        self._keys = names[Resource.KEY]
+        self._nodes = names[Resource.NODE]
+        self._queries = names[Resource.QUERY]
+        self._services = names[Resource.SERVICE]
         self._sessions = names[Resource.SESSION]
         self._intentions = Names(
             _intentions(rules.exact.get(Resource.SERVICE, ())),

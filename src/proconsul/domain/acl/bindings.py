@@ -14,7 +14,11 @@ from proconsul.domain.acl.templates import NODE_TEMPLATE, SERVICE_TEMPLATE, chec
 from proconsul.domain.errors import DomainError
 from proconsul.util.goquote import go_quote
 
-SERVICE, NODE, ROLE, POLICY, TEMPLATE = "service", "node", "role", "policy", "templated-policy"
+SERVICE = "service"
+NODE = "node"
+ROLE = "role"
+POLICY = "policy"
+TEMPLATE = "templated-policy"
 _NAMES = {SERVICE: t.IDENTITY_NAME, NODE: t.IDENTITY_NAME, ROLE: t.ROLE_NAME, POLICY: t.POLICY_NAME}
 BIND_TYPES = (*_NAMES, TEMPLATE)
 _IDENTITY_TEMPLATES = {SERVICE_TEMPLATE: SERVICE, NODE_TEMPLATE: NODE}

@@ -19,7 +19,8 @@ ALGORITHMS = (
     "RS256", "RS384", "RS512", "PS256", "PS384", "PS512", "ES256", "ES384", "ES512", "EdDSA",
 )  # fmt: skip
 """Only asymmetric ones. With HMAC, everybody who knows the public key could sign (RFC 8725, section 2.1)."""
-ASSUMED_LIFE_S, CLOCK_SKEW_S = 150.0, 60.0
+ASSUMED_LIFE_S = 150.0
+CLOCK_SKEW_S = 60.0
 _TIME_S_MAX = 1 << 53
 
 

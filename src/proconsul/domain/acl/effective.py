@@ -34,7 +34,8 @@ def effective_permissions(
     policies: Sequence[ACLPolicy], tried: ACLAuthorizationRequest, *, default_allow: bool
 ) -> tuple[list[EffectiveRule], Trial | None]:
     """Returns the rules, and a trial if `tried` names a resource. Raises `RulesError`, `DomainError`."""
-    parsed, origins = [], dict[tuple[str, str, bool], set[str]]()
+    parsed = []
+    origins: dict[tuple[str, str, bool], set[str]] = {}
     for policy in policies:
         own = parse_rules(policy.rules, Syntax(policy.syntax))
         parsed.append(own)

@@ -69,7 +69,8 @@ def authorize_all(
     authorizer: Authorizer, requests: list[ACLAuthorizationRequest]
 ) -> list[ACLAuthorizationResponse]:
     """Returns a response to each request. Raises `DomainError` if one is invalid."""
-    named, nameless = _named(authorizer), _nameless(authorizer)
+    named = _named(authorizer)
+    nameless = _nameless(authorizer)
     found = []
     for request in requests:
         access = request.access.lower()

@@ -15,7 +15,9 @@ from typing import NamedTuple
 from proconsul.domain.acl.rules import DENY, LIST, READ, WRITE, Rule
 
 _LEVELS = {DENY: 1, READ: 2, LIST: 3, WRITE: 4}
-MAY_READ, MAY_LIST, MAY_WRITE = 2, 3, 4
+MAY_READ = 2
+MAY_LIST = 3
+MAY_WRITE = 4
 NO_RULE = 0
 """No rule applies, so the default policy decides."""
 
@@ -116,7 +118,8 @@ class Names:
         """Returns the parts below `prefix` that may be read, except names with stricter rules."""
         if self._is_readable(prefix, default_allow):
             return [Scope(prefix, is_prefix=True)]
-        rows, length = self._readable, len(prefix)
+        rows = self._readable
+        length = len(prefix)
         start = bisect_left(rows, prefix, key=lambda row: row[0].name)
         end = bisect_left(rows, True, start, key=lambda row: not row[0].name.startswith(prefix))
         return [scope for scope, covered_from in rows[start:end] if covered_from < length]

@@ -16,7 +16,10 @@ from msgspec import Struct, field
 from proconsul.util.errors import ProconsulError
 from proconsul.util.goquote import go_quote
 
-DENY, READ, LIST, WRITE = "deny", "read", "list", "write"
+DENY = "deny"
+READ = "read"
+LIST = "list"
+WRITE = "write"
 _LEVELS = frozenset({DENY, READ, LIST, WRITE})
 _PRECEDENCE = {DENY: 4, WRITE: 3, LIST: 2, READ: 1}
 NAMELESS = ("acl", "keyring", "operator", "mesh", "peering")

@@ -17,7 +17,8 @@ from proconsul.domain.acl.rules import (
 )
 from proconsul.wire.hcl import HclError, HclNode, Item, Items, Literal, TokenKind, Values, parse
 
-_UNKNOWN_KEYS_MAX, _KEY_CHARS_MAX = 8, 64
+_UNKNOWN_KEYS_MAX = 8
+_KEY_CHARS_MAX = 64
 _LEGACY_KEYS = frozenset({"keyring", "operator", *(resource.key for resource in Resource)})
 _IGNORED_KEYS = ("id", "identity_prefix")
 """They cause no warning. Operators cannot remove the second from the Helm chart's policy."""
@@ -55,7 +56,8 @@ def _decoded(root: Items, syntax: Syntax) -> PolicyRules:
     for resource in Resource:
         named = _rules(fields, resource.key, resource, unknown)
         if syntax is Syntax.LEGACY:
-            exact[resource], prefix[resource] = (), named
+            exact[resource] = ()
+            prefix[resource] = named
         else:
             exact[resource] = named
             prefix[resource] = _rules(fields, f"{resource.key}_prefix", resource, unknown)
@@ -95,7 +97,8 @@ def _by_field(root: Items) -> defaultdict[str, Items]:
 
 def _matching(items: Items, name: str) -> tuple[list[Item], list[HclNode]]:
     """Returns the items of a field with further keys, and its values."""
-    nested, values = list[Item](), list[HclNode]()
+    nested: list[Item] = []
+    values: list[HclNode] = []
     for item in items.items:
         key = item.keys[0].value if item.keys else ""
         if key == name or (len(key) == len(name) and key.casefold() == name.casefold()):

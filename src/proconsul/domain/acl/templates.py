@@ -9,7 +9,8 @@ from proconsul.domain.acl.types import IDENTITY_NAME, ACLPolicy, ACLTemplatedPol
 from proconsul.domain.errors import DomainError
 from proconsul.util.goquote import go_quote
 
-SERVICE_TEMPLATE, NODE_TEMPLATE = "builtin/service", "builtin/node"
+SERVICE_TEMPLATE = "builtin/service"
+NODE_TEMPLATE = "builtin/node"
 _NAME = "{{.Name}}"
 _NAME_SCHEMA = (
     '{"type": "object", "properties": {"name": {"type": "string", "minLength": 1}},'

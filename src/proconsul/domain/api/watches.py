@@ -167,14 +167,16 @@ _Made = tuple[str, dict[str, Any], Callable[[Any], Any], bool]
 
 
 def _key(given: _Parameters) -> _Made:
-    stale, key = given.stale(), given.string("key")
+    stale = given.stale()
+    key = given.string("key")
     if not key:
         raise WatchError("Must specify a single key to watch")
     return f"/v1/kv/{key}", stale, lambda rows: _pair(rows[0]) if rows else None, False
 
 
 def _prefix(given: _Parameters) -> _Made:
-    stale, prefix = given.stale(), given.string("prefix")
+    stale = given.stale()
+    prefix = given.string("prefix")
     if not prefix:
         raise WatchError("Must specify a single prefix to watch")
 
@@ -198,7 +200,8 @@ def _nodes(given: _Parameters) -> _Made:
 
 
 def _service(given: _Parameters) -> _Made:
-    stale, service = given.stale(), given.string("service")
+    stale = given.stale()
+    service = given.string("service")
     if not service:
         raise WatchError("Must specify a single service to watch")
     query: dict[str, Any] = dict(stale)
@@ -217,7 +220,9 @@ def _entry(row: dict[str, Any]) -> dict[str, Any]:
 
 
 def _checks(given: _Parameters) -> _Made:
-    stale, service, state = given.stale(), given.string("service"), given.string("state")
+    stale = given.stale()
+    service = given.string("service")
+    state = given.string("state")
     if service and state:
         raise WatchError("Cannot specify service and state")
     path = f"/v1/health/checks/{service}" if service else f"/v1/health/state/{state or 'any'}"

@@ -132,7 +132,9 @@ def excess_in_entry(entry: ConfigEntry) -> str | None:
 
 def size_of(value: object) -> Size:
     """Measures a struct, list or map."""
-    values, chars, left = 0, 0, [value]
+    values = 0
+    chars = 0
+    left = [value]
     while left:
         item = left.pop()
         if isinstance(item, (str, bytes)):

@@ -17,7 +17,9 @@ from proconsul.domain.catalog.types import (
     NodeService,
 )
 
-_PROXY, _CONNECT, _DEFINITION = NodeService().proxy, NodeService().connect, HealthCheck().definition
+_PROXY = NodeService().proxy
+_CONNECT = NodeService().connect
+_DEFINITION = HealthCheck().definition
 _STATES = {state: state for state in HEALTH_STATES}
 
 

@@ -14,7 +14,8 @@ WINDOW = 8
 """The round-trip time is the minimum of this many samples, because queues and handshakes only add to it."""
 STREAK = 2
 """This many samples in a row make a datacenter unreachable, or reachable again."""
-MARGIN, MARGIN_MS = 0.1, 5
+MARGIN = 0.1
+MARGIN_MS = 5
 """Round-trip times count as equal unless they differ by this share plus this time (hysteresis)."""
 
 

@@ -15,7 +15,8 @@ VIEWS_MAX = 4096
 """The most views of one client agent."""
 VIEW_BYTES_MAX = 16 << 20
 """The largest encoded event. Larger results are read by ordinary RPCs."""
-HEARTBEAT_S_MIN, HEARTBEAT_S_MAX = 1.0, 15.0
+HEARTBEAT_S_MIN = 1.0
+HEARTBEAT_S_MAX = 15.0
 UNSUPPORTED = "rpc: can't find service Subscription"
 """Begins the error of a server without these methods."""
 

@@ -14,7 +14,9 @@ Families: TypeAlias = tuple[str, ...]
 """The acceptable kinds of IP addresses, the preferred one first."""
 ServiceAddresses: TypeAlias = Mapping[str, ServiceAddress] | None
 
-IPV4, IPV6, ANY_FAMILY = ("ipv4",), ("ipv6",), ("ipv6", "ipv4")
+IPV4 = ("ipv4",)
+IPV6 = ("ipv6",)
+ANY_FAMILY = ("ipv6", "ipv4")
 _TAGS = ("lan_ipv4", "lan_ipv6", "wan", "wan_ipv4", "wan_ipv6")
 
 

@@ -42,7 +42,9 @@ SERVICE_MAINTENANCE_PREFIX = "_service_maintenance:"
 STOPPING_PREFIX = "_stopping:"
 """With a proxy's ID, it names the critical check that drains the proxy before a stop (ADR 51)."""
 
-PASSING, WARNING, CRITICAL = "passing", "warning", "critical"
+PASSING = "passing"
+WARNING = "warning"
+CRITICAL = "critical"
 ANY_STATE = "any"
 HEALTH_STATES = frozenset({PASSING, WARNING, CRITICAL})
 
@@ -55,8 +57,10 @@ GATEWAY_KINDS = frozenset({MESH_GATEWAY, TERMINATING_GATEWAY, INGRESS_GATEWAY})
 SIDECAR_SUFFIX = "-sidecar-proxy"
 """A sidecar has the name and the ID of its service with this suffix, unless it sets others."""
 
-DIRECT, TRANSPARENT = "direct", "transparent"
-STRICT, PERMISSIVE = "strict", "permissive"
+DIRECT = "direct"
+TRANSPARENT = "transparent"
+STRICT = "strict"
+PERMISSIVE = "permissive"
 OUTBOUND_PORT = 15001
 
 

@@ -164,7 +164,8 @@ def mode_problems(
 
 def check_service(service: NodeService) -> list[str]:
     """Returns all errors in the ports of a service, and in the definition of a proxy or gateway."""
-    proxy, kind = service.proxy, service.kind
+    proxy = service.proxy
+    kind = service.kind
     wrong = list(islice(_wrong_ports(service), _PROBLEMS_MAX))
     if kind == "api-gateway":
         wrong.append(API_GATEWAY)
@@ -229,7 +230,8 @@ def _wrong_ports(service: NodeService) -> Iterator[str]:
 
 def _wrong_upstreams(upstreams: Iterable[Upstream]) -> Iterator[str]:
     """Yields errors for upstreams without a destination, and for duplicates."""
-    keys, listeners = set[tuple[str, ...]](), set[str]()
+    keys: set[tuple[str, ...]] = set()
+    listeners: set[str] = set()
     for upstream in upstreams:
         if upstream.centrally_configured:
             # Consul's transparent proxies add these, without a listener.
@@ -268,7 +270,8 @@ def _upstream_problem(upstream: Upstream) -> str | None:
         return "upstream cannot specify both destination peer and datacenter"
     if upstream.destination_peer and upstream.destination_type == "prepared_query":
         return "a prepared query cannot have a destination peer: name the peer in the query"
-    path, mode = upstream.local_bind_socket_path or "", upstream.local_bind_socket_mode
+    path = upstream.local_bind_socket_path or ""
+    mode = upstream.local_bind_socket_mode
     if upstream.local_bind_port == 0 and not path:
         return "upstream local bind port cannot be zero"
     if upstream.local_bind_port and path:

@@ -85,7 +85,8 @@ def _batches(items: list[Raw]) -> Iterator[list[Raw]]:
         size += len(item)
         if size > BATCH_BYTES:
             yield items[start:at]
-            start, size = at, len(item)
+            start = at
+            size = len(item)
     yield items[start:]
 
 

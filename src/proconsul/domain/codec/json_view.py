@@ -111,7 +111,8 @@ class _Generator:
             item = self._value("item", get_args(type_)[0])
             return value if item == "item" else f"({value} and [{item} for item in {value}])"
         if get_origin(type_) is dict:
-            item, pairs = self._value("item", get_args(type_)[1]), f"sorted({value}.items())"
+            item = self._value("item", get_args(type_)[1])
+            pairs = f"sorted({value}.items())"
             if item == "item":
                 return f"(dict({pairs}) if {value} and len({value}) > 1 else {value})"
             return f"({value} and {{key: {item} for key, item in {pairs}}})"

@@ -135,7 +135,8 @@ def _strict(type_: Any) -> Any:
         return msgspec.defstruct(
             type_.__name__, fields, rename=names, forbid_unknown_fields=True, gc=False
         )
-    origin, arguments = get_origin(type_), get_args(type_)
+    origin = get_origin(type_)
+    arguments = get_args(type_)
     if not arguments or origin is Annotated:
         return type_
     strict = tuple(map(_strict, arguments))

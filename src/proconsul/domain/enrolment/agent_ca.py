@@ -197,7 +197,8 @@ class AgentCaState(Struct, frozen=True):
 
         That is `target` itself, unless the datacenter has missed a phase or lacks a signer.
         """
-        present, goal = self.trust.signing_root, target.signing_root
+        present = self.trust.signing_root
+        goal = target.signing_root
         if goal == present:
             return target.pruned()
         in_use = self.trust.roots[: self.trust.roots.index(present) + 1]

@@ -18,13 +18,20 @@ QUERY = "proconsul:certificates"
 PAGE_BYTES_MAX = 800
 """Serf allows 1024 bytes for an answer, including its header and the name of the node."""
 
-AGENT_CA, SERVER, CLIENT, LISTENER = "agent-ca", "server", "client", "listener"
-MESH_ROOT, MESH_INTERMEDIATE = "mesh-root", "mesh-intermediate"
-LEAF, AUTO_ENCRYPT, TOKEN = "leaf", "auto-encrypt", "token"
+AGENT_CA = "agent-ca"
+SERVER = "server"
+CLIENT = "client"
+LISTENER = "listener"
+MESH_ROOT = "mesh-root"
+MESH_INTERMEDIATE = "mesh-intermediate"
+LEAF = "leaf"
+AUTO_ENCRYPT = "auto-encrypt"
+TOKEN = "token"
 KINDS = AGENT_CA, SERVER, CLIENT, LISTENER, AUTO_ENCRYPT, MESH_ROOT, MESH_INTERMEDIATE, LEAF, TOKEN
 MANAGED_CA_NAME = "proconsul agent CA"
 """The names of the managed CA's roots and intermediates begin with this."""
-UNSUPPORTED, INCOMPLETE = "unsupported", "incomplete"
+UNSUPPORTED = "unsupported"
+INCOMPLETE = "incomplete"
 
 UnixSeconds = Annotated[int, msgspec.Meta(ge=-62_135_596_800, le=253_402_300_799)]
 """The years 1 to 9999, which `datetime` can hold."""
@@ -73,7 +80,8 @@ def short_id(text: str) -> str:
 
 def encode_page(certificates: Sequence[HeldCertificate], number: int) -> bytes:
     """Divides the certificates into pages that fit into an answer, and returns one. The first is 0."""
-    pages, used = [list[HeldCertificate]()], 0
+    pages = [list[HeldCertificate]()]
+    used = 0
     for row in certificates:
         size = len(msgspec.msgpack.encode(row))
         if used + size > PAGE_BYTES_MAX:

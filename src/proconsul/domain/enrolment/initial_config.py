@@ -55,9 +55,11 @@ class InitialResponse(SelfMarshalled, frozen=True, gc=False):
     def to_wire(self) -> bytes:
         from proconsul.wire.proto_rows import fill  # most agents never load protobuf
 
-        settings, message = self.settings, proto.auto_config_pb2.Response()
+        settings = self.settings
+        message = proto.auto_config_pb2.Response()
         fill(message, unpack_text(encode(self.signed or {})))
-        config, encryption = message.config, message.config.gossip.encryption
+        config = message.config
+        encryption = message.config.gossip.encryption
         config.primary_datacenter = settings.primary_datacenter
         for name in settings.acl.keys() & _ACL_SETTINGS:
             setattr(config.acl, name, settings.acl[name])
@@ -66,7 +68,8 @@ class InitialResponse(SelfMarshalled, frozen=True, gc=False):
         encryption.key = settings.encrypt
         encryption.verify_incoming = settings.encrypt_verify_incoming
         encryption.verify_outgoing = settings.encrypt_verify_outgoing
-        config.tls.verify_outgoing, config.tls.min_version = True, settings.tls_min_version
+        config.tls.verify_outgoing = True
+        config.tls.min_version = settings.tls_min_version
         config.tls.verify_server_hostname = settings.verify_server_hostname
         return bytes(raw_bytes(message.SerializeToString()))
 

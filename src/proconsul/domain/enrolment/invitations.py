@@ -28,8 +28,13 @@ ID_CHARS = 12
 HOUR_NS = 3600 * 10**9
 USES_MAX = 500
 """Each use rewrites the record, which lists all uses."""
-SERVERS_MAX, TTL_HOURS_MAX = 9, 720
-OPEN, USED, EXPIRED, REVOKED, VOID = "open", "used", "expired", "revoked", "void"
+SERVERS_MAX = 9
+TTL_HOURS_MAX = 720
+OPEN = "open"
+USED = "used"
+EXPIRED = "expired"
+REVOKED = "revoked"
+VOID = "void"
 
 
 class InvitationLine(msgspec.Struct, frozen=True, array_like=True):

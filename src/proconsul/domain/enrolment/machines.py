@@ -20,7 +20,9 @@ from proconsul.domain.options import QueryOptions
 from proconsul.util.address import Address
 
 SERVER, GATEWAY, CLIENT = ROLES = ("server", "gateway", "client")
-AGENT, DNS, REPLICATION = "agent", "dns", "replication"
+AGENT = "agent"
+DNS = "dns"
+REPLICATION = "replication"
 TOKEN_KINDS = (AGENT, DNS, REPLICATION, GATEWAY)
 GATEWAY_SERVICE = "mesh-gateway"
 """The service that a gateway's token may register."""
@@ -37,7 +39,8 @@ POLICY_RULES = {
 }
 """By kind of token. An agent token has a node identity instead of a policy."""
 
-NEEDS_STATE, STARTS_EMPTY = "needs-state", "empty"
+NEEDS_STATE = "needs-state"
+STARTS_EMPTY = "empty"
 """A server without state either fetches it from a leader, or begins its datacenter anew."""
 NODE_NAME = re.compile(r"[a-z0-9]([a-z0-9-]{0,61}[a-z0-9])?")
 

@@ -66,7 +66,9 @@ class InstanceAuthorizer(Authorizer):
 
     def __init__(self, granted: Authorizer, owner: TokenOwner, datacenter: str) -> None:
         vars(self).update(vars(granted))  # the compiled rules never change, so they are shared
-        self._granted, self._owner, self._datacenter = granted, owner, datacenter
+        self._granted = granted
+        self._owner = owner
+        self._datacenter = datacenter
 
     @override
     def on_node(self, node: str) -> Authorizer:

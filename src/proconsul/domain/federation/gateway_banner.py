@@ -12,7 +12,8 @@ from enum import StrEnum
 
 BANNER_NODE = "proconsul-gateway-banner"
 """Takes the place of the node in `<node>.server.<datacenter>.<domain>`."""
-BANNER_PREFIX, RELAY_PREFIX = "gateway ", "relay "
+BANNER_PREFIX = "gateway "
+RELAY_PREFIX = "relay "
 BANNER_PATTERN = (BANNER_PREFIX, "r", "e", "d", "\n")
 """The longest common subsequence of all `Banner`s, as lines or as headers. A new banner must contain it, too.
 
@@ -66,6 +67,8 @@ def client_hello(name: str, *, is_padded: bool = False) -> bytes:
     if is_padded:
         extensions += b"\0\x10" + vector(2, vector(2, vector(1, PADDED_PROTOCOL.encode())))
         extensions += b"\0\x15" + vector(2, bytes(PADDING_BYTES))
-    session, suites, compression = vector(1, b""), vector(2, b"\xc0\x2b"), vector(1, b"\0")
+    session = vector(1, b"")
+    suites = vector(2, b"\xc0\x2b")
+    compression = vector(1, b"\0")
     body = b"\3\3" + bytes(32) + session + suites + compression + vector(2, extensions)
     return b"\x16\3\1" + vector(2, b"\1" + vector(3, body))

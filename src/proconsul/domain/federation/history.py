@@ -19,12 +19,20 @@ EVENTS_MAX = 2000
 TRACK_EVENTS_MAX = 200
 """The limit for one track, so that a flapping link does not evict the history of the others."""
 
-LINK, LEADER, SERVER, GATEWAY, PRIMARY = "link", "leader", "server", "gateway", "primary"
-PEER, BUNDLE = "peer", "bundle"
+LINK = "link"
+LEADER = "leader"
+SERVER = "server"
+GATEWAY = "gateway"
+PRIMARY = "primary"
+PEER = "peer"
+BUNDLE = "bundle"
 """The stream of a peering, whose detail is the cause of a failure, and a digest of its trust bundle."""
 START = "start"
 """The kind of event that a server records when it starts. It has observed nothing since its last event."""
-WORKS, FAILS, REMOVED, PENDING = "works", "fails", "removed", "pending"
+WORKS = "works"
+FAILS = "fails"
+REMOVED = "removed"
+PENDING = "pending"
 
 UnixSeconds: TypeAlias = Annotated[float, Meta(ge=0, le=1e11)]
 Track: TypeAlias = tuple[str, str, str]
@@ -101,7 +109,9 @@ class LastKnown(GoStruct, frozen=True):
 
 def trim(changes: Sequence[Change], live: Collection[Track]) -> list[Change]:
     """Drops the oldest changes beyond the limits, but never the latest one of a `live` track."""
-    kept, counts, spare = [], Counter[Track](), EVENTS_MAX - len(live)
+    kept = []
+    counts = Counter[Track]()
+    spare = EVENTS_MAX - len(live)
     for change in reversed(changes):
         counts[change.track] += 1
         if counts[change.track] == 1 and change.track in live:

@@ -13,7 +13,9 @@ from proconsul.domain.federation.removal import Exposure
 from proconsul.domain.options import WriteRequest
 from proconsul.wire.gotime import format_time
 
-ACTIVE, REVOKED, REMOVED = "active", "revoked", "removed"
+ACTIVE = "active"
+REVOKED = "revoked"
+REMOVED = "removed"
 KEY_CHARS = 16
 """How much of a key's ID is shown."""
 

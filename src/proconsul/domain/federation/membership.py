@@ -256,7 +256,8 @@ class Membership(Struct, frozen=True):
     @classmethod
     def of(cls, *rows: Row) -> Membership:
         """Returns the record that has only these rows."""
-        roles, trust = Roles(), Trust()
+        roles = Roles()
+        trust = Trust()
         for row in rows:
             if isinstance(row, Roles):
                 roles = roles.merged(row)
@@ -393,7 +394,8 @@ class Membership(Struct, frozen=True):
 
         The machines of a removed datacenter still count `within` that datacenter.
         """
-        name, roles = machine.datacenter, self.roles
+        name = machine.datacenter
+        roles = self.roles
         return (
             machine.incarnation == roles.incarnation(name)
             and (name == within or roles.admits(name, machine.incarnation))

@@ -16,12 +16,16 @@ from msgspec.structs import replace
 from proconsul.domain.base import ReportRecord
 from proconsul.domain.operator import quorum_recovery
 
-WAN_ADDRESS, LAN_ADDRESS = "<WAN address>:<port>", "<LAN address>:<port>"
-SECRET, SECRET_FILE = "<SecretID>", "<file with the SecretID>"
-OUR_NAME, PEERING_TOKEN = "<its name for us>", "<token>"
+WAN_ADDRESS = "<WAN address>:<port>"
+LAN_ADDRESS = "<LAN address>:<port>"
+SECRET = "<SecretID>"
+SECRET_FILE = "<file with the SecretID>"
+OUR_NAME = "<its name for us>"
+PEERING_TOKEN = "<token>"
 _PLACEHOLDERS = WAN_ADDRESS, LAN_ADDRESS, SECRET, SECRET_FILE, OUR_NAME, PEERING_TOKEN
 """The arguments that only the operator knows. `SECRET` and the token are printed by the preceding step."""
-NO_HELP, GONE = "that does not help", "it is gone for good"
+NO_HELP = "that does not help"
+GONE = "it is gone for good"
 """The conditions of a second attempt, and of giving up a machine or a datacenter."""
 GIVEN_UP = "that is impossible, and you accept the loss of the latest writes"
 UNHEARD = "this datacenter has not reached the others since it was set up from a snapshot"

@@ -38,7 +38,8 @@ class FederationState(GoStruct, frozen=True, gc=False):
 
     def compared_with(self, other: FederationState) -> bool:
         """Returns True if both states are equal, apart from the time and the indexes."""
-        mine, theirs = self.mesh_gateways or [], other.mesh_gateways or []
+        mine = self.mesh_gateways or []
+        theirs = other.mesh_gateways or []
         return (
             self.datacenter == other.datacenter
             and len(mine) == len(theirs)
@@ -47,7 +48,8 @@ class FederationState(GoStruct, frozen=True, gc=False):
 
 
 def _is_same_instance(gateway: CheckServiceNode, other: CheckServiceNode) -> bool:
-    checks, others = gateway.checks or (), other.checks or ()
+    checks = gateway.checks or ()
+    others = other.checks or ()
     return (
         gateway.node.is_same(other.node)
         and gateway.service.is_same(other.service)

@@ -50,7 +50,8 @@ class TokenLedger:
 
     def is_valid(self, row: ListedToken) -> bool:
         """Returns False if the token was deleted, or has ended with its grant, machine or datacenter."""
-        record, named = self.record, self._by_name.get((row.datacenter, row.node), ())
+        record = self.record
+        named = self._by_name.get((row.datacenter, row.node), ())
         owners = [machine for machine in named if row.is_of(machine)]
         if owners:
             has_owner = any(map(record.belongs, owners))

@@ -32,4 +32,5 @@ def _compile(expression: str, row: type[msgspec.Struct], lenient: bool) -> Filte
         raise FilterError(f"Failed to create boolean expression evaluator: {error}") from None
 
 
-_compile_short, _compile_long = lru_cache(128)(_compile), lru_cache(8)(_compile)
+_compile_short = lru_cache(128)(_compile)
+_compile_long = lru_cache(8)(_compile)

@@ -17,7 +17,8 @@ from proconsul.domain.filters.tree import Both, Either, Expression, Match, Not, 
 from proconsul.domain.golang.regexp import SIZE_MAX, RegexpError, compile_regexp
 from proconsul.util.goquote import go_quote
 
-_COMPARISON_COST, _ITEM_COST = 50, 20
+_COMPARISON_COST = 50
+_ITEM_COST = 20
 """In the units of `Meter`: for each comparison, and for each struct in a list that it visits."""
 _NEGATED = {
     Operator.NOT_EQUAL: Operator.EQUAL,
@@ -141,7 +142,8 @@ def _selected(at: Fields, selector: tuple[str, ...], missing: bool, leaf: Test) 
     """Applies `leaf` to what `selector` finds in each value. The result is `missing` if it finds nothing."""
     if not selector:
         return leaf
-    name, rest = selector[0], selector[1:]
+    name = selector[0]
+    rest = selector[1:]
     match at:
         case Sequence(of) if of is not None:
             return _in_any(_selected(of, selector, missing, leaf))

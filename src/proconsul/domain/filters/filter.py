@@ -22,7 +22,8 @@ from proconsul.domain.errors import DomainError
 from proconsul.domain.golang.regexp import compile_regexp
 from proconsul.util.steps import Steps
 
-ROW_COST_MAX, COST_MAX = 10_000_000, 1_000_000_000
+ROW_COST_MAX = 10_000_000
+COST_MAX = 1_000_000_000
 """The limits for one row and for all rows, in the units of `Meter`: about 0.1 s and 10 s."""
 _STEP_COST = 5000
 _RESULTS_MAX = 16_384
@@ -82,7 +83,9 @@ class Filter(msgspec.Struct, frozen=True):
             return rows
         if self.test is None:
             raise FilterError(self.problem)
-        found, meter, pause_at = [], Meter(), _STEP_COST
+        found = []
+        meter = Meter()
+        pause_at = _STEP_COST
         for row, value in zip(rows, values or rows, strict=True):
             meter.row_start = meter.spent
             meter.spend(self.row_cost)

@@ -64,7 +64,8 @@ class _Parser:
         self._memo: dict[tuple[str, int, bool], _Found] = {}
         self._errors: dict[str, None] = {}
         self._negated = False
-        self._wanted_at, self._wanted = 0, set[str]()
+        self._wanted_at = 0
+        self._wanted: set[str] = set()
         self._depth = 0
 
     def parse(self) -> Expression:
@@ -183,7 +184,8 @@ class _Parser:
         found = rule(at)
         if found is None:
             return None
-        parts, end = [found[0]], found[1]
+        parts = [found[0]]
+        end = found[1]
         while (after := self._phrase((word,), end, tail=True)) is not None:
             found = rule(after)
             if found is None:
@@ -193,7 +195,8 @@ class _Parser:
         return (parts[0] if len(parts) == 1 else join(tuple(parts))), end
 
     def _not(self, at: int) -> _Found:
-        starts, place = [at], at
+        starts = [at]
+        place = at
         while (word := self._token("not", place)) is not None and (
             after := self._space(word)
         ) is not None:
@@ -286,7 +289,8 @@ class _Parser:
         found = self._identifier(at)
         if found is None:
             return None
-        names, end = [found[0]], found[1]
+        names = [found[0]]
+        end = found[1]
         while True:
             dot = self._token(".", end)
             part = self._identifier(dot) if dot is not None else None

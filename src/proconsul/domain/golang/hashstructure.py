@@ -9,7 +9,9 @@ from functools import reduce
 from operator import xor
 from typing import NamedTuple
 
-_OFFSET, _PRIME, _MASK = 0xCBF29CE484222325, 0x100000001B3, (1 << 64) - 1
+_OFFSET = 0xCBF29CE484222325
+_PRIME = 0x100000001B3
+_MASK = (1 << 64) - 1
 
 
 class NamedStruct(NamedTuple):

@@ -74,7 +74,8 @@ class Regexp:
             raise RegexpError(_TOO_LARGE, source[:64])
         _check_for_go(source)
         options = re2.Options()
-        options.log_errors, options.never_capture = False, not captures
+        options.log_errors = False
+        options.never_capture = not captures
         options.max_mem = MEMORY_BYTES_MAX * size_max // SIZE_MAX
         try:
             self._program = re2.compile(source, options)

@@ -27,7 +27,8 @@ REPORTED_MAX = 32
 _SHOWN_CHARS_MAX = 128
 """How much of a key or a value an error quotes."""
 _NESTING_MAX = 64
-_INT64_MIN, _INT64_MAX = -(1 << 63), (1 << 63) - 1
+_INT64_MIN = -(1 << 63)
+_INT64_MAX = (1 << 63) - 1
 _UINT32_MAX = (1 << 32) - 1
 _TRUE = frozenset({"1", "t", "T", "TRUE", "true", "True"})
 _FALSE = frozenset({"0", "f", "F", "FALSE", "false", "False", ""})
@@ -116,7 +117,8 @@ def _value(
         return _list(path, value, get_args(annotation)[0], out, depth)
     unsigned = origin is Annotated and annotation != Int64
     if origin is Annotated:
-        annotation, origin = int, None
+        annotation = int
+        origin = None
     if isinstance(value, list) and len(value) == 1:
         value = _unsliced(value[0], depth) if annotation is Any else value[0]
     if value is None:
@@ -197,7 +199,8 @@ def _scalar(path: str, value: Any, annotation: Any, out: Decoded, go_type: str) 
         function = {bool: "ParseBool", int: "ParseInt", float: "ParseFloat"}[annotation]
         kind = {bool: "bool", int: "int", float: "float"}[annotation]
         if go_type == "uint32":
-            function, kind = "ParseUint", "uint"
+            function = "ParseUint"
+            kind = "uint"
         out.fail(
             f"cannot parse '{path}' as {kind}: strconv.{function}: "
             f'parsing "{_shown(value)}": invalid syntax'

@@ -14,7 +14,8 @@ BEHAVIOR_RELEASE = "release"
 BEHAVIOR_DELETE = "delete"
 
 
-_ID_LENGTH, _ID_HYPHENS = 36, 4
+_ID_LENGTH = 36
+_ID_HYPHENS = 4
 _HEX = frozenset("0123456789abcdefABCDEF")
 
 

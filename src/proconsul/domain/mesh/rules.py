@@ -108,7 +108,8 @@ def allowed_destinations(
         if not intention.is_foreign and namespace in (kinds.DEFAULT_NAMESPACE, kinds.WILDCARD):
             may_call = bool(grant_of(intention, default_allows=default_allows))
             verdicts.setdefault(intention.destination_name, may_call)
-    others, names = verdicts.pop(kinds.WILDCARD, default_allows), dict[str, str]()
+    others = verdicts.pop(kinds.WILDCARD, default_allows)
+    names: dict[str, str] = {}
     for name in (*verdicts, *services) if others else verdicts:
         if verdicts.get(name, others):
             names.setdefault(go_lower(name), name)

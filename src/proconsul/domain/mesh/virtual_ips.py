@@ -19,7 +19,8 @@ from proconsul.domain.options import QueryMeta, QueryOptions, WriteRequest
 VIRTUAL_NETWORK = IPv4Network("240.0.0.0/4")
 RESERVED_NETWORKS = (VIRTUAL_NETWORK, IPv4Network("127.0.0.0/8"))
 """No registration or config entry can claim these addresses."""
-ENABLED, ENABLED_FOR_GATEWAYS = "virtual-ips", "virtual-ips-term-gateway"
+ENABLED = "virtual-ips"
+ENABLED_FOR_GATEWAYS = "virtual-ips-term-gateway"
 FLAGS = (ENABLED, ENABLED_FOR_GATEWAYS)
 """The keys of the system metadata that turn allocation on."""
 TAG = "consul-virtual"

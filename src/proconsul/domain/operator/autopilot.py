@@ -14,7 +14,8 @@ from proconsul.domain.base import GoStruct, Int64, bytes_of, raw_bytes
 from proconsul.domain.operator.types import AutopilotConfig
 from proconsul.wire.gotime import ZERO_TIME_NS, decode_time, encode_time
 
-SERF_NONE, SERF_ALIVE = 0, 1
+SERF_NONE = 0
+SERF_ALIVE = 1
 _NODE_STATUS = {SERF_ALIVE: "alive", 2: "alive", 3: "left", 4: "failed"}
 NEVER_NS = -1
 """The last contact of a server that did not report one."""

@@ -35,7 +35,8 @@ def imported_names(service: str, meta: PeerMeta) -> ImportedNames | None:
 
     The server name must begin with the service's own, so that calls cannot be diverted to another service.
     """
-    domain, sni = claimed_domain(meta), meta.sni[0].lower() if meta.sni else ""
+    domain = claimed_domain(meta)
+    sni = meta.sni[0].lower() if meta.sni else ""
     if not (is_mesh_domain(domain) and sni.startswith(f"{service.lower()}.")):
         return None
     protocol = meta.protocol if meta.protocol in HTTP_PROTOCOLS else "tcp"

@@ -21,7 +21,8 @@ _PLATFORM_IP = "virtual"
 
 def shared_instance(row: c.CheckServiceNode) -> c.CheckServiceNode:
     """Returns an instance without proxy settings and virtual IPs, and with at most one check."""
-    service, check = shared_service(row.service), overall_check(row)
+    service = shared_service(row.service)
+    check = overall_check(row)
     return c.CheckServiceNode(shared_node(row.node), service, [check] if check else None)
 
 
@@ -37,7 +38,8 @@ def shared_service(service: c.NodeService) -> c.NodeService:
         for tag, address in sorted((service.tagged_addresses or {}).items())
         if tag != _PLATFORM_IP and not tag.startswith(virtual_ips.TAG)
     }
-    weights, proxy = service.weights, service.proxy
+    weights = service.weights
+    proxy = service.proxy
     shared = c.NodeService(
         service.kind,
         service.id,

@@ -14,9 +14,13 @@ from proconsul.domain.base import NIL, GoStruct, Uint64
 from proconsul.domain.codec.json_view import optional_time
 from proconsul.domain.fields import Tag, ToJson
 
-PENDING, ESTABLISHING, ACTIVE, FAILING = "pending", "establishing", "active", "failing"
+PENDING = "pending"
+ESTABLISHING = "establishing"
+ACTIVE = "active"
+FAILING = "failing"
 """Only the first two are stored. The leader derives the others from the stream."""
-DELETING, TERMINATED = "deleting", "terminated"
+DELETING = "deleting"
+TERMINATED = "terminated"
 """We have deleted the peering, or the peer has. A terminated peering stays until we delete it too."""
 _LIVE = frozenset({"", PENDING, ESTABLISHING, ACTIVE, FAILING})
 

@@ -77,7 +77,8 @@ def _parsed(service: ServiceQuery) -> dict[str, list[_Part]]:
         return text
 
     _rewritten(service, note)
-    strings, interpolations = dict[str, list[_Part]](), 0
+    strings: dict[str, list[_Part]] = {}
+    interpolations = 0
     for path, text in found:
         interpolations += text.count("$")
         if interpolations > INTERPOLATIONS_MAX:
@@ -93,7 +94,8 @@ class CompiledTemplate:
     """A template that can be rendered. `compile_template` makes it."""
 
     def __init__(self, query: PreparedQuery, strings: dict[str, list[_Part]]) -> None:
-        self._query, self._texts = query, strings
+        self._query = query
+        self._texts = strings
 
     def render(self, name: str, segment: str = "") -> PreparedQuery:
         """Returns the query for `name`.

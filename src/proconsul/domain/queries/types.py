@@ -20,7 +20,9 @@ from proconsul.util.goduration import parse_duration_ns
 NAME_PREFIX_MATCH = "name_prefix_match"
 """The only type of templates. The query's name is a prefix of the names that it answers."""
 
-CREATE, UPDATE, DELETE = "create", "update", "delete"
+CREATE = "create"
+UPDATE = "update"
+DELETE = "delete"
 
 SESSION_BYTES_MAX = 4 << 20
 """The limit for one session's unnamed queries. Storing them needs no permissions."""

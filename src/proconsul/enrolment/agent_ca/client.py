@@ -52,7 +52,8 @@ log = logging.getLogger("proconsul.agent.certificates")
 RENEW_AT_SHARE = (0.4, 0.5)
 """The range spreads the agents' renewals, and ends before `CertificateWatch` warns."""
 RESCUE_AT_SHARE = 0.8
-RETRY_S_MIN, RETRY_S_MAX = 0.5, 10.0
+RETRY_S_MIN = 0.5
+RETRY_S_MAX = 10.0
 WAIT_S = 300.0
 CALL_S = 10.0
 DRAIN_S = 2.0
@@ -78,9 +79,15 @@ class CertificateRenewer:
         `source` is the IP address to dial from, and `reload` puts the files into use. Only servers have
         `issue`, which signs without a leader.
         """
-        self._tls, self._call_servers, self._router, self._pool = tls, call, router, pool
-        self._datacenter, self._node = identity.datacenter, identity.node_name
-        self._data_dir, self._reload, self._issue = data_dir, reload, issue
+        self._tls = tls
+        self._call_servers = call
+        self._router = router
+        self._pool = pool
+        self._datacenter = identity.datacenter
+        self._node = identity.node_name
+        self._data_dir = data_dir
+        self._reload = reload
+        self._issue = issue
         self._without_certificate = InsecureCaller(tls, identity.domain, source)
         self._rng = random.SystemRandom()
         self._share = self._rng.uniform(*RENEW_AT_SHARE)
@@ -124,7 +131,8 @@ class CertificateRenewer:
 
     def _seconds_until(self, share: float) -> float:
         """Returns the time until this share of the certificate's life is over; 0 if it is not valid."""
-        held, now = claims_of(self._tls.certificate_pem), time.time()
+        held = claims_of(self._tls.certificate_pem)
+        now = time.time()
         if Validity(held.issued_s - agent_ca.BACKDATE.total_seconds(), held.ends_s).fault(now):
             return 0.0
         # Counting from the arrival keeps an agent whose clock is ahead from renewing without pause.
@@ -184,12 +192,15 @@ class CertificateRenewer:
     async def _call_without_certificate(
         self, to: Destination, request: SignedRequest
     ) -> TrustResponse:
-        method, deadline = methods.AGENT_CA_RENEW, asyncio.get_running_loop().time() + CALL_S
+        method = methods.AGENT_CA_RENEW
+        deadline = asyncio.get_running_loop().time() + CALL_S
         body = await self._without_certificate.call(to, method.name, encode(request), deadline)
         return decode(body, TrustResponse)
 
     async def _apply(self, response: TrustResponse) -> None:
-        trust, chain, now = response.trust, response.certificate, datetime.now(UTC)
+        trust = response.trust
+        chain = response.certificate
+        now = datetime.now(UTC)
         oldest = trust.roots[0].generation
         if oldest < agent_ca.oldest_generation(self._bundle):
             raise CertificateError("the servers offer a root that was retired; see their log")
@@ -200,7 +211,8 @@ class CertificateRenewer:
             await self._install(Issued(chain or self._tls.certificate_pem, trust.bundle))
         if oldest > self._accepted_since:
             await self._close_old_connections()
-        self._trust, self._accepted_since = trust, oldest
+        self._trust = trust
+        self._accepted_since = oldest
 
     async def _install(self, issued: Issued) -> None:
         before = self._tls.certificate_pem
@@ -232,7 +244,8 @@ class CertificateRenewer:
         """Lets a server extend its own certificate, because Raft needs valid ones to elect a leader."""
         if self._issue is None or self._seconds_until(RESCUE_AT_SHARE):
             return
-        chain, key = self._tls.certificate_pem, self._tls.key_pem
+        chain = self._tls.certificate_pem
+        key = self._tls.key_pem
         with suppress(ProconsulError):  # another server may be able to sign
             issued = self._issue(claims_of(chain).name, agent_ca.signing_request(key))
             await self._install(Issued(issued.certificate, self._bundle))

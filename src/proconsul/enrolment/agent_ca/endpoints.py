@@ -39,7 +39,8 @@ def agent_ca(
 
     agents = AgentRegistry(context, network.gossip.lan)
     follower = TrustFollower(context, tls, agents.report)
-    signers, rotation = Signers(context, data_dir), Rotation(context, follower)
+    signers = Signers(context, data_dir)
+    rotation = Rotation(context, follower)
     sign = signers.sign_intermediate
     readmit = partial(readmission.readmit, context)
     return Subsystem(

@@ -41,8 +41,10 @@ from proconsul.util.throttle import LogDeduplicator
 
 log = logging.getLogger("proconsul.agent_ca")
 
-RETRY_S, CALL_S = 2.0, 5.0
-POLL_S, STEP_S_MAX = 0.25, 20.0
+RETRY_S = 2.0
+CALL_S = 5.0
+POLL_S = 0.25
+STEP_S_MAX = 20.0
 
 
 class TrustFollower:
@@ -51,7 +53,9 @@ class TrustFollower:
     def __init__(
         self, context: ServerContext, tls: TlsContexts, report: Callable[[], Awaitable[Progress]]
     ) -> None:
-        self._context, self._tls, self._report = context, tls, report
+        self._context = context
+        self._tls = tls
+        self._report = report
         self._membership = context.membership
         self.lock = asyncio.Lock()
         """Hold it between storing a key and publishing its root, or the key is dropped."""
@@ -75,10 +79,8 @@ class TrustFollower:
 
     def _may_hold_keys(self, record: Membership) -> bool:
         """Returns False if this leader is itself revoked, or its datacenter removed."""
-        identity, key_id = (
-            self._context.config.identity,
-            claims_of(self._tls.certificate_pem).key_id,
-        )
+        identity = self._context.config.identity
+        key_id = claims_of(self._tls.certificate_pem).key_id
         row = record.machine(identity.datacenter, identity.node_name, key_id)
         return record.belongs(row) if row else identity.datacenter not in record.roles.removed
 
@@ -99,8 +101,10 @@ class TrustFollower:
 
     async def _publish(self) -> None:
         """Announces new keys. The primary also revokes the signers of removed datacenters for ever."""
-        context, record = self._context, self._membership.refresh()
-        trust, known = record.trust, {row.key_id for row in record.trust.signers}
+        context = self._context
+        record = self._membership.refresh()
+        trust = record.trust
+        known = {row.key_id for row in record.trust.signers}
         if context.config.identity.is_primary:
             trust = trust.revoking(record.roles.removed)
         new = (
@@ -159,7 +163,8 @@ class TrustFollower:
         context = self._context
         if ca_state(context).signer(root):
             return certify(context, root.key_id, context.datacenter, csr)
-        record, primary = self._membership.current, context.config.identity.primary_datacenter
+        record = self._membership.current
+        primary = context.config.identity.primary_datacenter
         holders = {row.datacenter for row in record.trust.signers if row.root_id == root.key_id}
         holders -= {context.datacenter, *record.roles.removed}
         request = sign_request(
@@ -184,7 +189,8 @@ class TrustFollower:
         """Moves the agents' step towards the record. Returns True if the primary does not wait for it."""
         context = self._context
         async with self.lock:
-            before, record = ca_state(context).trust, self._membership.refresh()
+            before = ca_state(context).trust
+            record = self._membership.refresh()
             state = await update_state(
                 context, lambda old: _followed(old, record, context.datacenter)
             )
@@ -209,7 +215,8 @@ class TrustFollower:
 
 def _followed(state: AgentCaState, record: Membership, datacenter: str) -> AgentCaState:
     """Returns the next step, with the valid keys first, and without retired keys or those of others."""
-    trust, valid = state.next_step(record.trust), record.valid_signers()
+    trust = state.next_step(record.trust)
+    valid = record.valid_signers()
     roots = {*trust.roots, *record.trust.roots}
     ours = {row.key_id for row in record.trust.signers if row.datacenter == datacenter}
     kept = [own for own in state.signers if own.root in roots and own.key_id in ours]

@@ -79,10 +79,14 @@ async def recognise(
     If the record lacks the row or has earlier roles, the leader commits the one in `listing`, provided a
     primary has signed it.
     """
-    membership, identity, name = context.membership, context.config.identity, held.name
-    record, key = membership.refresh(), (name.datacenter, name.node, held.key_id)
+    membership = context.membership
+    identity = context.config.identity
+    name = held.name
+    record = membership.refresh()
+    key = (name.datacenter, name.node, held.key_id)
     rows = Membership.of(MACHINES.decode(listing)) if listing else Membership()
-    known, shown = record.machine(*key), rows.machine(*key)
+    known = record.machine(*key)
+    shown = rows.machine(*key)
     if known is None or (shown and known.merged(shown) != known):
         rows = vouched(record, rows, record.roles.issuers(identity.primary_datacenter))
         row = well_formed(context, name.datacenter, rows).machine(*key)

@@ -36,13 +36,15 @@ class AgentRegistry:
     """The endpoints that concern single agents."""
 
     def __init__(self, context: ServerContext, lan: GossipPool) -> None:
-        self._context, self._lan = context, lan
+        self._context = context
+        self._lan = lan
         self._view: tuple[Membership | None, dict[str, str]] = None, {}
 
     async def renew(self, request: SignedRequest, _call: Call) -> TrustResponse:
         """Records the agent's step, and signs its key if it asks or if a rotation requires it."""
         context = self._context
-        state, index = ca_state(context), state_index(context)
+        state = ca_state(context)
+        index = state_index(context)
         trust = state.trust
         held, signer = await compute(verify_request, request, trust)
         if held.name.datacenter != context.datacenter:
@@ -56,7 +58,8 @@ class AgentRegistry:
         current_ids = trust.signing_root.key_id, latest_root.key_id
         is_current = signer is not None and signer.root_id in current_ids
         has_confirmed = request.step == trust.step and (is_current or trust.phase is Phase.TRUST)
-        chain, latest = "", held
+        chain = ""
+        latest = held
         if signer is None or (
             (request.is_due or not is_current) and state.signer(trust.signing_root)
         ):
@@ -88,7 +91,11 @@ class AgentRegistry:
         await context.consistent_read()
         if (state := context.store.metadata.get(AGENT_CA).value) is None:
             return Progress()
-        record, trust, done, waiting, gone = context.membership.refresh(), state.trust, [], [], []
+        record = context.membership.refresh()
+        trust = state.trust
+        done = []
+        waiting = []
+        gone = []
         statuses = {member.name.lower(): member.status for member in self._lan.members()}
         peers = {server.name.lower() for server in context.raft_servers().replicas}
         members = {row.node for row in record.members(context.datacenter)}

@@ -42,7 +42,8 @@ class Rotation:
     """The endpoints and the routine of the primary's leader."""
 
     def __init__(self, context: ServerContext, follower: TrustFollower) -> None:
-        self._context, self._follower = context, follower
+        self._context = context
+        self._follower = follower
 
     def _trust(self) -> Trust:
         state = ca_state(self._context)
@@ -98,7 +99,8 @@ class Rotation:
 
     async def _begin(self, trust: Trust) -> Trust:
         """Stores the key of a new root, and returns the state that announces it."""
-        context, state = self._context, ca_state(self._context)
+        context = self._context
+        state = ca_state(self._context)
         previous = state.signer(trust.signing_root) or state.signer(state.trust.signing_root)
         root = agent_ca.create_root(
             trust.roots[-1].generation + 1, utc(context.unix_ns()), previous

@@ -45,8 +45,11 @@ class ServerKeys:
         source: str,
     ) -> None:
         """`source` is the IP address to dial from."""
-        self._identity, self._tls, self._pool = identity, tls, pool
-        self._data_dir, self._caller = data_dir, InsecureCaller(tls, identity.domain, source)
+        self._identity = identity
+        self._tls = tls
+        self._pool = pool
+        self._data_dir = data_dir
+        self._caller = InsecureCaller(tls, identity.domain, source)
         self._record = self._saved = membership_file.read(data_dir)
         self._digest = ""
         """The digest of the last view that was accepted."""
@@ -72,7 +75,8 @@ class ServerKeys:
 
         Claims come from gossip, so a forged one must not displace a server that works.
         """
-        datacenter, node = server.datacenter, server.node.lower()
+        datacenter = server.datacenter
+        node = server.node.lower()
         other = Destination(datacenter, node, (claimant, server.address[1]))
         if not await self._has_listed_key(other):
             return False
@@ -97,7 +101,8 @@ class ServerKeys:
 
     async def fetch(self, server: Destination) -> PeerInfo:
         """Merges a server's list, and returns its sender. Raises `ProconsulError`, `TimeoutError`."""
-        method, deadline = methods.AGENT_CA_SERVERS, asyncio.get_running_loop().time() + FETCH_S
+        method = methods.AGENT_CA_SERVERS
+        deadline = asyncio.get_running_loop().time() + FETCH_S
         context = self._tls.for_introductions()
         body, peer = await self._caller.call_with(
             context, server, method.name, encode(Empty()), deadline

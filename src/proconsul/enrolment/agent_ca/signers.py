@@ -55,7 +55,8 @@ class Signers:
     """The endpoints and loops that concern whole datacenters."""
 
     def __init__(self, context: ServerContext, data_dir: Path) -> None:
-        self._context, self._data_dir = context, data_dir
+        self._context = context
+        self._data_dir = data_dir
         self._changed = asyncio.Event()
 
     async def prepare(self) -> None:
@@ -75,7 +76,8 @@ class Signers:
         while True:
             if (index := state_index(self._context)) != known:
                 self._changed.set()
-                known, self._changed = index, asyncio.Event()
+                known = index
+                self._changed = asyncio.Event()
             await next_change([self._context.store.metadata.get(AGENT_CA).watch])
 
     async def keep_in_snapshot(self, raft: RaftNode) -> None:
@@ -86,7 +88,8 @@ class Signers:
         """
         saved: tuple[Signer, ...] = ()
         while True:
-            changed, state = self._changed, self._context.store.metadata.get(AGENT_CA).value
+            changed = self._changed
+            state = self._context.store.metadata.get(AGENT_CA).value
             if state is not None and state.signers != saved:
                 first = self._data_dir / tls_files.FIRST_CA_FILE
                 await asyncio.to_thread(first.unlink, missing_ok=True)
@@ -104,7 +107,8 @@ class Signers:
 
     async def sign_intermediate(self, request: SignedRequest, _call: Call) -> TrustResponse:
         """Signs a key for the datacenter of the listed server that asks."""
-        context, record = self._context, self._context.membership.refresh()
+        context = self._context
+        record = self._context.membership.refresh()
         held, voucher = await compute(verify_request, request, record.trust.pruned())
         datacenter = held.name.datacenter
         is_upgrading = not upgrade.has_listed(record, datacenter)

@@ -69,7 +69,8 @@ async def commit_trust(context: ServerContext, change: Trust) -> None:
     It signs with revoked keys too, since a copy that lacks the revocation knows no others.
     """
     record = context.membership.refresh()
-    trust, rows = record.trust.merged(change), []
+    trust = record.trust.merged(change)
+    rows = []
     for signer in ca_state(context).signers if context.config.identity.is_primary else ():
         if signer.root in trust.roots:
             row = sign_listing(signer, Endorsement(trust.pruned()))
@@ -87,9 +88,12 @@ def issue(
     The caller must have checked that the requester may have this name. Raises `DomainError` or
     `SigningRequestError`.
     """
-    config, state = context.config, state or ca_state(context)
+    config = context.config
+    state = state or ca_state(context)
     if (signer := state.signer(state.trust.signing_root)) is None:
         raise NoSignerError(context.datacenter)
-    domain, now, ttl_s = config.identity.domain, utc(context.unix_ns()), config.agent_ca.cert_ttl_s
+    domain = config.identity.domain
+    now = utc(context.unix_ns())
+    ttl_s = config.agent_ca.cert_ttl_s
     chain = agent_ca.sign_agent(signer, name, domain, request, now, ttl_s)
     return Issued(chain, state.trust.bundle)

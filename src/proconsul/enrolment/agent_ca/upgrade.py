@@ -51,7 +51,8 @@ from proconsul.wire.gotime import decode_time
 
 log = logging.getLogger("proconsul.agent_ca")
 
-POLL_S, CALL_S = 1.0, 5.0
+POLL_S = 1.0
+CALL_S = 5.0
 KEYS_MAX = 256
 """The limit of keys per machine. An agent of an older build needs a new key at each renewal."""
 
@@ -106,7 +107,8 @@ def _created_s(token: ACLToken) -> int:
 
 def _row(record: Membership, name: AgentName, tokens: Mapping[str, ACLToken]) -> ListedMachine:
     """Returns a machine's row without a key. Every server and every snapshot yield the same one."""
-    node, incarnation = name.node.lower(), record.roles.incarnation(name.datacenter)
+    node = name.node.lower()
+    incarnation = record.roles.incarnation(name.datacenter)
     roles = (GATEWAY,) * (GATEWAY in tokens) + (SERVER,) * name.is_server or (CLIENT,)
     by_name = uuid.uuid5(uuid.NAMESPACE_URL, f"{name.datacenter}/{incarnation}/{node}")
     row = ListedMachine(name.datacenter, node, "", str(by_name), roles, incarnation)
@@ -124,11 +126,9 @@ def is_earlier(context: ServerContext, held: AgentCertificate, signer: KnownSign
 
     After the upgrade, that needs a primary's signer, which could as well have signed a row.
     """
-    record, datacenter, node = (
-        context.membership.current,
-        held.name.datacenter,
-        held.name.node.lower(),
-    )
+    record = context.membership.current
+    datacenter = held.name.datacenter
+    node = held.name.node.lower()
     issuers = record.roles.issuers(context.config.identity.primary_datacenter)
     if (end := record.revocations.get(UNLISTED_KEYS.id)) is None:
         issuers.add(datacenter)
@@ -176,7 +176,8 @@ async def import_state(context: ServerContext) -> None:
 
 async def finish(context: ServerContext) -> None:
     """A leader routine, which is idle once only listed keys count, and older builds can no longer start."""
-    membership, metadata = context.membership, context.store.metadata
+    membership = context.membership
+    metadata = context.store.metadata
     while not (membership.refresh().is_strict and metadata.row(ONLY_LISTED_KEYS).value):
         try:
             if membership.current.is_strict:
@@ -191,7 +192,9 @@ async def finish(context: ServerContext) -> None:
 
 
 async def _announce(context: ServerContext) -> None:
-    record, name, servers = context.membership.current, context.datacenter, context.raft_servers()
+    record = context.membership.current
+    name = context.datacenter
+    servers = context.raft_servers()
     if has_listed(record, name) or not servers.has(Capability.MEMBERSHIP):
         return
     if all(record.members(name, server.name.lower()) for server in servers.replicas):
@@ -201,7 +204,8 @@ async def _announce(context: ServerContext) -> None:
 
 
 async def _copy_trust(context: ServerContext) -> None:
-    membership, primary = context.membership, context.config.identity.primary_datacenter
+    membership = context.membership
+    primary = context.config.identity.primary_datacenter
     if has_listed(membership.current, primary):
         return
     async with asyncio.timeout(CALL_S):

@@ -32,7 +32,8 @@ from proconsul.state.watch import QueryResult
 async def authenticate(context: ServerContext, request: c.TokenClaim) -> ListedMachine:
     """Returns the listed machine that has signed a claim. Raises `ProconsulError`."""
     sender = await compute(verify_claim, request)
-    record, name = context.membership.refresh(), sender.name
+    record = context.membership.refresh()
+    name = sender.name
     machine = record.machine(name.datacenter, name.node, sender.key_id)
     if machine is None or not record.belongs(machine):
         raise PermissionDeniedError(
@@ -46,7 +47,9 @@ class TokenClaims:
     """The endpoints. `lock` serialises them with enrolments."""
 
     def __init__(self, context: ServerContext, lock: asyncio.Lock) -> None:
-        self._context, self._acl, self._lock = context, context.store.acl, lock
+        self._context = context
+        self._acl = context.store.acl
+        self._lock = lock
 
     def to_tokens(self, request: c.TokenWatch) -> c.TokenWatch:
         """Sends a server's watch to the primary, since nothing is replicated once its token is lost there."""
@@ -125,7 +128,8 @@ class TokenClaims:
         return grant.is_active or kind in token_kinds(machine.roles)
 
     async def _retire(self, machine: ListedMachine, hashes: tuple[str, ...]) -> None:
-        membership, now_s = self._context.membership, self._context.unix_ns() // 10**9
+        membership = self._context.membership
+        now_s = self._context.unix_ns() // 10**9
         rows = filter(None, map(membership.current.tokens.get, hashes[: c.TOKENS_MAX]))
         if valid := [row for row in rows if row.is_of(machine) and membership.ledger.is_valid(row)]:
             await membership.commit(
@@ -134,10 +138,8 @@ class TokenClaims:
 
     def _row(self, machine: ListedMachine, held: c.HeldToken) -> ListedToken | None:
         """Returns the row under which a secret is valid for this machine, or None if it must not be."""
-        ledger, stored = (
-            self._context.membership.ledger,
-            self._acl.token_by_secret(held.secret).value,
-        )
+        ledger = self._context.membership.ledger
+        stored = self._acl.token_by_secret(held.secret).value
         row = ledger.row_of(stored) if stored else ledger.listed(held.secret)
         if row is None:
             if stored or not held.is_own or not self._is_usable(held.secret):

@@ -33,7 +33,8 @@ from proconsul.util.throttle import LogDeduplicator
 
 log = logging.getLogger("proconsul.agent")
 
-RETRY_S_MIN, RETRY_S_MAX = 0.25, 5.0
+RETRY_S_MIN = 0.25
+RETRY_S_MAX = 5.0
 WAIT_NS = 120 * 10**9
 CALL_S = 15.0
 UPGRADE_POLL_S = 30.0
@@ -58,7 +59,10 @@ class TokenKeeper:
     """`run` works until it is cancelled."""
 
     def __init__(self, tls: TlsContexts, call: RpcCaller, data_dir: Path, agent: TokenUser) -> None:
-        self._tls, self._call, self._data_dir, self._agent = tls, call, data_dir, agent
+        self._tls = tls
+        self._call = call
+        self._data_dir = data_dir
+        self._agent = agent
         self._own = OwnTokens()
         self._foreign: set[HeldToken] = set()
         """The tokens in use that the primary did not list as this machine's."""
@@ -74,7 +78,8 @@ class TokenKeeper:
         """Watches the tokens, and claims them while any is missing."""
         self._own = await asyncio.to_thread(token_file.read, self._data_dir)
         backoff = Backoff(RETRY_S_MIN, RETRY_S_MAX, jitter=0.5, rng=random.SystemRandom())
-        index, missing = 0, False
+        index = 0
+        missing = False
         while True:
             try:
                 await self._replace_retired()
@@ -131,7 +136,9 @@ class TokenKeeper:
         return max(response.index, 1), bool(response.kinds)  # 0 would never block
 
     async def _claim(self) -> None:
-        held, secrets, retired = self._held(), dict(self._own.secrets), list(self._own.retired)
+        held = self._held()
+        secrets = dict(self._own.secrets)
+        retired = list(self._own.retired)
         claim = TokenClaim(held=held, retired=self._own.retired)
         claim = sign_claim(claim, self._tls.certificate_pem, self._tls.key_pem)
         async with asyncio.timeout(CALL_S):

@@ -21,12 +21,14 @@ def authenticate(context: ServerContext, peer: PeerInfo, hello: Hello) -> None:
 
     With the managed CA, its key must be listed. The rows in `hello` are learned if they prove that.
     """
-    domain, name = context.config.identity.domain.rstrip("."), hello.datacenter
+    domain = context.config.identity.domain.rstrip(".")
+    name = hello.datacenter
     if server_name(name, domain) not in peer.dns_names or name not in datacenters_of(peer, domain):
         raise DomainError(f"the certificate is not that of a server of {name[:64]!r}")
     if not context.config.agent_ca.enabled:
         return
-    membership, identity = context.membership, context.config.identity
+    membership = context.membership
+    identity = context.config.identity
     known = membership.refresh().machine(name, hello.node, peer.key_id)
     if known is None or not known.is_server:  # it may have become a server since
         membership.learn(well_formed(context, name, _introduced(context, peer, hello)))
@@ -43,8 +45,10 @@ def _introduced(context: ServerContext, peer: PeerInfo, hello: Hello) -> Members
     """
     from proconsul.pki.agent_listings import vouched  # it loads the X.509 library
 
-    record, primary = context.membership.current, context.config.identity.primary_datacenter
-    rows, claimed = Membership.of(*hello.machines, *hello.endorsements), hello.federation.roles
+    record = context.membership.current
+    primary = context.config.identity.primary_datacenter
+    rows = Membership.of(*hello.machines, *hello.endorsements)
+    claimed = hello.federation.roles
     issuers = record.roles.issuers(primary)
     # The endorsements may retire the signer of its row. An impostor would just leave them out.
     listed = vouched(record, Membership.of(*hello.machines), issuers)
@@ -75,7 +79,8 @@ def credible(context: ServerContext, sender: Hello, rows: Membership) -> Members
         return Membership(datacenters=rows.datacenters)
     from proconsul.pki.agent_listings import vouched  # it loads the X.509 library
 
-    record, name = context.membership.current, sender.datacenter
+    record = context.membership.current
+    name = sender.datacenter
     issuers = record.roles.issuers(context.config.identity.primary_datacenter)
     if name in issuers or name == context.datacenter:
         return rows

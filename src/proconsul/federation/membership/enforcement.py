@@ -54,7 +54,8 @@ async def keep_out(
     while True:
         record = context.membership.current
         admission = PeerAdmission(record, context.config.identity)
-        removed, ended = record.roles.removed - {context.datacenter}, admission.ended_nodes()
+        removed = record.roles.removed - {context.datacenter}
+        ended = admission.ended_nodes()
         no_servers = admission.ended_nodes(as_servers=True)
         if removed != applied[0]:
             log.info("datacenters that are removed from the federation: %s", sorted(removed))

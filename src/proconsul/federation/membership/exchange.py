@@ -42,9 +42,12 @@ INTERVAL_S = 30.0
 """The interval between two exchanges with one partner, if nothing has changed."""
 UNMANAGED_INTERVAL_S = 300.0
 """Without the managed CA there are no revocations, so a restored partner can wait longer."""
-RETRY_S_MIN, RETRY_S_MAX = 0.25, 8.0
-PARTNERS_S, STARTING_S = 2.0, 4.0
-GREETING_S, TRANSFER_S = 5.0, 120.0
+RETRY_S_MIN = 0.25
+RETRY_S_MAX = 8.0
+PARTNERS_S = 2.0
+STARTING_S = 4.0
+GREETING_S = 5.0
+TRANSFER_S = 120.0
 
 
 class MembershipExchange:
@@ -59,8 +62,11 @@ class MembershipExchange:
         roles: RoleExchange,
         keyring: Keyring | None,
     ) -> None:
-        self._context, self._membership = context, context.membership
-        self._router, self._routes, self._roles = router, routes, roles
+        self._context = context
+        self._membership = context.membership
+        self._router = router
+        self._routes = routes
+        self._roles = roles
         self.dialer = dialer
         self.on_unknown_root: Callable[[Destination], Awaitable[None]] | None = None
         """Is awaited when a partner does not know the root of our certificate."""
@@ -70,7 +76,8 @@ class MembershipExchange:
         self._refusals = LogDeduplicator()
         self.exchanged_at: dict[str, float] = {}
         """By datacenter: the loop's time of the last exchange in either direction."""
-        self._keyring, self._with_other_key = keyring, set[str]()
+        self._keyring = keyring
+        self._with_other_key: set[str] = set()
 
     def with_other_gossip_key(self) -> set[str]:
         """Returns the datacenters whose recent greeting shows that gossip with them cannot be decrypted."""
@@ -127,7 +134,8 @@ class MembershipExchange:
     def _partners(self) -> set[Destination]:
         if self._context.is_leader:
             return self._remote_partners()
-        identity, leader = self._context.config.identity, self._routes.leader()
+        identity = self._context.config.identity
+        leader = self._routes.leader()
         local = {
             server.destination
             for server in self._router.candidates(identity.datacenter)
@@ -138,7 +146,8 @@ class MembershipExchange:
         return local | self._remote_partners() if self._is_managed else set()
 
     def _remote_partners(self) -> set[Destination]:
-        context, record = self._context, self._membership.current
+        context = self._context
+        record = self._membership.current
         recorded = {*record.datacenters}
         if record.is_strict:  # the primary admits no other protocol until it has our row
             recorded.add(context.config.identity.primary_datacenter)
@@ -170,10 +179,12 @@ class MembershipExchange:
     # -- one exchange
 
     async def _exchange(self, stream: Stream, *, is_caller: bool) -> None:
-        identity, record = self._context.config.identity, self._membership.refresh()
+        identity = self._context.config.identity
+        record = self._membership.refresh()
         if self._summary.record is not record:
             self._summary = Summary(record)
-        summary, session = self._summary, Session(stream, is_caller=is_caller)
+        summary = self._summary
+        session = Session(stream, is_caller=is_caller)
         name = identity.datacenter, identity.node_name.lower()
         own = Hello(
             *name,
@@ -189,7 +200,8 @@ class MembershipExchange:
             async with asyncio.timeout(TRANSFER_S):
                 await session.reconcile(summary, partial(self._learn, stream.peer, hello))
         self.exchanged_at[hello.datacenter] = asyncio.get_running_loop().time()
-        ours, theirs = own.gossip_keys, hello.gossip_keys
+        ours = own.gossip_keys
+        theirs = hello.gossip_keys
         if ours and theirs and not (ours[0] in theirs and theirs[0] in ours):
             self._with_other_key.add(hello.datacenter)
         else:
@@ -218,7 +230,8 @@ class MembershipExchange:
 
     def _learn(self, peer: PeerInfo, sender: Hello, rows: Membership) -> None:
         self._authenticate(peer, sender)  # it may have been revoked since its hello
-        context, now_ns = self._context, self._context.unix_ns()
+        context = self._context
+        now_ns = self._context.unix_ns()
         sound = {name: row for name, row in rows.datacenters.items() if is_plausible(row, now_ns)}
         rows = authority.credible(context, sender, replace(rows, roles=Roles(), datacenters=sound))
         self._membership.learn(well_formed(context, sender.datacenter, rows))

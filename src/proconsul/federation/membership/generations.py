@@ -14,7 +14,8 @@ from proconsul.server.context import ServerContext
 from proconsul.server.standing.keeper import Standing
 from proconsul.server.subsystem import Subsystem
 
-UNNAMED_RECHECK_S, RECHECK_S = 2.0, 30.0
+UNNAMED_RECHECK_S = 2.0
+RECHECK_S = 30.0
 """A lineage changes without a restart only when its cluster gets an ID, or when an empty server joins."""
 
 
@@ -35,7 +36,8 @@ async def _publish(context: ServerContext, raft: RaftNode, tls: TlsContexts) -> 
     """A leader adds a row only if no present server has, so elections cause no traffic."""
     from proconsul.pki.agent_listings import sign_generation  # it loads the X.509 library
 
-    name, node = context.datacenter, context.config.identity.node_name.lower()
+    name = context.datacenter
+    node = context.config.identity.node_name.lower()
     while True:
         record = context.membership.refresh()
         lineage = raft.lineage

@@ -49,8 +49,11 @@ class _Machines:
         resolver: TokenResolver,
         exchange: MembershipExchange,
     ) -> None:
-        self._context, self._membership, self._router = context, context.membership, network.router
-        self._resolver, self._exchange = resolver, exchange
+        self._context = context
+        self._membership = context.membership
+        self._router = network.router
+        self._resolver = resolver
+        self._exchange = exchange
         self._withdraw = partial(withdrawal.withdraw, context, raft, network)
         self._revoking = asyncio.Lock()
         """Two concurrent revocations might otherwise take the last two servers or gateways."""
@@ -93,7 +96,8 @@ class _Machines:
 
     async def _authorize(self, request: m.RevokeRequest, call: Call) -> None:
         """A local token, or a policy for this datacenter only, gives no power over another one."""
-        context, authorizers = self._context, [call.authorizer]
+        context = self._context
+        authorizers = [call.authorizer]
         if request.target != context.datacenter:
             authorizers.append(
                 await self._resolver.resolve_in(request.target, request.token, default_allow=False)
@@ -117,13 +121,15 @@ class _Machines:
     def _unknown(self, request: m.RevokeRequest) -> str:
         if not self._context.config.agent_ca.enabled:
             return str(UnmanagedError(self._context.datacenter))
-        name, key = f"{request.target}/{request.node}"[:128], " with this key" * bool(request.key)
+        name = f"{request.target}/{request.node}"[:128]
+        key = " with this key" * bool(request.key)
         upgrade = "" if self._membership.current.is_strict else ", and upgrade all servers"
         return f"no machine {name!r} is listed{key}: see `proconsul machines list`{upgrade}"
 
     async def _release(self, machine: ListedMachine, request: m.RevokeRequest) -> str:
         """Frees a server's vote. Unless forced, it returns instead why the datacenter needs the machine."""
-        name, datacenter = machine.node, machine.datacenter
+        name = machine.node
+        datacenter = machine.datacenter
         servers = {
             row.node for row in self._membership.current.members(datacenter) if row.is_server
         }
@@ -141,7 +147,8 @@ class _Machines:
         return "" if request.force else objection
 
     def _has_other_gateway(self, machine: ListedMachine) -> bool:
-        record, datacenter = self._membership.current, machine.datacenter
+        record = self._membership.current
+        datacenter = machine.datacenter
         state = (
             recorded_state(record, datacenter)
             or self._context.store.federation.get(datacenter).value
@@ -170,7 +177,8 @@ class _Machines:
             )
 
     async def _commit(self, rows: list[ListedMachine], invitations: list[str]) -> None:
-        record, now_s = self._membership.refresh(), self._context.unix_ns() // 10**9
+        record = self._membership.refresh()
+        now_s = self._context.unix_ns() // 10**9
         pending = [
             row
             for row in rows

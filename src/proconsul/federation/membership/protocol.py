@@ -66,7 +66,8 @@ class Session:
     """Its methods raise `ProconsulError`. The caller sets the deadline and closes the stream."""
 
     def __init__(self, stream: Stream, *, is_caller: bool) -> None:
-        self._stream, self._is_caller = stream, is_caller
+        self._stream = stream
+        self._is_caller = is_caller
 
     async def greet(self, own: Hello, authenticate: Callable[[Hello], None]) -> Hello:
         """Returns the other side's hello. `authenticate` raises if that side does not belong."""

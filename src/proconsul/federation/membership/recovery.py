@@ -35,8 +35,10 @@ from proconsul.util.errors import ProconsulError
 
 log = logging.getLogger("proconsul.federation")
 
-WAIT_S, RETRY_S = 45.0, 1.0
-SEARCH_PAUSE_S_MAX, JOINS_MAX = 15.0, 64
+WAIT_S = 45.0
+RETRY_S = 1.0
+SEARCH_PAUSE_S_MAX = 15.0
+JOINS_MAX = 64
 UNCONFIRMED_S_MAX = 72 * 3600.0
 """As long as gossip looks for a failed member. A sole datacenter has nobody to confirm its recovery."""
 _ENROLMENT = (
@@ -69,7 +71,9 @@ class RecoveryGate:
     def __init__(
         self, context: ServerContext, lan: GossipPool, exchange: MembershipExchange
     ) -> None:
-        self._context, self._lan, self._exchange = context, lan, exchange
+        self._context = context
+        self._lan = lan
+        self._exchange = exchange
         self._awaited: tuple[str, ...] = ()
         self._confirm_until = math.inf
         self._is_revoked = False
@@ -89,7 +93,8 @@ class RecoveryGate:
         """
         if peer and method is methods.ENROLMENT_GOSSIP_KEYS:
             self._require_listed(peer)
-        is_empty, name = self._context.is_empty, self._context.datacenter
+        is_empty = self._context.is_empty
+        name = self._context.datacenter
         if self._is_revoked and method and method.name in _UNREPEATED:
             raise NoLeaderError(f"this server is revoked: stop it, and use another one of {name}")
         if method and method.name in _UNREPEATED and self._may_be_replaced():
@@ -142,7 +147,8 @@ class RecoveryGate:
             await next_change((found.watch,))
 
     async def _follow_revocation(self) -> None:
-        membership, identity = self._context.membership, self._context.config.identity
+        membership = self._context.membership
+        identity = self._context.config.identity
         own = identity.datacenter, identity.node_name.lower()
         while True:
             record = membership.current
@@ -194,7 +200,9 @@ class RecoveryGate:
 
     async def _find_agents(self) -> None:
         """Joins the agents of the snapshot, which may know only the addresses of the lost servers."""
-        context, lan, backoff = self._context, self._lan, Backoff(RETRY_S, SEARCH_PAUSE_S_MAX)
+        context = self._context
+        lan = self._lan
+        backoff = Backoff(RETRY_S, SEARCH_PAUSE_S_MAX)
         while (recovery := context.store.metadata.get(RECOVERY).value) and recovery.missing:
             listed = {row.node for row in context.membership.current.members(context.datacenter)}
             missing = {

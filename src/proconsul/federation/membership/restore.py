@@ -33,7 +33,8 @@ def amendment(context: ServerContext) -> Callable[[Store], Iterator[bytes]] | No
 
     That function does not touch the server, so a thread may run it.
     """
-    membership, store = context.membership, context.store
+    membership = context.membership
+    store = context.store
     if context.is_empty:
         return partial(_recovering, context.datacenter, membership.refresh(), context.unix_ns())
     if not (rows := membership.storable(membership.refresh())):
@@ -69,7 +70,8 @@ def merging_commands(
 ) -> Iterator[bytes]:
     """Yields the commands that merge the record and the CA of the federation `fingerprint` into a state."""
     stored = restored.metadata.with_prefix(KEY_PREFIXES)
-    their_record, their_ca = Membership.decode(stored), restored.metadata.get(AGENT_CA).value
+    their_record = Membership.decode(stored)
+    their_ca = restored.metadata.get(AGENT_CA).value
     roots = {*record.trust.roots, *(ca.trust.roots if ca else ())}
     is_ours = (
         not roots

@@ -25,7 +25,8 @@ from proconsul.wire.raft import Suffrage
 
 log = logging.getLogger("proconsul.federation")
 
-PING_S, CHANGE_S = 2.0, 5.0
+PING_S = 2.0
+CHANGE_S = 5.0
 
 
 async def withdraw(
@@ -43,9 +44,11 @@ async def withdraw(
     if not (leaving := {row.id for row in servers if row.node.lower() == request.node}):
         return ""
     # Gossip would report a failure too late.
-    deadline, ping = asyncio.get_running_loop().time() + PING_S, network.connections.ping
+    deadline = asyncio.get_running_loop().time() + PING_S
+    ping = network.connections.ping
     pings = (ping(row.destination, deadline) for row in servers if row.id not in leaving)
-    responding, remaining = sum(await run_concurrently("ping", pings)), len(voters - leaving)
+    responding = sum(await run_concurrently("ping", pings))
+    remaining = len(voters - leaving)
     if 2 * responding <= remaining:
         return (
             f"{context.datacenter} would lose its quorum, because {responding} of its {remaining}"
@@ -65,11 +68,9 @@ async def withdraw(
 
 async def deregister_revoked(context: ServerContext) -> None:
     """Removes revoked machines, and services that machines have lost, from the catalog."""
-    record, datacenter, catalog = (
-        context.membership.refresh(),
-        context.datacenter,
-        context.store.catalog,
-    )
+    record = context.membership.refresh()
+    datacenter = context.datacenter
+    catalog = context.store.catalog
     if datacenter in record.roles.removed:
         return  # it may go on by itself
     names = {row.node for row in record.machines.values() if row.datacenter == datacenter}
@@ -88,7 +89,8 @@ async def deregister_revoked(context: ServerContext) -> None:
 
 def _ended_instances(context: ServerContext) -> Iterator[tuple[str, str]]:
     """Yields (node, service ID) for former servers, and for the services of withdrawn names."""
-    record, instance = context.membership.current, context.store.catalog.instance
+    record = context.membership.current
+    instance = context.store.catalog.instance
     members = record.members(context.datacenter)
     nodes = {row.enrolment_id: row.node for row in members}
     for node in set(nodes.values()) - {row.node for row in members if row.is_server}:

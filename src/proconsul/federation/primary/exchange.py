@@ -44,8 +44,11 @@ class RoleExchange:
     def __init__(
         self, context: ServerContext, network: ServerNetwork, routes: ServerRoutes
     ) -> None:
-        self._context, self._network, self._routes = context, network, routes
-        self._identity, self._membership = context.config.identity, context.membership
+        self._context = context
+        self._network = network
+        self._routes = routes
+        self._identity = context.config.identity
+        self._membership = context.membership
         self.hints = RoleHints(self.fetch)
 
     async def call(
@@ -67,7 +70,8 @@ class RoleExchange:
 
     def describe(self) -> RolesResponse:
         """Returns this server's roles, and what identifies its federation."""
-        roles, own = self._membership.refresh().roles, federation_fingerprint(self._context.store)
+        roles = self._membership.refresh().roles
+        own = federation_fingerprint(self._context.store)
         return RolesResponse(
             self._identity.primary_datacenter, roles, own.cluster_id, own.acls_created_ns
         )
@@ -83,7 +87,8 @@ class RoleExchange:
 
         Raises `NoLeaderError` while this server cannot know which datacenters were removed.
         """
-        record, roles = self._membership.refresh(), theirs.roles
+        record = self._membership.refresh()
+        roles = theirs.roles
         ours = record.roles
         if datacenter != self._identity.datacenter:
             if not (record.machines or self._routes.heard_from_leader()):
@@ -130,7 +135,8 @@ class RoleExchange:
 
     async def advertise(self) -> None:
         """Keeps this server's tags current, until it is cancelled."""
-        advertised, gossip = Roles(), self._network.gossip
+        advertised = Roles()
+        gossip = self._network.gossip
         while True:
             record = self._membership.current
             if self._context.config.agent_ca.enabled:
@@ -165,7 +171,8 @@ class RoleExchange:
 
     async def store(self) -> None:
         """Commits what this leader has learned. Beside Consul, the roles stay in memory only."""
-        context, roles = self._context, self._membership.refresh().roles
+        context = self._context
+        roles = self._membership.refresh().roles
         is_promoted = self._identity.is_primary and roles.history
         try:
             await context.membership.commit()

@@ -49,7 +49,8 @@ class WriteFence:
 
         Raises `DomainError` if a handover lasts longer than `rpc_hold_timeout`.
         """
-        context, clock = self._context, asyncio.get_running_loop().time
+        context = self._context
+        clock = asyncio.get_running_loop().time
         deadline = clock() + context.config.performance.rpc_hold_timeout_s
         while (handover := open_handover(context)) or self._pause.locked():
             if not handover:
@@ -78,7 +79,8 @@ class WriteFence:
 
     def guard(self, endpoint: Endpoint) -> Endpoint:
         """Makes an endpoint obey the fence, if its method is fenced."""
-        method, handler = endpoint.method, endpoint.handler
+        method = endpoint.method
+        handler = endpoint.handler
 
         async def guarded(request: Any, call: Call) -> Any:
             if method.is_local(request):

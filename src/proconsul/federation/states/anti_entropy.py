@@ -62,7 +62,8 @@ def sort_gateways(nodes: Sequence[CheckServiceNode]) -> list[CheckServiceNode]:
 
 def are_same(gateways: Sequence[CheckServiceNode], others: Sequence[CheckServiceNode]) -> bool:
     """Returns True if other datacenters would use both lists in the same way."""
-    gateways, others = sort_gateways(gateways), sort_gateways(others)
+    gateways = sort_gateways(gateways)
+    others = sort_gateways(others)
     return len(gateways) == len(others) and all(
         _used(a) == _used(b) for a, b in zip(gateways, others, strict=True)
     )
@@ -70,7 +71,8 @@ def are_same(gateways: Sequence[CheckServiceNode], others: Sequence[CheckService
 
 def _used(gateway: CheckServiceNode) -> object:
     """Returns the fields of a gateway that other datacenters use, without Raft indexes."""
-    node, service = gateway.node, gateway.service
+    node = gateway.node
+    service = gateway.service
     return (
         (node.node, node.id, node.address, node.datacenter, node.tagged_addresses or {}),
         (service.id, service.service, service.address, service.port, service.weights),
@@ -137,13 +139,16 @@ class FederationStateAntiEntropy:
                 await self._context.primary_appeared.wait(backoff.fail())
             else:
                 log.info("federation state anti-entropy synced: %d gateways", len(gateways))
-                sent, sent_at, complained = gateways, clock(), ""
+                sent = gateways
+                sent_at = clock()
+                complained = ""
 
     async def keep_recorded(self) -> None:
         """Keeps our gateways in the membership record, also while the primary does not answer."""
         context = self._context
         while True:
-            watch, record = context.store.catalog.mesh_gateways().watch, context.membership.current
+            watch = context.store.catalog.mesh_gateways().watch
+            record = context.membership.current
             with suppress(_TooLargeError):  # `run` reports it
                 await self._record(self._shared_gateways())
             await asyncio.sleep(RECORD_PAUSE_S)
@@ -152,9 +157,12 @@ class FederationStateAntiEntropy:
     async def _record(self, gateways: list[CheckServiceNode]) -> FederationState:
         """Returns our state. Its time is later than that of every known version with other gateways."""
         _check_size(gateways)
-        context, now_ns = self._context, self._context.unix_ns()
-        name, record = context.datacenter, context.membership.refresh()
-        recorded, row = recorded_state(record, name), record.datacenters.get(name)
+        context = self._context
+        now_ns = self._context.unix_ns()
+        name = context.datacenter
+        record = context.membership.refresh()
+        recorded = recorded_state(record, name)
+        row = record.datacenters.get(name)
         wrong = (
             state.updated_at_ns
             for state in (recorded, self._published())
@@ -187,14 +195,17 @@ class FederationStateAntiEntropy:
 
     async def _wait_for_change(self, timeout_s: float) -> None:
         """Waits until our gateways or their published state change. Comparing shared rows is cheap."""
-        store, clock = self._context.store, asyncio.get_running_loop().time
-        before, deadline = (self._local_gateways(), self._published()), clock() + timeout_s
+        store = self._context.store
+        clock = asyncio.get_running_loop().time
+        before = (self._local_gateways(), self._published())
+        deadline = clock() + timeout_s
         while (self._local_gateways(), self._published()) == before and clock() < deadline:
             watches = store.federation.all().watch, store.catalog.mesh_gateways().watch
             await next_change(watches, deadline - clock())
 
     async def _publish(self, gateways: list[CheckServiceNode]) -> None:
-        context, state = self._context, await self._record(gateways)
+        context = self._context
+        state = await self._record(gateways)
         if context.config.identity.is_primary:
             await commit_state(context, FEDERATION_UPSERT, state)
             self.last_error = ""
@@ -204,7 +215,8 @@ class FederationStateAntiEntropy:
     async def send_to_primary(self, state: FederationState) -> None:
         """Makes a `FederationState.Apply` call with the replication token. Raises `ProconsulError`."""
         config = self._context.config
-        primary, token = config.identity.primary_datacenter, config.replication_token()
+        primary = config.identity.primary_datacenter
+        token = config.replication_token()
         request = FederationStateRequest(
             datacenter=primary, op=FEDERATION_UPSERT, state=state, token=token
         )
@@ -224,7 +236,8 @@ async def commit_state(context: ServerContext, operation: str, state: Federation
 
 async def route_by_record(context: ServerContext) -> None:
     """Commits the gateways of other datacenters as soon as the membership record has later ones."""
-    store, is_managed = context.store, context.config.agent_ca.enabled
+    store = context.store
+    is_managed = context.config.agent_ca.enabled
     while True:
         record = context.membership.refresh()
         states = newer_states(record, store, with_missing=is_managed)

@@ -33,7 +33,8 @@ class FederationStateEndpoints:
     """The lists of gateways of all datacenters."""
 
     def __init__(self, context: ServerContext, routes: ServerRoutes) -> None:
-        self._context, self._routes = context, routes
+        self._context = context
+        self._routes = routes
         self._scanner = Scanner(context)
 
     async def apply(self, request: f.FederationStateRequest, call: Call) -> bool:
@@ -110,7 +111,8 @@ def federation_states(
     locator: GatewayLocator | None,
 ) -> Subsystem:
     """All of `FederationState`. The leader publishes its datacenter's gateways."""
-    states, config = FederationStateEndpoints(context, routes), context.config
+    states = FederationStateEndpoints(context, routes)
+    config = context.config
     replicator = FederationStates(context, publisher, locator).replicator()
     leader_routines: dict[str, Work] = {}
     primary_routines: dict[str, Work] = {}

@@ -75,7 +75,9 @@ class FederationStates:
         publisher: FederationStateAntiEntropy,
         locator: GatewayLocator | None,
     ) -> None:
-        self._context, self._publisher, self._locator = context, publisher, locator
+        self._context = context
+        self._publisher = publisher
+        self._locator = locator
 
     async def fetch(self, min_index: int, token: str) -> tuple[int, Sequence[FederationState]]:
         """Makes a blocking `FederationState.List` call to the primary. Returns its index and states."""
@@ -113,7 +115,8 @@ class FederationStates:
 
     def _without_rewinds(self, todo: Diff) -> Diff:
         """Our own state is always copied, since that shows us what the primary believes."""
-        context, record = self._context, self._context.membership.refresh()
+        context = self._context
+        record = self._context.membership.refresh()
         own = context.datacenter
         return Diff(
             [
@@ -138,7 +141,8 @@ class FederationStates:
 
     async def _confirmed_datacenters(self) -> set[str]:
         """Returns the datacenters that have a state on the primary's leader. Raises `ForeignPrimaryError`."""
-        primary, token = self._context.primary, self._context.config.replication_token()
+        primary = self._context.primary
+        token = self._context.config.replication_token()
         await primary.verify(token)
         response = await primary.read(methods.FEDERATION_STATE_LIST, DCSpecificRequest(token=token))
         await primary.verify(token)
@@ -154,6 +158,7 @@ class FederationStates:
         self, wall: Callable[[], float] = time.time, limits: RateLimits | None = None
     ) -> Replicator:
         """Creates the loop that runs on a secondary's leader."""
-        context, prefix = self._context, "consul.federation.replication"
+        context = self._context
+        prefix = "consul.federation.replication"
         source = ReplicationSource(context.config.replication_token, context.primary_appeared)
         return Replicator("federation_state", self, source, context.metrics, wall, limits, prefix)

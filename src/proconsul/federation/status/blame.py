@@ -10,8 +10,12 @@ from collections.abc import Mapping
 
 from proconsul.federation.status.causes import Cause, Failure
 
-GATEWAY, SERVERS, CERTIFICATE, REPLICATION = "gateway", "servers", "certificate", "replication"
-GOSSIP_KEY, CLOCK = "gossip-key", "clock"
+GATEWAY = "gateway"
+SERVERS = "servers"
+CERTIFICATE = "certificate"
+REPLICATION = "replication"
+GOSSIP_KEY = "gossip-key"
+CLOCK = "clock"
 """These two have no datacenter, because a difference does not show which side is wrong."""
 HEALTH = "health"
 """A finding that is not about a route. Its cause takes the place of the datacenter."""

@@ -62,7 +62,10 @@ class DatacenterStatus:
     def __init__(
         self, server: Vantage, prober: FederationProber, name: str, members: list[WanServer]
     ) -> None:
-        self._server, self._prober, self._name, self._members = server, prober, name, members
+        self._server = server
+        self._prober = prober
+        self._name = name
+        self._members = members
         self._is_own = name == server.datacenter
         self._state = next((s for s in server.states if s.datacenter == name), None)
         published = (self._state and self._state.mesh_gateways) or ()
@@ -78,7 +81,8 @@ class DatacenterStatus:
             self._used = server.gateways_to(name)
             found = sorted([*server.locator.unused(), *self._used], key=lambda g: not _is_local(g))
             self._gateways = found[:GATEWAYS_MAX]
-        self._leader, self._whole_route = "", ProbeOutcome()
+        self._leader = ""
+        self._whole_route = ProbeOutcome()
         self._has_low_mtu = False
         self._refusal: Failure | None = None
         self._through: dict[Gateway, ProbeOutcome] = {}
@@ -86,7 +90,9 @@ class DatacenterStatus:
 
     async def probe(self) -> None:
         """Probes the route of normal calls, each gateway and each server concurrently."""
-        name, prober, topology = self._name, self._prober, self._server.topology
+        name = self._name
+        prober = self._prober
+        topology = self._server.topology
         ours = [*filter(_is_local, self._gateways)] if topology.relays else []
         calls: list[Coroutine[Any, Any, Any]] = [
             prober.timed(
@@ -105,7 +111,8 @@ class DatacenterStatus:
             "federation-status", calls
         )
         self.route = self.route.with_banners(banners, topology)
-        self._leader, self._whole_route = first[0] or "", first[1]
+        self._leader = first[0] or ""
+        self._whole_route = first[1]
         self._through = dict(zip(self._gateways, rest, strict=False))
         self._servers = rest[len(self._gateways) :]
         if self._is_own:
@@ -116,7 +123,8 @@ class DatacenterStatus:
 
     async def report(self, home: DatacenterStatus, relays: RelayDiagnosis) -> DatacenterRow:
         """Returns the row, after the probes that depend on the first results."""
-        members, server = self._members, self._server
+        members = self._members
+        server = self._server
         reached = [m for m, outcome in zip(members, self._servers, strict=True) if outcome.is_ok]
         gateway = next((g for g, o in self._through.items() if o.is_ok and o.banner), None)
         row, results = await gather_in_order(
@@ -157,7 +165,8 @@ class DatacenterStatus:
 
     def _members_row(self, home: DatacenterStatus) -> DatacenterRow:
         """Returns the row with its servers and gateways, but without a verdict."""
-        describe, members = partial(self._describe, home), self._members
+        describe = partial(self._describe, home)
+        members = self._members
         rows = (
             MemberRow(node=m.node, address=host_port(m.address), status=m.status) for m in members
         )
@@ -241,7 +250,8 @@ class DatacenterStatus:
 
     async def _return_route(self, home: DatacenterStatus) -> Failure | None:
         """Asks the datacenter to dial us, since only it can test our WAN address and our firewall."""
-        server, name = self._server, self._name
+        server = self._server
+        name = self._name
         gateway = next((g for g, o in self._through.items() if o.is_ok), None)
         answering = zip(self._members, self._servers, strict=True)
         node = next((m.node for m, o in answering if m.serves_reports and o.is_ok), "")
@@ -268,7 +278,8 @@ class DatacenterStatus:
         relayed: Failure | None,
     ) -> None:
         """Replaces the errors of gateways and servers with their causes."""
-        server, nodes = self._server, [m.node for m in self._members]
+        server = self._server
+        nodes = [m.node for m in self._members]
         has_banners = bool(nodes) and all(m.serves_reports for m in self._members)
         diagnosis = Diagnosis(
             server.node,
@@ -306,7 +317,8 @@ class DatacenterStatus:
         locator = self._server.locator
         if locator is None or any(gateway in self._used for gateway in local):
             return failure
-        why, remedy = locator.describe(), home._group.restart()
+        why = locator.describe()
+        remedy = home._group.restart()
         if stated := registered_fault(home._group):
             return stated
         if failure is not None:
@@ -320,7 +332,8 @@ class DatacenterStatus:
 
     def _verdict(self, home: DatacenterStatus) -> Failure | None:
         """Returns the reason why the datacenter is not reachable, or None if it is."""
-        server, failure = self._server, self._whole_route.failure
+        server = self._server
+        failure = self._whole_route.failure
         if failure is None and self._leader:
             return None
         failure = failure or failure_of(NoLeaderError())

@@ -55,7 +55,8 @@ _SUSPICIONS = {
 def own_gateway(gateway: Gateway, outcome: ProbeOutcome, ours: GatewayGroup) -> Failure | None:
     """Diagnoses a gateway of our datacenter by its probe towards our own servers."""
     rows = [row for row in ours.rows if row.best_address(wan=False) == gateway.address]
-    group, failure = replace(ours, rows=rows), outcome.failure
+    group = replace(ours, rows=rows)
+    failure = outcome.failure
     if group.has_lost_agents and (failure is None or outcome.banner):
         return group.lost_agent()
     if announced := group.announced(outcome.banner):
@@ -130,7 +131,8 @@ class Diagnosis:
 
     def gateway(self, gateway: Gateway, outcome: ProbeOutcome) -> Failure | None:
         """Diagnoses the route through one of their gateways, or through one of ours that works locally."""
-        failure, name = outcome.failure, self.theirs.datacenter
+        failure = outcome.failure
+        name = self.theirs.datacenter
         if failure is None:
             return None
         if self.theirs.is_managed and failure.cause in _OUR_CERTIFICATE:
@@ -235,7 +237,8 @@ class Diagnosis:
 
     def _between_gateways(self, failure: Failure, gateway: Gateway) -> Failure:
         """Our gateway works, and nothing has come back from theirs."""
-        theirs, works = self.theirs, f"the local gateway {gateway} works"
+        theirs = self.theirs
+        works = f"the local gateway {gateway} works"
         if reached := next((str(g) for g, outcome in self.direct if outcome.is_ok), ""):
             return replace(
                 failure,

@@ -63,7 +63,8 @@ def _gateways(rows: Sequence[CheckServiceNode]) -> list[reports.RegisteredGatewa
     for row in rows[:GATEWAYS_MAX]:
         check = next((check for check in row.checks or () if check.status == CRITICAL), None)
         failing = f"{check.name}: {check.output}"[:OUTPUT_CHARS_MAX] if check else ""
-        lan, wan = host_port(row.best_address(wan=False)), host_port(row.best_address(wan=True))
+        lan = host_port(row.best_address(wan=False))
+        wan = host_port(row.best_address(wan=True))
         found.append(reports.RegisteredGateway(row.node.node, row.service.id, lan, wan, failing))
     return found
 
@@ -90,7 +91,8 @@ async def details(
     """Returns what only this server knows about itself."""
     data_dir = context.config.state_dir
     disk = await asyncio.to_thread(_disk, raft_directory(data_dir)) if data_dir else None
-    stats, intervals = raft.stats(), context.metrics.finished(0)
+    stats = raft.stats()
+    intervals = context.metrics.finished(0)
     progress = reports.RaftProgress(
         state=stats["state"],
         term=int(stats["term"]),
@@ -111,7 +113,8 @@ async def details(
 
 def _disk(directory: Path) -> reports.Disk | None:
     try:
-        usage, paths = shutil.disk_usage(directory), list(directory.rglob("*"))
+        usage = shutil.disk_usage(directory)
+        paths = list(directory.rglob("*"))
     except OSError:
         return None
     blocks = 0  # the file of the log is sparse, so its size would mislead

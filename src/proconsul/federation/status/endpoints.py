@@ -44,7 +44,9 @@ class ReportRelay:
     """Answers with this server's report, or fetches that of the requested server."""
 
     def __init__(self, context: ServerContext, router: Router, routes: ServerRoutes) -> None:
-        self._identity, self._router, self._routes = context.config.identity, router, routes
+        self._identity = context.config.identity
+        self._router = router
+        self._routes = routes
 
     async def answer(
         self,
@@ -53,7 +55,8 @@ class ReportRelay:
         request: ServerReportRequest,
         call: Call,
     ) -> ServerReport:
-        here, node = self._identity.datacenter, self._identity.node_name
+        here = self._identity.datacenter
+        node = self._identity.node_name
         if not call.authorizer.operator_read():
             raise PermissionDeniedError(f'the token needs operator = "read" in {here}')
         if request.datacenter == here and request.node in {"", node}:

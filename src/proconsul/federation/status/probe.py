@@ -97,8 +97,11 @@ class FederationProber:
         is_silent: Callable[[str], bool],
     ) -> None:
         """`is_silent(datacenter)` returns True if calls to it are not sent at present."""
-        self._domain, self._dialer, self._connect = domain, dialer, connect
-        self.deadline, self._is_silent = deadline, is_silent
+        self._domain = domain
+        self._dialer = dialer
+        self._connect = connect
+        self.deadline = deadline
+        self._is_silent = is_silent
         self._slots = asyncio.Semaphore(PROBES_MAX)
 
     async def server(self, to: Destination, *, reads_clock: bool = False) -> ProbeOutcome:
@@ -222,7 +225,8 @@ class FederationProber:
 
     async def permissions(self, server: Vantage, datacenter: str) -> Failure | None:
         """Returns a failure if `datacenter` is the primary, and denies us what the federation needs."""
-        primary, token = server.primary_datacenter, server.replication_token
+        primary = server.primary_datacenter
+        token = server.replication_token
         if datacenter != primary or server.datacenter == primary or server.locator is None:
             return None
         refusal = partial(
@@ -289,7 +293,8 @@ async def _clock_ahead_s(
     client: RpcClientStream[PushStream], datacenter: str, until: float
 ) -> float:
     """Cristian's algorithm: the error is at most half of the round trip."""
-    request, sent_at = encode(DCSpecificRequest(datacenter=datacenter)), time.time()
+    request = encode(DCSpecificRequest(datacenter=datacenter))
+    sent_at = time.time()
     try:
         async with asyncio.timeout_at(until):
             clock = decode(await client.call(methods.STATUS_CLOCK.name, request), ServerClock)

@@ -72,7 +72,8 @@ class RelayDiagnosis:
 
     def outage(self, there: str) -> Failure | None:
         """Returns why no relay leads to a silent datacenter, or None if its direct link is at fault."""
-        route, own = self.routes[there], self.routes[self.here]
+        route = self.routes[there]
+        own = self.routes[self.here]
         if route.has_link:
             return None
         if own.ignores_relays:
@@ -93,7 +94,8 @@ class RelayDiagnosis:
             if problem.cause == Cause.UNREACHABLE_FROM_OUTSIDE.value
         }
         for row in rows:
-            route, faults = self.routes[row.datacenter], [problem.cause for problem in row.problems]
+            route = self.routes[row.datacenter]
+            faults = [problem.cause for problem in row.problems]
             if faults == [Cause.NO_RETURN_ROUTE.value] and closed.keys() >= {*route.next_hops}:
                 cause = closed[route.next_hops[0]]
                 yield replace(row, problems=(cause,), cut_by=(cause.fault,))
@@ -113,18 +115,21 @@ class RelayDiagnosis:
     def _broken_link(self, source: str, target: str) -> Failure:
         """If the target answers on another route, its gateway and its address are not suspected."""
         route = self.routes.get(target) or ObservedRoute(GatewayGroup(target, ()), ())
-        group, fault = route.gateways, f"{blame.GATEWAY}/{target}"
+        group = route.gateways
+        fault = f"{blame.GATEWAY}/{target}"
         reason = (
             f"the gateways of {source} get no answer from {group.name} at {group.wan_addresses}"
         )
         suspects: tuple[Suspect, ...] = _NO_ANSWER
         if route.used:
-            suspects, fault = (Suspect.FIREWALL,), blame.link(source, target)
+            suspects = (Suspect.FIREWALL,)
+            fault = blame.link(source, target)
             reason = f"the link from {source} to {target} is broken: {reason}"
             repair = investigate(f"repair the network between {source} and {target}")
             remedy = group.remedies(suspects, source) + provided("it is open", repair)
         elif all(row.is_critical for row in exposed(group.rows)):
-            suspects, remedy = (Suspect.GATEWAY_DOWN,), group.restart()
+            suspects = (Suspect.GATEWAY_DOWN,)
+            remedy = group.restart()
             reason += f", which is {'reported to be down' if group.rows else 'not registered'}"
         else:
             remedy = provided("you cannot tell why", look_there(target))

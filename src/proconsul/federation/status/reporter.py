@@ -68,8 +68,12 @@ class StatusReporter:
         standing: Standing,
     ) -> None:
         self.standing = standing
-        self._context, self._network, self._routes = context, network, routes
-        self._federation, self._publisher, self._replicators = federation, publisher, replicators
+        self._context = context
+        self._network = network
+        self._routes = routes
+        self._federation = federation
+        self._publisher = publisher
+        self._replicators = replicators
         self._with_other_gossip_key = with_other_gossip_key
         # It has its own counters, so that a diagnosis does not change the metrics.
         self._connect = GatewayConnect(tls, GatewayTraffic()) if federation and tls else None
@@ -100,7 +104,8 @@ class StatusReporter:
         from proconsul.federation.status.collector import gather
         from proconsul.federation.status.kubernetes import Clusters
 
-        vantage, wan = self._vantage(is_quiet=is_quiet), self._network.gossip.wan
+        vantage = self._vantage(is_quiet=is_quiet)
+        wan = self._network.gossip.wan
         report = await gather(vantage, list(self._servers()), deadline)
         return Clusters.of(vantage.states, wan.members() if wan else ()).adapt(report)
 
@@ -127,14 +132,16 @@ class StatusReporter:
         from proconsul.federation.status.collector import dial_back
 
         datacenter, node = key = request.source_datacenter, request.source_node
-        wan, federation = self._network.gossip.wan, self._federation
+        wan = self._network.gossip.wan
+        federation = self._federation
         join_error = federation.join_errors.get(datacenter, "") if federation else ""
         if is_error(join_error, GossipEncryptionError):
             return Cause.GOSSIP_KEY.value
         if wan is None or wan.member(f"{node}.{datacenter}") is None:
             return Cause.UNKNOWN_DATACENTER.value
         if key not in self._dial_backs:
-            known, spawn = self._dial_backs.items(), self._context.spawn
+            known = self._dial_backs.items()
+            spawn = self._context.spawn
             self._dial_backs = {(dc, n): work for (dc, n), work in known if wan.member(f"{n}.{dc}")}
             self._dial_backs[key] = SingleFlight.of_task(
                 "dial-back", lambda: dial_back(self._vantage(), *key), spawn, DIAL_BACK_FRESH_S
@@ -142,8 +149,10 @@ class StatusReporter:
         return await self._dial_backs[key]
 
     def _vantage(self, *, is_quiet: bool = False) -> Vantage:
-        context, federation = self._context, self._federation
-        identity, replicator = context.config.identity, self._replicators()["federation-states"]
+        context = self._context
+        federation = self._federation
+        identity = context.config.identity
+        replicator = self._replicators()["federation-states"]
         dialer = federation.probe_dialer() if federation and is_quiet else self._network.dialer
         roots = context.membership.current.trust.roots
         return Vantage(
@@ -204,7 +213,9 @@ class StatusReporter:
 
     async def _replication_problems(self, token: str) -> list[ReplicationProblem] | None:
         """Returns None in the primary, and if the leader runs Consul and cannot report."""
-        context, leader, router = self._context, self._routes.leader(), self._network.router
+        context = self._context
+        leader = self._routes.leader()
+        router = self._network.router
         meta = router.server_at(context.datacenter, leader.address) if leader else None
         if context.config.identity.is_primary or (meta and not meta.has(Capability.REPORTS)):
             return None

@@ -43,7 +43,8 @@ def replication_row(status: ReplicationStatus) -> ReplicationRow:
 
 def state_summary(state: FederationState) -> StateSummary:
     """Counts the gateways of a federation state."""
-    nodes, indexes = state.mesh_gateways or [], (state.modify_index, state.primary_modify_index)
+    nodes = state.mesh_gateways or []
+    indexes = (state.modify_index, state.primary_modify_index)
     return StateSummary(len(nodes), len(usable(nodes)), *indexes)
 
 
@@ -69,5 +70,6 @@ def gateway_row(
     failed = server.locator is not None and server.locator.is_failed(gateway, datacenter, now)
     # Within our own datacenter, servers are dialled without gateways
     last_dial = "none" if datacenter == server.datacenter else "failed" if failed else "ok"
-    source, is_used = gateway.source.value, gateway in used
+    source = gateway.source.value
+    is_used = gateway in used
     return GatewayRow(address=str(gateway), source=source, last_dial=last_dial, used=is_used)

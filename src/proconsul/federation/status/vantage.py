@@ -74,14 +74,16 @@ class Vantage:
         """Returns the gateways to probe. Those of relays have their own rows, unless we have no others."""
         if (locator := self.locator) is None:
             return []
-        known, relays = locator.known(datacenter), {*self.next_hops(datacenter)} - {datacenter}
+        known = locator.known(datacenter)
+        relays = {*self.next_hops(datacenter)} - {datacenter}
         ours = [gateway for gateway in known if gateway.source is GatewaySource.CATALOG]
         theirs = {gateway.address for name in relays for gateway in locator.last_registered(name)}
         return [g for g in known if not ours or g in ours or g.address not in theirs]
 
     def next_hops(self, datacenter: str) -> tuple[str, ...]:
         """Returns the datacenters that our gateways may dial for this one."""
-        here, topology = self.datacenter, self.topology
+        here = self.datacenter
+        topology = self.topology
         applies = topology.applies(here, datacenter, runs_consul=self.runs_consul(datacenter))
         return (
             topology.next_hops(here, datacenter)

@@ -58,9 +58,14 @@ class FederationDialer:
 
         With `reports`, the locator learns which gateways have worked or failed.
         """
-        self._datacenter, self._domain, self._routed = datacenter, domain, routed
-        self._direct, self._locator, self._connect = direct, locator, connect
-        self._metrics, self._reports = metrics, reports
+        self._datacenter = datacenter
+        self._domain = domain
+        self._routed = routed
+        self._direct = direct
+        self._locator = locator
+        self._connect = connect
+        self._metrics = metrics
+        self._reports = reports
 
     def for_probes(self) -> FederationDialer:
         """Returns a dialer with the same routes, which changes no metrics and no order of gateways."""

@@ -67,7 +67,8 @@ class GatewayConnect:
         on_connect: Callable[[tuple[str, int], str], None] | None = None,
     ) -> None:
         """`on_connect(gateway, local IP address)` is called before each handshake, in the dialling thread."""
-        self._tls, self._traffic = tls, traffic
+        self._tls = tls
+        self._traffic = traffic
         self._on_connect = on_connect
 
     async def __call__(

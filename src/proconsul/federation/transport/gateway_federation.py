@@ -59,7 +59,8 @@ class Federation:
     ) -> None:
         """`gossip()` returns the server's pools. They are created later, since they need `wan_transport`."""
         identity = context.config.identity
-        self._context, self._gossip = context, gossip
+        self._context = context
+        self._gossip = gossip
         self.locator = GatewayLocator(
             identity.datacenter, identity.primary_datacenter, random.Random()
         )
@@ -91,7 +92,8 @@ class Federation:
 
     def wan_transport(self, plain: SocketTransport) -> WanTransport:
         """Returns the transport of the WAN pool. It uses `plain` within this datacenter."""
-        context, home = self._context, EventLoop()
+        context = self._context
+        home = EventLoop()
         self.transport = WanTransport(
             plain,
             context.datacenter,
@@ -143,7 +145,8 @@ class Federation:
 
     def _way_changed(self, connections: ConnectionPool) -> None:
         """Closes the first connections to the primary as soon as this datacenter's own gateways are known."""
-        normal, identity = self.locator.in_normal_state, self._context.config.identity
+        normal = self.locator.in_normal_state
+        identity = self._context.config.identity
         if normal and not self._was_normal and not identity.is_primary:
             self._retire(connections, identity.primary_datacenter)
         self._was_normal = normal
@@ -199,7 +202,8 @@ class Federation:
 
     def applicants(self) -> list[str]:
         """Returns the datacenters that have lately tried to join the WAN pool through this server."""
-        since, removed = time.monotonic() - APPLICANT_S, self._context.membership.roles.removed
+        since = time.monotonic() - APPLICANT_S
+        removed = self._context.membership.roles.removed
         return [
             name
             for name, at in list(self._gossiped_at.items())
@@ -240,7 +244,8 @@ class Federation:
 
     def _unknown_datacenters(self) -> list[str]:
         """Returns the datacenters that can be reached, but have no member that is alive in the WAN pool."""
-        identity, gossip = self._context.config.identity, self._gossip()
+        identity = self._context.config.identity
+        gossip = self._gossip()
         wanted = {
             s.datacenter for s in self._context.store.federation.all().value if s.mesh_gateways
         }

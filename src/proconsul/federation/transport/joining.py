@@ -43,7 +43,9 @@ class WanJoiner:
         errors: dict[str, str] | None = None,
     ) -> None:
         """`errors` is kept filled with the last error for each datacenter that is still wanted."""
-        self._wanted, self._join, self._changed = wanted, join, changed
+        self._wanted = wanted
+        self._join = join
+        self._changed = changed
         self._next: dict[str, tuple[float, Backoff]] = {}
         self._complaints = {} if errors is None else errors
 
@@ -97,8 +99,10 @@ class PrimaryGatewayRefresher:
         needs_help: Callable[[], bool],
     ) -> None:
         self.entries = tuple(entries)
-        self._resolver, self._locator = resolver, locator
-        self._interval_s, self._needs_help = interval_s, needs_help
+        self._resolver = resolver
+        self._locator = locator
+        self._interval_s = interval_s
+        self._needs_help = needs_help
         self._wake = asyncio.Event()
 
     def reload(self, entries: Sequence[str]) -> None:

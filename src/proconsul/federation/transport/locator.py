@@ -75,7 +75,8 @@ class GatewayLocator:
     """
 
     def __init__(self, datacenter: str, primary: str, rng: Rng) -> None:
-        self.datacenter, self.primary = datacenter, primary
+        self.datacenter = datacenter
+        self.primary = primary
         self.configured_primary = primary
         """The datacenter for which `primary_gateways` was written. A promotion does not change it."""
         self.topology = Topology()
@@ -133,7 +134,8 @@ class GatewayLocator:
         if (new_local, new_replicated) == (self._local, self._replicated):
             self._explain()
             return
-        self._local, self._replicated = new_local, new_replicated
+        self._local = new_local
+        self._replicated = new_replicated
         log.info(
             "new cached locations of mesh gateways: primary=%s local=%s",
             _render(new_replicated),

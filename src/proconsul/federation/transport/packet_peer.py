@@ -33,11 +33,14 @@ DIAL_S = 10.0
 WRITE_S = 10.0
 QUEUE_PACKETS = 128
 """For each member. Beyond this, the oldest are dropped, as in a full socket buffer."""
-ACK_S_MIN, ACK_S_MAX, ACK_ROUND_TRIPS = 1.5, 4.0, 9
+ACK_S_MIN = 1.5
+ACK_S_MAX = 4.0
+ACK_ROUND_TRIPS = 9
 """An acknowledgement may take this many round trips, which is enough for two retransmissions."""
 
 LENGTH = struct.Struct(">I")
-ACK, _ACK_REQUEST = b"\x06", LENGTH.pack(0)
+ACK = b"\x06"
+_ACK_REQUEST = LENGTH.pack(0)
 
 
 class PacketPeer:
@@ -47,7 +50,9 @@ class PacketPeer:
         self, to: Destination, dialer: Dialer, metrics: Metrics, reached: Callable[[bool], None]
     ) -> None:
         """`reached(ok)` is called when a connection succeeds, fails, or is closed by the peer."""
-        self._to, self._dialer, self._metrics = to, dialer, metrics
+        self._to = to
+        self._dialer = dialer
+        self._metrics = metrics
         self._reached = reached
         self.queue: Channel[bytes] = Channel(QUEUE_PACKETS, Overflow.DROP_OLDEST)
         self.connected = False
@@ -81,7 +86,8 @@ class PacketPeer:
         stream = await self._dialer.dial(self._to, Purpose.WAN_GOSSIP_PACKET, began + DIAL_S)
         acks = _Acknowledgements((loop.time() - began) / 2)  # TCP and TLS took a round trip each
         self._metrics.incr("consul.federation.packet_conn.opened", 1)
-        self.connected, self._retired = True, False
+        self.connected = True
+        self._retired = False
         self._reached(True)
         try:
             async with TaskScope("packet-conn") as scope:

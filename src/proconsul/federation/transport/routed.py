@@ -20,7 +20,8 @@ class RoutedDatacenters:
 
     def __init__(self, locator: GatewayLocator, has_host: Callable[[str, str], bool]) -> None:
         """`has_host(datacenter, host)` returns True if the WAN pool has such a server."""
-        self._locator, self._has_host = locator, has_host
+        self._locator = locator
+        self._has_host = has_host
         self._heard: dict[str, None] = {}
 
     def heard(self, host: str) -> None:

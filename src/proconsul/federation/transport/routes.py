@@ -31,7 +31,8 @@ from proconsul.util.errors import ProconsulError
 
 log = logging.getLogger("proconsul.federation")
 
-INTERVAL_S, TIMEOUT_S = 2.0, 3.0
+INTERVAL_S = 2.0
+TIMEOUT_S = 3.0
 
 
 async def read_banner(gateway: Address, name: str, deadline: float) -> str:
@@ -80,7 +81,9 @@ class RouteMonitor:
     def __init__(
         self, context: ServerContext, locator: GatewayLocator, retire: Callable[[str], None]
     ) -> None:
-        self._context, self._locator, self._retire = context, locator, retire
+        self._context = context
+        self._locator = locator
+        self._retire = retire
         self._hops: dict[tuple[str, Address], str] = {}
         """The last result of `next_hop`, by destination and local gateway."""
         self._dropped: set[str] = set()
@@ -98,7 +101,8 @@ class RouteMonitor:
             await asyncio.sleep(INTERVAL_S)
 
     async def _probe(self, topology: Topology) -> None:
-        context, here = self._context, self._context.datacenter
+        context = self._context
+        here = self._context.datacenter
         names = {state.datacenter for state in context.store.federation.all().value} - {here}
         pairs = [
             (name, gateway.address)
@@ -107,10 +111,8 @@ class RouteMonitor:
             for gateway in self._locator.known(name)
             if gateway.source is GatewaySource.CATALOG
         ]
-        domain, deadline = (
-            context.config.identity.domain,
-            asyncio.get_running_loop().time() + TIMEOUT_S,
-        )
+        domain = context.config.identity.domain
+        deadline = asyncio.get_running_loop().time() + TIMEOUT_S
         probes = (next_hop(gateway, name, domain, topology, deadline) for name, gateway in pairs)
         before, self._hops = (
             self._hops,
@@ -130,7 +132,8 @@ class RouteMonitor:
 
     async def _end_bypass(self, name: str) -> None:
         """While our gateways had no route, this server may have dialled a relay's gateway itself."""
-        locator, now = self._locator, asyncio.get_running_loop().time()
+        locator = self._locator
+        now = asyncio.get_running_loop().time()
         ours = [row for row in locator.known(name) if row.source is GatewaySource.CATALOG]
         # A direct dial may succeed on a link that drops large packets, so a detour ends the bypass, too.
         if ours and (locator.in_normal_state or self._detours.get(name)):
@@ -144,7 +147,8 @@ class RouteMonitor:
 
     def _report(self, topology: Topology) -> None:
         """A detour is any route but the first choice, so a spoke's first relay does not count."""
-        here, relays = self._context.datacenter, dict.fromkeys(self._detours, "")
+        here = self._context.datacenter
+        relays = dict.fromkeys(self._detours, "")
         for (name, _), hop in self._hops.items():
             relays[name] = (
                 hop if hop in topology.next_hops(here, name)[1:] else relays.get(name, "")

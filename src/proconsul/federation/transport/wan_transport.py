@@ -31,7 +31,8 @@ if TYPE_CHECKING:
 log = logging.getLogger("proconsul.wanfed")
 
 PEERS_MAX = 4096
-DIALS_MAX, DIALS_OF_DATACENTER_MAX = 256, 32
+DIALS_MAX = 256
+DIALS_OF_DATACENTER_MAX = 32
 """How many members may wait for their first packet connection, in total and in one datacenter. A ping can
 name any member as its source, and each response then starts a TLS handshake."""
 
@@ -50,8 +51,11 @@ class WanTransport:
     ) -> None:
         """`on_recovered(node)` is called when packets reach a member again after a failure."""
         self._routed = routed
-        self._inner, self._datacenter, self._dialer = inner, datacenter, dialer
-        self._metrics, self._on_recovered = metrics, on_recovered
+        self._inner = inner
+        self._datacenter = datacenter
+        self._dialer = dialer
+        self._metrics = metrics
+        self._on_recovered = on_recovered
         self._unreached: set[str] = set()
         self._scope = TaskScope("wan-transport")
         self._peers: dict[str, PacketPeer] = {}
@@ -72,7 +76,8 @@ class WanTransport:
         on_stream: Callable[[Stream], Awaitable[None]],
     ) -> None:
         """Begins to receive, from the plain transport and through `ingest_packets` and `ingest_stream`."""
-        self._on_packet, self._on_stream = on_packet, on_stream
+        self._on_packet = on_packet
+        self._on_stream = on_stream
         if (routed := self._routed) is None:
             await self._inner.start(on_packet, on_stream)
             return

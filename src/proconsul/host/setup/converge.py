@@ -36,7 +36,9 @@ from proconsul.util.address import host_port
 
 def converge(plan: Plan) -> None:
     """Raises `CommandError`, `ProconsulError`, `OSError`. After a refusal, the machine is as it was."""
-    saved, preview, datacenter = plan.saved, files.preview_config(plan), _written_datacenter(plan)
+    saved = plan.saved
+    preview = files.preview_config(plan)
+    datacenter = _written_datacenter(plan)
     assert saved is not None
     edits = _edited_settings(plan, saved, datacenter)
     if plan.via and not (plan.invitation or plan.snapshot):
@@ -134,7 +136,8 @@ def _change_roles(plan: Plan, saved: Stamp, preview: AgentConfig) -> Datacenter:
 def _invite(plan: Plan, saved: Stamp) -> InvitationLine:
     """Invites the machine with the operator's token, if there is one."""
     roles = [role for role in plan.roles if role not in saved.roles] or ["client"]
-    body, reason = {"Datacenter": plan.datacenter, "Roles": roles, "Uses": 1, "TTL": "5m"}, ""
+    body = {"Datacenter": plan.datacenter, "Roles": roles, "Uses": 1, "TTL": "5m"}
+    reason = ""
     machine = Installed.load(plan.directory)
     try:
         if token := machine.operator_token():

@@ -106,7 +106,8 @@ def redeem(plan: Plan, invitation: InvitationLine, gossip_port: int) -> Credenti
 def change_roles(plan: Plan, invitation: InvitationLine, gossip_port: int) -> Credentials:
     """Enrols the machine's present key with the planned roles. Raises `ProconsulError`, `OSError`."""
     with host.as_owner(plan.directory):
-        (certificate, key), known = read_identity(plan.data), membership_file.read(plan.data)
+        (certificate, key) = read_identity(plan.data)
+        known = membership_file.read(plan.data)
     applicant = _applicant(plan, key, gossip_port)
     proof = sign_claim(applicant.role_claim(invitation.secret), certificate, key)
     enrolment = asyncio.run(enrol(invitation, replace(applicant, proof=proof), plan.via))
@@ -142,7 +143,8 @@ def has_raft_state(plan: Plan) -> bool:
 
 
 def _applicant(plan: Plan, key: str, gossip_port: int) -> Applicant:
-    own, brings_state = plan.machine, plan.snapshot or (plan.data / "raft").exists()
+    own = plan.machine
+    brings_state = plan.snapshot or (plan.data / "raft").exists()
     state = STARTS_EMPTY if plan.starts_empty else "" if brings_state else NEEDS_STATE
     return Applicant(
         own.name, plan.roles, (own.address, gossip_port), agent_ca.signing_request(key), state

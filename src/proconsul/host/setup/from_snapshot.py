@@ -55,7 +55,9 @@ class Rebuild:
 
     def __init__(self, plan: Plan, parsed: Parsed, config: AgentConfig) -> None:
         """Reads the snapshot. `config` is the server's future configuration."""
-        self._plan, self._config, self._force = plan, config, parsed["force"]
+        self._plan = plan
+        self._config = config
+        self._force = parsed["force"]
         self._domain = plan.invitation.domain if plan.invitation else config.domain.rstrip(".")
         with open_snapshot(parsed, plan.snapshot) as file:
             self._saved = SavedState(file)
@@ -69,7 +71,9 @@ class Rebuild:
 
     def prepare(self) -> Credentials:
         """Finds the server's identity, asks the survivors, and merges all into the state in memory."""
-        plan, saved, line = self._plan, self._saved, self._plan.invitation
+        plan = self._plan
+        saved = self._saved
+        line = self._plan.invitation
         enrolled = credentials.redeem(plan, line, self._config.ports.serf_lan) if line else None
         identity = self._identity(enrolled)
         survivors = self._ask_survivors(identity)
@@ -84,7 +88,8 @@ class Rebuild:
                 asyncio.run(self._search(identity).ask(routes, identity.ended()))
             raise
         identity = identity.without_predecessors()
-        record, keys = identity.record, self._gossip_keys(survivors, enrolled)
+        record = identity.record
+        keys = self._gossip_keys(survivors, enrolled)
         # An invitation brings the primary's copy.
         awaited = set() if enrolled else saved.datacenters(record) - heard - {plan.datacenter}
         self._amend(record, keys, sorted(awaited))
@@ -100,7 +105,8 @@ class Rebuild:
     def _credentials(
         self, identity: ServerIdentity, keys: GossipKeys, enrolled: Credentials | None
     ) -> Credentials:
-        name, saved = self._plan.datacenter, self._saved
+        name = self._plan.datacenter
+        saved = self._saved
         primary = saved.primary(identity.record)
         fields = {
             "primary datacenter": syntax.is_datacenter(primary),
@@ -122,7 +128,8 @@ class Rebuild:
         )
 
     def _identity(self, enrolled: Credentials | None) -> ServerIdentity:
-        plan, saved = self._plan, self._saved
+        plan = self._plan
+        saved = self._saved
         if enrolled:
             return self._with_snapshot(ServerIdentity.written_by(enrolled.write_certificate))
         if self._has_key:
@@ -142,7 +149,8 @@ class Rebuild:
         return identity.knowing(self._saved.record)
 
     def _search(self, identity: ServerIdentity) -> Search:
-        plan, record = self._plan, identity.record
+        plan = self._plan
+        record = identity.record
         known = federation_fingerprint(self._saved.store)
         federation = RolesResponse(
             self._saved.primary(record), record.roles, known.cluster_id, known.acls_created_ns
@@ -154,7 +162,9 @@ class Rebuild:
         return Search(identity.tls(), hello, self._domain)
 
     def _ask_survivors(self, identity: ServerIdentity) -> list[Survivor]:
-        plan, record, search = self._plan, identity.record, self._search(identity)
+        plan = self._plan
+        record = identity.record
+        search = self._search(identity)
         found = asyncio.run(search.ask(self._routes(record), Membership()))
         reached = {plan.datacenter, *(row.route.datacenter for row in found)}
         for route, reason in sorted(search.failures.items()):
@@ -164,7 +174,8 @@ class Rebuild:
 
     def _routes(self, record: Membership) -> set[Route]:
         """A gateway that has kept running still routes, although its datacenter has no servers."""
-        plan, saved = self._plan, self._saved
+        plan = self._plan
+        saved = self._saved
         servers = (*saved.servers(), *(plan.invitation.servers if plan.invitation else ()))
         routes = {Route(plan.datacenter, address) for address in servers}
         nearby = (*saved.gateways(record, plan.datacenter, wan=False), *plan.via)
@@ -184,7 +195,8 @@ class Rebuild:
         self, identity: ServerIdentity, survivors: Sequence[Survivor], *, is_enrolled: bool
     ) -> None:
         """Raises `CommandError` if the server would supersede later data, or would be locked out."""
-        name, primary = self._plan.datacenter, self._saved.primary(identity.record)
+        name = self._plan.datacenter
+        primary = self._saved.primary(identity.record)
         for row in survivors:
             if row.route.datacenter == name and row.has_state:
                 raise CommandError(
@@ -266,7 +278,8 @@ class Rebuild:
 
     def _tokens(self) -> dict[str, str]:
         """The same key keeps its tokens. The primary creates all missing ones when the agent starts."""
-        config, kinds = self._plan.config, token_kinds(self._plan.roles)
+        config = self._plan.config
+        kinds = token_kinds(self._plan.roles)
         kept: dict[str, str] = {}
         if self._has_key and (config / SECRETS_FILE).exists():
             secrets = merge(read_paths([str(config / SECRETS_FILE)], "", []))
@@ -279,7 +292,8 @@ class Rebuild:
         return {kind: kept.get(kind) or new_token() for kind in kinds}
 
     def _amend(self, record: Membership, keys: GossipKeys, awaited: Sequence[str]) -> None:
-        saved, own = self._saved, self._plan.machine
+        saved = self._saved
+        own = self._plan.machine
         agents = {row.node: row.address for row in saved.agents() if row.address != own.address}
         rows = {
             GOSSIP_KEYS.key(): GOSSIP_KEYS.encode(keys),

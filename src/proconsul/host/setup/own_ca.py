@@ -128,7 +128,8 @@ def _machine(text: str, *, is_server: bool) -> Machine:
 
 def _write_authority(files: _Files, directory: Path, machines: Sequence[Machine]) -> None:
     """Writes the CA. Its key is needed only while certificates are missing."""
-    certificate, key = directory / "ca.pem", directory / "ca-key.pem"
+    certificate = directory / "ca.pem"
+    key = directory / "ca-key.pem"
     if certificate.exists() and not key.exists():
         lacking = [m.name for m in machines if not _certificate(directory, m).exists()]
         if not lacking:

@@ -108,7 +108,8 @@ class SavedState:
 
     def install(self, data_dir: Path, server: RaftPeer, parent: Lineage) -> None:
         """Begins the successor of `parent` on this server alone. Raft's directory appears atomically."""
-        staged, final = data_dir / _STAGED, data_dir / "raft"
+        staged = data_dir / _STAGED
+        final = data_dir / "raft"
         if staged.exists():  # an interrupted run has left it, and no server has used it
             shutil.rmtree(staged)
         if final.exists():

@@ -48,7 +48,8 @@ class ServerIdentity:
     def read(cls, data_dir: Path) -> ServerIdentity:
         """Raises `OSError`, `ProconsulError`."""
         bundle = regular_file.read_text(data_dir / defaults.AGENT_CA_FILE)
-        (chain, key), row = read_identity(data_dir), tls_files.read_listing(data_dir)
+        (chain, key) = read_identity(data_dir)
+        row = tls_files.read_listing(data_dir)
         record = membership_file.read(data_dir).merged(Membership.of(*filter(None, [row])))
         return cls(key, Issued(chain, bundle), row, record)
 
@@ -69,7 +70,8 @@ class ServerIdentity:
         return facts_of(self.issued.certificate).validity
 
     def tls(self) -> TlsContexts:
-        chain, roots = self.issued.certificate, (self.issued.bundle,)
+        chain = self.issued.certificate
+        roots = (self.issued.bundle,)
         return TlsContexts(TlsConfig(ca_pems=roots, cert_pem=chain, key_pem=self.key))
 
     def is_related(self, saved: SavedState) -> bool:
@@ -120,7 +122,8 @@ def continued(own: ServerIdentity, plan: Plan, saved: SavedState, domain: str) -
     signer = saved.ca.signer(trust.signing_root)
     if signer is None or trust.roots[0].generation < agent_ca.oldest_generation(own.issued.bundle):
         return own
-    request, ttl_s = agent_ca.signing_request(own.key), AgentCaSection().cert_ttl_s
+    request = agent_ca.signing_request(own.key)
+    ttl_s = AgentCaSection().cert_ttl_s
     chain = agent_ca.sign_agent(signer, _name(plan), domain, request, datetime.now(UTC), ttl_s)
     return replace(own, issued=Issued(chain, trust.bundle))
 

@@ -31,7 +31,8 @@ from proconsul.util.address import Address, host_port
 from proconsul.util.defaults import BACKUP_DIRECTORY, DOMAIN
 
 GATEWAY_PORT = 8443
-HOST_DNS, SNAPSHOTS = "host-dns", "snapshots"
+HOST_DNS = "host-dns"
+SNAPSHOTS = "snapshots"
 
 
 @dataclass(frozen=True, slots=True)
@@ -68,7 +69,8 @@ class Plan:
 
     @property
     def stamp(self) -> Stamp:
-        line, own = self.invitation, self.machine
+        line = self.invitation
+        own = self.machine
         origin = f"invitation {hash_secret(line.secret)[:ID_CHARS]}" if line else "first server"
         if self.snapshot:
             origin += f" from the snapshot {json.dumps(self.snapshot)}"

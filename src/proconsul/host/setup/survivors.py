@@ -33,7 +33,8 @@ from proconsul.server.membership_validation import valid_generations
 from proconsul.util.address import Address, host_port
 from proconsul.util.errors import ProconsulError
 
-CONNECT_S, TRANSFER_S = 5.0, 30.0
+CONNECT_S = 5.0
+TRANSFER_S = 30.0
 RESPONSE_BYTES_MAX = 64 << 10
 
 
@@ -81,7 +82,8 @@ class Search:
 
     def __init__(self, tls: TlsContexts, hello: Hello, domain: str) -> None:
         self._connect = GatewayConnect(tls, GatewayTraffic())
-        self._hello, self._domain = hello, domain
+        self._hello = hello
+        self._domain = domain
         self.failures: dict[Route, str] = {}
         """Why no server was reached on a route."""
 
@@ -107,7 +109,8 @@ class Search:
 
     async def _exchange(self, route: Route, sent: Membership) -> Survivor:
         async with aclosing(await self._dial(route, Purpose.MEMBERSHIP)) as stream:
-            session, copies = Session(stream, is_caller=True), list[Membership]()
+            session = Session(stream, is_caller=True)
+            copies: list[Membership] = []
             with suppress(ProconsulError):  # a server closes the connection of one that it refuses
                 await session.greet(self._hello, lambda _: None)
                 await session.reconcile(Summary(sent), copies.append)
@@ -124,5 +127,6 @@ class Search:
         return await decode_response(method, body)
 
     async def _dial(self, route: Route, purpose: Purpose) -> PushStream:
-        name, now = server_name(route.datacenter, self._domain), asyncio.get_running_loop().time()
+        name = server_name(route.datacenter, self._domain)
+        now = asyncio.get_running_loop().time()
         return await self._connect(route.address, name, purpose.alpn, now + CONNECT_S)

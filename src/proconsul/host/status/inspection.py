@@ -46,7 +46,8 @@ from proconsul.runtime.listeners import users_at
 from proconsul.util.errors import ProconsulError
 from proconsul.util.goduration import format_duration
 
-QUICK_S, REPORT_S = 3.0, 20.0
+QUICK_S = 3.0
+REPORT_S = 20.0
 OUTPUT_CHARS_MAX = 80
 RUNBOOKS = "docs/how-to/runbooks"
 ASK_A_SERVER = "run `proconsul status` on a server"
@@ -64,7 +65,8 @@ class Inspection:
     """Checks one machine and reports findings."""
 
     def __init__(self, machine: Installed) -> None:
-        self._machine, self._config = machine, machine.config
+        self._machine = machine
+        self._config = machine.config
         self._roles = (
             machine.stamp.roles if machine.stamp else (SERVER if machine.config.server else CLIENT,)
         )
@@ -116,7 +118,8 @@ class Inspection:
         return f"{action}. {self._read_log(unit)} if that does not help"
 
     def _identity(self) -> Iterator[Finding]:
-        config, address = self._config, self._config.addresses.bind
+        config = self._config
+        address = self._config.addresses.bind
         state = (
             f"{config.node_name} in {config.datacenter} at {config.addresses.advertise},"
             f" {' and '.join(self._roles)}"
@@ -214,20 +217,16 @@ class Inspection:
         return "none", f"start the other servers, or follow {runbook}"
 
     def _certificate(self) -> Iterator[Finding]:
-        remedy, path = (
-            f"follow {RUNBOOKS}/expired-certificates.md",
-            tls_config(self._config).cert_file,
-        )
+        remedy = f"follow {RUNBOOKS}/expired-certificates.md"
+        path = tls_config(self._config).cert_file
         try:
             with host.as_owner(self._machine.directory):
                 validity = facts_of(regular_file.read_text(Path(path))).validity
         except (OSError, ValueError, ProconsulError):
             yield Finding("Certificate", f"{path} cannot be read", remedy)
             return
-        fault, until = (
-            validity.fault(time.time()),
-            time.strftime("%F %R UTC", time.gmtime(validity.ends_s)),
-        )
+        fault = validity.fault(time.time())
+        until = time.strftime("%F %R UTC", time.gmtime(validity.ends_s))
         yield Finding(
             "Certificate",
             fault or f"valid until {until}",
@@ -281,7 +280,8 @@ class Inspection:
         return None
 
     def _service(self, service: Definition) -> Iterator[Finding]:
-        name, address = service.id, f"{LOOPBACK}:{service.port}"
+        name = service.id
+        address = f"{LOOPBACK}:{service.port}"
         subject = f"Service {name}"
         repair = f"run {self._machine.command(f'services add {service.arguments}')}"
         if name not in self._get("/v1/agent/services"):
@@ -313,11 +313,9 @@ class Inspection:
 
     def _upstream(self, caller: Definition, upstream: Upstream) -> Finding:
         source = caller.name
-        name, subject, address = (
-            upstream.name,
-            f"{caller.id} -> {upstream.label}",
-            f"{LOOPBACK}:{upstream.port}",
-        )
+        name = upstream.name
+        subject = f"{caller.id} -> {upstream.label}"
+        address = f"{LOOPBACK}:{upstream.port}"
         chain: Any = {"Targets": {name: {"Service": name, "Peer": upstream.peer}}}
         if not upstream.peer:  # no config entry of ours applies otherwise
             query = {"compile-dc": upstream.datacenter}
@@ -350,9 +348,11 @@ class Inspection:
 
     def _has_instances(self, target: Any) -> bool:
         """The mesh endpoints of a peer's service are its gateways, so its instances have to pass too."""
-        name, peer = target["Service"], target.get("Peer")
+        name = target["Service"]
+        peer = target.get("Peer")
         place = {"peer": peer} if peer else {"dc": target["Datacenter"]}
-        passing, instances = {**place, "passing": ""}, f"/v1/health/service/{name}"
+        passing = {**place, "passing": ""}
+        instances = f"/v1/health/service/{name}"
         with suppress(ApiError):
             if peer and self._get(instances, place) and not self._get(instances, passing):
                 return False

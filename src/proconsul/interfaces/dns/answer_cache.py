@@ -67,8 +67,11 @@ class AnswerCache:
         rng: Rng,
         clock: Callable[[], float],
     ) -> None:
-        self._agent, self._settings, self._token = agent, settings, token
-        self._rng, self._clock = rng, clock
+        self._agent = agent
+        self._settings = settings
+        self._token = token
+        self._rng = rng
+        self._clock = clock
         self._version: tuple[int | None, int, str] = (-1, 0, "")
         """The state for which the answers are valid: see `version`."""
         self._answers: dict[tuple[bytes, bool], _Entry] = {}
@@ -83,7 +86,8 @@ class AnswerCache:
         """Returns the answer if it is stored and still valid."""
         version = self.version()
         if version != self._version:
-            self._version, self._free_bytes = version, BYTES_MAX
+            self._version = version
+            self._free_bytes = BYTES_MAX
             self._answers.clear()
             return None
         entry = self._answers.get((question_key(request), tcp))

@@ -59,8 +59,10 @@ async def nearest_instances(
         return local
     if lookups.now:
         raise MustWait
-    lookups.is_own, clock = False, asyncio.get_running_loop().time
-    deadline, requests = clock() + TIMEOUT_S, list[asyncio.Task[Instances | None]]()
+    lookups.is_own = False
+    clock = asyncio.get_running_loop().time
+    deadline = clock() + TIMEOUT_S
+    requests: list[asyncio.Task[Instances | None]] = []
     async with TaskScope("failover") as scope:
         for group in (neighbors[:1], neighbors[1:]):
             started = clock()

@@ -93,7 +93,8 @@ def instances_of(shape: Shape, rows: Iterable[CheckServiceNode]) -> Steps[list[I
 
 
 def _instance(shape: Shape, row: CheckServiceNode) -> InstanceRecords | None:
-    settings, qtype = shape.settings, shape.qtype
+    settings = shape.settings
+    qtype = shape.qtype
     own = addresses.service_address(settings, shape.datacenter, row.service, qtype)
     of_node = addresses.node_address(settings, row.node, qtype)
     if not own and not of_node:
@@ -142,7 +143,8 @@ def _srv(shape: Shape, row: CheckServiceNode, target: Name) -> Record:
 
 
 def _srv_key(shape: Shape, row: CheckServiceNode) -> Hashable:
-    settings, dc = shape.settings, shape.datacenter
+    settings = shape.settings
+    dc = shape.datacenter
     address = addresses.service_address(settings, dc, row.service, dns.ANY)
     return row.node.node, address, _port(shape, row)
 

@@ -98,8 +98,10 @@ class Lookups:
     )
 
     def __init__(self, calls: Calls, settings: DnsSettings, token: str, *, now: bool) -> None:
-        self._calls, self._agent = calls, calls.agent
-        self._settings, self.token = settings, token
+        self._calls = calls
+        self._agent = calls.agent
+        self._settings = settings
+        self.token = token
         self.now = now
         self.is_own = True
         """True if all results come from the state that `AgentCore.state_version` describes, or from views."""
@@ -140,7 +142,8 @@ class Lookups:
 
     async def _during_outage(self, request: o.ServiceSpecificRequest) -> ViewResponse | None:
         """Returns the last known instances if one is healthy. Only a server knows where to fail over to."""
-        core, settings = self._agent.core, self._settings
+        core = self._agent.core
+        settings = self._settings
         if core.views is None or not core.acl.is_valid_during_outage(self.token):
             return None
         out = await core.views.read_during_outage(request, settings.max_stale_ns)
@@ -226,7 +229,8 @@ class Lookups:
             out, _ = await self._agent.cache.get(kind, request)
             is_from_view = isinstance(out, ViewResponse)
             own = self._try_call(kind.method, request) if is_from_view else None
-            out, self.is_own = own or out, self.is_own and own is not None
+            out = own or out
+            self.is_own = self.is_own and own is not None
         else:
             out = await self._call(kind.method, request)
         if request.allow_stale:

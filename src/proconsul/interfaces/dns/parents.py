@@ -55,7 +55,8 @@ class Parents:
     """Finds out if names have others below them. `clock` returns seconds."""
 
     def __init__(self, settings: DnsSettings, clock: Callable[[], float]) -> None:
-        self._settings, self._clock = settings, clock
+        self._settings = settings
+        self._clock = clock
         self._indexes: dict[Hashable, _Index] = {}
 
     async def has_names_below(self, labels: Name, lookup: Lookup | None, lookups: Lookups) -> bool:
@@ -86,7 +87,8 @@ class Parents:
                     return (await lookups.service(ServiceQuestion(service, where, peer=peer))).nodes
 
                 async def ends_tags(where: str) -> bool:
-                    key, fetch = ("service", service, where, peer), partial(instances, where)
+                    key = ("service", service, where, peer)
+                    fetch = partial(instances, where)
                     return tag in await self._names(
                         key, fetch, self._tags, lookups, is_invented_if_empty=True
                     )

@@ -18,7 +18,8 @@ from proconsul.runtime.single_flight import SingleFlight
 from proconsul.util.steps import Steps, filter_rows
 from proconsul.wire import dns
 
-PREPARED_MAX, PREPARED_ROWS_MAX = 512, 100_000
+PREPARED_MAX = 512
+PREPARED_ROWS_MAX = 100_000
 """The most answers that are stored, and their most instances in total. Each takes 1 to 2 KB."""
 
 

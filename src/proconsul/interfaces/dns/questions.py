@@ -110,7 +110,8 @@ def _of_kind(kind: str, parts: list[str], suffixes: list[str], datacenter: str) 
     qualifiers = _qualifiers(suffixes)
     if not parts or qualifiers is None or ("port" in qualifiers and kind != "service"):
         return None
-    peer, other = qualifiers.get("peer", ""), qualifiers.get("dc")
+    peer = qualifiers.get("peer", "")
+    other = qualifiers.get("dc")
     if kind == "virtual":
         if other in (None, datacenter.lower()):
             return VirtualLookup(".".join(parts), peer)
@@ -118,7 +119,8 @@ def _of_kind(kind: str, parts: list[str], suffixes: list[str], datacenter: str) 
         return VirtualLookup(".".join(parts), suffixes[-1]) if len(suffixes) % 2 else None
     if peer and kind in {"ingress", "query"}:
         return None
-    datacenter, anywhere = other or datacenter, not (other or peer)
+    datacenter = other or datacenter
+    anywhere = not (other or peer)
     match kind:
         case "service":
             question = _service(parts, datacenter, may_fail_over=anywhere)
@@ -139,9 +141,11 @@ def _of_kind(kind: str, parts: list[str], suffixes: list[str], datacenter: str) 
 
 def _service(parts: list[str], datacenter: str, *, may_fail_over: bool) -> ServiceQuestion:
     if len(parts) == 2 and parts[0].startswith("_") and parts[1].startswith("_"):  # RFC 2782
-        service, tag = parts[0][1:], "" if parts[1] == "_tcp" else parts[1][1:]
+        service = parts[0][1:]
+        tag = "" if parts[1] == "_tcp" else parts[1][1:]
     else:
-        service, tag = parts[-1], ".".join(parts[:-1])
+        service = parts[-1]
+        tag = ".".join(parts[:-1])
     return ServiceQuestion(service, datacenter, tag, may_fail_over=may_fail_over)
 
 

@@ -26,7 +26,9 @@ class Recursion:
     """Asks the recursors one after the other, and waits `recursor_timeout` for each."""
 
     def __init__(self, settings: DnsSettings, exchange: Exchange, rng: Rng) -> None:
-        self._settings, self._exchange, self._rng = settings, exchange, rng
+        self._settings = settings
+        self._exchange = exchange
+        self._rng = rng
         self._imported_lookups = 0
 
     @property

@@ -174,7 +174,8 @@ def _count_fitting(reply: DnsReply, at_most: int, known: _Additional, compress: 
 
     records = [*whole, *reply.additional]
     sizes = dict(zip(map(id, records), _sizes(reply, records, compress), strict=True))
-    count, free_bytes = 0, at_most - _empty_bytes(reply)
+    count = 0
+    free_bytes = at_most - _empty_bytes(reply)
     counted: set[Name] = set()
     for record in whole:
         free_bytes -= sum(sizes[id(part)] for part in (record, *known.needed(record, counted)))
@@ -206,7 +207,8 @@ class _Additional(Struct):
     @classmethod
     def of(cls, reply: DnsReply) -> _Additional:
         """Returns the first of the reply's additional records for each name."""
-        own, records = reply.question.name, reply.additional[::-1]
+        own = reply.question.name
+        records = reply.additional[::-1]
         return cls(
             {dns.lower(own if record.name is None else record.name): record for record in records}
         )

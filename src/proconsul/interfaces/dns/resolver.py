@@ -103,7 +103,9 @@ class ZoneResolver:
         self, settings: DnsSettings, recursion: Recursion, rng: Rng, unix_s: Callable[[], float]
     ) -> None:
         self.settings = settings
-        self._recursion, self._rng, self._unix_s = recursion, rng, unix_s
+        self._recursion = recursion
+        self._rng = rng
+        self._unix_s = unix_s
         self._reverse_names = ReverseNames(settings)
         self._parents = Parents(settings, time.monotonic)
         self._preparation = Preparation(only_passing=settings.options.only_passing)
@@ -165,7 +167,8 @@ class ZoneResolver:
             self._fail(reply, error)
 
     def _without_domain(self, name: Name) -> Name:
-        domain, alternative = self.settings.domain, self.settings.alt_domain
+        domain = self.settings.domain
+        alternative = self.settings.alt_domain
         for suffix in sorted((domain, alternative), key=dns.name_bytes, reverse=True):
             if suffix and name[-len(suffix) :] == suffix:
                 return name[: -len(suffix)]
@@ -271,15 +274,19 @@ class ZoneResolver:
 
         It records in `reply` the pool that they were chosen from, which the cache of answers needs.
         """
-        instances, is_srv = found.instances, request.question.qtype == dns.SRV
+        instances = found.instances
+        is_srv = request.question.qtype == dns.SRV
         if found.plain:
             held, dropped = self._held(request, found, compress=reply.compress)
-            reply.choices, reply.drawn, reply.pool = len(instances), held, instances
+            reply.choices = len(instances)
+            reply.drawn = held
+            reply.pool = instances
             return self._rng.sample(instances, held), dropped
         if not ordered:
             count = INSTANCES_MAX
             if is_srv:
-                reply.choices, reply.entries = len(instances), found.entries
+                reply.choices = len(instances)
+                reply.entries = found.entries
                 count = bytes_max(request.edns, tcp=request.tcp) // SRV_BYTES_MIN + 1
             else:
                 reply.is_repeatable = len(instances) <= 1
@@ -331,7 +338,8 @@ class ZoneResolver:
     async def _srv(
         self, request: DnsRequest, shape: Shape, instances: list[InstanceRecords], reply: DnsReply
     ) -> None:
-        followed, free_bytes = 0, TCP_BYTES + BYTES_BEYOND
+        followed = 0
+        free_bytes = TCP_BYTES + BYTES_BEYOND
         for instance in instances:
             reply.answer.extend(instance.answer)
             if instance.alias is not None and followed < ALIASES_MAX:
@@ -382,7 +390,8 @@ class ZoneResolver:
         return [r if r.name is not None else r._replace(name=alias) for r in reply.answer]
 
     async def _node(self, request: DnsRequest, lookup: NodeLookup, reply: DnsReply) -> None:
-        qtype, settings = request.question.qtype, self.settings
+        qtype = request.question.qtype
+        settings = self.settings
         if qtype not in {dns.ANY, dns.A, dns.AAAA, dns.TXT}:
             return
         try:

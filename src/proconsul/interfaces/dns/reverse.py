@@ -11,7 +11,8 @@ from proconsul.interfaces.dns.settings import DnsSettings
 from proconsul.wire import dns
 from proconsul.wire.dns import Name
 
-_IPV4_ARPA, _IPV6_ARPA = (b"in-addr", b"arpa"), (b"ip6", b"arpa")
+_IPV4_ARPA = (b"in-addr", b"arpa")
+_IPV6_ARPA = (b"ip6", b"arpa")
 
 
 class ReverseNames:
@@ -52,7 +53,8 @@ class ReverseNames:
 
 def reverse_address(name: Name) -> str:
     """Returns the address of a name (in lower case) under in-addr.arpa or ip6.arpa, or ""."""
-    labels, zone = name[:-2][::-1], name[-2:]
+    labels = name[:-2][::-1]
+    zone = name[-2:]
     try:
         if zone == _IPV4_ARPA and len(labels) == 4:
             return str(ipaddress.IPv4Address(b".".join(labels).decode("ascii")))

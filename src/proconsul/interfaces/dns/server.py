@@ -26,7 +26,8 @@ from proconsul.wire import dns
 
 log = logging.getLogger("proconsul.dns")
 
-QUERY, NOTIFY = 0, 4
+QUERY = 0
+NOTIFY = 4
 _ADDITIONALS_MAX = 2
 _SCOPELESS = frozenset({dns.NXDOMAIN, dns.SERVFAIL, dns.REFUSED, dns.NOTIMP})
 """Answers that are valid for clients of all subnets, whichever one the question names."""
@@ -60,8 +61,12 @@ class DnsServer:
         clock: Callable[[], float],
         unix_s: Callable[[], float],
     ) -> None:
-        self._agent, self._exchange, self._token = agent, exchange, token
-        self._rng, self._clock, self._unix_s = rng, clock, unix_s
+        self._agent = agent
+        self._exchange = exchange
+        self._token = token
+        self._rng = rng
+        self._clock = clock
+        self._unix_s = unix_s
         self._calls = Calls(agent)
         self._repeats = WeakValueDictionary[Hashable, _Repeats]()
         self.reconfigure(settings)
@@ -162,14 +167,16 @@ class DnsServer:
 
     def _resolver_of(self, name: dns.Name) -> ZoneResolver:
         """Answers use the domain of their question. If one domain contains the other, the longer counts."""
-        domain, alternative = self._settings.domain, self._settings.alt_domain
+        domain = self._settings.domain
+        alternative = self._settings.alt_domain
         if not alternative or not _within(name := dns.lower(name), alternative):
             return self._resolver
         is_nested = len(domain) > len(alternative) and _within(name, domain)
         return self._resolver if is_nested else self._alt_resolver
 
     async def _build_answer(self, data: bytes, message: dns.Message, request: DnsRequest) -> bytes:
-        started, version = self._clock(), self._cache.version()
+        started = self._clock()
+        version = self._cache.version()
         reply = DnsReply(request.question, not self._settings.options.disable_compression)
         is_global = await self._resolver_of(request.question.name).answer(request, reply)
         self._record_time("consul.dns.domain_query", started)

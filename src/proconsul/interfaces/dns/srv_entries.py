@@ -69,7 +69,8 @@ def _entry(instance: InstanceRecords) -> SrvEntry | None:
         return None
     packed = dns.srv_record(record.ttl, head, target)
     additional = tuple(dns.short_record(part)[2:] for part in instance.additional)
-    size, whole = len(packed), len(packed) + sum(len(part) + 2 for part in additional)
+    size = len(packed)
+    whole = len(packed) + sum(len(part) + 2 for part in additional)
     first = instance.additional[:1]
     plain = sum(dns.record_bytes(part, ()) for part in (record, *first)) - dns.name_bytes(())
     size += sum(len(part) + 2 for part in additional[:1])

@@ -46,7 +46,8 @@ class SrvPool(NamedTuple):
 
     def draw(self, rng: Rng) -> bytes:
         """Returns an answer without its id."""
-        entries, base = self.entries.all, dns.HEADER_BYTES + len(self.question)
+        entries = self.entries.all
+        base = dns.HEADER_BYTES + len(self.question)
         limit = self.nominal - max(UDP_SPARE, len(self.tail))
         if 0 < self.plain_max < len(entries):
             chosen = rng.sample(entries, self.plain_max)
@@ -92,12 +93,14 @@ def srv_pool(
     reply: DnsReply, flags: int, settings: DnsSettings, edns: dns.Edns | None
 ) -> SrvPool | None:
     """Returns the pool from which a UDP answer was drawn, or None if it is too complex."""
-    own, entries = reply.question.name, reply.entries
+    own = reply.question.name
+    entries = reply.entries
     nominal = bytes_max(edns, tcp=False)
     if entries is None or not reply.compress or not own:
         return None
     base = dns.HEADER_BYTES + dns.name_bytes(own) + 4
-    largest, total = dns.name_bytes(own) + entries.plain_max, base + entries.whole
+    largest = dns.name_bytes(own) + entries.plain_max
+    total = base + entries.whole
     reserved = reserved_bytes(edns, tcp=False)
     if base + largest > UDP_BYTES - reserved or min(total, nominal) > TOTAL_BYTES_MAX:
         return None

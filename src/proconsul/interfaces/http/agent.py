@@ -229,7 +229,8 @@ async def monitor(api: HttpApi, req: ApiRequest) -> Response:
 
 
 async def _lines(api: HttpApi, req: ApiRequest, level: str) -> AsyncIterator[bytes]:
-    loop, more = asyncio.get_running_loop(), asyncio.Event()
+    loop = asyncio.get_running_loop()
+    more = asyncio.Event()
     source = Monitor(level, as_json=req.has("logjson"), wake=lambda: _on(loop, more))
     try:
         while True:

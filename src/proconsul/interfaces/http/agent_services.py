@@ -87,7 +87,8 @@ async def _filtered(
 async def service(api: HttpApi, req: ApiRequest) -> Response:
     """GET /v1/agent/service/:id, which blocks by the hash of its response and not by index."""
     wait_s = req.duration_ns("wait", "Invalid wait time") / 1e9
-    hash_, token = req.first("hash"), api.token(req)
+    hash_ = req.first("hash")
+    token = api.token(req)
     wait_s = min(wait_s, HASH_WAIT_S_MAX) if wait_s > 0 else HASH_WAIT_S_MAX
     deadline = time.monotonic() + wait_s
     while True:
@@ -213,7 +214,8 @@ async def health_by_id(api: HttpApi, req: ApiRequest) -> Response:
         missing = {"AggregatedStatus": CRITICAL, "Service": None, "Checks": None}
         return api.json(req, missing, _reason_head(reason), 404)
     health = _health(api, found, await _node_checks(api, req))
-    code, status = health.code, health.status
+    code = health.code
+    status = health.status
     if _wants_text(req):
         return _status_text(code, status)
     return api.json(req, lists_as_rows(_health_view(api, health)), _reason_head(status), code)
@@ -226,7 +228,8 @@ async def health_by_name(api: HttpApi, req: ApiRequest) -> Response:
     named = await api.agent.access.services_named(api.token(req), req.rest)
     node_checks = await _node_checks(api, req)
     instances = await run_steps(map_rows(named, lambda found: _health(api, found, node_checks)))
-    code, status = 404, f"ServiceName {req.rest} Not Found"
+    code = 404
+    status = f"ServiceName {req.rest} Not Found"
     if instances:
         *_, status, code = max(instances, key=attrgetter("code"))
     if _wants_text(req):

@@ -138,13 +138,15 @@ class HttpApi:
         self.profiler = Profiler()
         self.on_definition: Callable[[object], None] = lambda _definition: None
         """Gets each service and check that a request is about to register with this agent."""
-        self._encoder, self._compressor = Encoder(), Compressor()
+        self._encoder = Encoder()
+        self._compressor = Compressor()
         self.inventories = FairSemaphore(INVENTORIES_MAX)
         self.metrics_queries = FairSemaphore(
             METRICS_QUERIES_MAX, of_client=METRICS_QUERIES_MAX // 2
         )
         self._memory = ByteBudget[Hashable](REQUESTS_BYTES_MAX)
-        self._routes, self._patterns = routes, Patterns(routes)
+        self._routes = routes
+        self._patterns = Patterns(routes)
         self._head = self._configured_head = b"".join(
             f"{name}: {value}\r\n".encode("latin-1")
             for name, value in config.http.response_headers.items()
@@ -279,7 +281,8 @@ class HttpApi:
         With `cache`, equal requests share the encoding of an equal document. Its rows must be immutable.
         """
         newline = "pretty" in req.params
-        head, pretty = head + JSON_HEAD, self.config.dev_mode or newline
+        head = head + JSON_HEAD
+        pretty = self.config.dev_mode or newline
         if not pretty and not is_lazy(document):
             return Response(status, to_json(document), head)
         encode = partial(encode_json, document, pretty=pretty, newline=newline)
@@ -364,7 +367,8 @@ class HttpApi:
         """Returns the request as its handler gets it; None if it is malformed or has no route."""
         try:
             path, query = self._path(request)
-            pattern, params = self._patterns.find(path, request), parse_params(query)
+            pattern = self._patterns.find(path, request)
+            params = parse_params(query)
         except HttpError:
             return None
         return None if pattern is None else ApiRequest(request, path, path[len(pattern) :], params)

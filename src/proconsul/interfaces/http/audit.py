@@ -53,7 +53,9 @@ class HttpAudit:
 
     def __init__(self, api: HttpApi, calls: RpcAudit) -> None:
         """Intercepts the RPCs of the handlers, too, because those name the objects."""
-        self._api, self._calls, self._log = api, calls, calls.log
+        self._api = api
+        self._calls = calls
+        self._log = calls.log
         self._rpc, api.agent.rpc = api.agent.rpc, self._intercept
         api.on_definition = _note_definition
 
@@ -77,7 +79,8 @@ class HttpAudit:
         return refusal
 
     def _begin(self, req: ApiRequest) -> AuditEvent:
-        event, method = AuditEvent("HTTPEvent", time.time_ns()), req.request.method
+        event = AuditEvent("HTTPEvent", time.time_ns())
+        method = req.request.method
         if method == "GET":
             event.is_routine = not req.path.startswith(_RECORDED_READS)
         else:
@@ -95,14 +98,16 @@ class HttpAudit:
     async def _finish_later(
         self, event: AuditEvent, req: ApiRequest, coming: Coroutine[Any, Any, Response]
     ) -> Response:
-        response, before = None, self._check_status(req)
+        response = None
+        before = self._check_status(req)
         try:
             with _describing(event):
                 response = await coming
             return response
         finally:
             if (status := self._check_status(req)) != before:
-                event.is_routine, event.object = False, {"id": req.rest, "status": status}
+                event.is_routine = False
+                event.object = {"id": req.rest, "status": status}
             self._finish(event, req, response)
 
     def _check_status(self, req: ApiRequest) -> str:
@@ -170,7 +175,8 @@ def _note_definition(definition: object) -> None:
 
 
 def _describe(req: ApiRequest) -> dict[str, Any]:
-    request, is_public = req.request, not req.rest or _PUBLIC_PATH.fullmatch(req.path)
+    request = req.request
+    is_public = not req.rest or _PUBLIC_PATH.fullmatch(req.path)
     return {
         "operation": request.method,
         "endpoint": req.path if is_public else req.path.removesuffix(req.rest) + HIDDEN,

@@ -41,13 +41,15 @@ class Compressor:
 
     async def compress_long(self, response: Response) -> Response:
         """Replaces a body of any size by its gzip form, unless too many others are waiting."""
-        body, (last, work) = response.chunks or response.body, self._last_long
+        body = response.chunks or response.body
+        (last, work) = self._last_long
         if work is None or last is not body:
             if self._queued_bytes > QUEUED_BYTES_MAX:
                 return response
             work = self._begin(response.chunks or (response.body,))
             self._last_long = body, work
-        response.chunks, response.body = await asyncio.shield(work), b""
+        response.chunks = await asyncio.shield(work)
+        response.body = b""
         response.head += _HEAD
         return response
 
@@ -55,7 +57,8 @@ class Compressor:
         def finish(_: object) -> None:
             self._queued_bytes -= size
 
-        size, work = sum(map(len, chunks)), self._worker.run(_gzip, chunks)
+        size = sum(map(len, chunks))
+        work = self._worker.run(_gzip, chunks)
         self._queued_bytes += size
         work.add_done_callback(finish)
         return work

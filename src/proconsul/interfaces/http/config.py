@@ -43,7 +43,8 @@ async def apply(api: HttpApi, req: ApiRequest) -> Response:
         entry = await api.decode(_entry, req.request.body)
     op = c.UPSERT
     if req.first("cas"):
-        op, entry = c.UPSERT_CAS, replace(entry, modify_index=req.uint64("cas"))
+        op = c.UPSERT_CAS
+        entry = replace(entry, modify_index=req.uint64("cas"))
     return api.json(
         req, await api.agent.rpc(methods.CONFIG_ENTRY_APPLY, _request(api, req, op, entry))
     )
@@ -84,7 +85,8 @@ def config(api: HttpApi, req: ApiRequest) -> HandlerResult:
 
 async def _kept(api: HttpApi, req: ApiRequest, kind: str, name: str | None) -> Response:
     """Entries of a kind that we lack cannot be rendered. An error names those that the token may read."""
-    reason, options = unsupported.KINDS[kind], query_options(req, api.config)
+    reason = unsupported.KINDS[kind]
+    options = query_options(req, api.config)
     options.pop("filter", None)
     try:
         out = await api.agent.rpc(methods.CONFIG_ENTRY_LIST, ConfigEntryQuery(kind=kind, **options))
@@ -118,7 +120,8 @@ async def _filtered(api: HttpApi, req: ApiRequest, kind: str) -> Response:
     """The agent applies the filter, since a server of Consul 1.8 would ignore it."""
     options = query_options(req, api.config)
     wanted = await load_filter(options.pop("filter"), type(make(kind, "")))
-    method, request = methods.CONFIG_ENTRY_LIST, ConfigEntryQuery(kind=kind, **options)
+    method = methods.CONFIG_ENTRY_LIST
+    request = ConfigEntryQuery(kind=kind, **options)
     out = await api.within_max_stale(method, request, await api.agent.rpc(method, request))
     entries = await run_steps(wanted.select(list(out.entries)))
     return api.json(req, Rows(entries, json_view), api.meta(out))

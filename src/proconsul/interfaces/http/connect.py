@@ -57,7 +57,8 @@ async def leaf(api: HttpApi, req: ApiRequest) -> Response:
     found = await api.agent.connect.leaf(
         req.rest, options["datacenter"], options.get("token", ""), *_waiting(options)
     )
-    cert, head = found.cert, _cached(hit=found.hit, age_s=found.age_s)
+    cert = found.cert
+    head = _cached(hit=found.hit, age_s=found.age_s)
     head += b"X-Consul-Index: %d\r\n" % cert.modify_index
     return api.json(req, json_view(cert), head)
 

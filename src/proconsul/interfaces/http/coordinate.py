@@ -83,7 +83,8 @@ def coordinate_node(api: HttpApi, req: ApiRequest) -> HandlerResult:
 
 
 def _of_segment(req: ApiRequest, out: IndexedCoordinates) -> Rows:
-    rows, segment = out.coordinates or [], req.first("segment")
+    rows = out.coordinates or []
+    segment = req.first("segment")
     if req.has("segment"):
         rows = [row for row in rows if row.segment == segment]
     return Rows(rows, json_view)

@@ -127,7 +127,8 @@ async def exact(api: HttpApi, req: ApiRequest) -> Response:
 
     Clients since Consul 1.9 identify an intention this way. Servers of Consul 1.8 need its ID.
     """
-    sides, peer = [], ""
+    sides = []
+    peer = ""
     for side in ("source", "destination"):
         if not (name := req.first(side)):
             raise refused(f"required query parameter '{side}' not set")

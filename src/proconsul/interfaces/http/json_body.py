@@ -77,7 +77,8 @@ def _encode(value: Any, newline: bytes) -> Iterator[bytes]:
     if isinstance(value, Rows):
         yield from _encode_rows(value.content, value.view, newline)
     elif isinstance(value, dict) and is_lazy(value):
-        separator, inner = b"{", newline and newline + _INDENT
+        separator = b"{"
+        inner = newline and newline + _INDENT
         for name, field in value.items():
             yield separator + inner + to_json(name) + (b": " if newline else b":")
             yield from _encode(field, inner)
@@ -91,7 +92,8 @@ def _encode(value: Any, newline: bytes) -> Iterator[bytes]:
 def _encode_rows(
     rows: Collection[Any], view: Callable[[Any], Any] | None, newline: bytes
 ) -> Iterator[bytes]:
-    is_map, inner = isinstance(rows, Mapping), newline and newline + _INDENT
+    is_map = isinstance(rows, Mapping)
+    inner = newline and newline + _INDENT
 
     def encode(run: Any) -> Iterator[bytes]:
         if not is_map:

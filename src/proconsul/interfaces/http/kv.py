@@ -154,16 +154,22 @@ def _put(api: HttpApi, req: ApiRequest, write: dict[str, str]) -> HandlerResult:
             'invalid key name: it has ".." as a segment, or begins or ends with a space. '
             "Use another name, or set disable_kv_key_validation"
         )
-    op, flags, expected_index, session = KV_SET, 0, 0, ""
+    op = KV_SET
+    flags = 0
+    expected_index = 0
+    session = ""
     if req.params:
         _refuse_conflicting(req, "cas", "acquire", "release")
         flags = req.uint64("flags") if req.has("flags") else 0
         if req.has("cas"):
-            op, expected_index = KV_CAS, req.uint64("cas")
+            op = KV_CAS
+            expected_index = req.uint64("cas")
         for name, locking in (("acquire", KV_LOCK), ("release", KV_UNLOCK)):
             if req.has(name):
-                op, session = locking, req.first(name)
-    limit, value = api.config.limits.kv_max_value_size, req.request.body
+                op = locking
+                session = req.first(name)
+    limit = api.config.limits.kv_max_value_size
+    value = req.request.body
     if len(value) > limit:
         return too_large(len(value), limit, KV_HINT)
     entry = DirEntry.of(req.rest, value, flags=flags, modify_index=expected_index, session=session)
@@ -172,13 +178,15 @@ def _put(api: HttpApi, req: ApiRequest, write: dict[str, str]) -> HandlerResult:
 
 def _delete(api: HttpApi, req: ApiRequest, write: dict[str, str]) -> HandlerResult:
     _refuse_conflicting(req, "recurse", "cas")
-    op, expected_index = KV_DELETE, 0
+    op = KV_DELETE
+    expected_index = 0
     if req.has("recurse"):
         op = KV_DELETE_TREE
     else:
         req.required_rest("Missing key name")
     if req.has("cas"):
-        op, expected_index = KV_DELETE_CAS, req.uint64("cas")
+        op = KV_DELETE_CAS
+        expected_index = req.uint64("cas")
     entry = DirEntry(key=req.rest, modify_index=expected_index)
     return _apply(api, req, KVSRequest(op=op, dir_ent=entry, **write))
 

@@ -55,7 +55,8 @@ async def revoke(api: HttpApi, req: ApiRequest) -> Response:
 
 async def grant(api: HttpApi, req: ApiRequest) -> Response:
     """PUT and DELETE /v1/operator/machines/services, with `?node` and `?services`"""
-    (target, node), services = _machine(req), tuple(req.first("services").split(","))
+    (target, node) = _machine(req)
+    services = tuple(req.first("services").split(","))
     try:
         check_names(services)
     except DomainError as error:

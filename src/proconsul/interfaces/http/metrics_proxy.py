@@ -80,7 +80,8 @@ async def _fetch(settings: UiMetrics, target: str) -> ClientResponse:
 
 def _relay(response: ClientResponse) -> Response:
     """Passes on results, and the errors of queries. Raises `HttpError` for everything else."""
-    status, is_json = response.status, response.content_type.startswith("application/json")
+    status = response.status
+    is_json = response.content_type.startswith("application/json")
     if status in {401, 403, 407}:
         raise _bad_gateway(f"refuses the agent with status {status}", "add_headers")
     if status != 200 and not (is_json and status >= 400 and status in STATUS_LINES):

@@ -56,7 +56,8 @@ def raft_configuration(api: HttpApi, req: ApiRequest) -> HandlerResult:
 
 async def raft_peer(api: HttpApi, req: ApiRequest) -> Response:
     """DELETE /v1/operator/raft/peer with `?id` or `?address`"""
-    by_id, by_address = req.has("id"), req.has("address")
+    by_id = req.has("id")
+    by_address = req.has("address")
     if not by_id and not by_address:
         raise refused(
             "Must specify either ?id with the server's ID or ?address with IP:port "
@@ -112,7 +113,8 @@ def _autopilot_config(body: bytes) -> AutopilotConfig:
 async def _set_autopilot(api: HttpApi, req: ApiRequest) -> Response:
     with decode_errors("Bad request: Error parsing autopilot config"):
         config = await api.decode(_autopilot_config, req.request.body)
-    cas, index = req.has("cas"), 0
+    cas = req.has("cas")
+    index = 0
     if cas:
         try:
             index = req.uint64("cas")

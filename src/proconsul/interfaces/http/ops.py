@@ -44,7 +44,10 @@ _DIGITS = re.compile(r"[+-]?[0-9]{1,18}")
 async def keyring(api: HttpApi, req: ApiRequest) -> Response:
     """GET, POST, PUT and DELETE /v1/operator/keyring: list, install, use and remove keys."""
     method = req.request.method
-    key, token, factor, local_only = ("", "", 0, False)
+    key = ""
+    token = ""
+    factor = 0
+    local_only = False
     if method != "GET":
         with decode_errors("Bad request: Request decode failed"):
             key, token, factor, local_only = await api.decode(_parse_keyring, req.request.body)

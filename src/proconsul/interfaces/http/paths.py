@@ -43,7 +43,8 @@ class Patterns:
             return "/v1/kv/"
         if path in self._exact:
             return path
-        slash, cuts = 0, list[int]()
+        slash = 0
+        cuts: list[int] = []
         while len(cuts) < _PREFIX_SLASHES_MAX and (slash := path.find("/", slash) + 1):
             cuts.append(slash)
         for cut in reversed(cuts):

@@ -120,5 +120,6 @@ def _query(api: HttpApi, req: ApiRequest) -> pr.PeeringQuery:
 
 def _view(row: Peering) -> dict[str, Any]:
     """Consul's JSON has these two objects even if the row lacks them."""
-    status, remote = row.stream_status or StreamStatus(), row.remote or RemoteInfo()
+    status = row.stream_status or StreamStatus()
+    remote = row.remote or RemoteInfo()
     return json_view(replace(row, stream_status=status, remote=remote))

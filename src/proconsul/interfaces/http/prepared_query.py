@@ -26,7 +26,8 @@ from proconsul.rpc.table import Method, QueryT, ResultT
 from proconsul.util.goquote import go_quote
 
 _INTEGER = re.compile(r"[+-]?\d{1,18}")
-EXECUTE, EXPLAIN = "/execute", "/explain"
+EXECUTE = "/execute"
+EXPLAIN = "/explain"
 
 
 def general(api: HttpApi, req: ApiRequest) -> HandlerResult:

@@ -14,7 +14,8 @@ from proconsul.net.http import Response
 from proconsul.telemetry import profiling
 from proconsul.wire.pprof import Stack, encode_profile
 
-SECONDS, SECONDS_MAX = 30, 300
+SECONDS = 30
+SECONDS_MAX = 300
 _BINARY = b"Content-Type: application/octet-stream\r\n"
 _INDEX = """profile    CPU time by stack, of ?seconds=30
 heap       memory by type
@@ -62,7 +63,9 @@ class Profiler:
             return text_response(
                 500, "Could not enable CPU profiling: cpu profiling already in use"
             )
-        self.is_busy, stop, began = True, threading.Event(), time.monotonic_ns()
+        self.is_busy = True
+        stop = threading.Event()
+        began = time.monotonic_ns()
         try:
             found = await asyncio.to_thread(profiling.cpu_samples, int(raw), stop)
         finally:

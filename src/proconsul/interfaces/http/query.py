@@ -170,7 +170,8 @@ def parse_params(query: bytes) -> dict[str, list[str]]:
             part = part.replace(b"+", b" ")  # noqa: PLW2901 - the same part, decoded one step
         key, _, value = part.partition(b"=")
         if b"%" in part:
-            key, value = _unquoted(key), _unquoted(value)
+            key = _unquoted(key)
+            value = _unquoted(value)
         name = key.decode("utf-8", "surrogateescape")
         params.setdefault(name, []).append(value.decode("utf-8", "surrogateescape"))
     return params

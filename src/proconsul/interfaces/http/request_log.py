@@ -44,7 +44,8 @@ class FailedRequest:
     __slots__ = ("_reason", "_request")
 
     def __init__(self, request: Request, reason: str) -> None:
-        self._request, self._reason = request, reason
+        self._request = request
+        self._reason = reason
 
     @override
     def __str__(self) -> str:
@@ -80,7 +81,8 @@ def shown_url(target: bytes, secrets: Set[str] = frozenset()) -> str:
     url, _, _ = target.partition(b"#")[0].decode("latin-1").partition(" ")
     url = _USERINFO.sub(rf"\1{HIDDEN}@", url)
     path, mark, query = _LONG_DATACENTER.sub(HIDDEN, url).partition("?")
-    found, path = set(secrets), _shown_path(path)
+    found = set(secrets)
+    path = _shown_path(path)
     if _SECRET_NAME.search(unquote_plus(query)) is None:
         return _without(found, path + mark + query)
     parts = re.split(r"([&;])", query)

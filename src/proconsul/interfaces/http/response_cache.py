@@ -84,7 +84,9 @@ class ResponseCache:
         bytes_max: int = BYTES_MAX,
     ) -> None:
         """`default_token()` returns the token of requests that have none."""
-        self._handler, self._agent, self._default_token = handler, agent, default_token
+        self._handler = handler
+        self._agent = agent
+        self._default_token = default_token
         self._cache = ValidatedCache[_Local | _Tagged]("responses", bytes_max, agent.metrics)
         self._in_flight = 0
 
@@ -95,7 +97,8 @@ class ResponseCache:
         """Answers a request. Returns a future while a server revalidates the stored response."""
         if request.method != "GET" or request.body:
             return self._handler(request)
-        started, key = time.perf_counter(), self._key(request)
+        started = time.perf_counter()
+        key = self._key(request)
         if (entry := self._cache.get(key)) is None:
             return self._evaluate(request)
         stored = entry.value
@@ -121,7 +124,8 @@ class ResponseCache:
 
     def _validate(self, stored: _Local) -> Response | None:
         """Returns the response with the present contact to the leader; None if it may be outdated."""
-        dependencies, response = stored.dependencies, stored.response
+        dependencies = stored.dependencies
+        response = stored.response
         contact = self._agent.contact_if_unchanged(dependencies)
         if contact is None or not dependencies.watch.is_current(dependencies.index):
             return None
@@ -157,7 +161,8 @@ class ResponseCache:
 
     def _evaluate(self, request: Request, prefetched: Prefetched | None = None) -> HandlerResult:
         """Runs the handler, and stores the response if it can be validated and is likely to be used."""
-        key, request.headers_read = self._key(request), set()
+        key = self._key(request)
+        request.headers_read = set()
         self._cache.discard(key)
         is_wanted = self._cache.admit(key) or prefetched is not None
         is_tagged = is_wanted and not self._agent.counts_calls()
@@ -189,7 +194,8 @@ class ResponseCache:
         return response
 
     def _store(self, evaluation: _Evaluation, response: Response) -> None:
-        key, counted = evaluation.key, evaluation.counted
+        key = evaluation.key
+        counted = evaluation.counted
         if response.status not in _STORED or not evaluation.headers_read.issubset(KEYED_HEADERS):
             return
         if (key_bytes := sum(len(part) for part in key if part)) > KEY_BYTES_MAX:

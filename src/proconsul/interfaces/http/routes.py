@@ -47,13 +47,18 @@ from proconsul.net.http import Response
 from proconsul.rpc.table import Cost
 from proconsul.runtime.workers import load
 
-GET, PUT, POST = ("GET",), ("PUT",), ("POST",)
+GET = ("GET",)
+PUT = ("PUT",)
+POST = ("POST",)
 ANY = ("GET", "PUT", "POST", "DELETE", "HEAD", "PATCH", "OPTIONS")
 """For handlers that check the method themselves."""
 ROW = ("GET", "PUT", "DELETE")
 
-POINT, ROWS, WRITE = Cost.POINT, Cost.ROWS, Cost.WRITE
-SIGNING, EVERYBODY = Cost.SIGNING, Cost.EVERYBODY
+POINT = Cost.POINT
+ROWS = Cost.ROWS
+WRITE = Cost.WRITE
+SIGNING = Cost.SIGNING
+EVERYBODY = Cost.EVERYBODY
 
 RouteSpec = tuple[str, Cost, tuple[str, ...], Handler]
 """A pattern, the cost of its most expensive request for this agent, the methods and the handler."""

@@ -183,7 +183,8 @@ def _kv(api: HttpApi, given: KVTxnOp) -> TxnKVOp:
 
 
 def _view(out: TxnResponse | TxnReadResponse) -> dict[str, Any]:
-    results, errors = out.results, out.errors
+    results = out.results
+    errors = out.errors
     return {
         "Results": None if results is None else Rows(results, _result),
         "Errors": None

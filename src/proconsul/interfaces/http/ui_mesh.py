@@ -29,14 +29,16 @@ async def catalog_overview(api: HttpApi, req: ApiRequest) -> Response:
 
 async def gateway_intentions(api: HttpApi, req: ApiRequest) -> Response:
     """GET /v1/internal/ui/gateway-intentions/:gateway: those for the services behind it."""
-    name, options = req.required_rest("Missing gateway name"), query_options(req, api.config)
+    name = req.required_rest("Missing gateway name")
+    options = query_options(req, api.config)
     out = await intentions_behind(partial(query_any_server, api), name, options)
     return api.json(req, Rows(out.intentions or [], json_view), api.meta(out))
 
 
 async def service_topology(api: HttpApi, req: ApiRequest) -> Response:
     """GET /v1/internal/ui/service-topology/:service: its neighbours by upstreams and intentions."""
-    name, options = req.required_rest("Missing service name"), query_options(req, api.config)
+    name = req.required_rest("Missing service name")
+    options = query_options(req, api.config)
     default = api.agent.core.acl.settings.allows_calls_by_default
     out, protocol, edges = await topology(
         partial(query_any_server, api), name, options, default_allows=default

@@ -32,7 +32,8 @@ _ZEROS: View = {
 
 def agent_service(row: NodeService, content_hash: str = "") -> View:
     """Returns a local service in the form of Consul's API client (`buildAgentService`)."""
-    view, weights = _service_view()(row), row.weights or DEFAULT_WEIGHTS
+    view = _service_view()(row)
+    weights = row.weights or DEFAULT_WEIGHTS
     view["Meta"] = view["Meta"] or {}
     view["Weights"] = {"Passing": max(weights.passing, 1), "Warning": weights.warning}
     view["Proxy"] = _proxy(view["Proxy"]) if row.kind == CONNECT_PROXY or row.is_gateway else None

@@ -23,8 +23,10 @@ REQUESTS_MAX = 16
 """Further requests wait, because an agent limits the connections of each client."""
 THREADS_MAX = 64
 """This includes blocking queries, and requests that were given up."""
-REQUEST_S, WAIT_S = 10.0, 300
-PAUSE_S, RETRY_S_MAX = 0.02, 1.0
+REQUEST_S = 10.0
+WAIT_S = 300
+PAUSE_S = 0.02
+RETRY_S_MAX = 1.0
 
 
 class AgentApi:

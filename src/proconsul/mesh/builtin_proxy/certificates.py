@@ -53,7 +53,8 @@ class Certificates:
         accepting.num_tickets = 0  # a resumed session would not show an expired certificate
         # The hint selects a filter chain of Envoy. Go's servers refuse a list without a name they know.
         calling.set_alpn_protocols([source_hint(self._leaf["Service"]), "http/1.1"])
-        self.accepting, self.calling = accepting, calling
+        self.accepting = accepting
+        self.calling = calling
         self.ready.set()
 
 

@@ -10,9 +10,13 @@ from proconsul.cli.errors import CommandError
 from proconsul.mesh.envoy.settings import Settings
 from proconsul.util.address import Address
 
-LOOPBACK, ANY_ADDRESS = "127.0.0.1", "0.0.0.0"
-SERVICE, PREPARED_QUERY = "service", "prepared_query"
-LOCAL_CONNECT_TIMEOUT_S, HANDSHAKE_TIMEOUT_S, CONNECT_TIMEOUT_S = 1.0, 10.0, 10.0
+LOOPBACK = "127.0.0.1"
+ANY_ADDRESS = "0.0.0.0"
+SERVICE = "service"
+PREPARED_QUERY = "prepared_query"
+LOCAL_CONNECT_TIMEOUT_S = 1.0
+HANDSHAKE_TIMEOUT_S = 10.0
+CONNECT_TIMEOUT_S = 10.0
 _ENVOY_ONLY = {
     "max_inbound_connections", "max_request_headers_kb", "local_request_timeout_ms", "limits",
     "passive_health_check", "balance_inbound_connections", "balance_outbound_connections",

@@ -41,7 +41,9 @@ class InboundListener:
     def __init__(
         self, service: str, agent: AgentApi, certificates: Certificates, metrics: Metrics
     ) -> None:
-        self._service, self._agent, self._certificates = service, agent, certificates
+        self._service = service
+        self._agent = agent
+        self._certificates = certificates
         self._relay = TcpRelay(metrics, "inbound", (("dst", service),))
         self._intentions = BySource()
         self._allows_unmatched = False

@@ -45,7 +45,9 @@ class Outbound:
         certificates: Certificates,
         metrics: Metrics,
     ) -> None:
-        self._config, self._agent, self._certificates = config, agent, certificates
+        self._config = config
+        self._agent = agent
+        self._certificates = certificates
         labels = (("src", source), ("dst_type", config.kind), ("dst", config.name))
         self._relay = TcpRelay(metrics, "upstream", labels)
         self._instances: list[_Instance] = []
@@ -72,11 +74,13 @@ class Outbound:
 
     def _look_up(self, client: Client) -> list[_Instance]:
         """This runs on a thread."""
-        name, datacenter = self._config.name, self._config.datacenter
+        name = self._config.name
+        datacenter = self._config.datacenter
         query = {"stale": ""} | ({"dc": datacenter} if datacenter else {})
         if self._config.kind == PREPARED_QUERY:
             response = client.get(f"/v1/query/{name}/execute", query | {"connect": "true"})
-            name, rows = response["Service"], response["Nodes"]
+            name = response["Service"]
+            rows = response["Nodes"]
             if any(row["Service"].get("PeerName") for row in rows or ()):
                 log.error(
                     "the query %s has failed over to a peer, which only Envoy can call",
@@ -109,6 +113,7 @@ class Outbound:
 
 
 def _instance(name: str, row: dict[str, Any]) -> _Instance:
-    node, service = row["Node"], row["Service"]
+    node = row["Node"]
+    service = row["Service"]
     address = (service["Address"] or node["Address"], service["Port"])
     return _Instance(address, name.lower(), node["Datacenter"])

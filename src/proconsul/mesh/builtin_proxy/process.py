@@ -39,7 +39,8 @@ async def run(config: ProxyConfig, client: Client, flags: Parsed) -> None:
     for number in (signal.SIGINT, signal.SIGTERM):
         asyncio.get_running_loop().add_signal_handler(number, task.cancel)
     allow_open_files(OPEN_FILES)
-    agent, metrics = AgentApi(client), Metrics(time.time)
+    agent = AgentApi(client)
+    metrics = Metrics(time.time)
     proxy = Proxy(config, flags["datacenter"], agent, metrics)
     async with contextlib.aclosing(proxy), TaskScope("proxy") as scope:
         _push_metrics(config, metrics, scope)
@@ -53,7 +54,8 @@ async def run(config: ProxyConfig, client: Client, flags: Parsed) -> None:
 
 def _definition(flags: Parsed) -> dict[str, Any]:
     """Returns the proxy's registration, with the names of Consul's command/connect/proxy/register.go."""
-    name, (host, port) = f"{flags['service']}-proxy", flags["listen"]
+    name = f"{flags['service']}-proxy"
+    (host, port) = flags["listen"]
     proxy_id = f"{name}-{flags['register-id']}" if flags["register-id"] else name
     return {
         "Kind": SIDECAR_KIND,
@@ -82,7 +84,8 @@ async def _stay_registered(agent: AgentApi, definition: dict[str, Any]) -> None:
             return False
         return True
 
-    heartbeat, is_registered = f"check/pass/{definition['Check']['CheckID']}", False
+    heartbeat = f"check/pass/{definition['Check']['CheckID']}"
+    is_registered = False
     try:
         while True:
             if not is_registered or not await put(heartbeat):
@@ -110,7 +113,8 @@ async def _serve_profiles(address: Address) -> None:
 
     async def handle(request: Request) -> Response:
         path, _, query = request.target.decode("latin-1").partition("?")
-        name, options = path.removeprefix("/debug/pprof").strip("/"), dict(parse_qsl(query))
+        name = path.removeprefix("/debug/pprof").strip("/")
+        options = dict(parse_qsl(query))
         return await profiler.serve(name, lambda key: options.get(key, ""))
 
     await HttpServer(handle).listen_tcp(address[0] or ANY_ADDRESS, address[1])

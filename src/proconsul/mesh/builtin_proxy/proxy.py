@@ -33,8 +33,10 @@ class Proxy:
         self, config: ProxyConfig, datacenter: str, agent: AgentApi, metrics: Metrics
     ) -> None:
         """`datacenter` is for upstreams that name none. If it is empty, that is the agent's own."""
-        self._first, self._datacenter = config, datacenter
-        self._agent, self._metrics = agent, metrics
+        self._first = config
+        self._datacenter = datacenter
+        self._agent = agent
+        self._metrics = metrics
         self._certificates = Certificates()
         self._inbound = InboundListener(config.service, agent, self._certificates, metrics)
         self._outbound: dict[UpstreamListener, Outbound] = {}
@@ -48,7 +50,8 @@ class Proxy:
         def follow(path: str, changed: Callable[[Any], Awaitable[None]], **query: str) -> None:
             _ = scope.supervise(path, partial(self._agent.follow, path, query, changed))
 
-        config, certificates = self._first, self._certificates
+        config = self._first
+        certificates = self._certificates
         follow("/v1/agent/connect/ca/roots", certificates.take_roots)
         follow(f"/v1/agent/connect/ca/leaf/{config.service}", certificates.take_leaf)
         if config.public is not None:

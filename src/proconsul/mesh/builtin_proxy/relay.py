@@ -18,7 +18,9 @@ class TcpRelay:
     """The connections of one listener."""
 
     def __init__(self, metrics: Metrics, prefix: str, labels: Labels) -> None:
-        self._metrics, self._prefix, self._labels = metrics, prefix, labels
+        self._metrics = metrics
+        self._prefix = prefix
+        self._labels = labels
         self._connections = 0
 
     async def run(self, caller: PushStream, callee: PushStream) -> None:

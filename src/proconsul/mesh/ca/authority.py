@@ -93,7 +93,8 @@ class CertificateAuthority:
     def signer(self) -> ca.CAConsulProviderState | None:
         """Returns the state whose key signs leaves. The active root's `SigningKeyID` selects it."""
         connect = self.context.store.connect
-        states, root = connect.signing_states(), connect.active_root().value
+        states = connect.signing_states()
+        root = connect.active_root().value
         if root is None or len(states) < 2:
             return next(iter(states), None)
         own = [state for state in states if state.id == self.provider().id]
@@ -168,7 +169,8 @@ class CertificateAuthority:
 
         A signer under another root stays until the proxies are known to trust this one (`is_trusted`).
         """
-        row, signer = await provider.active_row(), self.signer()
+        row = await provider.active_row()
+        signer = self.signer()
         active = self.context.store.connect.active_root().value
         if active and active.id == row.id:
             chain = [*cross_signed(active), *(row.intermediate_certs or ())] or None
@@ -236,7 +238,8 @@ class CertificateAuthority:
             if config is None:
                 return
             limit = 2 * ca_config.parse_lenient(config.config).leaf_ttl_ns
-            roots, now = self.context.store.connect.roots().value, self.context.unix_ns()
+            roots = self.context.store.connect.roots().value
+            now = self.context.unix_ns()
             in_use = signer.root_in(roots) if (signer := self.signer()) else None
             kept = [root for root in roots if root is in_use or not _outlived(root, now - limit)]
             for root in roots:

@@ -49,7 +49,9 @@ class ConnectCa:
     def __init__(
         self, context: ServerContext, authority: CertificateAuthority, signer: LeafSigner
     ) -> None:
-        self._context, self._authority, self._signer = context, authority, signer
+        self._context = context
+        self._authority = authority
+        self._signer = signer
 
     def _enabled(self) -> None:
         if not self._context.config.connect.enabled:
@@ -145,10 +147,12 @@ class AutoEncryptEndpoints:
     """Gives agents their first certificate. Every server answers, and lets the leader sign."""
 
     def __init__(self, context: ServerContext, tls: TlsContexts | None) -> None:
-        self._context, self._tls = context, tls
+        self._context = context
+        self._tls = tls
 
     async def sign(self, request: ca.CASignRequest, _call: Call) -> ca.SignedResponse:
-        context, config = self._context, self._context.config
+        context = self._context
+        config = self._context.config
         if not context.config.connect.enabled:
             raise ConnectDisabledError
         node = ""
@@ -194,7 +198,8 @@ def certificate_authority(context: ServerContext, tls: TlsContexts | None) -> Su
     ]
     if not context.config.connect.enabled:
         return Subsystem(endpoints)
-    secondary, hand_over = SecondaryCa(authority), partial(hand_over_forever, authority)
+    secondary = SecondaryCa(authority)
+    hand_over = partial(hand_over_forever, authority)
 
     async def prepare() -> None:
         if authority.is_primary:

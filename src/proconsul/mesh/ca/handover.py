@@ -27,7 +27,8 @@ log = logging.getLogger("proconsul.connect.ca")
 
 PROPAGATION_S = 10.0
 """The time that roots get to travel from servers to proxies. It usually takes milliseconds."""
-POLL_S_MIN, POLL_S_MAX = 1.0, 30.0
+POLL_S_MIN = 1.0
+POLL_S_MAX = 30.0
 QUERY_S = 5.0
 
 
@@ -35,11 +36,13 @@ async def hand_over_forever(
     authority: CertificateAuthority, finish: Callable[[str], Awaitable[None]]
 ) -> None:
     """Calls `finish` with the ID of the active root whenever it is safe to begin signing under it."""
-    poll_s, reported = POLL_S_MIN, list[str]()
+    poll_s = POLL_S_MIN
+    reported: list[str] = []
     while True:
         _, root, watch = authority.context.store.connect.active_root()
         if root is None or (previous := authority.previous_signer()) is None:
-            poll_s, reported = POLL_S_MIN, []
+            poll_s = POLL_S_MIN
+            reported = []
             await next_change([watch])
             continue
         try:
@@ -72,7 +75,8 @@ async def awaited_datacenters(
     ]
     # The last leaves of the previous key have to be renewed before it expires or its root is pruned.
     margin_ns = authority.provider().config.leaf_ttl_ns // 2
-    validity, now_ns = facts_of(previous.signing_cert).validity, context.unix_ns()
+    validity = facts_of(previous.signing_cert).validity
+    now_ns = context.unix_ns()
     deadlines_ns = [
         validity.ends_s * 1e9 - margin_ns,
         *(old.rotated_out_ns + margin_ns for old in old_roots if old and old.rotated_out_ns > 0),

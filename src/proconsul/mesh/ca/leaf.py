@@ -44,11 +44,14 @@ SPREAD_S = 30.0
 """Agents ask for new leaves within this time after a rotation. After a refusal they wait as long again."""
 MOVED_SPREAD_S = 5.0
 """Replaces `SPREAD_S` if the trust domain has changed, because other datacenters refuse the old leaves."""
-RENEW_FROM, RENEW_TO = 0.5, 0.6
+RENEW_FROM = 0.5
+RENEW_TO = 0.6
 """Parts of a leaf's life between which it is renewed."""
-RETRY_S_MIN, RETRY_S_MAX = 1.0, 60.0
+RETRY_S_MIN = 1.0
+RETRY_S_MAX = 60.0
 ENTRIES_MAX = 8192
-WAIT_S_DEFAULT, WAIT_S_MAX = 300.0, 600.0
+WAIT_S_DEFAULT = 300.0
+WAIT_S_MAX = 600.0
 IDLE_S = 600.0
 """Leaves that nobody asked for during this time are forgotten."""
 
@@ -104,8 +107,11 @@ class LeafManager:
         wall: Callable[[], float],
     ) -> None:
         """`cache` has the roots of our `datacenter`; `wall` gives seconds since the epoch."""
-        self._caller, self._cache, self._scope = caller, cache, scope
-        self._rng, self._wall = rng, WallClock(wall)
+        self._caller = caller
+        self._cache = cache
+        self._scope = scope
+        self._rng = rng
+        self._wall = WallClock(wall)
         self._roots_request = DCSpecificRequest(datacenter=datacenter)
         self._roots_changed = Signal()
         self._following: asyncio.Task[None] | None = None
@@ -157,7 +163,8 @@ class LeafManager:
 
     def count_invalid(self) -> int:
         """Returns how many of the leaves that somebody watches are expired or not yet valid."""
-        now, entries = self._wall(), self._entries.values()
+        now = self._wall()
+        entries = self._entries.values()
         return sum(1 for entry in entries if entry.waiting and entry.validity.fault(now))
 
     def seed(self, request: LeafRequest, cert: IssuedCert, authorities: list[str]) -> None:
@@ -225,8 +232,11 @@ class LeafManager:
                 while self._entries:
                     await self._roots_changed.wait(IDLE_S)
             for entry in self._entries.values():
-                entry.retry_at, entry.forced_at, entry.rotation_at = 0.0, math.inf, 0.0
-                entry.refusals, entry.failures = 0, 0
+                entry.retry_at = 0.0
+                entry.forced_at = math.inf
+                entry.rotation_at = 0.0
+                entry.refusals = 0
+                entry.failures = 0
             self._roots_changed.fire()
 
     # -- making ----------------------------------------------------------------------------
@@ -265,7 +275,8 @@ class LeafManager:
             CASignRequest(datacenter=request.datacenter, csr=csr, token=request.token),
         )
         signer, authorities = await compute(signers, reply.cert_pem)
-        validity, now = reply.validity, self._wall()
+        validity = reply.validity
+        now = self._wall()
         if not validity.may_replace(entry.validity, now) and await self._usable(entry):
             raise DomainError(
                 f"the new leaf {validity.fault(now)}: compare the clocks here and on the servers"
@@ -277,9 +288,15 @@ class LeafManager:
     def _take(
         self, entry: _Entry, cert: IssuedCert, signer: str, authorities: frozenset[str]
     ) -> None:
-        entry.cert, entry.signer, entry.authorities = cert, signer, authorities
-        entry.validity, entry.share = cert.validity, self._rng.uniform(RENEW_FROM, RENEW_TO)
-        entry.retry_at, entry.forced_at, entry.rotation_at, entry.refusals = 0.0, math.inf, 0.0, 0
+        entry.cert = cert
+        entry.signer = signer
+        entry.authorities = authorities
+        entry.validity = cert.validity
+        entry.share = self._rng.uniform(RENEW_FROM, RENEW_TO)
+        entry.retry_at = 0.0
+        entry.forced_at = math.inf
+        entry.rotation_at = 0.0
+        entry.refusals = 0
         if entry.due_in_s(self._wall()) > 0:
             entry.failures = 0
         else:  # while the clocks differ, every new leaf is due
@@ -322,7 +339,8 @@ class LeafManager:
             entry.forced_at = entry.retry_at = now + max(0.0, RETRY_S_MIN - age)
         elif active is None or active.signing_key_id == entry.signer:
             if not entry.refusals:
-                entry.forced_at, entry.rotation_at = math.inf, 0.0
+                entry.forced_at = math.inf
+                entry.rotation_at = 0.0
         elif not entry.rotation_at:
             entry.rotation_at = now
             uri = entry.cert.service_uri if entry.cert else ""

@@ -70,10 +70,12 @@ def signing_request(request: LeafRequest, trust_domain: str) -> tuple[str, str]:
     from proconsul.pki.certificates import key_pem_of
     from proconsul.pki.mesh_keys import generate
 
-    identity, names = request.identity(trust_domain), request.dns_names
+    identity = request.identity(trust_domain)
+    names = request.dns_names
     addresses = request.addresses
     if isinstance(identity, AgentId):
-        names, addresses = (*LOCAL_NAMES, *names), (*LOCAL_ADDRESSES, *addresses)
+        names = (*LOCAL_NAMES, *names)
+        addresses = (*LOCAL_ADDRESSES, *addresses)
     elif request.is_server:
         names = (server_name(request.datacenter, trust_domain),)
     key = generate()

@@ -93,7 +93,8 @@ async def _take_over(
 async def sign_with_root(authority: CertificateAuthority, root_id: str) -> None:
     """Ends the handover to this root, unless another one has become active. Raises `ProconsulError`."""
     async with authority.changing:
-        active, provider = authority.active_root(), authority.provider()
+        active = authority.active_root()
+        provider = authority.provider()
         if active.id != root_id or not provider.is_primary:
             return
         if provider.root_pem.strip() != active.root_cert.strip():

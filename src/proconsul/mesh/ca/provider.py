@@ -78,7 +78,8 @@ class CaProvider(Struct, frozen=True):
     def id(self) -> str:
         """The ID of the state for these settings. Every version of Consul finds it."""
         connect = self.context.store.connect
-        typed, root = connect.provider_state(self._typed_id), connect.active_root().value
+        typed = connect.provider_state(self._typed_id)
+        root = connect.active_root().value
         is_in_use = self.is_primary and typed and root and typed.root_in([root])
         return self._typed_id if is_in_use else self._state_id()
 
@@ -88,7 +89,8 @@ class CaProvider(Struct, frozen=True):
         return self._state_id(self.config.private_key_type, str(self.config.private_key_bits))
 
     def _state_id(self, *key_type: str) -> str:
-        config, role = self.config, str(self.is_primary).lower()
+        config = self.config
+        role = str(self.is_primary).lower()
         what = ",".join((config.private_key, config.root_cert, *key_type, role))
         return hashlib.sha256(what.encode()).digest().hex(":")
 
@@ -177,7 +179,8 @@ class CaProvider(Struct, frozen=True):
     def _make_root(self, serial: int, now: datetime) -> tuple[str, str]:
         config = self.config
         if config.private_key:
-            key_pem, key = config.private_key, load_key(config.private_key)
+            key_pem = config.private_key
+            key = load_key(config.private_key)
             check_key(key)
         else:
             key = generate(config.private_key_type, config.private_key_bits)
@@ -250,14 +253,16 @@ class CaProvider(Struct, frozen=True):
             ttl_ns = self.config.leaf_ttl_ns
             return await self.vault_keys.sign_leaf(request_pem, subject, state, ttl_ns)
         signer = Authority(state.signing_cert, state.private_key)
-        serial, now = await self.next_serial(), self.now()
+        serial = await self.next_serial()
+        now = self.now()
         valid = timedelta(microseconds=self.config.leaf_ttl_ns // 1000)
         return await asyncio.to_thread(sign_leaf, request_pem, subject, signer, serial, now, valid)
 
     async def sign_intermediate(self, request_pem: str) -> str:
         """Returns the intermediate of another datacenter (PEM). Raises `CaError`, `SigningRequestError`."""
         signer = self._root()
-        serial, now = await self.next_serial(), self.now()
+        serial = await self.next_serial()
+        now = self.now()
         valid = timedelta(microseconds=self.config.intermediate_ttl_ns // 1000)
         return await asyncio.to_thread(
             sign_intermediate, request_pem, signer, self.trust, serial, now, valid
@@ -266,7 +271,8 @@ class CaProvider(Struct, frozen=True):
     async def cross_sign(self, new_root_pem: str) -> str:
         """Returns a new root, signed by the present one (PEM). Raises `CaError`, `CertificateError`."""
         signer = self._root()
-        serial, now = await self.next_serial(), self.now()
+        serial = await self.next_serial()
+        now = self.now()
         valid = 2 * timedelta(microseconds=self.config.leaf_ttl_ns // 1000)
         return await asyncio.to_thread(cross_sign, new_root_pem, signer, serial, now, valid)
 

@@ -25,7 +25,8 @@ async def record_roots_forever(authority: CertificateAuthority) -> None:
 
     At any other time the primary overwrites a row that differs, so a forged one has no effect.
     """
-    context, store = authority.context, authority.context.store
+    context = authority.context
+    store = authority.context.store
     clock = asyncio.get_running_loop().time
     adopt_until = clock() + ADOPTION_S
     while True:

@@ -15,7 +15,8 @@ from proconsul.util.errors import ProconsulError
 log = logging.getLogger("proconsul.connect.ca")
 
 LOOK_S = 3600.0
-RETRY_S_MIN, RETRY_S_MAX = 1.0, 30.0
+RETRY_S_MIN = 1.0
+RETRY_S_MAX = 30.0
 
 
 async def renew_forever(
@@ -43,14 +44,16 @@ async def renew_root(authority: CertificateAuthority) -> float:
     A root from the operator or in Vault stays, and `federation status` reports it.
     """
     async with authority.changing:
-        config, root = authority.config, authority.context.store.connect.active_root().value
+        config = authority.config
+        root = authority.context.store.connect.active_root().value
         if (
             not (config and root)
             or authority.vault_provider()
             or authority.provider().config.root_cert
         ):
             return LOOK_S
-        validity, now_s = facts_of(root.root_cert).validity, authority.context.unix_ns() / 1e9
+        validity = facts_of(root.root_cert).validity
+        now_s = authority.context.unix_ns() / 1e9
         if fault := validity.fault(now_s):
             log.warning("replacing the CA's root, which %s: root=%s", fault, root.id)
             await replace_root(authority, config, config)

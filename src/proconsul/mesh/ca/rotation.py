@@ -32,7 +32,8 @@ if TYPE_CHECKING:
 
 log = logging.getLogger("proconsul.connect.ca")
 
-ROOTS_MAX, ROOTS_CHARS_MAX = 64, 512 * 1024
+ROOTS_MAX = 64
+ROOTS_CHARS_MAX = 512 * 1024
 """The limits for all trusted roots together. They are written and loaded in one call, and anybody may read
 them. Each rotation adds one root, which stays for six days by default."""
 NO_CROSS_SIGNING = (
@@ -128,10 +129,12 @@ def _require_vault_support(
 
 def _refuse_new_key_type(authority: CertificateAuthority, config: ca.CAConfiguration) -> None:
     """Raises `CaError` if the type of key changes, but the root in Vault would stay as it is."""
-    before, vault = authority.vault_provider(), parse_vault(config.config)
+    before = authority.vault_provider()
+    vault = parse_vault(config.config)
     if before is None or not before.is_primary or not before.root:
         return
-    root, wanted = authority.active_root(), ca_config.parse(config.config).key_type
+    root = authority.active_root()
+    wanted = ca_config.parse(config.config).key_type
     is_same_mount = (
         vault.access.address == before.vault.access.address and vault.root == before.vault.root
     )
@@ -146,7 +149,8 @@ async def _change(
     new: CaProvider,
     old: ca.CAConfiguration,
 ) -> None:
-    connect, is_new = authority.context.store.connect, new.state is None
+    connect = authority.context.store.connect
+    is_new = new.state is None
     uses_vault = VAULT in (old.provider, config.provider)
     if config.modify_index not in (0, old.modify_index):
         raise CaError("could not set the CA configuration: it changed meanwhile, try again")

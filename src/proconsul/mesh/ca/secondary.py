@@ -36,9 +36,11 @@ class SecondaryCa:
     """The loops of the leader in a secondary."""
 
     def __init__(self, authority: CertificateAuthority) -> None:
-        self._authority, self._context = authority, authority.context
+        self._authority = authority
+        self._context = authority.context
         self._seen: ca.IndexedCARoots | None = None
-        source, metrics = self._context.primary.source(), self._context.metrics
+        source = self._context.primary.source()
+        metrics = self._context.metrics
         self.replicator = Replicator("ca_root", self, source, metrics, time.time, RATE_LIMITS)
 
     @property
@@ -90,12 +92,14 @@ class SecondaryCa:
             provider = authority.provider()
             if not provider.signing_pem or authority.previous_signer():
                 return LOOK_S
-            left_s, has_key = await provider.renewal_due_s(), await provider.has_key()
+            left_s = await provider.renewal_due_s()
+            has_key = await provider.has_key()
             if left_s > 0 and has_key:
                 return min(left_s, LOOK_S)
             root = authority.active_root()
             signed = await provider.new_intermediate(root.root_cert, self._sign)
-            new, held = facts_of(signed.intermediate_cert), facts_of(provider.signing_pem)
+            new = facts_of(signed.intermediate_cert)
+            held = facts_of(provider.signing_pem)
             if has_key and not new.validity.may_replace(held.validity, provider.now().timestamp()):
                 if signed.in_vault:
                     provider.vault_keys.retired.append(signed.private_key)
@@ -118,7 +122,8 @@ class SecondaryCa:
         async with authority.changing:
             response = self._seen or response  # a newer one may have come while we waited
             active = _active(response)
-            cluster_id, signer = response.trust_domain.split(".")[0], authority.signer()
+            cluster_id = response.trust_domain.split(".")[0]
+            signer = authority.signer()
             if signer is None or authority.config is None:
                 await self._config(cluster_id)
             provider = replace(authority.provider(), trust=SigningId(cluster_id))
@@ -221,7 +226,8 @@ class SecondaryCa:
 
     def _retired(self, response: ca.IndexedCARoots | None) -> list[ca.CARoot]:
         """Returns inactive roots that the primary still trusts and this datacenter does not have yet."""
-        connect, now = self._authority.context.store.connect, self._authority.context.unix_ns()
+        connect = self._authority.context.store.connect
+        now = self._authority.context.unix_ns()
         known = {root.id for root in connect.roots().value}
         roots = response.roots or () if response is not None else ()
         return [

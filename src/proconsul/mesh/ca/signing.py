@@ -40,7 +40,8 @@ class LeafSigner:
     def __init__(self, authority: CertificateAuthority) -> None:
         self._authority = authority
         identity = authority.context.config.identity
-        self._datacenter, self._domain = identity.datacenter, identity.domain.rstrip(".").lower()
+        self._datacenter = identity.datacenter
+        self._domain = identity.domain.rstrip(".").lower()
 
     async def identify(self, request_pem: str) -> LeafId:
         """Returns the identity that a request asks for. Raises `ProconsulError` with Consul's messages."""
@@ -121,7 +122,8 @@ class LeafSigner:
         def read() -> tuple[str, str, int, int]:
             facts = facts_of(leaf)
             serial = facts.serial.to_bytes((facts.serial.bit_length() + 7) // 8, "big").hex(":")
-            begins, ends = int(facts.not_before.timestamp()), int(facts.not_after.timestamp())
+            begins = int(facts.not_before.timestamp())
+            ends = int(facts.not_after.timestamp())
             chain = x509.chain(leaf, signer.intermediate_cert, root.intermediate_certs or [])
             return serial, chain, begins, ends
 

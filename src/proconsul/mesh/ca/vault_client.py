@@ -58,7 +58,8 @@ class VaultClient:
     """All methods raise `VaultError`. `own_files` are those that the server's configuration names."""
 
     def __init__(self, access: VaultAccess, own_files: Collection[str]) -> None:
-        self._access, self._own_files = access, own_files
+        self._access = access
+        self._own_files = own_files
         self._token = access.token
         self._logging_in = asyncio.Lock()
         self._tls: ssl.SSLContext | None = None

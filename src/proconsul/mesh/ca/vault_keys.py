@@ -41,7 +41,8 @@ ROLE_SETTINGS = {
     "no_store": True,
     "require_cn": False,
 }
-CLIENTS_MAX, RETIRED_MAX = 8, 256
+CLIENTS_MAX = 8
+RETIRED_MAX = 256
 
 
 class VaultKey(Struct, frozen=True):
@@ -126,7 +127,8 @@ class VaultKeys:
     async def delete_retired(self) -> None:
         """Tries once to delete each retired key, and reports those that remain."""
         while self.retired:
-            reference, states = self.retired.popleft(), self._context.store.connect.signing_states()
+            reference = self.retired.popleft()
+            states = self._context.store.connect.signing_states()
             if any(state.private_key == reference for state in states):
                 continue
             key = VaultKey.decode(reference)

@@ -41,7 +41,8 @@ class VaultProvider(CaProvider, frozen=True):
     @property
     @override
     def id(self) -> str:
-        mount, config = self.vault.intermediate, self.config
+        mount = self.vault.intermediate
+        config = self.config
         place = f"{self.vault.access.address},{mount.namespace},{mount.path}"
         root = self.root.strip() if self.is_primary else ""
         what = f"{place},{config.private_key_type},{config.private_key_bits},{root}"
@@ -145,7 +146,8 @@ class VaultProvider(CaProvider, frozen=True):
         )
 
     async def _prepare_intermediate_mount(self) -> None:
-        mount, ttl = self.vault.intermediate, f"{self.config.intermediate_ttl_ns // 10**9}s"
+        mount = self.vault.intermediate
+        ttl = f"{self.config.intermediate_ttl_ns // 10**9}s"
         await self._write_mounted(mount, ttl, f"roles/{ROLE}", ROLE_SETTINGS)
         try:
             await self._call(_mounts(mount), f"{mount.path}/tune", {"max_lease_ttl": ttl})

@@ -16,7 +16,8 @@ from proconsul.util.errors import ProconsulError
 log = logging.getLogger("proconsul.connect.ca")
 
 CHECK_S = 60.0
-RETRY_S_MIN, RETRY_S_MAX = 1.0, 15.0
+RETRY_S_MIN = 1.0
+RETRY_S_MAX = 15.0
 
 
 async def repeat(
@@ -37,7 +38,8 @@ async def repeat(
 
 async def renew_tokens(authority: CertificateAuthority) -> float:
     """Renews the token of the settings, and that of a key which still signs during a handover."""
-    keys, clients = authority.vault_keys, []
+    keys = authority.vault_keys
+    clients = []
     if provider := authority.vault_provider():
         clients.append(keys.client(provider.vault.access))
     if (signer := authority.signer()) and signer.in_vault:

@@ -61,7 +61,8 @@ class DiscoveryChain:
             index = max(index, store.metadata.last_write(), store.connect.trust_domain_index)
             if self._partition(request):
                 addresses = store.virtual_ips_version([request.name])
-                index, watch = max(index, addresses.index), watch.merged(addresses.watch)
+                index = max(index, addresses.index)
+                watch = watch.merged(addresses.watch)
             return QueryResult(index, response, watch)
 
         return await self._scanner.scan("Get", request, call, query, until_changed=True)

@@ -96,7 +96,8 @@ class ConfigEntries:
 
     def _is_stored(self, request: ce.ConfigEntryRequest) -> bool:
         """Returns True if the write would succeed, and change nothing but the entry's index."""
-        entry, t = request.entry, self._context.store.tables
+        entry = request.entry
+        t = self._context.store.tables
         stored = t.config_entries.get(key := entry_key(entry.kind, entry.name))
         if stored is None or (MessageType.CONFIG_ENTRY, key) in t.unknown:
             return False
@@ -111,7 +112,8 @@ class ConfigEntries:
     def _require_spellings(self, entry: c.ConfigEntry, call: Call) -> None:
         """Requires the permissions for the services of an entry, as the catalog and other entries spell
         them."""
-        store, authorizer = self._context.store, call.authorizer
+        store = self._context.store
+        authorizer = call.authorizer
         is_default = (entry.kind, entry.name) == (c.SERVICE_FAILOVER, c.WILDCARD)
         if authorizer.is_unrestricted() or is_default or entry.kind not in OF_SERVICES:
             return
@@ -149,7 +151,8 @@ class ConfigEntries:
 
         Consul 1.8 has no command for that in its log, so the leader compares the versions.
         """
-        given, context = request.entry, self._context
+        given = request.entry
+        context = self._context
         # The rest of the entry is not validated, and must therefore not reach the log.
         entry = to_delete(given.KIND, given.name, given.modify_index).normalize()
         request = replace(request, entry=entry)
@@ -251,7 +254,8 @@ class ConfigEntries:
                 is_migrated or self._context.raft_servers().has(Capability.INTENTION_ENTRIES)
             ):
                 changed = store.intentions.stored()
-                index, watch = max(index, changed.index), watch.merged(changed.watch)
+                index = max(index, changed.index)
+                watch = watch.merged(changed.watch)
                 for entry in map(for_consul, migrated_entries(store.tables)):
                     # Consul skips an entry with an old index, and deleting a row would not raise it.
                     entries.append(entry if is_migrated else replace(entry, modify_index=index))
@@ -281,7 +285,8 @@ class ConfigEntries:
 
 def config_entries(context: ServerContext) -> Subsystem:
     """All of `ConfigEntry` and `DiscoveryChain`. The leader of a secondary copies the primary's entries."""
-    entries, chains = ConfigEntries(context), DiscoveryChain(context)
+    entries = ConfigEntries(context)
+    chains = DiscoveryChain(context)
     copying = replicator(context)
     return Subsystem(
         [

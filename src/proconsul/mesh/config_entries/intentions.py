@@ -52,7 +52,8 @@ async def commit_entry(context: ServerContext, request: ConfigEntryRequest) -> A
     The log must also suit a server that joins later, which may be Consul 1.8 until intentions are migrated.
     Raises `StateError` if a server in Raft may have the entry, but would have to skip the command.
     """
-    servers, kind = context.raft_servers(), request.entry.KIND
+    servers = context.raft_servers()
+    kind = request.entry.KIND
     needed = c.ENTRY_TYPES.get(kind, request.entry).NEEDS
     older = servers.lacking(needed)
     if older and servers.has(Capability.INTENTION_ENTRIES) and kind != c.SERVICE_FAILOVER:

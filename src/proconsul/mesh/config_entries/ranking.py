@@ -38,7 +38,9 @@ class Ranking:
     """Measures, stores and serves the ranking of this datacenter."""
 
     def __init__(self, context: ServerContext, router: Router, ping: PingDestination) -> None:
-        self._context, self._router, self._ping = context, router, ping
+        self._context = context
+        self._router = router
+        self._ping = ping
 
     async def get(self, _request: DCSpecificRequest, _call: Call) -> list[Neighbor]:
         """Needs no permission, like the coordinates of datacenters."""
@@ -46,7 +48,8 @@ class Ranking:
 
     async def run(self) -> None:
         """Keeps the ranking current until it is cancelled."""
-        clock, samples = asyncio.get_running_loop().time, dict[str, list[int | None]]()
+        clock = asyncio.get_running_loop().time
+        samples: dict[str, list[int | None]] = {}
         while True:
             next_round = clock() + INTERVAL_S
             _, entries, watch = self._context.store.config_entries.all(SERVICE_FAILOVER)
@@ -73,7 +76,8 @@ class Ranking:
 
         A restarted server knows federation states before it has rejoined the WAN pool.
         """
-        context, known = self._context, self._router.datacenters()
+        context = self._context
+        known = self._router.datacenters()
         ranked = [neighbor.datacenter for neighbor in self._stored()]
         kept = [
             name for name in ranked if name in known or context.store.federation.get(name).value
@@ -96,7 +100,8 @@ class Ranking:
         return None
 
     async def _store(self, samples: dict[str, list[int | None]]) -> None:
-        context, previous = self._context, self._stored()
+        context = self._context
+        previous = self._stored()
         states = context.store.federation.all().value
         behind = {state.datacenter for state in states if exposed(state.mesh_gateways or ())}
         ranking = rank(previous, samples, context.datacenter, behind)

@@ -73,7 +73,8 @@ class ConfigEntryReplica:
         wanted = rows.whole()
         problems = await self._write_difference(wanted, progress)
         if problems:
-            local, servers = list(stored.replicated().entries), self._context.raft_servers()
+            local = list(stored.replicated().entries)
+            servers = self._context.raft_servers()
             reachable = (
                 e if servers.has(e.NEEDS) and _can_propose(e) else stored.find(e.kind, e.name)
                 for e in rows.entries

@@ -57,7 +57,8 @@ def plan(local: Iterable[c.ConfigEntry], remote: Iterable[c.ConfigEntry]) -> lis
         batch = batches.pop()
         trial = _Trial(start, goal, replaced.difference(batch))
         if not trial.leftovers and trial.missed <= best.missed:
-            best, replaced = trial, replaced.difference(batch)
+            best = trial
+            replaced = replaced.difference(batch)
         elif half := len(batch) // 2:
             batches += [batch[half:], batch[:half]]
     return best.operations
@@ -67,7 +68,9 @@ class _Trial:
     """Simulates the transition on a copy of the entries, with stand-ins for the keys in `replaced`."""
 
     def __init__(self, start: EntriesByKey, goal: EntriesByKey, replaced: set[EntryKey]) -> None:
-        self._start, self._goal, self._replaced = start, goal, replaced
+        self._start = start
+        self._goal = goal
+        self._replaced = replaced
         self._tables = Tables()
         self._entries = self._tables.config_entries
         self.operations: list[EntryOperation] = []
@@ -120,7 +123,8 @@ class _Trial:
 
     def _approach(self, wanted: EntriesByKey) -> None:
         """Makes every change towards `wanted` that the state accepts, and retries refused ones."""
-        pending, before = sorted(self._differing(wanted)), None
+        pending = sorted(self._differing(wanted))
+        before = None
         while pending != before:
             before, pending = (
                 pending,

@@ -48,7 +48,8 @@ class Balancer:
     def __init__(
         self, context: ServerContext, ready_servers: Callable[[], list[ServerMeta]]
     ) -> None:
-        self._context, self._ready_servers = context, ready_servers
+        self._context = context
+        self._ready_servers = ready_servers
         self._clock = asyncio.get_running_loop().time
         self._streams: dict[Shed, _Stream] = {}
         self._shed_at: dict[Hashable, float] = {}

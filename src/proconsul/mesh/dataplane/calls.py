@@ -60,8 +60,11 @@ class PublicCalls:
         rpc: RpcCaller,
         audit: RpcAudit | None,
     ) -> None:
-        self.context, self.tokens = context, tokens
-        self._routes, self._rpc, self._audit = routes, rpc, audit
+        self.context = context
+        self.tokens = tokens
+        self._routes = routes
+        self._rpc = rpc
+        self._audit = audit
         self._in_flight = Counter[Hashable]()
 
     def guard(self, method: GrpcMethod) -> GrpcMethod:
@@ -105,7 +108,8 @@ class PublicCalls:
                 audit.record(event, call.path, call.peer)
 
     async def _handle(self, method: GrpcMethod, call: GrpcCall) -> None:
-        host, acls = call.peer.address[0], self.tokens.enabled
+        host = call.peer.address[0]
+        acls = self.tokens.enabled
         # An invented token must not make a new client.
         token = call.token if acls and self.tokens.accessor(call.token) else ""
         client.set(caller(host, token, acls=acls))

@@ -35,7 +35,10 @@ class CatalogRegistry:
     """The `ProxyRegistry` of one stream. It has only that stream's proxy, and knows when it has to end."""
 
     def __init__(self, store: Store, tokens: TokenResolver, node: str, proxy_id: str) -> None:
-        self._store, self._tokens, self._node, self._proxy_id = store, tokens, node, proxy_id
+        self._store = store
+        self._tokens = tokens
+        self._node = node
+        self._proxy_id = proxy_id
         self._proxy: NodeService | None = None
         self._end: ProconsulError | None = None
         self._callbacks: set[Callable[[], None]] = set()
@@ -118,8 +121,11 @@ class CatalogSource:
         balancer: Balancer,
     ) -> None:
         """`environment` is that of the server's own proxies."""
-        self._environment, self._queries = environment, queries
-        self._store, self._tokens, self._balancer = store, tokens, balancer
+        self._environment = environment
+        self._queries = queries
+        self._store = store
+        self._tokens = tokens
+        self._balancer = balancer
         self._shared = SharedParts()
 
     async def watch(

@@ -44,7 +44,8 @@ def common_reads(datacenter: str, server: Forwarding, forwarder: Forwarder) -> C
         return forwarder.call(method, request)
 
     def token_for(key: QueryKey) -> str | None:
-        token, place = key.token or "", _DATACENTER_ARGUMENT.get(key.fetch)
+        token = key.token or ""
+        place = _DATACENTER_ARGUMENT.get(key.fetch)
         if place is None and key.fetch not in _OF_THIS_DATACENTER:
             return token
         try:

@@ -56,8 +56,10 @@ class PublicServices:
     """The handlers. Each takes the token from the call's metadata."""
 
     def __init__(self, calls: PublicCalls, balancer: Balancer, resolve_dns: ResolveDns) -> None:
-        self._calls, self._context = calls, calls.context
-        self._balancer, self._resolve_dns = balancer, resolve_dns
+        self._calls = calls
+        self._context = calls.context
+        self._balancer = balancer
+        self._resolve_dns = resolve_dns
 
     def methods(self) -> list[GrpcMethod]:
         """Returns all methods, with their limits and audit."""
@@ -122,7 +124,8 @@ class PublicServices:
             for server in self._balancer.servers:
                 node = self._context.store.catalog.node_row(server.node) if request.wan else None
                 wan = (node.tagged_addresses or {}).get("wan") if node else None
-                address, version = wan or server.address[0], server.build.partition(":")[0]
+                address = wan or server.address[0]
+                version = server.build.partition(":")[0]
                 response.servers.add(id=server.id, address=address, version=version)
             return response
 

@@ -96,7 +96,8 @@ class Assembly:
 
         If they are too large together, the largest services are left out, so that the others still work.
         """
-        total, kept = 0, dict(by_service)
+        total = 0
+        kept = dict(by_service)
         for size, name in sorted((sum(map(len, kept[name])), name) for name in kept):
             total += size
             if total > RESOURCE_BYTES_MAX:
@@ -107,7 +108,10 @@ class Assembly:
     def finish(self) -> ResourceSet:
         """Returns everything that was added since the last call."""
         result = ResourceSet.of(self.resources, tuple(dict.fromkeys(self.problems)))
-        self._previous, self.parts, self.resources, self.problems = self.parts, {}, [], []
+        self._previous = self.parts
+        self.parts = {}
+        self.resources = []
+        self.problems = []
         return result
 
     def _cached(

@@ -22,7 +22,8 @@ def balance_cluster(cluster: Cluster, balancer: LoadBalancer | None) -> None:
         return
     cluster.lb_policy = Cluster.LbPolicy.Value(balancer.policy.upper())
     if ring := balancer.ring_hash_config:
-        sizes, largest = cluster.ring_hash_lb_config, ring.maximum_ring_size or RING_SIZE_MAX
+        sizes = cluster.ring_hash_lb_config
+        largest = ring.maximum_ring_size or RING_SIZE_MAX
         sizes.minimum_ring_size.value = ring.minimum_ring_size or min(_RING_SIZE_MIN, largest)
         sizes.maximum_ring_size.value = largest
     if (least := balancer.least_request_config) and least.choice_count:
@@ -44,7 +45,8 @@ def balance_route(action: RouteAction, balancer: LoadBalancer | None) -> None:
                 policy.query_parameter.name = wanted.field_value
             case "cookie":
                 cookie = wanted.cookie_config or CookieConfig()
-                policy.cookie.name, policy.cookie.path = wanted.field_value, cookie.path
+                policy.cookie.name = wanted.field_value
+                policy.cookie.path = cookie.path
                 if cookie.session or cookie.ttl_ns:
                     policy.cookie.ttl.CopyFrom(duration(cookie.ttl_ns / 1e9))
             case _:

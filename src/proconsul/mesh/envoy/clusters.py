@@ -51,8 +51,13 @@ BUFFER_BYTES_MAX = 256 * 1024
 # cost traffic in an idle federation. The probes keep NAT entries alive. A service's connection outlasts an
 # outage of half an hour, which is twice as long as the kernel retransmits data. Servers reconnect by
 # themselves, so their connections end if data or probes stay unacknowledged for USER_TIMEOUT_MS.
-SOL_SOCKET, SO_KEEPALIVE = 1, 9
-IPPROTO_TCP, TCP_KEEPIDLE, TCP_KEEPINTVL, TCP_KEEPCNT, TCP_USER_TIMEOUT = 6, 4, 5, 6, 18
+SOL_SOCKET = 1
+SO_KEEPALIVE = 9
+IPPROTO_TCP = 6
+TCP_KEEPIDLE = 4
+TCP_KEEPINTVL = 5
+TCP_KEEPCNT = 6
+TCP_USER_TIMEOUT = 18
 KEEPALIVE_IDLE_S = 15
 KEEPALIVE_INTERVAL_S = 15
 KEEPALIVE_PROBES = 120
@@ -259,7 +264,8 @@ def eject_unreachable(
     failures: int, percent_max: int, first_s: float, longest_s: float = 0.0
 ) -> outlier_detection_pb2.OutlierDetection:
     """Returns an outlier detection that counts failed connections in a row, and ignores responses."""
-    off, all_of_them = UInt32Value(value=0), UInt32Value(value=100)
+    off = UInt32Value(value=0)
+    all_of_them = UInt32Value(value=100)
     return outlier_detection_pb2.OutlierDetection(
         split_external_local_origin_errors=True,
         consecutive_local_origin_failure=UInt32Value(value=failures),

@@ -66,10 +66,12 @@ def assignment(cluster: str, priorities: tuple[Priority, ...]) -> tuple[XdsResou
         members.append(group.lb_endpoints)
     # Filling one message and copying it is several times faster than making a new one.
     member = endpoint_components_pb2.LbEndpoint()
-    address, weight = member.endpoint.address.socket_address, member.load_balancing_weight
+    address = member.endpoint.address.socket_address
+    weight = member.load_balancing_weight
     has_names = False
     for number, endpoint in _distinct(priorities):
-        address.address, address.port_value = endpoint.host, endpoint.port
+        address.address = endpoint.host
+        address.port_value = endpoint.port
         member.health_status = HEALTHY if endpoint.healthy else UNHEALTHY
         weight.value = min(max(endpoint.weight, 1), WEIGHT_MAX)
         members[number].append(member)

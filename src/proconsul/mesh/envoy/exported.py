@@ -63,7 +63,8 @@ def add_exports(assembly: Assembly, exports: Exports | None) -> tuple[list[bytes
     gateway = exports.leaf.service if exports.leaf else ""
     if exports.leaf:
         assembly.add(gateway, tls.secrets, exports.trust, exports.leaf)
-    chains, taken = dict[str, list[bytes]](), set[str]()
+    chains: dict[str, list[bytes]] = {}
+    taken: set[str] = set()
     for service in exports.services:
         part = f"the export of {service.name}"
         if service.upstream:

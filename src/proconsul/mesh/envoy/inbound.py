@@ -125,7 +125,8 @@ def add_inbound(assembly: Assembly, inbound: Inbound) -> list[bytes]:
 
 
 def _add_chains(assembly: Assembly, name: str, inbound: Inbound) -> list[bytes]:
-    access, is_http = inbound.access, inbound.protocol in HTTP_PROTOCOLS
+    access = inbound.access
+    is_http = inbound.protocol in HTTP_PROTOCOLS
     found = assembly.share(name, (is_http, *access.sources), _guards, access, is_http)
     if found is None:
         return []
@@ -215,7 +216,8 @@ def _chains(
         if not inbound.is_application_down:
             connect_after_handshake([proxy])
     callers = caller_leases(inbound)
-    chains, size = [], 0
+    chains = []
+    size = 0
     for guard in guards:
         chains.append(_chain(inbound, guard, proxy, _leases(callers, guard, inbound)))
         size += len(chains[-1])

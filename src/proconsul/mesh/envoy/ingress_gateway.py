@@ -95,15 +95,18 @@ def _add_services(
     assembly: Assembly, snapshot: IngressGatewaySnapshot
 ) -> dict[int, list[_Service]]:
     """Adds the clusters of all services, and returns the services by port."""
-    gateway, entry = snapshot.leaf.service, snapshot.entry
+    gateway = snapshot.leaf.service
+    entry = snapshot.entry
     declared = {
         (listener.port, service.name): service
         for listener in entry.listeners or ()
         for service in listener.services or ()
     }
-    ports, configs = dict[int, list[_Service]](), dict[str, object]()
+    ports: dict[int, list[_Service]] = {}
+    configs: dict[str, object] = {}
     for link in snapshot.links:
-        name, upstream = link.service.name, snapshot.upstreams[link.service.name]
+        name = link.service.name
+        upstream = snapshot.upstreams[link.service.name]
         settings = declared.get((link.port, name)) or declared.get((link.port, WILDCARD))
         if settings is None:  # the links arrived before the entry, which may ask for TLS
             continue
@@ -135,9 +138,11 @@ def _listeners(
     if link.protocol in HTTP_PROTOCOLS:
         for routes, encoded in hosts.items():
             yield routes_resource(routes, map(VirtualHost.FromString, encoded))
-        name, chains = link.protocol, list(_http_chains(gateway, services, secured))
+        name = link.protocol
+        chains = list(_http_chains(gateway, services, secured))
     else:  # a port for TCP has only one service
-        name, socket = link.service.name, tls.accepting_external(gateway, secured, ())
+        name = link.service.name
+        socket = tls.accepting_external(gateway, secured, ())
         proxy = upstream_tcp_filter(name, services[0].chain)
         if socket is not None:
             connect_after_handshake([proxy])
@@ -196,7 +201,8 @@ def _add_hosts(
     by_routes: dict[str, dict[str, list[bytes]]] = {}
     taken: set[str] = set()
     for number, service in enumerate(services):
-        link, hosts = service.link, by_routes.setdefault(_routes_name(service, secured), {})
+        link = service.link
+        hosts = by_routes.setdefault(_routes_name(service, secured), {})
         # Envoy would reject all routes of the port for one domain that is malformed or occurs twice.
         malformed = {domain for domain in _domains(link) if not domain.isprintable()}
         for domain in sorted(malformed):

@@ -135,10 +135,8 @@ def _remote_keys(provider: str, remote: p.RemoteJWKS) -> config_pb2.RemoteJwks:
     if retries := remote.retry_policy:
         keys.retry_policy.num_retries.value = retries.num_retries
         if wanted := retries.retry_policy_back_off:
-            backoff, base_ns = (
-                keys.retry_policy.retry_back_off,
-                wanted.base_interval_ns or p.BACKOFF_BASE_NS,
-            )
+            backoff = keys.retry_policy.retry_back_off
+            base_ns = wanted.base_interval_ns or p.BACKOFF_BASE_NS
             backoff.base_interval.CopyFrom(duration(base_ns / 1e9))
             backoff.max_interval.CopyFrom(duration((wanted.max_interval_ns or 10 * base_ns) / 1e9))
     return keys
@@ -150,7 +148,8 @@ def keys_cluster(entry: p.JWTProviderConfigEntry) -> Part:
     remote = entry.json_web_key_set.remote if entry.json_web_key_set else None
     if remote is None:
         return
-    (host, port), wanted = remote.address(), remote.jwks_cluster or p.JWKSCluster()
+    (host, port) = remote.address()
+    wanted = remote.jwks_cluster or p.JWKSCluster()
     timeout_s = wanted.connect_timeout_ns / 1e9 or clusters.CONNECT_TIMEOUT_S
     cluster = clusters.new_cluster(f"jwks_cluster_{entry.name}", timeout_s)
     cluster.type = cluster.DiscoveryType.Value(wanted.discovery_type or "STRICT_DNS")

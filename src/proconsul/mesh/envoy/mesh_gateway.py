@@ -182,7 +182,8 @@ def mesh_gateway_resources(snapshot: MeshGatewaySnapshot, assembly: Assembly) ->
 def _add_services(
     assembly: Assembly, services: list[LocalService], snapshot: MeshGatewaySnapshot
 ) -> None:
-    datacenter, trust_domain = snapshot.datacenter, snapshot.trust_domain
+    datacenter = snapshot.datacenter
+    trust_domain = snapshot.trust_domain
     subsets = {f"{service.subset}.{service.name}" for service in services if service.subset}
     for service in services:
         if not service.subset and service.name in subsets:

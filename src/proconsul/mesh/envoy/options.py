@@ -69,7 +69,8 @@ class ProxyOptions(Struct, frozen=True):
 
     @classmethod
     def of(cls, service: NodeService, mesh: MeshConfigEntry) -> ProxyOptions:
-        proxy, settings = service.proxy, Settings(service.proxy.config)
+        proxy = service.proxy
+        settings = Settings(service.proxy.config)
         keepalive = None
         if service.is_gateway and settings.flag("envoy_gateway_remote_tcp_enable_keepalive"):
             keepalive = {

@@ -47,7 +47,8 @@ def _other_spellings(http: IntentionHTTPPermission) -> str:
 
 
 def _spellings_of(byte: int) -> str:
-    character, escaped = chr(byte), f"(?i:%{byte:02x})"
+    character = chr(byte)
+    escaped = f"(?i:%{byte:02x})"
     if character == "/":
         return f"(?:{_PARAMETERS}{_SLASH})+"
     return f"(?:{re.escape(character)}|{escaped})" if "!" <= character <= "~" else escaped

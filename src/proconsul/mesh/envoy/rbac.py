@@ -189,7 +189,8 @@ def allowed_identities(access: ServiceAccess) -> list[StringMatcher]:
     else:
         suffixes = [StringMatcher(suffix=f"/svc/{name}") for name in names]
         return suffixes or [StringMatcher(safe_regex={"regex": _NOBODY})]
-    matchers, before_name = [], _before_name(access)
+    matchers = []
+    before_name = _before_name(access)
     flags = "i" if access.others and access.sources else ""
     for first in range(0, len(patterns), PATTERNS_PER_MATCHER):
         choice = "|".join(patterns[first : first + PATTERNS_PER_MATCHER])
@@ -218,7 +219,8 @@ def _all_except(names: list[str]) -> list[str]:
 
 def _followers(names: list[str]) -> dict[str, str]:
     """Returns the characters that follow each prefix, or `_END`. Raises `ResourceTooLargeError`."""
-    followers, chars = {"": _END}, 0
+    followers = {"": _END}
+    chars = 0
     for name in names:
         for end, follower in enumerate(name + _END):
             known = followers.get(name[:end], "")
@@ -258,7 +260,8 @@ def _permissions(grant: Grant) -> Iterator[Permission]:
     if grant is True:
         yield Permission(any=True)
         return
-    permissions, not_denied = grant or (), list[Permission]()
+    permissions = grant or ()
+    not_denied: list[Permission] = []
     for permission, matches in zip(
         permissions, within_limit(map(_matches, permissions)), strict=True
     ):

@@ -31,7 +31,8 @@ from proconsul.mesh.envoy.endpoints import RELAY_MATCH
 from proconsul.mesh.envoy.listeners import Bind
 from proconsul.mesh.envoy.resources import XdsResource, encode, pack
 
-TRANSIT, CHECKS = "transit", "mesh_gateway_checks"
+TRANSIT = "transit"
+CHECKS = "mesh_gateway_checks"
 UNLOGGED = frozenset({CHECKS, f"mesh_gateway.{TRANSIT}"})
 """The statistics prefixes of filters without access logs. The transit listener logs each relayed stream."""
 CHECK_INTERVAL_S = 1.5

@@ -61,7 +61,8 @@ class XdsResource:
     @classmethod
     def of(cls, name: str, message: Message) -> XdsResource:
         """Serialises a protobuf message."""
-        body, type_url = encode(message), TYPE_PREFIX + message.DESCRIPTOR.full_name
+        body = encode(message)
+        type_url = TYPE_PREFIX + message.DESCRIPTOR.full_name
         return cls(type_url, name, digest_of(body, _VERSION_BYTES), body)
 
 

@@ -54,7 +54,8 @@ def virtual_host(chain: CompiledDiscoveryChain, domains: Sequence[str]) -> Virtu
 
 
 def _routes(chain: CompiledDiscoveryChain) -> Iterator[Route]:
-    nodes, attempts = chain.nodes or {}, attempts_of(chain)
+    nodes = chain.nodes or {}
+    attempts = attempts_of(chain)
     for route in nodes[chain.start_node].routes or [DiscoveryRoute(next_node=chain.start_node)]:
         message = _route(chain, route, attempts)
         if chain.protocol in HTTP2_PROTOCOLS and not message.route.HasField("timeout"):
@@ -64,10 +65,12 @@ def _routes(chain: CompiledDiscoveryChain) -> Iterator[Route]:
 
 
 def _route(chain: CompiledDiscoveryChain, route: DiscoveryRoute, attempts: int) -> Route:
-    definition, message = route.definition or ServiceRoute(), Route()
+    definition = route.definition or ServiceRoute()
+    message = Route()
     wanted = (definition.match and definition.match.http) or ServiceRouteHTTPMatch()
     _set_match(message.match, wanted)
-    action, destination = message.route, definition.destination or ServiceRouteDestination()
+    action = message.route
+    destination = definition.destination or ServiceRouteDestination()
     action.prefix_rewrite = destination.prefix_rewrite
     change_headers(message, destination)
     nodes = chain.nodes or {}

@@ -87,7 +87,9 @@ class SidecarSnapshot(Struct, frozen=True):
 
 def sidecar_resources(snapshot: SidecarSnapshot, assembly: Assembly) -> ResourceSet:
     """Returns all Envoy resources of a sidecar. Equal snapshots give equal bytes."""
-    service, config, protocol = snapshot.leaf.service, snapshot.config, snapshot.protocol
+    service = snapshot.leaf.service
+    config = snapshot.config
+    protocol = snapshot.protocol
     settings = Settings(config)
     timeout_s = settings.seconds("local_request_timeout_ms")
     inbound = Inbound(
@@ -171,7 +173,8 @@ def _usable_upstreams(
 
     Envoy has one cluster for a name, so the calls for one service would reach the other.
     """
-    usable, owners = [], dict[str, str]()
+    usable = []
+    owners: dict[str, str] = {}
     for bind, upstream in snapshot.upstreams:
         settings = Settings(upstream.config)
         hatches = [name for name in UPSTREAM_HATCHES if settings.text(name)]
@@ -281,7 +284,8 @@ def _upstream_listener(
     config: Mapping[str, Any] | None,
     is_balanced: bool,
 ) -> Part:
-    settings, listener = Settings(config), new_listener(bind, "OUTBOUND")
+    settings = Settings(config)
+    listener = new_listener(bind, "OUTBOUND")
     if settings.text("envoy_listener_json"):
         listener = parse_resource(settings, "envoy_listener_json", Listener)
     else:
@@ -297,7 +301,8 @@ def _exposed(
     path: ExposePath, public: Bind, application: str, agent: str, has_ipv6: bool, timeout_s: float
 ) -> Part:
     """Yields a listener without TLS that leads to one path of the application."""
-    protocol, name = path.protocol.lower() or "http", re.sub("[^a-zA-Z0-9]", "", path.path)
+    protocol = path.protocol.lower() or "http"
+    name = re.sub("[^a-zA-Z0-9]", "", path.path)
     cluster = f"exposed_cluster_{path.local_path_port}" + ("" if protocol == "http" else "_http2")
     endpoint = ClusterEndpoint(application, path.local_path_port)
     yield clusters.local_cluster(cluster, endpoint, timeout_s, protocol, has_ipv6)

@@ -103,13 +103,15 @@ def _add_inbounds(
     assembly: Assembly, inbounds: Mapping[str, Inbound], snapshot: TerminatingGatewaySnapshot
 ) -> Iterator[tuple[str, list[bytes]]]:
     """Yields the filter chains for each server name, with their service."""
-    here, domains = snapshot.datacenter, snapshot.trust.domains
+    here = snapshot.datacenter
+    domains = snapshot.trust.domains
     services = {service.leaf.service: service for service in snapshot.services}
     for inbound in inbounds.values():
         yield inbound.service, add_local(assembly, inbound, services[inbound.service].peers, here)
     exported = {name: row for row in snapshot.services for name in row.exported_as}
     for name, service in sorted(exported.items()):
-        own, subset = service.leaf.service, service.exported_as[name]
+        own = service.leaf.service
+        subset = service.exported_as[name]
         target = inbounds.get(service_sni(own, here, domains[0], subset=subset))
         for peer in service.peers:
             is_valid = is_valid_sni(exported_sni(name, peer.name, domains[0]))

@@ -146,8 +146,10 @@ def accepting_external(
     restrict(context, wanted.options)
     if source.cert_resource:
         secret = context.common_tls_context.tls_certificate_sds_secret_configs[0]
-        secret.name, server = source.cert_resource, secret.sds_config.api_config_source
-        server.api_type, server.transport_api_version = server.GRPC, V3
+        secret.name = source.cert_resource
+        server = secret.sds_config.api_config_source
+        server.api_type = server.GRPC
+        server.transport_api_version = V3
         server.grpc_services.add(envoy_grpc={"cluster_name": source.cluster_name})
     return TransportSocket(name=_SOCKET, typed_config=pack(context))
 

@@ -188,7 +188,8 @@ def _filter_chains(
         reserved = [_range(str(network)) for network in RESERVED_NETWORKS]
         yield _chain(port, FilterChainMatch(prefix_ranges=reserved), _encoded(_refusal()))
         if port in http_ports:
-            name, alpn = _host_routes_name(port), ["http/1.1", "h2c"]
+            name = _host_routes_name(port)
+            alpn = ["http/1.1", "h2c"]
             http = FilterChainMatch(transport_protocol="raw_buffer", application_protocols=alpn)
             yield _chain(port, http, _encoded(http_filter(f"upstream_{name}", "http", name), name))
 
@@ -234,7 +235,8 @@ def _passthrough_cluster() -> Part:
 
 
 def _direct_cluster(name: str, source: str, direct: DirectTarget) -> Part:
-    cluster, target = _original_destination(name, direct.connect_timeout_s), direct.names
+    cluster = _original_destination(name, direct.connect_timeout_s)
+    target = direct.names
     identities = sorted((target.identity, *target.aliases))
     socket = tls.calling(source, target.sni, identities, [source_hint(source)])
     cluster.transport_socket.CopyFrom(socket)
@@ -244,7 +246,8 @@ def _direct_cluster(name: str, source: str, direct: DirectTarget) -> Part:
 def _original_destination(name: str, connect_timeout_s: float) -> Cluster:
     cluster = clusters.new_cluster(name, connect_timeout_s)
     cluster.ClearField("outlier_detection")
-    cluster.type, cluster.lb_policy = cluster.ORIGINAL_DST, cluster.CLUSTER_PROVIDED
+    cluster.type = cluster.ORIGINAL_DST
+    cluster.lb_policy = cluster.CLUSTER_PROVIDED
     return cluster
 
 

@@ -176,7 +176,8 @@ def _add_stage(
     stages: Sequence[Sequence[UpstreamTarget]],
 ) -> None:
     """Adds the cluster for the first of `stages`."""
-    targets, resolver = stages[0], node.resolver or DiscoveryResolver()
+    targets = stages[0]
+    resolver = node.resolver or DiscoveryResolver()
     has_fallback = any(stage[0].is_healthy for stage in stages[1:])
     healthy = [sum(row.healthy for row in target.endpoints or ()) for target in targets]
     has_choice = has_fallback or sum(healthy) > 1

@@ -25,7 +25,8 @@ from proconsul.util.errors import ProconsulError
 
 AGENT_CLUSTER = "local_agent"
 ADMIN_ACCESS_LOG = "/dev/null"
-TOKEN_KEY, TOKEN_VARIABLE = "x-consul-token", "PROCONSUL_ENVOY_TOKEN"
+TOKEN_KEY = "x-consul-token"
+TOKEN_VARIABLE = "PROCONSUL_ENVOY_TOKEN"
 CONNECTIONS_MAX = 50_000
 """The most client connections of all listeners, so that a gateway keeps some file descriptors."""
 _HTTP_OPTIONS = "envoy.extensions.upstreams.http.v3.HttpProtocolOptions"
@@ -39,7 +40,8 @@ _CONNECTION_MONITOR_SINCE = (1, 30)
 """This resource monitor is missing or experimental in an older Envoy, which takes a runtime key instead."""
 _HOT_RESTART = ("--restart-epoch", "--hot-restart-version", "--parent-shutdown-time-s",
                 "--base-id", "--use-dynamic-base-id", "--disable-hot-restart")  # fmt: skip
-DRAIN_S, INGRESS_DRAIN_S = 1, 15
+DRAIN_S = 1
+INGRESS_DRAIN_S = 15
 """The second is Envoy's default route timeout, since a drain also cuts the other services of a port."""
 
 

@@ -168,7 +168,8 @@ def _admin_listeners(
     settings: Settings, ready: str, prometheus: PrometheusListener
 ) -> Iterator[dict[str, Any]]:
     if text := settings.text("envoy_prometheus_bind_addr"):
-        address, match = resolved(text, "envoy_prometheus_bind_addr"), {"path": prometheus.path}
+        address = resolved(text, "envoy_prometheus_bind_addr")
+        match = {"path": prometheus.path}
         cluster = _BACKEND_CLUSTER if prometheus.backend_port else ADMIN_CLUSTER
         listener = _admin_listener(
             "envoy_prometheus_metrics", address, match, "/stats/prometheus", cluster

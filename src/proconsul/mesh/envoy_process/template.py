@@ -54,7 +54,8 @@ def _fields(bootstrap: Bootstrap, usual: Mapping[str, Any]) -> dict[str, Any]:
     def section(name: str) -> str:
         return json.dumps(usual[name]) if name in usual else ""
 
-    agent, static = bootstrap.agent, usual["static_resources"]
+    agent = bootstrap.agent
+    static = usual["static_resources"]
     return {
         "AgentAddress": agent.host,
         "AgentPort": str(agent.port or ""),

@@ -160,7 +160,8 @@ class Intentions:
 
         Consul's leader accepts writes by ID only while all sources of the entry have one.
         """
-        intentions, now_ns = self._context.store.intentions, self._context.unix_ns()
+        intentions = self._context.store.intentions
+        now_ns = self._context.unix_ns()
         if new.permissions or not intentions.is_migrated:
             return replace(new, id="")
         ixn.validate(new)
@@ -273,7 +274,9 @@ class Intentions:
         def query(acl: AclFilter) -> Steps[QueryResult[ixn.IndexedIntentionMatches]]:
             store = self._context.store
             index, _, watch = store.intentions.version()
-            matches, watches, count = list[list[ixn.Intention] | None](), [], 0
+            matches: list[list[ixn.Intention] | None] = []
+            watches = []
+            count = 0
             for entry in entries:
                 if count > MATCHES_MAX:
                     raise RequestError(
@@ -299,7 +302,8 @@ class Intentions:
                 response = replace(response, removed_datacenters=removed)
             if request.with_peers:
                 peers_index, peerings, of_peerings = store.peerings.all()
-                index, watch = max(index, peers_index), watch.merged(of_peerings)
+                index = max(index, peers_index)
+                watch = watch.merged(of_peerings)
                 response = replace(response, has_peers=bool(peerings))
             watch = watch.merged(*watches, of_providers, store.metadata.watch(ROLES))
             return acl.result(index, response, watch)
@@ -345,7 +349,8 @@ def _refuse_duplicate(other: ixn.Intention | None) -> None:
 
 def intentions(context: ServerContext) -> Subsystem:
     """All of `Intention`. The leader of a secondary copies the primary's intentions, and writes go there."""
-    endpoints, copying = Intentions(context), replicator(context)
+    endpoints = Intentions(context)
+    copying = replicator(context)
 
     def to_primary(request: ixn.IntentionRequest) -> ixn.IntentionRequest:
         return replace(request, datacenter=write_datacenter(context) or request.datacenter)

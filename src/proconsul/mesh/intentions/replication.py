@@ -134,7 +134,8 @@ class IntentionReplica:
 
     async def commit(self, rows: Remote, _last_index: int, progress: RoundProgress) -> None:
         """Writes entries, then rows, and deletes entries last, in the forms that all our servers read."""
-        context, wanted = self._context, Stored(rows.rows, rows.entries)
+        context = self._context
+        wanted = Stored(rows.rows, rows.entries)
         if unstorable := [row for row in wanted.rows if not row.id]:
             # Copying only the others could allow a call that one of these denies.
             raise ProconsulError(
@@ -174,7 +175,8 @@ class IntentionReplica:
 
     async def _commit_refused(self, refused: _Refused, progress: RoundProgress) -> list[str]:
         """Waits for the loop that copies protocols and JWT providers. Then denies what still needs them."""
-        entries, clock = self._context.store.config_entries, asyncio.get_running_loop().time
+        entries = self._context.store.config_entries
+        clock = asyncio.get_running_loop().time
         deadline = clock() + DEPENDENCIES_S
         while refused and clock() < deadline:
             watch = entries.get(c.SERVICE_DEFAULTS, "").watch
@@ -245,7 +247,8 @@ def _changed_rows(
     local: Sequence[Intention], remote: Sequence[Intention]
 ) -> tuple[list[Intention], list[Intention]]:
     """Returns the rows to delete and to write."""
-    theirs, ids = {row.sides: row.id for row in remote}, {row.id for row in remote}
+    theirs = {row.sides: row.id for row in remote}
+    ids = {row.id for row in remote}
     kept = {
         row.id: row.hash
         for row in local

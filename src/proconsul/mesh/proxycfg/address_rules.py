@@ -101,7 +101,8 @@ def _sources_of_proxy(row: catalog.CheckServiceNode) -> Iterator[str]:
     A Kubernetes node is left out, because connections through a load balancer get its address, too.
     A proxy that is registered by a host name is taken to be in the network of its node.
     """
-    own, node = _source(row.service.address), _source(row.node.address)
+    own = _source(row.service.address)
+    node = _source(row.node.address)
     if own:
         yield own
     if not node or (own and (row.node.meta or {}).get("synthetic-node") == "true"):

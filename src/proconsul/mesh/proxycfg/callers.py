@@ -68,12 +68,14 @@ async def _callers(
             methods.PEERING_TRUST_BUNDLES, request, allow_stale=query.value is None
         )
     except WITHOUT_PEERING:
-        found, retry_s = _Callers(), fetch.UNKNOWN_KIND_S
+        found = _Callers()
+        retry_s = fetch.UNKNOWN_KIND_S
     except errors.PermissionDeniedError:
         reason = (
             f"the proxy's token may not read trust bundles, so give it service:write on {service}"
         )
-        found, retry_s = _Callers(left_out=(("every peer", reason),)), RETRY_S_MAX
+        found = _Callers(left_out=(("every peer", reason),))
+        retry_s = RETRY_S_MAX
     else:
         found = _Callers()
         if response.bundles:
@@ -100,9 +102,11 @@ def _with_rerouted(query: ProxyQuery, found: _Callers, exports_version: str) -> 
 
 
 def _evaluate(bundles: list[TrustBundle], own_domains: Collection[str]) -> _Callers:
-    trusted, left_out = list[PeerTrust](), list[tuple[str, str]]()
+    trusted: list[PeerTrust] = []
+    left_out: list[tuple[str, str]] = []
     for bundle in sorted(bundles, key=attrgetter("create_index", "peer_name")):
-        name, roots = go_lower(bundle.peer_name), readable_certificates(bundle.root_pems or ())
+        name = go_lower(bundle.peer_name)
+        roots = readable_certificates(bundle.root_pems or ())
         part = f"the peer {name!r}"
         if not (is_valid_sni(name) and name.replace("-", "").replace("_", "").isalnum()):
             left_out.append((part, "its name is not valid in a server name, so peer again"))

@@ -89,7 +89,9 @@ class _Destinations:
         machine: ProtectedMachine,
         inputs: ProxyInputs,
     ) -> None:
-        self._agent, self._machine, self._inputs = agent, machine, inputs
+        self._agent = agent
+        self._machine = machine
+        self._inputs = inputs
         self._addresses_max = 1 if is_dns_logical(gateway) else None
         # A call to the gateway's own listener would loop. The ports of an ingress are in its config entry.
         binds = () if gateway.kind == INGRESS_GATEWAY else binds_of(gateway)
@@ -121,7 +123,8 @@ class _Destinations:
                     yield replace(endpoint, host=address, name=name)
 
     def _permits(self, service: str, endpoint: ClusterEndpoint) -> bool:
-        host, port = endpoint.host, endpoint.port
+        host = endpoint.host
+        port = endpoint.port
         if self._is_plain(endpoint):
             return True
         if (ip := parse_ip(host)) is None:
@@ -180,7 +183,8 @@ async def _is_admin(query: ProxyQuery, ports: AdminPorts, host: str, port: int) 
     """Without a response the last result stands, so that a restart of Envoy opens nothing."""
     if query.value is not None and query.index in (0, ports.version):
         await ports.envoy_connected.wait(WAIT_NS / 1e9 if query.index else REFRESH_S)
-    found, version = None, ports.version
+    found = None
+    version = ports.version
     with suppress(TimeoutError):
         async with asyncio.timeout(PROBE_TIMEOUT_S):
             found = await ports.leads_to_admin(host, port)

@@ -124,9 +124,13 @@ def _upstream(chain: CompiledDiscoveryChain, trust: Trust, local: _Endpoints) ->
         key: replace(node, resolver=node.resolver and replace(node.resolver, failover=None))
         for key, node in (chain.nodes or {}).items()
     }
-    renamed, targets, here = {}, {}, chain.datacenter
+    renamed = {}
+    targets = {}
+    here = chain.datacenter
     for key, target in (chain.targets or {}).items():
-        service, subset, is_local = target.service, target.service_subset, _is_local(target, chain)
+        service = target.service
+        subset = target.service_subset
+        is_local = _is_local(target, chain)
         sni = service_sni(service, here, trust.domain, subset=subset)
         # It must not end like a server name, by which anybody selects a cluster of the gateway.
         name = f"{CLUSTER_PREFIX}{sni}~{subset}" + ("" if is_local else "~elsewhere")

@@ -108,7 +108,8 @@ async def access(query: ProxyQuery, service: str, default_allows: bool) -> Servi
     response = await query.next(methods.INTENTION_MATCH, request, allow_stale=query.value is None)
     if not response.matches:
         raise ProconsulError("the response has no list of intentions")
-    intentions, providers = response.matches[0] or (), response.jwt_providers or ()
+    intentions = response.matches[0] or ()
+    providers = response.jwt_providers or ()
     named = {name for row in intentions for name in provider_names(row.jwt, row.permissions or ())}
     query.wait_ns = WAIT_NS
     if named and not providers:
@@ -121,7 +122,8 @@ async def access(query: ProxyQuery, service: str, default_allows: bool) -> Servi
             if isinstance(row, kinds.JWTProviderConfigEntry) and row.name in named
         ]
     allowed = access_of(intentions, default_allows=default_allows, providers=providers)
-    removed, may_have_peers = response.removed_datacenters or (), response.has_peers is not False
+    removed = response.removed_datacenters or ()
+    may_have_peers = response.has_peers is not False
     return replace(allowed, removed_datacenters=removed, may_have_peers=may_have_peers)
 
 

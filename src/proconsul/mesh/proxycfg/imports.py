@@ -77,7 +77,8 @@ class ImportedService(Struct, frozen=True):
 
 async def trust(query: ProxyQuery, peer: str, own_domains: tuple[str, ...]) -> CalledPeer:
     """Returns the roots that verify a peer. Changes come from the leader, so that a deletion arrives."""
-    request, is_first = PeeringQuery(name=peer), query.value is None
+    request = PeeringQuery(name=peer)
+    is_first = query.value is None
     try:
         response = await query.next(methods.PEERING_TRUST_BUNDLE, request, allow_stale=is_first)
     except WITHOUT_PEERING:
@@ -101,7 +102,8 @@ async def service(query: ProxyQuery, peer: str, name: str) -> ImportedService:
     """Returns one imported service."""
     request = ServiceSpecificRequest(service_name=name, connect=True, peer_name=peer)
     rows = (await query.next(methods.HEALTH_SERVICE_NODES, request)).nodes or ()
-    key, before = go_lower(name), query.value or ImportedService()
+    key = go_lower(name)
+    before = query.value or ImportedService()
     found = (await _imported(query, peer, rows, [before])).get(key, ImportedService())
     # Listeners and clusters depend on the names, and must stay while the peer replaces its gateways.
     return replace(found, names=found.names or before.names)

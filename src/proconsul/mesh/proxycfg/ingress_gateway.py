@@ -32,7 +32,8 @@ def ingress_gateway_snapshot(
     leaf = _leaf(gateway.service, agent, certified if ports or entry.tls.enabled else None, inputs)
     permitted = destination_filter(gateway, agent, inputs)
     collector = Upstreams(inputs, agent, trust, shares_routes=True, permitted=permitted)
-    upstreams, served = {}, []
+    upstreams = {}
+    served = []
     for link in links:
         with inputs.section(f"the service {link.service.name}") as section:
             section.value = collector.collect(Upstream(destination_name=link.service.name))

@@ -40,7 +40,8 @@ class ProxyInputs:
     def __init__(self, queries: ProxyQueries) -> None:
         self.envoy_domain = ""
         """The trust domain in the names of the connected Envoy's clusters. It is empty for a new Envoy."""
-        self._queries, self._token = queries, ""
+        self._queries = queries
+        self._token = ""
         self._listening: dict[QueryKey, ProxyQuery] = {}
         self._used: set[QueryKey] = set()
         """The part of `_listening` that the present run has asked for."""
@@ -93,8 +94,12 @@ class ProxyInputs:
 
     def compute(self, token: str, computation: Steps[T]) -> Steps[T | None]:
         """Runs a computation that uses `get`. Returns None if it missed a result that is still to come."""
-        self._token, self._used, self._is_complete = token, set(), True
-        self.is_token_unknown, self._sections, self.problems = False, {}, []
+        self._token = token
+        self._used = set()
+        self._is_complete = True
+        self.is_token_unknown = False
+        self._sections = {}
+        self.problems = []
         result = yield from computation
         if not self._is_complete or (result is not None and self._awaits_optional_results()):
             return None
@@ -109,7 +114,8 @@ class ProxyInputs:
         self, fetch: Callable[[ProxyQuery, *Arguments], Awaitable[T]], *arguments: *Arguments
     ) -> T | None:
         """Returns the newest result, or None if there is none. The arguments must be hashable."""
-        key, common = QueryKey(fetch, arguments, self._token), self._queries.common
+        key = QueryKey(fetch, arguments, self._token)
+        common = self._queries.common
         value: T | None = self._value(
             QueryKey(fetch, arguments, common.token_for(key)) if common else key
         )
@@ -167,14 +173,17 @@ class ProxyInputs:
         While a query of the block is pending, the section has its previous value, or None if it is new. If
         the block raises ValueError, the value is None.
         """
-        section, was_complete, self._is_complete = SnapshotSection(), self._is_complete, True
+        section = SnapshotSection()
+        was_complete = self._is_complete
+        self._is_complete = True
         try:
             yield section
         except ValueError as error:
             section.value = None
             self.leave_out(name, error)
         if not self._is_complete and self._served is not None:
-            section.value, self._is_complete = self._served.get(name), True
+            section.value = self._served.get(name)
+            self._is_complete = True
         self._sections[name] = section.value
         self._is_complete &= was_complete
 

@@ -77,7 +77,8 @@ def mesh_gateway_snapshot(
     gateway: NodeService, agent: ProxyEnvironment, inputs: ProxyInputs
 ) -> Steps[MeshGatewaySnapshot | None]:
     """Returns None while a result is missing. Equal results give equal snapshots, in any order."""
-    trust, servers = inputs.get(fetch.trust), inputs.get(fetch.servers)
+    trust = inputs.get(fetch.trust)
+    servers = inputs.get(fetch.servers)
     datacenters = inputs.get(fetch.remote_datacenters)
     permitted = destination_filter(gateway, agent, inputs)
     services = yield from _local_services(
@@ -132,7 +133,8 @@ def _local_services(
     guarded: frozenset[int] | None,
 ) -> Steps[list[LocalService]]:
     """Only changed shards are computed again, and the services that depend on further queries."""
-    instances, services = inputs.get(mesh_instances) or MeshInstances(), list[LocalService]()
+    instances = inputs.get(mesh_instances) or MeshInstances()
+    services: list[LocalService] = []
     resolvers = yield from inputs.derive(0, _by_shard, inputs.get(fetch.resolvers) or {})
     links = []
     for group in instances.of(""):
@@ -181,10 +183,12 @@ def _shard_services(
     resolvers: Mapping[str, ServiceResolverConfigEntry],
     guarded: frozenset[int] | None,
 ) -> Steps[tuple[list[LocalService], list[_Draft]]]:
-    finished, drafts = [], []
+    finished = []
+    drafts = []
     for name in sorted((proxies.keys() | gateways.keys()) - {""}):
         resolver = resolvers.get(name, NO_RESOLVER)
-        timeout_s, balancer = resolver.connect_timeout_ns / 1e9, resolver.load_balancer or None
+        timeout_s = resolver.connect_timeout_ns / 1e9
+        balancer = resolver.load_balancer or None
         for label, subset in [("", _ALL), *sorted((resolver.subsets or {}).items())]:
             own = yield from _subset(proxies.get(name, ()), subset)
             terminating = yield from _subset(gateways.get(name, ()), subset)
@@ -203,7 +207,8 @@ def _shard_services(
 def _finish(
     draft: _Draft, inputs: ProxyInputs, datacenter: str, permitted: DestinationFilter
 ) -> LocalService:
-    name, endpoints = draft.service.name, draft.service.endpoints
+    name = draft.service.name
+    endpoints = draft.service.endpoints
     if draft.without_gateways:
         # As in sidecars, terminating gateways of a failing service are the last resort.
         section = f"the subset {draft.service.subset!r} of {name}"

@@ -83,7 +83,8 @@ async def mesh_instances(query: ProxyQuery) -> MeshInstances:
 
 def _merge(known: MeshInstances, response: catalog.ServiceDump) -> Steps[MeshInstances | None]:
     """Returns None if the result leaves out a service whose version we do not have."""
-    versions, changed = response.versions or {}, (yield from _groups(response.nodes or ()))
+    versions = response.versions or {}
+    changed = yield from _groups(response.nodes or ())
     unchanged = versions.keys() - {group.name for groups in changed.values() for group in groups}
     if any(known.versions.get(name) != versions[name] for name in unchanged):
         return None
@@ -118,7 +119,8 @@ def _replace_groups(instances: MeshInstances, key: str, new: list[Group]) -> Non
         by_target.setdefault(group.target, []).append(group)
     for target, own in by_target.items():
         others = [group for group in instances.of(target) if go_lower(group.name) != key]
-        groups, number = sorted(others + own, key=lambda group: group.name), shard_of(target)
+        groups = sorted(others + own, key=lambda group: group.name)
+        number = shard_of(target)
         instances.shards[number] = instances.shards.get(number, {}) | {target: groups}
         if not groups:
             del instances.shards[number][target]

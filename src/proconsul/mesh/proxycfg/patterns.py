@@ -27,7 +27,8 @@ def usable_chain(
 
     With `shares_routes`, a rejection would hit other services, so routes that we cannot check go, too.
     """
-    nodes, usable = chain.nodes or {}, []
+    nodes = chain.nodes or {}
+    usable = []
     router = nodes[chain.start_node]
     for route in router.routes or ():
         if route.definition and (problem := route_problem(route.definition, shares_routes)):

@@ -116,7 +116,8 @@ def collect_peer_routes(
     inputs: ProxyInputs,
 ) -> Steps[PeerRoutes | None]:
     """Returns None if there is no peer to route to."""
-    domains, mesh = trust.domains, inputs.get(fetch.mesh)
+    domains = trust.domains
+    mesh = inputs.get(fetch.mesh)
     peers = calling_peers(inputs, trust, gateway.service, MESH_GATEWAY)
     dialed = mesh and mesh.peers_through_gateways and inputs.get(dialed_peers, gateway.service)
     if not (peers or dialed):

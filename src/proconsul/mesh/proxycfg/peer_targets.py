@@ -31,7 +31,9 @@ class PeerTargets:
         trust: Trust,
         permitted: DestinationFilter,
     ) -> None:
-        self._inputs, self._agent, self._permitted = inputs, agent, permitted
+        self._inputs = inputs
+        self._agent = agent
+        self._permitted = permitted
         self._own_domains = trust.domains
 
     def roots(self, peer: str) -> PeerTrust | None:
@@ -55,7 +57,8 @@ class PeerTargets:
         only: Container[tuple[str, int]] | None = None,
     ) -> UpstreamTarget:
         """Returns the peer's gateways, or ours if `mode` is `local`. `only` selects some instances."""
-        roots, names = self.roots(peer), found.names
+        roots = self.roots(peer)
+        names = found.names
         if roots is None or names is None or names.trust_domain != roots.domain:
             if found.is_refused or names:
                 self._inputs.leave_out(

@@ -31,7 +31,8 @@ from proconsul.util.errors import ProconsulError
 log = logging.getLogger("proconsul.proxycfg")
 
 WAIT_NS = 600_000_000_000
-RETRY_S_MIN, RETRY_S_MAX = 0.1, QUERY_RETRY_S
+RETRY_S_MIN = 0.1
+RETRY_S_MAX = QUERY_RETRY_S
 FAILURES_MAX = 3
 """A warning is logged after this many failures in a row."""
 OPTIONAL_TIMEOUT_S = 1.0
@@ -84,8 +85,11 @@ class ProxyQueries:
         scope: TaskScope,
         common: CommonReads | None = None,
     ) -> None:
-        self.datacenter, self.caller, self.leaves = (datacenter, caller, leaves)
-        self.scope, self.common = scope, common
+        self.datacenter = datacenter
+        self.caller = caller
+        self.leaves = leaves
+        self.scope = scope
+        self.common = common
         self._running: dict[QueryKey, tuple[ProxyQuery, asyncio.Task[None]]] = {}
 
     def listen(self, key: QueryKey, changed: asyncio.Event) -> ProxyQuery:
@@ -113,10 +117,14 @@ class ProxyQuery:
     """One blocking query, which is repeated."""
 
     def __init__(self, queries: ProxyQueries, token: str | None) -> None:
-        self.datacenter, self.leaves, self.token = queries.datacenter, queries.leaves, token or ""
+        self.datacenter = queries.datacenter
+        self.leaves = queries.leaves
+        self.token = token or ""
         self._caller = queries.common.caller if token is None and queries.common else queries.caller
-        self._tests_token, self.is_common = True, token is None
-        self._backoff, self._refusals = Backoff(RETRY_S_MIN, RETRY_S_MAX), 0
+        self._tests_token = True
+        self.is_common = token is None
+        self._backoff = Backoff(RETRY_S_MIN, RETRY_S_MAX)
+        self._refusals = 0
         self.listeners: set[asyncio.Event] = set()
         self.value: Any = None
         """The newest result; None before the first."""
@@ -151,7 +159,9 @@ class ProxyQuery:
                 await asyncio.sleep(delay_s)
                 continue
             self._backoff.reset()
-            self._refusals, self.is_token_unknown, self.is_revoked = 0, False, False
+            self._refusals = 0
+            self.is_token_unknown = False
+            self.is_revoked = False
             if value != self.value:
                 self.value = value
                 self._announce()

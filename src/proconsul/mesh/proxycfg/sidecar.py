@@ -34,7 +34,8 @@ def sidecar_snapshot(
     sidecar: NodeService, agent: ProxyEnvironment, inputs: ProxyInputs
 ) -> Steps[SidecarSnapshot | None]:
     """Returns None while the certificates or the intentions are missing."""
-    proxy, settings = sidecar.proxy, Settings(sidecar.proxy.config)
+    proxy = sidecar.proxy
+    settings = Settings(sidecar.proxy.config)
     service = proxy.destination_service_name
     if (trust := inputs.get(fetch.trust)) is None:
         return None
@@ -42,7 +43,8 @@ def sidecar_snapshot(
     access = inputs.get(fetch.access, service, agent.default_allows)
     peers = calling_peers(inputs, trust, service) if access and access.may_have_peers else ()
     protocol = settings.text("protocol").lower() or inputs.get(fetch.protocol, service)
-    collector, upstreams = Upstreams(inputs, agent, trust), []
+    collector = Upstreams(inputs, agent, trust)
+    upstreams = []
     for wanted in proxy.upstreams or ():
         bind = _bind_of(wanted, agent)
         if _is_forbidden(bind.socket_path, agent, inputs):
@@ -119,7 +121,8 @@ def _local_targets(
     sidecar: NodeService, agent: ProxyEnvironment, inputs: ProxyInputs
 ) -> tuple[ClusterEndpoint, tuple[ExposePath, ...]]:
     """Returns the application and the exposed paths. With the port 0, Envoy gets no endpoint."""
-    host, port = sidecar.proxy.local_service_address or LOOPBACK, sidecar.proxy.local_service_port
+    host = sidecar.proxy.local_service_address or LOOPBACK
+    port = sidecar.proxy.local_service_port
     exposed = tuple(
         path
         for path in (*(sidecar.proxy.expose.paths or ()), *agent.exposed_checks(sidecar))

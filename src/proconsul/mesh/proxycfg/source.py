@@ -105,13 +105,15 @@ class _Builder:
     """Builds the resources of one proxy, and remembers from what."""
 
     def __init__(self, shared: SharedParts) -> None:
-        self._parts, self._parts_with_options = Assembly(shared), Assembly()
+        self._parts = Assembly(shared)
+        self._parts_with_options = Assembly()
         self.snapshot: Any = None
         self.options = ProxyOptions()
 
     async def build(self, proxy: NodeService, snapshot: Any, options: ProxyOptions) -> ResourceSet:
         """Most resources take less time to build than to hand to a thread."""
-        self.snapshot, self.options = snapshot, options
+        self.snapshot = snapshot
+        self.options = options
         build = partial(KINDS[proxy.kind].resources, snapshot, self._parts)
         if options != ProxyOptions():
             built = await compute(lambda: apply_options(build(), options, self._parts_with_options))
@@ -138,9 +140,11 @@ class _ReadingToken:
     """
 
     def __init__(self, proxy_id: str, envoy_token: str) -> None:
-        self._proxy_id, self._envoy_token = proxy_id, envoy_token
+        self._proxy_id = proxy_id
+        self._envoy_token = envoy_token
         self._clock = asyncio.get_running_loop().time
-        self._unknown, self._retry_at = "", 0.0
+        self._unknown = ""
+        self._retry_at = 0.0
 
     def token(self, registered: str) -> str:
         """An unknown token is tried again from time to time, since it may only have been replicated late."""
@@ -156,7 +160,8 @@ class _ReadingToken:
             "register the proxy with a valid token",
             self._proxy_id,
         )
-        self._unknown, self._retry_at = registered, self._clock() + TOKEN_RECHECK_S
+        self._unknown = registered
+        self._retry_at = self._clock() + TOKEN_RECHECK_S
         return True
 
 
@@ -174,8 +179,10 @@ class ProxySource:
     ) -> None:
         """`default_token` reads for proxies that were registered without a token. `authorizer` says what
         the token that an Envoy shows may do. Sources with the same `shared` reuse each other's resources."""
-        self._environment, self._registry = environment, registry
-        self._default_token, self._authorizer = default_token, authorizer
+        self._environment = environment
+        self._registry = registry
+        self._default_token = default_token
+        self._authorizer = authorizer
         self._shared = SharedParts() if shared is None else shared
         self._standby = Standby(queries, registry, self._registered_token, self._refresh)
 
@@ -206,10 +213,12 @@ class ProxySource:
     async def _follow(
         self, proxy_id: str, token: str, state: ProxyState
     ) -> AsyncGenerator[ResourceSet, None]:
-        inputs, builder = state.inputs, _Builder(self._shared)
+        inputs = state.inputs
+        builder = _Builder(self._shared)
         wake = partial(inputs.changed.set)  # it must differ from the callback of the standby
         unsubscribe = self._registry.subscribe(wake, proxy_id)
-        resources, logged = ResourceSet(), set[str]()
+        resources = ResourceSet()
+        logged: set[str] = set()
         reading = _ReadingToken(proxy_id, token or self._default_token())
         if state.token != self._registered_token(proxy_id):
             reading.replace(self._registered_token(proxy_id))
@@ -221,7 +230,8 @@ class ProxySource:
                 is_isolated = proxy.kind == CONNECT_PROXY and not proxy.proxy.expose.checks
                 unsubscribe()
                 unsubscribe = self._registry.subscribe(wake, proxy_id if is_isolated else None)
-                registered, owner = self._registered_token(proxy_id), self._standby.owner_of(proxy)
+                registered = self._registered_token(proxy_id)
+                owner = self._standby.owner_of(proxy)
                 collecting = _collect(proxy, self._environment, inputs)
                 found = await run_steps(inputs.compute(reading.token(registered), collecting))
                 snapshot, options = found or (None, builder.options)
@@ -230,7 +240,8 @@ class ProxySource:
                 if found and builder.snapshot is None and await self._gained_defaults(proxy):
                     continue
                 if found:
-                    state.owner, state.token = owner, reading.token(registered)
+                    state.owner = owner
+                    state.token = reading.token(registered)
                 current_banner = partial(self._banner, proxy, token, reading.token(registered))
                 if (banner := await current_banner()) and snapshot is not None:
                     snapshot = replace(snapshot, banner=banner)
@@ -288,7 +299,8 @@ class ProxySource:
     ) -> None:
         """Waits until a proxy has to be looked at again."""
         loop = asyncio.get_running_loop()
-        earliest, recheck = loop.time() + PAUSE_S, loop.call_later(TOKEN_RECHECK_S, changed.set)
+        earliest = loop.time() + PAUSE_S
+        recheck = loop.call_later(TOKEN_RECHECK_S, changed.set)
         try:
             while not changed.is_set() and await current_banner() is banner:
                 await wait_for_event(changed, BANNER_RECHECK_S if banner else None)

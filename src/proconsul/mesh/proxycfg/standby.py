@@ -22,7 +22,8 @@ from proconsul.runtime.time_limit import wait_for_event
 
 PROXIES_MAX = 256
 """Beyond this number, only proxies that have had an Envoy are followed. Each costs several queries."""
-PAUSE_S, SCAN_S = 0.1, 1.0
+PAUSE_S = 0.1
+SCAN_S = 1.0
 """The least time between two computations for one proxy, and between two searches for new proxies."""
 RECHECK_S = 10.0
 """A change of the agent's default token is noticed within this time."""
@@ -49,8 +50,10 @@ class Standby:
         registered_token: Callable[[str], str],
         refresh: Callable[[NodeService, ProxyState], Awaitable[None]],
     ) -> None:
-        self._queries, self._registry = queries, registry
-        self._registered_token, self._refresh = registered_token, refresh
+        self._queries = queries
+        self._registry = registry
+        self._registered_token = registered_token
+        self._refresh = refresh
         self._scope = queries.scope
         self._kept: dict[str, tuple[ProxyState, asyncio.Task[None]]] = {}
         self._streams = Counter[str]()

@@ -33,7 +33,8 @@ def terminating_gateway_snapshot(
     gateway: NodeService, agent: ProxyEnvironment, inputs: ProxyInputs
 ) -> Steps[TerminatingGatewaySnapshot | None]:
     """Returns None while the roots or the gateway's config entry are not known."""
-    trust, resolvers = inputs.get(fetch.trust), inputs.get(fetch.resolvers) or {}
+    trust = inputs.get(fetch.trust)
+    resolvers = inputs.get(fetch.resolvers) or {}
     links = inputs.get(fetch.linked_services, gateway.service, TERMINATING_GATEWAY)
     settings = inputs.get(fetch.link_settings, gateway.service)
     if trust is None or links is None or settings is None:
@@ -42,7 +43,8 @@ def terminating_gateway_snapshot(
         # Its connections may be open.
         trust = replace(trust, other_domains=(*trust.other_domains, first))
     timeout_s = Settings(gateway.proxy.config).seconds("connect_timeout_ms") or CONNECT_TIMEOUT_S
-    services, permitted = [], destination_filter(gateway, agent, inputs)
+    services = []
+    permitted = destination_filter(gateway, agent, inputs)
     for name in (link.service.name for link in links):
         # The settings in `links` are incomplete, and may be those of `*` although the service is named.
         link = settings.get(go_lower(name)) or settings.get(WILDCARD)

@@ -48,7 +48,8 @@ from proconsul.util.address import is_ip
 from proconsul.util.gocase import go_lower
 from proconsul.util.steps import Steps
 
-TAGGED_MAX, DIRECT_MAX = 32, 1024
+TAGGED_MAX = 32
+DIRECT_MAX = 1024
 """Limits for the addresses from one service's registrations, because all upstreams share one listener."""
 IMPORTED_MAX = 1024
 """The limit for the filter chains of imported services in that listener, which repeats them for each port of
@@ -130,10 +131,12 @@ def _allowed(service: str, mode: str, inputs: ProxyInputs) -> _Allowed | None:
     if allowed is None or not allowed.is_from_consul:
         return allowed
     internal, external = (inputs.get(intention_upstreams, service, flag) for flag in (False, True))
-    central, mesh = inputs.get(central_config, service), inputs.get(fetch.mesh)
+    central = inputs.get(central_config, service)
+    mesh = inputs.get(fetch.mesh)
     if internal is None or external is None or central is None or mesh is None:
         return None
-    configs, destinations = _configs(central, mode), inputs.get(fetch.destinations) or {}
+    configs = _configs(central, mode)
+    destinations = inputs.get(fetch.destinations) or {}
     upstreams = []
     for name in sorted({*internal, *external}):
         config = configs.get(name, configs.get(WILDCARD)) or {}
@@ -163,8 +166,10 @@ def collect_transparent(
     sidecar: NodeService, collector: Upstreams, inputs: ProxyInputs
 ) -> Steps[tuple[Outbound, Interception]]:
     """Returns how the sidecar treats redirected connections in both directions."""
-    proxy, claims = sidecar.proxy, list[_Claim]()
-    service, mode = proxy.destination_service_name, proxy.mesh_gateway.mode
+    proxy = sidecar.proxy
+    claims: list[_Claim] = []
+    service = proxy.destination_service_name
+    mode = proxy.mesh_gateway.mode
     with inputs.section(OUTBOUND_LISTENER) as section:
         section.value = _allowed(service, mode, inputs)
     allowed = section.value or _Allowed()
@@ -196,10 +201,8 @@ def collect_transparent(
 def _peer_claims(
     proxy: ConnectProxyConfig, peer: str, limit: int, collector: Upstreams, inputs: ProxyInputs
 ) -> Steps[list[_Claim]]:
-    central, mode = (
-        inputs.get(central_config, proxy.destination_service_name),
-        proxy.mesh_gateway.mode,
-    )
+    central = inputs.get(central_config, proxy.destination_service_name)
+    mode = proxy.mesh_gateway.mode
     imported = inputs.get(imports.services, peer) if collector.peers.roots(peer) else None
     if central is None or imported is None:
         return []
@@ -219,7 +222,8 @@ def _peer_claims(
 
 
 def _without_listener_settings(wanted: Upstream, inputs: ProxyInputs) -> Upstream:
-    name, config = wanted.destination_name, dict(wanted.config or {})
+    name = wanted.destination_name
+    config = dict(wanted.config or {})
     for setting in (*UPSTREAM_HATCHES, "balance_outbound_connections"):
         if config.pop(setting, None):
             inputs.leave_out(f"{setting} of {name}", "it needs an upstream with a local_bind_port")
@@ -229,14 +233,16 @@ def _without_listener_settings(wanted: Upstream, inputs: ProxyInputs) -> Upstrea
 def _claims(
     implicit: ImplicitUpstream, collector: Upstreams, inputs: ProxyInputs
 ) -> Iterator[_Claim]:
-    name, destination = implicit.settings.destination_name, implicit.destination
+    name = implicit.settings.destination_name
+    destination = implicit.destination
     wanted = _without_listener_settings(implicit.settings, inputs)
     if destination is not None:
         for address in destination.addresses or ():
             gateways = collector.of_destination(wanted, address)
             yield _Claim(_dialed(address, destination.port), name, gateways)
         return
-    upstream, local = collector.collect(wanted), collector.local_instances(name)
+    upstream = collector.collect(wanted)
+    local = collector.local_instances(name)
     if upstream is not None:
         for address in implicit.addresses or upstream.chain.virtual_ips:
             yield _Claim(Dialed(address), name, upstream, is_assigned=True)

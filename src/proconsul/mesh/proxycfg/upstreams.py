@@ -44,8 +44,11 @@ class Upstreams:
         permitted: DestinationFilter = keep_all,
     ) -> None:
         """`shares_routes` is True if the routes of several upstreams are in one resource of Envoy."""
-        self._shares_routes, self._permitted = shares_routes, permitted
-        self._inputs, self._datacenter, self._trust_domain = inputs, agent.datacenter, trust.domain
+        self._shares_routes = shares_routes
+        self._permitted = permitted
+        self._inputs = inputs
+        self._datacenter = agent.datacenter
+        self._trust_domain = trust.domain
         self.peers = PeerTargets(inputs, agent, trust, permitted)
         self._other_domains = trust.other_domains
         self._naming_domain = inputs.naming_domain(trust.domain)
@@ -67,7 +70,8 @@ class Upstreams:
         )
         if chain is None:
             return None
-        targets, renamed = {}, {}
+        targets = {}
+        renamed = {}
         for key, target in (chain.targets or {}).items():
             if target.peer:
                 imported = self.peers.service(target.peer, target.service)
@@ -96,7 +100,8 @@ class Upstreams:
         self, wanted: catalog.Upstream, found: ImportedService, default_mode: str = ""
     ) -> ResolvedUpstream:
         """An imported service becomes a chain with one target, since only the peer's entries route it."""
-        name, peer = wanted.destination_name, wanted.destination_peer or ""
+        name = wanted.destination_name
+        peer = wanted.destination_peer or ""
         overrides = overrides_of(wanted, self._datacenter, default_mode)
         if found.names and not overrides.override_protocol:
             overrides = replace(overrides, override_protocol=found.names.protocol)
@@ -111,7 +116,8 @@ class Upstreams:
         self, chain: chains.CompiledDiscoveryChain, key: str, resolved: UpstreamTarget
     ) -> str:
         """Returns Consul's name, unless another upstream has it for a cluster that works differently."""
-        target, domain = (chain.targets or {})[key], resolved.roots and resolved.roots.domain
+        target = (chain.targets or {})[key]
+        domain = resolved.roots and resolved.roots.domain
         name = peer_cluster(target.service, target.peer or "", domain or "unknown")
         resolvers = (node.resolver for node in (chain.nodes or {}).values() if node.resolver)
         if (resolver := next((row for row in resolvers if row.target == key), None)) is None:
@@ -146,7 +152,9 @@ class Upstreams:
 
     def of_destination(self, wanted: catalog.Upstream, address: str) -> ResolvedUpstream:
         """One address of a `Destination` becomes a chain that leads to its terminating gateways."""
-        name, here, subset = wanted.destination_name, self._datacenter, destination_subset(address)
+        name = wanted.destination_name
+        here = self._datacenter
+        subset = destination_subset(address)
         cluster = service_sni(name, here, self._naming_domain, subset=subset)
         if self._owners.setdefault(cluster, name) != name:
             cluster = f"{cluster}~{name}"
@@ -163,11 +171,13 @@ class Upstreams:
         self, wanted: catalog.Upstream, overrides: DiscoveryChainRequest
     ) -> ResolvedUpstream:
         """A prepared query becomes a chain with one target, in the datacenter that has answered."""
-        name, datacenter = wanted.destination_name, overrides.evaluate_in_datacenter
+        name = wanted.destination_name
+        datacenter = overrides.evaluate_in_datacenter
         cluster = f"{name}.{DEFAULT_NAMESPACE}.{datacenter}.query.{self._naming_domain}"
         timeout_ns = overrides.override_connect_timeout_ns or CONNECT_TIMEOUT_NS
         target = chains.DiscoveryTarget(service=name, datacenter=datacenter, name=cluster)
-        mode, digest = overrides.override_mesh_gateway.mode, ""
+        mode = overrides.override_mesh_gateway.mode
+        digest = ""
         if self._query_overrides.setdefault(cluster, overrides) != overrides:
             digest = customization_hash(mode, overrides.override_protocol, timeout_ns)
         chain = replace(_chain_to(target, overrides), customization_hash=digest)
@@ -223,7 +233,8 @@ class Upstreams:
     def _target(
         self, target: chains.DiscoveryTarget, found: fetch.Instances | None
     ) -> UpstreamTarget:
-        datacenter, through = target.datacenter, first_gateways(target, self._datacenter)
+        datacenter = target.datacenter
+        through = first_gateways(target, self._datacenter)
         identity = (
             "" if target.external else _identity(self._trust_domain, datacenter, target.service)
         )
@@ -273,7 +284,8 @@ def _chain_to(
     target: chains.DiscoveryTarget, overrides: DiscoveryChainRequest
 ) -> chains.CompiledDiscoveryChain:
     """Returns a chain with a single target, whose ID is the name of its service."""
-    name, timeout_ns = target.service, overrides.override_connect_timeout_ns or CONNECT_TIMEOUT_NS
+    name = target.service
+    timeout_ns = overrides.override_connect_timeout_ns or CONNECT_TIMEOUT_NS
     resolver = chains.DiscoveryResolver(default=True, connect_timeout_ns=timeout_ns, target=name)
     return chains.CompiledDiscoveryChain(
         service_name=name,

@@ -78,14 +78,18 @@ async def enable(context: ServerContext) -> None:
 
 async def run(context: ServerContext) -> None:
     """The leader's routine. It runs until it is cancelled, and looks only at the names that have changed."""
-    store, version, is_reserving = context.store, -1, False
+    store = context.store
+    version = -1
+    is_reserving = False
     while True:
         entries = store.config_entries.get(c.MESH, c.MESH)
         watches = [store.catalog.version().watch, store.virtual_ips_version().watch, entries.watch]
         watches.append(store.intentions.get("").watch)
-        names, version = store.changed_since(version, *_TOPICS), store.version
+        names = store.changed_since(version, *_TOPICS)
+        version = store.version
         if names is None:
-            names, is_reserving = _all_names(store.tables), False
+            names = _all_names(store.tables)
+            is_reserving = False
         former = store.metadata.get(_FORMER_TABLE).value
         is_used = is_reserving or bool(former) or _uses_transparent_mode(store.tables, names)
         servers = context.raft_servers()
@@ -104,7 +108,8 @@ async def run(context: ServerContext) -> None:
                     await assign_manual(context, row.service, row.manual)
                 await context.update_record(_FORMER_TABLE, lambda _: None)
         elif is_used:
-            version, is_reserving = -1, False
+            version = -1
+            is_reserving = False
         # No watch reports that an old server has left Raft.
         await next_change(watches, None if servers.has(Capability.VIRTUAL_IPS) else 5.0)
         await asyncio.sleep(BATCH_S)

@@ -46,11 +46,14 @@ class VirtualIPs:
     """The virtual IPs of this datacenter."""
 
     def __init__(self, context: ServerContext) -> None:
-        self._context, self._store, self._scanner = context, context.store, Scanner(context)
+        self._context = context
+        self._store = context.store
+        self._scanner = Scanner(context)
 
     async def lookup(self, request: ServiceSpecificRequest, call: Call) -> str:
         """Returns the virtual IP of a service, or "" if it has none or is hidden from the token."""
-        name, t = request.service_name, self._store.tables
+        name = request.service_name
+        t = self._store.tables
         if request.peer_name:
             row = addresses_of(t, name, request.peer_name)
             return row.address if row and call.authorizer.for_imported().service_read(name) else ""
@@ -64,7 +67,9 @@ class VirtualIPs:
         self, request: v.ImplicitUpstreamsRequest, call: Call
     ) -> v.IndexedImplicitUpstreams:
         """Returns the readable services that a service may call, at least with some requests."""
-        store, source, authorizer = self._store, request.service_name, call.authorizer
+        store = self._store
+        source = request.service_name
+        authorizer = call.authorizer
         refuse(long_name(ServiceName=source, GatewayMode=request.gateway_mode))
         authorizer.require("intention:read", source)
 
@@ -101,14 +106,16 @@ class VirtualIPs:
 
     def _allowed(self, source: str) -> Steps[QueryResult[list[str]]]:
         """Returns the names that a source may call. Only a wildcard makes them depend on all services."""
-        store, entry = self._store, IntentionMatchEntry(c.DEFAULT_NAMESPACE, source)
+        store = self._store
+        entry = IntentionMatchEntry(c.DEFAULT_NAMESPACE, source)
         index, intentions, watch = yield from store.intentions.matching(
             ixn.MATCH_SOURCE, entry, only_verdicts=True
         )
 
         def all_services() -> Iterator[str]:
             nonlocal watch
-            t, entries = store.tables, store.config_entries.get(c.MESH, c.MESH)
+            t = store.tables
+            entries = store.config_entries.get(c.MESH, c.MESH)
             watch = watch.merged(entries.watch, store.virtual_ips_version().watch)
             names = (_spelling(t, row) for row in t.virtual_ips.values() if not row.service.peer)
             yield from sorted({*destinations(t), *filter(is_valid_sni, names)})
@@ -120,7 +127,9 @@ class VirtualIPs:
     def _describe(
         self, request: v.ImplicitUpstreamsRequest, names: list[str], find: Find
     ) -> v.IndexedImplicitUpstreams:
-        t, source, upstreams = self._store.tables, request.service_name, []
+        t = self._store.tables
+        source = request.service_name
+        upstreams = []
         for settings in central_upstreams(source, request.gateway_mode, names, find):
             if destination := destination_of(t, settings.destination_name):
                 upstreams.append(v.ImplicitUpstream(settings, destination=destination))
@@ -138,7 +147,9 @@ class VirtualIPs:
     async def assign(self, request: v.ManualVIPsRequest, call: Call) -> v.ManualVIPsResponse:
         """Replaces the manual addresses of a service. Other services that have one of them lose it."""
         call.authorizer.require("mesh:write")
-        context, name, wanted = self._context, request.service, set(request.manual_vips or ())
+        context = self._context
+        name = request.service
+        wanted = set(request.manual_vips or ())
         _check_manual(wanted)
         if addresses_of(self._store.tables, name) is None:
             is_found = name in allocation.spellings_in_mesh(self._store, go_lower(name))

@@ -30,7 +30,8 @@ def decode_request(data: bytes) -> tuple[ProxyId, DeltaRequest]:
     except DecodeError as error:
         raise WireError(f"malformed discovery request: {error}") from error
     # A subscription by locator asks for the same thing under a newer name.
-    added, removed = message.subscribe_locators, message.unsubscribe_locators
+    added = message.subscribe_locators
+    removed = message.unsubscribe_locators
     counts = len(message.subscribe) + len(added), len(message.unsubscribe) + len(removed)
     if max(*counts, len(message.versions)) > NAMES_MAX:
         raise WireError(f"more than {NAMES_MAX} names in one discovery request")

@@ -41,9 +41,11 @@ log = logging.getLogger("proconsul.envoy")
 REQUEST_BYTES_MAX = 4 << 20
 FIRST_REQUEST_S_MAX = 10.0
 """How long a large first request may take, while others wait for its slot."""
-FIRST_REQUESTS_MAX, FIRST_REQUESTS_OF_CLIENT = 8, 2
+FIRST_REQUESTS_MAX = 8
+FIRST_REQUESTS_OF_CLIENT = 2
 """How many large first requests are read concurrently. Each may have 4 MB."""
-NAMES_BYTES_MAX, ALL_NAMES_BYTES_MAX = 32 << 20, 256 << 20
+NAMES_BYTES_MAX = 32 << 20
+ALL_NAMES_BYTES_MAX = 256 << 20
 """The memory for the names that one stream subscribes to, and for those of all streams."""
 FEW_NAMES_BYTES = 256 * 1024
 """A stream may use this much even beyond `ALL_NAMES_BYTES_MAX`. It is enough for hundreds of upstreams."""
@@ -82,7 +84,8 @@ class SharedStreamState:
         """How many responses all streams have sent."""
         self.refusals = 0
         """How many NACKs all streams have received."""
-        self._large_responses, self._last_sent = FairSemaphore(1), asyncio.Event()
+        self._large_responses = FairSemaphore(1)
+        self._last_sent = asyncio.Event()
         self._last_sent.set()
 
     async def send_large(self, call: GrpcCall, response: DeltaResponse) -> None:
@@ -109,7 +112,8 @@ class XdsStream:
     """One connected Envoy."""
 
     def __init__(self, shared: SharedStreamState, call: GrpcCall) -> None:
-        self._shared, self._call = shared, call
+        self._shared = shared
+        self._call = call
         self._names_bytes = 0
         self._subscriptions = Subscriptions()
         self._listeners = ListenerHistory()
@@ -123,7 +127,8 @@ class XdsStream:
     async def run(self) -> None:
         """Serves until Envoy ends the stream. Raises `GrpcError` or `WireError` if we end it."""
         await self._check_token()
-        slots, token = self._shared.slots, self._call.token
+        slots = self._shared.slots
+        token = self._call.token
         lease = asyncio.timeout(None)
         try:
             async with lease:
@@ -310,5 +315,6 @@ def _encode(response: DeltaResponse) -> bytes:
     )
     for resource in response.resources:
         body = message.resources.add(name=resource.name, version=resource.version).resource
-        body.type_url, body.value = response.type_url, resource.body
+        body.type_url = response.type_url
+        body.value = resource.body
     return encode(message)

@@ -16,7 +16,8 @@ class StreamSlots:
 
     def __init__(self, count: int, *, acls: bool) -> None:
         """Without `acls`, no stream is displaced, because anybody can invent tokens."""
-        self.count, self._acls = count, acls
+        self.count = count
+        self._acls = acls
         self.used = 0
         self._of_tokens: dict[str, list[Displace]] = {}
         """The newest stream of each token is last. No list is empty."""

@@ -115,7 +115,8 @@ class Subscriptions:
 
     def _with_fallbacks(self, listeners: Mapping[str, XdsResource]) -> dict[str, XdsResource]:
         """Also forgets the refusals of listeners that have changed since."""
-        chosen, refused = dict(listeners), set[str]()
+        chosen = dict(listeners)
+        refused: set[str] = set()
         for name in listeners:
             while (
                 listener := chosen[name]
@@ -140,7 +141,8 @@ class Subscriptions:
 
         Raises `WireError` if the peer exceeds a bound.
         """
-        url, state = request.type_url, self._types.get(request.type_url)
+        url = request.type_url
+        state = self._types.get(request.type_url)
         first = state is None
         if state is None:
             state = self._types[url] = self._new_state(request)
@@ -172,7 +174,9 @@ class Subscriptions:
     def _acknowledge(self, state: TypeState, request: DeltaRequest) -> XdsNack | None:
         if not state.awaited or request.nonce != state.awaited:
             return None
-        (names, removed), state.offered, state.awaited = state.offered, ((), ()), ""
+        (names, removed) = state.offered
+        state.offered = ((), ())
+        state.awaited = ""
         if request.error is None:
             state.refused.difference_update(names)
             state.unaccepted.difference_update(names)
@@ -194,7 +198,8 @@ class Subscriptions:
 
     def poll(self, now: float) -> list[DeltaResponse]:
         """Returns what can be sent now, in this order."""
-        target, unsent = self._target, self._unsent
+        target = self._target
+        unsent = self._unsent
         if target is None:
             return []
         self._in_grace = {
@@ -280,7 +285,8 @@ class Subscriptions:
         )
 
     def _destinations_known(self, target: ResourceSet) -> bool:
-        clusters, endpoints = self._types.get(CLUSTER), self._types.get(ENDPOINT)
+        clusters = self._types.get(CLUSTER)
+        endpoints = self._types.get(ENDPOINT)
         if clusters is None:
             return True
         for type_url in DESTINATIONS:

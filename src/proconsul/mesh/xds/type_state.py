@@ -58,7 +58,9 @@ class TypeState:
 
     def retarget(self, target: Mapping[str, XdsResource]) -> None:
         """Sets the resources that exist from now on."""
-        old, self.target, self.is_complete = self.target, target, False
+        old = self.target
+        self.target = target
+        self.is_complete = False
         for name in self.missing.keys() & target.keys():
             del self.missing[name]
         for name in old.keys() - target.keys():
@@ -79,7 +81,8 @@ class TypeState:
         if self.is_complete:
             return []
         target = self.target
-        sent, names = self.sent, target if self.wildcard else self.names
+        sent = self.sent
+        names = target if self.wildcard else self.names
         owed = [
             new for name, new in target.items() if sent.get(name) != new.version and name in names
         ]
@@ -91,7 +94,8 @@ class TypeState:
 
         Those that have waited longest come first, so that frequent changes of others cannot hold them up.
         """
-        owed, waiting = self.owed(), self.deferred
+        owed = self.owed()
+        waiting = self.deferred
         if waiting:
             owed.sort(key=lambda resource: waiting.get(resource.name, len(waiting)))
         sizes = (len(each.name) + len(each.body) for each in owed)
@@ -158,7 +162,8 @@ class TypeState:
 
     def offer(self, nonce: str, resources: Sequence[XdsResource], removed: Sequence[str]) -> None:
         """Notes a response that is being sent."""
-        self.awaited, self.has_responded = nonce, True
+        self.awaited = nonce
+        self.has_responded = True
         self.offered = tuple(resource.name for resource in resources), tuple(removed)
         self.unaccepted.update(name for name in self.offered[0] if name not in self.sent)
         self.unaccepted.difference_update(removed)

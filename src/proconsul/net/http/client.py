@@ -31,7 +31,8 @@ _READ_BYTES = BLANKS_MAX // 2
 _QUOTED_CHARS_MAX = 256
 _FRAMING = frozenset({"connection", "content-length", "transfer-encoding"})
 _WITH_BODY = frozenset({"POST", "PUT", "PATCH"})
-_TOKEN, _VALUE = re.compile(TOKEN), re.compile(FIELD_VALUE)
+_TOKEN = re.compile(TOKEN)
+_VALUE = re.compile(FIELD_VALUE)
 _SPACE_IN_NAME = re.compile(rb"(?!HTTP/)[^\s:]+ [^:]*:")
 _SPACES_BEFORE_STATUS = re.compile(rb"\A(HTTP/\d\.\d ) +")
 _INVALID = "invalid method or header, for example with a line break"
@@ -69,7 +70,8 @@ async def send_request(
 
     Raises OSError, or ValueError if the request or the head of the response is invalid.
     """
-    fields, target = _fields(method, headers, body), quote(target, safe=punctuation)
+    fields = _fields(method, headers, body)
+    target = quote(target, safe=punctuation)
     names = {name.lower() for name in headers}
     asks_for_gzip = method != "HEAD" and names.isdisjoint({"accept-encoding", "range"})
     if asks_for_gzip:
@@ -88,7 +90,8 @@ async def send_request(
         tail, is_complete = await _read_body(parts, body_bytes_max, response_bytes_max, is_gzip)
     status = int(head.get(b":status", "")[:4])
     phrase = head.get(b":reason", reason(status)[4:] if status in STATUS_LINES else "")
-    location, content_type = head.get(b"location", ""), head.get(b"content-type", "")
+    location = head.get(b"location", "")
+    content_type = head.get(b"content-type", "")
     return ClientResponse(
         status, phrase[:_QUOTED_CHARS_MAX], location, tail, content_type, is_complete
     )
@@ -123,7 +126,8 @@ async def _read_body(
     parts: _Parts, kept_bytes: int, left: int, is_gzip: bool
 ) -> tuple[bytes, bool]:
     """Returns the end of a body of up to `left` bytes, and whether it was complete."""
-    tail, gzip = bytearray(), zlib.decompressobj(_GZIP_FORMAT) if is_gzip else None
+    tail = bytearray()
+    gzip = zlib.decompressobj(_GZIP_FORMAT) if is_gzip else None
     with suppress(OSError, ValueError, zlib.error):  # as in Consul, the status still counts
         async for part in parts:
             if isinstance(part, bytes):
@@ -175,9 +179,12 @@ class _Stream(httpcore.AsyncNetworkStream):
     def __init__(
         self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter, bytes_max: int
     ) -> None:
-        self._reader, self._writer = reader, writer
-        self._unread_bytes, self.blanks = bytes_max, 0
-        self.is_in_head, self._is_1_0 = True, False
+        self._reader = reader
+        self._writer = writer
+        self._unread_bytes = bytes_max
+        self.blanks = 0
+        self.is_in_head = True
+        self._is_1_0 = False
 
     @override
     async def read(self, max_bytes: int, timeout: float | None = None) -> bytes:

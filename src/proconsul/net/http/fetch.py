@@ -47,10 +47,14 @@ async def fetch(
     tls = (tls or await tls_context(False)) if url.scheme == "https" else None
     usual = {"Host": url.authority, "User-Agent": "proconsul", "Authorization": url.authorization}
     proxy = proxy_for(url, os.environ)
-    peer, target, tunnel = url, url.target, proxy
+    peer = url
+    target = url.target
+    tunnel = proxy
     if proxy is not None and tls is None:
         usual["Proxy-Authorization"] = proxy.authorization
-        peer, target, tunnel = proxy, url.absolute, None
+        peer = proxy
+        target = url.absolute
+        tunnel = None
     exchange = partial(
         send_request,
         method=method,

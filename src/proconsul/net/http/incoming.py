@@ -36,7 +36,9 @@ class Phase(Enum):
     BODY = auto()
 
 
-IDLE, HEADERS, BODY = Phase.IDLE, Phase.HEADERS, Phase.BODY
+IDLE = Phase.IDLE
+HEADERS = Phase.HEADERS
+BODY = Phase.BODY
 """These aliases exist because looking up a member of an enum is slow."""
 
 
@@ -50,7 +52,9 @@ class Incoming:
 
     def __init__(self, server: HttpServer, kept: Callable[[OSError | None], None]) -> None:
         """`kept` is called after each part of a spooled body was written, with the error if that failed."""
-        self._server, self._limits, self._kept = server, server.limits, kept
+        self._server = server
+        self._limits = server.limits
+        self._kept = kept
         self.peer = ("", 0)
         self.phase = Phase.IDLE
         self.complete: Request | None = None
@@ -91,10 +95,12 @@ class Incoming:
         """
         if self._request is not None and self.stalled:
             return start
-        at, steps = start, STEPS_MAX
+        at = start
+        steps = STEPS_MAX
         try:
             while at < len(data) and steps and self.complete is None and self.refusal is None:
-                at, steps = self._step(self, data, at), steps - 1
+                at = self._step(self, data, at)
+                steps = steps - 1
         except BadRequestError as error:
             self.phase = BODY  # the client may still be sending
             self.refuse(plain_error(error.status, str(error)))
@@ -128,7 +134,8 @@ class Incoming:
     def _read_head(self, data: bytes, at: int) -> int:
         if not self._partial and data[at] in b"\r\n":  # old clients send these after a body
             return at + 1
-        is_first, self.phase = not self._partial, HEADERS
+        is_first = not self._partial
+        self.phase = HEADERS
         head, at = self._read_until(_HEAD_END, data, at)
         if not head:
             if is_first and (b"\n" in self._partial or not self._partial[:1].isalpha()):
@@ -143,7 +150,8 @@ class Incoming:
         return at
 
     def _read_content(self, data: bytes, at: int) -> int:
-        request, content = self._request, data[at : at + self._left]
+        request = self._request
+        content = data[at : at + self._left]
         assert request is not None
         self._left -= len(content)
         self._keep(request, content)
@@ -181,7 +189,8 @@ class Incoming:
 
     def _read_until(self, end: re.Pattern[bytes], data: bytes, at: int) -> tuple[bytes, int]:
         """Returns the bytes up to and including `end`, or b"" if that has not arrived, and the new offset."""
-        partial, limit = self._partial, self._limits.header_bytes_max
+        partial = self._partial
+        limit = self._limits.header_bytes_max
         if not partial and (found := end.search(data, at, at + limit)):
             return data[at : found.end()], found.end()
         known = len(partial)
@@ -195,9 +204,12 @@ class Incoming:
 
     def _finish(self) -> None:
         request, self._request = self._request, None
-        self.phase, self._step, self.complete = IDLE, Incoming._read_head, request
+        self.phase = IDLE
+        self._step = Incoming._read_head
+        self.complete = request
         if request is not None and self._body:
-            request.body, self._body = bytes(self._body), b""
+            request.body = bytes(self._body)
+            self._body = b""
 
     # -- bodies
 
@@ -216,7 +228,8 @@ class Incoming:
 
     def _announce_body(self, request: Request) -> None:
         self.phase = BODY
-        spools, admit = self._server.spools, self._server.admit
+        spools = self._server.spools
+        admit = self._server.admit
         spooled = spools is not None and spools(request)
         refusal = admit(request) if admit is not None else None
         self._body_max = self._limits.spooled_bytes_max if spooled else self._limits.body_bytes_max

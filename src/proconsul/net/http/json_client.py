@@ -25,7 +25,8 @@ class RemoteApiError(ProconsulError):
 
     def __init__(self, message: str, status: int = 0, body: bytes = b"") -> None:
         super().__init__(message)
-        self.status, self.body = status, body
+        self.status = status
+        self.body = body
 
 
 def trusting(ca_pem: str) -> ssl.SSLContext | None:
@@ -62,7 +63,8 @@ async def call_json(
     Without `tls`, the system's authorities are trusted. Headers and bodies may be secret, so requests with
     them are repeated at another URL only if the caller `trusts_redirects`.
     """
-    shown, follows = "invalid URL", trusts_redirects or (not headers and body is None)
+    shown = "invalid URL"
+    follows = trusts_redirects or (not headers and body is None)
     method = method or ("GET" if body is None else "POST")
     fields = {name: [value] for name, value in {"Accept": "*/*", **(headers or {})}.items()}
     chunks = [] if body is None else [msgspec.json.encode(body)]

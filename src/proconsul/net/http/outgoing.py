@@ -78,7 +78,8 @@ class Outgoing:
 
     def send(self, response: Response, *, silent: bool, close: bool) -> None:
         """Writes the response, or leaves a large one to `send_more`. `silent` omits the body."""
-        body, chunks = response.body, response.chunks
+        body = response.body
+        chunks = response.chunks
         size = sum(map(len, chunks)) if chunks else len(body)
         large = size > CHUNK_BYTES
         if chunks and not large:

@@ -179,7 +179,8 @@ class HttpConnection(asyncio.Protocol):
         elif self._busy:
             return
         elif self._chunks:
-            chunk, start = self._chunks.pop(0), self._at
+            chunk = self._chunks.pop(0)
+            start = self._at
             self._unread -= len(chunk) + CHUNK_COST_BYTES
             self._at = 0
             self._receive(chunk, start)
@@ -227,7 +228,8 @@ class HttpConnection(asyncio.Protocol):
 
     def _limit_time(self) -> None:
         """Sets the time limit for the present phase."""
-        incoming, limits = self._incoming, self._server.limits
+        incoming = self._incoming
+        limits = self._server.limits
         self._phase = incoming.phase
         if self._phase is IDLE:
             self.deadline = self._server.now() + limits.idle_timeout_s

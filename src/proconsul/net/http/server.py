@@ -59,7 +59,8 @@ class HttpServer:
     ) -> None:
         self.handler = handler
         self.admit = admit
-        self.spools, self.is_authorized = spools, is_authorized
+        self.spools = spools
+        self.is_authorized = is_authorized
         self.limits = limits or HttpLimits()
         self.kept = Spools(self.limits.spools_max)
         self.scope = TaskScope("http")

@@ -67,7 +67,8 @@ class Spool:
     )  # fmt: skip
 
     def __init__(self, owner: Spools, progress: Callable[[OSError | None], None]) -> None:
-        self._owner, self._progress = owner, progress
+        self._owner = owner
+        self._progress = progress
         self._pending: list[bytes] = []
         self._pending_bytes = 0
         self._writing: asyncio.Future[None] | None = None
@@ -87,7 +88,9 @@ class Spool:
             self._begin_write()
 
     def _begin_write(self) -> None:
-        data, self._pending, self._pending_bytes = b"".join(self._pending), [], 0
+        data = b"".join(self._pending)
+        self._pending = []
+        self._pending_bytes = 0
         self._writing = self._owner.submit(lambda: self._write(data))
         self._writing.add_done_callback(self._written)
 

@@ -48,7 +48,9 @@ class StreamSession:
     is_stream = False
 
     def __init__(self, server: HttpServer, tls: TlsStream) -> None:
-        self.server, self.tls, limits = server, tls, server.limits
+        self.server = server
+        self.tls = tls
+        limits = server.limits
         self.client = tls.peer.address[0]
         self.deadline = server.now() + limits.idle_timeout_s
         settings = {
@@ -127,7 +129,8 @@ class StreamSession:
                 pass
 
     def _open_window(self) -> None:
-        http2, half = self.driver.http2, CONNECTION_WINDOW_BYTES // 2
+        http2 = self.driver.http2
+        half = CONNECTION_WINDOW_BYTES // 2
         if http2.inbound_flow_control_window < half:
             http2.increment_flow_control_window(half)
 
@@ -152,7 +155,9 @@ class _Stream:
     """One stream, with the methods of `asyncio.Transport` that `HttpConnection` uses."""
 
     def __init__(self, session: StreamSession, request: events.RequestReceived) -> None:
-        self._session, self._driver, self._id = session, session.driver, request.stream_id
+        self._session = session
+        self._driver = session.driver
+        self._id = request.stream_id
         self._missing = 0
         """The bytes that a body of declared length lacks; -1 for other bodies."""
         self._last_part = b""
@@ -161,7 +166,8 @@ class _Stream:
         self._response = ResponseTranslator(request.headers)
         self._sender: asyncio.Task[None] | None = None
         """Runs while a part of the response waits for the client."""
-        self._is_reading, self._is_closed = True, False
+        self._is_reading = True
+        self._is_closed = False
         self.connection = HttpConnection(session.server, is_stream=True)
         self.connection.connection_made(cast("asyncio.Transport", self))
 
@@ -225,7 +231,8 @@ class _Stream:
 
     def _send_body(self) -> bool:
         """Sends the pending part of the body. Returns False if a task has to wait for the client."""
-        body, is_complete = self._response.take_body(), self._response.is_complete
+        body = self._response.take_body()
+        is_complete = self._response.is_complete
         if not body or len(body) <= self._driver.capacity(self._id):
             if body or is_complete:
                 self._driver.http2.send_data(self._id, body, end_stream=is_complete)

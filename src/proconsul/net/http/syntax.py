@@ -52,7 +52,8 @@ def parse_head(head: bytes, peer: tuple[str, int], fields_max: int) -> Request:
         return _parse_any_head(head, peer, fields_max)
     method, target, host, section = plain.groups()
     request = Request(method.decode(), target, peer)
-    headers, lines = request.headers, section.splitlines()
+    headers = request.headers
+    lines = section.splitlines()
     headers[b"host"] = host
     for line in lines:
         name, _, value = line.partition(b":")
@@ -145,4 +146,5 @@ def _use_chunks(request: Request, *, is_1_0: bool) -> None:
         raise BadRequestError("the only supported Transfer-Encoding is chunked", 501)
     if request.content_length >= 0:
         # A proxy may have gone by the length, so no further request is trusted (RFC 9112, section 6.1).
-        request.content_length, request.keep_alive = -1, False
+        request.content_length = -1
+        request.keep_alive = False

@@ -45,8 +45,11 @@ class TlsListener:
 
         `pending_max` returns how many unfinished handshakes one client may have; 0 or less means no limit.
         """
-        self._context, self._serve, self._serve_http2 = context, serve, serve_http2
-        self._timeout_s, self._pending_max = handshake_timeout_s, pending_max
+        self._context = context
+        self._serve = serve
+        self._serve_http2 = serve_http2
+        self._timeout_s = handshake_timeout_s
+        self._pending_max = pending_max
         self._pending = Counter[str]()
         """The number of connections whose handshake has not ended, by client."""
         # The HTTP server limits connections itself, and answers with 429 or 503.
@@ -100,7 +103,9 @@ class _Transport:
     def __init__(
         self, plain: asyncio.Transport, tls: TlsStream, protocol: asyncio.Protocol
     ) -> None:
-        self._plain, self._tls, self._protocol = plain, tls, protocol
+        self._plain = plain
+        self._tls = tls
+        self._protocol = protocol
         self._changed = asyncio.Event()
         self._is_closing = self._is_lost = self._is_write_paused = self._has_eof = False
 

@@ -17,7 +17,8 @@ _PSEUDO = {
     b":path": re.compile(syntax.TARGET),
     b":authority": re.compile(syntax.FIELD_VALUE),
 }
-_NAME, _VALUE = re.compile(syntax.TOKEN), re.compile(syntax.FIELD_VALUE)
+_NAME = re.compile(syntax.TOKEN)
+_VALUE = re.compile(syntax.FIELD_VALUE)
 _HOP_BY_HOP = frozenset(
     {b"connection", b"keep-alive", b"proxy-connection", b"transfer-encoding", b"upgrade"}
 )
@@ -25,7 +26,10 @@ _HOP_BY_HOP = frozenset(
 
 def translate_head(fields: Iterable[tuple[bytes, bytes]], *, has_body: bool) -> tuple[bytes, int]:
     """Returns the head in HTTP/1.1, and the body's length or -1 for chunks. Raises `BadRequestError`."""
-    pseudo, lines, length, host = dict[bytes, bytes](), list[bytes](), -1 if has_body else 0, b""
+    pseudo: dict[bytes, bytes] = {}
+    lines: list[bytes] = []
+    length = -1 if has_body else 0
+    host = b""
     for name, value in fields:
         if name in _PSEUDO and name not in pseudo and _PSEUDO[name].fullmatch(value):
             pseudo[name] = value
@@ -75,12 +79,14 @@ class ResponseTranslator:
 
     def take_body(self) -> bytes:
         """Returns the part of the body that was fed since the last call."""
-        body, self._body = b"".join(self._body), []
+        body = b"".join(self._body)
+        self._body = []
         return body
 
     def _translate(self, head: bytes) -> list[tuple[bytes, bytes]]:
         status_line, *lines = head.split(b"\r\n")
-        status, fields = status_line.split()[1], []
+        status = status_line.split()[1]
+        fields = []
         for line in lines:
             name, _, value = line.partition(b":")
             if (name := name.lower()) not in _HOP_BY_HOP:

@@ -33,7 +33,8 @@ CALLER = "<its service>"
 
 def diagnose(local: LocalSide, connection: Connection, trust: Trust, services: Services) -> PeerRow:
     """Returns the row of a peering, whose health is `works` only if its stream is known to be connected."""
-    peering, stream = connection.peering, connection.stream or StreamReport()
+    peering = connection.peering
+    stream = connection.stream or StreamReport()
     problems = list(filter(None, [stream_problem(local, connection)]))
     if peering.is_live:
         problems += filter(None, [services.route_problem])

@@ -67,10 +67,8 @@ class StreamReport(ReportRecord, frozen=True):
         failures = record.failure, record.refused_attempt
         if is_quiet:
             return cls(*state, *failures)
-        imports, exports = (
-            sorted(record.refused_imports.items()),
-            sorted(record.refused_exports.items()),
-        )
+        imports = sorted(record.refused_imports.items())
+        exports = sorted(record.refused_exports.items())
         truncated = tuple(sorted(record.truncated))
         return cls(
             *state, *failures, tuple(record.imported), tuple(imports), tuple(exports), truncated
@@ -123,7 +121,8 @@ class Services:
 
 
 def read_local_side(store: Store, datacenter: str, now_s: float) -> LocalSide:
-    gateways, roots = store.catalog.mesh_gateways().value, store.connect.roots().value
+    gateways = store.catalog.mesh_gateways().value
+    roots = store.connect.roots().value
     return LocalSide(
         datacenter,
         now_s,
@@ -142,7 +141,8 @@ def read_connection(store: Store, peering: Peering, stream: StreamReport | None)
 
 def read_trust(store: Store, peer: str) -> Trust:
     """Applies the rule by which proxies choose the bundles that they trust."""
-    bundle, own_domain = store.peerings.bundle(peer).value, store.connect.trust_domain
+    bundle = store.peerings.bundle(peer).value
+    own_domain = store.connect.trust_domain
     if bundle is None:
         return Trust()
     own = [own_domain] if own_domain else []
@@ -158,7 +158,8 @@ def _expiries_s(bundle: TrustBundle) -> Iterator[float]:
 
 def names_of(row: CheckServiceNode) -> ImportedNames | None:
     """Returns the names by which proxies call an imported instance. None if it is no valid mesh endpoint."""
-    target, meta = connect_target(row.service), row.service.connect.peer_meta
+    target = connect_target(row.service)
+    meta = row.service.connect.peer_meta
     return imported_names(target, meta) if target and meta else None
 
 
@@ -168,8 +169,10 @@ class ServiceReader:
     def __init__(
         self, store: Store, datacenter: str, authorizer: Authorizer, *, default_allows: bool
     ) -> None:
-        self._store, self._datacenter = store, datacenter
-        self._authorizer, self._default_allows = authorizer, default_allows
+        self._store = store
+        self._datacenter = datacenter
+        self._authorizer = authorizer
+        self._default_allows = default_allows
 
     def called(self) -> Steps[dict[str, set[str]]]:
         """Returns the services that our configuration names, by peer."""
@@ -195,7 +198,8 @@ class ServiceReader:
 
     def read(self, connection: Connection, called: set[str]) -> Steps[Services]:
         """`called` are the services of this peer that our configuration names."""
-        found, peer = Services(called=sorted(called)), connection.peering.name
+        found = Services(called=sorted(called))
+        peer = connection.peering.name
         imported = set(connection.stream.imported if connection.stream else ())
         reachable = set[str]()
         for row in (yield from self._store.catalog_of(peer).service_dump()).value:
@@ -206,13 +210,15 @@ class ServiceReader:
                 if health_of(row)[0]:
                     reachable.add(name)
             yield
-        found.imported, found.reachable = sorted(imported), sorted(reachable)
+        found.imported = sorted(imported)
+        found.reachable = sorted(reachable)
         yield from self._add_exports(found, peer)
         return found
 
     def _add_exports(self, found: Services, peer: str) -> Steps[None]:
         exports = (yield from self._store.exports.to_peer(peer, self._datacenter)).value
-        found.exported, found.in_mesh = exports.names, sorted(exports.chains)
+        found.exported = exports.names
+        found.in_mesh = sorted(exports.chains)
         entries = ChainEntries.of(self._store.config_entries.find)
         without_chain = {*exports.services} - {*exports.chains}
         for name in sorted(routed_names(self._store.tables) & without_chain):

@@ -15,7 +15,9 @@ from proconsul.domain.federation.remedies import Remedy, remedy_text
 
 WORKS, DEGRADED, UNKNOWN, FAILS = HEALTHS = "works", "degraded", "unknown", "fails"
 """From the best case to the worst. `degraded` is a warning about something that may be intended."""
-STREAM, BUNDLE, SERVICES = "stream", "bundle", "services"
+STREAM = "stream"
+BUNDLE = "bundle"
+SERVICES = "services"
 """The parts of a peering that a problem may concern."""
 NAMES_SHOWN_MAX = 5
 
@@ -39,7 +41,9 @@ class Finding(StrEnum):
 
     def __new__(cls, cause: str, part: str, health: str = FAILS) -> Finding:
         member = str.__new__(cls, cause)
-        member._value_, member.part, member.health = cause, part, health
+        member._value_ = cause
+        member.part = part
+        member.health = health
         return member
 
     UNCHECKED = "not-checked", STREAM, UNKNOWN

@@ -55,8 +55,11 @@ class PeeringReporter:
     def __init__(
         self, context: ServerContext, tracker: StreamTracker, routes: ServerRoutes, router: Router
     ) -> None:
-        self._context, self._store = context, context.store
-        self._tracker, self._routes, self._router = tracker, routes, router
+        self._context = context
+        self._store = context.store
+        self._tracker = tracker
+        self._routes = routes
+        self._router = router
 
     async def report(self, token: str, authorizer: Authorizer) -> PeeringReport:
         """Returns the report. `authorizer` decides what it shows, and `token` is for a leader of Consul."""
@@ -74,7 +77,8 @@ class PeeringReporter:
         if self._routes.is_local_token(token):
             return _denied(datacenter, f"{_NEEDS}, and must not be local")
         if authorizer is EVERYTHING and self._context.config.acl.enabled:  # the recovery token
-            method, token = methods.INTERNAL_UNFILTERED_PEERING_STATUS, ""
+            method = methods.INTERNAL_UNFILTERED_PEERING_STATUS
+            token = ""
         request = encode(DCSpecificRequest(datacenter=datacenter, token=token))
         deadline = asyncio.get_running_loop().time() + REMOTE_S
         failure: Exception = UnknownServerError(f" in {datacenter}")
@@ -137,12 +141,15 @@ class PeeringReporter:
         )
 
     def _diagnose(self, streams: Streams, authorizer: Authorizer) -> Steps[PeeringReport]:
-        store, here, rows = self._store, self._context.datacenter, []
+        store = self._store
+        here = self._context.datacenter
+        rows = []
         names: dict[str, set[str]] = {}
         default_allows = self._context.config.acl.allows_calls_by_default
         reader = facts.ServiceReader(store, here, authorizer, default_allows=default_allows)
         if peerings := store.peerings.all().value:
-            local, called = self.local_side(), (yield from reader.called())
+            local = self.local_side()
+            called = yield from reader.called()
             gateways = yield from read_gateway_rules(store)
             for peering in peerings:
                 connection = facts.read_connection(store, peering, streams.get(peering.id))

@@ -47,7 +47,9 @@ _NEEDS_NEW_TOKEN = {
 
 def stream_problem(local: LocalSide, connection: Connection) -> PeerProblem | None:
     """Returns None exactly if the stream is known to be connected."""
-    peering, stream, here = connection.peering, connection.stream, local.datacenter
+    peering = connection.peering
+    stream = connection.stream
+    here = local.datacenter
     if peering.state == DELETING:
         return Finding.DELETING.problem(
             "the peering was deleted here", wait("the leader is removing the imported data")
@@ -103,11 +105,15 @@ def _unreachable(
     local: LocalSide, connection: Connection, failure: Failure, then: Remedy, renew: Remedy
 ) -> PeerProblem:
     """A gateway closes the connection both if it has no route and if the next hop is down."""
-    here, peer = local.datacenter, connection.peering.name
+    here = local.datacenter
+    peer = connection.peering.name
     addresses = listed([quoted(address) for address in connection.peering.addresses])
-    source, route, of_gateway = f"the servers of {here}", "directly", Remedy()
+    source = f"the servers of {here}"
+    route = "directly"
+    of_gateway = Remedy()
     if local.through_gateways:
-        source, route = f"the mesh gateways of {here}", "through our mesh gateways"
+        source = f"the mesh gateways of {here}"
+        route = "through our mesh gateways"
         of_gateway = provided(
             "our gateway's /clusters lists none of these addresses",
             investigate(

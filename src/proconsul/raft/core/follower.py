@@ -151,7 +151,8 @@ def request_pre_vote(
         and not has_other_leader(state, request, now)
     )
     term = request.term if granted else state.term
-    address, server_id = state.candidate_name, state.local_id.encode()
+    address = state.candidate_name
+    server_id = state.local_id.encode()
     state.reply(token, RequestPreVoteResponse(term, granted, address, server_id))
 
 

@@ -223,7 +223,8 @@ class Leadership:
 
     def commit(self, now: float) -> None:
         """Advances the commit index to what a quorum has."""
-        state, index = self._state, self._replication.commitment.index
+        state = self._state
+        index = self._replication.commitment.index
         if (count := index - state.commit_index) <= 0:
             return
         if state.commit(index) and not has_vote(state.members.committed, state.local_id):
@@ -248,13 +249,15 @@ class Leadership:
 
     def silences_s(self, now: float) -> list[float]:
         """Returns for each other voter how many seconds ago it last answered."""
-        state, progress = self._state, self._replication.progress
+        state = self._state
+        progress = self._replication.progress
         others = [s.id for s in voters(state.members.latest) if s.id != state.local_id]
         return [now - progress[i].last_contact for i in others if i in progress]
 
     def _lease_ends(self) -> float:
         """Returns when the lease ends unless a quorum answers; infinity if this server is the quorum."""
-        state, progress = self._state, self._replication.progress
+        state = self._state
+        progress = self._replication.progress
         needed = quorum(state.members.latest)
         others: list[RaftPeer] = []
         for server in voters(state.members.latest):
@@ -270,7 +273,8 @@ class Leadership:
     def _check_verified(self) -> None:
         if not self._verifying:
             return
-        state, replication = self._state, self._replication
+        state = self._state
+        replication = self._replication
         latest = state.members.latest
         acks = sorted(
             (
@@ -287,7 +291,8 @@ class Leadership:
         state.out.events.extend(Verified(token, ok=True) for token in done)
 
     def _advance_transfer(self) -> None:
-        transfer, state = self._transfer, self._state
+        transfer = self._transfer
+        state = self._state
         if transfer is None or transfer.rid:
             return
         progress = self._replication.progress.get(transfer.target)

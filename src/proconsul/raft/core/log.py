@@ -42,11 +42,14 @@ class Log:
         self._store = store
         self._tail: deque[Entry] = deque()
         self._tail_bytes = 0
-        self.snapshot_index, self.snapshot_term = snapshot_index, snapshot_term
-        self.first_index, self.last_index = store.first_index(), store.last_index()
+        self.snapshot_index = snapshot_index
+        self.snapshot_term = snapshot_term
+        self.first_index = store.first_index()
+        self.last_index = store.last_index()
         self.durable_index = self.last_index
         if self.last_index == 0:
-            self.first_index, self.last_index = snapshot_index + 1, snapshot_index
+            self.first_index = snapshot_index + 1
+            self.last_index = snapshot_index
             self.durable_index = snapshot_index
         elif self.first_index > snapshot_index + 1 and not self._is_older():
             raise Compacted(
@@ -100,7 +103,8 @@ class Log:
 
     def slice(self, first: int, last: int, count_max: int, bytes_max: int) -> tuple[Entry, ...]:
         """Returns entries from `first` to `last`: at least one, and no more than both limits allow."""
-        last, tail = min(last, first + count_max - 1), self._tail
+        last = min(last, first + count_max - 1)
+        tail = self._tail
         source: Iterator[Entry]
         if tail and (offset := tail[0].index) <= first and last <= self.last_index:
             source = map(tail.__getitem__, range(first - offset, last - offset + 1))
@@ -119,7 +123,8 @@ class Log:
         """Adds entries after `last_index`."""
         self._tail.extend(entries)
         self._tail_bytes += sum(len(entry.data) for entry in entries)
-        self.last_index, self.last_term = entries[-1].index, entries[-1].term
+        self.last_index = entries[-1].index
+        self.last_term = entries[-1].term
 
     def truncate(self, first: int) -> None:
         """Deletes the entry at `first` and all later ones."""
@@ -140,7 +145,8 @@ class Log:
 
     def compact(self, snapshot_index: int, snapshot_term: int, trailing: int) -> int:
         """Keeps `trailing` entries before a durable snapshot. Returns the last index to delete, or 0."""
-        self.snapshot_index, self.snapshot_term = snapshot_index, snapshot_term
+        self.snapshot_index = snapshot_index
+        self.snapshot_term = snapshot_term
         upto = min(snapshot_index, self.last_index - trailing, self.durable_index)
         if upto < self.first_index:
             return 0
@@ -153,9 +159,12 @@ class Log:
         """Replaces the whole log by a snapshot."""
         self._tail.clear()
         self._tail_bytes = 0
-        self.snapshot_index, self.snapshot_term = snapshot_index, snapshot_term
-        self.first_index, self.last_index = snapshot_index + 1, snapshot_index
-        self.durable_index, self.last_term = snapshot_index, snapshot_term
+        self.snapshot_index = snapshot_index
+        self.snapshot_term = snapshot_term
+        self.first_index = snapshot_index + 1
+        self.last_index = snapshot_index
+        self.durable_index = snapshot_index
+        self.last_term = snapshot_term
 
 
 class MemoryLogStore:

@@ -55,7 +55,8 @@ ROUNDS_TO_BE_FOUND = 2
 """After this server was cut off, its leader has this many rounds of pre-votes to reach it again. Until then,
 voters that do not know pre-votes are not assumed to agree, since they cannot say that they have a leader."""
 
-TERM_MAX, TERMS_AHEAD_MAX = 1 << 62, 1 << 32
+TERM_MAX = 1 << 62
+TERMS_AHEAD_MAX = 1 << 32
 """Above the first limit, terms more than the second ahead are refused. 2^32 elections take a century. Terms
 have 64 bits, and a server that accepted the last one could never hold another election."""
 IMPOSSIBLE_TERM = "no election can have led to this term"
@@ -336,7 +337,8 @@ class Raft:
 
     def drop_trailing(self) -> None:
         """Deletes all entries that the snapshot contains, so that a new server has to install it."""
-        log, out = self.state.log, self.state.out
+        log = self.state.log
+        out = self.state.out
         out.delete_to = max(out.delete_to, log.compact(log.snapshot_index, log.snapshot_term, 0))
 
     def leader_died(self, address: str, now: float) -> None:
@@ -452,7 +454,8 @@ class Raft:
     # -- transitions
 
     def _may_campaign(self) -> bool:
-        members, log = self.state.members, self.state.log
+        members = self.state.members
+        log = self.state.log
         if members.latest_index == 0 or (log.last_term, log.last_index) < self.state.vote_position:
             return False
         stable = members.latest_index == members.committed_index
@@ -488,7 +491,8 @@ class Raft:
 
     def _start_pre_vote(self, now: float, late_s: float) -> None:
         """Begins a round of pre-votes. `_settle` begins the election if they are won."""
-        state, last = self.state, self._pre_vote
+        state = self.state
+        last = self._pre_vote
         timeout = state.config.election_timeout_s
         state.election_at = now + state.rng.uniform(timeout, 2 * timeout)
         self._enter_candidacy()
@@ -513,7 +517,8 @@ class Raft:
         """Applies the consequences of a step: an election was won, entries committed, leadership lost."""
         if self._pre_vote is not None and self._pre_vote.won:
             self._campaign(now, transfer=self._pre_vote.leader_gone)
-        state, candidacy = self.state, self._candidacy
+        state = self.state
+        candidacy = self._candidacy
         if candidacy is not None:
             latest = state.members.latest
             electors = {server.id for server in voters(latest)}

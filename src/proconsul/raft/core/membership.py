@@ -46,22 +46,26 @@ class RaftMembership(Struct):
         configuration = of_entry(entry)
         if configuration is None:
             return False
-        self.committed, self.committed_index = self.latest, self.latest_index
-        self.latest, self.latest_index = configuration, entry.index
+        self.committed = self.latest
+        self.committed_index = self.latest_index
+        self.latest = configuration
+        self.latest_index = entry.index
         return True
 
     def truncated(self, first: int) -> bool:
         """Handles the deletion of all entries from `first` on. Returns True if that reverts a change."""
         if first > self.latest_index:
             return False
-        self.latest, self.latest_index = self.committed, self.committed_index
+        self.latest = self.committed
+        self.latest_index = self.committed_index
         return True
 
     def commit(self, index: int) -> bool:
         """Handles a commit up to `index`. Returns True if it commits a change."""
         if self.committed_index == self.latest_index or index < self.latest_index:
             return False
-        self.committed, self.committed_index = self.latest, self.latest_index
+        self.committed = self.latest
+        self.committed_index = self.latest_index
         return True
 
     def restored(self, configuration: Configuration, index: int) -> None:

@@ -49,7 +49,8 @@ class PreVote:
         enough if a majority answers at all, which shows that this server is not cut off.
         """
         self._state = state
-        self._presuming, self.leader_gone = presuming, leader_gone
+        self._presuming = presuming
+        self.leader_gone = leader_gone
         self.term = state.term + 1
         self._voters: dict[int, str] = {}
         """The voter that got each request."""

@@ -70,7 +70,9 @@ class Progress(Struct):
     def restart(self, next_index: int) -> None:
         """Starts probing again from `next_index`."""
         self.epoch += 1
-        self.flow, self.next, self.inflight = Flow.PROBE, max(next_index, 1), 0
+        self.flow = Flow.PROBE
+        self.next = max(next_index, 1)
+        self.inflight = 0
         self.commit_sent = 0
 
     def probe(self) -> None:

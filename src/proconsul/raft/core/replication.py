@@ -24,7 +24,8 @@ REFUSALS_MAX = 4
 """A follower that refused this many appends gets a snapshot, if there is one that goes beyond its log."""
 HEARTBEATS_MAX = 3
 """Heartbeats to one follower that await a response: the timer's, and those for verifications."""
-BUSY_ENTRIES_MIN, BUSY_FACTOR = 5, 3
+BUSY_ENTRIES_MIN = 5
+BUSY_FACTOR = 3
 """After a commit of at least `BUSY_ENTRIES_MIN` entries, the commit timeout is multiplied by `BUSY_FACTOR`.
 The leader is busy, so its next AppendEntries will probably carry the commit index anyway."""
 SILENCE_S = 0.1875
@@ -76,7 +77,8 @@ class Replication:
         wanted = {s.id: s for s in state.members.latest.servers if s.id != state.local_id}
         for server_id in [i for i in self.progress if i not in wanted]:
             leaving = self.progress.pop(server_id)
-            leaving.stop_at, leaving.commit_at = last, None
+            leaving.stop_at = last
+            leaving.commit_at = None
             if not leaving.failures:
                 self._leaving.append(leaving)
         for server_id, server in wanted.items():
@@ -164,7 +166,8 @@ class Replication:
 
     def _matched(self, progress: Progress, index: int) -> None:
         if index > progress.match:
-            progress.match, progress.refusals = index, 0
+            progress.match = index
+            progress.refusals = 0
         progress.next = max(progress.next, index + 1)
         self.commitment.match(progress.server.id, index)
         if progress.stop_at is not None and index >= progress.stop_at:
@@ -264,7 +267,8 @@ class Replication:
     def _send_append(self, progress: Progress) -> bool:
         """Sends one AppendEntries from `next` on. Returns False if it started a snapshot instead."""
         state = self._state
-        log, config = state.log, state.config
+        log = state.log
+        config = state.config
         last = progress.last_to_send(log.last_index)
         prev = min(progress.next, last + 1) - 1
         # An unreachable server gets one entry, because reading a batch for each failed attempt is costly.
@@ -283,7 +287,8 @@ class Replication:
         progress.inflight += 1
         if progress.flow is Flow.PIPELINE:
             progress.next = prev + 1 + len(entries)
-        progress.commit_sent, progress.commit_at = state.commit_index, None
+        progress.commit_sent = state.commit_index
+        progress.commit_at = None
         return True
 
     def _send_snapshot(self, progress: Progress) -> None:

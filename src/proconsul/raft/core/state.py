@@ -43,11 +43,14 @@ class RaftState:
         snapshot: SnapshotMeta | None,
         rng: Rng,
     ) -> None:
-        self.config, self.rng = config, rng
-        self.local_id, self.local_address = local_id, local_address
+        self.config = config
+        self.rng = rng
+        self.local_id = local_id
+        self.local_address = local_address
         self.candidate_name = local_address.encode()
         """This server's name in requests. As in hashicorp/raft, it is the address."""
-        self.log, self.hard = log, hard
+        self.log = log
+        self.hard = hard
         self.members = RaftMembership()
         self.role = Role.FOLLOWER
         self.leader: tuple[str, str] | None = None
@@ -128,7 +131,8 @@ class RaftState:
         that it once acknowledged, so it keeps voting by the snapshot's position (`vote_position`). The
         snapshot stays on disk for the same reason, and counts again after a crash (ADR 18).
         """
-        index, term = self.log.snapshot_index, self.log.snapshot_term
+        index = self.log.snapshot_index
+        term = self.log.snapshot_term
         self._abandoned = max(self._abandoned, (term, index))
         self.restore(SnapshotMeta(0, 0, Configuration(), 0))
         self.leader_commit = leader_commit

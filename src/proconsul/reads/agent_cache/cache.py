@@ -82,8 +82,12 @@ class Cache:
         views: HealthViews | None = None,
     ) -> None:
         """The health of services gets entries only if `views` cannot serve it."""
-        self._rpc, self._scope, self._rng, self._metrics = rpc, scope, rng, metrics
-        self._resolve, self._views = resolve, views
+        self._rpc = rpc
+        self._scope = scope
+        self._rng = rng
+        self._metrics = metrics
+        self._resolve = resolve
+        self._views = views
         self._options = options
         self._entries = CacheEntries()
         self._sweep: asyncio.TimerHandle | None = None
@@ -125,7 +129,8 @@ class Cache:
         loop = asyncio.get_running_loop()
         wait_ns = request.max_query_time_ns
         deadline = loop.time() + wait_ns / _NS if wait_ns > 0 else math.inf
-        revalidate, first = request.must_revalidate, True
+        revalidate = request.must_revalidate
+        first = True
         awaited: CacheEntry | None = None
         seen = None
         while True:
@@ -269,7 +274,8 @@ class Cache:
         return entry.unread_updates < UNREAD_UPDATES_MAX
 
     async def _fetch_once(self, entry: CacheEntry, request: Any) -> None:
-        kind, loop = entry.kind, asyncio.get_running_loop()
+        kind = entry.kind
+        loop = asyncio.get_running_loop()
         try:
             if entry.limiter is not None:
                 await entry.limiter.wait()
@@ -285,7 +291,8 @@ class Cache:
             entry.failures = 0 if index > 0 else entry.failures + 1
             entry.lost_contact_at = None
             self._entries.store(entry, value)
-            entry.index, entry.valid = max(index, 1), True
+            entry.index = max(index, 1)
+            entry.valid = True
             entry.fetched_at = loop.time()
             self._count(kind, "fetch_success")
 

@@ -37,7 +37,9 @@ LATE_S = 1.0
 """Views are not read any more once a heartbeat is this late."""
 SILENT_S = 3.0
 """A channel is given up once a heartbeat is this late, or a whole interval if that is longer."""
-MOVE_S, RETRY_S, REFUSED_S = 0.1, 0.5, 5.0
+MOVE_S = 0.1
+RETRY_S = 0.5
+REFUSED_S = 5.0
 """About how often a channel is opened at most: at another server, without a response, and after an error."""
 BUSY_AGE_NS = 30 * 10**9
 """A view of this age is dropped if its server is busy. Otherwise `?cached` would take that for an outage."""
@@ -59,7 +61,9 @@ class ViewChannel:
     """The views of one datacenter. `run` feeds them."""
 
     def __init__(self, datacenter: str, send: SendToServer, memory: ByteBudget[View]) -> None:
-        self._datacenter, self._send, self._memory = datacenter, send, memory
+        self._datacenter = datacenter
+        self._send = send
+        self._memory = memory
         self._clock = asyncio.get_running_loop().time
         self.views: dict[ViewKey, View] = {}
         self._by_id: dict[int, View] = {}
@@ -122,7 +126,8 @@ class ViewChannel:
                 self._late_at = -math.inf
                 for view in self._by_id.values():
                     if view.is_live:
-                        view.is_live, view.lost_at = False, self._current_at
+                        view.is_live = False
+                        view.lost_at = self._current_at
             pause_s = MOVE_S
             if error is not None:
                 self._failed(error)
@@ -161,7 +166,8 @@ class ViewChannel:
 
     async def _poll(self, empty: s.ChannelRequest, opened: asyncio.Event) -> None:
         empty = replace(empty, max_query_time_ns=int(s.HEARTBEAT_S_MAX * 1e9))
-        request, timeout_s = await run_steps(self._with_changes(empty), internal=True), CALL_S
+        request = await run_steps(self._with_changes(empty), internal=True)
+        timeout_s = CALL_S
         for number in count(1):
             request = replace(request, min_query_index=number, prefers_leader=self.prefers_leader)
             sent = self._clock()
@@ -171,7 +177,8 @@ class ViewChannel:
             opened.set()
             await run_steps(self._apply(response, sent), internal=True)
             heartbeat_s = response.heartbeat_ns / 1e9
-            request, timeout_s = empty, heartbeat_s + max(SILENT_S, heartbeat_s)
+            request = empty
+            timeout_s = heartbeat_s + max(SILENT_S, heartbeat_s)
 
     async def _send_changes(self, empty: s.ChannelRequest, opened: asyncio.Event) -> None:
         await opened.wait()
@@ -185,7 +192,8 @@ class ViewChannel:
 
     def _with_changes(self, empty: s.ChannelRequest) -> Steps[s.ChannelRequest]:
         batch = {key: self._unsent.pop(key) for key in list(islice(self._unsent, BATCH))}
-        subscribe, unsubscribe = [], []
+        subscribe = []
+        unsubscribe = []
         for view_id, view in batch.items():
             if view is None:
                 unsubscribe.append(view_id)
@@ -212,7 +220,8 @@ class ViewChannel:
         server_at = min(sent + response.current_ns / 1e9, self._clock())
         self._current_at = server_at - response.last_contact_ns / 1e9
         self._late_at = server_at + response.heartbeat_ns / 1e9 + LATE_S
-        self.failures, self.is_refused = 0, False
+        self.failures = 0
+        self.is_refused = False
         if self.known_leader and not response.known_leader:
             for view in self._by_id.values():
                 view.wake()

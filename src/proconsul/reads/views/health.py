@@ -39,13 +39,17 @@ BYTES_MAX = 64 << 20
 DATACENTERS_MAX = 64
 KEY_CHARS_MAX = 200
 """The limit for the datacenter, the service, the token and the peer together."""
-SWEEP_S, IDLE_S, SHORT_IDLE_S = 10.0, 1200.0, 60.0
+SWEEP_S = 10.0
+IDLE_S = 1200.0
+SHORT_IDLE_S = 60.0
 """An unread view expires after `IDLE_S`. The short time applies if it is empty, or capacity is scarce."""
-SNAPSHOT_S, WATCH_SNAPSHOT_S = 1.0, 5.0
+SNAPSHOT_S = 1.0
+WATCH_SNAPSHOT_S = 5.0
 """How long a read waits for the first rows of its view, and how long a blocking query does."""
 FAILURES_MAX = 2
 """A blocking query waits for its view until so many attempts to open a channel have failed."""
-_LIMITS, _RNG = BlockingLimits(), random.Random()
+_LIMITS = BlockingLimits()
+_RNG = random.Random()
 
 
 class ViewResponse(c.IndexedCheckServiceNodes, frozen=True, gc=False):
@@ -66,8 +70,11 @@ class HealthViews:
         limits: BlockingLimits = _LIMITS,
     ) -> None:
         """`fetch(request)` makes the ordinary RPC."""
-        self._datacenter, self._send, self._fetch = datacenter, send, fetch
-        self._scope, self._limits = scope, limits
+        self._datacenter = datacenter
+        self._send = send
+        self._fetch = fetch
+        self._scope = scope
+        self._limits = limits
         self._channels: dict[str, ViewChannel] = {}
         self._memory = ByteBudget[View](BYTES_MAX)
         self._sweeping: asyncio.Task[None] | None = None
@@ -119,12 +126,14 @@ class HealthViews:
             if view.index <= request.min_query_index:
                 return await self._watch(request, channel, view), None
             age_s = 0.0 if channel.known_leader else channel.age_ns(view) / 1e9
-            serial, response = view.serial, await _respond(request, channel, view)
+            serial = view.serial
+            response = await _respond(request, channel, view)
             if response and authorizer and is_hit and not age_s and serial == view.serial:
                 _note(request, view, authorizer)
         elif is_hit and authorizer is not None and view.authorizer is authorizer:
             age_ns = channel.age_ns(view)
-            response, age_s = await _select(request, view, (False, age_ns)), age_ns / 1e9
+            response = await _select(request, view, (False, age_ns))
+            age_s = age_ns / 1e9
         else:
             return None
         return None if response is None else (response, age_s if is_hit else None)
@@ -136,7 +145,8 @@ class HealthViews:
         if (found := self._view_for(request)) is None:
             return None
         channel, view = found
-        is_current, age_ns = view.is_live and channel.contact() is not None, channel.age_ns(view)
+        is_current = view.is_live and channel.contact() is not None
+        age_ns = channel.age_ns(view)
         if is_current or age_ns > max_age_ns or (channel.is_refused and not channel.lacks_leader):
             return None
         return await _select(replace(request, with_failover=False), view, (False, age_ns))
@@ -145,15 +155,18 @@ class HealthViews:
         self, request: ServiceSpecificRequest, channel: ViewChannel, view: View
     ) -> c.IndexedCheckServiceNodes:
         """Serves a blocking query. A view never responds with an index below the caller's."""
-        clock, known = asyncio.get_running_loop().time, request.min_query_index
+        clock = asyncio.get_running_loop().time
+        known = request.min_query_index
         timeout_s = wait_s(request.max_query_time_ns, self._limits, _RNG)
-        began, failures = clock(), channel.failures
+        began = clock()
+        failures = channel.failures
         seen: list[c.CheckServiceNode] | None = None  # the rows at the caller's index
         channel.prefers_leader |= not request.allow_stale
         if request.filter:  # its errors come before the wait
             await self.read(replace(request, min_query_index=0, allow_stale=True))
         while not view.is_refused and not channel.is_refused:
-            deadline, failures = began + timeout_s, min(failures, channel.failures)
+            deadline = began + timeout_s
+            failures = min(failures, channel.failures)
             if not view.is_live:
                 seen = view.rows if seen is None and view.index == known else seen
                 if view.rows is None:
@@ -265,10 +278,13 @@ async def _select(
     request: ServiceSpecificRequest, view: View, contact: tuple[bool, int]
 ) -> ViewResponse | None:
     """Returns the rows that a request wants, or None if a server has to add an error or a failover."""
-    rows, index, is_filtered = view.rows, view.index, view.is_filtered
+    rows = view.rows
+    index = view.index
+    is_filtered = view.is_filtered
     if rows is None:
         return None
-    tags, meta = frozenset(map(go_lower, request.wanted_tags())), request.node_meta_filters
+    tags = frozenset(map(go_lower, request.wanted_tags()))
+    meta = request.node_meta_filters
 
     def matches(row: c.CheckServiceNode) -> bool:
         return has_tags(row.service.tags, tags) and has_meta(row.node.meta, meta)

@@ -23,7 +23,9 @@ class ViewRoute:
     def __init__(
         self, datacenter: str, router: Router, pool: ConnectionPool, leader: LeaderRoute
     ) -> None:
-        self._datacenter, self._router, self._pool = datacenter, router, pool
+        self._datacenter = datacenter
+        self._router = router
+        self._pool = pool
         self._leader = leader
 
     async def send(

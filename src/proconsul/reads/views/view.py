@@ -38,7 +38,8 @@ class View:
     )  # fmt: skip
 
     def __init__(self, view_id: int, key: ViewKey) -> None:
-        self.id, self.key = view_id, key
+        self.id = view_id
+        self.key = key
         self._instances: dict[tuple[str, ...], _Instance] = {}
         self.rows: list[CheckServiceNode] | None = None
         """In the order of the ordinary query, or None without a snapshot. A change makes a new list."""
@@ -64,7 +65,8 @@ class View:
     def request(self) -> Steps[ViewRequest]:
         """Returns the request that subscribes to this view, or resumes it."""
         encoded = yield from map_rows(self.rows or (), encode)
-        (service, connect, token, peer), digest = self.key, digest_of(encoded) if encoded else ""
+        (service, connect, token, peer) = self.key
+        digest = digest_of(encoded) if encoded else ""
         if peer:
             return ViewRequest(self.id, "", connect, token, digest, (peer, service))
         return ViewRequest(self.id, service, connect, token, digest)
@@ -90,12 +92,14 @@ class View:
                 instances = dict(
                     sorted(instances.items(), key=lambda item: self._rank(item[1].row))
                 )
-            self._instances, self.rows = instances, [row for row, _ in instances.values()]
+            self._instances = instances
+            self.rows = [row for row, _ in instances.values()]
             self.size = sum(size for _, size in instances.values())
             self.serial += 1
         self.serial += self.index != event.index or self.is_filtered != event.is_filtered
         self.is_filtered = event.is_filtered
-        self.index, self.is_live = event.index, self.rows is not None
+        self.index = event.index
+        self.is_live = self.rows is not None
         self.wake()
 
     def _rank(self, row: CheckServiceNode) -> tuple[str, str, str]:
@@ -107,8 +111,11 @@ class View:
 
     def refuse(self) -> None:
         """Discards the rows for good."""
-        self._instances, self.rows, self.size = {}, None, 0
-        self.is_live, self.is_refused = False, True
+        self._instances = {}
+        self.rows = None
+        self.size = 0
+        self.is_live = False
+        self.is_refused = True
         self.wake()
 
     def wake(self) -> None:

@@ -41,8 +41,10 @@ class BatchClient:
     """Makes calls on a stream whose server has accepted `wire.batch.OFFER`."""
 
     def __init__(self, stream: YamuxStream) -> None:
-        self._stream, self._loop = stream, asyncio.get_running_loop()
-        self._outbox, self._decoder = Outbox(self._write), reply_decoder()
+        self._stream = stream
+        self._loop = asyncio.get_running_loop()
+        self._outbox = Outbox(self._write)
+        self._decoder = reply_decoder()
         self._pending: dict[int, _Pending] = {}
         self._pushed: dict[int, YamuxStream] = {}
         """Streams that the server has opened, until a reply names them."""
@@ -136,7 +138,9 @@ class BatchClient:
         self._set_timer(math.inf)
         for stream in (self._stream, *self._pushed.values()):
             stream.close_nowait()
-        pending, self._pending, self._pushed = self._pending, {}, {}
+        pending = self._pending
+        self._pending = {}
+        self._pushed = {}
         for call in pending.values():
             if call.done is not None:
                 call.done(_lost(str(error)))
@@ -165,7 +169,8 @@ class BatchClient:
     def _set_timer(self, when: float) -> None:
         if self._timer is not None:
             self._timer.cancel()
-        self._timer, self._timer_at = None, when
+        self._timer = None
+        self._timer_at = when
         if when < math.inf:
             self._timer = self._loop.call_at(when, self._expire, context=Context())
 

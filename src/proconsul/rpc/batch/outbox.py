@@ -8,7 +8,8 @@ from collections.abc import Callable
 from proconsul.runtime.batch_window import BatchWindow
 from proconsul.wire.batch import FULL_BYTES, BatchCall, BatchReply, encode_batch
 
-CORKED_S, CORKED_MAX = 0.01, 16
+CORKED_S = 0.01
+CORKED_MAX = 16
 """Corked items wait at most `CORKED_S`, and only while there are fewer than `CORKED_MAX`."""
 
 
@@ -16,7 +17,8 @@ class Outbox:
     """Passes a message to `write` at the end of the loop iteration."""
 
     def __init__(self, write: Callable[[bytes], None]) -> None:
-        self._write, self._loop = write, asyncio.get_running_loop()
+        self._write = write
+        self._loop = asyncio.get_running_loop()
         self._items: list[BatchCall | BatchReply] = []
         self._bytes = 0
         self._is_scheduled = self._is_corked = False
@@ -45,7 +47,9 @@ class Outbox:
     def flush(self) -> None:
         """Writes the queued items now."""
         if items := self._items:
-            self._items, self._bytes, self._is_corked = [], 0, False
+            self._items = []
+            self._bytes = 0
+            self._is_corked = False
             self._write(encode_batch(items))
 
     def _flush_when_due(self) -> None:

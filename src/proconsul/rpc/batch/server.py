@@ -50,10 +50,16 @@ class BatchServer:
         metrics: Metrics,
         shared: SharedLimits,
     ) -> None:
-        self._stream, self.peer, self._shared = stream, stream.peer, shared
-        self._dispatch, self._confirm, self._metrics = dispatch, confirm, metrics
-        self._outbox, self._decoder = Outbox(self._write), call_decoder()
-        self._scope, self._scheduler = TaskScope("rpc-batch"), running_scheduler()
+        self._stream = stream
+        self.peer = stream.peer
+        self._shared = shared
+        self._dispatch = dispatch
+        self._confirm = confirm
+        self._metrics = metrics
+        self._outbox = Outbox(self._write)
+        self._decoder = call_decoder()
+        self._scope = TaskScope("rpc-batch")
+        self._scheduler = running_scheduler()
         self._calls: dict[int, asyncio.Task[None] | None] = {}
         """The calls without a final reply. None stands for one that waits for `confirm`."""
         self._cancelled: set[int] = set()
@@ -145,11 +151,14 @@ class BatchServer:
                 return
             body = ConditionalBody.of(call.body, call.etag) if call.etag else call.body
             try:
-                parts, error = await self._dispatch(call.method, body, self.peer), ""
+                parts = await self._dispatch(call.method, body, self.peer)
+                error = ""
             except Exception as failure:  # noqa: BLE001 - the edge where all errors become replies
-                parts, error = [], error_message(failure, call.method, self.peer, self._metrics)
+                parts = []
+                error = error_message(failure, call.method, self.peer, self._metrics)
             if sum(map(len, parts)) + 4 * len(error) <= RESPONSE_BYTES_MAX:
-                reply.body, reply.error = b"".join(parts), error.encode(errors="replace").decode()
+                reply.body = b"".join(parts)
+                reply.error = error.encode(errors="replace").decode()
             else:
                 await self._push(call, [encode_response(call.method, 0, b"", error), *parts])
         finally:
@@ -177,7 +186,8 @@ class BatchServer:
                 stream.close_nowait()
 
     def _write(self, message: bytes) -> None:
-        stream, self._received = self._stream, 0
+        stream = self._stream
+        self._received = 0
         try:
             stream.write_nowait(message, flush=True)
         except StreamError:

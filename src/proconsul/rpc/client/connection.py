@@ -77,7 +77,8 @@ class RpcClientStream(Generic[S]):
 
     async def receive(self, method: str) -> bytes:
         """Returns the body of the next response. Raises `RemoteError`, `TransportError`, `BusyError`."""
-        decoder, uncounted = self._decoder, 0
+        decoder = self._decoder
+        uncounted = 0
         try:
             while (response := decoder.next()) is None:
                 data = await self.stream.read()
@@ -151,13 +152,16 @@ class PooledConnection:
 
     async def offer_batches(self, deadline: float) -> None:
         """Sets `batch` if the server accepts the offer before `deadline`."""
-        client, self.batch, declined = None, None, False
+        client = None
+        self.batch = None
+        declined = False
         try:
             client = await self._open(deadline)
             async with asyncio.timeout_at(deadline):
                 declined = await client.call(OFFER_METHOD, OFFER) != OFFER
             if not declined:
-                self.batch, client = BatchClient(client.stream), None
+                self.batch = BatchClient(client.stream)
+                client = None
         except (ProconsulError, TimeoutError) as error:
             declined = isinstance(error, RemoteError)
         finally:

@@ -31,7 +31,9 @@ class DirectDialer:
         source: str | None = None,
     ) -> None:
         """`source` is the IP address to dial from."""
-        self._tls, self._domain, self._source = tls, domain, source
+        self._tls = tls
+        self._domain = domain
+        self._source = source
 
     async def dial(self, to: Destination, purpose: Purpose, deadline: float) -> PushStream:
         """Connects to the server's address. Raises `HopError`, also for WAN gossip, which needs a gateway."""
@@ -62,10 +64,8 @@ class DirectDialer:
         self, stream: PushStream, to: Destination, alpn: str, deadline: float
     ) -> PushStream:
         assert self._tls is not None
-        name, context = (
-            server_name(to.datacenter, self._domain),
-            self._tls.client(verify=True, alpn=alpn),
-        )
+        name = server_name(to.datacenter, self._domain)
+        context = self._tls.client(verify=True, alpn=alpn)
         return await client_handshake(
             stream, context, deadline=deadline, server_name=name, needed_name=name, alpn=alpn
         )

@@ -44,7 +44,9 @@ class InsecureCaller:
 
     def __init__(self, tls: TlsContexts, domain: str, source: str | None) -> None:
         """`source` is the IP address to dial from."""
-        self._tls, self._domain, self._source = tls, domain, source
+        self._tls = tls
+        self._domain = domain
+        self._source = source
 
     async def call(self, to: Destination, method: str, body: bytes, deadline: float) -> bytes:
         """Returns the body of the response.

@@ -31,7 +31,8 @@ Dial = Callable[[], Awaitable[PooledConnection]]
 
 async def watch(connection: PooledConnection, dial: Dial) -> PooledConnection | None:
     """Returns a working replacement as soon as `connection` needs one, or None after it has closed."""
-    session, clock = connection.session, asyncio.get_running_loop().time
+    session = connection.session
+    clock = asyncio.get_running_loop().time
     session.probe(PING_TIMEOUT_S)  # measures the round-trip time
     while not session.closed:
         timeout_s = (
@@ -58,7 +59,8 @@ async def _try_second(
         second = await dial()
     except ProconsulError:
         return None
-    session, is_better = second.session, False
+    session = second.session
+    is_better = False
     try:
         session.probe(SECOND_PING_TIMEOUT_S)
         await session.stays_silent(session.core.heard_at, SECOND_PING_TIMEOUT_S)

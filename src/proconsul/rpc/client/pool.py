@@ -48,7 +48,8 @@ beyond 4,096, and it also counts those that are idle or being closed."""
 IDLE_STREAMS_MAX = 32
 """Idle streams that one connection keeps for later calls."""
 DIAL_TIMEOUT_S = 10.0
-REFUSALS_MAX, REFUSED_PAUSE_S = 3, (0.02, 2.0)
+REFUSALS_MAX = 3
+REFUSED_PAUSE_S = (0.02, 2.0)
 """After this many refused certificates, dials back off, or each retry of a query would cost a handshake. A
 connection without data counts, because in TLS 1.3 a dial succeeds before the server refuses ours."""
 _REFUSED = TlsExpiredError, TlsUnknownAuthorityError, TlsUnlistedError
@@ -85,9 +86,12 @@ class ConnectionPool:
         are replaced if they fall silent. With `batches`, a connection offers batches at its second use.
         `consul_version` is "" for our servers. Consul has the methods `Peering.*` only by gRPC, if at all.
         """
-        self._is_remote, self._batches = is_remote, batches
+        self._is_remote = is_remote
+        self._batches = batches
         self._windows = ByteBudget[object](WINDOWS_BYTES_MAX)
-        self._dialer, self._metrics, self._idle_s = dialer, metrics, idle_s
+        self._dialer = dialer
+        self._metrics = metrics
+        self._idle_s = idle_s
         self._on_reconnected = on_reconnected
         self._connections: dict[ConnectionKey, PooledConnection] = {}
         self._broken: dict[ConnectionKey, int] = {}
@@ -164,7 +168,8 @@ class ConnectionPool:
             or not connection.batch.accepts(read.body)
         ):
             return False
-        method, connection.last_used = read.method.name, connection.loop.time()
+        method = read.method.name
+        connection.last_used = connection.loop.time()
 
         def received(outcome: Outcome) -> None:
             if isinstance(outcome, bytes):
@@ -248,7 +253,8 @@ class ConnectionPool:
         self._closed = True
         await self._scope.aclose()
         connections = [*self._connections.values(), *self._retired]
-        self._connections, self._retired = {}, {}
+        self._connections = {}
+        self._retired = {}
         for connection in connections:
             connection.session.go_away()
             connection.session.abort()
@@ -307,7 +313,8 @@ class ConnectionPool:
 
     async def _connect(self, key: ConnectionKey, deadline: float) -> PooledConnection:
         """Returns a usable connection. If several callers need a new one, they share one dial."""
-        to, connection = key[0], self._connections.get(key)
+        to = key[0]
+        connection = self._connections.get(key)
         if connection is not None and connection.usable:
             return connection
         if self._closed:

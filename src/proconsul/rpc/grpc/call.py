@@ -66,7 +66,9 @@ class Inbox:
         on_buffered: Callable[[int], None] = lambda _: None,
     ) -> None:
         """`on_buffered` gets each change in the size of `unread`."""
-        self._driver, self._id, self._on_buffered = driver, stream_id, on_buffered
+        self._driver = driver
+        self._id = stream_id
+        self._on_buffered = on_buffered
         self._noun = "response" if driver.http2.config.client_side else "request"
         self.unread = bytearray()
         self._window = WINDOW_BYTES
@@ -136,9 +138,12 @@ class GrpcCall:
         on_buffered: Callable[[int], None],
     ) -> None:
         """`metadata` has the request's headers. `on_buffered` gets each change in the unread bytes."""
-        self._driver, self._id = driver, stream_id
+        self._driver = driver
+        self._id = stream_id
         self._limits = limits
-        self.peer, self.metadata, self.path = peer, metadata, metadata.get(":path", "")
+        self.peer = peer
+        self.metadata = metadata
+        self.path = metadata.get(":path", "")
         self.token = metadata.get(TOKEN_KEY, "")
         """A handler replaces it if the request has the token."""
         self.subject = ""

@@ -29,7 +29,8 @@ class ClientCall:
     """One call. One task may receive while another sends."""
 
     def __init__(self, driver: Http2Driver, stream_id: int) -> None:
-        self._driver, self._id = driver, stream_id
+        self._driver = driver
+        self._id = stream_id
         self._inbox = Inbox(driver, stream_id)
         self._lost = ""
         self.response_metadata: dict[str, str] = {}
@@ -96,7 +97,8 @@ class GrpcClient:
         self, stream: PushStream, authority: str, keepalive_s: tuple[float, float] | None = None
     ) -> None:
         """`keepalive_s` is (interval, timeout) of pings. Consul disconnects a client that pings too often."""
-        self._stream, self._authority = stream, authority
+        self._stream = stream
+        self._authority = authority
         settings = {
             SettingCodes.MAX_HEADER_LIST_SIZE: REQUEST_BYTES_MAX,
             SettingCodes.ENABLE_PUSH: 0,
@@ -105,7 +107,8 @@ class GrpcClient:
             stream, settings, stall_s=STALL_S, keepalive_s=keepalive_s, is_client=True
         )
         self._calls: dict[int, ClientCall] = {}
-        self._scope, self._greeted = TaskScope("grpc-client"), asyncio.Event()
+        self._scope = TaskScope("grpc-client")
+        self._greeted = asyncio.Event()
         self.failure = ""
         """Why the connection has ended; "" while it works."""
 
@@ -134,7 +137,8 @@ class GrpcClient:
     def call(self, path: str, metadata: Mapping[str, str] | None = None) -> Iterator[ClientCall]:
         """Begins a call, and cancels it at the end of the block if it still runs."""
         self._require_open()
-        http2, scheme = self._driver.http2, "https" if self._stream.peer.tls else "http"
+        http2 = self._driver.http2
+        scheme = "https" if self._stream.peer.tls else "http"
         headers = {":method": "POST", ":scheme": scheme, ":authority": self._authority}
         headers |= {":path": path, "content-type": "application/grpc", "te": "trailers"}
         try:

@@ -45,7 +45,8 @@ class ConsulServers:
     """Has at most one connection to each server, which all calls share."""
 
     def __init__(self, dialer: Dialer, scope: TaskScope) -> None:
-        self._dialer, self._scope = dialer, scope
+        self._dialer = dialer
+        self._scope = scope
         self._connections: dict[Destination, _Connection] = {}
 
     async def rpc(self, to: Destination, method: str, body: bytes, deadline: float) -> bytes:
@@ -74,7 +75,8 @@ class ConsulServers:
     async def _call(
         self, to: Destination, path: str, message: bytes, metadata: dict[str, str]
     ) -> tuple[bytes, dict[str, str]]:
-        connection, is_sent = self._connection(to), False
+        connection = self._connection(to)
+        is_sent = False
         connection.calls += 1
         try:
             await connection.ready.wait()
@@ -89,7 +91,8 @@ class ConsulServers:
             reason = f"rpc error making call: gRPC to {to.node} failed: {error}"
             raise TransportError(reason, safe_to_retry=not is_sent) from None
         finally:
-            connection.calls, connection.was_used = connection.calls - 1, True
+            connection.calls = connection.calls - 1
+            connection.was_used = True
 
     def _connection(self, to: Destination) -> _Connection:
         connection = self._connections.get(to)

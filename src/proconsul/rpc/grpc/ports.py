@@ -25,7 +25,8 @@ CONNECTIONS_MAX = 2100
 """Idle connections must not use up the agent's file descriptors. Each proxy in the catalog adds two."""
 CONNECTIONS_OF_CLIENT = 200
 """The second half of the connections is reserved for addresses that have fewer than this."""
-_RECORD_HEADER_BYTES, _HANDSHAKE = 5, b"\x16"
+_RECORD_HEADER_BYTES = 5
+_HANDSHAKE = b"\x16"
 
 
 class GrpcPorts:
@@ -40,12 +41,11 @@ class GrpcPorts:
     ) -> None:
         """A wildcard leaves out the other address family if `configured` has an address of it."""
         self._configured = configured
-        self._serve, self._sockets = serve, sockets
-        self._catalog_proxies, self._open_count, self._of_clients = (
-            catalog_proxies,
-            0,
-            Counter[str](),
-        )
+        self._serve = serve
+        self._sockets = sockets
+        self._catalog_proxies = catalog_proxies
+        self._open_count = 0
+        self._of_clients = Counter[str]()
         self.serve_peer: Callable[[PushStream], Awaitable[None]] | None = None
         """If set, it gets the TLS connections of cluster peers before their handshake, and limits them."""
         self._listeners: list[TcpServer] = []
@@ -83,7 +83,8 @@ class GrpcPorts:
             await listener.aclose()
 
     async def _accept(self, tls: Callable[[], ssl.SSLContext] | None, tcp: TcpStream) -> None:
-        host, limit = tcp.peer.address[0], CONNECTIONS_MAX + 2 * self._catalog_proxies()
+        host = tcp.peer.address[0]
+        limit = CONNECTIONS_MAX + 2 * self._catalog_proxies()
         if self._open_count >= (
             limit if self._of_clients[host] < CONNECTIONS_OF_CLIENT else limit // 2
         ):

@@ -31,7 +31,8 @@ class PublicServer:
     """Its methods apply their own limits and audit, because those of xDS differ from all others."""
 
     def __init__(self, methods: Iterable[GrpcMethod], settings: Performance) -> None:
-        self._router, self._limits = GrpcRouter(methods, _MISSING), SharedLimits()
+        self._router = GrpcRouter(methods, _MISSING)
+        self._limits = SharedLimits()
         self._limits.unsent.limit += XDS_UNSENT_BYTES
         self._pings = settings.grpc_keepalive_interval_s, settings.grpc_keepalive_timeout_s
 

@@ -79,7 +79,9 @@ class GrpcRouter:
         `admit` runs before a request is read, and raises to refuse it. `audit` gets the errors of handlers.
         """
         self._methods = {method.path: method for method in methods}
-        self._missing, self._admit, self._audit = missing, admit, audit
+        self._missing = missing
+        self._admit = admit
+        self._audit = audit
 
     async def handle(self, call: GrpcCall) -> None:
         """Serves one call. Raises `GrpcError`, or another `ProconsulError` for the status `UNKNOWN`."""

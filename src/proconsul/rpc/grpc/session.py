@@ -56,9 +56,12 @@ class GrpcSession:
         self._pending_max = pending_max
         self._pending: set[int] = set()
         """The streams that count against `pending_max`."""
-        self._stream, self._limits = stream, limits
-        self._idle_s, self._idle = idle_s, asyncio.timeout(idle_s)
-        self._handle, self._stream_slot = handle, stream_slot
+        self._stream = stream
+        self._limits = limits
+        self._idle_s = idle_s
+        self._idle = asyncio.timeout(idle_s)
+        self._handle = handle
+        self._stream_slot = stream_slot
         # No limit of streams is announced, because a client would silently queue its further calls.
         settings = {SettingCodes.MAX_HEADER_LIST_SIZE: REQUEST_BYTES_MAX}
         self._driver = Http2Driver(stream, settings, stall_s=STALL_S, keepalive_s=keepalive_s)

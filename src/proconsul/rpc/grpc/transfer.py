@@ -24,7 +24,8 @@ async def transfer_leader(
 
     Raises `RemoteError` and `OutcomeUnknownError`.
     """
-    request, is_sent = decode(body, TransferLeaderRequest), False
+    request = decode(body, TransferLeaderRequest)
+    is_sent = False
     if request.datacenter not in {"", to.datacenter}:  # the message has no field for it
         return None
     message = raft_pb2.TransferLeaderRequest(id=valid_utf8(request.id))

@@ -88,7 +88,9 @@ class CrossDatacenter:
     def __init__(
         self, peers: Peers, metrics: Metrics, limits: BlockingLimits | None = None
     ) -> None:
-        self._peers, self._metrics, self._limits = peers, metrics, limits or BlockingLimits()
+        self._peers = peers
+        self._metrics = metrics
+        self._limits = limits or BlockingLimits()
         self._failures = LogDeduplicator()
 
     async def send(self, method: Method, datacenter: str, request: Any, body: bytes) -> bytes:
@@ -96,7 +98,8 @@ class CrossDatacenter:
 
         Raises `ProconsulError`: the remote server's error, or that of the last server that was tried.
         """
-        servers, outages = self._servers(datacenter), self._peers.outages
+        servers = self._servers(datacenter)
+        outages = self._peers.outages
         if (silence := outages.error(datacenter)) is not None:
             raise silence
         self._metrics.incr("consul.rpc.cross-dc", 1, (("datacenter", datacenter),))

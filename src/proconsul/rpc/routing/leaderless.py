@@ -41,7 +41,8 @@ async def servers_to_skip(
     """
     if len(servers) > 1:
         position = 1 + poll % (len(servers) - 1)
-        name, request = methods.STATUS_LEADER.name, encode(DCSpecificRequest())
+        name = methods.STATUS_LEADER.name
+        request = encode(DCSpecificRequest())
         deadline = asyncio.get_running_loop().time() + PROBE_S
         with suppress(ProconsulError, TimeoutError):
             if decode(await send(servers[position], name, request, deadline), str):

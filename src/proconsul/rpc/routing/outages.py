@@ -50,7 +50,10 @@ class Outages:
 
         `on_end(datacenter)` is called when calls to a silent datacenter are sent again.
         """
-        self._scope, self._servers, self._ping, self._on_end = scope, servers, ping, on_end
+        self._scope = scope
+        self._servers = servers
+        self._ping = ping
+        self._on_end = on_end
         self._probed: set[str] = set()
         self._silent: dict[str, ProconsulError] = {}
         self._awaited: dict[Destination, set[asyncio.Timeout]] = {}

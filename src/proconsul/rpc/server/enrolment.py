@@ -23,11 +23,15 @@ from proconsul.wire.netrpc import encode_response, request_decoder
 
 ALPN = Purpose.ENROLMENT.alpn
 REQUEST_BYTES_MAX = 16 * 1024
-REQUEST_S, CALL_S = 5.0, 15.0
+REQUEST_S = 5.0
+CALL_S = 15.0
 """How long the request may take to arrive, and how long the whole call may take."""
-CONNECTIONS_MAX, CONNECTIONS_OF_HOST_MAX = 64, 32
-CONNECTIONS_PER_S, BURST = 20.0, 200
-_RECORD_HEADER_BYTES, _HANDSHAKE_RECORD = 5, b"\x16"
+CONNECTIONS_MAX = 64
+CONNECTIONS_OF_HOST_MAX = 32
+CONNECTIONS_PER_S = 20.0
+BURST = 200
+_RECORD_HEADER_BYTES = 5
+_HANDSHAKE_RECORD = b"\x16"
 
 
 async def offers_enrolment(stream: TcpStream) -> bool:
@@ -71,7 +75,8 @@ class EnrolmentLimits:
 
 async def serve_enrolment(dispatch: Dispatch, stream: PushStream) -> None:
     """Answers one call. Malformed input closes the connection and is not logged: it may contain a secret."""
-    decoder, left = request_decoder(REQUEST_BYTES_MAX), REQUEST_BYTES_MAX
+    decoder = request_decoder(REQUEST_BYTES_MAX)
+    left = REQUEST_BYTES_MAX
     with suppress(WireError, TimeoutError):
         async with asyncio.timeout(REQUEST_S):
             while (request := decoder.next()) is None:
@@ -80,7 +85,8 @@ async def serve_enrolment(dispatch: Dispatch, stream: PushStream) -> None:
                 left -= len(data)
                 decoder.feed(data)
         async with asyncio.timeout(CALL_S):
-            body, problem = b"", ""
+            body = b""
+            problem = ""
             try:
                 if policy_of(request.method).access is not Access.ENROLMENT:
                     raise ProconsulError("this connection serves only enrolment")

@@ -112,7 +112,10 @@ class RpcListener:
     ) -> None:
         """`home` is the event loop that serves requests. Without it, the port's own loop does."""
         self._home = home
-        self._config, self._handlers, self._metrics, self._tls = config, handlers, metrics, tls
+        self._config = config
+        self._handlers = handlers
+        self._metrics = metrics
+        self._tls = tls
         self.limiter = ConnectionLimiter(config.max_conns_per_client)
         """Assign `limiter.gateways` when the known gateways change."""
         self.admitted = AdmittedPeers()
@@ -218,7 +221,8 @@ class RpcListener:
     async def _enrolment(
         self, handler: StreamHandler, connection: _Connection, tls: TlsContexts, deadline: float
     ) -> None:
-        host, now = connection.tcp.peer.address[0], asyncio.get_running_loop().time()
+        host = connection.tcp.peer.address[0]
+        now = asyncio.get_running_loop().time()
         with self._enrolments.slot(host, now, is_gateway=host in self.limiter.gateways):
             context = tls.server(client_certificate=False, alpn=(enrolment.ALPN,))
             secure = await server_handshake(connection.tcp, context, deadline=deadline, alpn=True)
@@ -421,7 +425,8 @@ class _Connection:
 
     def __init__(self, tcp: TcpStream, limiter: ConnectionLimiter) -> None:
         self.tcp = tcp
-        self._limiter, self.key = limiter, tcp.peer.address[0]
+        self._limiter = limiter
+        self.key = tcp.peer.address[0]
 
     def become(self, key: str) -> bool:
         """Moves the slot to `key`. Returns False, and keeps the old slot, if `key` has none free."""

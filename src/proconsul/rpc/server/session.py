@@ -34,7 +34,8 @@ RESPONSE_BYTES_PER_MESSAGE_S = 4 << 20
 """The peer has `MESSAGE_S` to read a response, and `MESSAGE_S` more for every 4 MiB of it."""
 DISCARD_S = 5.0
 """How long the rest of a refused request may take to arrive."""
-COUNTED_REQUEST_BYTES, COUNTED_RESPONSE_BYTES = 1024, 8192
+COUNTED_REQUEST_BYTES = 1024
+COUNTED_RESPONSE_BYTES = 8192
 """Smaller requests and unread responses are not counted. They need less memory than their streams, which
 are limited."""
 _VALUES_HINT = ": raise limits.kv_max_value_size or limits.txn_max_req_len on the servers, too"
@@ -61,7 +62,9 @@ class RpcServerSession:
         `serve_batches` takes over a stream whose caller offers batches.
         """
         self._serve_batches = serve_batches
-        self._stream, self._dispatch, self._metrics = stream, dispatch, metrics
+        self._stream = stream
+        self._dispatch = dispatch
+        self._metrics = metrics
         self._shared = shared = shared or SharedLimits()
         self._decoder = request_decoder(request_bytes_max, shared.request_bytes_max)
         self._deadline: float | None = None
@@ -151,7 +154,8 @@ class RpcServerSession:
 
         Callers read a response only after they have sent the whole request.
         """
-        stream, left = self._stream, REQUEST_BYTES_MAX
+        stream = self._stream
+        left = REQUEST_BYTES_MAX
         self._metrics.incr("consul.rpc.request_error")
         stream.on_end(None)
         self._decoder = request_decoder()  # frees what has arrived

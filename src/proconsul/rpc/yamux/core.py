@@ -135,7 +135,8 @@ class SessionCore:
         windows: ByteBudget[object] | None = None,
     ) -> None:
         """With `windows`, the windows of streams that we open or accept may grow, and are charged to it."""
-        self.config, self._windows = config, windows
+        self.config = config
+        self._windows = windows
         self._frame_bytes_max = config.window if windows is None else WINDOW_BYTES_MAX
         self.heard_at = self.data_at = now
         """When the last bytes arrived, and the last data of a stream."""
@@ -281,7 +282,8 @@ class SessionCore:
         if self.failure is not None:
             return
         self._ping_value = (self._ping_value + 1) & 0xFFFFFFFF
-        self._ping_sent_at, self._ping_deadline = now, deadline
+        self._ping_sent_at = now
+        self._ping_deadline = deadline
         self._frame(wire.PING, wire.SYN, 0, self._ping_value)
 
     # -- called by the driver
@@ -332,12 +334,16 @@ class SessionCore:
     # -- frames
 
     def _parse(self, data: bytes, now: float) -> None:
-        buffer, offset = data, 0
+        buffer = data
+        offset = 0
         if self._input:
-            buffer, offset = self._input, self._handled
+            buffer = self._input
+            offset = self._handled
             if data:
-                buffer, offset = buffer[offset:] + data, 0
-        self._frames, size = 0, len(buffer)
+                buffer = buffer[offset:] + data
+                offset = 0
+        self._frames = 0
+        size = len(buffer)
         self.behind = False
         while offset < size:
             if self._data_left:
@@ -369,7 +375,8 @@ class SessionCore:
                 self._frames += DATA_FRAMES
             elif header.length > self._frame_bytes_max:
                 raise WireError("yamux: recv window exceeded")
-            self._data_left, self._data_stream = header.length, header.stream_id
+            self._data_left = header.length
+            self._data_stream = header.stream_id
         elif header.kind == wire.WINDOW_UPDATE:
             self._flags(header)
             stream = self._streams.get(header.stream_id)
@@ -384,7 +391,8 @@ class SessionCore:
             self._handle_go_away(header.length)
 
     def _flags(self, header: wire.FrameHeader) -> None:
-        flags, stream_id = header.flags, header.stream_id
+        flags = header.flags
+        stream_id = header.stream_id
         if not flags:
             return
         if flags & wire.SYN:
@@ -488,7 +496,8 @@ class SessionCore:
     def _release_window(self, stream: _Stream) -> None:
         if self._windows is not None:
             self._windows.add(self, -stream.growth)
-            stream.growth, stream.rate = 0, None
+            stream.growth = 0
+            stream.rate = None
 
     def _extra_window(self) -> int:
         return self.config.window - wire.INITIAL_WINDOW

@@ -38,7 +38,8 @@ CONTROL_BACKLOG_BYTES = 4 * 1024 * 1024
 """If a peer reads nothing but makes us answer (pings, resets), it is disconnected beyond this."""
 LOST_STREAMS_MAX = 64
 """How many streams of a closed session are woken in one loop iteration."""
-DATA_BACKLOG_BYTES, SHORT_DATA_BYTES = 1024 * 1024, 4096
+DATA_BACKLOG_BYTES = 1024 * 1024
+SHORT_DATA_BYTES = 4096
 """While this much waits for the connection, streams hold their data back. The windows of a few dozen streams
 would otherwise exceed `CONTROL_BACKLOG_BYTES`. Writes of up to `SHORT_DATA_BYTES` wait only at
 twice that backlog."""
@@ -73,7 +74,8 @@ class YamuxSession:
         everywhere: ByteBudget[Holder] | None = None,
         windows: ByteBudget[object] | None = None,
     ) -> None:
-        self._budget, self._everywhere = budget, everywhere
+        self._budget = budget
+        self._everywhere = everywhere
         self._unfinished = self._busy = 0
         self._overloaded = self._catching_up = self._reading_paused = False
         self._loop = asyncio.get_running_loop()

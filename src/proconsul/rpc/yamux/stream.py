@@ -17,7 +17,8 @@ class YamuxStream:
     """One stream of a session, as a `PushStream`."""
 
     def __init__(self, session: YamuxSession, stream_id: int) -> None:
-        self._session, self.stream_id = session, stream_id
+        self._session = session
+        self.stream_id = stream_id
         self._buffer = ReceiveBuffer(self._consumed)
         self._receiver: Receiver | None = None
         self._window = WaiterSet()
@@ -77,7 +78,8 @@ class YamuxStream:
     def hold(self, unfinished: int, busy: int) -> None:
         """Reports how many bytes are kept after reading: of unfinished messages, of requests in progress."""
         self._session.account(unfinished - self._kept, busy - self._busy)
-        self._kept, self._busy = unfinished, busy
+        self._kept = unfinished
+        self._busy = busy
 
     @property
     def broken(self) -> bool:
@@ -208,7 +210,8 @@ class YamuxStream:
                 return
             del self._backlog[0]
         if self._eof_pending:
-            self._eof_pending, self._eof_sent = False, True
+            self._eof_pending = False
+            self._eof_sent = True
             self._session.core.end(self.stream_id)
 
     def _release(self) -> None:

@@ -26,7 +26,8 @@ class ReadRate(Struct):
     def add(self, count: int, now: float, round_trip_s: float) -> None:
         if (elapsed_s := now - self.began_at) >= round_trip_s:
             self.previous = self.current if elapsed_s < 2 * round_trip_s else 0
-            self.began_at, self.current = now, 0
+            self.began_at = now
+            self.current = 0
         self.current += count
 
     @property

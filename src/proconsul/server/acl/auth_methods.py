@@ -21,7 +21,9 @@ from proconsul.util.steps import batched
 
 class AuthMethods:
     def __init__(self, system: AclSystem) -> None:
-        self._system, self._context, self._rows = system, system.context, system.rows
+        self._system = system
+        self._context = system.context
+        self._rows = system.rows
 
     async def read(self, request: r.ACLAuthMethodGetRequest, call: Call) -> r.ACLAuthMethodResponse:
         call.authorizer.require("acl:read")
@@ -78,7 +80,8 @@ class AuthMethods:
 
     def _check_token_settings(self, method: t.ACLAuthMethod) -> None:
         ttl_ns = method.max_token_ttl_ns
-        shortest, longest = TOKEN_LIFE_NS_MIN, TOKEN_LIFE_NS_MAX
+        shortest = TOKEN_LIFE_NS_MIN
+        longest = TOKEN_LIFE_NS_MAX
         if ttl_ns and not shortest <= ttl_ns <= longest:
             word, limit = ("less", shortest) if ttl_ns < shortest else ("more", longest)
             raise RequestError(
@@ -128,7 +131,8 @@ class AuthMethods:
 
 
 def endpoints(system: AclSystem) -> list[Endpoint]:
-    handlers, prepare = AuthMethods(system), system.to_logins
+    handlers = AuthMethods(system)
+    prepare = system.to_logins
     return [
         Endpoint(methods.ACL_AUTH_METHOD_READ, Cost.POINT, handlers.read, prepare),
         Endpoint(methods.ACL_AUTH_METHOD_LIST, Cost.ROWS, handlers.list, prepare),

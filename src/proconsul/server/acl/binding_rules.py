@@ -27,7 +27,9 @@ from proconsul.util.goquote import go_quote
 
 class BindingRules:
     def __init__(self, system: AclSystem) -> None:
-        self._system, self._context, self._rows = system, system.context, system.rows
+        self._system = system
+        self._context = system.context
+        self._rows = system.rows
 
     async def read(
         self, request: r.ACLBindingRuleGetRequest, call: Call
@@ -126,7 +128,8 @@ def _target_problem(rule: t.ACLBindingRule, blank: bindings.LoginIdentity) -> st
 
 
 def endpoints(system: AclSystem) -> list[Endpoint]:
-    rules, prepare = BindingRules(system), system.to_logins
+    rules = BindingRules(system)
+    prepare = system.to_logins
     return [
         Endpoint(methods.ACL_BINDING_RULE_READ, Cost.POINT, rules.read, prepare),
         Endpoint(methods.ACL_BINDING_RULE_LIST, Cost.ROWS, rules.list, prepare),

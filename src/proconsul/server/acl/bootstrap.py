@@ -38,7 +38,8 @@ class AclBootstrap:
         self._reset_file = None if directory is None else directory / RESET_FILE
 
     async def bootstrap(self, request: r.ACLBootstrapRequest, _call: Call) -> t.ACLToken:
-        system, rows = self._system, self._system.rows
+        system = self._system
+        rows = self._system.rows
         # A new primary closes the bootstrap while it prepares.
         await system.context.consistent_read()
         if not system.is_primary:

@@ -67,7 +67,8 @@ def token_id(rows: AclQueries, given: str, field: str) -> str:
 
 def identified(rows: AclQueries, table: Table[Named], row: Named) -> Named:
     """A new policy or role with an id, or a change of one that exists. Its name must be free."""
-    noun, title = table.noun, table.noun.capitalize()
+    noun = table.noun
+    title = table.noun.capitalize()
     if not row.name:
         raise RequestError(f"Invalid {title}: no Name is set")
     if not _NAMES[noun].fullmatch(row.name):
@@ -154,7 +155,8 @@ def service_identities(
     """Each service once, sorted. `noun` says what has them, and `local` that it is a local token."""
     merged: dict[str, list[list[str]]] = {}
     for identity in identities or ():
-        name, datacenters = identity.service_name, identity.datacenters or []
+        name = identity.service_name
+        datacenters = identity.datacenters or []
         if not name:
             raise RequestError(f"Service identity is missing the service name field on this {noun}")
         if local and datacenters:

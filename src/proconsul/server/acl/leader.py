@@ -159,7 +159,8 @@ async def _ensure_anonymous(system: AclSystem) -> None:
 
 async def _inherit_bootstrap(system: AclSystem) -> None:
     """Closes `acl bootstrap` in a former secondary. Replication does not copy the mark that closes it."""
-    store, anonymous = system.context.store, system.rows.token_by_secret(ANONYMOUS_SECRET).value
+    store = system.context.store
+    anonymous = system.rows.token_by_secret(ANONYMOUS_SECRET).value
     if not system.rows.can_bootstrap()[0] or anonymous is None:
         return
     created_ns = federation_fingerprint(store).acls_created_ns

@@ -33,7 +33,9 @@ from proconsul.util.defaults import ANONYMOUS_SECRET
 
 class Legacy:
     def __init__(self, system: AclSystem) -> None:
-        self._system, self._context, self._rows = system, system.context, system.rows
+        self._system = system
+        self._context = system.context
+        self._rows = system.rows
 
     async def bootstrap(self, _request: DCSpecificRequest, _call: Call) -> ACL:
         """The first token, as a legacy one."""
@@ -138,7 +140,8 @@ class Legacy:
 
 
 def endpoints(system: AclSystem) -> list[Endpoint]:
-    legacy, check = Legacy(system), system.check
+    legacy = Legacy(system)
+    check = system.check
     return [
         Endpoint(methods.ACL_BOOTSTRAP, Cost.WRITE, legacy.bootstrap, needs_token=False),
         Endpoint(methods.ACL_APPLY, Cost.WRITE, legacy.apply, check),

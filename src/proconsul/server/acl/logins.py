@@ -40,7 +40,9 @@ from proconsul.util.goquote import go_quote
 
 class Logins:
     def __init__(self, system: AclSystem) -> None:
-        self._system, self._context, self._rows = system, system.context, system.rows
+        self._system = system
+        self._context = system.context
+        self._rows = system.rows
 
     async def login(self, request: r.ACLLoginRequest, _call: Call) -> t.ACLToken:
         if (auth := request.auth) is None:
@@ -69,7 +71,8 @@ class Logins:
 
     def _method(self, name: str) -> t.ACLAuthMethod:
         """Returns an auth method that can issue tokens here and now."""
-        here, primary = self._context.datacenter, self._system.primary_datacenter
+        here = self._context.datacenter
+        primary = self._system.primary_datacenter
         if (method := self._rows.by_name(AUTH_METHODS, name).value) is None:
             # Consul searches errors for phrases such as "No cluster leader", so only real names are quoted.
             shown = f" {go_quote(name)}" if t.AUTH_METHOD_NAME.fullmatch(name) else ""
@@ -84,7 +87,8 @@ class Logins:
     async def _matching_rules(
         self, method: t.ACLAuthMethod, identity: bindings.LoginIdentity
     ) -> list[t.ACLBindingRule]:
-        name, matching = go_lower(method.name), []
+        name = go_lower(method.name)
+        matching = []
         query = self._rows.all(BINDING_RULES, lambda rule: go_lower(rule.auth_method) == name)
         for rule in (await run_steps(query)).value:
             await checkpoint()
@@ -101,7 +105,8 @@ class Logins:
         self, rules: list[t.ACLBindingRule], identity: bindings.LoginIdentity
     ) -> t.ACLToken:
         """Returns a token with what the rules grant."""
-        names, templates = defaultdict[str, list[str]](list), []
+        names = defaultdict[str, list[str]](list)
+        templates = []
         for rule in rules:
             try:
                 if rule.bind_type == bindings.TEMPLATE:

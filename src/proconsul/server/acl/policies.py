@@ -22,7 +22,9 @@ from proconsul.util.gocase import go_lower
 
 class Policies:
     def __init__(self, system: AclSystem) -> None:
-        self._system, self._context, self._rows = system, system.context, system.rows
+        self._system = system
+        self._context = system.context
+        self._rows = system.rows
 
     async def read(self, request: r.ACLPolicyGetRequest, call: Call) -> r.ACLPolicyResponse:
         call.authorizer.require("acl:read")
@@ -119,7 +121,8 @@ class Policies:
 
 def endpoints(system: AclSystem) -> list[Endpoint]:
     policies = Policies(system)
-    check, to_primary = system.check, system.to_primary
+    check = system.check
+    to_primary = system.to_primary
     return [
         Endpoint(methods.ACL_POLICY_READ, Cost.POINT, policies.read, check),
         Endpoint(methods.ACL_POLICY_LIST, Cost.ROWS, policies.list, check),

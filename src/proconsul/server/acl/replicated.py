@@ -89,10 +89,12 @@ class ReplicatedKind(Protocol):
 
 
 class ReplicatedPolicies:
-    noun, plural = "policy", "policies"
+    noun = "policy"
+    plural = "policies"
 
     def __init__(self, context: ServerContext) -> None:
-        self._context, self._rows = context, context.store.acl
+        self._context = context
+        self._rows = context.store.acl
 
     async def listed(
         self, min_index: int, secret: str
@@ -139,10 +141,12 @@ class ReplicatedPolicies:
 class ReplicatedRoles:
     """The list of roles is complete, so `whole` asks nobody."""
 
-    noun, plural = "role", "roles"
+    noun = "role"
+    plural = "roles"
 
     def __init__(self, context: ServerContext) -> None:
-        self._context, self._rows = context, context.store.acl
+        self._context = context
+        self._rows = context.store.acl
 
     async def listed(self, min_index: int, secret: str) -> tuple[int, Sequence[t.ACLRole]]:
         response = await self._context.primary.read(
@@ -185,16 +189,16 @@ class ReplicatedTokens:
     The replication token must have `acl:write`, or the secrets would come hidden.
     """
 
-    noun, plural = "token", "tokens"
+    noun = "token"
+    plural = "tokens"
 
     def __init__(self, context: ServerContext) -> None:
-        self._context, self._rows = context, context.store.acl
+        self._context = context
+        self._rows = context.store.acl
 
     async def listed(self, min_index: int, secret: str) -> tuple[int, Sequence[t.ACLTokenListStub]]:
-        read, request = (
-            self._context.primary.read,
-            r.ACLTokenListRequest(token=secret, include_global=True),
-        )
+        read = self._context.primary.read
+        request = r.ACLTokenListRequest(token=secret, include_global=True)
         response = await read(methods.ACL_TOKEN_LIST, replace(request, min_query_index=min_index))
         if await return_lost(self._context, response.tokens or (), secret):
             response = await read(methods.ACL_TOKEN_LIST, request)

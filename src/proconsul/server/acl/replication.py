@@ -61,7 +61,8 @@ def difference(
 
     Rows without an id (tokens that are not upgraded yet) are passed over.
     """
-    ours, upserts = dict[str, object](), list[str]()
+    ours: dict[str, object] = {}
+    upserts: list[str] = []
     for row_id, version in local:
         ours[row_id] = version
         yield
@@ -80,7 +81,8 @@ def batches(rows: Sequence[S], size: Callable[[S], int]) -> Iterator[Sequence[S]
         total += size(row)
         if total >= BATCH_BYTES:
             yield rows[start : position + 1]
-            start, total = position + 1, 0
+            start = position + 1
+            total = 0
     if start < len(rows):
         yield rows[start:]
 
@@ -89,7 +91,8 @@ class AclReplica:
     """The `Replica` of one kind of ACLs."""
 
     def __init__(self, context: ServerContext, kind: ReplicatedKind) -> None:
-        self._context, self._kind = context, kind
+        self._context = context
+        self._kind = kind
 
     def _timed(self, what: str) -> AbstractContextManager[None]:
         name = f"consul.leader.replication.acl.{self._kind.noun}.{what}"

@@ -28,7 +28,9 @@ from proconsul.util.steps import map_rows
 
 class Roles:
     def __init__(self, system: AclSystem) -> None:
-        self._system, self._context, self._rows = system, system.context, system.rows
+        self._system = system
+        self._context = system.context
+        self._rows = system.rows
 
     async def read(self, request: r.ACLRoleGetRequest, call: Call) -> r.ACLRoleResponse:
         call.authorizer.require("acl:read")
@@ -107,7 +109,8 @@ class Roles:
 
 def endpoints(system: AclSystem) -> list[Endpoint]:
     roles = Roles(system)
-    check, to_primary = system.check, system.to_primary
+    check = system.check
+    to_primary = system.to_primary
     return [
         Endpoint(methods.ACL_ROLE_READ, Cost.POINT, roles.read, check),
         Endpoint(methods.ACL_ROLE_LIST, Cost.ROWS, roles.list, check),

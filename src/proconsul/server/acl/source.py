@@ -43,8 +43,11 @@ class StoreSource:
         on_unknown: Callable[[], None] = lambda: None,
     ) -> None:
         """`on_unknown()` may raise a better explanation for a missing token."""
-        self._is_revoked, self._on_unknown = is_revoked, on_unknown
-        self._store, self._is_primary, self._unix_ns = store, is_primary, unix_ns
+        self._is_revoked = is_revoked
+        self._on_unknown = on_unknown
+        self._store = store
+        self._is_primary = is_primary
+        self._unix_ns = unix_ns
         self._stall = stall
         self._has_tokens = is_primary or settings.enable_token_replication
 
@@ -85,7 +88,9 @@ class StoreSource:
         return self._is_primary and has_only_anonymous and self._store.acl.can_bootstrap()[0]
 
     def on_change(self, callback: Callable[[set[str] | None], None]) -> None:
-        store, version, before = self._store, self._store.version, self._affecting_all()
+        store = self._store
+        version = self._store.version
+        before = self._affecting_all()
 
         def report() -> None:
             only_tokens = store.changed_since(version, POLICIES.index, ROLES.index) == set()
@@ -118,7 +123,8 @@ def store_source(context: ServerContext) -> StoreSource:
 
 def resolver(context: ServerContext) -> TokenResolver:
     """The resolver of a server."""
-    identity, settings = context.config.identity, context.config.acl
+    identity = context.config.identity
+    settings = context.config.acl
     return TokenResolver(
         settings,
         store_source(context),

@@ -46,7 +46,8 @@ class AclSystem:
     """The ACLs of one server."""
 
     def __init__(self, context: ServerContext, resolver: TokenResolver) -> None:
-        self.context, self.resolver = context, resolver
+        self.context = context
+        self.resolver = resolver
         self.settings = context.config.acl
         self.rows = context.store.acl
         self.validators = ValidatorCache(context)

@@ -41,13 +41,16 @@ from proconsul.util.goquote import go_quote
 
 class Tokens:
     def __init__(self, system: AclSystem) -> None:
-        self._system, self._context, self._rows = system, system.context, system.rows
+        self._system = system
+        self._context = system.context
+        self._rows = system.rows
 
     # -- reads -----------------------------------------------------------------------------
 
     def to_read(self, request: r.ACLTokenGetRequest) -> r.ACLTokenGetRequest:
         """`prepare`: a secondary that cannot store deletions has global tokens resolved by the primary."""
-        system, request = self._system, self._system.to_tokens(request)
+        system = self._system
+        request = self._system.to_tokens(request)
         if system.is_primary or not self._context.stall.stops_writes:
             return request
         is_ours = request.datacenter in ("", self._context.datacenter)
@@ -75,7 +78,8 @@ class Tokens:
         response = await read(self._context, request, lambda: query(request.token_id), build)
         if not request.expanded or (token := response.token) is None:
             return response
-        ids, settings = [link.id for link in token.roles or ()], self._system.settings
+        ids = [link.id for link in token.roles or ()]
+        settings = self._system.settings
         roles = (await run_steps(self._rows.by_ids(ROLES, ids))).value
         linked = (await run_steps(self._rows.by_ids(POLICIES, linked_policies(token, roles)))).value
         return replace(
@@ -126,7 +130,8 @@ class Tokens:
 
         For callers who may not read them, all count as removed, whether they exist or not.
         """
-        asked, authorizer = request.accessor_ids or (), call.authorizer
+        asked = request.accessor_ids or ()
+        authorizer = call.authorizer
         return await self._system.listed(
             request,
             lambda: self._rows.by_ids(TOKENS, asked if authorizer.acl_read() else ()),
@@ -236,7 +241,8 @@ class Tokens:
         now_ns = self._context.unix_ns()
         if token.auth_method:
             raise RequestError("AuthMethod field is disallowed outside of Login")
-        expires_ns, ttl_ns = token.expires_ns, token.expiration_ttl_ns
+        expires_ns = token.expires_ns
+        ttl_ns = token.expiration_ttl_ns
         if ttl_ns:
             if ttl_ns < 0:
                 raise RequestError(
@@ -258,7 +264,8 @@ class Tokens:
 
     def _check_life(self, now_ns: int, expires_ns: int) -> None:
         life = expires_ns - now_ns
-        shortest, longest = TOKEN_LIFE_NS_MIN, TOKEN_LIFE_NS_MAX
+        shortest = TOKEN_LIFE_NS_MIN
+        longest = TOKEN_LIFE_NS_MAX
         if life < 0:
             raise RequestError("ExpirationTime cannot be before CreateTime")
         if life > longest:
@@ -334,7 +341,8 @@ def _visible(token: t.ACLToken, call: Call) -> t.ACLToken | None:
 
 
 def endpoints(system: AclSystem) -> list[Endpoint]:
-    tokens, to_tokens = Tokens(system), system.to_tokens
+    tokens = Tokens(system)
+    to_tokens = system.to_tokens
     return [
         Endpoint(
             methods.ACL_TOKEN_READ,

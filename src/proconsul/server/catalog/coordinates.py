@@ -42,7 +42,9 @@ class Coordinates:
     def __init__(
         self, context: ServerContext, wan: GossipPool | None, datacenters: Callable[[], list[str]]
     ) -> None:
-        self._context, self._wan, self._datacenters = context, wan, datacenters
+        self._context = context
+        self._wan = wan
+        self._datacenters = datacenters
         self._pending: dict[tuple[str, str], co.NodeCoordinate] = {}
         self._discarded = 0
         self._scanner = Scanner(context)
@@ -80,7 +82,8 @@ class Coordinates:
         """Commits the collected updates every few seconds (`coordinate_update_period_s`)."""
         while True:
             await asyncio.sleep(self._context.config.coordinate_update_period_s)
-            pending, self._pending = list(self._pending.values()), {}
+            pending = list(self._pending.values())
+            self._pending = {}
             if self._discarded:
                 log.warning("Discarded coordinate updates: number_discarded=%d", self._discarded)
                 self._discarded = 0
@@ -94,7 +97,8 @@ class Coordinates:
 
     async def list_datacenters(self, _request: Empty | None, _call: Call) -> list[co.DatacenterMap]:
         """Returns the servers of all datacenters, or an empty list without a WAN pool."""
-        maps, known = wan_maps(self._wan) if self._wan else [], set(self._datacenters())
+        maps = wan_maps(self._wan) if self._wan else []
+        known = set(self._datacenters())
         return [row for row in maps if row.datacenter in known]
 
     async def round_trips(self, _request: o.DCSpecificRequest, _call: Call) -> RoundTrips:
@@ -152,7 +156,8 @@ def datacenter_maps(
     """Returns the coordinates by datacenter. Servers that left, or have no coordinate yet, are missing."""
     found: dict[str, list[co.NodeCoordinate]] = {}
     for member in sorted(members, key=lambda member: member.name):
-        server, position = server_of(member), positions.get(member.name)
+        server = server_of(member)
+        position = positions.get(member.name)
         if server is None or position is None or member.status is MemberStatus.LEFT:
             continue
         coord = co.Coordinate(

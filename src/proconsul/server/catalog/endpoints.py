@@ -51,7 +51,8 @@ class Catalog:
 
     def __init__(self, context: ServerContext, datacenters: Callable[[], list[str]]) -> None:
         """`datacenters()` returns all known ones, the nearest first."""
-        self._context, self._datacenters = context, datacenters
+        self._context = context
+        self._datacenters = datacenters
         self._scanner = Scanner(context)
 
     async def register(self, request: c.RegisterRequest, call: Call) -> Empty:

@@ -173,10 +173,12 @@ def _with_failover(
 ) -> QueryResult[c.IndexedCheckServiceNodes]:
     """Adds the datacenters to which DNS fails over. A blocking query also ends when these change."""
     index, _, watch = store.config_entries.get(SERVICE_FAILOVER, service)
-    response, entries = local.value, ChainEntries.of(store.config_entries.find)
+    response = local.value
+    entries = ChainEntries.of(store.config_entries.find)
     if fails_over(service, entries):
         ranking = store.metadata.get(RANKING)
-        index, watch = max(index, ranking.index), watch.merged(ranking.watch)
+        index = max(index, ranking.index)
+        watch = watch.merged(ranking.watch)
         response = replace(
             response, failover=dns_failover(service, entries, ranking.value or (), here)
         )

@@ -35,7 +35,9 @@ def of_all_peers(
 ) -> Steps[QueryResult[list[T]]]:
     """Joins the rows that `fetch` returns for each peering. `acl` is the filter for our own rows."""
     index, peerings, watch = store.peerings.all()
-    imported, rows, watches = copy(acl), list[T](), []
+    imported = copy(acl)
+    rows: list[T] = []
+    watches = []
     imported.authorizer = acl.authorizer.for_imported()
     for peering in peerings:
         found = yield from fetch(store.catalog_of(peering.name), imported)

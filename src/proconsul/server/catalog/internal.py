@@ -56,7 +56,8 @@ class Internal:
             dump = c.IndexedNodeDump(dump=rows)
             if request.peer_name == "":
                 imported = yield from of_all_peers(store, acl, fetch)
-                index, watch = max(index, imported.index), watch.merged(imported.watch)
+                index = max(index, imported.index)
+                watch = watch.merged(imported.watch)
                 dump = replace(dump, imported_dump=imported.value or UNSET)
             return acl.result(index, dump, watch)
 
@@ -81,7 +82,8 @@ class Internal:
             if request.peer_name == "":  # user interfaces and today's Consul send this field
                 imported = yield from of_all_peers(self._context.store, acl, fetch)
                 links = yield from self._links(QueryResult(index, [] if kind else rows, watch), acl)
-                index, watch = max(links.index, imported.index), links.watch.merged(imported.watch)
+                index = max(links.index, imported.index)
+                watch = links.watch.merged(imported.watch)
                 dump = replace(
                     dump,
                     gateways=links.value if kind is None else UNSET,
@@ -95,10 +97,12 @@ class Internal:
         self, instances: QueryResult[list[c.CheckServiceNode]], acl: AclFilter
     ) -> Steps[QueryResult[list[GatewayService]]]:
         """Returns the readable services behind the gateways among `instances`, with a watch for both."""
-        (index, rows, watch), found = instances, list[GatewayService]()
+        (index, rows, watch) = instances
+        found: list[GatewayService] = []
         for name in sorted({row.service.service for row in rows if row.service.is_gateway}):
             links = self._context.store.gateways.services_of(name)
-            index, watch = max(index, links.index), watch.merged(links.watch)
+            index = max(index, links.index)
+            watch = watch.merged(links.watch)
             found += (
                 row
                 for row in links.value
@@ -109,7 +113,8 @@ class Internal:
 
     def _since_cursor(self, cursor: str, wanted: Filter) -> Steps[QueryResult[c.ServiceDump]]:
         """Returns the services that have changed, or all for an unknown cursor. It applies no ACLs."""
-        store, (process_id, _, version) = self._context.store, cursor[:64].partition(":")
+        store = self._context.store
+        (process_id, _, version) = cursor[:64].partition(":")
         is_ours = process_id == self._process_id and version.isdecimal()
         names = store.changed_since(int(version), "service") if is_ours else None
         cursor = f"{self._process_id}:{store.version}"

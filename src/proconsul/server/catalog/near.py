@@ -48,7 +48,8 @@ def _distance_s(one: dict[str, Coordinate], two: dict[str, Coordinate]) -> float
     segment = next(iter(one)) if len(one) == 1 else ""
     if len(two) == 1:
         segment = next(iter(two))
-    a, b = one.get(segment), two.get(segment)
+    a = one.get(segment)
+    b = two.get(segment)
     if a is None or b is None or len(a.vec or ()) != len(b.vec or ()):
         return math.inf
     return _position(a).distance_to(_position(b))

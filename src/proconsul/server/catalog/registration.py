@@ -78,7 +78,8 @@ def refuse_repeated_tags(
     tables: Tables, node: str, service: c.NodeService | None, checks: Sequence[c.HealthCheck]
 ) -> None:
     """Raises `RequestError` if the checks of an instance would repeat too many bytes of its name and tags."""
-    node, owners = go_lower(node), {go_lower(check.service_id) for check in checks}
+    node = go_lower(node)
+    owners = {go_lower(check.service_id) for check in checks}
     stored = tables.services.get(node, {})
     services = {key: stored[key] for key in owners if key in stored}
     if service is not None:

@@ -43,7 +43,8 @@ class CatalogPermissions:
     """
 
     def __init__(self, authorizer: Authorizer, context: ServerContext) -> None:
-        self._authorizer, self._catalog = authorizer, context.store.catalog
+        self._authorizer = authorizer
+        self._catalog = context.store.catalog
         self._entries = context.store.config_entries
         self._has_managed_ca = context.config.agent_ca.enabled
         self._nodes: dict[str, bool] = {}
@@ -132,7 +133,8 @@ def authorize_register(
     if authorizer.is_unrestricted():
         return
     store = context.store
-    writer, catalog = CatalogPermissions(authorizer, context), store.catalog
+    writer = CatalogPermissions(authorizer, context)
+    catalog = store.catalog
     node = catalog.node_row(request.node)
     if node is None or _changes_node(request, node):
         writer.require_node(request.node, request.id)
@@ -166,7 +168,8 @@ def authorize_deregister(
     request: c.DeregisterRequest, authorizer: Authorizer, context: ServerContext
 ) -> None:
     """Requires permission to write the node, or the service or check that is removed."""
-    writer, store = CatalogPermissions(authorizer, context), context.store
+    writer = CatalogPermissions(authorizer, context)
+    store = context.store
     if authorizer.is_unrestricted() or writer.may_write_node(request.node):
         return
     if request.service_id:

@@ -37,7 +37,9 @@ _EMPTY_TOPICS = range(9, 16)
 def subject_of(request: subscribe_pb2.SubscribeRequest) -> Subject | None:
     """Returns what a request subscribes to, or None for an empty topic. Raises `GrpcError`."""
     named = request.named_subject if request.named_subject.ByteSize() else request
-    topic, name, is_wildcard = request.topic, named.key, request.wildcard_subject
+    topic = request.topic
+    name = named.key
+    is_wildcard = request.wildcard_subject
     if {named.namespace, named.partition} - {"", "default"}:
         raise GrpcError(
             Status.UNIMPLEMENTED, "proconsul has no namespaces or partitions: omit them"
@@ -81,11 +83,14 @@ def encode_event(
         is_delete = at >= len(event.upserts)
         updates.append(encode_update(subject, rows[at], event.index, is_delete=is_delete))
         yield
-    messages, first, size = [], 0, 0
+    messages = []
+    first = 0
+    size = 0
     for at, update in enumerate(updates):
         if size and size + len(update) > BATCH_BYTES:
             messages.append(_encode_batch(previous_index, updates[first:at]))
-            first, size = at, 0
+            first = at
+            size = 0
         size += len(update)
     messages.append(_encode_batch(index, updates[first:]))
     return [*messages, end_of_snapshot(index)] if event.is_snapshot else messages
@@ -99,7 +104,8 @@ def encode_update(subject: Subject, row: Any, index: int = 0, *, is_delete: bool
     """Returns the event about one row. Raises `WireError` for an unknown enum value."""
     event = subscribe_pb2.Event(index=index)
     if subject.topic is Topic.SERVICE_LIST:
-        event.service.is_delete, event.service.name = is_delete, valid_utf8(row)
+        event.service.is_delete = is_delete
+        event.service.name = valid_utf8(row)
     elif subject.is_health:
         event.health.is_delete = is_delete
         fill(event.health.instance, unpack_text(encode(row)))

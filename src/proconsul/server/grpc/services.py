@@ -51,8 +51,10 @@ class GrpcServices:
         dispatch: Dispatch,
         feature_methods: Sequence[GrpcMethod] = (),
     ) -> None:
-        self._context, self._routes = context, routes
-        self._publisher, self._dispatch = publisher, dispatch
+        self._context = context
+        self._routes = routes
+        self._publisher = publisher
+        self._dispatch = dispatch
         served = [
             *feature_methods,
             server_streaming(SUBSCRIBE, SubscribeRequest, self._subscribe),
@@ -79,8 +81,11 @@ class GrpcServices:
         self, call: GrpcCall, request: SubscribeRequest
     ) -> AsyncGenerator[list[bytes], None]:
         subject = messages.subject_of(request)
-        token, index, datacenter = request.token, request.index, request.datacenter
-        call.token, call.subject = token, subject.name if subject else ""
+        token = request.token
+        index = request.index
+        datacenter = request.datacenter
+        call.token = token
+        call.subject = subject.name if subject else ""
         reset = [messages.NEW_SNAPSHOT] if index else []
         if subject is None:
             await self._authorizer(token)

@@ -24,7 +24,8 @@ from proconsul.util.steps import Steps, filter_rows, map_rows
 
 REMOTE_WAIT_NS = 60 * 10**9
 """Consul's servers notice a revoked token only when a blocking query returns."""
-BACKOFF_S_MIN, BACKOFF_S_MAX = 0.1, 10.0
+BACKOFF_S_MIN = 0.1
+BACKOFF_S_MAX = 10.0
 """The interval of queries that return early without news. Consul does that if it denies a mesh query."""
 
 
@@ -38,7 +39,8 @@ async def local_events(
         try:
             if held is not None:
                 snapshot = await subscription.next()
-                steps, held = _delta(subject, held, snapshot.upserts, snapshot.index), None
+                steps = _delta(subject, held, snapshot.upserts, snapshot.index)
+                held = None
                 yield await run_steps(steps, internal=True)
             while True:
                 yield await subscription.next()
@@ -57,7 +59,8 @@ async def remote_events(
     options = {"token": token, "datacenter": datacenter, "max_query_time_ns": REMOTE_WAIT_NS}
     index, held = await _query(call, subject, **options, allow_stale=True)
     yield Event(index, True, held, [])
-    clock, backoff = asyncio.get_running_loop().time, Backoff(BACKOFF_S_MIN, BACKOFF_S_MAX)
+    clock = asyncio.get_running_loop().time
+    backoff = Backoff(BACKOFF_S_MIN, BACKOFF_S_MAX)
     while True:
         began = clock()
         new, rows = await _query(call, subject, **options, allow_stale=True, min_query_index=index)
@@ -69,7 +72,8 @@ async def remote_events(
             yield event
         else:
             await asyncio.sleep(max(0, began + backoff.fail() - clock()))
-        index, held = new, rows
+        index = new
+        held = rows
 
 
 async def _query(call: RpcCaller, subject: Subject, **options: Any) -> tuple[int, list[Any]]:

@@ -29,7 +29,8 @@ class Kvs:
     """The key-value store."""
 
     def __init__(self, context: ServerContext, lock_delays: LockDelays) -> None:
-        self._context, self._lock_delays = context, lock_delays
+        self._context = context
+        self._lock_delays = lock_delays
         self._scanner = Scanner(context)
 
     async def apply(self, request: kv.KVSRequest, call: Call) -> bool:
@@ -66,7 +67,8 @@ class Kvs:
     async def list(self, request: kv.KeyRequest, call: Call) -> kv.IndexedDirEntries:
         authorizer = call.authorizer
         self._require_list(authorizer, request.key)
-        store, prefix = self._context.store, request.key
+        store = self._context.store
+        prefix = request.key
 
         def query(acl: AclFilter) -> Steps[QueryResult[kv.IndexedDirEntries]]:
             hidden = HiddenKeys(store, prefix, acl)

@@ -15,9 +15,12 @@ class HiddenKeys:
     """
 
     def __init__(self, store: Store, prefix: str, acl: AclFilter) -> None:
-        self._store, self._prefix, self._acl = store, prefix, acl
+        self._store = store
+        self._prefix = prefix
+        self._acl = acl
         self._folder = prefix and prefix.removesuffix("/") + "/"
-        self._stored, self._shown = self._count(), 0
+        self._stored = self._count()
+        self._shown = 0
 
     def _count(self) -> int:
         if not self._acl.reports:

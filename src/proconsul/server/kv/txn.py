@@ -54,7 +54,8 @@ class Txn:
     """Transactions: either all operations happen, or none."""
 
     def __init__(self, context: ServerContext, lock_delays: LockDelays) -> None:
-        self._context, self._lock_delays = context, lock_delays
+        self._context = context
+        self._lock_delays = lock_delays
 
     async def apply(self, request: TxnRequest, call: Call) -> TxnResponse:
         ops = _bounded(request.ops)
@@ -89,7 +90,8 @@ class Txn:
         self, ops: list[TxnOp], authorizer: Authorizer
     ) -> tuple[dict[int, TxnOp], list[TxnError]]:
         """Returns the operations to execute, by their place in the request, and the errors of the others."""
-        prepared, errors = dict[int, TxnOp](), list[TxnError]()
+        prepared: dict[int, TxnOp] = {}
+        errors: list[TxnError] = []
         permissions = TxnPermissions(authorizer, self._context)
         for at, given in enumerate(ops):
             try:
@@ -276,7 +278,8 @@ def _allowed(results: Results, authorizer: Authorizer, done: str = "") -> Steps[
 
 
 def _repeated_bytes(results: list[TxnResult]) -> int:
-    keys, repeated = set[str](), 0
+    keys: set[str] = set()
+    repeated = 0
     for result in results:
         if (entry := result.kv) is not None:
             repeated += len(entry.key) + len(entry.raw_value) if entry.key in keys else 0

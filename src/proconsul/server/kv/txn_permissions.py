@@ -25,7 +25,8 @@ class TxnPermissions:
     """The permissions of one caller for one transaction. Pass its operations in order."""
 
     def __init__(self, authorizer: Authorizer, context: ServerContext) -> None:
-        self._authorizer, self._store = authorizer, context.store
+        self._authorizer = authorizer
+        self._store = context.store
         self._unrestricted = authorizer.is_unrestricted()
         self._writer = CatalogPermissions(authorizer, context)
         self._written: set[tuple[str, ...]] = set()
@@ -68,7 +69,8 @@ class TxnPermissions:
 
     def _node(self, op: TxnNodeOp) -> bool:
         wanted = op.node
-        name, by_id = ("node", go_lower(wanted.node)), ("node id", go_lower(wanted.id))
+        name = ("node", go_lower(wanted.node))
+        by_id = ("node id", go_lower(wanted.id))
         if op.verb != GET:
             self._writer.require_node(wanted.node, wanted.id)
             self._written |= {name, by_id}
@@ -93,7 +95,8 @@ class TxnPermissions:
         )
 
     def _check(self, op: TxnCheckOp) -> bool:
-        check, authorizer = op.check, self._authorizer.on_node(op.check.node)
+        check = op.check
+        authorizer = self._authorizer.on_node(op.check.node)
         row = ("check", go_lower(check.node), go_lower(check.check_id))
         stored = self._store.catalog.check(check.node, check.check_id)
         if op.verb == GET:

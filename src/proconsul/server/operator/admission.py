@@ -89,7 +89,9 @@ class Replacements:
     """
 
     def __init__(self, context: ServerContext, raft: RaftNode, lan: VerifiedMembers) -> None:
-        self._context, self._raft, self._lan = context, raft, lan
+        self._context = context
+        self._raft = raft
+        self._lan = lan
         self._ours: dict[str, str] = {}
         """The names of the servers in Raft that last ran proconsul, by ID."""
 
@@ -138,14 +140,17 @@ class QuorumGuard:
         raft: RaftNode,
         servers_for: Callable[[Iterable[RaftPeer]], list[ServerMeta]],
     ) -> None:
-        self._context, self._raft, self._servers_for = context, raft, servers_for
+        self._context = context
+        self._raft = raft
+        self._servers_for = servers_for
 
     def _consul_voters(self) -> list[ServerMeta]:
         servers = self._servers_for(voters(self._raft.configuration()[0]))
         return [server for server in servers if not server.is_proconsul]
 
     def _obstacle(self) -> str:
-        servers, leader = self._consul_voters(), self._raft.leader
+        servers = self._consul_voters()
+        leader = self._raft.leader
         for server in servers:
             if leader and leader[0] == server.id and not may_vote(server):
                 return (

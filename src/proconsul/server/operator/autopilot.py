@@ -60,16 +60,21 @@ class Autopilot:
         gossip: ServerGossip,
         connections: ConnectionPool,
     ) -> None:
-        self._context, self._raft, self._views = context, raft, views
-        self._gossip, self._connections = gossip, connections
+        self._context = context
+        self._raft = raft
+        self._views = views
+        self._gossip = gossip
+        self._connections = connections
         self.health = ap.OperatorHealthReply()
         """The result of the last health check."""
         self._stale_since: dict[str, float] = {}
-        self._observing, self._observed_at = asyncio.Lock(), -math.inf
+        self._observing = asyncio.Lock()
+        self._observed_at = -math.inf
 
     async def run(self) -> None:
         """Checks, promotes and removes servers until cancelled."""
-        self._stale_since, self.health = {}, ap.OperatorHealthReply()
+        self._stale_since = {}
+        self.health = ap.OperatorHealthReply()
         try:
             await self._run()
         finally:
@@ -117,10 +122,13 @@ class Autopilot:
 
     async def look(self, config: AutopilotConfig) -> None:
         """Asks Raft's servers how long their logs are, and updates `health`."""
-        raft, views, metrics = self._raft, self._views, self._context.metrics
+        raft = self._raft
+        views = self._views
+        metrics = self._context.metrics
         members = self._members({peer.id for peer in raft.configuration()[0].servers})
         # Read this first. Writes that come while the servers answer must not make them look late.
-        last_index, last_term = raft.last_index, views.log_position().last_term
+        last_index = raft.last_index
+        last_term = views.log_position().last_term
         stats = await self._ask(
             [meta for member, meta in members.values() if member.status is not MemberStatus.FAILED]
         )
@@ -280,7 +288,8 @@ class Autopilot:
         """
         hints = [row for row in self._gossip.lan.members() if row.status is MemberStatus.ALIVE]
         known = list(filter(None, map(server_of, hints + self._gossip.verified_lan.members())))
-        ids, addresses = {meta.id for meta in known}, {host_port(meta.address) for meta in known}
+        ids = {meta.id for meta in known}
+        addresses = {host_port(meta.address) for meta in known}
         unknown = [peer for peer in peers if peer.id not in ids and peer.address not in addresses]
         now = asyncio.get_running_loop().time()
         self._stale_since = {p.id: self._stale_since.get(p.id, now) for p in unknown}

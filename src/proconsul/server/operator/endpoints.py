@@ -40,7 +40,10 @@ class OperatorEndpoints:
     def __init__(
         self, context: ServerContext, raft: RaftNode, views: RaftViews, autopilot: Autopilot
     ) -> None:
-        self._context, self._raft, self._views, self._autopilot = context, raft, views, autopilot
+        self._context = context
+        self._raft = raft
+        self._views = views
+        self._autopilot = autopilot
 
     async def raft_configuration(
         self, _request: o.DCSpecificRequest, call: Call

@@ -35,7 +35,9 @@ class GossipOps:
         datacenters: Callable[[], list[str]],
     ) -> None:
         """`datacenters()` returns all datacenters with a known server."""
-        self._context, self._lan, self._datacenters = context, lan, datacenters
+        self._context = context
+        self._lan = lan
+        self._datacenters = datacenters
         self._lan_keys = KeyManager(lan)
         self._wan_keys = KeyManager(wan) if wan is not None else None
 

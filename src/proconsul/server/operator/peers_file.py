@@ -73,7 +73,8 @@ def obey(
 
     The new generation also follows `known`, the latest lineage in the membership record.
     """
-    peers, info = directory / "peers.json", directory / "peers.info"
+    peers = directory / "peers.json"
+    info = directory / "peers.info"
     try:
         if not info.exists():
             info.write_text(INFO, encoding="utf-8")
@@ -162,7 +163,8 @@ def _server(entry: Any) -> RaftPeer:
     if not isinstance(entry, dict):
         raise ValueError("a server is neither an object nor, like all others, an address")
     fields = {str(key).lower(): value for key, value in entry.items()}
-    server_id, address = fields.get("id", ""), fields.get("address", "")
+    server_id = fields.get("id", "")
+    address = fields.get("address", "")
     non_voter = fields.get("non_voter", False)
     if not (isinstance(server_id, str) and isinstance(address, str)):
         raise ValueError("id and address have to be text")

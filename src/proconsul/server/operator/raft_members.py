@@ -29,7 +29,9 @@ class RaftMembers:
     """Keeps Raft's configuration in step with the LAN pool."""
 
     def __init__(self, config: ServerConfig, raft: RaftNode, lan: VerifiedMembers) -> None:
-        self._config, self._raft, self._lan = config, raft, lan
+        self._config = config
+        self._raft = raft
+        self._lan = lan
 
     def _deadline(self) -> float:
         return asyncio.get_running_loop().time() + CHANGE_S
@@ -67,7 +69,8 @@ class RaftMembers:
 
     def _may_add(self, meta: ServerMeta) -> bool:
         """Returns False, and logs the reason, if the server must not be added."""
-        servers, address = self._raft.configuration()[0].servers, self._address(meta)
+        servers = self._raft.configuration()[0].servers
+        address = self._address(meta)
         if len(servers) >= SERVERS_MAX and not any(
             known.id == meta.id or known.address == address for known in servers
         ):

@@ -74,10 +74,13 @@ class Snapshots:
     ) -> None:
         """`amendments()` returns what a restore must not rewind."""
         self._amendments = amendments
-        self._context, self._raft, self._routes = context, raft, routes
+        self._context = context
+        self._raft = raft
+        self._routes = routes
         self._leadership = leadership
         # With common slots, two followers that pass requests to each other would wait for each other.
-        self._to_leader, self._to_others = SnapshotRelay(dialer), SnapshotRelay(dialer)
+        self._to_leader = SnapshotRelay(dialer)
+        self._to_others = SnapshotRelay(dialer)
         self._saves = asyncio.Semaphore(SAVES_MAX)
         self._scratch = WorkerPool("snapshot-scratch", SAVES_MAX, calls_max=SAVES_MAX)
         self.restores = 0

@@ -32,8 +32,10 @@ class RaftViews:
         stalled_s: Callable[[], float] = float,
     ) -> None:
         """`servers_for(peers)` returns the servers in the LAN pool with the ID or address of a peer."""
-        self._raft, self._servers_for = raft, servers_for
-        self._declines_vote, self._stalled_s = declines_vote, stalled_s
+        self._raft = raft
+        self._servers_for = servers_for
+        self._declines_vote = declines_vote
+        self._stalled_s = stalled_s
 
     def addresses(self) -> list[str]:
         """Returns the `ip:port` of all servers in Raft's configuration."""

@@ -36,7 +36,8 @@ class PreparedQueryEndpoints:
     """Writes and shows the stored queries."""
 
     def __init__(self, context: ServerContext, execution: Execution) -> None:
-        self._context, self._execution = context, execution
+        self._context = context
+        self._execution = execution
         self._scanner = Scanner(context)
         self._limited = FairSemaphore(1)
         """Held while a query that counts towards the limits is stored, so that the next check includes it."""

@@ -30,7 +30,8 @@ from proconsul.util.throttle import LogDeduplicator
 
 log = logging.getLogger("proconsul.prepared_query")
 
-AGENT, ADDRESS = "_agent", "_ip"
+AGENT = "_agent"
+ADDRESS = "_ip"
 """As the node that results are to be near: the agent that asks, and the node at the caller's address."""
 
 
@@ -41,7 +42,9 @@ class Execution:
         self, context: ServerContext, tokens: TokenResolver, datacenters: Callable[[], list[str]]
     ) -> None:
         """`datacenters()` returns all known ones, the nearest first."""
-        self._context, self._tokens, self._datacenters = context, tokens, datacenters
+        self._context = context
+        self._tokens = tokens
+        self._datacenters = datacenters
         self._failures = LogDeduplicator()
 
     async def resolved(self, request: q.PreparedQueryExecuteRequest) -> q.PreparedQuery:
@@ -89,7 +92,8 @@ class Execution:
 
         If the query has a token of its own, its permissions apply, and the caller's `token` need not exist.
         """
-        context, secret = self._context, query.token or token
+        context = self._context
+        secret = query.token or token
         authorizer = self._tokens.known(secret) or await self._tokens.resolve(secret)
         is_verified = secret == token or self._tokens.peek(token)[1] is not None
         peer = query.service.peer
@@ -145,7 +149,8 @@ class Execution:
         response: q.PreparedQueryExecuteResponse,
     ) -> q.PreparedQueryExecuteResponse:
         """Asks the datacenters and peers that the query allows, until one has instances."""
-        failovers, service = 0, query.service
+        failovers = 0
+        service = query.service
         nearest = [dc for dc in self._datacenters() if dc != self._context.datacenter]
         for target in service.failover.among(nearest):
             failovers += 1

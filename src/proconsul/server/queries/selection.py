@@ -41,7 +41,8 @@ class Selector:
     __slots__ = ("_excluded", "_ignored", "_query", "_required")
 
     def __init__(self, query: ServiceQuery) -> None:
-        self._query, self._ignored = query, set(query.ignore_check_ids or ())
+        self._query = query
+        self._ignored = set(query.ignore_check_ids or ())
         tags = [go_lower(tag) for tag in query.tags or ()]
         self._required = {tag for tag in tags if not tag.startswith("!")}
         self._excluded = {tag[1:] for tag in tags if tag.startswith("!")}
@@ -68,7 +69,8 @@ class Selector:
 
         They stay if the query has no alternative, neither another proxy nor a failover.
         """
-        others, failover = [row for row in rows if not is_terminating(row)], self._query.failover
+        others = [row for row in rows if not is_terminating(row)]
+        failover = self._query.failover
         has_alternative = others or failover.nearest_n > 0 or failover.named
         return others if has_alternative and not any(map(self._is_healthy, behind)) else rows
 

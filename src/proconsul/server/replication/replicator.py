@@ -163,7 +163,9 @@ class RoundProgress:
     def __init__(
         self, status: ReplicationStatus, limiter: RateLimiter, log: logging.Logger
     ) -> None:
-        self._status, self._limiter, self.log = status, limiter, log
+        self._status = status
+        self._limiter = limiter
+        self.log = log
 
     def log_deleted(self, names: Sequence[str]) -> None:
         """Logs the rows that were just deleted. The names must not be secrets."""
@@ -198,7 +200,9 @@ class Replicator:
         limits = limits or RateLimits()
         self._log = logging.getLogger(f"proconsul.replication.{name}")
         self._round_once = partial(self._round, replica)
-        self._source, self._metrics, self._wall = source, metrics, wall
+        self._source = source
+        self._metrics = metrics
+        self._wall = wall
         self._prefix = metrics_prefix or f"consul.leader.replication.{name.replace('_', '-')}"
         self._limiter = RateLimiter(limits.rounds_per_s, limits.rounds_burst)
         self._apply_limiter = RateLimiter(limits.applies_per_s, limits.applies_burst)
@@ -227,7 +231,8 @@ class Replicator:
             status.running = False  # the next term may have replaced `self.status`
 
     async def _round(self, replica: Replica[Rows], token: str) -> None:
-        status, fetched = self.status, None
+        status = self.status
+        fetched = None
         if token != self._verified[0]:
             status.remote_index = 0
         async with self._until_token_changes(token):
@@ -272,7 +277,8 @@ class Replicator:
     @asynccontextmanager
     async def _until_token_changes(self, token: str) -> AsyncIterator[None]:
         """Leaves the block early, without an error, once the replication token is another one."""
-        loop, limit = asyncio.get_running_loop(), asyncio.timeout(None)
+        loop = asyncio.get_running_loop()
+        limit = asyncio.timeout(None)
         timer: asyncio.TimerHandle
 
         def poll() -> None:

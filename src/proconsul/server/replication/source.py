@@ -90,7 +90,8 @@ class Primary:
 
     async def _verify_generation(self) -> None:
         """The servers from before a recovery have the same fingerprint, and may not know of it yet."""
-        context, name = self._context, self.datacenter
+        context = self._context
+        name = self.datacenter
         record = context.membership.current
         if not latest_lineage(record, name).generation:
             return

@@ -46,7 +46,8 @@ class JobResult(Struct, frozen=True):
 
 async def run_job(job: SnapshotJob) -> JobResult:
     """Runs a worker for at most `timeout_s`, and kills it if cancelled. Raises `CommandFailed`."""
-    schedule, output = job.schedule, b""
+    schedule = job.schedule
+    output = b""
     worker = await start_command(
         [sys.executable, "-P", "-m", _WORKER],
         stdin=msgspec.json.encode(job),

@@ -22,7 +22,9 @@ from proconsul.settings.snapshots import S3Settings, SnapshotSchedule
 from proconsul.util.errors import ConfigError
 from proconsul.util.redact import HIDDEN, redact_credentials
 
-CONNECT_S, SILENCE_S, ATTEMPTS = 10, 30, 2
+CONNECT_S = 10
+SILENCE_S = 30
+ATTEMPTS = 2
 _REASON_CHARS_MAX = 300
 _KEYS = (
     "Set valid keys in `snapshot_agent.aws_storage` or in AWS_ACCESS_KEY_ID and "
@@ -46,7 +48,8 @@ class S3Store:
     """Implements `SnapshotStore`. One PUT with a checksum is atomic, and holds up to 5 GB."""
 
     def __init__(self, settings: S3Settings) -> None:
-        self._settings, self._location = settings, SnapshotSchedule(s3=settings).location
+        self._settings = settings
+        self._location = SnapshotSchedule(s3=settings).location
         self._prefix = f"{settings.s3_key_prefix.strip('/')}/".lstrip("/")
         self._secrets = [settings.access_key_id, settings.secret_access_key, settings.session_token]
         with self._errors("open"):

@@ -27,7 +27,8 @@ log = logging.getLogger("proconsul.server.snapshot")
 
 CHECK_S = 5.0
 """How often the leader looks at the wall clock, which may jump."""
-RETRY_S_MIN, RETRY_S_MAX = 10.0, 300.0
+RETRY_S_MIN = 10.0
+RETRY_S_MAX = 300.0
 CLOCK_SKEW_S = 60.0
 
 
@@ -63,10 +64,13 @@ class ScheduledSnapshots:
     """The leader routine, and what every server reports about it."""
 
     def __init__(self, context: ServerContext, raft: RaftNode, snapshots: Snapshots) -> None:
-        self._context, self._raft, self._snapshots = context, raft, snapshots
+        self._context = context
+        self._raft = raft
+        self._snapshots = snapshots
         self._schedule = context.config.snapshot_agent
         self._changed = Signal()
-        self._state, self._term = ScheduleState(), ""
+        self._state = ScheduleState()
+        self._term = ""
         """The leader's copy, valid in this Raft term. It outlasts restores and failed writes."""
         self._restores = 0
         self._retry_at = 0.0
@@ -80,7 +84,8 @@ class ScheduledSnapshots:
         """Applies the settings of a reload, and retries a failed snapshot without delay."""
         if self._schedule.enabled and not schedule.enabled:
             self._set_gauges(0, 0, 0)
-        self._schedule, self._retry_at = schedule, 0.0
+        self._schedule = schedule
+        self._retry_at = 0.0
         self._changed.fire()
 
     def measure(self) -> None:
@@ -98,7 +103,8 @@ class ScheduledSnapshots:
         """Returns None if this server has no schedule."""
         if not self._schedule.enabled:
             return None
-        schedule, state = self._schedule, self._current()
+        schedule = self._schedule
+        state = self._current()
         return SnapshotsReport(
             schedule.location,
             round(schedule.interval_s),
@@ -131,11 +137,13 @@ class ScheduledSnapshots:
 
     async def _lead(self) -> None:
         """Runs the schedule. A restore starts all leader routines again, in the same term."""
-        self._state, self._term = self._current(), self._raft.stats()["term"]
+        self._state = self._current()
+        self._term = self._raft.stats()["term"]
         if self._restores != self._snapshots.restores:
             self._restores = self._snapshots.restores
             self._state = replace(self._state, is_restored=True)
-        self._retry_at, clock = 0.0, asyncio.get_running_loop().time
+        self._retry_at = 0.0
+        clock = asyncio.get_running_loop().time
         while True:
             if not self._schedule.enabled:
                 await self._changed.wait(self._schedule.interval_s)
@@ -164,7 +172,8 @@ class ScheduledSnapshots:
 
     async def _attempt(self, schedule: SnapshotSchedule) -> bool:
         """Takes a snapshot, and records the outcome. Returns True if it was stored and verified."""
-        taken_s, node = self._now_s(), self._context.config.identity.node_name
+        taken_s = self._now_s()
+        node = self._context.config.identity.node_name
         index, result = await self._take(schedule, taken_s)
         state = replace(self._state, failures=0, reason="", remedy="")
         if result.file:
@@ -176,7 +185,8 @@ class ScheduledSnapshots:
             log.warning("these snapshots are damaged, delete them: %s", ", ".join(result.damaged))
         if result.reason:
             what = "Deleting old snapshots" if result.file else "The scheduled snapshot"
-            reason, remedy = f"{what} failed on {node}: {result.reason}.", f"{result.remedy}."
+            reason = f"{what} failed on {node}: {result.reason}."
+            remedy = f"{result.remedy}."
             state = replace(state, failures=self._state.failures + 1, reason=reason, remedy=remedy)
             log.error("%s %s", reason, remedy)
         self._state = state
@@ -184,7 +194,8 @@ class ScheduledSnapshots:
 
     async def _take(self, schedule: SnapshotSchedule, taken_s: float) -> tuple[int, JobResult]:
         """Returns the Raft index of the snapshot, and the outcome."""
-        context, series = self._context, self._state.series
+        context = self._context
+        series = self._state.series
         if self._state.is_restored:  # the operator may want to try another snapshot
             schedule = replace(schedule, retain=0)
         data_dir = str(context.config.state_dir or "")

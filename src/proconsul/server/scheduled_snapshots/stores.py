@@ -26,7 +26,8 @@ class StoreError(ProconsulError):
 
     def __init__(self, reason: str, remedy: str) -> None:
         super().__init__(f"{reason}. {remedy}")
-        self.reason, self.remedy = reason, remedy
+        self.reason = reason
+        self.remedy = remedy
 
 
 class SnapshotStore(Protocol):
@@ -67,7 +68,8 @@ class DirectoryStore:
 
     def __init__(self, path: Path, data_dir: str = "") -> None:
         """Snapshots never take the last space on the disk of `data_dir`."""
-        self._path, self._data_dir = path, data_dir
+        self._path = path
+        self._data_dir = data_dir
 
     def sizes(self) -> dict[SnapshotName, int]:
         found = {}

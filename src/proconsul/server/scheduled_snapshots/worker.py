@@ -43,7 +43,8 @@ def work(job: SnapshotJob, archive: BinaryIO) -> Iterator[JobResult]:
     try:
         index = read_archive(archive, None).index
         archive.seek(0)
-        sha256, size = sha256_of(archive), archive.tell()
+        sha256 = sha256_of(archive)
+        size = archive.tell()
         taken = datetime.fromtimestamp(int(job.taken_s), UTC)
         name = SnapshotName(taken, index, job.datacenter, job.series, sha256[:DIGEST_CHARS])
         store = open_store(job.schedule, job.data_dir)
@@ -66,7 +67,8 @@ def prune(store: SnapshotStore, newest: SnapshotName, retain: int) -> list[Snaps
     """
     if not retain:
         return []
-    intact, damaged = 1, []
+    intact = 1
+    damaged = []
     for name in sorted((name for name in store.sizes() if name.is_before(newest)), reverse=True):
         if intact >= retain:
             store.delete(name)

@@ -31,7 +31,8 @@ class Sessions:
     """Sessions and their renewal."""
 
     def __init__(self, context: ServerContext, timers: SessionTimers) -> None:
-        self._context, self._timers = context, timers
+        self._context = context
+        self._timers = timers
         self._ttl_ns_min = int((context.config.session_ttl_min_s or TTL_S_MIN) * 1e9)
         self._scanner = Scanner(context)
 

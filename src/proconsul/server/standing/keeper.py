@@ -45,7 +45,9 @@ from proconsul.wire.raft import RaftPeer
 
 log = logging.getLogger("proconsul.server")
 
-PAUSE_S_MIN, UNSETTLED_PAUSE_S_MAX, PAUSE_S_MAX = 0.05, 2.0, 30.0
+PAUSE_S_MIN = 0.05
+UNSETTLED_PAUSE_S_MAX = 2.0
+PAUSE_S_MAX = 30.0
 """The pause between two polls doubles from the first value, after a change, up to one of the others."""
 DEFERENCE_S = 30.0
 """For this long after a start, a longer log of a responding voter is awaited. It may never be elected."""
@@ -217,7 +219,8 @@ class Standing:
 
     async def _look(self) -> None:
         listed = (row.address for row in self._raft.configuration()[0].servers)
-        addresses, self._contacts = [*self._contacts, *listed], set()
+        addresses = [*self._contacts, *listed]
+        self._contacts = set()
         self.others = await self._poll.ask_all(addresses)
         async with self._deciding:
             own = await self.report()

@@ -44,12 +44,14 @@ log = logging.getLogger("proconsul.server")
 CHANNELS_MAX = 32_768
 VIEWS_MAX = 262_144
 """The limit for all channels together, including views that are not subscribed yet. One address gets half."""
-CHANNEL_CHARS, VIEW_CHARS_MAX = 32, 256
+CHANNEL_CHARS = 32
+VIEW_CHARS_MAX = 256
 HEARTBEATS_PER_S = 250
 """With many channels, heartbeats become rarer, so that they use only a few percent of the CPU."""
 IDLE_S = 10.0
 """A channel is closed if the next poll takes this long to arrive, or up to twice as long."""
-RESPONSE_BYTES, RESPONSE_S = 128 * 1024, 0.5
+RESPONSE_BYTES = 128 * 1024
+RESPONSE_S = 0.5
 """The size and the time for the changes in a response, and again for its new subscriptions."""
 EVENT_S = 2.0
 """The time limit for one event. Its token may have to be resolved in another datacenter."""
@@ -64,9 +66,11 @@ class _Channel:
 
     def __init__(self, publisher: EventPublisher, host: str, admit: Callable[[], None]) -> None:
         """`admit()` counts a new view against the rate limit, and may raise `DomainError`."""
-        self.host, self._admit = host, admit
+        self.host = host
+        self._admit = admit
         self._resumed = 0
-        self._publisher, self._loop = publisher, asyncio.get_running_loop()
+        self._publisher = publisher
+        self._loop = asyncio.get_running_loop()
         self.views: dict[int, s.ViewRequest] = {}
         self._subscriptions: dict[int, Subscription] = {}
         self.pending = OrderedDict[int, float]()
@@ -74,7 +78,8 @@ class _Channel:
         self._new = OrderedDict[int, float]()
         """The views that are not subscribed yet. Their own queue keeps them from delaying changes."""
         self._woken: asyncio.Future[None] | None = None
-        self.polls, self.heartbeat_s = 0, 0.0
+        self.polls = 0
+        self.heartbeat_s = 0.0
         self.idle_since = self._loop.time()
         """Infinite during a poll."""
 
@@ -121,7 +126,9 @@ class _Channel:
                 return events
 
     async def _collect(self, queue: OrderedDict[int, float]) -> list[s.ViewEvent]:
-        events, size, until = [], 0, self._loop.time() + RESPONSE_S
+        events = []
+        size = 0
+        until = self._loop.time() + RESPONSE_S
         with closing(TimeLimit(self._loop)) as limit:
             while queue and size < RESPONSE_BYTES and self._loop.time() < until:
                 view = self.views[queue.popitem(last=False)[0]]
@@ -157,7 +164,8 @@ class _Channel:
         if self.views.get(view.id) is not view:
             subscription.close()
             return None
-        self._subscriptions[view.id], subscription.wake = subscription, partial(self._mark, view.id)
+        self._subscriptions[view.id] = subscription
+        subscription.wake = partial(self._mark, view.id)
         if subject.hides_index(subscription.authorizer):
             raise PermissionDeniedError  # proxies recognise a hidden service by the ordinary response
         event = await self._poll(view.id, subscription)
@@ -203,9 +211,12 @@ class Channels:
     def __init__(
         self, context: ServerContext, publisher: EventPublisher, routes: Forwarding
     ) -> None:
-        self._context, self._publisher, self._routes = context, publisher, routes
+        self._context = context
+        self._publisher = publisher
+        self._routes = routes
         self._channels: dict[str, _Channel] = {}
-        self._opened, self._views = ByteBudget[str](CHANNELS_MAX), ByteBudget[str](VIEWS_MAX)
+        self._opened = ByteBudget[str](CHANNELS_MAX)
+        self._views = ByteBudget[str](VIEWS_MAX)
         """They count channels and views by the caller's address."""
         self._clock = asyncio.get_running_loop().time
 
@@ -222,7 +233,8 @@ class Channels:
         return channel is not None
 
     def _change(self, channel: _Channel, request: s.ChannelRequest) -> None:
-        before, added = len(channel.views), request.subscribe or ()
+        before = len(channel.views)
+        added = request.subscribe or ()
         if any(view.chars > VIEW_CHARS_MAX for view in added):
             raise DomainError(f"a subscription may have at most {VIEW_CHARS_MAX} characters")
         if before + len(added) > 2 * s.VIEWS_MAX or (
@@ -237,7 +249,8 @@ class Channels:
 
     async def poll(self, request: s.ChannelRequest, call: Call) -> s.ChannelEvents:
         """Returns the next events. A poll that fails or is abandoned closes its channel."""
-        arrived, channel = self._clock(), self._channels.get(request.channel)
+        arrived = self._clock()
+        channel = self._channels.get(request.channel)
         if channel is None and request.min_query_index == 1:
             channel = self._open(request.channel, call.source)
         if (
@@ -247,7 +260,8 @@ class Channels:
         ):
             self._admit(call.source)
             return s.ChannelEvents(is_open=False)
-        channel.polls, channel.idle_since = channel.polls + 1, math.inf
+        channel.polls = channel.polls + 1
+        channel.idle_since = math.inf
         try:
             self._change(channel, request)
             events = await channel.next_events()
@@ -314,7 +328,8 @@ def streaming(
             raise DomainError(s.UNSUPPORTED)
         return forwarded.prepare(request)
 
-    channels, forwarded = Channels(context, publisher, routes), ForwardedChannels(routes)
+    channels = Channels(context, publisher, routes)
+    forwarded = ForwardedChannels(routes)
     return Subsystem(
         [
             Endpoint(

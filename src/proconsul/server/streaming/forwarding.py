@@ -36,14 +36,16 @@ class ForwardedChannels:
     """Remembers the local tokens that this server has removed from each channel."""
 
     def __init__(self, routes: Forwarding) -> None:
-        self._routes, self._salt = routes, secrets.token_bytes(16)
+        self._routes = routes
+        self._salt = secrets.token_bytes(16)
         self._channels = OrderedDict[str, _LocalTokens]()
         """In the order of `checked_at`."""
         self._count = 0
 
     def prepare(self, request: s.ChannelRequest) -> s.ChannelRequest:
         """Returns the request to forward. Raises `BusyError`."""
-        now, is_local = asyncio.get_running_loop().time(), self._routes.is_local_token
+        now = asyncio.get_running_loop().time()
+        is_local = self._routes.is_local_token
         lent_to = self._routes.discovery_token
         while self._channels and next(iter(self._channels.values())).checked_at + FORGET_S < now:
             self._count -= len(self._channels.popitem(last=False)[1].tokens)

@@ -67,12 +67,14 @@ class _Version:
     watch: Watch
 
     def since(self, old: _Version) -> Steps[_Delta]:
-        before, after = old.rows, self.rows
+        before = old.rows
+        after = self.rows
         changed = yield from filter_rows(
             after, lambda key: (row := before.get(key)) is not after[key] and row != after[key]
         )
         gone = yield from filter_rows(before, lambda key: key not in after)
-        upserts, deletes = [after[key] for key in changed], [before[key] for key in gone]
+        upserts = [after[key] for key in changed]
+        deletes = [before[key] for key in gone]
         replaced = [(before[key], after[key]) for key in changed if key in before]
         return Event(self.snapshot.index, False, upserts, deletes), replaced
 
@@ -85,7 +87,8 @@ class _Feed:
     """The latest version of one subject, which all its subscribers share."""
 
     def __init__(self, store: Store, subject: Subject) -> None:
-        self._store, self.subject = store, subject
+        self._store = store
+        self.subject = subject
         self.subscriptions: dict[Subscription, None] = {}
         self._version: _Version | None = None
         self._deltas: dict[tuple[int, int], _Delta] = {}
@@ -105,7 +108,8 @@ class _Feed:
         index, rows, watch = await run_steps(self.subject.query(self._store), internal=True)
         serial = self._version.serial + 1 if self._version else 0
         self._version = _Version(serial, rows, Event(index, True, [*rows.values()], []), watch)
-        self._deltas, self._is_outdated = {}, False
+        self._deltas = {}
+        self._is_outdated = False
         if self.subscriptions:
             watch.add(self._changed)
 
@@ -148,7 +152,10 @@ class Subscription:
         token: str,
         authorizer: Authorizer,
     ) -> None:
-        self._publisher, self.feed, self.token, self.authorizer = publisher, feed, token, authorizer
+        self._publisher = publisher
+        self.feed = feed
+        self.token = token
+        self.authorizer = authorizer
         self.subject = subject
         """As the subscriber spells it, which ACLs depend on. The feed has it in lower case."""
         self._seen: _Version | None = None
@@ -168,7 +175,8 @@ class Subscription:
         """Skips the snapshot if the result still has this index."""
         version = await self.feed.latest()
         if version.snapshot.index == index and not self.subject.hides_index(self.authorizer):
-            self._seen, self.is_resumed = version, True
+            self._seen = version
+            self.is_resumed = True
 
     async def next(self) -> Event:
         """Waits for the next event. Raises as `poll` does."""
@@ -185,7 +193,8 @@ class Subscription:
 
         Raises `SubscriptionResetError` after a restore, and if the token has other permissions or none.
         """
-        old, new = self._seen, await self.feed.latest()
+        old = self._seen
+        new = await self.feed.latest()
         if await self._publisher.authorizer_of(self.token) is not self.authorizer:
             raise SubscriptionResetError("subscription reset: the token's permissions have changed")
         if old is new:
@@ -193,7 +202,8 @@ class Subscription:
         if old is not None and old.watch.generation != new.watch.generation:
             raise SubscriptionResetError("subscription reset: a snapshot was restored")
         event = await run_steps(self._visible_event(old, new), internal=True)
-        self._seen, subject = new, self.subject
+        self._seen = new
+        subject = self.subject
         if event.upserts or event.deletes:
             return event
         if subject.hides_index(self.authorizer):
@@ -236,7 +246,9 @@ class EventPublisher:
     def __init__(
         self, store: Store, tokens: TokenResolver, has_caught_up: Callable[[], bool]
     ) -> None:
-        self._store, self._tokens, self._has_caught_up = store, tokens, has_caught_up
+        self._store = store
+        self._tokens = tokens
+        self._has_caught_up = has_caught_up
         self._feeds: dict[Subject, _Feed] = {}
         self._by_token: dict[tuple[str, Authorizer], set[Subscription]] = {}
         self.count = 0
@@ -284,7 +296,8 @@ class EventPublisher:
 
     def unsubscribe(self, subscription: Subscription) -> None:
         """Forgets a subscription, and its subject if it was the last one."""
-        feed, key = subscription.feed, (subscription.token, subscription.authorizer)
+        feed = subscription.feed
+        key = (subscription.token, subscription.authorizer)
         if subscription not in feed.subscriptions:
             return
         self.count -= 1
@@ -311,7 +324,8 @@ class EventPublisher:
         asking: asyncio.Task[None] | None = None
         async with TaskScope("tokens") as scope:
             while self._tokens.settings.enabled:
-                changes, unknown = self._store.acl.changes(), []
+                changes = self._store.acl.changes()
+                unknown = []
                 for key in list(self._by_token):
                     try:
                         if (present := self._tokens.known(key[0])) is None:

@@ -53,7 +53,10 @@ class VerifiedMembers:
         on_event: Callable[[MemberEvent], None],
     ) -> None:
         """`admits(datacenter)` returns False if no server of that datacenter counts in this pool."""
-        self._pool, self._verifier, self._admits, self._on_event = pool, verifier, admits, on_event
+        self._pool = pool
+        self._verifier = verifier
+        self._admits = admits
+        self._on_event = on_event
         self._servers: dict[str, VerifiedServer] = {}
         self._reserved: set[str] = set()
         """The names and IDs, in lower case, of the live servers that describe themselves."""
@@ -145,7 +148,8 @@ class VerifiedMembers:
 
     async def _check(self, name: str) -> bool:
         """Asks one server. Returns True if it agrees with gossip, which will then report any change."""
-        hint, known = self._pool.member(name), self._servers.get(name)
+        hint = self._pool.member(name)
+        known = self._servers.get(name)
         if known is not None and not self._admits(known.meta.datacenter):
             self._forget(known)
             return True
@@ -227,7 +231,8 @@ class VerifiedMembers:
     def _accept(self, found: VerifiedServer, hint: Member | None) -> bool:
         """Records a live server. Returns True if gossip watches that server, and not something else."""
         self._put(found)
-        name, address = found.member.name, found.member.address
+        name = found.member.name
+        address = found.member.address
         if hint is None or hint.status in _GONE or server_of(hint) is None:
             self._refuted_until[name] = asyncio.get_running_loop().time() + REFUTED_S
             return False

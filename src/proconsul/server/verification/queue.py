@@ -10,7 +10,8 @@ from proconsul.runtime.backoff import Backoff
 from proconsul.runtime.scope import TaskScope
 
 IN_FLIGHT_MAX = 32
-RETRY_S_MIN, RETRY_S_MAX = 0.1, 2.0
+RETRY_S_MIN = 0.1
+RETRY_S_MAX = 2.0
 RETRIES_PER_S = 20
 """The limit for all names together."""
 
@@ -22,7 +23,8 @@ class VerificationQueue:
         self, check: Callable[[str], Awaitable[bool]], is_urgent: Callable[[str], bool]
     ) -> None:
         """Urgent names do not wait for others, so an attacker must not be able to invent them."""
-        self._check, self._is_urgent = check, is_urgent
+        self._check = check
+        self._is_urgent = is_urgent
         self._scope = TaskScope("verification")
         self._waiting: OrderedDict[str, None] = OrderedDict()
         self._in_flight: dict[str, bool] = {}

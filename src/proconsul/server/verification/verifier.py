@@ -30,7 +30,8 @@ from proconsul.server.config import ServerConfig
 from proconsul.util.address import host_port
 from proconsul.util.errors import ProconsulError
 
-LAN_TIMEOUT_S, WAN_TIMEOUT_S = 3.0, 6.0
+LAN_TIMEOUT_S = 3.0
+WAN_TIMEOUT_S = 6.0
 _NEVER_FROM_GOSSIP = ("proconsul", capabilities.TAG, SOURCES_TAG, HOST_TAG)
 
 
@@ -55,7 +56,8 @@ class Verifier:
     """Uses a new connection each time, since a pooled one may lead to an earlier owner of the address."""
 
     def __init__(self, config: ServerConfig, dialer: Dialer) -> None:
-        self._identity, self._dialer = config.identity, dialer
+        self._identity = config.identity
+        self._dialer = dialer
         self._has_managed_ca = config.agent_ca.enabled
         self._has_gateways = config.federates_through_gateways
 

@@ -30,7 +30,9 @@ log = logging.getLogger("proconsul.server")
 
 REPORTED_S = 24 * 3600.0
 """How long status shows a fenced copy. It has exited, so nobody can tell when it is erased."""
-FENCED_MAX, RELAYS_PER_HOST_MAX, ADDRESSES_MAX = 16, 8, 4
+FENCED_MAX = 16
+RELAYS_PER_HOST_MAX = 8
+ADDRESSES_MAX = 4
 """These limit the work, since callers need no token."""
 
 

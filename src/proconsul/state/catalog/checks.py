@@ -33,7 +33,8 @@ def ensure_check(tx: Transaction, check: HealthCheck) -> None:
 
     Raises `StateError` if its node or service is missing.
     """
-    t, node = tx.t, go_lower(check.node)
+    t = tx.t
+    node = go_lower(check.node)
     existing = t.check(check.node, check.check_id)
     if existing is not None:
         check = replace(

@@ -23,7 +23,8 @@ _UNUSED = ("node.", NODE_EXTINCTION, "kind_service_names.", "mesh-topology")
 
 def restore_indexes(tx: Transaction, rows: dict[str, int]) -> None:
     """Gives each catalog its part of a snapshot's index table. Our keys are those of Consul 1.8."""
-    plain, of_peers = dict[str, int](), dict[str, dict[str, int]]()
+    plain: dict[str, int] = {}
+    of_peers: dict[str, dict[str, int]] = {}
     for key, index in rows.items():
         if match := _OF_PEER.fullmatch(key):
             of_peers.setdefault(match[1], {})[match[2]] = index

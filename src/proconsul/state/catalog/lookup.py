@@ -50,7 +50,8 @@ class ServiceLookup:
         if tags and not connect:  # anybody may ask for one tag after the other
             lower = go_lower(name)
             tagged = (t.service_tags.get((lower, tag), {}) for tag in tags)
-            fewest, with_many = min(tagged, key=len), t.service_tags.get((lower, None))
+            fewest = min(tagged, key=len)
+            with_many = t.service_tags.get((lower, None))
             found = [fewest | with_many if with_many else fewest]
         shown = {service for service in names if readable(service)}
         if len(shown) == len(names):
@@ -68,7 +69,8 @@ class ServiceLookup:
 
         If it has no instances, or if proxies answer for it, the result also depends on other rows.
         """
-        t, lower = self._tables(), go_lower(name)
+        t = self._tables()
+        lower = go_lower(name)
         if names and not connect:
             key = ("service", lower)
 

@@ -168,7 +168,8 @@ def _name_conflict(tx: Transaction, node: Node, *, clash_without_id: bool) -> st
 
 def delete_node(tx: Transaction, name: str) -> None:
     """Remove a node with its services, checks, coordinates and sessions."""
-    t, key = tx.t, go_lower(name)
+    t = tx.t
+    key = go_lower(name)
     node = t.nodes.get(key)
     if node is None:
         return

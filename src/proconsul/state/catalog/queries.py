@@ -120,7 +120,8 @@ class CatalogQueries:
 
         A node that is not `readable` is answered as if it did not exist, also with the same index.
         """
-        t, key = self._tables(), go_lower(name_or_id)
+        t = self._tables()
+        key = go_lower(name_or_id)
         missing = self._watches.watch((("node", key), NODES))
         may_be_id = len(key) >= _UUID_PREFIX_LENGTH_MIN and not key.strip("0123456789abcdef-")
         by_id = may_be_id and key not in t.nodes
@@ -244,7 +245,8 @@ class CatalogQueries:
         t = self._tables()
         tags = frozenset(map(go_lower, tags))
         if address and not name:
-            tags, node_meta = frozenset(), None
+            tags = frozenset()
+            node_meta = None
             index, watch = self._index_and_watch((NODES, SERVICES), NODES, SERVICES)
             groups = [list(t.service_addresses.get(address, ()))]
         else:
@@ -333,7 +335,8 @@ class CatalogQueries:
 
     def nodes_with_check(self, check_id: str) -> list[str]:
         """The names of the nodes that have such a check of their own or of a service."""
-        t, wanted = self._tables(), go_lower(check_id)
+        t = self._tables()
+        wanted = go_lower(check_id)
         return [t.nodes[key].node for key, checks in t.checks.items() if wanted in checks]
 
     def service_checks(

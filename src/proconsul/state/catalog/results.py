@@ -106,7 +106,9 @@ def by_node(
 
     The rows come from a read snapshot, which is taken at the first step.
     """
-    snapshot, found, count = t.node_snapshots.take(), list[T](), 0
+    snapshot = t.node_snapshots.take()
+    found: list[T] = []
+    count = 0
     for group in groups:
         ids_by_node = defaultdict[str, list[str]](list)
         for node, service_id in group:

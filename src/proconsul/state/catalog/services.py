@@ -99,7 +99,8 @@ def _node_spelling(t: Tables, key: InstanceKey) -> str:
 
 def retag_gateway(tx: Transaction, old: ConfigEntry | None, new: ConfigEntry) -> None:
     """Gives a terminating gateway's instances the virtual IPs of its new entry, and releases the others."""
-    t, tags = tx.t, virtual_ips.gateway_tags(tx, new)
+    t = tx.t
+    tags = virtual_ips.gateway_tags(tx, new)
     instances = list(t.service_names.get(go_lower(new.name), ()))
     for key in instances:
         row = t.services[key[0]][key[1]]
@@ -150,7 +151,8 @@ def _put(tx: Transaction, node: str, row: NodeService) -> None:
 
 def delete_services(tx: Transaction, node: str, service_ids: Iterable[str]) -> None:
     """Removes instances of one node with their checks. Unknown IDs are ignored."""
-    t, node = tx.t, go_lower(node)
+    t = tx.t
+    node = go_lower(node)
     affected: dict[tuple[str, str], None] = {}
     for service_id in map(go_lower, service_ids):
         if (row := t.services.get(node, {}).get(service_id)) is None:

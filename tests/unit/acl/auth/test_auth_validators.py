@@ -25,7 +25,9 @@ from tests.support.blocking import run_blocking
 from tests.support.certs import TestAuthority
 from tests.support.issuer_support import DISCOVERY, Issuer, public_pem, serving_issuer
 
-ISSUER, STRANGER, NOW = Issuer(), Issuer(), int(time.time())
+ISSUER = Issuer()
+STRANGER = Issuer()
+NOW = int(time.time())
 CLAIMS = ISSUER.claims()
 
 
@@ -210,7 +212,8 @@ def test_tls_is_never_downgraded() -> None:
 
 async def test_kubernetes_must_confirm_a_service_account(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(kubernetes, "trusting", lambda _: None)
-    reviews, user = "/apis/authentication.k8s.io/v1/tokenreviews", "system:serviceaccount:shop:web"
+    reviews = "/apis/authentication.k8s.io/v1/tokenreviews"
+    user = "system:serviceaccount:shop:web"
     async with serving_issuer() as api:
         remote = validator(
             {"Host": api.url, "CACert": "x", "ServiceAccountJWT": signed()}, "kubernetes"

@@ -102,7 +102,9 @@ class Engine:
         writer.close()
 
 
-CREATE, START, INSPECT = "POST /containers/a%2Fb/exec", "POST /exec/e1/start", "GET /exec/e1/json"
+CREATE = "POST /containers/a%2Fb/exec"
+START = "POST /exec/e1/start"
+INSPECT = "GET /exec/e1/json"
 GOOD = {CREATE: (201, {"Id": "e1"}), START: (200, b"hello"), INSPECT: (200, {"ExitCode": 1})}
 
 

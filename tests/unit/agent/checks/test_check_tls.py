@@ -68,7 +68,8 @@ async def test_the_agents_own_certificates(
 async def test_the_handshake_of_a_check_is_not_computed_on_the_agents_loop(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    threads, shake = set[threading.Thread](), ssl.SSLObject.do_handshake
+    threads: set[threading.Thread] = set()
+    shake = ssl.SSLObject.do_handshake
 
     def noted(connection: ssl.SSLObject) -> None:
         if not connection.server_side:

@@ -98,8 +98,10 @@ async def central_config(
     enabled: bool = True,
     data_dir: Path | None = None,
 ) -> AsyncIterator[tuple[Servers, CentralConfig, list[NodeService]]]:
-    servers, seen = Servers(), list[NodeService]()
-    scope, files = TaskScope("test"), Persisted(data_dir)
+    servers = Servers()
+    seen: list[NodeService] = []
+    scope = TaskScope("test")
+    files = Persisted(data_dir)
     config = CentralConfig(
         "dc1", servers, scope, tokens(agent="agent"), lambda service, _: seen.append(service),
         files=files, enabled=enabled,

@@ -278,7 +278,8 @@ async def test_a_registration_fails_if_the_disk_is_full(
 ) -> None:
     changed = msgspec.structs.replace(SHOP.service, port=81)
     async with _running_agent(tmp_path) as agent:
-        reg, capacity = agent.registrations, 2
+        reg = agent.registrations
+        capacity = 2
         await reg.register_services([SHOP])
         before = agent.state.services(), agent.state.checks(), _contents(tmp_path)
 

@@ -52,7 +52,8 @@ async def _remove(files: _Files, name: str) -> None:
 @asynccontextmanager
 async def _hung_up(files: _Files, monkeypatch: pytest.MonkeyPatch) -> AsyncIterator[None]:
     """While this lasts, the disk is busy with the registration of a client that has gone."""
-    busy, free = threading.Event(), threading.Event()
+    busy = threading.Event()
+    free = threading.Event()
 
     def fsync(_file: int) -> None:
         busy.set()

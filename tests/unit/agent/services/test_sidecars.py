@@ -38,7 +38,8 @@ def test_an_empty_one_stands_before_the_service_with_its_tags_and_meta() -> None
     )
     assert own.service.connect.sidecar_service is None
     assert own.service.id == "web1"
-    service, proxy = sidecar.service, sidecar.service.proxy
+    service = sidecar.service
+    proxy = sidecar.service.proxy
     assert (service.kind, service.id, service.service) == (
         "connect-proxy", "web1-sidecar-proxy", "web-sidecar-proxy",
     )  # fmt: skip

@@ -65,7 +65,9 @@ def test_scale_factor_is_the_references(nodes: int, factor: int) -> None:
 async def test_large_clusters_spread_their_comparisons_for_a_new_server(
     nodes: int, spread_s: int
 ) -> None:
-    sync, clock, delays_s = _Agent().sync, asyncio.get_running_loop().time, list[float]()
+    sync = _Agent().sync
+    clock = asyncio.get_running_loop().time
+    delays_s: list[float] = []
     began = clock()
     sync._cluster_size = lambda: nodes
     sync.trigger_full = lambda: delays_s.append(clock() - began)  # type: ignore[method-assign]
@@ -235,7 +237,8 @@ async def test_servers_that_are_away_are_queried_again(
 async def test_comparison_requested_while_one_runs_is_not_lost() -> None:
     agent = _Agent()
     gate = asyncio.Event()
-    response, once = agent.catalog.call, []
+    response = agent.catalog.call
+    once = []
 
     async def slow(method: Method, request: object) -> object:
         if method == methods.HEALTH_NODE_CHECKS and not once:
@@ -370,7 +373,8 @@ async def test_hung_servers_hold_up_one_registration_for_a_bounded_time(
 
 async def test_many_changes_are_sent_together_but_no_more_than_the_bound() -> None:
     agent = _Agent()
-    in_flight, most = 0, 0
+    in_flight = 0
+    most = 0
     response = agent.catalog.call
 
     async def call(method: Method, request: object) -> object:
@@ -415,7 +419,8 @@ async def test_either_token_deregisters_a_service_even_if_the_agent_may_not_list
 
 
 async def test_a_dead_service_is_withdrawn_if_no_token_may_write_its_status() -> None:
-    agent, clock = _Agent(interval_s=60), asyncio.get_running_loop().time
+    agent = _Agent(interval_s=60)
+    clock = asyncio.get_running_loop().time
     agent.state.add_service(_service("web"), "deleted")
     agent.state.add_check(_check("up", "web"), "deleted", now=0)
     async with agent:

@@ -94,7 +94,8 @@ def test_an_update_keeps_policies_and_roles_that_it_does_not_mention(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     """Consul #16288."""
-    links, path = {"Policies": [{"ID": "p"}], "Roles": [{"ID": "r"}]}, f"/v1/acl/token/{'a' * 36}"
+    links = {"Policies": [{"ID": "p"}], "Roles": [{"ID": "r"}]}
+    path = f"/v1/acl/token/{'a' * 36}"
     with fake_agent(monkeypatch) as agent:
         agent.responses = {path: (200, links), f"PUT {path}": (500, "")}
         main(["acl", "token", "update", "-id", "a" * 36, "-description=x"])

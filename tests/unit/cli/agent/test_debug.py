@@ -18,7 +18,8 @@ class Agent:
     """Answers what `debug` asks."""
 
     def __init__(self, *, profiles: bool = False, acls: bool = False) -> None:
-        self.profiles, self.acls = profiles, acls
+        self.profiles = profiles
+        self.acls = acls
 
     def get(self, path: str, query: dict[str, str] | None = None) -> Any:
         if path == "/v1/agent/self":

@@ -34,8 +34,11 @@ def _with_rows(findings: Findings, table: Any, **rows: Any) -> None:
 async def test_issuers_kubernetes_and_vault_must_pass_a_handshake(
     tmp_path: Path, name: str, refused: int
 ) -> None:
-    files, findings, peer = TestAuthority(tmp_path).issue("peer", [name]), Findings(), Issuer()
-    context, ca = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER), Path(files.ca).read_text()
+    files = TestAuthority(tmp_path).issue("peer", [name])
+    findings = Findings()
+    peer = Issuer()
+    context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
+    ca = Path(files.ca).read_text()
     context.load_cert_chain(files.certificate, files.key)
     url = f"https://127.0.0.1:{(port := free_port())}"
     peer.documents |= {

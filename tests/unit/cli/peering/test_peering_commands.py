@@ -65,7 +65,8 @@ def test_an_intention_is_not_created_under_the_name_that_reports_give_a_peers_se
 def test_an_intention_for_a_peer_is_not_written_if_something_would_be_lost(
     agent: Agent, capsys: Output, line: str, error: str
 ) -> None:
-    source, jwt = {"Name": "web", "Peer": "acme", "Action": "allow"}, {"Providers": [{"Name": "p"}]}
+    source = {"Name": "web", "Peer": "acme", "Action": "allow"}
+    jwt = {"Providers": [{"Name": "p"}]}
     agent.responses = {
         "/v1/agent/self": (403, "Permission denied"),
         "/v1/config/service-intentions/api": (

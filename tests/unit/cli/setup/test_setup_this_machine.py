@@ -39,7 +39,8 @@ from tests.support.waiting import until
 
 ADDRESS = f"127.251.{os.getpid() // 250 % 250}.{os.getpid() % 250 + 1}"
 LINE = InvitationLine("secret", (), "dc2", "consul", ("server", "gateway"), "dc1", (), ()).encode()
-CONFIG, DATA = Path("here/config"), Path("here/data")
+CONFIG = Path("here/config")
+DATA = Path("here/data")
 Output = pytest.CaptureFixture[str]
 
 cluster = pytest.fixture(started_primary, name="cluster")
@@ -69,7 +70,8 @@ def written() -> dict[Path, bytes]:
 
 def failing_writes(monkeypatch: pytest.MonkeyPatch) -> Iterator[int]:
     """In each round, one more file can be written before the disk is full."""
-    write, left = atomic_file.write, 0
+    write = atomic_file.write
+    left = 0
 
     def write_or_fail(path: Path, *rest: Any) -> None:
         nonlocal left
@@ -214,7 +216,8 @@ def test_the_default_address_is_never_a_guess() -> None:
     def interface(address: str, *, routed: bool = False) -> Interface:
         return Interface("any", ipaddress.ip_address(address), up=True, has_default_route=routed)
 
-    loopback, bridge = interface("127.0.0.1"), interface("172.17.0.1")
+    loopback = interface("127.0.0.1")
+    bridge = interface("172.17.0.1")
     assert (
         host.default_address([loopback, bridge, interface("10.0.0.1", routed=True)]) == "10.0.0.1"
     )
@@ -314,7 +317,8 @@ def test_the_secrets_of_the_first_start_are_deleted_only_when_the_agent_is_ready
 
 
 def test_a_rejected_service_definition_is_rolled_back() -> None:
-    machine, web = Mock(folder=CONFIG), definition.Definition("web", "web", 80, "", ())
+    machine = Mock(folder=CONFIG)
+    web = definition.Definition("web", "web", 80, "", ())
     _register(machine, web)
     machine.agent().put.side_effect = ApiError("invalid")
     for name in ("web", "new"):

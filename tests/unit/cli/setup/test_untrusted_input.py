@@ -78,7 +78,8 @@ def set_up(directory: Path) -> int:
 
 
 async def test_no_field_of_an_enrolment_can_carry_an_attack(cluster: Cluster) -> None:
-    line, machine = await cluster.invite("dc1", "client"), applicant("web")
+    line = await cluster.invite("dc1", "client")
+    machine = applicant("web")
     honest = replace(await client.enrol(line, machine), primary_gateways=("[fd00::1]:443",))
     check_enrolment(honest, line, machine)
     for field, value in asdict(honest).items():

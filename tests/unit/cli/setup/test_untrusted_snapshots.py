@@ -34,7 +34,8 @@ cluster = pytest.fixture(started_primary, name="cluster")
 
 def save(cluster: Cluster, path: Path, rows: dict[str, str]) -> None:
     """Writes the state of the cluster, with other rows of system metadata."""
-    live, forged = cluster.first.store, Fsm()
+    live = cluster.first.store
+    forged = Fsm()
     forged.restore(dump(live.tables, live.index_rows(), ChunkAssembler()))
     for command in metadata_commands(rows, forged.store):
         forged.apply(INDEX, command)
@@ -53,7 +54,8 @@ async def test_no_hostile_primary_key_or_gateway_is_written(
     capsys: pytest.CaptureFixture[str],
 ) -> None:
     await cluster.invite()  # the CA is in the state by then
-    snapshot, config = tmp_path / "last.snap", tmp_path / "new/config"
+    snapshot = tmp_path / "last.snap"
+    config = tmp_path / "new/config"
     config.mkdir(parents=True)
     (config / "local.hcl").write_text(f'client_addr = "{ADDRESS}"\n')
     gateways = ((ATTACK, 443), ("gw.example", 443))
@@ -82,7 +84,8 @@ async def test_a_snapshot_replaces_leftovers_but_never_the_state_of_a_server(
     cluster: Cluster, tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
     await cluster.invite()
-    snapshot, data = tmp_path / "last.snap", tmp_path / "new/data"
+    snapshot = tmp_path / "last.snap"
+    data = tmp_path / "new/data"
     save(cluster, snapshot, {})
     for name in ("raft", "raft.new", "services"):
         (data / name).mkdir(parents=True)

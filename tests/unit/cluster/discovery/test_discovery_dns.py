@@ -167,7 +167,9 @@ async def test_errors(args: Mapping[str, str], text: str) -> None:
 
 
 async def test_another_server_is_asked_when_one_fails() -> None:
-    broken, silent, good = NameServer(), NameServer(), NameServer()
+    broken = NameServer()
+    silent = NameServer()
+    good = NameServer()
     broken.rcode = 2
     silent.silent = True
     async with broken.listening() as a, silent.listening() as b, good.listening() as c:

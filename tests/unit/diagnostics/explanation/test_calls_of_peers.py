@@ -33,7 +33,8 @@ class Mesh(Peered):
     """We have a `web` and an `api` of our own, and acme has both too."""
 
     def __init__(self) -> None:
-        self.both, self.home = TwoDatacenters(), ""
+        self.both = TwoDatacenters()
+        self.home = ""
         self.sidecars: dict[str, Authorizer | None] = {}
         super().__init__(self.both.dc1)
         self.server.sidecar("web", to_api(destination_peer="acme"))

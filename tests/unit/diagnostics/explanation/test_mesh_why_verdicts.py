@@ -275,7 +275,8 @@ def test_hidden_things_are_not_taken_for_absent(mesh: TwoDatacenters, rule: str,
 
 
 def test_permissions_may_end_at_the_own_datacenter(mesh: TwoDatacenters) -> None:
-    mesh.dc1.authorizer, mesh.dc2.authorizer = authorizer_for(READ_ALL), authorizer_for("")
+    mesh.dc1.authorizer = authorizer_for(READ_ALL)
+    mesh.dc2.authorizer = authorizer_for("")
     assert mesh.outcome("nobody") == "fails at source: not-registered"
     assert mesh.outcome() == "unknown at destination: missing-rights"
 

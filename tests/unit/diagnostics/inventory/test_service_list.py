@@ -37,8 +37,10 @@ def instance(name: str, status: str, **fields: Any) -> catalog.CheckServiceNode:
 class Servers:
     def __init__(self, scope: TaskScope) -> None:
         self.states = {"dc1": "passing", "dc2": "passing"}
-        self.silent, self.changed = "", Signal()
-        self.lists, self._seen = ServiceLists("dc1", self._rpc, scope), 0
+        self.silent = ""
+        self.changed = Signal()
+        self.lists = ServiceLists("dc1", self._rpc, scope)
+        self._seen = 0
 
     async def _rpc(self, method: Method, request: Any) -> Any:
         if method == methods.CATALOG_LIST_DATACENTERS:
@@ -107,7 +109,8 @@ async def test_the_agent_stops_following_when_there_are_no_requests() -> None:
 
 async def test_invented_tokens_leave_capacity_for_those_with_permissions() -> None:
     async with TaskScope("test") as scope:
-        servers, nothing = Servers(scope), Authorizer(NO_RULES, default_allow=False)
+        servers = Servers(scope)
+        nothing = Authorizer(NO_RULES, default_allow=False)
         for number in range(LISTS_MAX):
             with suppress(DomainError):
                 await servers.lists.get(f"invented-{number}", nothing, 0, 0)

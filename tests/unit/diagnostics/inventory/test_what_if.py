@@ -247,7 +247,9 @@ def test_only_missing_precautions_are_advised(
 ) -> None:
     assert advice not in federation.without(**lost).consequences[0].remedy
     dc2 = federation.facts["dc2"]
-    dc2.servers, dc2.gateways, dc2.lacks_token_replication = dc2.servers[:2], dc2.gateways[:1], True
+    dc2.servers = dc2.servers[:2]
+    dc2.gateways = dc2.gateways[:1]
+    dc2.lacks_token_replication = True
     assert advice in federation.without(**lost).consequences[0].remedy
 
 
@@ -280,7 +282,8 @@ def imported_api(federation: Federation) -> None:
 
 
 def test_a_call_to_a_peer_is_not_one_to_our_service_of_that_name() -> None:
-    federation, local = Federation(), catalog.MeshGatewayConfig("local")
+    federation = Federation()
+    local = catalog.MeshGatewayConfig("local")
     imported_api(federation)
     upstream = catalog.Upstream(destination_name="api", destination_peer="acme", mesh_gateway=local)
     federation.service("dc3", "shop", upstream)

@@ -26,7 +26,8 @@ from tests.support.why_support import NOW, TwoDatacenters, to_api
 
 
 async def follow(rpc: RpcCaller, source: str, to: str) -> Report:
-    ends, client = (End.parse(source), End.parse(to)), ProbeClient(rpc, "secret", "dc1")
+    ends = (End.parse(source), End.parse(to))
+    client = ProbeClient(rpc, "secret", "dc1")
     test = PathTest(*ends, client, lambda call: Facts(call, AllowAll(), True, NOW))
     return await test.run()
 
@@ -82,7 +83,8 @@ async def test_a_token_that_the_destination_does_not_know_fails_last() -> None:
 
 @pytest.mark.virtual_time
 async def test_a_redirect_leads_to_a_service_in_the_named_datacenter() -> None:
-    mesh, servers = TwoDatacenters(), Servers("dc1", "dc2")
+    mesh = TwoDatacenters()
+    servers = Servers("dc1", "dc2")
     mesh.dc1.sidecar("web", to_api())
     mesh.dc2.sidecar("api")
     mesh.dc1.configure("service-resolver", "api", Redirect={"Datacenter": "dc2"})

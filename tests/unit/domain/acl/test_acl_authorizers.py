@@ -45,7 +45,8 @@ def test_levels_grant_what_they_say_and_the_default_the_rest(
     permissions = _of(text, default_allow=default_allow)
     for kind in kinds:
         name = "prepared_query" if kind == "query" else kind
-        read, write = getattr(permissions, f"{name}_read"), getattr(permissions, f"{name}_write")
+        read = getattr(permissions, f"{name}_read")
+        write = getattr(permissions, f"{name}_write")
         assert read("a") is (policy != "deny")
         assert write("a") is (policy == "write")
         assert read("ab") is write("ab") is default_allow

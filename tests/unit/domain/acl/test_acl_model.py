@@ -38,7 +38,8 @@ def test_a_rule_decides_about_the_names_of_its_resource(resource: str) -> None:
 
 def test_checks_of_a_tree_agree_with_those_of_its_keys() -> None:
     for model, tree in product(_models("key"), NAMES):
-        real, keys = model.authorizer, model.names_below(tree)
+        real = model.authorizer
+        keys = model.names_below(tree)
         readable = [key for key in keys if model.allows("read", key)]
         is_writable = all(model.allows("write", key) for key in keys)
         assert real.key_write_prefix(tree) == is_writable, (model, tree)
@@ -54,7 +55,8 @@ def test_checks_of_a_tree_agree_with_those_of_its_keys() -> None:
 @pytest.mark.parametrize("resource", ["node", "service", "session"])
 def test_checks_of_any_and_all_names_agree_with_those_of_single_names(resource: str) -> None:
     for model in _models(resource):
-        real, names = model.authorizer, model.names_below("")
+        real = model.authorizer
+        names = model.names_below("")
         reads = [model.allows("read", name) for name in names]
         assert getattr(real, f"{resource}_read_any")() == any(reads), model
         if resource != "session":

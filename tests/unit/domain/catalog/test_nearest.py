@@ -34,7 +34,8 @@ def resolver(**fields: Any) -> dict[str, Any]:
 
 
 def test_jitter_does_not_change_the_ranking() -> None:
-    rng, ranking = random.Random(1), [Neighbor("b", 82), Neighbor("a", 81)]
+    rng = random.Random(1)
+    ranking = [Neighbor("b", 82), Neighbor("a", 81)]
     for _ in range(500):
         samples = {dc: [78 + int(rng.expovariate(0.1)) for _ in range(WINDOW)] for dc in "ab"}
         assert rank(ranking, samples, "dc1", ()) == ranking

@@ -11,7 +11,9 @@ from proconsul.domain.federation.mesh_trust import MeshRoot, MeshTrust
 from proconsul.domain.federation.roles import Promotion, Roles
 from proconsul.domain.operator.lineage import Lineage
 
-names, ids, numbers = st.sampled_from(["dc1", "dc2"]), st.sampled_from("ab"), st.integers(0, 2)
+names = st.sampled_from(["dc1", "dc2"])
+ids = st.sampled_from("ab")
+numbers = st.integers(0, 2)
 trusts = st.builds(
     Trust,
     st.lists(st.builds(Root, ids, st.integers(1, 2)), min_size=2, max_size=3).map(tuple),

@@ -12,7 +12,8 @@ NAMES = ("dc1", "dc2", "dc3", "dc4")
 
 def test_generated_histories_end_with_one_primary() -> None:
     for seed in range(100):
-        rng, copies = random.Random(seed), dict.fromkeys(NAMES, Roles())
+        rng = random.Random(seed)
+        copies = dict.fromkeys(NAMES, Roles())
         for _ in range(30):
             name, other = rng.sample(NAMES, 2)
             own = copies[name]
@@ -34,7 +35,8 @@ def test_generated_histories_end_with_one_primary() -> None:
 
 
 def test_only_an_unbroken_line_of_planned_promotions_is_lossless() -> None:
-    forced, planned = Promotion(1, 0, "dc2", "dc1", forced=True), Promotion(2, 0, "dc3", "dc2")
+    forced = Promotion(1, 0, "dc2", "dc1", forced=True)
+    planned = Promotion(2, 0, "dc3", "dc2")
     roles = Roles().promoted(forced).promoted(planned)
     assert roles.is_lossless_since(forced)
     assert not roles.is_lossless_since(Promotion())

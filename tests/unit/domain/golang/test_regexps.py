@@ -100,7 +100,8 @@ def test_agrees_with_an_engine_that_backtracks() -> None:
 
 
 def test_patterns_that_make_other_engines_backtrack_are_linear_here() -> None:
-    regexp, text = compile_regexp("^(a+)+$"), "a" * 20_000 + "b"
+    regexp = compile_regexp("^(a+)+$")
+    text = "a" * 20_000 + "b"
     assert not regexp.matches(text)
 
 

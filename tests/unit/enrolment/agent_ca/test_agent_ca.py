@@ -59,7 +59,8 @@ WEB = AgentName("dc1", "web")
 
 def signed_by(signer: Signer, name: AgentName, age_s: float = 0, key: str = "") -> str:
     """Returns the content of an agent's file, valid for a day."""
-    key, now = key or agent_ca.new_key(), datetime.now(UTC) - timedelta(seconds=age_s)
+    key = key or agent_ca.new_key()
+    now = datetime.now(UTC) - timedelta(seconds=age_s)
     request = agent_ca.signing_request(key)
     return agent_ca.sign_agent(signer, name, "consul", request, now, DAY_S) + key
 
@@ -76,11 +77,11 @@ class Agents:
 
     async def enrol(self, node: str, signer: Signer | None = None, age_s: float = 0) -> str:
         """Lists a new key in dc1, and returns the content of the agent's file."""
-        is_server, signer, data = node.startswith("dc"), signer or self.root, self.directory / node
-        name, membership = (
-            AgentName(node if is_server else "dc1", node, is_server),
-            self.contexts["dc1"].membership,
-        )
+        is_server = node.startswith("dc")
+        signer = signer or self.root
+        data = self.directory / node
+        name = AgentName(node if is_server else "dc1", node, is_server)
+        membership = self.contexts["dc1"].membership
         roles = ("server" if is_server else "client",)
         await membership.commit(
             tls_files.enrol_offline(data, name, roles, signer, membership.current)
@@ -103,12 +104,16 @@ class Agents:
         )
 
     async def start(self, node: str) -> None:
-        data, tls, metrics, issue = self.directory / node, self.tls(node), Metrics(), None
+        data = self.directory / node
+        tls = self.tls(node)
+        metrics = Metrics()
+        issue = None
         if not data.exists():
             await self.enrol(node)
         core: ServerCore | ClientCore
         if node.startswith("dc"):
-            own, address = identity(node, datacenter=node), (LOOPBACK, free_port())
+            own = identity(node, datacenter=node)
+            address = (LOOPBACK, free_port())
             wan = replace(gossip(f"{node}.{node}"), bind=address)
             config = server_config(node, data, identity=own, wan=wan, rpc_tls=tls, bootstrap=True)
             if node in self.contexts:
@@ -164,7 +169,8 @@ class Agents:
         return (await self.cores["dc1"].call(methods.AGENT_CA_RENEW, request)).certificate + key
 
     async def intermediate(self, own: str) -> None:
-        csr, root = agent_ca.signing_request(agent_ca.new_key()), self.state().trust.roots[-1]
+        csr = agent_ca.signing_request(agent_ca.new_key())
+        root = self.state().trust.roots[-1]
         request = sign_request(SignedRequest(csr=csr, root_id=root.key_id), own)
         await self.cores["dc1"].call(methods.AGENT_CA_SIGN_INTERMEDIATE, request)
 
@@ -190,9 +196,11 @@ async def agents(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> AsyncIterat
 async def test_a_client_gets_no_other_name_and_no_intermediate(agents: Agents) -> None:
     own = await agents.enrol("web")
     await agents.renew(own)
-    (chain, key), now = split_key(own), datetime.now(UTC)
+    (chain, key) = split_key(own)
+    now = datetime.now(UTC)
     as_ca = Signer(agents.root.root, "", chain, chain, key)
-    stranger, request = agent_ca.create_root(1, now), agent_ca.signing_request(key)
+    stranger = agent_ca.create_root(1, now)
+    request = agent_ca.signing_request(key)
     for name in (AgentName("dc1", "web", True), AgentName("dc1", "db")):
         for signer in (
             agents.root,
@@ -224,7 +232,8 @@ async def test_a_client_gets_no_address_that_it_has_certified_itself(agents: Age
 async def test_a_revocation_ends_every_key_to_which_an_older_agent_has_changed(
     agents: Agents,
 ) -> None:
-    first, membership = await agents.enrol("web"), agents.contexts["dc1"].membership
+    first = await agents.enrol("web")
+    membership = agents.contexts["dc1"].membership
     (row,) = membership.current.members("dc1", "web")
     second = await agents.renew(first, agent_ca.new_key())
     assert claims_of(await agents.renew(second)).name == claims_of(first).name
@@ -419,7 +428,8 @@ async def test_a_skipped_datacenter_returns_when_its_server_is_enrolled_again(
 async def test_an_upgrade_keeps_the_machines_and_the_revocations_of_an_older_build(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    agents, announce = Agents(tmp_path), upgrade._announce
+    agents = Agents(tmp_path)
+    announce = upgrade._announce
     for name in (membership_file.NAME, tls_files.LISTING_FILE):
         (tmp_path / "dc1" / name).unlink()
     monkeypatch.setattr(upgrade, "POLL_S", 0.02)

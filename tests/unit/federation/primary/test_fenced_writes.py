@@ -77,7 +77,9 @@ async def test_reads_and_local_writes_continue_during_a_handover() -> None:
 async def test_writes_that_were_held_back_go_to_the_new_primary(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    commit, caught_up, resume = handover.commit, asyncio.Event(), asyncio.Event()
+    commit = handover.commit
+    caught_up = asyncio.Event()
+    resume = asyncio.Event()
 
     async def commit_later(*arguments: object) -> None:
         caught_up.set()
@@ -110,7 +112,8 @@ async def test_the_target_is_compared_only_after_admitted_writes_have_ended(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     async with leading_server() as server:
-        context, asked_at = server.context, asyncio.Future[int]()
+        context = server.context
+        asked_at = asyncio.Future[int]()
 
         async def catch_up(_method: object, _request: object) -> None:
             asked_at.set_result(server.raft.applied_index)

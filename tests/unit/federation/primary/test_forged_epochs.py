@@ -21,7 +21,8 @@ cluster = pytest.fixture(started_primary, name="cluster")
 
 
 async def test_a_client_that_poses_as_a_server_cannot_announce_an_epoch(cluster: Cluster) -> None:
-    key, first = new_key(), cluster.first
+    key = new_key()
+    first = cluster.first
     got = await enrol(await cluster.invite("dc1", "client"), applicant("rogue", key=key))
     tls_files.install(cluster.directory / "rogue", key, Issued(got.certificate, "".join(got.roots)))
     rogue = await cluster.start("rogue", "dc2", {"replication": ""}, bootstrap=False)

@@ -68,7 +68,8 @@ def test_every_field_is_tried_here_or_known_to_be_unused(part: str) -> None:
 @pytest.mark.parametrize("change", CHANGES + OTHER_IDENTITIES, ids=str)
 def test_publisher_and_replicator_notice_one_changed_field(change: tuple[str, str, Any]) -> None:
     first, last = (gateway_node(("10.0.0.9", 1), node=name) for name in "az")
-    before, after = [first, GATEWAY, last], [first, _changed(*change), last]
+    before = [first, GATEWAY, last]
+    after = [first, _changed(*change), last]
     assert not are_same(before, after)
     restored = state("dc1", *after, index=7)
     assert diff([state("dc1", *before, primary_index=7)], [restored], 0).updates == [restored]

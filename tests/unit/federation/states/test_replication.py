@@ -80,7 +80,8 @@ class FakeServer:
             federates_through_gateways=False,
         )
         self.membership = MembershipTracker(self)
-        self.metrics, self.unix_ns = Metrics(), lambda: 1_700_000_000_000_000_000
+        self.metrics = Metrics()
+        self.unix_ns = lambda: 1_700_000_000_000_000_000
         self.primary = SimpleNamespace(verify=AsyncMock(), read=self.call)
         self.waiters: set[Callable[[], None]] = set()
         watch = SimpleNamespace(add=self.waiters.add, cancel=self.waiters.discard)

@@ -16,7 +16,8 @@ DIRECT, VIA_R1, VIA_R2 = (
     f"HTTP/1.1 400 Bad Request\r\nserver: {text}\r\n\r\n"
     for text in ("gateway ready", "relay r1", "relay r2")
 )
-OLD, SILENT = "gateway ready\n", ""
+OLD = "gateway ready\n"
+SILENT = ""
 
 
 def diagnosis(**banners: str) -> RelayDiagnosis:

@@ -164,7 +164,8 @@ async def world(
 ) -> AsyncIterator[World]:
     ours = ours or authority.server("s1", "dc1")
     theirs = theirs or authority.server("s1", "dc2")
-    local, remote = SniGateway(), SniGateway()
+    local = SniGateway()
+    remote = SniGateway()
     async with AsyncExitStack() as stack:
         server_at = await stack.enter_async_context(TestServer(contexts(theirs)).listening())
         home_files = authority.server("s1", "dc1")
@@ -561,7 +562,8 @@ async def test_permissions_of_a_secondary_in_the_primary(
     async with world(authority) as w:
         looker = w.looker
         looker.primary_datacenter = "dc2"
-        looker.has_replication_token, looker.publishing_error = has_token, publishes
+        looker.has_replication_token = has_token
+        looker.publishing_error = publishes
         looker.read_fails_with = remote_error(reads) if reads else None
         row = await w.row()
         assert row["Reachable"] is not bool(reason)

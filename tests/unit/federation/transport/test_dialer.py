@@ -30,7 +30,9 @@ from tests.support.memory_stream import MemoryStream, memory_pair
 from tests.support.waiting import until
 
 TO = Destination("dc2", "s1", ("10.0.0.1", 8300))
-A, B, C = (("10.1.0.1", 1), ("10.1.0.2", 1), ("10.1.0.3", 1))
+A = ("10.1.0.1", 1)
+B = ("10.1.0.2", 1)
+C = ("10.1.0.3", 1)
 Address = tuple[str, int]
 
 

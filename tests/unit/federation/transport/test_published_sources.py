@@ -13,7 +13,8 @@ from proconsul.federation.transport.source_addresses import SourceAddresses
 from proconsul.runtime.scope import TaskScope
 
 pytestmark = pytest.mark.virtual_time
-ADVERTISED, NODE = "10.0.0.2", "10.5.0.1"
+ADVERTISED = "10.0.0.2"
+NODE = "10.5.0.1"
 
 
 async def published(tags: dict[str, str], *connections: tuple[str, str]) -> dict[str, str]:

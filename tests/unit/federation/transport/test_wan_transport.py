@@ -63,7 +63,9 @@ class Fixture:
 
 @asynccontextmanager
 async def started_transport() -> AsyncIterator[Fixture]:
-    network, dialer, metrics = MemoryNetwork(), FakeDialer(), Metrics()
+    network = MemoryNetwork()
+    dialer = FakeDialer()
+    metrics = Metrics()
     recovered: list[str] = []
     transport = WanTransport(MemoryTransport(network), "dc1", dialer, metrics, recovered.append)
     wan = Fixture(transport, dialer, network, metrics, recovered=recovered)

@@ -136,7 +136,8 @@ def test_a_leave_goes_on_when_its_intent_does_not_spread(caplog: pytest.LogCaptu
         )
         machines.append(Serf(config, random.Random(number)))
         net.add(machines[-1], address, outputs.append if number == 1 else lambda _: None)
-    first, host = machines[0], net.hosts["10.0.0.1", 7946]
+    first = machines[0]
+    host = net.hosts["10.0.0.1", 7946]
     first.join("n2", ("10.0.0.2", 7946), net.now)
     net.pump(host)
     net.run(2)

@@ -29,7 +29,8 @@ def _member(net: SimNet, name: str) -> tuple[Serf, SimHost]:
 
 def test_a_member_that_leaves_during_a_push_pull_has_left(seed: int) -> None:
     net = SimNet(seed=seed)
-    (leaver, host), (observer, observer_host) = _member(net, "a"), _member(net, "b")
+    (leaver, host) = _member(net, "a")
+    (observer, observer_host) = _member(net, "b")
     leaver.join("b", observer_host.address, net.now)
     net.pump(host)
     net.run(5)
@@ -46,7 +47,8 @@ def test_a_member_that_leaves_during_a_push_pull_has_left(seed: int) -> None:
 
 def test_a_suspect_that_responds_survives_the_loss_of_its_refutation(seed: int) -> None:
     net = SimNet(seed=seed)
-    (suspect, host), (observer, observer_host) = _member(net, "a"), _member(net, "b")
+    (suspect, host) = _member(net, "a")
+    (observer, observer_host) = _member(net, "b")
     suspect.join("b", observer_host.address, net.now)
     net.pump(host)
     net.run(5)

@@ -202,7 +202,8 @@ def test_the_length_of_a_name_is_counted_in_bytes() -> None:
 
 
 def test_timers_that_are_due_together_run_a_few_at_a_time() -> None:
-    timers, ran = TimerHeap(), list[float]()
+    timers = TimerHeap()
+    ran: list[float] = []
     for _ in range(TIMERS_PER_STEP + 1):
         timers.add(1.0, ran.append)
     timers.run(2.0)
@@ -210,7 +211,8 @@ def test_timers_that_are_due_together_run_a_few_at_a_time() -> None:
 
 
 def test_cancelled_timers_do_not_pile_up() -> None:
-    timers, ran = TimerHeap(), list[float]()
+    timers = TimerHeap()
+    ran: list[float] = []
     timers.add(1.0, ran.append)
     for _ in range(100_000):
         timers.add(2.0, ran.append).cancel()
@@ -293,17 +295,21 @@ def test_a_large_table_is_encoded_in_steps_for_one_peer_after_the_other() -> Non
 
 def read(reader: StreamReader, data: bytes) -> tuple[int, PushPull]:
     """Returns the number of steps, and the message."""
-    steps, message = 1, reader.feed(data)
+    steps = 1
+    message = reader.feed(data)
     while message is None:
         assert reader.busy
-        steps, message = steps + 1, reader.work()
+        steps = steps + 1
+        message = reader.work()
     assert isinstance(message, PushPull)
     return steps, message
 
 
 @pytest.mark.parametrize("version", [0, 1])
 def test_a_large_stream_is_decrypted_with_one_key_in_each_step(version: int) -> None:
-    old, new, state = b"o" * 16, b"n" * 32, random.Random(1).randbytes(2 << 20)
+    old = b"o" * 16
+    new = b"n" * 32
+    state = random.Random(1).randbytes(2 << 20)
     message = encode_push_pull(False, [], state)
     data = wrap_stream(
         message, compress=False, keyring=Keyring(new), encryption_version=version, nonce=bytes(12)

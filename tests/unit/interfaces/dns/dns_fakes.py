@@ -131,7 +131,8 @@ class DnsHarness:
         import dataclasses
 
         self.agent = agent
-        self.now, self.token = 0.0, "token"
+        self.now = 0.0
+        self.token = "token"
         own = {
             f.name: settings.pop(f.name) for f in dataclasses.fields(SETTINGS) if f.name in settings
         }

@@ -22,7 +22,10 @@ from proconsul.util.steps import Steps
 from proconsul.wire import dns
 from tests.unit.interfaces.dns.dns_fakes import DnsHarness, FakeAgent, fleet, instance
 
-NOERROR, SERVFAIL, NXDOMAIN, REFUSED = 0, 2, 3, 5
+NOERROR = 0
+SERVFAIL = 2
+NXDOMAIN = 3
+REFUSED = 5
 
 
 def addresses(answer: dnslib.DNSRecord) -> list[str]:
@@ -193,7 +196,8 @@ def test_instances_are_prepared_once_per_change_of_theirs(
     agent = FakeAgent(web=rows)
     lookup = DnsHarness(agent)
     for version, changed in enumerate((rows, [replace(row) for row in rows], rows[1:]), start=2):
-        agent.services["web"], agent.version = changed, version
+        agent.services["web"] = changed
+        agent.version = version
         assert len(lookup("web.service.consul").rr) == 3
     assert made == [30, 29]
 
@@ -201,7 +205,8 @@ def test_instances_are_prepared_once_per_change_of_theirs(
 @pytest.mark.parametrize(("stale", "calls"), [(True, 1), (False, 5)])
 async def test_equal_questions_that_others_answer_are_one_call(stale: bool, calls: int) -> None:
     agent = FakeAgent(web=fleet(2))
-    agent.later, agent.version = True, None
+    agent.later = True
+    agent.version = None
     lookup = DnsHarness(agent, allow_stale=stale)
     query = bytes(dnslib.DNSRecord.question("web.service.consul").pack())
 
@@ -288,7 +293,8 @@ def test_some_answers_are_never_cached() -> None:
         assert lookup("web.service.consul").header.rcode == SERVFAIL
         agent.error = None
     assert len(agent.calls) == 6
-    agent.version, agent.later = None, True
+    agent.version = None
+    agent.later = True
     lookup = DnsHarness(agent)
     assert len(lookup("web.service.consul").rr) == 3
     agent.services["web"] = []
@@ -412,7 +418,8 @@ def test_names_with_dotted_tags_nodes_and_queries_below_them_exist(later: bool) 
             replace(sick, service=replace(sick.service, tags=["v2.green"])),
         ]
     )
-    agent.queries, agent.later = ["near.me"], later
+    agent.queries = ["near.me"]
+    agent.later = later
     lookup = DnsHarness(agent)
     names = {
         "eu.web.service": NOERROR, "blue.eu.web.service.dc1": NOERROR, "lue.eu.web.service": NXDOMAIN,
@@ -620,7 +627,8 @@ def test_an_address_name_answers_only_for_its_own_type(label: str, kind: str, an
 
 def test_recursors_can_be_asked_in_random_order() -> None:
     """Consul #10611."""
-    servers, asked = (("192.0.2.1", 53), ("192.0.2.2", 53)), set[Any]()
+    servers = (("192.0.2.1", 53), ("192.0.2.2", 53))
+    asked: set[Any] = set()
 
     async def exchange(data: bytes, server: Any, *_: object) -> bytes:
         asked.add(server)
@@ -635,7 +643,8 @@ def test_recursors_can_be_asked_in_random_order() -> None:
 @pytest.mark.parametrize("kind", ["A", "SRV"])
 def test_an_answer_fits_the_clients_buffer_together_with_its_opt_record(kind: str) -> None:
     """Consul #10009."""
-    lookup, subnet = DnsHarness(FakeAgent(web=fleet(50))), dnslib.EDNSOption(8, b"\0\1\x18\0abc")
+    lookup = DnsHarness(FakeAgent(web=fleet(50)))
+    subnet = dnslib.EDNSOption(8, b"\0\1\x18\0abc")
     for size in range(600, 660, 3):
         query = dnslib.DNSRecord.question("web.service.consul", kind)
         query.add_ar(dnslib.EDNS0(udp_len=size, opts=[subnet]))

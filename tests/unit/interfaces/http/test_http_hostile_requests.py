@@ -32,7 +32,8 @@ SERVICE = "/v1/agent/service/register"
 
 async def lines_of(method: str, target: str, body: Any = None, **headers: str) -> int:
     """Returns the lines of the busiest loop iteration. A first request keeps imports out of the count."""
-    lines, agent = Lines("util/nesting.py"), FakeAgent()  # that is a part of parsing
+    lines = Lines("util/nesting.py")
+    agent = FakeAgent()  # that is a part of parsing
     agent.responses = defaultdict(PermissionDeniedError)
     api, _ = make(agent, acl_enabled=True)
     text = "" if body is None else json.dumps(body)
@@ -146,7 +147,8 @@ def test_invented_tokens_count_as_one_client_and_share_the_roots() -> None:
             clients.append(client.get())
             raise PermissionDeniedError
 
-    keys, clients = set[Any](), list[Any]()
+    keys = set[Any]()
+    clients = list[Any]()
     api, agent = make(acl_enabled=True)
     agent.cache = Cache()  # type: ignore[attr-defined]
     for query in ("token=bad&filter=a", "filter=b", "token=good"):

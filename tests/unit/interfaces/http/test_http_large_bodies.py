@@ -26,7 +26,8 @@ def filled(body: str, item: str) -> bytes:
     return body.replace("...", ",".join([item] * (50_000 // values))).encode()
 
 
-REGISTER, LOCAL = "/v1/catalog/register", "/v1/agent/service/register"
+REGISTER = "/v1/catalog/register"
+LOCAL = "/v1/agent/service/register"
 BODIES = {
     "checks": (REGISTER, filled('{"Node":"n","Checks":[...]}', "{}")),
     "numbers for tags": (REGISTER, filled('{"Service":{"Tags":[...]}}', "0")),

@@ -31,7 +31,8 @@ def read(agent: Any, path: str) -> Any:
 
 
 def test_passing_instances_are_chosen_by_all_of_their_checks() -> None:
-    agent, failing = FakeAgent(), [*CHECKS, c.HealthCheck(status=c.CRITICAL)]
+    agent = FakeAgent()
+    failing = [*CHECKS, c.HealthCheck(status=c.CRITICAL)]
     rows = [c.CheckServiceNode(checks=failing)] * 64
     agent.responses[methods.HEALTH_SERVICE_NODES] = c.IndexedCheckServiceNodes(nodes=rows)
     shown = read(agent, "/v1/health/service/web?passing")
@@ -39,7 +40,8 @@ def test_passing_instances_are_chosen_by_all_of_their_checks() -> None:
 
 
 def test_the_hosts_of_a_gateway_are_collected() -> None:
-    agent, link = FakeAgent(), gateways.GatewayService(port=80, hosts=list(PAIRS))
+    agent = FakeAgent()
+    link = gateways.GatewayService(port=80, hosts=list(PAIRS))
     dump = [gateways.ServiceInfo(gateway_service=link)] * 64
     agent.responses[methods.INTERNAL_GATEWAY_SERVICE_DUMP] = gateways.IndexedServiceDump(dump=dump)
     shown = read(agent, "/v1/internal/ui/gateway-services-nodes/ingress")
@@ -71,7 +73,8 @@ def test_a_service_with_many_tags_is_listed() -> None:
         return Listing(1, [], [ServiceRow("web", "", False, tags, {"dc1": (1, 0, 0)})])
 
     agent: Any = FakeAgent()
-    agent.service_lists, permissions = SimpleNamespace(get=listing), AllowAll()
+    agent.service_lists = SimpleNamespace(get=listing)
+    permissions = AllowAll()
     agent.authorizer = lambda _: asyncio.sleep(0, permissions)
     shown = read(agent, "/v1/internal/federation/services")
     row = {"Name": "web", "Kind": "", "InMesh": False, "Tags": [*tags]}

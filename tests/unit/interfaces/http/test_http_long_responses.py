@@ -305,11 +305,13 @@ async def test_long_queries_are_not_kept_with_their_responses() -> None:
 async def test_tags_that_many_checks_repeat_are_not_encoded_in_one_call(
     path: str, query: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    found, tags = FakeAgent(), ["x" * 60_000]
+    found = FakeAgent()
+    tags = ["x" * 60_000]
     checks = [
         c.HealthCheck(check_id=str(n), service_id="web", service_tags=tags) for n in range(30)
     ]
-    instance, dump = web_instance(tags), c.IndexedNodeDump(dump=[c.NodeInfo(checks=checks)])
+    instance = web_instance(tags)
+    dump = c.IndexedNodeDump(dump=[c.NodeInfo(checks=checks)])
     found.local.add_service(instance.service)
     found.local.add_checks(checks, "", now=0)
     found.responses = {

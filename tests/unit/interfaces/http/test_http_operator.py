@@ -72,7 +72,8 @@ async def send_request(
     api: HttpApi, method: str, target: str, body: bytes = b"", spool: Any = None
 ) -> Response:
     request = Request(method, target.encode(), ("127.0.0.1", 5))
-    request.body, request.spool = body, spool
+    request.body = body
+    request.spool = spool
     response = api(request)
     found = response if isinstance(response, Response) else await response
     if found.stream is not None:

@@ -198,7 +198,8 @@ def test_tokens_are_listed_by_service() -> None:
 
 def test_a_token_is_shown_with_what_it_links() -> None:
     api, agent = make(acl_enabled=True, default_policy="deny", down_policy="deny")
-    own, shared = t.ACLLink(id="p1"), t.ACLLink(id="p2")
+    own = t.ACLLink(id="p1")
+    shared = t.ACLLink(id="p2")
     token = t.ACLToken(accessor_id="a", policies=[own, shared], roles=[t.ACLLink(id="r")])
     agent.responses[methods.ACL_TOKEN_READ] = r.ACLTokenResponse(token=token, **META)
     role = t.ACLRole(id="r", policies=[shared])

@@ -19,7 +19,8 @@ from proconsul.net.http import Response
 from proconsul.settings.agent import AgentConfig
 from tests.support.http_requests import make, send_request
 
-NODES, SERVICES = 'node_prefix "" { policy = "read" }\n', 'service_prefix "" { policy = "read" }\n'
+NODES = 'node_prefix "" { policy = "read" }\n'
+SERVICES = 'service_prefix "" { policy = "read" }\n'
 JSON = b"Content-Type: application/json\r\n"
 OK = b"HTTP/1.1 200 OK\r\n"
 CREDENTIALS = 'add_headers = [{ name = "Authorization", value = "secret" }]'

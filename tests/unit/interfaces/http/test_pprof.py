@@ -101,7 +101,8 @@ async def test_tasks_are_shown_with_what_they_wait_for() -> None:
         await send_request(api, "GET", f"/debug/pprof/goroutine?debug={n}") for n in (1, 0)
     ]
     task.cancel()
-    text, profile = (text.body, profile.body)
+    text = text.body
+    profile = profile.body
     assert b"\nidle\n\tasyncio.locks.Event.wait " in text
     assert any("waiting_for_nothing" in stack[-1] for stack in _read(profile)[1] if stack)
 

@@ -226,7 +226,8 @@ async def test_work_that_a_request_leaves_behind_changes_nothing_about_its_respo
                 is not None
             )
             later = asyncio.create_task(http.core.rpc(methods.KVS_GET, KeyRequest(key="other")))
-        watch, counters = dependencies.watch, list(counted.counters)
+        watch = dependencies.watch
+        counters = list(counted.counters)
         await later
         assert dependencies.are_complete
         assert (dependencies.watch, counted.counters) == (watch, counters)

@@ -18,7 +18,8 @@ WEB = c.NodeService(
     address="10.0.0.2", port=80, tagged_addresses={"wan": c.ServiceAddress("192.0.2.2", 443)}
 )
 INSTANCES = [c.CheckServiceNode(NODE, WEB)]
-LAN, WAN = ["10.0.0.1", "10.0.0.2", "80"], ["192.0.2.1", "192.0.2.2", "443"]
+LAN = ["10.0.0.1", "10.0.0.2", "80"]
+WAN = ["192.0.2.1", "192.0.2.2", "443"]
 RESPONSES = {
     methods.CATALOG_LIST_NODES: c.IndexedNodes(nodes=[NODE], **META),
     methods.CATALOG_SERVICE_NODES: c.IndexedServiceNodes(

@@ -30,7 +30,9 @@ async def test_another_key_type_rotates_the_root_wherever_the_leader_is_killed(
 ) -> None:
     """Consul #10330."""
     primary = await made_primary()
-    before, apply, last = primary.roots_pem, primary.apply, primary.index + commands
+    before = primary.roots_pem
+    apply = primary.apply
+    last = primary.index + commands
     usual_id = primary.ca.provider().id
 
     async def dies(*command: Any) -> Any:
@@ -62,7 +64,8 @@ async def test_another_key_type_renews_the_intermediate_of_a_secondary() -> None
 async def test_a_forced_rotation_is_not_cross_signed() -> None:
     """Consul #9672."""
     primary = await made_primary()
-    before, config = primary.roots_pem, {"PrivateKeyBits": 384}
+    before = primary.roots_pem
+    config = {"PrivateKeyBits": 384}
     await primary.ca.update_configuration(
         ca.CAConfiguration(provider="consul", config=config, force_without_cross_signing=True)
     )

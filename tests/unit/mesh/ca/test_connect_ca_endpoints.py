@@ -187,7 +187,8 @@ async def test_without_a_certificate_nothing_else_exists() -> None:
     async def dispatch(method: str, _body: bytes, _peer: PeerInfo) -> list[bytes]:
         return [method.encode()]
 
-    limited, peer = only_insecure(dispatch), PeerInfo(("127.0.0.1", 1))
+    limited = only_insecure(dispatch)
+    peer = PeerInfo(("127.0.0.1", 1))
     assert await _outcome(limited("AutoEncrypt.Sign", b"", peer)) == [b"AutoEncrypt.Sign"]
     for method in ("KVS.Get", "ConnectCA.Sign", "ConnectCA.Roots", "AutoEncrypt.Other", ""):
         assert await _outcome(limited(method, b"", peer)) == f"rpc: can't find service {method}"

@@ -36,7 +36,9 @@ class Member(Datacenter):
 
     def __init__(self, name: str, federation: dict[str, Member]) -> None:
         super().__init__(name)
-        self.federation, self.is_silent, self.commands_left = federation, False, -1
+        self.federation = federation
+        self.is_silent = False
+        self.commands_left = -1
         self.now_ns = time.time_ns()
         federation[name] = self
 
@@ -139,9 +141,11 @@ async def test_a_rotation_during_a_handover_waits_only_for_datacenters_that_resp
 
 async def test_a_datacenter_of_another_mesh_trusts_the_root_before_it_changes_its_domain() -> None:
     dc1, dc2, _ = await federation()
-    dc2.is_silent, dc4 = True, Member("dc4", dc1.federation)
+    dc2.is_silent = True
+    dc4 = Member("dc4", dc1.federation)
     await dc4.follow(dc4)
-    own_roots, own_domain = dc4.roots_pem, dc4.ca.provider().trust
+    own_roots = dc4.roots_pem
+    own_domain = dc4.ca.provider().trust
     await dc4.follow(dc1)
     assert dc4.ca.provider().trust == own_domain
     assert accepted(*await dc4.leaf(), own_roots)

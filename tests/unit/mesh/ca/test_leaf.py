@@ -49,7 +49,8 @@ class Agent:
     """A leaf manager on a cache whose servers are `primary`."""
 
     def __init__(self, primary: Datacenter, scope: TaskScope) -> None:
-        self.primary, self.signed = primary, 0
+        self.primary = primary
+        self.signed = 0
         self.failure: Exception | None = None
         self._endpoint = ConnectCa(primary, primary.ca, primary.signer)  # type: ignore[arg-type]
         rng = random.Random(1)

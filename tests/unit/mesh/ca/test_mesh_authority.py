@@ -212,7 +212,8 @@ async def test_before_there_is_a_ca_nothing_is_signed() -> None:
 
 async def test_through_a_rotation_old_and_new_leaves_are_taken_by_old_and_new_trust() -> None:
     primary = await made_primary()
-    old_roots, (old_leaf, old_key) = primary.roots_pem, await primary.leaf()
+    old_roots = primary.roots_pem
+    (old_leaf, old_key) = await primary.leaf()
     before = primary.ca.provider()
     await primary.rotate()
     new_leaf, new_key = await primary.leaf()
@@ -248,10 +249,12 @@ async def test_settings_without_a_new_key_keep_the_root() -> None:
 
 
 async def test_the_users_own_root_and_what_is_wrong_with_it() -> None:
-    primary, other = await made_primary(), await made_primary()
+    primary = await made_primary()
+    other = await made_primary()
     state = other.ca.provider().state
     assert state is not None
-    config_before, states = primary.ca.config, dict(primary.store.tables.ca_provider_states)
+    config_before = primary.ca.config
+    states = dict(primary.store.tables.ca_provider_states)
     for config, refusal in (
         ({"RootCert": state.root_cert}, "must provide a private key"),
         (
@@ -288,7 +291,8 @@ async def test_without_cross_signing_a_rotation_must_be_forced() -> None:
 
 @pytest.mark.virtual_time
 async def test_limits_of_signing() -> None:
-    limits, config = SigningLimits(), AuthorityConfig(csr_per_second_max=1.0)
+    limits = SigningLimits()
+    config = AuthorityConfig(csr_per_second_max=1.0)
     async with limits.admitted(config):
         pass
     with pytest.raises(RateLimitedError, match="Rate limit reached, try again later"):
@@ -305,7 +309,8 @@ async def test_limits_of_signing() -> None:
 
 @pytest.mark.virtual_time
 async def test_a_client_that_requests_many_signatures_leaves_capacity_for_others() -> None:
-    limits, config = SigningLimits(), AuthorityConfig(csr_per_second_max=50.0)
+    limits = SigningLimits()
+    config = AuthorityConfig(csr_per_second_max=50.0)
 
     async def is_admitted(owner: str) -> bool:
         client.set(owner)

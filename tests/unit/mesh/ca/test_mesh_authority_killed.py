@@ -35,7 +35,8 @@ async def test_a_caller_that_abandons_a_rotation_loses_no_key(
 ) -> None:
     """The command with the new root is in the log by then, and applied later."""
     primary = await made_primary()
-    apply, pending = primary.apply, list[tuple[MessageType, Any]]()
+    apply = primary.apply
+    pending: list[tuple[MessageType, Any]] = []
 
     async def left(type_: MessageType, request: Any, *, may_ignore: bool = False) -> Any:
         if request.op == ca.CA_SET_ROOTS_AND_CONFIG or pending:
@@ -75,7 +76,8 @@ async def test_roots_that_came_though_their_settings_were_refused_keep_their_key
 
 async def test_a_root_that_was_in_force_before_comes_back_once() -> None:
     primary = await made_primary()
-    first, key = primary.ca.active_root().id, key_pem_of(generate())
+    first = primary.ca.active_root().id
+    key = key_pem_of(generate())
     before = primary.ca.provider().state
     assert before is not None
     await primary.rotate(PrivateKey=key)
@@ -90,7 +92,8 @@ class _KilledError(Exception):
 
 
 def _dies_after(datacenter: Datacenter, commands: int) -> None:
-    apply, left = datacenter.apply, iter(range(commands))
+    apply = datacenter.apply
+    left = iter(range(commands))
 
     async def mortal(type_: MessageType, request: Any, *, may_ignore: bool = False) -> Any:
         if next(left, None) is None:

@@ -53,7 +53,8 @@ async def test_a_secondarys_leaves_verify_by_the_primarys_root() -> None:
 async def test_a_secondary_follows_a_rotation() -> None:
     primary = await made_primary()
     secondary = await made_secondary(primary)
-    old_roots, (old_leaf, old_key) = primary.roots_pem, await secondary.leaf()
+    old_roots = primary.roots_pem
+    (old_leaf, old_key) = await secondary.leaf()
     await primary.rotate()
     await secondary.secondary_of(primary).adopt(await primary.roots(None))  # type: ignore[arg-type]
     leaf, key = await secondary.leaf()
@@ -146,7 +147,8 @@ async def test_until_the_primary_has_signed_the_old_key_goes_on() -> None:
     """And a refusal is not the end: the request comes again."""
     primary = await made_primary()
     secondary = await made_secondary(primary)
-    old_roots, before = primary.roots_pem, secondary.ca.provider().state
+    old_roots = primary.roots_pem
+    before = secondary.ca.provider().state
     await primary.rotate()
     primary.refusal = remote_error("Permission denied")
     following = asyncio.create_task(secondary.secondary_of(primary).follow())
@@ -171,7 +173,8 @@ async def test_a_root_that_has_expired_is_replaced_in_all_datacenters() -> None:
     with pytest.raises(ProconsulError, match="certificate has expired"):
         await primary.leaf()
     await primary.rotate()
-    follower, root = secondary.secondary_of(primary), primary.ca.active_root()
+    follower = secondary.secondary_of(primary)
+    root = primary.ca.active_root()
     await follower.adopt(await primary.roots(DCSpecificRequest()), distributed=root.id)
     for datacenter in (primary, secondary):
         assert accepted(*await datacenter.leaf(), root.root_cert)

@@ -175,7 +175,8 @@ def test_a_native_service_needs_a_port_or_a_socket() -> None:
 
 
 async def test_an_instance_from_before_a_stricter_rule_can_still_turn_critical() -> None:
-    server, native = Datacenter("dc1"), c.ServiceConnect(native=True)
+    server = Datacenter("dc1")
+    native = c.ServiceConnect(native=True)
     service = c.NodeService(id="old", service="old", connect=native, weights=c.Weights(1, 1))
     request = c.RegisterRequest(node="n1", address="10.0.0.1", service=service)
     await server.apply(MessageType.REGISTER, request)

@@ -27,7 +27,8 @@ from tests.support.waiting import until
 
 
 async def add_peering(server: Server) -> None:
-    peering_id, apply = str(uuid.uuid4()), server.context.apply
+    peering_id = str(uuid.uuid4())
+    apply = server.context.apply
     secrets = p.SecretsRequest(peering_id, generate=p.Secret(str(uuid.uuid4())))
     await apply(
         MessageType.PEERING_WRITE, p.PeeringWriteRequest(p.Peering(peering_id, "shop"), secrets)

@@ -22,7 +22,8 @@ cluster = pytest.fixture(started_primary, name="cluster")
 
 
 async def test_a_kept_entry_can_be_deleted_but_not_written(cluster: Cluster) -> None:
-    server, kind = cluster.first, "inline-certificate"
+    server = cluster.first
+    kind = "inline-certificate"
 
     def request(op: str, token: str = ROOT) -> ConfigEntryRequest:
         given = ConfigEntryRequest(op, "dc1", to_delete(kind, "edge", 1), token)
@@ -40,7 +41,8 @@ async def test_a_kept_entry_can_be_deleted_but_not_written(cluster: Cluster) -> 
 
 
 def test_our_own_kind_survives_a_snapshot_in_a_record_that_cannot_stop_consul() -> None:
-    fsm, entry = Fsm(), c.ENTRY_TYPES[c.SERVICE_FAILOVER](name="web").normalize()
+    fsm = Fsm()
+    entry = c.ENTRY_TYPES[c.SERVICE_FAILOVER](name="web").normalize()
     request = ConfigEntryRequest(c.UPSERT, "dc1", entry)
     fsm.apply(1, encode_command(MessageType.SERVICE_INTENTIONS, request))
     chunks = list(fsm.snapshot())
@@ -54,7 +56,8 @@ def test_our_own_kind_survives_a_snapshot_in_a_record_that_cannot_stop_consul() 
 @pytest.mark.parametrize(("acls", "statuses"), [(False, [501, 501, 404]), (True, [200, 404, 404])])
 async def test_kept_entries_are_named_to_their_readers(acls: bool, statuses: list[int]) -> None:
     kind = "inline-certificate"
-    entry, path = to_delete(kind, "edge", 0), f"/v1/config/{kind}"
+    entry = to_delete(kind, "edge", 0)
+    path = f"/v1/config/{kind}"
     server = HttpInMemory(acls=acls, has_all_reads=True)
     token = ACLToken(accessor_id="11111111-1111-1111-1111-111111111111", secret_id="app")
     server.apply(MessageType.ACL_TOKEN_SET, ACLTokenBatchSetRequest([token]))

@@ -168,7 +168,8 @@ def test_resolved_configuration() -> None:
 
 def test_intentions_need_permissions_on_their_destination() -> None:
     server = MeshServerInMemory()
-    mine, other = server.create("a", "ok-db"), server.create("ok-a", "db")
+    mine = server.create("a", "ok-db")
+    other = server.create("ok-a", "db")
 
     def change(op: str, intention_id: str, to: str) -> None:
         first = ixn.Intention(id=intention_id, source_name="a", destination_name=to, action="deny")
@@ -411,7 +412,8 @@ def test_many_names_do_not_multiply_the_intentions_with_wildcards() -> None:
 
 
 def test_the_many_services_of_a_gateway_are_watched_together() -> None:
-    server, woken = MeshServerInMemory(), list[bool]()
+    server = MeshServerInMemory()
+    woken: list[bool] = []
     server.write(EXIT | {"Services": [{"Name": f"s{number}"} for number in range(500)]})
     first = server.store.gateways.services_of("ok-exit").watch
     watch = server.store.catalog.merged(first, [first] * 500)
@@ -445,7 +447,8 @@ def test_one_entry_cannot_make_the_state_machine_compile_many_large_chains(
 
 
 def test_wildcard_listeners_times_services_are_limited() -> None:
-    server, gateway = MeshServerInMemory(), {"Kind": "ingress-gateway", "Name": "in"}
+    server = MeshServerInMemory()
+    gateway = {"Kind": "ingress-gateway", "Name": "in"}
     listeners = [
         {"Port": n + 1, "Protocol": "http", "Services": [{"Name": "*"}]} for n in range(101)
     ]

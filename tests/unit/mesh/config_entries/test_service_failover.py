@@ -23,7 +23,8 @@ from proconsul.util.errors import ProconsulError
 from tests.support.configs import changed
 from tests.support.endpoint_support import ServerInMemory, authorizer_for
 
-OPERATOR, NODES = 'operator = "write"', 'node_prefix "" { policy = "read" } '
+OPERATOR = 'operator = "write"'
+NODES = 'node_prefix "" { policy = "read" } '
 SERVICES = NODES + 'service_prefix "" { policy = "write" }'
 
 

@@ -22,7 +22,8 @@ class Parts:
 
 
 def test_proxies_share_a_part_only_if_its_arguments_are_equal() -> None:
-    parts, shared = Parts(), SharedParts()
+    parts = Parts()
+    shared = SharedParts()
     proxies = [(Assembly(shared), name) for name in ("a", "a", "b")]
     for proxy, name in proxies:
         assert proxy.share("part", "key", parts.cluster, name) == [
@@ -41,7 +42,8 @@ def test_a_part_is_forgotten_with_its_last_use() -> None:
 
 
 def test_a_group_computes_only_its_new_parts_and_reports_problems_to_every_proxy() -> None:
-    parts, shared = Parts(), SharedParts()
+    parts = Parts()
+    shared = SharedParts()
     proxies = [Assembly(shared), Assembly(shared)]
     for names in (["wrong", "a"], ["wrong", "a", "b"]):
         for proxy in proxies:

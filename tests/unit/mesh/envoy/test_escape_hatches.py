@@ -18,7 +18,8 @@ def test_settings_give_their_messages_or_errors() -> None:
     )
     assert has_resources(proxy)
     assert proxy.upstreams is not None
-    own, upstream = Settings(proxy.config), Settings(proxy.upstreams[0].config)
+    own = Settings(proxy.config)
+    upstream = Settings(proxy.upstreams[0].config)
     assert (
         parse_resource(own, "envoy_local_cluster_json", Cluster).name,
         own.text("protocol"),

@@ -33,7 +33,8 @@ from proconsul.mesh.envoy.terminating_gateway import (
     terminating_gateway_resources,
 )
 
-TRUST, LEAF = tls.Trust("x.consul", "roots"), tls.Leaf("web", "chain", "key")
+TRUST = tls.Trust("x.consul", "roots")
+LEAF = tls.Leaf("web", "chain", "key")
 BIND = Bind("public", "127.0.0.1", 1)
 REPEATED_DENIALS = (
     *[IntentionPermission("deny", IntentionHTTPPermission(path_prefix="/" * 256))] * 50,

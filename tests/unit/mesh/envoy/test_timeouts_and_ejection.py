@@ -17,8 +17,10 @@ from proconsul.mesh.envoy.settings import Settings
 
 def test_nested_timeouts_fit_on_every_link() -> None:
     for time_ms in range(801):
-        step, time_s = step_ms(time_ms), time_ms / 1000
-        hop_s, handshake_s = timeouts.hop_timeout_s(step), timeouts.handshake_timeout_s(step)
+        step = step_ms(time_ms)
+        time_s = time_ms / 1000
+        hop_s = timeouts.hop_timeout_s(step)
+        handshake_s = timeouts.handshake_timeout_s(step)
         assert hop_s > 1 + time_s
         assert hop_s * listeners.SERVICE_ATTEMPTS_MAX >= clusters.CONNECT_TIMEOUT_S
         assert handshake_s > hop_s + 3 * time_s
@@ -34,7 +36,8 @@ def test_an_unmeasured_link_may_take_800_ms() -> None:
 
 
 def test_a_step_rises_immediately_and_falls_with_hysteresis() -> None:
-    steps, seen = dict[str, int](), []
+    steps: dict[str, int] = {}
+    seen = []
     for time_ms in (20, 510, 490, 510, 300, 140, 90, 1e9):
         steps = next_steps(steps, {"dc2": time_ms})
         seen.append(steps.get("dc2", 0))
@@ -64,7 +67,8 @@ def test_a_passive_health_check_has_envoys_other_defaults() -> None:
 
 
 def test_a_gateway_knows_critical_instances_only_if_there_are_no_others() -> None:
-    healthy, critical = ClusterEndpoint("10.0.0.1", 1), ClusterEndpoint("10.0.0.2", 1, False)
+    healthy = ClusterEndpoint("10.0.0.1", 1)
+    critical = ClusterEndpoint("10.0.0.2", 1, False)
     assert preferring_healthy((healthy, critical)).endpoints == (healthy,)
     assert preferring_healthy((critical,)).endpoints == (critical,)
 

@@ -39,7 +39,8 @@ def clusters(
 
 
 def test_a_target_is_given_up_quickly_unless_it_is_the_last() -> None:
-    first, second = clusters()[FIRST], clusters()[SECOND]
+    first = clusters()[FIRST]
+    second = clusters()[SECOND]
     assert first.connect_timeout.ToMilliseconds() == 3000
     assert first.outlier_detection.max_ejection_percent.value == 100
     assert second.connect_timeout.ToMilliseconds() == 5000
@@ -64,7 +65,8 @@ def test_targets_without_gateways_share_a_cluster() -> None:
 
 
 def test_statistics_of_tcp_name_the_target_that_gets_the_connections() -> None:
-    failed, direct = clusters(is_healthy=False), clusters(is_healthy=False, by_gateway=False)
+    failed = clusters(is_healthy=False)
+    direct = clusters(is_healthy=False, by_gateway=False)
     assert clusters()[FIRST].alt_stat_name == ""
     assert failed[FIRST].alt_stat_name != failed[SECOND].alt_stat_name
     for cluster in (failed[FIRST], failed[SECOND], direct[FIRST]):

@@ -96,7 +96,8 @@ def test_a_bad_entry_is_refused_with_the_reason(raw: dict[str, Any], text: str) 
 
 
 def test_an_entry_from_a_later_consul_is_normalised_and_survives_a_snapshot() -> None:
-    server, restored = Server(), Server()
+    server = Server()
+    restored = Server()
     old = {"Namespace": "default", "LegacyID": "a", "LegacyCreateTime": "2020-01-01T00:00:00Z"}
     server.write(entry(DENIED | {"Name": "*"}, DENIED | old, Partition="default"))
     restored.fsm.restore(server.fsm.snapshot())
@@ -119,7 +120,8 @@ def test_a_service_with_permissions_keeps_its_protocol(defaults: dict[str, Any])
 
 
 def test_entries_need_the_permissions_to_intentions() -> None:
-    server, owner = Server(), authorizer_for('service "db" { policy = "write" }')
+    server = Server()
+    owner = authorizer_for('service "db" { policy = "write" }')
     server.write(
         entry(DENIED),
         "Apply",

@@ -52,7 +52,8 @@ async def with_both_forms(server: Datacenter) -> None:
 
 @pytest.mark.parametrize("names", ["ab*", "aA*"])
 def test_entries_decide_as_the_rows_did_or_deny_for_other_spellings(names: str) -> None:
-    rng, sides = random.Random(1), [*product(["default"], names), ("*", "*"), ("other", "a")]
+    rng = random.Random(1)
+    sides = [*product(["default"], names), ("*", "*"), ("other", "a")]
     for _ in range(400):
         drawn = (
             ixn.Intention(str(UUID(int=n)), "", *rng.choice(sides), *rng.choice(sides), "", action)
@@ -60,9 +61,11 @@ def test_entries_decide_as_the_rows_did_or_deny_for_other_spellings(names: str) 
         )
         rows = {row.sides: row for row in map(ixn.completed, drawn)}.values()
         sources = [row for entry in as_entries(rows, []) for row in intentions_of(entry)]
-        before, after = ixn.Ranked(rows), ixn.Ranked(sources, is_migrated=True)
+        before = ixn.Ranked(rows)
+        after = ixn.Ranked(sources, is_migrated=True)
         for pair in product("aAbc" if "A" in names else "abc", repeat=2):
-            old, new = decision(before, *pair), decision(after, *pair)
+            old = decision(before, *pair)
+            new = decision(after, *pair)
             assert old == new or ("A" in names and (old is True or new is False)), (pair, rows)
 
 
@@ -71,7 +74,8 @@ async def test_no_denial_lapses_while_both_datacenters_migrate_under_writes() ->
         primary: Any = pair.primary
         await with_both_forms(primary)
         await pair.converged()
-        old, seen = listed(primary)["old"], list[set[str]]()
+        old = listed(primary)["old"]
+        seen: list[set[str]] = []
         pair.on_commit = lambda server: seen.append(set(listed(server)))
 
         async def write(number: int) -> None:
@@ -96,7 +100,9 @@ async def test_a_snapshot_looks_migrated_to_consul_but_not_to_us(
 ) -> None:
     async with federated() as pair:
         await with_both_forms(pair.primary)
-        ours, consul, snapshot = Fsm(), Fsm(), pair.primary.backup()[1]
+        ours = Fsm()
+        consul = Fsm()
+        snapshot = pair.primary.backup()[1]
         ours.restore(snapshot)
         assert list(ours.snapshot()) == snapshot
         assert not ours.store.metadata.has_rows()
@@ -143,7 +149,8 @@ async def test_permissions_deny_and_are_reported_until_their_protocol_arrives() 
         async with asyncio.TaskGroup() as tasks:
             loops = [tasks.create_task(pair.secondary.loops["intentions"].run())]
             await asyncio.sleep(5)
-            web, problem = listed(pair.secondary)["web"], pair.secondary.problems()["intentions"]
+            web = listed(pair.secondary)["web"]
+            problem = pair.secondary.problems()["intentions"]
             loops.append(tasks.create_task(pair.secondary.loops["config-entries"].run()))
             await asyncio.sleep(10)
             assert (web.action, bool(web.permissions)) == ("deny", False)

@@ -48,7 +48,8 @@ async def test_the_primary_is_queried_with_the_replication_token() -> None:
 
 def test_intentions_are_copied_by_their_hashes() -> None:
     server: Any = Secondary()
-    first, second = intention(1), intention(2)
+    first = intention(1)
+    second = intention(2)
     assert copy(server, [first, second]).lag == 0
     assert [type_ for type_, _ in server.applied] == [MessageType.TXN]
     changed = ixn.with_hash(replace(first, description="new"))

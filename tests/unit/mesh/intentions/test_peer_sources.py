@@ -87,7 +87,8 @@ def test_the_local_intention_is_created_and_deleted_beside_that_of_the_peer(serv
 async def test_the_built_in_proxy_accepts_only_our_trust_domains(
     monkeypatch: pytest.MonkeyPatch, domain: str, is_ours: bool
 ) -> None:
-    certificates, forward = Certificates(), AsyncMock()
+    certificates = Certificates()
+    forward = AsyncMock()
     roots = [{"RootCert": "", "ExternalTrustDomain": "old"}]
     await certificates.take_roots({"TrustDomain": "new.consul", "Roots": roots})
     peer = SimpleNamespace(uris=[f"spiffe://{domain}.consul/ns/default/dc/dc1/svc/web"])

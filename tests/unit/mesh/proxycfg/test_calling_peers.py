@@ -43,7 +43,8 @@ from tests.support.proxy_support import running_agent, sidecar_row
 
 pytestmark = pytest.mark.virtual_time
 EAST_DB, WEST_DB = (f"db.default.{peer}.external.{peer}.consul" for peer in ("east", "west"))
-TO_LOCAL, TO_EAST = upstream("db", "", 9000), upstream("db", "east", 9001)
+TO_LOCAL = upstream("db", "", 9000)
+TO_EAST = upstream("db", "east", 9001)
 
 
 class Served(Importer):
@@ -73,7 +74,8 @@ def names_of(peer: str) -> tuple[str, str, list[str]]:
 async def test_a_name_means_another_service_here_and_in_each_peer() -> None:
     async with serving(caller(TO_LOCAL, TO_EAST, upstream("db", "west", 9002))) as cluster:
         found = await cluster.resources()
-    clusters, listeners = decoded(found, Cluster), found.of_type(LISTENER)
+    clusters = decoded(found, Cluster)
+    listeners = found.of_type(LISTENER)
     assert [addresses(found, name) for name in (LOCAL_DB, EAST_DB, WEST_DB)] == [
         ["10.0.0.5:21000"], ["198.51.100.1:8443"], ["198.51.100.2:8443"],
     ]  # fmt: skip
@@ -171,7 +173,8 @@ async def test_a_prepared_query_that_fails_over_calls_the_instances_that_it_has_
         cluster.peer(bundle("east"), *rows)
         response = PreparedQueryExecuteResponse(service="db", nodes=rows[1:])
         cluster.servers.set(methods.PREPARED_QUERY_EXECUTE, response)
-        found, name = await cluster.resources(), "db.default.dc1.query.t.consul"
+        found = await cluster.resources()
+        name = "db.default.dc1.query.t.consul"
     assert verification(decoded(found, Cluster)[name]) == names_of("east")
     assert addresses(found, name) == ["198.51.100.3:8443"]
 
@@ -179,7 +182,8 @@ async def test_a_prepared_query_that_fails_over_calls_the_instances_that_it_has_
 async def test_new_roots_and_new_gateways_change_no_listener_and_no_cluster() -> None:
     async with serving(caller(TO_EAST)) as cluster:
         cluster.peer(bundle("east"), imported("db", "east", protocol="http"))
-        before, cluster.seen[:] = await cluster.resources(), []
+        before = await cluster.resources()
+        cluster.seen[:] = []
         rotated = bundle("east", roots=[root("east"), root("next")])
         for rows in ([], [imported("db", "east", "198.51.100.7", protocol="http")]):
             cluster.peer(rotated, *rows)
@@ -247,10 +251,8 @@ async def test_a_host_name_outlasts_a_failure_of_dns_but_cannot_turn_local(
 
 async def test_with_servers_of_consul_a_peer_gets_only_the_virtual_ip_that_they_assigned() -> None:
     def tagged(service: str, **tags: str) -> c.CheckServiceNode:
-        row, by_tag = (
-            imported(service, "east"),
-            {tag: c.ServiceAddress(ip) for tag, ip in tags.items()},
-        )
+        row = imported(service, "east")
+        by_tag = {tag: c.ServiceAddress(ip) for tag, ip in tags.items()}
         return replace(row, service=replace(row.service, tagged_addresses=by_tag))
 
     rows = [

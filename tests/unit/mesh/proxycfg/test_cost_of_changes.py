@@ -61,7 +61,8 @@ def add_pods(mesh: MeshInMemory, *proxies: NodeService) -> list[str]:
 async def costs_in_a_ring(size: int) -> dict[str, int]:
     """Each service calls the one before it. Every second sidecar is transparent."""
     async with TaskScope("mesh") as scope:
-        mesh, names = MeshInMemory(scope), [f"s{number}" for number in range(size)]
+        mesh = MeshInMemory(scope)
+        names = [f"s{number}" for number in range(size)]
         allocating = scope.spawn("addresses", allocation.run(mesh.http.context))
         for number, name in enumerate(names):
             mesh.allow(upstream := names[number - 1], name)
@@ -77,7 +78,8 @@ async def costs_in_a_ring(size: int) -> dict[str, int]:
 
 
 async def test_a_change_costs_no_more_in_a_mesh_of_ten_times_the_size() -> None:
-    small, large = await costs_in_a_ring(6), await costs_in_a_ring(60)
+    small = await costs_in_a_ring(6)
+    large = await costs_in_a_ring(60)
     assert all(large[name] <= small[name] * 1.1 for name in CHANGES), (small, large)
 
 
@@ -142,7 +144,8 @@ async def test_a_cursor_gives_only_changes_and_only_to_a_token_that_reads_everyt
 
         cursor = (await dump("")).cursor
         mesh.register(sidecar("secret"))
-        changes, of_another_server = await dump(cursor), await dump(f"x{cursor}")
+        changes = await dump(cursor)
+        of_another_server = await dump(f"x{cursor}")
         assert (changes.replaced, len(changes.nodes)) == (["secret-proxy"], 1)
         assert (bool(of_another_server.replaced), len(of_another_server.nodes)) == (False, 2)
         mesh.set_policy("all", READS_ALL + ' service "secret-proxy" { policy = "deny" }')

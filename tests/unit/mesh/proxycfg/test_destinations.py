@@ -32,7 +32,8 @@ from tests.support.proxy_support import ENVIRONMENT, Agent, chain_of, sidecar_ro
 
 pytestmark = pytest.mark.virtual_time
 
-OWN, FAR = "10.0.0.1", ("10.0.0.5", 8500)
+OWN = "10.0.0.1"
+FAR = ("10.0.0.5", 8500)
 LOCAL = (
     "127.0.0.1", "127.9.9.9", "0.0.0.0", "0.1.2.3", "169.254.169.254", "100.100.100.200", "::", "::1",
     "0:0:0:0:0:0:0:1", "[::1]", "::1%lo", "::ffff:127.0.0.1", "::FFFF:7f00:1", "::ffff:a9fe:a9fe",
@@ -49,7 +50,9 @@ class Machine(AdminPorts):
 
     def __init__(self, scope: TaskScope) -> None:
         super().__init__(OWN)
-        self._scope, self.admins, self.trusted = scope, {19443}, list[c.NodeService]()
+        self._scope = scope
+        self.admins = {19443}
+        self.trusted: list[c.NodeService] = []
         self.names = {"localhost": ["::1", "127.0.0.1"], "metadata.example": ["169.254.169.254"]}
 
     async def leads_to_admin(self, _host: str, port: int) -> bool:

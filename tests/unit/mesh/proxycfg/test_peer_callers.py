@@ -93,7 +93,8 @@ async def test_servers_without_peering_delay_no_proxy_and_are_asked_once_a_minut
     async with running_agent() as agent:
         for method in unknown:
             agent.servers.set(method, error)
-        started, seen = clock(), agent.serve(proxy)
+        started = clock()
+        seen = agent.serve(proxy)
         await until(lambda: bool(seen))
         assert clock() - started < 0.2
         await asyncio.sleep(50)
@@ -107,7 +108,8 @@ async def test_a_peer_stays_for_ten_seconds_if_only_a_route_has_changed(
     version: str, is_kept: bool
 ) -> None:
     async with running_agent() as agent:
-        seen, accepted = agent.serve(DB), []
+        seen = agent.serve(DB)
+        accepted = []
         for bundles, current in (([ACME], "1"), *[([], version)] * 3):
             response = IndexedTrustBundles(bundles=bundles, exports_version=current)
             agent.servers.set(methods.PEERING_TRUST_BUNDLES, response)
@@ -157,7 +159,8 @@ async def test_a_peer_that_copies_a_trust_domain_has_no_effect_on_the_roots_of_i
 
 async def test_a_peer_that_changes_its_names_closes_no_connection_of_our_services() -> None:
     api = replace(DB, proxy=replace(DB.proxy, config={"protocol": "http"}))
-    matches, chains = IndexedIntentionMatches(matches=[[ALLOWS_ACME]]), []
+    matches = IndexedIntentionMatches(matches=[[ALLOWS_ACME]])
+    chains = []
     async with running_agent() as agent:
         agent.servers.set(methods.INTENTION_MATCH, matches)
         seen = agent.serve(api)

@@ -41,7 +41,8 @@ TO_DB = c.ConnectProxyConfig(
     upstreams=[c.Upstream(destination_name="db", local_bind_port=5000)],
 )
 SIDECAR = c.NodeService(c.CONNECT_PROXY, "p", "web-proxy", port=21000, proxy=TO_DB)
-DB, WEB = sidecar_row("db", "10.0.0.5"), sidecar_row("web", "10.0.0.6")
+DB = sidecar_row("db", "10.0.0.5")
+WEB = sidecar_row("web", "10.0.0.6")
 BLUE_DB = kinds.ServiceResolverConfigEntry(
     kinds.SERVICE_RESOLVER,
     "db",
@@ -322,7 +323,8 @@ async def test_a_sidecar_keeps_a_subset_apart_from_a_service_of_the_same_name(ag
     both = [c.Upstream(destination_name="blue.db", local_bind_port=5001), *(TO_DB.upstreams or ())]
     seen = agent.serve(replace(SIDECAR, proxy=replace(TO_DB, upstreams=both)))
     await settle()
-    endpoints, to_db = seen[-1].of_type(ENDPOINT), seen[-1].of_type(LISTENER)["db:127.0.0.1:5000"]
+    endpoints = seen[-1].of_type(ENDPOINT)
+    to_db = seen[-1].of_type(LISTENER)["db:127.0.0.1:5000"]
     assert b"10.0.0.6" in endpoints[BLUE_CLUSTER].body
     assert b"10.0.0.5" in endpoints[f"{BLUE_CLUSTER}~db"].body
     assert f"{BLUE_CLUSTER}~db".encode() in to_db.body

@@ -33,7 +33,8 @@ from tests.support.proxy_support import Agent, chain_of, running_agent, sidecar_
 from tests.support.waiting import until
 
 DB_CLUSTER = "db.default.dc1.internal.t.consul"
-DB, CRITICAL = sidecar_row("db", "10.0.0.5"), [c.HealthCheck(status=c.CRITICAL)]
+DB = sidecar_row("db", "10.0.0.5")
+CRITICAL = [c.HealthCheck(status=c.CRITICAL)]
 TO_DB = c.Upstream(destination_name="db", local_bind_port=5000)
 TO_ODD = c.Upstream(destination_name="odd", local_bind_port=5001)
 TO_QUERY = replace(TO_ODD, destination_type="prepared_query")
@@ -257,8 +258,10 @@ async def test_a_new_trust_domain_changes_no_listener_and_both_identities_are_ac
     agent: Agent,
 ) -> None:
     seen = await served(agent, sidecar(TO_DB))
-    before, domain = seen[-1], "11111111-2222-3333-4444-555555555555.consul"
-    chain, name = chain_of("db"), f"db.default.dc1.internal.{domain}"
+    before = seen[-1]
+    domain = "11111111-2222-3333-4444-555555555555.consul"
+    chain = chain_of("db")
+    name = f"db.default.dc1.internal.{domain}"
     targets = {key: replace(old, name=name, sni=name) for key, old in (chain.targets or {}).items()}
     roots = IndexedCARoots(trust_domain=domain, roots=[CARoot(external_trust_domain="t")])
     agent.servers.set(methods.CONNECT_CA_ROOTS, roots)

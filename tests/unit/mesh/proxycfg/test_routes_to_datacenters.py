@@ -26,8 +26,11 @@ from tests.support.proxy_support import ENVIRONMENT, Agent, sidecar_row
 from tests.support.simulation import envoy_rules as rules
 
 pytestmark = pytest.mark.virtual_time
-SERVICES, SERVERS = "dc2.internal.t.consul", "server.dc2.consul"
-SERVER, PROXY, BRIDGE = "10.0.0.2", "10.0.0.5", "172.17.0.0/16"
+SERVICES = "dc2.internal.t.consul"
+SERVERS = "server.dc2.consul"
+SERVER = "10.0.0.2"
+PROXY = "10.0.0.5"
+BRIDGE = "172.17.0.0/16"
 STRANGERS = ("203.0.113.7", "10.0.0.77", "10.7.0.1", "127.0.0.1", "172.17.0.2", GATEWAY.address)
 INSIDE = ("10.0.0.66", 5432), ("10.0.0.67", 22)
 
@@ -58,12 +61,14 @@ async def site(monkeypatch: pytest.MonkeyPatch) -> AsyncIterator[Site]:
 
 def reached(found: ResourceSet, source: str) -> set[str]:
     """Returns the clusters for dc2 to which the name of any chain or cluster leads a caller."""
-    clusters, guards = decoded(found, Cluster), decoded(found, TypedExtensionConfig)
+    clusters = decoded(found, Cluster)
+    guards = decoded(found, TypedExtensionConfig)
     listener = decoded(found, Listener)[f"default:{GATEWAY.address}:8443"]
     matched = (n for chain in listener.filter_chains for n in chain.filter_chain_match.server_names)
     targets = set()
     for prefix, pattern in product(("", "a."), (*matched, *clusters)):
-        name, cluster = prefix + pattern.replace("*", "b"), ""
+        name = prefix + pattern.replace("*", "b")
+        cluster = ""
         for entry in rules.select_chain(listener, "tls", name, ()).filters:
             if entry.name in guards:
                 if not rules.admits(rules.settings(guards[entry.name]).rules, source, name):

@@ -30,8 +30,10 @@ from tests.support.proxy_support import sidecar_row
 from tests.unit.mesh.proxycfg.test_calling_peers import serving
 
 pytestmark = pytest.mark.virtual_time
-EAST, EAST_DB = "*.external.east.consul", "db.default.default.us.external.east.consul"
-OUR_SERVERS, EAST_SERVERS = "server.dc1.peering.t.consul", "server.dc1.peering.east.consul"
+EAST = "*.external.east.consul"
+EAST_DB = "db.default.default.us.external.east.consul"
+OUR_SERVERS = "server.dc1.peering.t.consul"
+EAST_SERVERS = "server.dc1.peering.east.consul"
 SERVER = "10.0.0.2/32"
 
 
@@ -91,7 +93,8 @@ async def test_a_node_of_kubernetes_may_call_only_a_gateway_on_the_network_of_th
 
 
 async def test_a_deregistered_proxy_may_go_on_calling_for_a_while() -> None:
-    staying, leaving = sidecar_row("db", "10.0.0.5"), sidecar_row("db", "10.0.0.6")
+    staying = sidecar_row("db", "10.0.0.5")
+    leaving = sidecar_row("db", "10.0.0.6")
     async with serving(GATEWAY) as cluster:
         for rows in ((staying, leaving), (leaving,), (staying,)):
             cluster.register(*rows)

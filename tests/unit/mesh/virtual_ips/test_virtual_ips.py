@@ -37,7 +37,8 @@ def test_no_service_takes_over_the_address_of_a_destination(port: int, granted: 
 
 
 def test_registrations_claim_a_limited_number_of_addresses() -> None:
-    many, left_out = {str(ip_address("10.0.0.0") + number) for number in range(3000)}, []
+    many = {str(ip_address("10.0.0.0") + number) for number in range(3000)}
+    left_out = []
     inputs: Any = SimpleNamespace(leave_out=lambda name, _reason: left_out.append(name))
     instances = SimpleNamespace(virtual=many, dialed_directly=many)
     collector: Any = SimpleNamespace(

@@ -40,7 +40,8 @@ class Client:
 
     async def _next(self) -> Push:
         response = await self._call.read()
-        kind, gone = response.type_url, list(response.removed_resources)
+        kind = response.type_url
+        gone = list(response.removed_resources)
         names = [resource.name for resource in response.resources]
         await self._call.write(request(kind, response_nonce=response.nonce))
         for referred in REFERS_TO.get(kind, ()):

@@ -62,7 +62,8 @@ def test_a_resource_that_is_larger_than_a_response_is_sent_alone() -> None:
 
 
 def test_resources_that_change_all_the_time_do_not_hold_up_the_others() -> None:
-    subscriptions, sent = _subscribed([], DeltaRequest(LISTENER)), []
+    subscriptions = _subscribed([], DeltaRequest(LISTENER))
+    sent = []
     for version in "123":
         subscriptions.update(ResourceSet.of(_large(LISTENER, "abcde", version)))
         sent.append(_next_names(subscriptions))
@@ -79,7 +80,8 @@ def test_a_cluster_is_removed_only_after_the_last_part_of_the_listeners() -> Non
 
 def test_long_names_that_do_not_exist_are_reported_a_few_at_a_time() -> None:
     names = tuple(f"ā{'x' * 500_000}{number}" for number in range(20))
-    subscriptions, reported = _subscribed([], DeltaRequest(LISTENER, subscribe=names)), list[str]()
+    subscriptions = _subscribed([], DeltaRequest(LISTENER, subscribe=names))
+    reported: list[str] = []
     while responses := _accepted(subscriptions):
         assert len(responses[0].removed) <= 8
         reported += responses[0].removed

@@ -110,13 +110,15 @@ def allowed_callers(intentions: list[Intention], protocol: str, default_allows: 
 
 @pytest.mark.parametrize("seed", range(12))
 def test_a_connection_ends_exactly_when_all_callers_of_its_chain_are_forbidden(seed: int) -> None:
-    rng, proxy = random.Random(seed), Proxy()
+    rng = random.Random(seed)
+    proxy = Proxy()
     default_allows = seed % 3 == 0
     rows: dict[str, Intention] = {}
     meta: dict[str, str] = {}
     connections: set[tuple[str, bytes]] = set()
     for _ in range(60):
-        source, disconnected = rng.choice((*CALLERS[:-1], "*")), ""
+        source = rng.choice((*CALLERS[:-1], "*"))
+        disconnected = ""
         match rng.choice(("write", "write", "write", "delete", "disconnect", "restart", "restore")):
             case "write":
                 row = Intention(source_name=source, destination_name="db", **rng.choice(RULES))
@@ -130,7 +132,8 @@ def test_a_connection_ends_exactly_when_all_callers_of_its_chain_are_forbidden(s
                 proxy.reconnect()
             case "restore":
                 meta = {}
-        intentions, protocol = sorted(rows.values(), key=rank), rng.choice(("tcp", "http", "grpc"))
+        intentions = sorted(rows.values(), key=rank)
+        protocol = rng.choice(("tcp", "http", "grpc"))
         settings = {
             "disconnects": disconnects_of(meta, "db"),
             "config": {"max_inbound_connections": rng.choice((0, 0, 0, 9))},
@@ -155,7 +158,8 @@ def test_a_connection_ends_exactly_when_all_callers_of_its_chain_are_forbidden(s
 
 
 def test_new_connections_reach_the_chains_of_a_proxy_that_has_just_started() -> None:
-    old, new = Proxy(), Proxy()
+    old = Proxy()
+    new = Proxy()
     old.update(allowing("web", "api"))
     for proxy in (old, new):
         proxy.update(allowing("web", "cron", protocol="http"))
@@ -224,7 +228,8 @@ def test_a_refused_chain_is_not_retired_since_it_would_spoil_all_later_updates()
     proxy = Proxy()
     proxy.refuses = lambda listener: b"connection_limit" in listener.SerializeToString()
     proxy.update(allowing("web", "api"))
-    of_web, of_api = proxy.connect("web"), proxy.connect("api")
+    of_web = proxy.connect("web")
+    of_api = proxy.connect("api")
     proxy.update(allowing("web", "api", config={"max_inbound_connections": 1}))
     proxy.update(allowing("web", protocol="http"))
     assert proxy.is_open(of_web)
@@ -240,7 +245,8 @@ def test_an_envoy_that_refuses_retired_chains_still_gets_new_intentions() -> Non
 
 
 def test_settings_that_would_close_all_connections_wait_for_a_restart_of_envoy() -> None:
-    running, restarted = Proxy(), Proxy()
+    running = Proxy()
+    restarted = Proxy()
     running.update(allowing("web"))
     before = running.listener
     for proxy in (running, restarted):
@@ -262,7 +268,8 @@ def test_settings_that_would_close_all_connections_wait_for_a_restart_of_envoy()
     ids=["earlier release", "not base64", "not ASCII", "too large", "understated size"],
 )
 def test_without_a_valid_ticket_the_listener_is_that_of_a_new_proxy(ticket: str) -> None:
-    proxy, new = Proxy(), Proxy()
+    proxy = Proxy()
+    new = Proxy()
     new.update(allowing("web"))
     proxy.versions = dict.fromkeys(new.versions, f"0123{ticket}")
     proxy.reconnect()

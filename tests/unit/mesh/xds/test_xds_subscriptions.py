@@ -90,7 +90,8 @@ def test_start_sends_each_kind_as_it_is_requested() -> None:
 
 
 def test_each_refusal_of_a_listener_brings_its_next_fallback() -> None:
-    subscriptions, listener = connected({}), XdsResource(LISTENER, "listener", "no keys", b"")
+    subscriptions = connected({})
+    listener = XdsResource(LISTENER, "listener", "no keys", b"")
     for version in ("no logs", "whole"):
         listener = XdsResource(LISTENER, "listener", version, b"", fallback=listener)
     subscriptions.update(ResourceSet.of([listener]))
@@ -243,7 +244,8 @@ def test_a_listener_that_was_never_accepted_keeps_no_cluster() -> None:
 
 
 def test_one_wrong_resource_does_not_keep_the_others_of_its_response_from_envoy() -> None:
-    subscriptions, accepted = Subscriptions(), list[str]()
+    subscriptions = Subscriptions()
+    accepted: list[str] = []
     subscriptions.update(ResourceSet.of(XdsResource(ROUTE, name, "1", b"") for name in "abcde"))
     handle(subscriptions, DeltaRequest(ROUTE, subscribe=tuple("abcde")))
     for _ in range(7):
@@ -377,7 +379,8 @@ def test_envoy_ends_with_the_last_target_and_never_has_a_route_to_nowhere(
 
 
 def test_many_unknown_names_are_reported_in_batches() -> None:
-    subscriptions, requested = connected({"a": "1"}), tuple(map(str, range(10_000)))
+    subscriptions = connected({"a": "1"})
+    requested = tuple(map(str, range(10_000)))
     subscriptions.handle(DeltaRequest(CLUSTER, requested))
     removed: list[str] = []
     while responses := subscriptions.poll(0):

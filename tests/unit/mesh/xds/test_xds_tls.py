@@ -58,9 +58,11 @@ async def test_with_verify_incoming_only_proxies_with_a_certificate_get_resource
     files = TestAuthority(tmp_path).issue("agent", ["localhost"])
     pems = [Path(path).read_bytes() for path in (files.ca, files.key, files.certificate)]
     ports = SecurePorts(None, None, _settings(files, verify_incoming=True))
-    port, path = free_port(), str(tmp_path / "s")
+    port = free_port()
+    path = str(tmp_path / "s")
     target = f"unix:{path}" if is_unix else f"127.0.0.1:{port}"
-    options, peers = [("grpc.ssl_target_name_override", "localhost")], []
+    options = [("grpc.ssl_target_name_override", "localhost")]
+    peers = []
 
     def channel(*given: bytes) -> grpc.aio.Channel:
         return grpc.aio.secure_channel(target, grpc.ssl_channel_credentials(*given), options)
@@ -77,7 +79,8 @@ async def test_streams_go_on_while_certificates_are_renewed_during_many_handshak
     tmp_path: Path,
 ) -> None:
     """A certificate that changed during a handshake once crashed the process."""
-    authority, port = TestAuthority(tmp_path), free_port()
+    authority = TestAuthority(tmp_path)
+    port = free_port()
     renewals = [_settings(authority.issue(f"{n}", [f"{n}.example", "localhost"])) for n in range(6)]
     ports = SecurePorts(None, None, renewals[0])
     trust = grpc.ssl_channel_credentials(Path(authority.ca_file).read_bytes())
@@ -108,7 +111,8 @@ async def test_streams_go_on_while_certificates_are_renewed_during_many_handshak
 
 async def test_grpc_has_its_own_certificate_versions_and_ciphers(tmp_path: Path) -> None:
     authority = TestAuthority(tmp_path)
-    https, own = authority.issue("https", ["https"]), authority.issue("grpc", ["grpc"])
+    https = authority.issue("https", ["https"])
+    own = authority.issue("grpc", ["grpc"])
     suite = "TLS_ECDHE_RSA_WITH_AES_128_GCM_SHA256"
     ports = SecurePorts(
         _settings(https), None, _settings(own, min_version="tls13", cipher_suites=suite)

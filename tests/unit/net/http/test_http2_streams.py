@@ -80,7 +80,8 @@ async def test_a_body_that_is_too_large_for_memory_goes_to_a_file(serve: Serve) 
         return Response(200, b"%d" % sum([len(chunk) async for chunk in request.spool]))
 
     async with serve() as (_, server, client):
-        server.handler, server.spools = count, lambda _: True
+        server.handler = count
+        server.spools = lambda _: True
         await client.send(stream := client.begin(b"PUT", b"/", end=False), bytes(12_000_000))
         assert (await client.reply(stream)).body == b"12000000"
 
@@ -103,7 +104,8 @@ async def test_a_body_of_another_length_than_declared_reaches_no_handler(
 
 async def test_a_reset_cancels_its_request_and_drops_an_unfinished_write(serve: Serve) -> None:
     async with serve() as (world, _, client):
-        read, write = client.begin(b"GET", b"/wait"), client.begin(b"PUT", b"/a", end=False)
+        read = client.begin(b"GET", b"/wait")
+        write = client.begin(b"PUT", b"/a", end=False)
         await client.send(write, b"half", end=False)
         await until(lambda: world.waiting)
         client.http2.reset_stream(read)

@@ -27,7 +27,8 @@ async def test_a_flood_of_requests_is_spread_over_loop_iterations(
         handled.append(request)
         return Response(200)
 
-    server, handled = HttpServer(handle), list[Request]()
+    server = HttpServer(handle)
+    handled = list[Request]()
     use_clock(lambda: len(handled) * SLICE_S / 2)
     connections = [HttpConnection(server) for _ in range(clients)]
     for connection in connections:
@@ -328,7 +329,9 @@ async def test_a_client_with_many_connections_does_not_keep_another_one_waiting(
 async def test_the_tasks_of_requests_that_wake_together_continue_in_several_loop_iterations() -> (
     None
 ):
-    gate, waiting, served = asyncio.Event(), list[Request](), list[Request]()
+    gate = asyncio.Event()
+    waiting: list[Request] = []
+    served: list[Request] = []
 
     async def slow(request: Request) -> Response:
         waiting.append(request)

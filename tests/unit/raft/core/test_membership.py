@@ -8,7 +8,8 @@ from proconsul.raft.core.membership import Change, changed, quorum
 from proconsul.raft.core.types import ConfigurationError
 from proconsul.wire.raft import Configuration, RaftPeer, Suffrage
 
-VOTER, NONVOTER = Suffrage.VOTER, Suffrage.NONVOTER
+VOTER = Suffrage.VOTER
+NONVOTER = Suffrage.NONVOTER
 TWO = Configuration((RaftPeer(VOTER, "a", "1"), RaftPeer(NONVOTER, "b", "2")))
 
 

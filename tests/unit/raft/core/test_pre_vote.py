@@ -37,7 +37,8 @@ def _server(voters: str = "abc", config: Config | None = None) -> Raft:
         Entry(1, 1, LogType.CONFIGURATION, encode_configuration(members)),
         Entry(2, TERM, LogType.COMMAND, b""),
     ]
-    log, hard = Log(MemoryLogStore(entries)), HardState(TERM)
+    log = Log(MemoryLogStore(entries))
+    hard = HardState(TERM)
     raft = Raft(config or Config(), "a", "a:1", log, hard, None, random.Random(1))
     raft.start(0.0)
     raft.request(0, AppendEntriesRequest(TERM, b"b:1"), 0.0)
@@ -179,7 +180,8 @@ def test_a_server_that_believes_its_leader_dead_still_has_to_reach_a_majority() 
 
 def test_every_attempt_to_get_elected_is_reported_once() -> None:
     """The metric `raft.state.candidate` tells by it that a cluster has lost its majority."""
-    raft, reported = _server(), []
+    raft = _server()
+    reported = []
     for _ in range(5):
         raft.handle_timer(now := raft.state.election_at or 0.0)
         outputs = _outputs(raft, now)

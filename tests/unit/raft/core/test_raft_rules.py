@@ -132,7 +132,8 @@ def test_a_deposed_leader_knows_the_later_term() -> None:
 @pytest.mark.parametrize("role", [Role.FOLLOWER, Role.LEADER])
 def test_no_single_response_uses_up_the_terms(role: Role) -> None:
     """A server that took the last term that fits into 64 bits could never be elected again."""
-    raft, last = _server(1), (1 << 64) - 1
+    raft = _server(1)
+    last = (1 << 64) - 1
     if role is Role.LEADER:
         _elected(raft, 1.0)
     else:

@@ -201,7 +201,8 @@ def test_a_snapshot_from_outside_that_was_not_restored_counts_for_nothing() -> N
 def test_a_removed_server_gets_no_entry_after_its_removal_and_so_needs_the_next_snapshot() -> None:
     raft = leader()
     raft.change(Change.REMOVE_SERVER, "c", "", 0, 0.0)
-    removal, to_removed = raft.state.log.last_index, []
+    removal = raft.state.log.last_index
+    to_removed = []
     for now in (0.0, 0.1, 0.2):  # the removed server does not respond
         raft.propose([(LogType.COMMAND, b"x")], now)
         raft.handle_timer(now)

@@ -49,7 +49,8 @@ class Servers:
     """Answer blocking queries; `index` moves by `change`."""
 
     def __init__(self) -> None:
-        self.index, self.calls = 5, list[Any]()
+        self.index = 5
+        self.calls: list[Any] = []
         self.error: Exception | None = None
         self._changed = asyncio.Event()
         self.authorizer: Authorizer | None = AllowAll()
@@ -348,7 +349,8 @@ def replace_(request: Any, **changes: Any) -> Any:
 async def test_a_token_that_is_gone_gets_nothing_from_memory() -> None:
     async with running_cache() as (cache, servers):
         await cache.get(HEALTH_SERVICES, REQUEST)
-        servers.authorizer, servers.error = None, AclNotFoundError()
+        servers.authorizer = None
+        servers.error = AclNotFoundError()
         with pytest.raises(AclNotFoundError):
             await cache.get(HEALTH_SERVICES, REQUEST)
 
@@ -369,7 +371,8 @@ async def test_a_request_that_waited_is_authorized_again() -> None:
         wait = {"min_query_index": 5, "max_query_time_ns": 20_000_000}
         waiting = asyncio.ensure_future(cache.get(HEALTH_SERVICES, replace_(REQUEST, **wait)))
         await pass_iterations()
-        servers.authorizer, servers.error = None, AclNotFoundError()
+        servers.authorizer = None
+        servers.error = AclNotFoundError()
         with pytest.raises(AclNotFoundError):
             await waiting
 

@@ -29,7 +29,8 @@ pytestmark = pytest.mark.virtual_time
 
 
 WEB = Subject(Topic.HEALTH, "web")
-STALE, CACHED = "/v1/health/service/web?stale", "/v1/health/service/web?cached"
+STALE = "/v1/health/service/web?stale"
+CACHED = "/v1/health/service/web?cached"
 
 client = pytest.fixture(running_client, name="client")
 
@@ -59,7 +60,8 @@ async def test_a_watch_that_is_ahead_of_the_view_is_left_to_the_servers(client: 
 
 async def test_a_watch_of_the_leader_leaves_a_server_that_has_lost_it(client: Client) -> None:
     watch = await client.watch(allow_stale=False)
-    client.server.is_leader, client.server.age_ns = False, 7_000_000_000
+    client.server.is_leader = False
+    client.server.age_ns = 7_000_000_000
     with pytest.raises(NoLeaderError):
         await asyncio.wait_for(watch, 2)
     stale = await client.read()
@@ -144,7 +146,8 @@ async def test_the_instances_behind_an_alias_are_drawn_again_each_second(client:
         client.register(f"n{number}")
     client.register("n1", "web-alias", address="web.service.consul")
     question = bytes(dnslib.DNSRecord.question("web-alias.service.consul").pack())
-    dns, seen = dns_of(client), set[str]()
+    dns = dns_of(client)
+    seen: set[str] = set()
     for _ in range(30):
         seen.update(await addresses(dns, question))
         await asyncio.sleep(1)
@@ -152,7 +155,8 @@ async def test_the_instances_behind_an_alias_are_drawn_again_each_second(client:
 
 
 async def test_cached_responses_follow_their_own_view_only(client: Client) -> None:
-    dns, question = dns_of(client), bytes(dnslib.DNSRecord.question("web.service.consul").pack())
+    dns = dns_of(client)
+    question = bytes(dnslib.DNSRecord.question("web.service.consul").pack())
     for _ in range(2):
         assert await addresses(dns, question) == ["10.0.0.1"]
         assert b"Query-Backend: streaming" in (await client.http.send_request(STALE, "app")).head
@@ -263,7 +267,8 @@ async def test_dns_answers_from_a_view_without_servers_until_max_stale(client: C
 
 
 async def test_dns_stops_answering_when_its_token_expires_during_an_outage(client: Client) -> None:
-    dns, question = dns_of(client), bytes(dnslib.DNSRecord.question("web.service.consul").pack())
+    dns = dns_of(client)
+    question = bytes(dnslib.DNSRecord.question("web.service.consul").pack())
     await addresses(dns, question)
     client.is_silent = True
     await asyncio.sleep(10)

@@ -25,7 +25,8 @@ from proconsul.util.errors import ProconsulError
 
 
 async def polled(*, members: int = 3, consul: str = "", silent: str = "") -> list[str]:
-    router, nodes = Router("dc1", random.Random(0)), []
+    router = Router("dc1", random.Random(0))
+    nodes = []
     for name in ("s1", "s2"):
         server = ServerMeta(name, name, "dc1", (name, 8300), is_proconsul=name != consul)
         router.add_server(AREA_LAN, server)
@@ -65,7 +66,8 @@ async def test_consul_gets_no_polls() -> None:
 async def test_a_server_without_a_leader_is_left_only_for_one_with_a_leader(
     is_forwarded: bool, with_leader: str, expected: str
 ) -> None:
-    router, nodes = Router("dc1", random.Random(0)), []
+    router = Router("dc1", random.Random(0))
+    nodes = []
     servers = {n: ServerMeta(n, n, "dc1", (n, 8300), is_proconsul=True) for n in "abc"}
     for server in servers.values():
         router.add_server(AREA_LAN, server)

@@ -35,14 +35,16 @@ client = pytest.fixture(running_client, name="client")
 def resolve_others_slowly(client: Client, delay_s: float) -> None:
     """All tokens but `app` need the primary datacenter, which gives them the same permissions."""
     tokens: Any = client.server.tokens
-    resolve, known = tokens.resolve, tokens.known
+    resolve = tokens.resolve
+    known = tokens.known
 
     async def slowly(token: str) -> Any:
         if token != "app":
             await asyncio.sleep(delay_s)
         return await resolve("app")
 
-    tokens.resolve, tokens.known = slowly, lambda token: known(token) if token == "app" else None
+    tokens.resolve = slowly
+    tokens.known = lambda token: known(token) if token == "app" else None
 
 
 async def test_new_views_with_slow_tokens_hold_up_no_watch(client: Client) -> None:
@@ -71,7 +73,8 @@ async def test_a_watch_does_not_go_back_to_the_state_of_a_lagging_server(client:
     earlier = b"".join(fsm.snapshot())
     client.register("n2")
     watch = await client.watch()
-    client.server.is_leader, client.server.age_ns = False, 10**10
+    client.server.is_leader = False
+    client.server.age_ns = 10**10
     fsm.restore([earlier])
     await asyncio.sleep(10)
     client.register("n3")
@@ -89,7 +92,8 @@ async def test_cached_reads_do_not_freeze_while_a_server_has_no_capacity(client:
 
 
 async def test_the_rate_limit_counts_new_views_and_no_heartbeats(client: Client) -> None:
-    watch, limits = await client.watch(), client.server.request_limits
+    watch = await client.watch()
+    limits = client.server.request_limits
     limits.change(Rates(ENFORCING, read_rate=1))
     reads = (client.read(service_name=f"web{n}") for n in range(30))
     responses = await asyncio.gather(*reads, return_exceptions=True)
@@ -138,7 +142,8 @@ async def test_names_that_are_not_utf_8_do_not_break_the_channel(client: Client)
 
 async def test_cached_reads_have_the_age_of_a_server_without_a_leader(client: Client) -> None:
     await client.read()
-    client.server.is_leader, client.server.age_ns = False, 60 * 10**9
+    client.server.is_leader = False
+    client.server.age_ns = 60 * 10**9
     await asyncio.sleep(2)
     request = ServiceSpecificRequest(service_name="web", token="app")
     found = await client.views.read_cached(request, None)
@@ -151,7 +156,8 @@ async def test_fake_digests_and_empty_requests_count_as_reads(client: Client) ->
     channels = endpoints.Channels(routes.context, client.publisher, routes)
     routes.request_limits.change(Rates(ENFORCING, read_rate=1))
     views = [s.ViewRequest(n, "web", token="app", digest="fake") for n in range(64)]
-    name, call = "a" * 32, Call(NOBODY, None)
+    name = "a" * 32
+    call = Call(NOBODY, None)
     request = s.ChannelRequest(channel=name, min_query_index=1, subscribe=views)
     events = (await channels.poll(request, call)).events or ()
     assert 0 < sum(event.op is not s.ViewOp.REFUSED for event in events) < 10
@@ -180,7 +186,8 @@ async def test_a_forwarded_channel_ends_with_its_local_token(client: Client) -> 
         discovery_token=lambda _: "",
         request_limits=client.server.request_limits,
     )
-    first, second = forwarding.ForwardedChannels(routes), forwarding.ForwardedChannels(routes)
+    first = forwarding.ForwardedChannels(routes)
+    second = forwarding.ForwardedChannels(routes)
     remote = endpoints.Channels(client.server.context, client.publisher, routes)
 
     async def poll(token: str, number: int, via: forwarding.ForwardedChannels = first) -> bool:

@@ -40,7 +40,8 @@ class Link:
 
     def __init__(self, scope: TaskScope, *, knows_batches: bool) -> None:
         service = self.service = Service()
-        self.pool, self.scope = ConnectionPool(self, service.metrics, batches=True), scope
+        self.pool = ConnectionPool(self, service.metrics, batches=True)
+        self.scope = scope
         self.streams = 0
         batches = BatchStreams(
             self._dispatch,

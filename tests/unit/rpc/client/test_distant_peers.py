@@ -45,10 +45,8 @@ class Wan:
     """A pool, and a server that returns as many bytes as it is asked for."""
 
     def __init__(self, scope: TaskScope) -> None:
-        self.scope, self.pool = (
-            scope,
-            ConnectionPool(self, Metrics(), batches=True, is_remote=lambda _: True),
-        )
+        self.scope = scope
+        self.pool = ConnectionPool(self, Metrics(), batches=True, is_remote=lambda _: True)
         self.bytes_per_s = 1e9
         self.dials = 0
         self.stalled_until: dict[int, float] = {}
@@ -64,7 +62,8 @@ class Wan:
 
     async def dial(self, to: Destination, purpose: Purpose, deadline: float) -> PushStream:
         self.dials += 1
-        (client, near), (far, server) = memory_pair(), memory_pair()
+        (client, near) = memory_pair()
+        (far, server) = memory_pair()
         _ = self.scope.spawn("out", self._carry(near, far, self.dials))
         _ = self.scope.spawn("back", self._carry(far, near, self.dials))
         YamuxSession(server, client=False, on_stream=self._serve)
@@ -170,7 +169,8 @@ def test_a_peer_that_pretends_to_be_distant_gets_no_more_than_the_budget() -> No
     core = SessionCore(YamuxConfig(), client=True, now=0, windows=budget)
     core.round_trip_s = 10.0
     core.receive(wire.encode_header(wire.WINDOW_UPDATE, wire.SYN, 2, 0), 0)
-    streams, size = [2, *(core.open() for _ in range(20))], wire.INITIAL_WINDOW
+    streams = [2, *(core.open() for _ in range(20))]
+    size = wire.INITIAL_WINDOW
     for stream_id in streams * 4:
         core.receive(wire.encode_header(wire.DATA, 0, stream_id, size) + bytes(size), 1)
         core.consumed(stream_id, size)

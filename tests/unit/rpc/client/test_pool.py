@@ -192,7 +192,8 @@ async def test_a_dial_outlives_the_caller_that_began_it() -> None:
 
 async def test_connections_to_an_old_address_are_closed_when_a_server_moves() -> None:
     pool, dialer = build()
-    here, other = S1, Destination("dc1", "s2", ("10.0.0.2", 8300))
+    here = S1
+    other = Destination("dc1", "s2", ("10.0.0.2", 8300))
     there = Destination("dc1", "s1", ("10.0.0.9", 8300))
     for to in (here, other, there):
         assert await pool.rpc(to, "Test.Echo", b"\x80", soon()) == b"\x80"

@@ -30,7 +30,8 @@ async def _connect(address: tuple[str, int]) -> GrpcClient:
 
 @pytest.fixture
 async def client() -> AsyncIterator[GrpcClient]:
-    server, methods = grpc.aio.server(), {"Echo": grpc.stream_stream_rpc_method_handler(_echo)}
+    server = grpc.aio.server()
+    methods = {"Echo": grpc.stream_stream_rpc_method_handler(_echo)}
     server.add_generic_rpc_handlers([grpc.method_handlers_generic_handler("t", methods)])
     port = server.add_insecure_port("127.0.0.1:0")
     await server.start()

@@ -28,7 +28,8 @@ async def _echo(call: GrpcCall) -> None:
 @asynccontextmanager
 async def _connected() -> AsyncIterator[tuple[grpc.aio.Channel, SharedLimits]]:
     methods = [GrpcMethod("/t/Echo", _echo), GrpcMethod("/t/Deaf", lambda _: asyncio.Future())]
-    router, limits = GrpcRouter(methods, {}, lambda _: None, lambda *_: None), SharedLimits()
+    router = GrpcRouter(methods, {}, lambda _: None, lambda *_: None)
+    limits = SharedLimits()
     ports = GrpcPorts(
         lambda stream: GrpcSession(stream, router.handle, limits, nullcontext).serve(),
         UnixSockets(),

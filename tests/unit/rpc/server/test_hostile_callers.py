@@ -157,7 +157,8 @@ async def test_the_streams_of_a_client_are_limited_over_all_its_connections(
 ) -> None:
     monkeypatch.setattr(listener_module, "STREAMS_PER_CONNECTION", 2)
     async with Service().listening(max_conns_per_client=2) as listener:
-        first, second = await connected(listener), await connected(listener)
+        first = await connected(listener)
+        second = await connected(listener)
         clients = [RpcClientStream(await first.open_stream()) for _ in range(4)]
         for client in clients:
             await client.call("Test.Echo", b"\x05")

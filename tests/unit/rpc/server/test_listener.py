@@ -105,7 +105,8 @@ async def test_many_handshakes_concurrently_do_not_hold_the_loop(
         asyncio.run_coroutine_threadsafe(shake_hands(iterations_s), loop).result()
         return max(iterations_s)
 
-    tls, loop = contexts(authority.server("s1", "dc1")), asyncio.get_running_loop()
+    tls = contexts(authority.server("s1", "dc1"))
+    loop = asyncio.get_running_loop()
     await asyncio.to_thread(assert_brief, longest_iteration, 0.04)
 
 
@@ -125,7 +126,9 @@ async def test_a_moved_connection_is_closed_by_its_new_loop_if_its_handler_is_ca
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     closed_on: list[threading.Thread] = []
-    move_to, aclose, is_cancelled = TcpStream.move_to, TcpStream.aclose, threading.Event()
+    move_to = TcpStream.move_to
+    aclose = TcpStream.aclose
+    is_cancelled = threading.Event()
 
     async def move_and_cancel(stream: TcpStream, loop: EventLoop) -> None:
         await move_to(stream, loop)
@@ -349,7 +352,8 @@ async def test_calls_of_a_lost_connection_end_a_few_at_a_time() -> None:
         async with asyncio.timeout(10):
             while service.cancelled < calls:
                 await asyncio.sleep(0)
-                most, before = max(most, service.cancelled - before), service.cancelled
+                most = max(most, service.cancelled - before)
+                before = service.cancelled
     assert most < calls // 2
 
 

@@ -10,12 +10,14 @@ from proconsul.rpc.yamux.session import CONTROL_BACKLOG_BYTES, YamuxSession
 from proconsul.rpc.yamux.stream import YamuxStream
 from tests.support.waiting import until
 
-STREAMS, RESPONSE = 200, bytes(range(256)) * 1200
+STREAMS = 200
+RESPONSE = bytes(range(256)) * 1200
 
 
 async def test_a_slow_reader_gets_all_responses_and_a_short_one_overtakes_them() -> None:
     async with AsyncExitStack() as stack, asyncio.timeout(60):
-        accepted, sessions = list[YamuxStream](), list[YamuxSession]()
+        accepted: list[YamuxStream] = []
+        sessions: list[YamuxSession] = []
 
         async def serve(stream: tcp.TcpStream) -> None:
             sessions.append(YamuxSession(stream, client=False, on_stream=accepted.append))

@@ -116,10 +116,8 @@ def test_a_token_may_live_longer_than_a_day(ttl_ns: int) -> None:
 
 
 def test_clients_recognise_a_secondary_that_has_no_tokens_yet() -> None:
-    secondary, unknown = (
-        AclEndpoints("dc2"),
-        r.ACLTokenGetRequest(token_id="s", token_id_type=t.ID_SECRET),
-    )
+    secondary = AclEndpoints("dc2")
+    unknown = r.ACLTokenGetRequest(token_id="s", token_id_type=t.ID_SECRET)
     assert secondary("TokenRead", unknown).index == INDEX_WITHOUT_TOKENS
     secondary.token(local=True)
     assert secondary("TokenRead", unknown).index > INDEX_WITHOUT_TOKENS
@@ -237,7 +235,8 @@ def test_the_first_token_may_have_a_chosen_secret(tmp_path: Path) -> None:
 
 def test_agents_receive_only_what_belongs_to_the_token() -> None:
     endpoints = AclEndpoints()
-    first, second = endpoints.policy("a"), endpoints.policy("b")
+    first = endpoints.policy("a")
+    second = endpoints.policy("b")
     token = endpoints.token(policies=[t.ACLLink(first.id)])
 
     def resolve(*ids: str) -> Any:
@@ -296,7 +295,8 @@ def test_legacy_tokens() -> None:
 def test_invalid_tokens_are_refused_and_change_nothing() -> None:
     endpoints = AclEndpoints()
     token = endpoints.token()
-    update, before = {"accessor_id": token.accessor_id}, endpoints.server.store.version
+    update = {"accessor_id": token.accessor_id}
+    before = endpoints.server.store.version
     for fields, message in (
         ({**update, "secret_id": token.accessor_id}, "Changing a tokens SecretID"),
         ({**update, "secret_id": "manage"}, "Cannot modify root ACL"),

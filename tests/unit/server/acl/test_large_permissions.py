@@ -32,7 +32,8 @@ class World:
     """A server's state and the resolver on it. Each loop iteration has time for one step."""
 
     def __init__(self) -> None:
-        self.fsm, self._indexes = Fsm(), itertools.count(10)
+        self.fsm = Fsm()
+        self._indexes = itertools.count(10)
         settings = AclSettings(enabled=True, default_policy="deny")
         unused: Any = None
         self.resolver = TokenResolver(

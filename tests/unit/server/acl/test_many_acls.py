@@ -36,7 +36,8 @@ def _write(acl: AclInMemory, tokens: list[t.ACLToken]) -> None:
 
 @pytest.fixture(scope="module")
 def acl() -> AclInMemory:
-    acl, token = AclInMemory(), t.ACLToken(raw_expiration_time=raw_time(NOW_NS + 1))
+    acl = AclInMemory()
+    token = t.ACLToken(raw_expiration_time=raw_time(NOW_NS + 1))
     _write(acl, [replace(token, accessor_id=row_id, secret_id=f"s{row_id}") for row_id in IDS])
     return acl
 
@@ -72,7 +73,8 @@ async def test_a_caller_without_permissions_does_not_learn_whether_an_accessor_e
 async def test_the_rules_of_a_legacy_token_are_parsed_once() -> None:
     acl = AclInMemory()
     _write(acl, [t.ACLToken(IDS[0], "old", type="client", rules='key "a" { policy = "read" }')])
-    request, legacy = r.ACLPolicyResolveLegacyRequest(acl="old"), Legacy(acl.system)
+    request = r.ACLPolicyResolveLegacyRequest(acl="old")
+    legacy = Legacy(acl.system)
     first = await legacy.get_policy(request, NOBODY)
     assert await legacy.get_policy(request, NOBODY) == first
     assert acl.system.resolver._parse.cache_info().misses == 1

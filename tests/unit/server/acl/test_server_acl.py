@@ -30,7 +30,9 @@ class World:
     """A server's state and the resolver on it."""
 
     def __init__(self, *, is_primary: bool = True, replicates: bool = False) -> None:
-        self.fsm, self.index, self.now = Fsm(), 9, 0.0
+        self.fsm = Fsm()
+        self.index = 9
+        self.now = 0.0
         settings = AclSettings(
             enabled=True, default_policy="deny", enable_token_replication=replicates
         )
@@ -105,7 +107,8 @@ def test_tokens_of_before_consul_1_4_carry_their_rules() -> None:
     world = World()
     world.token("m", type="management")
     world.token("c", type="client", rules='key "a" { policy = "write" }')
-    management, client = world.resolver.known("m"), world.resolver.known("c")
+    management = world.resolver.known("m")
+    client = world.resolver.known("c")
     assert management is not None
     assert client is not None
     assert management.acl_write()

@@ -147,9 +147,12 @@ def test_deregistrations() -> None:
 
 
 def test_responses_show_only_what_may_be_read() -> None:
-    server, authorizer = filled(), only_ok()
-    dc, web = o.DCSpecificRequest(), o.ServiceSpecificRequest(service_name="ok-web")
-    db, node = o.ServiceSpecificRequest(service_name="db"), o.NodeSpecificRequest(node="ok-node")
+    server = filled()
+    authorizer = only_ok()
+    dc = o.DCSpecificRequest()
+    web = o.ServiceSpecificRequest(service_name="ok-web")
+    db = o.ServiceSpecificRequest(service_name="db")
+    node = o.NodeSpecificRequest(node="ok-node")
     other = o.NodeSpecificRequest(node="other")
 
     def send_request(method: Method, request: Any) -> Any:

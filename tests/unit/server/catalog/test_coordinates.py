@@ -22,7 +22,8 @@ async def test_coordinates_are_collected_and_written_in_batches(
 ) -> None:
     monkeypatch.setattr(coordinates, "COORDINATE_BATCH", 2)
     monkeypatch.setattr(coordinates, "COORDINATE_BATCHES_MAX", 2)
-    server, good = ServerInMemory(), co.Coordinate([0.0] * 8, 1.5, 0.0, 1e-5)
+    server = ServerInMemory()
+    good = co.Coordinate([0.0] * 8, 1.5, 0.0, 1e-5)
     for bad, text in ((None, "invalid"), (co.Coordinate([float("nan")] * 8), "invalid"),
                       (co.Coordinate([0.0]), "incompatible")):  # fmt: skip
         with pytest.raises(RequestError, match=f"{text} coordinate"):

@@ -22,8 +22,10 @@ from proconsul.state.read_snapshots import ReadSnapshots
 from proconsul.state.transaction import Transaction
 from tests.support.endpoint_support import ServerInMemory
 
-KEYS, NODES = 20_000, 4_000
-EVERYBODY, NOBODY = AllowAll(), Authorizer(NO_RULES, default_allow=False)
+KEYS = 20_000
+NODES = 4_000
+EVERYBODY = AllowAll()
+NOBODY = Authorizer(NO_RULES, default_allow=False)
 
 READS: dict[str, Any] = {
     methods.KVS_LIST: kv.KeyRequest(key="k"),

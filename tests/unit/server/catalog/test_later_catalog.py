@@ -15,7 +15,8 @@ NODE = {"Node": "n", "Address": "10.0.0.1"}
 
 async def test_servers_leave_out_the_unhealthy_instances_if_a_client_requests_that() -> None:
     """Clients of Consul 1.19 and later do not filter for DNS and `?passing` themselves."""
-    http, statuses = HttpInMemory(), ["critical", "warning", "passing"]
+    http = HttpInMemory()
+    statuses = ["critical", "warning", "passing"]
     for status in statuses:
         check = {"Name": status, "ServiceID": status, "Status": status}
         instance = {"Service": {"ID": status, "Service": "web"}, "Check": check}
@@ -35,7 +36,8 @@ async def test_a_service_without_name_and_id_is_refused_clearly() -> None:
 
 async def test_a_transaction_keeps_tagged_addresses_and_the_type_of_a_check() -> None:
     """Consul #22220"""
-    http, tagged = HttpInMemory(), {"wan": {"Address": "192.0.2.1", "Port": 80}}
+    http = HttpInMemory()
+    tagged = {"wan": {"Address": "192.0.2.1", "Port": 80}}
     service = {"ID": "web", "Service": "web", "TaggedAddresses": tagged}
     operations = [
         {"Node": {"Verb": "set", "Node": NODE}},
@@ -49,7 +51,8 @@ async def test_a_transaction_keeps_tagged_addresses_and_the_type_of_a_check() ->
 
 async def test_a_transaction_registers_a_proxy() -> None:
     """Consul 1.16 does so, too. 1.8 stored an ordinary service instead."""
-    http, proxy = HttpInMemory(), {"DestinationServiceName": "web"}
+    http = HttpInMemory()
+    proxy = {"DestinationServiceName": "web"}
     service = {"Service": "sidecar", "Kind": "connect-proxy", "Port": 1, "Proxy": proxy}
     await http.write("/v1/catalog/register", NODE)
     await http.write("/v1/txn", [{"Service": {"Verb": "set", "Node": "n", "Service": service}}])

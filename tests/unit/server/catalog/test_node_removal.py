@@ -26,7 +26,8 @@ def with_instances(count: int) -> ServerInMemory:
 
 
 def test_no_reader_sees_a_part_of_a_large_node() -> None:
-    server, seen = with_instances(2000), list[int]()
+    server = with_instances(2000)
+    seen: list[int] = []
     server.store.catalog.version().watch.add(lambda: seen.append(len(server.store.tables.checks)))
     server.call(methods.CATALOG_DEREGISTER, NODE)
     assert seen == [0]

@@ -40,7 +40,8 @@ class _State:
     """Commands applied synchronously."""
 
     def __init__(self) -> None:
-        self.fsm, self.index = Fsm(), 0
+        self.fsm = Fsm()
+        self.index = 0
         self.store = self.fsm.store
 
     async def apply(self, type_: MessageType, request: Any) -> Any:
@@ -50,7 +51,8 @@ class _State:
 
 async def test_a_copy_of_a_machine_does_not_take_its_place_in_the_catalog() -> None:
     state = _State()
-    original, copy = _server("a", id=ONE_ID), _server("b", id=ONE_ID)
+    original = _server("a", id=ONE_ID)
+    copy = _server("b", id=ONE_ID)
     copy = msgspec.structs.replace(copy, address=("10.9.9.9", 8301))
     request = reconcile.alive(original, state.store, "dc1")
     assert request is not None
@@ -68,7 +70,8 @@ async def test_a_copy_of_a_machine_does_not_take_its_place_in_the_catalog() -> N
 
 async def test_an_agents_concurrent_update_of_its_node_is_kept() -> None:
     """It may register itself after the leader has looked, and before the leader's write is applied."""
-    state, member = _State(), _server("s1")
+    state = _State()
+    member = _server("s1")
     by_the_leader = reconcile.alive(member, state.store, "dc1")
     assert by_the_leader is not None
     by_itself = c.RegisterRequest(
@@ -84,7 +87,8 @@ async def test_an_agents_concurrent_update_of_its_node_is_kept() -> None:
 
 
 async def test_members_are_reconciled_with_the_necessary_writes() -> None:
-    state, member = _State(), _server("s1")
+    state = _State()
+    member = _server("s1")
     store = state.store
     assert reconcile.failed(member, store, "dc1") is None  # never heard of
     assert reconcile.gone("s1", store, "dc1") is None
@@ -141,7 +145,8 @@ async def test_a_machine_with_a_new_id_takes_over_its_name_though_nobody_missed_
 
 async def test_a_machine_keeps_its_new_name_while_gossip_still_believes_in_the_old_one() -> None:
     state = _State()
-    old, new = _server("old", id=ONE_ID), _server("new", id=ONE_ID)
+    old = _server("old", id=ONE_ID)
+    new = _server("new", id=ONE_ID)
     members = [new, old]
     for member in (old, new):  # as they joined
         request = reconcile.alive(member, state.store, "dc1")
@@ -151,7 +156,8 @@ async def test_a_machine_keeps_its_new_name_while_gossip_still_believes_in_the_o
 
 
 def test_a_member_whose_name_differs_in_case_does_not_affect_the_live_node() -> None:
-    alive, gone = _server("web-1"), _member("WEB-1", {}, MemberStatus.LEFT)
+    alive = _server("web-1")
+    gone = _member("WEB-1", {}, MemberStatus.LEFT)
     assert reconcile.is_renamed(gone.name, [gone, alive])
     assert not reconcile.is_renamed(gone.name, [gone, _server("web-2")])
 

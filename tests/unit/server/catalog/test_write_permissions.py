@@ -204,10 +204,8 @@ def test_a_transaction_does_not_reveal_whether_a_hidden_row_exists(
         (check("get", check_id="disk"), check("get", check_id="none")),
     ]
     for there, missing in pairs:
-        found, lacking = (
-            operation(server, authorizer_for(""), there),
-            operation(server, authorizer_for(""), missing),
-        )
+        found = operation(server, authorizer_for(""), there)
+        lacking = operation(server, authorizer_for(""), missing)
         assert found.results == lacking.results
         assert str(found.errors).replace("secret", "none") == str(lacking.errors)
 

@@ -20,7 +20,8 @@ from proconsul.server.streaming.topics import Subject, Topic
 
 async def follow(*responses: tuple[int, str]) -> tuple[list[tuple[int, str, str]], list[Any]]:
     """Returns (index, upserts, deletes) of a minute's events, and the requests. Each letter is a node."""
-    events, requests = [], list[Any]()
+    events = []
+    requests: list[Any] = []
 
     async def call(_method: object, request: Any) -> Any:
         index, nodes = responses[min(len(requests), len(responses) - 1)]

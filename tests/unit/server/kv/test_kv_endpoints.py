@@ -14,7 +14,8 @@ from tests.support.endpoint_support import ServerInMemory, only_ok
 
 
 def test_keys() -> None:
-    server, authorizer = ServerInMemory(), only_ok()
+    server = ServerInMemory()
+    authorizer = only_ok()
 
     def put(op_: str, key: str, authorizer: Authorizer | None = None, **entry: Any) -> bool:
         request = kv.KVSRequest(op=op_, dir_ent=kv.DirEntry.of(key, b"v", **entry))

@@ -51,7 +51,8 @@ async def _is_allowed(
     server: ServerInMemory, model: AclModel, name: str, verb: str, key: str
 ) -> bool:
     """Returns False if ACLs deny the operation. It may still fail for other reasons."""
-    index, entry = server.index, DirEntry.of(key)
+    index = server.index
+    entry = DirEntry.of(key)
     fields = {"op": verb, "dir_ent": entry} if name == "KVS.Apply" else {"ops": _ops(verb, key)}
     try:
         outcome = await _call(server, model, name, **fields)
@@ -131,8 +132,10 @@ async def test_a_visible_key_beside_a_folder_does_not_mask_a_hidden_one_inside()
 
 
 async def test_a_lock_with_a_malformed_session_does_not_reach_the_log() -> None:
-    server, entry = ServerInMemory(), DirEntry.of("a", session="short")
-    index, model = server.index, AclModel("key", [], default_allow=True)
+    server = ServerInMemory()
+    entry = DirEntry.of("a", session="short")
+    index = server.index
+    model = AclModel("key", [], default_allow=True)
     with pytest.raises(ProconsulError, match="UUID must be 36 characters"):
         await _call(server, model, "KVS.Apply", op="lock", dir_ent=entry)
     assert server.index == index

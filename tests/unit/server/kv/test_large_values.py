@@ -9,7 +9,8 @@ from tests.support.endpoint_support import ServerInMemory
 
 
 async def test_only_a_few_large_writes_are_in_flight() -> None:
-    begun, committed = list[int](), asyncio.Event()
+    begun: list[int] = []
+    committed = asyncio.Event()
 
     async def write(size: int) -> int:
         async with server.write_slot(size):
@@ -17,7 +18,8 @@ async def test_only_a_few_large_writes_are_in_flight() -> None:
             await committed.wait()
         return size
 
-    server, sizes = ServerInMemory(), [LARGE_WRITE_BYTES + 1] * 5 + [10]
+    server = ServerInMemory()
+    sizes = [LARGE_WRITE_BYTES + 1] * 5 + [10]
     writes = [asyncio.ensure_future(write(size)) for size in sizes]
     await asyncio.sleep(0)
     assert begun == [LARGE_WRITE_BYTES + 1] * LARGE_WRITES_MAX + [10]

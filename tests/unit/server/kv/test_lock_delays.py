@@ -30,7 +30,8 @@ def test_a_delay_costs_no_more_when_thousands_of_others_are_running() -> None:
     """Each one used to look through all others, which took ten seconds here."""
 
     def beginning() -> float:
-        delays, began = LockDelays(lambda: 0.0), time.thread_time()
+        delays = LockDelays(lambda: 0.0)
+        began = time.thread_time()
         for number in range(20_000):
             delays.begin([str(number)], 15_000_000_000)
         return time.thread_time() - began

@@ -44,7 +44,9 @@ class _Cluster:
     """What `Autopilot` uses of a server; the first member is itself, and leads."""
 
     def __init__(self, members: list[Member], peers: list[RaftPeer]) -> None:
-        self.members, self.peers, self.is_leader = members, peers, True
+        self.members = members
+        self.peers = peers
+        self.is_leader = True
         self.config = SimpleNamespace(identity=server_config("s1").identity)
         self.settings = replace(DEFAULT_AUTOPILOT, server_stabilization_time_ns=10 * SECOND)
         self.done: list[tuple[str, str]] = []
@@ -52,7 +54,9 @@ class _Cluster:
         self.now_ns = 100 * SECOND
         self.responses: dict[str, RaftStats] = {}
         """By node name; a server without one is silent."""
-        self.metrics, self.datacenter, self.wan = Metrics(), "dc1", None
+        self.metrics = Metrics()
+        self.datacenter = "dc1"
+        self.wan = None
         self.lan = SimpleNamespace(members=lambda: self.members, force_leave=self._force)
         self.verified_lan = SimpleNamespace(
             members=self.lan.members, responds=AsyncMock(return_value=False)
@@ -121,7 +125,8 @@ async def test_health_as_servers_report_it() -> None:
 
 async def test_only_the_servers_of_raft_are_asked_for_their_health() -> None:
     members = [_member(f"s{i}") for i in range(1, 6)]
-    cluster, queried = _Cluster(members, [_peer(m) for m in members[:2]]), list[str]()
+    cluster = _Cluster(members, [_peer(m) for m in members[:2]])
+    queried: list[str] = []
 
     async def rpc(to: Any, *_: Any) -> bytes:
         queried.append(to.node)
@@ -311,7 +316,8 @@ def _consul(name: str, version: str) -> Member:
 async def test_a_server_whose_log_we_cannot_apply_is_not_promoted(
     version: str, votes: bool
 ) -> None:
-    ours, theirs = _member("s1"), _consul("s2", version)
+    ours = _member("s1")
+    theirs = _consul("s2", version)
     cluster = _Cluster([ours, theirs], [_peer(ours), _peer(theirs, Suffrage.NONVOTER)])
     cluster.respond("s2")
     pilot = _pilot(cluster)

@@ -101,7 +101,8 @@ def test_usage_counts_what_the_catalog_holds() -> None:
 
 
 def test_a_leadership_transfer_needs_operator_write() -> None:
-    server, request = ServerInMemory(), op.TransferLeaderRequest(id="i")
+    server = ServerInMemory()
+    request = op.TransferLeaderRequest(id="i")
     with pytest.raises(PermissionDeniedError):
         server.call(methods.OPERATOR_TRANSFER_LEADER, request, NOBODY)
     assert server.call(methods.OPERATOR_TRANSFER_LEADER, request).success

@@ -78,7 +78,9 @@ def _rules(server: _Server) -> RaftMembers:
 
 
 async def test_servers_join_once_and_move() -> None:
-    one, two, three = _member("s1"), _member("s2"), _member("s3")
+    one = _member("s1")
+    two = _member("s2")
+    three = _member("s3")
     moved = _member("s2", port="9999")
     server = _Server([one, two, three], [_peer(one), _peer(two)])
     rules = _rules(server)
@@ -91,14 +93,16 @@ async def test_servers_join_once_and_move() -> None:
 
 
 async def test_two_in_bootstrap_mode_do_not_mix() -> None:
-    one, two = _member("s1", bootstrap="1"), _member("s2", bootstrap="1")
+    one = _member("s1", bootstrap="1")
+    two = _member("s2", bootstrap="1")
     server = _Server([one, two], [_peer(one)])
     await _rules(server).joined(_meta(two))
     assert server.done == []
 
 
 async def test_a_server_that_left_or_was_reaped_is_removed_but_never_by_itself() -> None:
-    one, two = _member("s1"), _member("s2")
+    one = _member("s1")
+    two = _member("s2")
     server = _Server([one], [_peer(one), _peer(two)])
     rules = _rules(server)
     await rules.gone(_meta(two).id)
@@ -108,7 +112,8 @@ async def test_a_server_that_left_or_was_reaped_is_removed_but_never_by_itself()
 
 
 async def test_a_server_that_comes_to_the_address_of_another_takes_its_place() -> None:
-    one, two = _member("s1"), _member("s2")
+    one = _member("s1")
+    two = _member("s2")
     three = _member("s3", port=two.tags["port"])
     server = _Server([one, three], [_peer(one), _peer(two)])
     await _rules(server).joined(_meta(three))
@@ -116,8 +121,11 @@ async def test_a_server_that_comes_to_the_address_of_another_takes_its_place() -
 
 
 async def test_a_server_that_moved_away_keeps_its_vote_when_another_comes_to_its_address() -> None:
-    one, two, three = _member("s1"), _member("s2"), _member("s3")
-    moved, successor = _member("s2", port="9999"), _member("s3", port=two.tags["port"])
+    one = _member("s1")
+    two = _member("s2")
+    three = _member("s3")
+    moved = _member("s2", port="9999")
+    successor = _member("s3", port=two.tags["port"])
     server = _Server([one, moved, successor], [_peer(one), _peer(two), _peer(three)])
     await _rules(server).joined(_meta(successor))
     assert server.done == [("add", two.tags["id"]), ("add", three.tags["id"])]
@@ -125,8 +133,11 @@ async def test_a_server_that_moved_away_keeps_its_vote_when_another_comes_to_its
 
 @pytest.mark.parametrize("is_back", [True, False])
 async def test_servers_that_change_places_both_keep_their_votes(*, is_back: bool) -> None:
-    one, two, three = _member("s1"), _member("s2"), _member("s3")
-    old_two, old_three = _peer(two), _peer(three)
+    one = _member("s1")
+    two = _member("s2")
+    three = _member("s3")
+    old_two = _peer(two)
+    old_three = _peer(three)
     moved = _member("s3", port=two.tags["port"])
     other = _member("s2", port=three.tags["port"])
     if not is_back:
@@ -142,7 +153,9 @@ async def test_servers_that_change_places_both_keep_their_votes(*, is_back: bool
 
 
 async def test_a_server_at_the_address_of_one_that_seems_alive_waits_until_gossip_knows() -> None:
-    one, two, three = _member("s1"), _member("s2"), _member("s3")
+    one = _member("s1")
+    two = _member("s2")
+    three = _member("s3")
     moved = _member("s3", port=two.tags["port"])
     server = _Server([one, two, moved], [_peer(one), _peer(two), _peer(three)])
     await _rules(server).joined(_meta(moved))
@@ -160,7 +173,8 @@ async def test_a_leader_that_moved_corrects_its_own_address() -> None:
 async def test_a_server_under_a_new_name_is_not_removed_for_its_old_one(
     status: MemberStatus,
 ) -> None:
-    first, old = _member("s1"), _member("s2", status)
+    first = _member("s1")
+    old = _member("s2", status)
     new = structs.replace(old, name="renamed", status=MemberStatus.ALIVE)
     server = _Server([first, new, old], [_peer(first), _peer(new)])
     await _rules(server).gone(_meta(old).id)

@@ -47,7 +47,8 @@ class _Server:
     """A follower that knows its leader and another datacenter."""
 
     def __init__(self) -> None:
-        self.datacenter, self.is_leader = "dc1", False
+        self.datacenter = "dc1"
+        self.is_leader = False
         self.is_rebuilding = False
         self.known_leader: Destination | None = S1
         self.failed: list[Destination] = []
@@ -81,7 +82,8 @@ class _Dialer:
 def _fails(
     request: SnapshotRequest, error: type[ProconsulError], server: _Server | None = None
 ) -> list[str]:
-    dialer, server = _Dialer(), server or _Server()
+    dialer = _Dialer()
+    server = server or _Server()
     endpoint = Snapshots(server, server, server, None, dialer, tuple)  # type: ignore[arg-type]
     with pytest.raises(error):
         run_blocking(endpoint.snapshot(request, nothing()))
@@ -188,12 +190,11 @@ async def test_a_caller_that_disconnects_during_a_restore_leaves_the_leader_inta
         await until(lambda: server.ready_for_consistent_reads)
         data = await _archive(server)
         await server.context.apply(MessageType.KVS, _write("goes"))
-        leader_routines, reached, go = (
-            server.leadership.leader_routines,
-            asyncio.Event(),
-            asyncio.Event(),
-        )
-        barrier, ready = server.raft.barrier, []
+        leader_routines = server.leadership.leader_routines
+        reached = asyncio.Event()
+        go = asyncio.Event()
+        barrier = server.raft.barrier
+        ready = []
 
         async def slow(deadline: float) -> None:
             if server.leadership.leader_routines is leader_routines:
@@ -242,7 +243,8 @@ async def test_routines_that_end_late_are_taken_up_all_the_same() -> None:
     server = Server(server_config("s1"), Metrics())
     async with running(server):
         await until(lambda: server.ready_for_consistent_reads)
-        leader_routines, go = server.leadership.leader_routines, asyncio.Event()
+        leader_routines = server.leadership.leader_routines
+        go = asyncio.Event()
 
         async def stubborn() -> None:
             try:

@@ -200,7 +200,8 @@ def test_the_querys_own_token_decides(server: QueryServerInMemory) -> None:
 
 
 def test_permissions_to_queries(server: QueryServerInMemory) -> None:
-    mine, other = server.create(name="ok-x", token="secret"), server.create(name="other")
+    mine = server.create(name="ok-x", token="secret")
+    other = server.create(name="other")
     with pytest.raises(PermissionDeniedError):
         server.create(only_ok(), name="bad")
     with pytest.raises(PermissionDeniedError):
@@ -281,7 +282,9 @@ def test_queries_that_need_no_permissions_are_limited_for_each_session_and_for_a
 ) -> None:
     monkeypatch.setattr(q, "SESSION_BYTES_MAX", 150_000)
     monkeypatch.setattr(q, "UNNAMED_BYTES_MAX", 200_000)
-    first, second, nobody = new_session(server), new_session(server), authorizer_for("")
+    first = new_session(server)
+    second = new_session(server)
+    nobody = authorizer_for("")
     ids = [server.create(nobody, session=first, service=LARGE) for _ in range(2)]
     with pytest.raises(RequestError, match="without a name of this session"):
         server.create(nobody, session=first, service=LARGE)
@@ -304,7 +307,8 @@ async def test_queries_that_arrive_together_cannot_pass_the_limit(
 ) -> None:
     monkeypatch.setattr(q, "SESSION_BYTES_MAX", 150_000)
     query = q.PreparedQuery(session=new_session(server), service=LARGE)
-    request, apply = q.PreparedQueryRequest(op=q.CREATE, query=query), server.apply
+    request = q.PreparedQueryRequest(op=q.CREATE, query=query)
+    apply = server.apply
     handler: Any = server.table[methods.PREPARED_QUERY_APPLY].handler
 
     async def slowly(type_: MessageType, command: Any) -> Any:
@@ -318,7 +322,8 @@ async def test_queries_that_arrive_together_cannot_pass_the_limit(
 
 
 def test_a_query_for_a_peer_fails_over_to_the_own_catalog_of_a_datacenter() -> None:
-    server, failover = QueryServerInMemory(), q.QueryDatacenterOptions(datacenters=["far"])
+    server = QueryServerInMemory()
+    failover = q.QueryDatacenterOptions(datacenters=["far"])
     server.create(name="q", service=q.ServiceQuery("ok-web", failover, peer="east"))
     server.execute("q", token="all")
     assert [(name, bool(sent.query.service.peer)) for name, sent in server.requests] == [

@@ -50,7 +50,8 @@ async def fill(pair: Pair) -> dict[Any, Any]:
 @pytest.mark.parametrize("setup", SETUPS)
 async def test_a_wiped_primary_erases_nothing(setup: str, recovery: str) -> None:
     async with federated(**SETUPS[setup]) as pair:
-        rows, backup = await fill(pair), pair.primary.backup()
+        rows = await fill(pair)
+        backup = pair.primary.backup()
         await pair.wipe_primary()
         await pair.primary.write("service-defaults", "new")
         for _ in range(2):
@@ -102,7 +103,8 @@ async def test_only_an_operator_of_a_secondary_may_accept_a_primary() -> None:
 async def test_a_weak_token_deletes_nothing(rules: str, datacenters: Any, repair: str) -> None:
     async with federated() as pair:
         weak, policy = await pair.primary.new_token(rules, datacenters=datacenters)
-        rows, pair.token = await fill(pair), weak
+        rows = await fill(pair)
+        pair.token = weak
         await asyncio.sleep(3)
         assert TOKEN_RULES in remedy_for(pair.secondary.problems()["intentions"])[0].text
         await pair.primary.deny("api", "db")
@@ -142,7 +144,8 @@ async def test_deletions_are_logged(caplog: pytest.LogCaptureFixture) -> None:
 
 async def test_services_that_a_failover_links_change_their_protocol() -> None:
     async with federated() as pair:
-        primary, failover = pair.primary, {"*": {"Service": "spare"}}
+        primary = pair.primary
+        failover = {"*": {"Service": "spare"}}
         await primary.write("service-resolver", "shop", Failover=failover)
         await primary.write("service-resolver", "other", Failover={"*": {"Service": "db"}})
         await pair.converged()

@@ -60,7 +60,9 @@ def test_retention_keeps_the_newest_good_ones_and_all_foreign_files(
     history: list[str], retain: int
 ) -> None:
     with tempfile.TemporaryDirectory() as directory:
-        path, good, foreign = Path(directory), [], []
+        path = Path(directory)
+        good = []
+        foreign = []
         for at_s, kind in enumerate(history):
             other = {"dc": {"dc": "dc1-b"}, "series": {"series": "f" * 8}}.get(kind, {})
             file = path / save(path, at_s + 10**6 * (kind == "future"), **other).file

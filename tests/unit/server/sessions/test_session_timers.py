@@ -27,8 +27,11 @@ class _Log:
     """Commits what timers apply, or fails."""
 
     def __init__(self) -> None:
-        self.store, self.ended, self.failures = Store(), list[str](), 0
-        self.datacenter, self.metrics = "dc1", Metrics()
+        self.store = Store()
+        self.ended: list[str] = []
+        self.failures = 0
+        self.datacenter = "dc1"
+        self.metrics = Metrics()
 
     async def apply(self, type_: MessageType, request: s.SessionRequest) -> None:
         assert (type_, request.op, request.datacenter) == (

@@ -79,7 +79,8 @@ def test_a_cluster_counts_as_new_only_if_all_voters_say_so() -> None:
 def test_only_a_later_generation_of_this_cluster_with_a_leader_sets_data_aside(
     lineage: Lineage, last_term: int, yields: bool
 ) -> None:
-    own, other = report("a"), report("b", "b", lineage=lineage, last_term=last_term)
+    own = report("a")
+    other = report("b", "b", lineage=lineage, last_term=last_term)
     assert bool(rules.successor(own, [other], has_managed_ca=False)) == yields
     assert not rules.successor(other, [own], has_managed_ca=False)
 
@@ -90,7 +91,8 @@ def test_a_cluster_without_an_id_does_not_yield_to_a_recovered_stranger() -> Non
 
 
 def test_an_upgraded_server_adopts_only_a_generation_that_it_has_followed() -> None:
-    others, own = [report("b", lineage=RECOVERED)], report("a", lineage=Lineage())
+    others = [report("b", lineage=RECOVERED)]
+    own = report("a", lineage=Lineage())
     assert rules.learned_lineage(own, others) == Lineage()
     assert rules.learned_lineage(replace(own, last_term=100_001), others) == RECOVERED
 
@@ -123,7 +125,8 @@ def test_a_copied_log_is_told_from_a_moved_one(tmp_path: Path) -> None:
 def test_an_earlier_directory_is_noticed_although_its_log_has_the_inode(
     tmp_path: Path, how: str
 ) -> None:
-    directory, earlier = tmp_path / "raft", tmp_path / "earlier"
+    directory = tmp_path / "raft"
+    earlier = tmp_path / "earlier"
 
     def run() -> None:
         directory.mkdir(exist_ok=True)

@@ -26,7 +26,8 @@ def server(name: str, host: str, **tags: str) -> Member:
     return Member(name, (host, 8301), common | {"id": f"id-{name}"} | tags, MemberStatus.ALIVE)
 
 
-S2, CONSUL = server("s2", "10.0.0.2"), server("s3", "10.0.0.3")
+S2 = server("s2", "10.0.0.2")
+CONSUL = server("s3", "10.0.0.3")
 LEFT = replace(S2, status=MemberStatus.LEFT)
 
 
@@ -38,7 +39,8 @@ class Lan:
         self.hosts = {"10.0.0.2": S2}
         self.dials = 0
         self.events: list[Kind] = []
-        self.member, self.local = self.hints.get, lambda: server("s1", "10.0.0.1")
+        self.member = self.hints.get
+        self.local = lambda: server("s1", "10.0.0.1")
         self.verified = VerifiedMembers(self, self, bool, lambda e: self.events.append(e.kind))
 
     async def verify(self, to: Destination, hint: Member | None) -> VerifiedServer:

@@ -23,7 +23,8 @@ def _older_build(monkeypatch: pytest.MonkeyPatch) -> None:
 
 async def verify(cluster: Cluster, **forged: object) -> VerifiedServer:
     server = cluster.first
-    to, hint = server.router.servers("dc1")[0].destination, replace(server.lan.local(), **forged)
+    to = server.router.servers("dc1")[0].destination
+    hint = replace(server.lan.local(), **forged)
     return await Verifier(server.config, server.network.dialer).verify(to, hint)
 
 

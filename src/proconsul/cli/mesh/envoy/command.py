@@ -182,7 +182,8 @@ class _Envoy:
     """One run of the command."""
 
     def __init__(self, parsed: Parsed, agent: Client) -> None:
-        self._flags, self._agent = parsed, agent
+        self._flags = parsed
+        self._agent = agent
         self._retry = StartupRetry(parsed["wait"], permissions_may_come=True)
         self._gateway = str(parsed["gateway"])
         self._service = str(parsed["service"])
@@ -275,7 +276,8 @@ class _Envoy:
         return str(gateway["ID"])
 
     def _register(self, kind: str) -> None:
-        lan, wan = self._flags["address"], self._flags["wan-address"]
+        lan = self._flags["address"]
+        wan = self._flags["wan-address"]
         service = {
             "Kind": kind,
             "Name": self._service,

@@ -37,7 +37,8 @@ class PrometheusListener:
 
 def parse_prometheus_flags(flags: Parsed) -> PrometheusListener:
     """Raises `CommandError`, which names the flag."""
-    path, port = flags["prometheus-scrape-path"], flags["prometheus-backend-port"]
+    path = flags["prometheus-scrape-path"]
+    port = flags["prometheus-backend-port"]
     if not path.startswith("/"):
         raise CommandError(f'-prometheus-scrape-path: "{path}" must begin with a slash')
     if port and not (port.isdecimal() and 0 < int(port) < 65536):
@@ -47,8 +48,10 @@ def parse_prometheus_flags(flags: Parsed) -> PrometheusListener:
 
 def _transport_socket(flags: Parsed) -> Mapping[str, Any] | None:
     """Envoy reads the files itself, since they may exist only in its container."""
-    certificate, key = flags["prometheus-cert-file"], flags["prometheus-key-file"]
-    file, directory = flags["prometheus-ca-file"], flags["prometheus-ca-path"]
+    certificate = flags["prometheus-cert-file"]
+    key = flags["prometheus-key-file"]
+    file = flags["prometheus-ca-file"]
+    directory = flags["prometheus-ca-path"]
     needed = (certificate, key, file or directory)
     if not any(needed):
         return None

@@ -62,7 +62,8 @@ def _addresses(instance: Any, space: str, kind: str) -> list[str]:
 
 
 def _credentials(args: Args) -> tuple[str, str, str | None]:
-    key, secret = args.get("access_key_id", ""), args.get("secret_access_key", "")
+    key = args.get("access_key_id", "")
+    secret = args.get("secret_access_key", "")
     if key and secret:
         return key, secret, args.get("session_token") or None
     key = os.environ.get("AWS_ACCESS_KEY_ID", "")

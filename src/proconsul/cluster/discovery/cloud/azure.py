@@ -30,21 +30,25 @@ SCALE_SET_API = "2018-10-01"
 
 def _look_up(args: Args, endpoint: ApiEndpoint | None, secrets: Secrets) -> list[str]:
     tag = (args.get("tag_name", ""), args.get("tag_value", ""))
-    group, scale_set = args.get("resource_group", ""), args.get("vm_scale_set", "")
+    group = args.get("resource_group", "")
+    scale_set = args.get("vm_scale_set", "")
     subscription = arg_or_env(args, "subscription_id", "ARM_SUBSCRIPTION_ID")
     if not subscription:
         raise DiscoveryError("subscription_id not provided as argument or environment variable")
-    by_tag, by_set = all(tag) and not group and not scale_set, group and scale_set and not any(tag)
+    by_tag = all(tag) and not group and not scale_set
+    by_set = group and scale_set and not any(tag)
     if not by_tag and not by_set:
         raise DiscoveryError(
             "unclear configuration. use (tag name and value) or (resouce_group and vm_scale_set)"
         )
     root = f"/subscriptions/{subscription}"
     if by_tag:
-        action, version = f"{root}/providers/Microsoft.Network/networkInterfaces", NETWORK_API
+        action = f"{root}/providers/Microsoft.Network/networkInterfaces"
+        version = NETWORK_API
     else:
         sets = f"{root}/resourceGroups/{group}/providers/microsoft.Compute/virtualMachineScaleSets"
-        action, version = f"{sets}/{scale_set}/networkInterfaces", SCALE_SET_API
+        action = f"{sets}/{scale_set}/networkInterfaces"
+        version = SCALE_SET_API
     connection = _connect(args, endpoint)
     secrets.append(str(connection.access_token))
     params = {"api-version": version}
@@ -80,7 +84,8 @@ def _connect(args: Args, endpoint: ApiEndpoint | None) -> Any:
         def conn_class(host: str, port: int, **options: Any) -> Any:
             """Replaces the host from which libcloud requests tokens, for which it has no setting."""
             if endpoint is not None:
-                host, port = endpoint.host, endpoint.port
+                host = endpoint.host
+                port = endpoint.port
                 options["secure"] = endpoint.is_secure
             made = plain(host, port, **{"timeout": REQUEST_S_MAX, **options})
             made.driver = AzureBaseDriver  # libcloud needs it to report a token that it cannot read

@@ -200,7 +200,8 @@ def driver(kind: str, endpoint: ApiEndpoint | None, *args: Any, **options: Any) 
     connection: Any = made.connection
     connection.timeout = REQUEST_S_MAX
     if endpoint is not None:
-        connection.host, connection.port = endpoint.host, endpoint.port
+        connection.host = endpoint.host
+        connection.port = endpoint.port
         connection.secure = endpoint.is_secure
     connection.connect()  # sends nothing yet, but applies the settings above
     refuse_errors(connection.connection)

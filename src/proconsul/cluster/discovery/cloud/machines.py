@@ -83,7 +83,8 @@ def _wanted(device: dict[str, Any], args: Args) -> bool:
 
 
 def _packet_addresses(device: dict[str, Any], kind: str) -> list[str]:
-    is_public, family = kind.startswith("public"), 6 if kind == "public_v6" else 4
+    is_public = kind.startswith("public")
+    family = 6 if kind == "public_v6" else 4
     return [
         found["address"]
         for found in device.get("ip_addresses") or ()

@@ -30,7 +30,8 @@ _SCALEWAY_STOPPED = ("stopped", "stopped in place", "stopping", "locked")
 
 def _digitalocean(args: Args, endpoint: ApiEndpoint | None, _secrets: Secrets) -> list[str]:
     cloud = driver("digitalocean", endpoint, args.get("api_token", ""), api_version="v2")
-    region, tag = args.get("region", ""), args.get("tag_name", "")
+    region = args.get("region", "")
+    tag = args.get("tag_name", "")
     out = []
     # libcloud's `list_nodes` omits the region's slug, which the filter needs
     for droplet in cloud._paginated_request("/v2/droplets", "droplets"):  # noqa: SLF001
@@ -48,7 +49,8 @@ def _linode(args: Args, endpoint: ApiEndpoint | None, _secrets: Secrets) -> list
     token = arg_or_env(args, "api_token", "LINODE_TOKEN")
     cloud = driver("linode", endpoint, token, api_version="4.0")
     kind = args.get("address_type", "") or "private_v4"
-    region, tag = args.get("region", ""), args.get("tag_name", "")
+    region = args.get("region", "")
+    tag = args.get("tag_name", "")
     out: list[str] = []
     for node in cloud.list_nodes():
         if (region and node.extra["location"] != region) or (tag and tag not in node.extra["tags"]):
@@ -68,7 +70,8 @@ def _scaleway(args: Args, endpoint: ApiEndpoint | None, _secrets: Secrets) -> li
         refuse_errors(cloud.connection.connection)
     region = args.get("region", "")
     path = f"/instance/v1/zones/{_SCALEWAY_ZONES.get(region, region)}/servers"
-    tag, kind = args.get("tag_name", ""), args.get("addr_type", "") or "private_v4"
+    tag = args.get("tag_name", "")
+    kind = args.get("addr_type", "") or "private_v4"
     out: list[str] = []
     for page in range(1, PAGES_MAX + 1):
         params = {"per_page": _SCALEWAY_PAGE, "page": page}
@@ -118,7 +121,8 @@ def _openstack(args: Args, endpoint: ApiEndpoint | None, _secrets: Secrets) -> l
     response = cloud._paginated_request(  # noqa: SLF001
         "/servers/detail", "servers", cloud.connection, {"status": "ACTIVE"}
     )
-    key, value = args.get("tag_key", ""), args.get("tag_value", "")
+    key = args.get("tag_key", "")
+    value = args.get("tag_value", "")
     return [
         address["addr"]
         for server in response["servers"]

@@ -19,7 +19,8 @@ HOUR_NS = 3_600_000_000_000
 LEAF_TTL_NS = 72 * HOUR_NS
 INTERMEDIATE_TTL_NS = 8760 * HOUR_NS
 ROOT_TTL_NS = 87600 * HOUR_NS
-LEAF_TTL_NS_MIN, LEAF_TTL_NS_MAX = HOUR_NS, 8760 * HOUR_NS
+LEAF_TTL_NS_MIN = HOUR_NS
+LEAF_TTL_NS_MAX = 8760 * HOUR_NS
 INTERMEDIATE_TTL_NS_MIN = 3 * HOUR_NS
 """Consul's servers check once per hour whether half of its validity is over."""
 CSR_PER_SECOND = 50.0
@@ -33,7 +34,8 @@ KEY_BITS_MAX = 8192
 """The largest RSA key that Go's TLS accepts. Larger ones take seconds to sign with, and hours to create."""
 SETTINGS_CHARS_MAX = 192 * 1024
 """The limit for all texts in the settings, which are parsed for every certificate that is signed."""
-_EC_BITS, _RSA_BITS = (224, 256, 384, 521), (2048, 4096)
+_EC_BITS = (224, 256, 384, 521)
+_RSA_BITS = (2048, 4096)
 
 
 class CaConfigError(DomainError):

@@ -55,7 +55,8 @@ class SpiffeServiceId(Struct, frozen=True):
     @property
     def common_name(self) -> str:
         """The common name, shortened to the length that certificates allow."""
-        service, namespace = _dns(self.service), self.namespace
+        service = _dns(self.service)
+        namespace = self.namespace
         spare = _SERVICE_NAME_MAX - len(namespace)
         return f"{service[:spare]}.svc.{namespace}.{self.host[:8]}.consul"
 
@@ -202,7 +203,8 @@ NAMES_MAX = 512
 """The limit for one certificate. An ingress gateway's has the names of all its hosts."""
 NAME_CHARS_MAX = 253
 _LABEL = re.compile(r"[a-z0-9_](?:[a-z0-9_-]{0,61}[a-z0-9_])?")
-_SERVER, _INGRESS = "server", "ingress"
+_SERVER = "server"
+_INGRESS = "ingress"
 _OF_SERVICES = frozenset({"service", "connect"})
 
 

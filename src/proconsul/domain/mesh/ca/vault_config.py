@@ -100,7 +100,8 @@ def auth_params(raw: Mapping[str, Any]) -> dict[str, str]:
         raise CaConfigError(
             f'auth method "{kind}" is not supported: use a Token, or one of {", ".join(_AUTH_METHODS)}'
         )
-    (needed, others), params = _AUTH_METHODS[kind], _fields("Params", method.get("params"))
+    (needed, others) = _AUTH_METHODS[kind]
+    params = _fields("Params", method.get("params"))
     given = {name: as_text(name, params.pop(_folded(name), None)) for name in needed + others}
     if any(params.values()):
         raise CaConfigError(f"AuthMethod.Params may contain only {', '.join(given)}")
@@ -113,7 +114,8 @@ def auth_params(raw: Mapping[str, Any]) -> dict[str, str]:
 
 
 def _access(fields: Mapping[str, Any]) -> VaultAccess:
-    token, method = _text(fields, "Token"), _fields("AuthMethod", fields.get("authmethod"))
+    token = _text(fields, "Token")
+    method = _fields("AuthMethod", fields.get("authmethod"))
     if not token and not method:
         raise CaConfigError("must provide a Vault token or configure a Vault auth method")
     if token and method:

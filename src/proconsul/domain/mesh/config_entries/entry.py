@@ -27,7 +27,10 @@ E = TypeVar("E", bound=GoStruct)
 
 WILDCARD = "*"
 DEFAULT_NAMESPACE = "default"
-UPSERT, UPSERT_CAS, DELETE, DELETE_CAS = "upsert", "upsert-cas", "delete", "delete-cas"
+UPSERT = "upsert"
+UPSERT_CAS = "upsert-cas"
+DELETE = "delete"
+DELETE_CAS = "delete-cas"
 
 META_PAIRS_MAX = 64
 META_KEY_LENGTH_MAX = 128

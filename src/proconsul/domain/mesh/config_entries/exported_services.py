@@ -21,7 +21,8 @@ from proconsul.util.gocase import go_lower
 from proconsul.util.goquote import go_quote as quote
 from proconsul.util.unsupported import NAMESPACES
 
-EXPORTED_SERVICES, EXPORTS_NAME = "exported-services", "default"
+EXPORTED_SERVICES = "exported-services"
+EXPORTS_NAME = "default"
 
 
 class ServiceConsumer(GoStruct, frozen=True, gc=False):

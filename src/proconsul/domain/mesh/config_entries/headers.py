@@ -16,7 +16,8 @@ from proconsul.util.goquote import go_quote as quote
 
 HEADER_NAME = re.compile(r"[-!#$%&'*+.^_`|~0-9A-Za-z]{1,256}")
 """A token of RFC 9110."""
-_HEADERS_MAX, _VALUE_BYTES_MAX = 1000, 16384
+_HEADERS_MAX = 1000
+_VALUE_BYTES_MAX = 16384
 """Envoy's limits."""
 _VARIABLE = re.compile(
     r"""%(

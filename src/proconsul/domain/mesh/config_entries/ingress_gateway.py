@@ -87,7 +87,8 @@ class IngressGatewayConfigEntry(ConfigEntry, frozen=True, gc=False):
 
     def upstream_config(self, service: IngressService) -> dict[str, Any]:
         """Returns the limits and the passive health check of a service, as an upstream's `config`."""
-        limits, check = dict[str, Any](), dict[str, Any]()
+        limits: dict[str, Any] = {}
+        check: dict[str, Any] = {}
         for level in (self.defaults or IngressServiceConfig(), service):
             limits |= {
                 name: limit
@@ -113,7 +114,8 @@ class IngressGatewayConfigEntry(ConfigEntry, frozen=True, gc=False):
             yield from self.defaults.passive_health_check.problems()
         ports: set[int] = set()
         for listener in self.listeners or ():
-            services, at = listener.services or [], f"(listener on port {listener.port})"
+            services = listener.services or []
+            at = f"(listener on port {listener.port})"
             if listener.port in ports:
                 yield f"port {listener.port} declared on two listeners"
             ports.add(listener.port)

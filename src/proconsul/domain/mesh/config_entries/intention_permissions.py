@@ -14,7 +14,8 @@ from proconsul.compat.capabilities import Capability
 from proconsul.domain.base import GoStruct
 from proconsul.domain.fields import Tag
 
-ALLOW, DENY = "allow", "deny"
+ALLOW = "allow"
+DENY = "deny"
 SOURCE_CONSUL = "consul"
 
 

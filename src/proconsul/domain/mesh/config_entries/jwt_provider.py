@@ -226,10 +226,8 @@ def _remote_problems(remote: RemoteJWKS) -> Iterator[str]:
     except ValueError as error:
         yield f"Remote JWKS URI is {'invalid' if remote.uri else 'required'}: {error}"
         return
-    retries, cluster = (
-        remote.retry_policy or JWKSRetryPolicy(),
-        remote.jwks_cluster or JWKSCluster(),
-    )
+    retries = remote.retry_policy or JWKSRetryPolicy()
+    cluster = remote.jwks_cluster or JWKSCluster()
     backoff = retries.retry_policy_back_off or RetryPolicyBackOff()
     yield from _range_problems(
         RequestTimeoutMs=remote.request_timeout_ms, NumRetries=retries.num_retries

@@ -11,7 +11,8 @@ from proconsul.util.goquote import go_quote as quote
 
 RING_SIZE_MAX = 8 << 20
 """Envoy's limit, and its default for the maximum."""
-MINIMUM_RING_SIZE_MAX, CHOICE_COUNT_MAX = 1 << 18, 1024
+MINIMUM_RING_SIZE_MAX = 1 << 18
+CHOICE_COUNT_MAX = 1024
 """Callers and shared gateways spend memory on each entry of a ring, and time on each choice of a request."""
 HASH_POLICIES = ("ring_hash", "maglev")
 _POLICIES = ("round_robin", "least_request", "random", *HASH_POLICIES)
@@ -54,7 +55,8 @@ class HashPolicy(GoStruct, frozen=True, gc=False):
 
     def problems(self) -> Iterator[str]:
         """Yields what is wrong with the policy."""
-        field, cookie = quote(self.field), self.cookie_config or CookieConfig()
+        field = quote(self.field)
+        cookie = self.cookie_config or CookieConfig()
         if self.field and self.field not in _FIELDS:
             yield f"{field} is not a supported field: use {', '.join(_FIELDS)}"
         if self.source_ip and self.field:
@@ -90,7 +92,8 @@ class LoadBalancer(GoStruct, frozen=True, gc=False):
 
     def problems(self) -> Iterator[str]:
         """Yields Consul's errors, and errors for values that Envoy would reject."""
-        policy, bad = quote(self.policy), "Bad LoadBalancer configuration"
+        policy = quote(self.policy)
+        bad = "Bad LoadBalancer configuration"
         if self.policy and self.policy not in _POLICIES:
             yield f"Bad LoadBalancer policy: {policy} is not supported: use {', '.join(_POLICIES)}"
         if ring := self.ring_hash_config:

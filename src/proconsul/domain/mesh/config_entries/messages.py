@@ -108,7 +108,8 @@ class _Values:
 
     def raw(self) -> bytes:
         size = msgpack.size_of_first(self._rest)
-        found, self._rest = self._rest[:size], self._rest[size:]
+        found = self._rest[:size]
+        self._rest = self._rest[size:]
         return bytes(found)
 
     def string(self) -> str:
@@ -146,7 +147,8 @@ class ConfigEntryRequest(SelfMarshalled, frozen=True, gc=False):
     @override
     def from_wire(cls, data: bytes | memoryview) -> Self:
         values = _Values(data)
-        kind, body = values.string(), decode(values.raw(), _RequestBody)
+        kind = values.string()
+        body = decode(values.raw(), _RequestBody)
         if kind in unsupported.KINDS:  # they can only be deleted
             head = decode(_struct(body.Entry), c.ConfigEntry)
             entry = to_delete(kind, head.name, head.modify_index)
@@ -171,7 +173,8 @@ def open_request(data: bytes | memoryview) -> tuple[str, str, bytes]:
     The kind may be one that only later versions know. Raises `WireError`.
     """
     values = _Values(data)
-    kind, body = values.string(), decode(values.raw(), _RequestBody)
+    kind = values.string()
+    body = decode(values.raw(), _RequestBody)
     return body.Op, kind, _struct(body.Entry)
 
 
@@ -256,7 +259,8 @@ class IndexedConfigEntries(_Response, frozen=True, gc=False):
     def from_wire(cls, data: bytes | memoryview) -> Self:
         values = _Values(data)
         values.raw()  # the number of entries
-        kind, body = values.string(), decode_large(values.raw(), _ListBody)
+        kind = values.string()
+        body = decode_large(values.raw(), _ListBody)
         entries = (_listed(kind or _kind_in(raw), raw) for raw in body.entries or ())
         return cls(kind=kind, entries=tuple(entries), **_fields_of(body))
 
@@ -297,11 +301,13 @@ class IndexedGenericConfigEntries(_Response, frozen=True, gc=False):
     @classmethod
     @override
     def from_wire(cls, data: bytes | memoryview) -> Self:
-        values, entries = _Values(data), list[c.ConfigEntry]()
+        values = _Values(data)
+        entries: list[c.ConfigEntry] = []
         lacking = []
         for _ in range(decode(values.raw(), int)):
             kind = values.string()
-            struct, fields = _struct(values.raw()), list[str]()
+            struct = _struct(values.raw())
+            fields: list[str] = []
             if kind in c.ENTRY_TYPES:
                 entry, unknown = decode_whole(struct, c.ENTRY_TYPES[kind])
                 entries.append(entry)

@@ -75,7 +75,8 @@ def resolve(request: ServiceConfigRequest, find: Find) -> ServiceConfigResponse:
     proxy = find(c.PROXY_DEFAULTS, c.PROXY_CONFIG_GLOBAL) or c.ProxyConfigEntry()
     service = find(c.SERVICE_DEFAULTS, request.name) or c.ServiceConfigEntry()
     central = service.upstream_config or UpstreamConfiguration()
-    settings, protocol = _overlaid(proxy, service), default_protocol(proxy)
+    settings = _overlaid(proxy, service)
+    protocol = default_protocol(proxy)
     if request.upstream_service_names is not UNSET and not request.upstream_ids:
         named = _named_configs(request, central, protocol, find, settings) or None
         return replace(
@@ -95,7 +96,8 @@ def resolve(request: ServiceConfigRequest, find: Find) -> ServiceConfigResponse:
 
 def _overlaid(proxy: c.ProxyConfigEntry, service: c.ServiceConfigEntry) -> ServiceConfigResponse:
     """Returns the settings of all proxies, replaced by the service's own where it has some."""
-    config, own = proxy.config, service.proxy_config()
+    config = proxy.config
+    own = service.proxy_config()
     if protocol := service.protocol or default_protocol(proxy):
         own["protocol"] = protocol
     if own:
@@ -143,7 +145,8 @@ def _named_configs(
     asked = request.upstream_service_names or ()
     if not asked and TRANSPARENT not in (request.mode, settings.mode):
         return []
-    names, others = [(row.peer, row.service_name.name) for row in asked], ("", c.WILDCARD)
+    names = [(row.peer, row.service_name.name) for row in asked]
+    others = ("", c.WILDCARD)
     names += ((override.peer or "", override.name) for override in central.overrides or ())
     configs = _upstream_configs(request, names, central, global_protocol, find)
     configs |= _upstream_configs(request, [others], central, None, find)
@@ -172,7 +175,8 @@ def _upstream_configs(
     if request.mesh_gateway and request.mesh_gateway.mode:
         defaults.pop("mesh_gateway", None)  # the proxy's own mode yields only to an override
     overrides = {override.key: override for override in central.overrides or ()}
-    configs, chars = {}, 0
+    configs = {}
+    chars = 0
     for peer, name in dict.fromkeys(names):
         config = defaults
         if override := overrides.get((go_lower(peer), go_lower(name))):

@@ -18,7 +18,8 @@ from proconsul.util.gocase import go_lower
 from proconsul.util.goquote import go_quote as quote
 
 SERVICE_FAILOVER = "service-failover"
-NEAREST, NONE = "nearest", "none"
+NEAREST = "nearest"
+NONE = "none"
 
 
 class ServiceFailoverConfigEntry(ConfigEntry, frozen=True, gc=False):

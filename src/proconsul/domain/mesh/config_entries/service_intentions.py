@@ -233,7 +233,8 @@ def _permission_problems(where: str, permission: IntentionPermission) -> Iterato
     yield from _jwt_problems(f"{where}.JWT", permission.jwt)
     if permission.action == DENY and provider_names(permission.jwt):
         yield f"{where}.JWT needs the Action 'allow', since a caller could avoid a denial by sending no token"
-    http, where = permission.http, f"{where}.HTTP"
+    http = permission.http
+    where = f"{where}.HTTP"
     if http is None:
         yield f"{where} is required"
         return

@@ -153,7 +153,8 @@ def _redirect_problems(
 def _failover_problems(
     entry: ServiceResolverConfigEntry, subset: str, to: ServiceResolverFailover
 ) -> Iterator[str]:
-    subsets, bad = entry.subsets or {}, f"Bad Failover[{quote(subset)}]"
+    subsets = entry.subsets or {}
+    bad = f"Bad Failover[{quote(subset)}]"
     if subset != WILDCARD and subset not in subsets:
         yield f"{bad}: not a valid subset"
     if not (to.service or to.service_subset or to.namespace or to.datacenters or to.targets):

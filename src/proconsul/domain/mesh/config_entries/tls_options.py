@@ -58,7 +58,8 @@ class TlsOptions(GoStruct, frozen=True, gc=False):
         return max(lows) <= min(highs) and (min(highs) == "TLSv1_3" or bool(suites))
 
     def _versions(self) -> tuple[str, str]:
-        low, high = self.tls_min_version, self.tls_max_version
+        low = self.tls_min_version
+        high = self.tls_max_version
         return (
             low if low in TLS_VERSIONS else "TLSv1_2",
             high if high in TLS_VERSIONS else "TLSv1_3",

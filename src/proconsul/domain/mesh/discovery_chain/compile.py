@@ -89,7 +89,8 @@ def compile_chain(request: t.CompileRequest, entries: t.ChainEntries) -> t.Compi
         if balancer := next(hashing, None):
             graph.spend_on_copy(balancer)
             nodes[key] = replace(nodes[key], load_balancer=balancer)
-    first, defaults = nodes[start.key].resolver, entries.service(request.service)
+    first = nodes[start.key].resolver
+    defaults = entries.service(request.service)
     return replace(
         chain,
         partition=request.partition,
@@ -118,14 +119,16 @@ def _merged_splits(request: t.CompileRequest, graph: Graph) -> Splits:
         for node in graph.nodes.values()
         if node.type == t.SPLITTER
     }
-    count, changed = 0, True
+    count = 0
+    changed = True
     while changed:
         changed = False
         for key, own in splits.items():
             inner = [splits[split.next_node] for split in own if split.next_node in splits]
             if inner:
                 more = sum(map(len, inner)) - len(inner)
-                count, changed = count + more, True
+                count = count + more
+                changed = True
                 if len(own) + more > SPLITS_MAX or count > MERGED_SPLITS_MAX:
                     raise ChainError(
                         f"discovery chain {go_quote(request.service)} splits requests into more than "
@@ -175,7 +178,8 @@ def _shown_node(
     request: t.CompileRequest,
     entries: t.ChainEntries,
 ) -> t.DiscoveryGraphNode:
-    resolver, entry = None, NO_RESOLVER
+    resolver = None
+    entry = NO_RESOLVER
     if node.target is not None:
         entry = entries.resolver(node.target.service) or NO_RESOLVER
         resolver = t.DiscoveryResolver(
@@ -252,7 +256,8 @@ def _gateway_mode(target: Target, request: t.CompileRequest, entries: t.ChainEnt
     is_local = target.datacenter == request.use_datacenter and not request.partition
     if is_local or _external_sni(target, entries):
         return None
-    defaults, proxy = entries.service(target.service), entries.proxy
+    defaults = entries.service(target.service)
+    proxy = entries.proxy
     own = "" if defaults is None else defaults.mesh_gateway.mode
     configured = own or ("" if proxy is None else proxy.mesh_gateway.mode)
     return configured or (target.neighbor.gateway_mode if target.neighbor else "")
@@ -276,7 +281,8 @@ def _is_default(resolver: ServiceResolverConfigEntry) -> bool:
 
 def _customization(request: t.CompileRequest, entries: t.ChainEntries, graph: Graph) -> str:
     """Returns a hash of the overrides that changed the chain; "" if none did."""
-    mode, timeout_ns = request.override_mesh_gateway, request.override_connect_timeout_ns
+    mode = request.override_mesh_gateway
+    timeout_ns = request.override_connect_timeout_ns
 
     def has_other_mode(target: Target) -> bool:
         return _gateway_mode(target, request, entries) not in (None, mode)

@@ -75,8 +75,12 @@ class Target:
         partition: str = "",
         peer: str = "",
     ) -> None:
-        self.service, self.subset, self.partition = service, subset, partition
-        self.namespace, self.datacenter, self.peer = namespace, "" if peer else datacenter, peer
+        self.service = service
+        self.subset = subset
+        self.partition = partition
+        self.namespace = namespace
+        self.datacenter = "" if peer else datacenter
+        self.peer = peer
         self.neighbor: Neighbor | None = None
         """Only set if a `service-failover` entry has added the target."""
         place = f"external.{peer}" if peer else datacenter
@@ -95,7 +99,9 @@ class Node:
     __slots__ = ("failover", "key", "name", "nearest", "routes", "splits", "target", "type")
 
     def __init__(self, type_: str, name: str, target: Target | None = None) -> None:
-        self.type, self.name, self.key = type_, name, f"{type_}:{name}"
+        self.type = type_
+        self.name = name
+        self.key = f"{type_}:{name}"
         self.target = target
         """Only set for a resolver."""
         self.failover: Sequence[str] = ()
@@ -132,10 +138,14 @@ class Graph:
         partition: str = "",
         loaded: Callable[[], Container[str]] | None = None,
     ) -> None:
-        self._partition, self._loaded = partition, loaded
+        self._partition = partition
+        self._loaded = loaded
         self._peer_targets: dict[str, Target] = {}
-        self._service, self._datacenter, self._entries = service, datacenter, entries
-        self._plain, self._cost_max = plain, cost_max
+        self._service = service
+        self._datacenter = datacenter
+        self._entries = entries
+        self._plain = plain
+        self._cost_max = cost_max
         self.cost = 0
         """The work so far, in the units of `COST_MAX`."""
         self._default_protocol = protocol_of(None, entries.proxy)
@@ -185,10 +195,12 @@ class Graph:
     def _start(self) -> Node:
         router = self._entries.router(self._service)
         if router is not None and self._plain:
-            router, self.is_reduced = None, True
+            router = None
+            self.is_reduced = True
         if router is None:
             return self._split_or_resolve(self._service)
-        node, routes = Node(ROUTER, _qualified(router.name, DEFAULT_NAMESPACE, self._partition)), []
+        node = Node(ROUTER, _qualified(router.name, DEFAULT_NAMESPACE, self._partition))
+        routes = []
         self._record_protocol(router.name)
         for route in (*(router.routes or ()), _default_route(router, self._partition)):
             to = route.destination or ServiceRouteDestination()

@@ -35,7 +35,9 @@ from proconsul.domain.mesh.config_entries.load_balancer import LoadBalancer
 from proconsul.domain.mesh.config_entries.service_splitter import Weight
 from proconsul.domain.options import QueryMeta
 
-ROUTER, SPLITTER, RESOLVER = "router", "splitter", "resolver"
+ROUTER = "router"
+SPLITTER = "splitter"
+RESOLVER = "resolver"
 
 
 class DiscoveryFailover(GoStruct, frozen=True, gc=False):

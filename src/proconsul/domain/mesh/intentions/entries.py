@@ -53,7 +53,8 @@ def intention_of(entry: ServiceIntentionsConfigEntry, source: SourceIntention) -
         source_partition=source.partition or UNSET,
         destination_partition=entry.partition or UNSET,
     )
-    created, updated = source.raw_legacy_create_time, source.raw_legacy_update_time
+    created = source.raw_legacy_create_time
+    updated = source.raw_legacy_update_time
     if not (is_nil(created) or is_nil(updated)):
         intention = replace(intention, raw_created_at=created, raw_updated_at=updated)
     if intention.unsupported_condition:

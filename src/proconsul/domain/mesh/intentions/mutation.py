@@ -66,10 +66,12 @@ def written_over(
         for old in stored.sources or ()
         if old.legacy_id and not is_nil(old.raw_legacy_create_time)
     }
-    sources, lost_id = list(entry.sources or ()), False
+    sources = list(entry.sources or ())
+    lost_id = False
     for at, new in enumerate(sources):
         if new.legacy_id and ids.get((new.peer, new.name), new.legacy_id) != new.legacy_id:
-            sources[at], lost_id = new.without_id(), True
+            sources[at] = new.without_id()
+            lost_id = True
         elif new.legacy_id in times:
             sources[at] = replace(new, raw_legacy_create_time=times[new.legacy_id])
     return replace(entry, sources=sources or entry.sources), lost_id
@@ -116,7 +118,8 @@ def _is_valid_permission(permission: IntentionPermission) -> bool:
     http = permission.http
     if http is None or permission.action not in _ACTIONS or not http.is_understood:
         return False
-    methods, headers = http.methods or [], http.header or []
+    methods = http.methods or []
+    headers = http.header or []
     alternatives: list[tuple[object, ...]] = [(http.path_exact, http.path_prefix, http.path_regex)]
     alternatives += [(h.present, h.exact, h.prefix, h.suffix, h.contains, h.regex) for h in headers]
     return (

@@ -36,15 +36,21 @@ from proconsul.domain.options import QueryMeta, WriteRequest
 from proconsul.util.gocase import go_lower
 from proconsul.wire.gotime import ZERO_TIME_NS, decode_time, encode_time
 
-ALLOW, DENY = intention_permissions.ALLOW, intention_permissions.DENY
+ALLOW = intention_permissions.ALLOW
+DENY = intention_permissions.DENY
 SOURCE_CONSUL = intention_permissions.SOURCE_CONSUL
-CREATE, UPDATE, DELETE = "create", "update", "delete"
-UPSERT, DELETE_ALL = "upsert", "delete-all"
+CREATE = "create"
+UPDATE = "update"
+DELETE = "delete"
+UPSERT = "upsert"
+DELETE_ALL = "delete-all"
 """Since Consul 1.9. The first names an intention by its services. The second ends the migration."""
-FORMAT_KEY, FORMAT_ENTRIES = "intention-format", "config-entry"
+FORMAT_KEY = "intention-format"
+FORMAT_ENTRIES = "config-entry"
 """The row of system metadata that marks a datacenter as migrated: all its intentions are in entries."""
 ORIGIN_ENTRIES = "config"
-MATCH_SOURCE, MATCH_DESTINATION = "source", "destination"
+MATCH_SOURCE = "source"
+MATCH_DESTINATION = "destination"
 WILDCARD = "*"
 DEFAULT_NAMESPACE = "default"
 LATER_FIELDS = (

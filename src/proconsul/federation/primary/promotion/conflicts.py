@@ -89,10 +89,8 @@ async def _read_both(context: ServerContext, token: str) -> list[_Comparison]:
     if context.config.connect.enabled:
         await context.primary.check(token, "intention")
         _, theirs = await IntentionReplica(context).fetch(0, token)
-        ours, accessors = (
-            store.intentions.stored().value,
-            map(attrgetter, ("id", "hash", "summary")),
-        )
+        ours = store.intentions.stored().value
+        accessors = map(attrgetter, ("id", "hash", "summary"))
         if store.intentions.is_migrated != theirs.is_migrated:  # another form is not a conflict
             ours = Stored([], list(as_entries(*ours)))
             theirs = theirs._replace(rows=[], entries=list(as_entries(theirs.rows, theirs.entries)))
@@ -117,12 +115,14 @@ def _conflicts(rows: _Comparison, promotion: Promotion, datacenter: str) -> Step
     copied_index = (
         dict(promotion.replicated).get(rows.kind, 0) if promotion.previous == datacenter else 0
     )
-    theirs, found = {rows.key(row): row for row in rows.theirs}, []
+    theirs = {rows.key(row): row for row in rows.theirs}
+    found = []
     for row in rows.ours:
         other = theirs.pop(rows.key(row), None)
         if other is None or rows.version(other) != rows.version(row):
             difference = "only-here" if other is None else "different"
-            superseded, text = row.modify_index <= copied_index, to_json(json_view(row)).decode()
+            superseded = row.modify_index <= copied_index
+            text = to_json(json_view(row)).decode()
             found.append(
                 Conflict(promotion.epoch, rows.kind, rows.name(row), difference, superseded, text)
             )

@@ -24,10 +24,8 @@ from proconsul.server.subsystem import Subsystem
 
 def primary_status(context: ServerContext) -> p.PrimaryStatus:
     """Returns what this server knows. A handover that was given up is shown until the next one."""
-    epoch, last = (
-        context.membership.refresh().roles.latest.epoch,
-        context.store.metadata.get(p.HANDOVER).value,
-    )
+    epoch = context.membership.refresh().roles.latest.epoch
+    last = context.store.metadata.get(p.HANDOVER).value
     return p.PrimaryStatus(
         context.config.identity.primary_datacenter,
         epoch,
@@ -47,7 +45,10 @@ class Promotions:
         planner: Planner,
         catch_up: Callable[[], Awaitable[None]],
     ) -> None:
-        self._context, self._raft, self._planner, self._catch_up = context, raft, planner, catch_up
+        self._context = context
+        self._raft = raft
+        self._planner = planner
+        self._catch_up = catch_up
         self._identity = context.config.identity
 
     def to_decider(self, request: p.PromoteRequest) -> p.PromoteRequest:
@@ -101,7 +102,8 @@ class Promotions:
         return True
 
     def _require_management(self, call: Call) -> None:
-        acl, here = self._context.config.acl, self._identity.datacenter
+        acl = self._context.config.acl
+        here = self._identity.datacenter
         if not acl.enabled or (call.authorizer.operator_write() and call.authorizer.acl_write()):
             return
         reason = f'the token needs operator = "write" and acl = "write" in {here}'

@@ -97,7 +97,8 @@ async def _drive(context: ServerContext, handover: Handover) -> None:
 
 async def _wait_for_target(context: ServerContext, handover: Handover) -> int:
     """Returns the target's Raft index once it has everything. Raises `DomainError` at the deadline."""
-    target, reason = handover.target, "it did not respond"
+    target = handover.target
+    reason = "it did not respond"
     request = PromoteRequest(
         datacenter=target,
         target=target,

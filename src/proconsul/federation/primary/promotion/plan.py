@@ -54,8 +54,11 @@ class Planner:
         exchange: RoleExchange,
         replicators: Mapping[str, Replicator],
     ) -> None:
-        self._context, self._gossip, self._routes = context, gossip, routes
-        self._exchange, self._replicators = exchange, replicators
+        self._context = context
+        self._gossip = gossip
+        self._routes = routes
+        self._exchange = exchange
+        self._replicators = replicators
         self._identity = context.config.identity
 
     async def facts(self, request: PromoteRequest, call: Call) -> ServerFacts:
@@ -106,7 +109,8 @@ class Planner:
         ]
         results = await run_concurrently("inspect", (self._inspect(to, request) for to in alive))
         responses = dict(zip(alive, results, strict=True))
-        latest, primary = self._context.membership.roles.latest, self._identity.primary_datacenter
+        latest = self._context.membership.roles.latest
+        primary = self._identity.primary_datacenter
         if primary == request.target and (latest.primary == primary or not request.force):
             return PromotionPlan(primary, primary)
         findings = dict(self._findings(request, members, responses))
@@ -147,7 +151,8 @@ class Planner:
         responses: Mapping[Destination, ServerFacts | RemoteError | None],
     ) -> Iterator[tuple[str, bool]]:
         """Yields each finding about the software and settings, and whether it is a reason to refuse."""
-        target, primary = request.target, self._identity.primary_datacenter
+        target = request.target
+        primary = self._identity.primary_datacenter
         consul = consul_agents(members)
         for server, facts in responses.items():
             name = f"{server.node}.{server.datacenter}"
@@ -185,7 +190,8 @@ class Planner:
         responses: Mapping[Destination, ServerFacts | RemoteError | None],
     ) -> Iterator[tuple[str, bool]]:
         """Yields the findings about servers and datacenters that are absent or not ready."""
-        target, primary = request.target, self._identity.primary_datacenter
+        target = request.target
+        primary = self._identity.primary_datacenter
         responding = {server.datacenter for server, facts in responses.items() if facts is not None}
         inspected = {
             (to.datacenter, to.node) for to, facts in responses.items() if facts is not None
@@ -235,18 +241,17 @@ class Planner:
                 )
 
     def _lacks_first_copy(self) -> bool:
-        config, store = self._context.config, self._context.store
+        config = self._context.config
+        store = self._context.store
         lacks_acls = config.acl.enabled and not store.acl.token_by_secret(ANONYMOUS_SECRET).value
         return lacks_acls or (config.connect.enabled and not store.connect.active_root().value)
 
     def _problems(
         self, request: PromoteRequest, server: Destination, facts: ServerFacts
     ) -> Iterator[str]:
-        config, primary, target = (
-            self._context.config,
-            self._identity.primary_datacenter,
-            request.target,
-        )
+        config = self._context.config
+        primary = self._identity.primary_datacenter
+        target = request.target
         if facts.primary != primary and not request.force:
             yield f"has {facts.primary} as its primary, not {primary}: correct its primary_datacenter"
         if (facts.acls, facts.connect) != (config.acl.enabled, config.connect.enabled):

@@ -44,10 +44,14 @@ class _Removals:
     def __init__(
         self, context: ServerContext, gossip: ServerGossip, exchange: RoleExchange
     ) -> None:
-        self._context, self._gossip, self._exchange = context, gossip, exchange
+        self._context = context
+        self._gossip = gossip
+        self._exchange = exchange
 
     async def remove(self, request: RemovalRequest, call: Call) -> Removal:
-        context, authorizer, target = self._context, call.authorizer, request.target
+        context = self._context
+        authorizer = call.authorizer
+        target = request.target
         if context.config.acl.enabled and not (
             authorizer.operator_write() and authorizer.acl_write()
         ):
@@ -70,15 +74,18 @@ class _Removals:
         return replace(plan, unconfirmed=self._all_except(target, confirmed))
 
     async def _plan(self, request: RemovalRequest) -> Removal:
-        context, target = self._context, request.target
+        context = self._context
+        target = request.target
         if target == context.datacenter:
             return Removal(
                 f"{target} is the primary: first make another datacenter the primary with"
                 " `proconsul federation promote`"
             )
-        stored, invitations = await stored_rows(context), invitations_to(context, target)
+        stored = await stored_rows(context)
+        invitations = invitations_to(context, target)
         tokens = tuple(accessor for accessor, row in stored.items() if row.datacenter == target)
-        record, known = context.membership.refresh(), self._datacenters()
+        record = context.membership.refresh()
+        known = self._datacenters()
         # A datacenter that joined after a recovered primary's snapshot can still prove that it belongs.
         recovery = context.store.metadata.get(RECOVERY).value
         may_be_unknown = request.force or (recovery and not recovery.is_confirmed)

@@ -26,7 +26,8 @@ if TYPE_CHECKING:
 
 log = logging.getLogger("proconsul.federation")
 
-RECHECK_S, RETRY_S = 600.0, 2.0
+RECHECK_S = 600.0
+RETRY_S = 2.0
 
 
 async def purge(context: ServerContext, datacenter: str) -> None:
@@ -75,7 +76,8 @@ async def logins_of(context: ServerContext, datacenter: str) -> list[str]:
 async def purge_forever(context: ServerContext) -> None:
     """Finishes removals that were interrupted, or undone by a restore. Runs on every leader."""
     while True:
-        removed, pause_s = context.membership.refresh().roles.removed, RECHECK_S
+        removed = context.membership.refresh().roles.removed
+        pause_s = RECHECK_S
         try:
             for datacenter in sorted(removed):
                 await purge(context, datacenter)

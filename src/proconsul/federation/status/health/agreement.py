@@ -96,7 +96,8 @@ def _roots(owner: Beliefs, other: Beliefs) -> Iterator[Probe]:
 
 
 def _gossip_keys(ours: Beliefs, theirs: Beliefs) -> Iterator[Probe]:
-    own, other = ours.gossip_keys, theirs.gossip_keys
+    own = ours.gossip_keys
+    other = theirs.gossip_keys
     if own and other and not (own.used in other.accepted and other.used in own.accepted):
         failure = faults.gossip_keys_differ(ours.datacenter, theirs.datacenter, ours.primary)
         keys = f"{own.used} on {_name(ours)} and {other.used} on {_name(theirs)}"

@@ -40,7 +40,8 @@ class Finding(StrEnum):
 
     def row(self, reason: str, remedy: Remedy) -> Probe:
         """Returns the row of the report."""
-        text, fault = remedy_text(remedy), f"{HEALTH}/{self}"
+        text = remedy_text(remedy)
+        fault = f"{HEALTH}/{self}"
         return Probe(
             part=HEALTH, cause=self.value, reason=reason, remedy=text, steps=remedy, fault=fault
         )

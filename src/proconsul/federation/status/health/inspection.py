@@ -55,15 +55,19 @@ class Inspector:
         standing: Standing,
     ) -> None:
         self._standing = standing
-        self._context, self._network, self._locator = context, network, locator
-        self._replicators, self._authority = replicators, CertificateAuthority(context)
+        self._context = context
+        self._network = network
+        self._locator = locator
+        self._replicators = replicators
+        self._authority = CertificateAuthority(context)
         self._roll_call = SingleFlight.of_task(
             "roll-call", lambda: roll_call(context, network.gossip.lan), context.spawn, 0.0
         )
 
     async def inspect(self, *, is_quiet: bool) -> Inspection:
         """The leader also checks its datacenter's CAs, machines and replication. Raises `ProconsulError`."""
-        context, found = self._context, list(self._stall())
+        context = self._context
+        found = list(self._stall())
         found += self._integrity()
         if is_leader := context.is_leader:
             machines, replication, signer = await gather_in_order(
@@ -101,8 +105,10 @@ class Inspector:
 
     def beliefs(self) -> Beliefs:
         """Returns what this server would act on."""
-        context, wan = self._context, self._network.gossip.wan
-        record, identity = context.membership.refresh(), context.config.identity
+        context = self._context
+        wan = self._network.gossip.wan
+        record = context.membership.refresh()
+        identity = context.config.identity
         keys = wan.keyring.fingerprints if wan and wan.keyring else ()
         ended = sorted({*record.revocations, *record.roles.removed})
         return Beliefs(
@@ -129,7 +135,8 @@ class Inspector:
         return found | {context.datacenter: tuple(map(host_port, own))}
 
     def _roots(self) -> Iterator[tuple[str, TrustedKeys]]:
-        roots, signer = self._context.store.connect.roots().value, self._authority.signer()
+        roots = self._context.store.connect.roots().value
+        signer = self._authority.signer()
         if signer and (root := signer.root_in(roots)):
             yield "the mesh", TrustedKeys(root.id, tuple(row.id for row in roots))
         if (trust := self._context.membership.current.trust).roots:
@@ -139,7 +146,8 @@ class Inspector:
             )
 
     def _stall(self) -> Iterator[Probe]:
-        context, node = self._context, self._context.config.identity.node_name
+        context = self._context
+        node = self._context.config.identity.node_name
         if (reason := context.stall.reason) and reason != QUARANTINED:
             restart = provided(NO_HELP, remedies.restart_agent(context.datacenter, [node]))
             yield Finding.STALLED.row(
@@ -163,8 +171,10 @@ class Inspector:
             )
 
     def _authorities(self) -> Iterator[Probe]:
-        context, signer = self._context, self._authority.signer()
-        root, name = context.store.connect.active_root().value, context.datacenter
+        context = self._context
+        signer = self._authority.signer()
+        root = context.store.connect.active_root().value
+        name = context.datacenter
         automatic = wait("it is replaced automatically")
         rotate = remedies.investigate(
             "rotate it with `proconsul connect ca set-config` in the primary"
@@ -194,7 +204,8 @@ class Inspector:
     async def _replication(self, is_quiet: bool) -> list[Probe]:
         if is_quiet:  # the matrix has rows of its own for this
             return []
-        name, found = self._context.datacenter, await problems(self._context, self._replicators())
+        name = self._context.datacenter
+        found = await problems(self._context, self._replicators())
         return [
             Finding.REPLICATION.row(
                 f"the copy of {', '.join(kinds)} in {name} is not in sync: {reason}",

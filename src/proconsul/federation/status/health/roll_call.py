@@ -53,7 +53,8 @@ async def roll_call(context: ServerContext, lan: GossipPool) -> list[Probe]:
     checks = await _ask(lan, capable & listed.keys(), len(capable))
     gateways = context.store.catalog.mesh_gateways().value
     found = [_namesake(row) for row in members if row.enrolment_id != listed[row.node].enrolment_id]
-    leader, now_s = context.config.identity.node_name, context.unix_ns() / 1e9
+    leader = context.config.identity.node_name
+    now_s = context.unix_ns() / 1e9
     absent = listed.keys() - alive.keys()
     departed = {node for node in absent if context.store.metadata.get(DEPARTED_PODS, node).value}
     for node in scaled_away(listed.keys(), departed, context.config.bootstrap_expect):
@@ -98,7 +99,8 @@ async def _ask(lan: GossipPool, nodes: set[str], responders: int) -> dict[str, S
 
 def _namesake(earlier: ListedMachine) -> Probe:
     """An operator decides, because a revocation is final, and a wrong clock can reverse the order."""
-    name, key = f"{earlier.datacenter}/{earlier.node}", earlier.key_id[:16]
+    name = f"{earlier.datacenter}/{earlier.node}"
+    key = earlier.key_id[:16]
     return Finding.MACHINE_NAMESAKE.row(
         f"two machines are listed as {earlier.node}, since the record of a replacement was lost."
         f" The one with the key {key} was enrolled first",
@@ -117,7 +119,8 @@ def _unlisted(datacenter: str, node: str) -> Probe:
 
 
 def _silent(machine: ListedMachine, is_alive: bool, leader_host: str) -> Probe:
-    datacenter, node = machine.datacenter, machine.node
+    datacenter = machine.datacenter
+    node = machine.node
     state = "does not respond" if is_alive else "is not alive in gossip"
     revoke = remedies.run("", "machines", "revoke", f"{datacenter}/{node}")
     join = Step(Action.RUN, datacenter, (node,), ("proconsul", "setup", "-via", leader_host))
@@ -134,7 +137,8 @@ def _evaluate(
     machine: ListedMachine, check: SelfCheck, leader: str, now_s: float
 ) -> Iterator[Probe]:
     """Yields the faults, each before those that it may cause. Texts from gossip are quoted."""
-    datacenter, node = machine.datacenter, machine.node
+    datacenter = machine.datacenter
+    node = machine.node
     enrol = provided(NO_HELP, remedies.enrol_again(datacenter, node, machine.roles))
     if skew := faults.clock_skew((datacenter, leader), (datacenter, node), check.unix_s - now_s):
         yield Finding.CLOCK_SKEW.row(skew.reason, skew.remedy)
@@ -170,7 +174,8 @@ def _evaluate(
 
 
 def _of_gateway(machine: ListedMachine, gateways: Sequence[CheckServiceNode]) -> Iterator[Probe]:
-    datacenter, node = machine.datacenter, machine.node
+    datacenter = machine.datacenter
+    node = machine.node
     if GATEWAY in machine.roles and all(row.node.node.lower() != node for row in usable(gateways)):
         enrol = provided(NO_HELP, remedies.enrol_again(datacenter, node, machine.roles))
         yield Finding.MACHINE_GATEWAY.row(

@@ -51,10 +51,8 @@ async def inspect_all(
 
     If no known server was `reached`, as when gossip fails, any server behind a working `gateway` is asked.
     """
-    request, deadline = (
-        (methods.STATUS_INSPECT.name, encode(InspectRequest(server.is_quiet))),
-        prober.deadline,
-    )
+    request = (methods.STATUS_INSPECT.name, encode(InspectRequest(server.is_quiet)))
+    deadline = prober.deadline
     calls: dict[str, Callable[[], Awaitable[bytes]]] = {
         f"the server {m.node}": partial(
             server.send, Destination(datacenter, m.node, m.address), *request, deadline

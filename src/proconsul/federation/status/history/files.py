@@ -25,7 +25,8 @@ class HistoryFile(Generic[T]):
     """A value in JSON, below `history/` in the data directory. Without a directory, nothing is stored."""
 
     def __init__(self, data_dir: Path | None, name: str, type_: type[T]) -> None:
-        self._path, self._type = data_dir / "history" / name if data_dir else None, type_
+        self._path = data_dir / "history" / name if data_dir else None
+        self._type = type_
         self._failed_at = -math.inf
         self.is_outdated = False
         """Set it when the value changes."""
@@ -48,9 +49,11 @@ class HistoryFile(Generic[T]):
         now = asyncio.get_running_loop().time()
         if self._path is None or not self.is_outdated or now - self._failed_at < RETRY_S:
             return
-        self.is_outdated, content = False, to_json(value).decode()
+        self.is_outdated = False
+        content = to_json(value).decode()
         try:
             await asyncio.to_thread(atomic_file.write, self._path, content)
         except OSError as error:
-            self.is_outdated, self._failed_at = True, now
+            self.is_outdated = True
+            self._failed_at = now
             log.warning("the history is only in memory: file=%s error=%s", self._path, error)

@@ -35,7 +35,9 @@ class PeerRecorder:
     def __init__(
         self, context: ServerContext, routes: ServerRoutes, reporter: PeeringReporter
     ) -> None:
-        self._context, self._routes, self._reporter = context, routes, reporter
+        self._context = context
+        self._routes = routes
+        self._reporter = reporter
         self._file = HistoryFile(context.config.state_dir, "peers.json", list[h.Change])
         self._states: dict[h.Track, State | None] = {}
         """The live tracks. None if one was not observed since the start."""
@@ -58,7 +60,8 @@ class PeerRecorder:
 
     def _sample(self, streams: Streams) -> Iterator[tuple[h.Track, State | None]]:
         """Yields None for a stream about which nothing is known."""
-        store, local = self._context.store, self._reporter.local_side()
+        store = self._context.store
+        local = self._reporter.local_side()
         for peering in store.peerings.all().value:
             problem = stream_problem(
                 local, read_connection(store, peering, streams.get(peering.id))

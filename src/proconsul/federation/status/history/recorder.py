@@ -24,7 +24,8 @@ from proconsul.server.network import ServerNetwork
 from proconsul.server.routes import ServerRoutes
 
 SAMPLE_S = 1.0
-PING_INTERVAL_S, FAILING_INTERVAL_S = 10.0, 3.0
+PING_INTERVAL_S = 10.0
+FAILING_INTERVAL_S = 3.0
 PING_TIMEOUT_S = 3.0
 GRACE_S = 15.0
 """For this long, a new link or a starting server may lack a route or a leader without a recorded failure."""
@@ -46,8 +47,11 @@ class Recorder:
     def __init__(
         self, context: ServerContext, network: ServerNetwork, routes: ServerRoutes
     ) -> None:
-        self._context, self._network, self._routes = context, network, routes
-        self._here, self._node = context.datacenter, context.config.identity.node_name
+        self._context = context
+        self._network = network
+        self._routes = routes
+        self._here = context.datacenter
+        self._node = context.config.identity.node_name
         self._file = HistoryFile(context.config.state_dir, "events.json", Saved)
         self._clock = asyncio.get_running_loop().time
         self._changes: list[h.Change] = []
@@ -106,7 +110,8 @@ class Recorder:
         """Loads the file, and records until it is cancelled."""
         if not self._changes:
             await self._load()
-        started, probes = self._clock(), dict[str, asyncio.Task[None]]()
+        started = self._clock()
+        probes: dict[str, asyncio.Task[None]] = {}
         async with TaskScope("links") as scope:
             while True:
                 names = set(self.datacenters())
@@ -137,7 +142,8 @@ class Recorder:
         for server in (self._network.gossip.lan_servers() or ())[:MEMBERS_MAX]:
             found[self._here, h.SERVER, server.node] = self._is_alive(server)
         states = {track: (h.WORKS if works else h.FAILS, "") for track, works in found.items()}
-        leader, leadership = self._routes.leader(), (self._here, h.LEADER, "")
+        leader = self._routes.leader()
+        leadership = (self._here, h.LEADER, "")
         if leader is None and (self._states.get(leadership) or not is_starting):
             states[leadership] = h.FAILS, ""
         elif leader is not None and leader.node:
@@ -176,7 +182,8 @@ class Recorder:
 
     async def _probe_link(self, name: str) -> None:
         """Pings one server. The link fails if neither that one nor a second round to several responds."""
-        started, outages = self._clock(), self._routes.outages
+        started = self._clock()
+        outages = self._routes.outages
         while True:
             works = await self._responds(name, 1) or await self._responds(name, SERVERS_MAX)
             if works:
@@ -191,7 +198,8 @@ class Recorder:
 
     async def _responds(self, datacenter: str, servers_max: int) -> bool:
         servers = self._routes.servers(datacenter)[:servers_max]
-        ping, deadline = self._network.connections.is_responsive, self._clock() + PING_TIMEOUT_S
+        ping = self._network.connections.is_responsive
+        deadline = self._clock() + PING_TIMEOUT_S
         return any(await run_concurrently("pings", (ping(to, deadline) for to in servers)))
 
     def _unix_s(self) -> float:

@@ -63,11 +63,15 @@ class ServiceNames:
         exchange: RoleExchange,
         recorder: Recorder,
     ) -> None:
-        self._context, self._router, self._routes = context, router, routes
-        self._call, self._recorder = exchange.call, recorder
+        self._context = context
+        self._router = router
+        self._routes = routes
+        self._call = exchange.call
+        self._recorder = recorder
         self._file = HistoryFile(context.config.state_dir, "services.json", dict[str, NameList])
         self._clock = asyncio.get_running_loop().time
-        self._own_list, self._own_index = NameList(), 0
+        self._own_list = NameList()
+        self._own_index = 0
         self._fresh_until: dict[str, float] = {}
         self.lists: dict[str, NameList] = {}
 
@@ -104,7 +108,8 @@ class ServiceNames:
             await self._file.save(self.lists)
 
     def _own(self) -> NameList:
-        store, acl = self._context.store, self._context.config.acl
+        store = self._context.store
+        acl = self._context.config.acl
         if (index := store.catalog.version().index) != self._own_index:
             names = (next(iter(of.values())) for of in store.tables.service_names.values() if of)
             self._own_list = name_list(names, default_allow=acl.allows_by_default)
@@ -126,7 +131,9 @@ class ServiceNames:
         return hubs[: MEMBERS_MAX if self._context.is_leader else 1]
 
     async def _exchange(self, hub: Destination) -> None:
-        here, own, method = self._context.datacenter, self._own(), methods.FEDERATION_SERVICE_NAMES
+        here = self._context.datacenter
+        own = self._own()
+        method = methods.FEDERATION_SERVICE_NAMES
         digests = {name: found.digest for name, found in (self.lists | {here: own}).items()}
         request = NameExchange(self._context.config.replication_token(), here, digests)
         try:
@@ -147,7 +154,8 @@ class ServiceNames:
         return self._recorder.reaches(name) and self._clock() >= self._fresh_until[name]
 
     async def _read_public(self, name: str) -> None:
-        self._fresh_until[name], before = self._clock() + PUBLIC_READ_S, self.lists.get(name)
+        self._fresh_until[name] = self._clock() + PUBLIC_READ_S
+        before = self.lists.get(name)
         request = DCSpecificRequest(datacenter=name, allow_stale=True)
         try:
             async with asyncio.timeout(READ_TIMEOUT_S):
@@ -165,7 +173,8 @@ class ServiceNames:
         if len(found.lines) > LIST_BYTES_MAX:
             raise DomainError(f"a list of service names may have {LIST_BYTES_MAX} bytes")
         if found != self.lists.get(name) and name in self._recorder.datacenters():
-            self.lists[name], self._file.is_outdated = found, True
+            self.lists[name] = found
+            self._file.is_outdated = True
             self._confirm({name: found.digest})
 
     def _confirm(self, digests: dict[str, str]) -> None:

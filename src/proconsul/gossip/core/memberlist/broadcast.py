@@ -103,7 +103,8 @@ class BroadcastQueue:
         self._depth_min = depth_min
         self.dropped = 0
         """How many messages were dropped because the queue was full. The owner may reset it."""
-        self._cluster_size, self._message_bytes_max = cluster_size, message_bytes_max
+        self._cluster_size = cluster_size
+        self._message_bytes_max = message_bytes_max
         self._mult = retransmit_mult
         # Tier t contains the broadcasts that were sent t times.
         self._tiers: list[_Tier] = []

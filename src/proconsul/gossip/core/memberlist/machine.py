@@ -84,7 +84,8 @@ class Memberlist:
         self._started = False
         self._throttle = Throttle()
         self._left = False
-        emit, timers = self._emit, self._timers
+        emit = self._emit
+        timers = self._timers
         self._membership = Membership(config, delegate, rng, timers, self.log)
         sealer = Sealer(config, rng)
         self._packets = PacketSender(config, delegate, self._membership, sealer, emit, self.log)
@@ -136,7 +137,8 @@ class Memberlist:
             return
         self._started = True
         self._membership.announce(now)
-        config, draw = self.config, self._rng.random
+        config = self.config
+        draw = self._rng.random
         if config.probe_interval_s > 0:
             self._timers.add(now + draw() * config.probe_interval_s, self._tick_probe)
         if config.gossip_interval_s > 0 and config.gossip_nodes > 0:
@@ -218,7 +220,8 @@ class Memberlist:
             counters.packets_malformed += 1
             self._log_dropped(f"dropped packet: {error}", source, now)
             return
-        handlers, pings = self._handlers, 0
+        handlers = self._handlers
+        pings = 0
         for kind, body in messages:
             yield
             pings += kind in _PINGS
@@ -292,7 +295,9 @@ class Memberlist:
 
     def _handlers_by_kind(self) -> tuple[_Handler, ...]:
         """Returns the handlers of all messages in packets, by message type."""
-        member, prober, delegate = self._membership, self._prober, self._delegate
+        member = self._membership
+        prober = self._prober
+        delegate = self._delegate
         handlers: list[_Handler] = [_unsupported] * 256
         handlers[MessageKind.ALIVE] = lambda body, _, now: member.alive(decode_alive(body), now)
         handlers[MessageKind.SUSPECT] = lambda body, _, now: member.suspect(
@@ -316,7 +321,8 @@ class Memberlist:
 
     def _plan_gossip(self) -> None:
         """Plans a round only if there are rumours, because waking up is most of an idle agent's work."""
-        membership, at = self._membership, self._gossip_at
+        membership = self._membership
+        at = self._gossip_at
         if at is None or not (membership.broadcasts or self._delegate.has_broadcasts()):
             return
         if len(membership.nodes) > 1:

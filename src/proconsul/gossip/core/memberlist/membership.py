@@ -33,7 +33,8 @@ from proconsul.wire.memberlist import (
 
 NODES_MAX = 200_000
 """Members and recent dead nodes together. Beyond this, new names are ignored."""
-UNKNOWN_NODES_MAX, UNKNOWN_NODES_PER_S = 10_000, 100
+UNKNOWN_NODES_MAX = 10_000
+UNKNOWN_NODES_PER_S = 100
 """How many unknown nodes unsolicited messages may introduce: in a burst, and per second. Once this many nodes
 are known, the limit also applies to tables that we request."""
 META_BYTES_MAX = 512
@@ -73,7 +74,8 @@ class Membership:
         self._refute_address_at = float("-inf")
         self._claims: dict[str, tuple[Alive, float]] = {}
         """Newer incarnations at other addresses, which were refused because the node seemed alive."""
-        self._tokens, self._refilled_at = float(UNKNOWN_NODES_MAX), 0.0
+        self._tokens = float(UNKNOWN_NODES_MAX)
+        self._refilled_at = 0.0
         """How many unknown nodes may be introduced now, and the time of that count."""
         self._is_solicited = False
         """True while merging a requested table that is exempt from the limit."""
@@ -134,7 +136,8 @@ class Membership:
             if matches(node.name) and node.name != self._config.name:
                 self._clear_suspicion(node.name)
                 was_gone = node.gone
-                node.state, node.state_change = _DEAD, float("-inf")
+                node.state = _DEAD
+                node.state_change = float("-inf")
                 if not was_gone:
                     self._delegate.notify_leave(node)
         self._reset_ring(now)
@@ -190,15 +193,18 @@ class Membership:
             self._refute(node, m.incarnation)
             return
         self.broadcasts.queue(encode_alive(m), m.node)
-        old_state, old_meta = node.state, node.meta
-        node.incarnation, node.meta = m.incarnation, m.meta
+        old_state = node.state
+        old_meta = node.meta
+        node.incarnation = m.incarnation
+        node.meta = m.meta
         if m.versions:
             node.versions = m.versions
         self._forget_address(node)
         node.set_address(m.addr, m.port)
         self._names[node.address] = node.name
         if old_state is not _ALIVE:
-            node.state, node.state_change = _ALIVE, now
+            node.state = _ALIVE
+            node.state_change = now
         if old_state >= _DEAD:
             self._delegate.notify_join(node)
         elif old_meta != m.meta or reclaimed:
@@ -227,8 +233,11 @@ class Membership:
             self._refute(node, m.incarnation)
             return
         self.broadcasts.queue(encode_suspect(m), m.node)
-        node.incarnation, node.state, node.state_change = m.incarnation, _SUSPECT, now
-        config, count = self._config, len(self.nodes)
+        node.incarnation = m.incarnation
+        node.state = _SUSPECT
+        node.state_change = now
+        config = self._config
+        count = len(self.nodes)
         # The node that suspects first and this one do not confirm. In a small cluster, nobody could.
         wanted = config.suspicion_mult - 2
         if count - 2 < wanted:
@@ -258,7 +267,8 @@ class Membership:
             return
         rumour = encode_dead(m)
         self.broadcasts.queue(rumour, m.node, finished)
-        node.incarnation, node.state_change = m.incarnation, now
+        node.incarnation = m.incarnation
+        node.state_change = now
         node.state = _LEFT if m.node == m.source else _DEAD
         self._delegate.notify_leave(node)
         if node.state is _LEFT and m.node != self._config.name:
@@ -270,7 +280,9 @@ class Membership:
         If `solicited` is True, the table may introduce any number of nodes. Nodes that are dead in it become
         suspect here.
         """
-        me, nodes, changes = self._config.name, self.nodes, 0
+        me = self._config.name
+        nodes = self.nodes
+        changes = 0
         self._is_solicited = solicited
         for row in rows:
             known = nodes.get(row.name)
@@ -315,7 +327,8 @@ class Membership:
         if self._is_solicited or self._config.keyring is not None:
             return True
         tokens = self._tokens + (now - self._refilled_at) * UNKNOWN_NODES_PER_S
-        self._tokens, self._refilled_at = min(tokens, UNKNOWN_NODES_MAX), now
+        self._tokens = min(tokens, UNKNOWN_NODES_MAX)
+        self._refilled_at = now
         if self._tokens < 1:
             return False
         self._tokens -= 1
@@ -472,7 +485,8 @@ class Membership:
 
     def random_nodes(self, count: int, wanted: Callable[[GossipNode], bool]) -> list[GossipNode]:
         """Returns up to `count` different nodes that are `wanted`, from at most 3n random draws."""
-        ring, draw = self._ring, self._rng.random
+        ring = self._ring
+        draw = self._rng.random
         size = len(ring)
         found: list[GossipNode] = []
         for _ in range(3 * size):

@@ -59,7 +59,8 @@ class _Relay:
         self._timer: Timer | None = None
 
     def start(self, now: float) -> None:
-        prober, request = self._prober, self._request
+        prober = self._prober
+        request = self._request
         self._timer = prober.timers.add(now + prober.config.probe_timeout_s, self._timed_out)
         target = host_of(request.target), request.port
         prober.packets.send(request.node, target, prober.ping(self._seq_no, request.node))
@@ -102,7 +103,8 @@ class _Probe:
         self._timers: list[Timer] = []
 
     def start(self, now: float) -> None:
-        prober, node = self._prober, self._node
+        prober = self._prober
+        node = self._node
         config = prober.config
         self._sent = now
         self._deadline = now + prober.membership.awareness.scale(config.probe_interval_s)
@@ -131,7 +133,8 @@ class _Probe:
         self._nacks += 1
 
     def _probe_indirectly(self, now: float) -> None:
-        prober, node = self._prober, self._node
+        prober = self._prober
+        node = self._node
         config = prober.config
         self._direct = False
         prober.log.debug("failed ping: %s (timeout reached)", node.name)
@@ -157,7 +160,8 @@ class _Probe:
         self._streamed = True
 
     def _on_deadline(self, now: float) -> None:
-        prober, node = self._prober, self._node
+        prober = self._prober
+        node = self._node
         if self._streamed:
             # Datagrams get all the time that there is. If only streams work, that deserves a warning.
             prober.log.warning(

@@ -14,9 +14,12 @@ from proconsul.util.steps import Steps, batched
 from proconsul.wire.memberlist import NodeRow, NodeState, encode_row
 from proconsul.wire.memberlist_stream import PushPull, join_push_pull
 
-_ENCODE_BATCH, _COMPARE_BATCH, _VALIDATE_BATCH = 250, 2000, 50
+_ENCODE_BATCH = 250
+_COMPARE_BATCH = 2000
+_VALIDATE_BATCH = 50
 """How many rows are handled in one step, which should take less than half of the pause between steps."""
-_MERGE_BATCH, _CHANGED_ROW_COST = 500, 25
+_MERGE_BATCH = 500
+_CHANGED_ROW_COST = 25
 """How many known rows one step merges. A new or changed row takes 0.1 ms, as long as 25 known rows."""
 _MERGED_PER_CALL = 10
 """After this many rows, the merge checks whether its step is over."""
@@ -28,13 +31,15 @@ class TableExchange:
     """Encodes our table and merges a peer's. These are the two halves of a push/pull."""
 
     def __init__(self, delegate: Delegate, membership: Membership) -> None:
-        self._delegate, self._membership = delegate, membership
+        self._delegate = delegate
+        self._membership = membership
         self.now = 0.0
         """The time of the present step."""
 
     def encode(self, join: bool) -> Steps[bytes]:
         """Returns our push/pull, without compression or encryption."""
-        rows, encoded = self._membership.rows(), list[bytes]()
+        rows = self._membership.rows()
+        encoded: list[bytes] = []
         while batch := [encode_row(row) for row in islice(rows, _ENCODE_BATCH)]:
             encoded += batch
             if len(batch) == _ENCODE_BATCH:
@@ -49,7 +54,8 @@ class TableExchange:
         error = error or self._delegate.notify_table(message.rows)
         if error is not None:
             return error
-        cost, solicited = 0, solicited and not self._membership.is_large_cluster
+        cost = 0
+        solicited = solicited and not self._membership.is_large_cluster
         for batch in batched(message.rows, _MERGED_PER_CALL):
             cost += len(batch) + _CHANGED_ROW_COST * self._membership.merge(
                 batch, self.now, solicited=solicited

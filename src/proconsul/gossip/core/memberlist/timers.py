@@ -59,7 +59,8 @@ class TimerHeap:
 
     def run(self, now: float) -> None:
         """Runs up to `TIMERS_PER_STEP` timers that are due at `now`. `next_at` reports any that remain."""
-        heap, left = self._heap, TIMERS_PER_STEP
+        heap = self._heap
+        left = TIMERS_PER_STEP
         while left and heap and heap[0][0] <= now:
             timer = heapq.heappop(heap)[2]
             callback = timer.callback

@@ -12,7 +12,8 @@ from proconsul.gossip.core.serf.events import MemberEvent, MemberEventKind
 from proconsul.gossip.core.serf.member import Member
 from proconsul.util.address import Address
 
-SERVER_TAG, CLIENT_TAG = "cluster", "client_of"
+SERVER_TAG = "cluster"
+CLIENT_TAG = "client_of"
 SERVERS_MAX = 128
 
 

@@ -54,7 +54,8 @@ def _seen(node: GossipNode) -> Seen:
 
 
 _GONE = {NodeState.LEFT: MemberStatus.LEFT, NodeState.DEAD: MemberStatus.FAILED}
-_NAMES_PER_STEP, _EVENTS_PER_STEP = 500, 100
+_NAMES_PER_STEP = 500
+_EVENTS_PER_STEP = 100
 """How many names and events of a peer's state are handled in one step."""
 
 
@@ -158,15 +159,11 @@ class SerfDelegate:
             case wire.SerfMessageType.JOIN:
                 is_new = serf.handle_join(decode.decode_join(data))
             case wire.SerfMessageType.USER_EVENT:
-                is_new, queue = (
-                    serf.handle_user_event(decode.decode_user_event(data)),
-                    (serf.event_broadcasts),
-                )
+                is_new = serf.handle_user_event(decode.decode_user_event(data))
+                queue = serf.event_broadcasts
             case wire.SerfMessageType.QUERY:
-                is_new, queue = (
-                    serf.queries.handle_query(decode.decode_query(data)),
-                    serf.query_broadcasts,
-                )
+                is_new = serf.queries.handle_query(decode.decode_query(data))
+                queue = serf.query_broadcasts
             case wire.SerfMessageType.QUERY_RESPONSE:
                 serf.queries.handle_response(decode.decode_query_response(data))
             case wire.SerfMessageType.RELAY:

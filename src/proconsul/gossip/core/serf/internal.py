@@ -29,7 +29,9 @@ class InternalQueries:
     """Answers internal queries. `keyring` is None without encryption."""
 
     def __init__(self, node: SerfNode, queries: Queries, keyring: Keyring | None) -> None:
-        self._node, self._queries, self._keyring = node, queries, keyring
+        self._node = node
+        self._queries = queries
+        self._keyring = keyring
 
     def handle(self, event: QueryEvent) -> None:
         """Answers `event`, whose name begins with `PREFIX`."""

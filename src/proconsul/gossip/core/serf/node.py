@@ -57,7 +57,8 @@ class SerfNode:
     """The state of one node. `machine.Serf` calls it."""
 
     def __init__(self, config: SerfConfig, rng: Rng, previous: SerfSnapshot) -> None:
-        self.config, self.rng = config, rng
+        self.config = config
+        self.rng = rng
         self.log = logging.getLogger(f"proconsul.{config.log_name}")
         self.now = 0.0
         self.state = SerfState.ALIVE
@@ -65,12 +66,14 @@ class SerfNode:
         self.set_tags(config.tags)
         self.boundary = ClusterBoundary(config.node_name)
         self.roster = Roster(config, self.emit, self.log)
-        self.clock, self.event_clock = LamportClock(1), LamportClock(1)
+        self.clock = LamportClock(1)
+        self.event_clock = LamportClock(1)
         self.recent_events: RecentRing[tuple[str, bytes]] = RecentRing(config.event_buffer)
         self.coordinates = CoordinateClient(rng) if config.coordinates else None
         self.positions: dict[str, VivaldiCoordinate] = {}
         """The last known coordinates by node name, including this node's."""
-        mult, capacity = config.memberlist.retransmit_mult, config.memberlist.rumour_bytes_max
+        mult = config.memberlist.retransmit_mult
+        capacity = config.memberlist.rumour_bytes_max
         depth = config.queue_depth_min
         self.intent_broadcasts = BroadcastQueue(self.roster.__len__, mult, capacity, depth)
         self.event_broadcasts = BroadcastQueue(self.roster.__len__, mult, capacity, depth)
@@ -172,7 +175,8 @@ class SerfNode:
         if not self._lines:
             return []
         append = SnapshotAppend(tuple(self._lines), self._durable)
-        self._lines, self._durable = [], False
+        self._lines = []
+        self._durable = False
         return [append]
 
     def take_outputs(self) -> list[SerfOutput | LeaveDone]:

@@ -84,7 +84,8 @@ class Queries:
 
     def start(self, name: str, payload: bytes, params: QueryParams) -> wire.Query:
         """Starts a query, whose responses are emitted until it times out. Raises `SerfError`."""
-        node, config = self._node, self._config
+        node = self._node
+        config = self._config
         if config.protocol_version < 4:
             raise SerfError("queries need serf protocol version 4")
         timeout_s = params.timeout_s if params.timeout_s else self.default_timeout_s()
@@ -192,7 +193,8 @@ class Queries:
 
     def _relay(self, event: QueryEvent, raw: bytes) -> None:
         """Sends copies through `relay_factor` other members, if there are enough."""
-        node, factor = self._node, min(event.relay_factor, _RELAY_FACTOR_MAX)
+        node = self._node
+        factor = min(event.relay_factor, _RELAY_FACTOR_MAX)
         if factor == 0 or len(node.roster) < factor + 1:
             return
         message = wire.encode_relay(wire.Relay(event.address, event.source, raw))

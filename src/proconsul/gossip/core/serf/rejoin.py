@@ -35,8 +35,10 @@ class Rejoiner:
         If this node now has the address of one of them, a join there would succeed and find nobody. They may
         have swapped addresses, so this node's former address is tried instead.
         """
-        config, alive = self._node.config, self._node.snapshot.alive
-        own, by_name = host_port(config.memberlist.advertise), config.memberlist.addressed_by_name
+        config = self._node.config
+        alive = self._node.snapshot.alive
+        own = host_port(config.memberlist.advertise)
+        by_name = config.memberlist.addressed_by_name
         former = alive.get(config.node_name, own)
         for name, address in alive.items():
             if name == config.node_name:

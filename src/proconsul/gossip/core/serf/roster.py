@@ -81,7 +81,9 @@ class Roster:
     def __init__(
         self, config: SerfConfig, emit: Callable[[MemberEvent], None], log: logging.Logger
     ) -> None:
-        self._config, self._emit_event, self._log = config, emit, log
+        self._config = config
+        self._emit_event = emit
+        self._log = log
         self._states: dict[str, _State] = {}
         self._failed: dict[str, _State] = {}
         self._left: dict[str, _State] = {}
@@ -146,14 +148,16 @@ class Roster:
         """Handles a node that is reachable, or reachable again."""
         state = self._states.get(name)
         if state is None:
-            status, ltime = MemberStatus.ALIVE, 0
+            status = MemberStatus.ALIVE
+            ltime = 0
             if (intent := self._intents.pop(name, None)) is not None:
                 ltime = intent.ltime
                 if intent.kind is IntentKind.LEAVE:
                     status = MemberStatus.LEAVING
             state = self._states[name] = _State(seen(status), ltime)
         else:
-            state.member, state.gone_at = seen(MemberStatus.ALIVE), 0.0
+            state.member = seen(MemberStatus.ALIVE)
+            state.gone_at = 0.0
         self._failed.pop(name, None)
         self._left.pop(name, None)
         self._prunes.pop(name, None)

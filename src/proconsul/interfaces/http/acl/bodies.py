@@ -28,7 +28,8 @@ _ALIASED = "struct { Hash string; *structs.Alias }"
 def read_token(body: bytes) -> t.ACLToken:
     """Decodes the body of a request that writes a token. Raises `GoDecodeError`."""
     value = _object(body, "struct { ExpirationTTL interface {}; Hash string; *structs.Alias }")
-    expires, created = value.pop("expirationtime", None), value.pop("createtime", None)
+    expires = value.pop("expirationtime", None)
+    created = value.pop("createtime", None)
     if value.pop("Name", None):  # the Go client of Consul 1.22.7 always sends the field
         raise GoDecodeError(TOKEN_NAMES)
     row = decode_struct(value, t.ACLToken)

@@ -138,7 +138,8 @@ async def create_policy(api: HttpApi, req: ApiRequest) -> Response:
 
 async def policy(api: HttpApi, req: ApiRequest) -> Response:
     """/v1/acl/policy/:id"""
-    method, policy_id = req.request.method, req.rest
+    method = req.request.method
+    policy_id = req.rest
     if method == "PUT":
         row = await decoded(api, bodies.read_policy, req, "Policy")
         if row.id not in ("", policy_id):
@@ -185,7 +186,8 @@ async def roles(api: HttpApi, req: ApiRequest) -> Response:
 
 async def role(api: HttpApi, req: ApiRequest) -> Response:
     """/v1/acl/role/:id"""
-    method, role_id = req.request.method, req.rest
+    method = req.request.method
+    role_id = req.rest
     if method == "PUT":
         return await set_role(api, req)
     if not role_id:

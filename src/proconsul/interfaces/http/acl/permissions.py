@@ -25,7 +25,8 @@ from proconsul.util.defaults import ANONYMOUS_SECRET
 
 async def permissions(api: HttpApi, req: ApiRequest) -> Response:
     """GET /v1/internal/acl/rights[?accessor=][&dc=][&resource=&name=&access=]"""
-    datacenter, accessor = api.datacenter(req), req.first("accessor")
+    datacenter = api.datacenter(req)
+    accessor = req.first("accessor")
     options = {
         "datacenter": datacenter,
         "token": api.token(req) or ANONYMOUS_SECRET,

@@ -74,7 +74,8 @@ async def create_token(api: HttpApi, req: ApiRequest) -> Response:
 
 async def token(api: HttpApi, req: ApiRequest) -> Response:
     """/v1/acl/token/:accessor, and `PUT .../clone`"""
-    method, accessor = req.request.method, req.rest
+    method = req.request.method
+    accessor = req.rest
     if method == "PUT" and accessor.endswith("/clone"):
         return await _clone_token(api, req, accessor.removesuffix("/clone"))
     if method == "PUT":

@@ -57,7 +57,8 @@ async def facts_of(api: HttpApi, token: str, service: str) -> Callable[[MeshCall
         for key, row in agent.local.services().items()
         if service and row.proxy.destination_service_name == service
     }
-    home, node = api.config.datacenter, api.agent.settings.identity.node_name
+    home = api.config.datacenter
+    node = api.agent.settings.identity.node_name
     return lambda call: Facts(
         call, authorizer, default_allows, datetime.now(UTC), home, node, sidecars
     )

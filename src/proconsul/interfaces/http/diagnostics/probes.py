@@ -65,7 +65,8 @@ async def path(api: HttpApi, req: ApiRequest) -> Response:
     from proconsul.diagnostics.paths.runner import PathTest
 
     try:
-        source, to = End.parse(_name(req, "from")), End.parse(_name(req, "to"))
+        source = End.parse(_name(req, "from"))
+        to = End.parse(_name(req, "to"))
     except ValueError as error:
         raise refused(f"name two ends with ?from= and ?to=; {error}") from None
     token = api.token(req) if source.service and to.service else await _operator_token(api, req)

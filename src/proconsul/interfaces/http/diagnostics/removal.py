@@ -18,7 +18,8 @@ async def remove(api: HttpApi, req: ApiRequest) -> Response:
     """/v1/operator/federation/remove/:dc: GET is a dry run, PUT removes, and DELETE undoes the removal."""
     if req.has("dry-run"):
         raise bad_request("For a dry run, use GET without parameters")
-    target, verb = req.required_rest("Missing datacenter name").lower(), req.request.method
+    target = req.required_rest("Missing datacenter name").lower()
+    verb = req.request.method
     request = RemovalRequest(
         token=api.token(req),
         target=target,
@@ -29,7 +30,8 @@ async def remove(api: HttpApi, req: ApiRequest) -> Response:
     removal = await api.agent.rpc(methods.FEDERATION_REMOVE, request)
     if removal.refusal:
         raise HttpError(409, removal.refusal)
-    client, deleted = InventoryClient(api.agent.rpc, request.token), set(removal.tokens)
+    client = InventoryClient(api.agent.rpc, request.token)
+    deleted = set(removal.tokens)
     found = [] if request.undo else await references_to(client, target)
     references = [row for row in found if row.name not in deleted]
     return api.json(req, RemovalReport(**asdict(removal), references=references, gaps=client.gaps))

@@ -184,7 +184,9 @@ class Limited(AllowAll):
 
     def __init__(self, reads: str = "", writes: str = "", *, operator: bool = False) -> None:
         super().__init__()
-        self._reads, self._writes, self._is_operator = reads.split(), writes.split(), operator
+        self._reads = reads.split()
+        self._writes = writes.split()
+        self._is_operator = operator
 
     @override
     def service_read(self, service: str) -> bool:
@@ -200,7 +202,8 @@ class Limited(AllowAll):
 
 
 def test_permissions() -> None:
-    router, service = made(ROUTER), made(SERVICE)
+    router = made(ROUTER)
+    service = made(SERVICE)
     assert not router.can_write(Limited("web", "web")), "it must read where the routes lead"
     assert router.can_write(Limited("web api", "web"))
     assert service.can_write(Limited("", "web"))

@@ -205,7 +205,8 @@ def test_the_response_survives_the_wire() -> None:
 
 
 def test_splits_are_counted_before_they_are_multiplied(monkeypatch: pytest.MonkeyPatch) -> None:
-    outer, inner = splitter("main", *[(0.1, "a")] * 1000), splitter("a", *[(0.1, "b")] * 1000)
+    outer = splitter("main", *[(0.1, "a")] * 1000)
+    inner = splitter("a", *[(0.1, "b")] * 1000)
     monkeypatch.delattr("proconsul.domain.mesh.discovery_chain.compile._merged")
     with pytest.raises(ChainError, match="splits requests into more than"):
         compiled(HTTP, outer, inner)

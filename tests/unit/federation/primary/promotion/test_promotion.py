@@ -32,7 +32,8 @@ from tests.support.waiting import until
 async def test_planned_promotions_lose_and_fail_no_write(tmp_path: Path) -> None:
     async with federation(tmp_path, 3) as fed:
         local = await fed.rpc("dc1", methods.ACL_TOKEN_SET, acl_token=t.ACLToken(local=True))
-        acknowledged, done = {local.secret_id}, asyncio.Event()
+        acknowledged = {local.secret_id}
+        done = asyncio.Event()
 
         async def write(name: str) -> None:
             while not done.is_set():
@@ -60,7 +61,9 @@ async def test_a_handover_survives_the_loss_of_a_leader(
 ) -> None:
     async with federation(tmp_path) as fed:
         step = "_wait_for_target" if phase == "catching up" else "commit"
-        original, reached, resume = getattr(handover, step), asyncio.Event(), asyncio.Event()
+        original = getattr(handover, step)
+        reached = asyncio.Event()
+        resume = asyncio.Event()
 
         async def paused(*arguments: Any) -> Any:
             monkeypatch.setattr(handover, step, original)
@@ -91,7 +94,8 @@ async def test_a_handover_that_cannot_finish_is_given_up(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     async with federation(tmp_path) as fed:
-        plan, context = await fed.promote("dc2", dry_run=True), fed.servers["dc1"].context
+        plan = await fed.promote("dc2", dry_run=True)
+        context = fed.servers["dc1"].context
         assert not context.store.metadata.has_records()
         fed.partition("dc2")
         await handover.begin(context, plan)
@@ -271,7 +275,8 @@ async def test_a_leader_stores_a_removal_that_it_learns_from_another_datacenter(
 
 def test_leader_routines_restart_at_each_promotion_but_not_at_a_removal() -> None:
     context = SimpleNamespace(config=SimpleNamespace(identity=identity("s1")), store=Store())
-    tracker, epochs = MembershipTracker(context), []
+    tracker = MembershipTracker(context)
+    epochs = []
     tracker.on_promotion = lambda: epochs.append(tracker.roles.latest.epoch)
     tracker.learn(Membership(tracker.roles.with_removal("dc3", removed=True)))
     tracker.learn(Membership(tracker.roles.promoted(Promotion(1, 0, "dc2", "dc1"))))

@@ -22,7 +22,8 @@ from proconsul.util.errors import RemoteError
 from tests.support.endpoint_support import ServerInMemory
 
 HEALTHY = ServerFacts("dc1")
-LAN, WAN = ("10.0.0.1", 8300), ("198.51.100.1", 8300)
+LAN = ("10.0.0.1", 8300)
+WAN = ("198.51.100.1", 8300)
 TAGS = {"role": "consul", "build": "1.16.4", "port": "8300", "vsn": "2", "proconsul": "0.1.0"}
 
 
@@ -106,7 +107,8 @@ async def test_a_problem_refuses_only_in_a_datacenter_that_takes_part(
     for name, takes_part in {"b.dc1": not force, "b.dc2": True, "b.dc3": False}.items():
         servers = Servers("dc2" if force else "dc1")
         servers.facts[name] = facts
-        plan, counts = await servers.plan(force=force), counts_if_forced or not force
+        plan = await servers.plan(force=force)
+        counts = counts_if_forced or not force
         assert (f"{name} {finding}" in str(plan.refusals)) == (counts and takes_part)
         assert (f"{name} {finding}" in str(plan.warnings)) == (counts and not takes_part)
 

@@ -68,7 +68,8 @@ async def test_a_promotion_while_removed_does_not_take_over_after_readmission(
     tmp_path: Path,
 ) -> None:
     async with federation(tmp_path) as running:
-        primary, removed = running.servers["dc1"], running.servers["dc2"]
+        primary = running.servers["dc1"]
+        removed = running.servers["dc2"]
         (destination,) = primary.routes.servers("dc2")
         running.partition("dc2")
         await running.rpc("dc1", FEDERATION_REMOVE, target="dc2")
@@ -92,7 +93,8 @@ async def test_a_promotion_while_removed_does_not_take_over_after_readmission(
 
 async def test_refusals_name_a_remedy_and_change_nothing(tmp_path: Path) -> None:
     async with federation(tmp_path) as running:
-        primary, wan = running.servers["dc1"], running.servers["dc2"].wan
+        primary = running.servers["dc1"]
+        wan = running.servers["dc2"].wan
 
         async def refusal(target: str, **fields: object) -> str:
             return (await running.rpc("dc2", FEDERATION_REMOVE, target=target, **fields)).refusal
@@ -116,7 +118,8 @@ async def test_the_record_alone_revokes_all_access_until_a_new_invitation(cluste
     """This is also what a new leader finds if its predecessor died after the first write."""
     await cluster.add_gateway()
     server, enrolled = await cluster.add_server("t1", "dc2")
-    line, in_primary = await cluster.invite("dc2", "client"), DCSpecificRequest(datacenter="dc1")
+    line = await cluster.invite("dc2", "client")
+    in_primary = DCSpecificRequest(datacenter="dc1")
     await server.call(STATUS_LEADER, in_primary)
     plan = await cluster.first.call(
         FEDERATION_REMOVE, RemovalRequest(ROOT, target="dc2", dry_run=True)
@@ -182,7 +185,8 @@ async def test_a_peer_is_cut_off_if_all_its_datacenters_are_removed(
     datacenters: str, is_refused: bool
 ) -> None:
     names = tuple(f"server.{name}.consul" for name in datacenters.split())
-    stream, peers = SimpleNamespace(peer=PeerInfo(("10.0.0.1", 1), names)), AdmittedPeers()
+    stream = SimpleNamespace(peer=PeerInfo(("10.0.0.1", 1), names))
+    peers = AdmittedPeers()
     steps = []
 
     async def handle() -> None:

@@ -10,7 +10,8 @@ from msgspec.structs import replace
 from proconsul.federation.status.health.agreement import differences
 from proconsul.federation.status.reports import Beliefs, TrustedKeys
 
-OLD, BOTH = TrustedKeys("old", ("old",)), TrustedKeys("old", ("old", "new"))
+OLD = TrustedKeys("old", ("old",))
+BOTH = TrustedKeys("old", ("old", "new"))
 NEW = TrustedKeys("new", ("new", "old"))
 OURS = Beliefs("dc1", "s1", "dc1", cluster_id="c", roots={"agents": OLD}, gossip_keys=OLD)
 

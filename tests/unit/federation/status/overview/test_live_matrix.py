@@ -39,7 +39,8 @@ async def test_a_single_datacenter_has_no_links(servers: Servers, live: LiveMatr
 
 @pytest.mark.parametrize("datacenters", [2])
 async def test_a_dead_gateway_ends_a_blocking_query(servers: Servers, live: LiveMatrix) -> None:
-    seen, started = (await live.get(0, 0))[0], wall()
+    seen = (await live.get(0, 0))[0]
+    started = wall()
     servers.probes["dc2"]["dc2"] = probe("dc2", "dial", "gateway-refused")
     index, matrix = await live.get(seen, 60)
     assert index > seen
@@ -51,7 +52,8 @@ async def test_a_dead_gateway_ends_a_blocking_query(servers: Servers, live: Live
 async def test_viewers_share_requests_that_end_with_them(
     servers: Servers, live: LiveMatrix
 ) -> None:
-    seen, one_round = (await live.get(0, 0))[0], servers.calls
+    seen = (await live.get(0, 0))[0]
+    one_round = servers.calls
     responses = await asyncio.gather(*(live.get(seen, 10) for _ in range(50)))
     await asyncio.sleep(3600)
     assert {index for index, _ in responses} == {seen}
@@ -65,7 +67,8 @@ async def test_a_silent_datacenter_keeps_its_last_data(servers: Servers, live: L
     servers.probes["dc1"]["dc2"] = probe("dc2", "SNI", "remote-gateway-unreachable")
     await asyncio.sleep(100)
     matrix = (await live.get(0, 0))[1]
-    lost, (there, back) = matrix.datacenters[1], matrix.links
+    lost = matrix.datacenters[1]
+    (there, back) = matrix.links
     assert (lost.view, lost.leader, lost.age_seconds) == ("unreachable", "s1", 100)
     assert (lost.gateways[0].state, lost.servers[0].state) == ("fails", "unknown")
     assert (there.state, back.state, back.last_state) == ("fails", "unknown", "works")
@@ -134,7 +137,8 @@ async def test_shared_work_outlives_a_caller_that_gives_up() -> None:
         return await asyncio.sleep(5, wall())
 
     async with TaskScope("test") as scope:
-        shared, started = SingleFlight.of_task("work", work, scope.spawn, 1), wall()
+        shared = SingleFlight.of_task("work", work, scope.spawn, 1)
+        started = wall()
         with pytest.raises(TimeoutError):
             await asyncio.wait_for(shared, 2)
         assert await shared - started < 1

@@ -50,7 +50,8 @@ async def test_a_server_that_has_never_seen_a_leader_still_names_its_peers() -> 
 @pytest.mark.virtual_time
 async def test_a_filling_disk_comes_before_notes(free_mib: int, state: str) -> None:
     servers = Servers("dc1")
-    servers.peers, servers.free_bytes = PEERS[:1], free_mib << 20
+    servers.peers = PEERS[:1]
+    servers.free_bytes = free_mib << 20
     assert await advice(servers) == (state, ["disk-low s1", "few-servers"])
 
 

@@ -189,7 +189,8 @@ def test_no_single_message_makes_refutations_impossible(hears: str, incarnation:
 
 def test_push_pulls_that_come_together_are_served_one_after_the_other() -> None:
     world = _World("a")
-    machine, now = world["a"], world.net.now
+    machine = world["a"]
+    now = world.net.now
     machine.take_outputs()
     for sid in range(101, 141, 2):
         machine.stream_accepted(sid, ("10.0.0.9", 5), now)
@@ -378,7 +379,8 @@ def test_old_pings_are_answered_by_address_with_the_name_if_known() -> None:
 @pytest.mark.parametrize("answered", [True, False])
 def test_indirect_ping_is_relayed(answered: bool) -> None:
     machine, _ = _alone(probe_interval_s=0.0, gossip_interval_s=0.0, push_pull_interval_s=0.0)
-    target, origin = b"\x0a\0\0\x09", b"\x0a\0\0\x08"
+    target = b"\x0a\0\0\x09"
+    origin = b"\x0a\0\0\x08"
     request = ml.IndirectPing(5, target, 1000, "x", True, origin, 2000, "asker")
     machine.handle_packet(ml.encode_indirect_ping(request), _SOURCE, 101.0)
     (ping_packet,) = _packets(machine)
@@ -517,7 +519,8 @@ def test_a_table_without_news_is_merged_in_far_fewer_steps() -> None:
         ml.NodeRow(f"n{at}", at.to_bytes(4, "big"), 7946, b"", 1, NodeState.ALIVE, _VERSIONS)
         for at in range(1, 1001)
     )
-    tables, table = machine._streams._tables, PushPull(False, rows, None)
+    tables = machine._streams._tables
+    table = PushPull(False, rows, None)
     steps = [len(list(tables.merge(table, False, solicited=True))) for _ in range(2)]
     assert steps == [50, 2]
 

@@ -31,12 +31,10 @@ from proconsul.gossip.core.serf.roster import ERASED_PER_STEP, INTENTS_MAX, Inte
 from proconsul.gossip.core.serf.snapshot import parse_address, replay
 from proconsul.util.errors import ConfigError, WireError
 
-ALIVE, LEAVING, LEFT, FAILED = (
-    MemberStatus.ALIVE,
-    MemberStatus.LEAVING,
-    MemberStatus.LEFT,
-    MemberStatus.FAILED,
-)
+ALIVE = MemberStatus.ALIVE
+LEAVING = MemberStatus.LEAVING
+LEFT = MemberStatus.LEFT
+FAILED = MemberStatus.FAILED
 
 
 def make_config(**settings_: Any) -> SerfConfig:

@@ -96,7 +96,8 @@ def test_a_token_is_shown_as_go_shows_it() -> None:
 
 def test_missing_objects_are_reported() -> None:
     api, _ = _api(TokenRead=r.ACLTokenResponse(index=4), RoleRead=r.ACLRoleResponse(index=4))
-    token, role = get(api, "/v1/acl/token/a"), get(api, "/v1/acl/role/a")
+    token = get(api, "/v1/acl/token/a")
+    role = get(api, "/v1/acl/role/a")
     assert (token.status, token.body, role.status) == (
         403,
         b"token does not exist: ACL not found",
