@@ -129,7 +129,6 @@ class Cache:
         loop = asyncio.get_running_loop()
         wait_ns = request.max_query_time_ns
         deadline = loop.time() + wait_ns / _NS if wait_ns > 0 else math.inf
-        revalidate = request.must_revalidate
         first = True
         awaited: CacheEntry | None = None
         seen = None
@@ -144,7 +143,8 @@ class Cache:
                 if is_unresolved or entry.authorizer is not authorizer:
                     self._entries.remove(entry)
                     entry = awaited = None
-            if entry is not None and self._satisfies(entry, request, revalidate, seen):
+            is_fresh = entry is not None and entry is awaited and entry.error is None
+            if entry is not None and self._satisfies(entry, request, is_fresh, seen):
                 return entry.value, self._hit(entry, first)
             if awaited is not None and awaited.error is not None:
                 raise awaited.error
@@ -168,7 +168,6 @@ class Cache:
                 return await self._unchanged(entry, kind, request, authorizer)
             finally:
                 entry.waiting -= 1
-            revalidate = False
 
     async def _unchanged(
         self, entry: CacheEntry, kind: CacheType, request: Any, authorizer: Authorizer | None
@@ -192,17 +191,21 @@ class Cache:
     # -- one response
 
     @staticmethod
-    def _satisfies(entry: CacheEntry, request: QueryOptions, revalidate: bool, seen: Any) -> bool:
-        """Returns True if the entry satisfies the request. `seen` is its value before the caller's wait."""
+    def _satisfies(entry: CacheEntry, request: QueryOptions, is_fresh: bool, seen: Any) -> bool:
+        """Returns True if the entry satisfies the request.
+
+        `seen` is its value before the caller's wait. `is_fresh` says that it was fetched during that wait,
+        so that another fetch could not give a younger response.
+        """
         kind = entry.kind
         if not entry.valid:
             return False
         if kind.blocking and 0 < entry.index <= request.min_query_index:
             return seen is not None and _differ(seen, entry.value)
-        if kind.refresh:
+        if kind.refresh or is_fresh:
             return True
         age = asyncio.get_running_loop().time() - (entry.fetched_at or 0.0)
-        return not revalidate and not 0 < request.max_age_ns < age * _NS
+        return not request.must_revalidate and not 0 < request.max_age_ns < age * _NS
 
     def _hit(self, entry: CacheEntry, first: bool) -> CacheMeta:
         now = asyncio.get_running_loop().time()

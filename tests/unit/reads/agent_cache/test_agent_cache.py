@@ -179,8 +179,8 @@ async def test_responses_that_nobody_refreshes() -> None:
         value, meta = await cache.get(DATACENTERS, replace_(request, token="x"))
         assert (value, meta.hit) == (["dc1"], True)
         assert meta.age_s > 0
-        await asyncio.sleep(0.002)
-        aged, meta = await cache.get(DATACENTERS, replace_(request, max_age_ns=10**6))
+        # Even the new response is older than this by the time that it is returned.
+        aged, meta = await cache.get(DATACENTERS, replace_(request, max_age_ns=1))
         assert (aged, meta.hit) == (["dc2"], False)
         forced, _ = await cache.get(DATACENTERS, replace_(request, must_revalidate=True))
         assert forced == ["dc3"]
