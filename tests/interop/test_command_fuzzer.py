@@ -30,7 +30,7 @@ from msgspec.structs import replace
 
 from proconsul.compat.releases import CONSUL_1_16
 from proconsul.compat.rules import RULES_1_16
-from proconsul.compat.servers import Replica, ServerSet
+from proconsul.compat.servers import ServerRelease, ServerSet
 from proconsul.domain.base import decode, encode
 from proconsul.domain.catalog.validate import is_uuid
 from proconsul.domain.log.commands import COMMAND_TYPES, adapt_command, check_command
@@ -204,7 +204,7 @@ def _proposed(sample: Sample, body: Any, is_current: bool = False) -> list[bytes
         request = decode(encoded(sample, with_visible_change(body)), COMMAND_TYPES[sample.command])
         if is_current:
             request = adapt_command(
-                request, RULES_1_16, lambda: ServerSet("dc1", [Replica("s2", CONSUL_1_16)])
+                request, RULES_1_16, lambda: ServerSet("dc1", [ServerRelease("s2", CONSUL_1_16)])
             )
         data = encode_command(sample.command, request)[1:]
         check_command(sample.command, data)

@@ -26,7 +26,7 @@ from proconsul.domain.mesh.gateways import GatewayService, IndexedGatewayService
 from proconsul.domain.mesh.virtual_ips import TAG, IndexedImplicitUpstreams
 from proconsul.mesh.envoy.resources import CLUSTER, ResourceSet
 from proconsul.mesh.proxycfg import imports
-from proconsul.mesh.proxycfg.host import Host
+from proconsul.mesh.proxycfg.host import HostMonitor
 from proconsul.rpc import methods
 from proconsul.runtime.scope import TaskScope
 from tests.interop.envoy_support import Client, running_envoy
@@ -102,7 +102,7 @@ class Machine:
 
 
 @asynccontextmanager
-async def one_machine(folder: Path, host: Host | None = None) -> AsyncIterator[Machine]:
+async def one_machine(folder: Path, host: HostMonitor | None = None) -> AsyncIterator[Machine]:
     async with TaskScope("proxies") as scope, AsyncExitStack() as stack:
         yield Machine(Agent(scope, replace(ENVIRONMENT, address=HOST, host=host)), stack, folder)
 

@@ -16,7 +16,7 @@ from msgspec.structs import replace
 from proconsul.dev.ports import free_port
 from proconsul.diagnostics.explanation.handshake import Handshake, Reach, shake_hands
 from proconsul.domain.catalog import types as c
-from proconsul.domain.federation.gateway_banner import BANNER_NODE, Admission, banner_node_at
+from proconsul.domain.federation.gateway_banner import BANNER_NODE, GatewayAdmission, banner_node_at
 from proconsul.domain.mesh.config_entries.messages import ConfigEntryResponse
 from proconsul.domain.mesh.gateways import GatewayService, IndexedGatewayServices
 from proconsul.domain.mesh.intentions.entries import intentions_of
@@ -24,7 +24,7 @@ from proconsul.domain.mesh.intentions.types import IndexedIntentionMatches
 from proconsul.federation.transport.routes import is_refused
 from proconsul.mesh.envoy.names import source_hint
 from proconsul.mesh.envoy.relays import CHECK_INTERVAL_S
-from proconsul.mesh.proxycfg.host import Host
+from proconsul.mesh.proxycfg.host import HostMonitor
 from proconsul.rpc import methods
 from tests.interop.envoy_support import Client
 from tests.interop.peer_callers_support import HOST, Callers, allow, entry
@@ -64,12 +64,12 @@ async def test_a_wan_address_inside_our_network_is_of_no_use_to_a_stranger(tmp_p
             assert machine.accepted == accepted + 1
 
         deadline = asyncio.get_running_loop().time() + 60
-        assert await is_refused(address, Admission.SERVERS, deadline)
+        assert await is_refused(address, GatewayAdmission.SERVERS, deadline)
         handshake = Handshake(address, REMOTE_DB, OURS.root, leaves_datacenter=True)
         assert (await shake_hands(handshake))[0] is Reach.REFUSED
         machine.cluster.run_servers(HOST)
         await until("inside", partial(greeting, gateway.port, REMOTE_SERVERS))
-        assert not await is_refused(address, Admission.SERVERS, deadline)
+        assert not await is_refused(address, GatewayAdmission.SERVERS, deadline)
 
 
 async def test_a_relay_leads_a_stranger_only_to_addresses_with_a_banner(tmp_path: Path) -> None:
@@ -127,7 +127,7 @@ async def test_only_a_whole_handshake_costs_a_connection_of_a_service_that_speak
     tmp_path: Path, kind: str
 ) -> None:
     is_ingress = kind == c.INGRESS_GATEWAY
-    async with one_machine(tmp_path, Host()) as machine, AsyncExitStack() as stack:
+    async with one_machine(tmp_path, HostMonitor()) as machine, AsyncExitStack() as stack:
         port = await machine.listen("hello", OURS.leaf("db") if is_ingress else None)
         callers = await run_proxy(machine, kind, port, tmp_path)
         accepted = machine.accepted
@@ -158,7 +158,7 @@ async def test_handshakes_fail_while_the_application_does_not_listen_and_no_conn
     port = free_port()
     web = OURS.leaf("web")
     payload = bytes(range(256)) * 8192
-    async with one_machine(tmp_path, Host()) as machine, AsyncExitStack() as stack:
+    async with one_machine(tmp_path, HostMonitor()) as machine, AsyncExitStack() as stack:
         server = await asyncio.start_server(echo, HOST, port)
         callers = await run_proxy(machine, c.CONNECT_PROXY, port, tmp_path)
 

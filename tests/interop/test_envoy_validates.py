@@ -42,7 +42,7 @@ from proconsul.mesh.envoy.terminating_gateway import (
     TerminatingGatewaySnapshot,
     terminating_gateway_resources,
 )
-from proconsul.mesh.envoy.tls import Leaf, Trust
+from proconsul.mesh.envoy.tls import Leaf, ProxyTrust
 from proconsul.mesh.envoy.upstreams import ResolvedUpstream, UpstreamTarget
 from tests.interop.envoy_validation import validation_errors
 from tests.support.certs import TestAuthority
@@ -109,7 +109,7 @@ def upstream_of(protocol: str, *, through_gateways: bool) -> ResolvedUpstream:
 def test_sidecars_and_the_other_gateways_get_valid_resources(tmp_path: Path, protocol: str) -> None:
     files = TestAuthority(tmp_path).issue("web", ["web.example"])
     leaf = Leaf("web", Path(files.certificate).read_text(), Path(files.key).read_text())
-    trust = Trust("t.consul", leaf.chain_pem)
+    trust = ProxyTrust("t.consul", leaf.chain_pem)
     bind = Bind("public", "127.0.0.1", 1)
     reads = IntentionPermission("allow", IntentionHTTPPermission(path_prefix="/", methods=["GET"]))
     access = ServiceAccess({"a" * 200: True, "reader": (reads,)}, others=False)
@@ -161,7 +161,7 @@ def test_sidecars_and_the_other_gateways_get_valid_resources(tmp_path: Path, pro
 def test_a_listener_whose_jwt_keys_are_missing_has_a_valid_fallback(tmp_path: Path) -> None:
     files = TestAuthority(tmp_path).issue("web", ["web.example"])
     leaf = Leaf("web", Path(files.certificate).read_text(), Path(files.key).read_text())
-    trust = Trust("t.consul", leaf.chain_pem)
+    trust = ProxyTrust("t.consul", leaf.chain_pem)
     bind = Bind("public", "127.0.0.1", 1)
     keys = JSONWebKeySet(local=LocalJWKS(filename=str(tmp_path / "missing.json")))
     provider = kinds.JWTProviderConfigEntry(name="login", json_web_key_set=keys).normalize()

@@ -10,7 +10,7 @@ from datetime import UTC, datetime
 from proconsul.domain.mesh.ca import config as ca_config
 from proconsul.domain.mesh.ca import spiffe
 from proconsul.pki import certificates as certs
-from proconsul.pki.ca import Subject, authority_request, create_root, leaf_request
+from proconsul.pki.ca import LeafSubject, authority_request, create_root, leaf_request
 from proconsul.pki.certificates import CertificateError, SigningRequestError
 from proconsul.pki.mesh_keys import generate
 from tests.property.fuzz_inputs import Target
@@ -47,7 +47,7 @@ def certificates() -> list[Target]:
     """The part of the table."""
     key = generate()
     root = create_root(_CLUSTER, "root", key, 7, datetime(2030, 1, 1, tzinfo=UTC))
-    leaf = leaf_request(Subject(_SERVICE.common_name, _SERVICE.uri, ("localhost",)), key)
+    leaf = leaf_request(LeafSubject(_SERVICE.common_name, _SERVICE.uri, ("localhost",)), key)
     requests = [_der(leaf), _der(authority_request(_CLUSTER, "ca", key))]
     key_pem = certs.key_pem_of(key)
     configs = [

@@ -21,7 +21,7 @@ from proconsul.domain.mesh.virtual_ips import TAG
 from proconsul.domain.peering import resources as r
 from proconsul.domain.peering.service_names import claimed_domain
 from proconsul.peering.import_plan import measure
-from proconsul.peering.session import Session
+from proconsul.peering.session import PeeringSession
 from proconsul.peering.tracker import StreamRecord
 from proconsul.proto import peerstream_pb2 as pb
 from proconsul.rpc.grpc.call import GrpcError
@@ -98,7 +98,9 @@ class _History:
         secret = leader.store.peerings.stream_secret(row.id)
         record = StreamRecord()
         self._inbox = asyncio.Queue()
-        session = asyncio.ensure_future(Session(leader.context, row, secret, self, record).run())
+        session = asyncio.ensure_future(
+            PeeringSession(leader.context, row, secret, self, record).run()
+        )
         for _ in range(_BURSTS):
             await self._change_our_side()
             before = _protected_state(leader)

@@ -12,7 +12,7 @@ from hypothesis import strategies as st
 
 from proconsul.raft.core.types import HardState, RaftOutput, SnapshotMeta
 from proconsul.raft.snapshots import FileSnapshotStore
-from proconsul.raft.store import LmdbStore, StoreError
+from proconsul.raft.store import LmdbStore, LogStoreError
 from proconsul.wire.raft import Configuration, Entry, LogType, RaftPeer, Suffrage
 
 _HARD = HardState(7, 6, b"10.0.0.1:8300")
@@ -73,7 +73,7 @@ def test_flipped_bits_of_the_log(sound: Path, flips: list[tuple[int, int]]) -> N
         (path / "data.mdb").write_bytes(data)
         try:
             assert _read(path) == (_HARD, _ENTRIES[5:])
-        except StoreError:
+        except LogStoreError:
             return
 
 
@@ -95,7 +95,7 @@ def test_a_flipped_bit_of_the_journal(recent: Path, at: int, mask: int) -> None:
             file.write(bytes([byte ^ mask]))
         try:
             found = _read(path)
-        except StoreError:
+        except LogStoreError:
             return
         assert found in ((_HARD, _ENTRIES), (_HARD, _ENTRIES[:50]))
 

@@ -11,7 +11,7 @@ from typing import Any
 
 from proconsul.cluster.identity import Identity
 from proconsul.compat.releases import CONSUL_1_8, THIS_BUILD
-from proconsul.compat.servers import Replica, ServerSet
+from proconsul.compat.servers import ServerRelease, ServerSet
 from proconsul.domain.log.messages import MessageType, encode_command
 from proconsul.domain.mesh.ca import types as ca
 from proconsul.domain.mesh.ca.spiffe import AgentId, SpiffeServiceId
@@ -19,7 +19,7 @@ from proconsul.domain.options import DCSpecificRequest
 from proconsul.mesh.ca.authority import CertificateAuthority
 from proconsul.mesh.ca.secondary import SecondaryCa
 from proconsul.mesh.ca.signing import LeafSigner
-from proconsul.pki.ca import Subject, leaf_request
+from proconsul.pki.ca import LeafSubject, leaf_request
 from proconsul.pki.certificates import key_pem_of
 from proconsul.pki.mesh_keys import generate
 from proconsul.rpc import methods
@@ -64,7 +64,7 @@ class Datacenter:
 
     def raft_servers(self) -> ServerSet:
         release = CONSUL_1_8 if self.has_consul_servers() else THIS_BUILD
-        return ServerSet(self.datacenter, [Replica("s2", release)])
+        return ServerSet(self.datacenter, [ServerRelease("s2", release)])
 
     def has_consul_servers(self) -> bool:
         return False
@@ -121,7 +121,7 @@ class Datacenter:
         self, identity: SpiffeServiceId | AgentId, *dns_names: str
     ) -> tuple[ca.IssuedCert, str]:
         key = generate()
-        request = leaf_request(Subject(identity.common_name, identity.uri, dns_names), key)
+        request = leaf_request(LeafSubject(identity.common_name, identity.uri, dns_names), key)
         found = await self.signer.identify(request)
         return await self.signer.sign(request, found), key_pem_of(key)
 

@@ -14,7 +14,7 @@ from msgspec.structs import asdict
 from proconsul.cluster.identity import Identity
 from proconsul.cluster.router import Router
 from proconsul.compat.releases import CONSUL_1_8, THIS_BUILD
-from proconsul.compat.servers import Replica, ServerSet
+from proconsul.compat.servers import ServerRelease, ServerSet
 from proconsul.domain.acl.authorizer import AllowAll, Authorizer, authorizer
 from proconsul.domain.acl.names import Scope
 from proconsul.domain.acl.parsing import parse_rules
@@ -156,7 +156,7 @@ class ServerInMemory:
 
     def raft_servers(self) -> ServerSet:
         release = CONSUL_1_8 if self.has_consul_servers() else THIS_BUILD
-        return ServerSet(self.datacenter, [Replica("s2", release)])
+        return ServerSet(self.datacenter, [ServerRelease("s2", release)])
 
     def has_consul_servers(self) -> bool:
         return False

@@ -12,7 +12,7 @@ from typing import Any
 from msgspec.structs import replace
 
 from proconsul.compat.releases import THIS_BUILD
-from proconsul.compat.servers import Replica, ServerSet
+from proconsul.compat.servers import ServerRelease, ServerSet
 from proconsul.domain.base import raw_time
 from proconsul.domain.catalog import types as c
 from proconsul.domain.log.messages import MessageType
@@ -61,7 +61,7 @@ class Leader:
             addresses=replace(config.addresses, rpc_advertise=(advertise, 8300)),
             peering=replace(config.peering, **peering),
         )
-        servers = ServerSet("dc1", [Replica("s1", THIS_BUILD)])
+        servers = ServerSet("dc1", [ServerRelease("s1", THIS_BUILD)])
         parts: Any = SimpleNamespace(
             apply=self._commit, barrier=self._barrier, is_whole=True, stall=None, spawn=None,
             check_command=lambda *_: None, current=lambda: servers,

@@ -8,7 +8,7 @@ from types import SimpleNamespace
 from typing import Any
 
 from proconsul.compat.releases import CONSUL_1_8, THIS_BUILD
-from proconsul.compat.servers import Replica, ServerSet
+from proconsul.compat.servers import ServerRelease, ServerSet
 from proconsul.domain.log.messages import MessageType, encode_command
 from proconsul.domain.mesh.config_entries.kinds import ConfigEntry
 from proconsul.domain.options import DCSpecificRequest
@@ -56,7 +56,7 @@ class Secondary:
 
     def raft_servers(self) -> ServerSet:
         release = CONSUL_1_8 if self.has_consul_servers() else THIS_BUILD
-        return ServerSet(self.datacenter, [Replica("s2", release)])
+        return ServerSet(self.datacenter, [ServerRelease("s2", release)])
 
     def has_consul_servers(self) -> bool:
         return self.beside_consul

@@ -46,7 +46,7 @@ class Visible(NamedTuple, Generic[T]):
     is_filtered: bool
 
 
-class Access:
+class AgentAccess:
     """Permissions on one agent."""
 
     def __init__(

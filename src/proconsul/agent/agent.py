@@ -15,7 +15,7 @@ from typing import TYPE_CHECKING, Any
 
 from msgspec.structs import replace
 
-from proconsul.agent.access import Access
+from proconsul.agent.access import AgentAccess
 from proconsul.agent.certificate_reporter import CertificateReporter
 from proconsul.agent.certificates import CertificateWatch
 from proconsul.agent.checks.probes import check_tls
@@ -121,7 +121,7 @@ class Agent:
         self.local = LocalState(
             node, settings.checks.update_interval_s, discard_output=settings.checks.discard_output
         )
-        self.access = Access(node, core.acl, tokens, self.local)
+        self.access = AgentAccess(node, core.acl, tokens, self.local)
         self.anti_entropy = AntiEntropy(
             NodeIdentity.of(settings),
             self.local,

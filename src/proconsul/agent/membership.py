@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import logging
 
-from proconsul.agent.access import Access, Visible
+from proconsul.agent.access import AgentAccess, Visible
 from proconsul.agent.core import AgentCore
 from proconsul.domain.catalog.definitions import DefinitionError
 from proconsul.gossip.core.serf import Member, SerfError
@@ -17,7 +17,7 @@ class AgentMembership:
     """Every method needs a `token` with the permissions for it. `wan` stands for the pool of all
     datacenters."""
 
-    def __init__(self, datacenter: str, core: AgentCore, access: Access) -> None:
+    def __init__(self, datacenter: str, core: AgentCore, access: AgentAccess) -> None:
         self._datacenter = datacenter
         self._core = core
         self._access = access

@@ -14,7 +14,7 @@ from proconsul.domain.enrolment.grants import MANAGED_BY
 from proconsul.domain.enrolment.machines import AGENT, DNS, GATEWAY, GATEWAY_SERVICE, REPLICATION
 from proconsul.domain.federation.recovery import GossipKeys
 from proconsul.enrolment.agent_ca.client import CertificateRenewer
-from proconsul.enrolment.rejoining import Rejoiner
+from proconsul.enrolment.rejoining import GossipKeyFetcher
 from proconsul.enrolment.token_recovery.keeper import TokenKeeper, TokenUser
 from proconsul.pki.agent_proofs import claims_of
 from proconsul.rpc import methods
@@ -57,7 +57,9 @@ def create_renewer(
     )
 
 
-def create_rejoiner(config: AgentConfig, agent: Agent, renewer: CertificateRenewer) -> Rejoiner:
+def create_rejoiner(
+    config: AgentConfig, agent: Agent, renewer: CertificateRenewer
+) -> GossipKeyFetcher:
     """Returns the part with which the machine regains the gossip keys."""
     core = agent.core
     server = cast("ServerCore", core).server if config.server else None
@@ -77,7 +79,7 @@ def create_rejoiner(config: AgentConfig, agent: Agent, renewer: CertificateRenew
             await server.membership_exchange.call(to)  # It may have refused the former certificate.
 
     port = config.ports.server
-    return Rejoiner(
+    return GossipKeyFetcher(
         config.datacenter, port, core.pool, core.lan, core.wan, keys_as_leader, introduce
     )
 

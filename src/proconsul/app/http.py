@@ -28,7 +28,7 @@ from proconsul.util.address import host_port
 from proconsul.util.errors import ConfigError
 
 if TYPE_CHECKING:
-    from proconsul.app.watches import Plan, Watches
+    from proconsul.app.watches import ConfiguredWatch, Watches
     from proconsul.audit.calls import RpcAudit
 
 _NO_TIMEOUT_S = 1e9
@@ -93,7 +93,7 @@ class HttpInterface:
             for address in addresses.https:
                 await self._listen(address, self._secure.https, "https")
 
-    def watch(self, plans: Sequence[Plan]) -> None:
+    def watch(self, plans: Sequence[ConfiguredWatch]) -> None:
         """Run these watches in place of the former ones."""
         if plans and self._watches is None:
             from proconsul.app.watches import Watches  # most agents have none
@@ -161,7 +161,7 @@ def _limits(config: AgentConfig) -> HttpLimits:
     )
 
 
-def watch_plans(config: AgentConfig) -> list[Plan]:
+def watch_plans(config: AgentConfig) -> list[ConfiguredWatch]:
     """The configured watches. Raises `ConfigError`."""
     if not config.watches:
         return []

@@ -37,7 +37,7 @@ from proconsul.gossip.pool import PoolEvent
 from proconsul.net.tls_config import TlsContexts
 from proconsul.peering.restore import peering_amendment
 from proconsul.peering.status.reporter import PeeringReporter
-from proconsul.peering.streams import Streams
+from proconsul.peering.streams import PeeringStreams
 from proconsul.peering.tracker import StreamTracker
 from proconsul.raft.node import NodeConfig, RaftNode
 from proconsul.raft.recovery import has_state
@@ -210,7 +210,7 @@ class Server:
         self.gateway_publisher = FederationStateAntiEntropy(self.context)
         self.leadership = ServerLeadership(self._scope, self.readiness, self._leader_routines)
         self.peer_streams = StreamTracker()
-        self.peer_sessions = Streams(self.context, self.peer_streams)
+        self.peer_sessions = PeeringStreams(self.context, self.peer_streams)
         self.role_exchange = RoleExchange(self.context, network, self.routes)
         self.membership_exchange = MembershipExchange(
             self.context,

@@ -50,21 +50,23 @@ class HttpHandler(Struct, frozen=True):
     tls_skip_verify: bool
 
 
-class Plan(Struct, frozen=True):
+class ConfiguredWatch(Struct, frozen=True):
     """A watch and its handler: the words of a command, or a URL."""
 
     watch: WatchPlan
     handler: HttpHandler | tuple[str, ...]
 
 
-def parse_plans(configured: Sequence[Mapping[str, Any]], *, has_http: bool) -> list[Plan]:
+def parse_plans(
+    configured: Sequence[Mapping[str, Any]], *, has_http: bool
+) -> list[ConfiguredWatch]:
     """The configured watches. Raises `WatchError` with Consul's text."""
     if configured and not has_http:
         raise WatchError("watch plans require an HTTP or HTTPS endpoint")
     return [_plan(params) for params in configured]
 
 
-def _plan(params: Mapping[str, Any]) -> Plan:
+def _plan(params: Mapping[str, Any]) -> ConfiguredWatch:
     handler_type = params.get("handler_type", "script")
     if handler_type not in ("http", "script"):
         raise WatchError(f"Handler type '{handler_type}' not recognized")
@@ -88,13 +90,13 @@ def _plan(params: Mapping[str, Any]) -> Plan:
     if not given:
         raise WatchError("Must define a watch handler")
     if handler_type == "http":
-        return Plan(watch, _http_handler(rest["http_handler_config"]))
+        return ConfiguredWatch(watch, _http_handler(rest["http_handler_config"]))
     if "handler" in rest:
-        return Plan(watch, tuple(shell_command(rest["handler"])))
+        return ConfiguredWatch(watch, tuple(shell_command(rest["handler"])))
     args = [rest["args"]] if isinstance(rest["args"], str) else rest["args"]
     if not isinstance(args, list) or not all(isinstance(word, str) for word in args):
         raise WatchError("Watch args must be a list of strings")
-    return Plan(watch, tuple(args))
+    return ConfiguredWatch(watch, tuple(args))
 
 
 def _http_handler(config: Any) -> HttpHandler:
@@ -135,10 +137,10 @@ class Watches:
         """`is_reload` means that the agent has been running without watches."""
         self._api = api
         self._scope = scope
-        self._running: list[tuple[Plan, asyncio.Task[None]]] = []
+        self._running: list[tuple[ConfiguredWatch, asyncio.Task[None]]] = []
         self._is_reload = is_reload
 
-    def run(self, plans: Sequence[Plan]) -> None:
+    def run(self, plans: Sequence[ConfiguredWatch]) -> None:
         """Run these plans and no others. Plans that a reload adds do not report older events."""
         before, self._running = self._running, []
         for plan in plans:
@@ -148,13 +150,13 @@ class Watches:
             task.cancel()
         self._is_reload = True
 
-    def _begin(self, plan: Plan) -> asyncio.Task[None]:
+    def _begin(self, plan: ConfiguredWatch) -> asyncio.Task[None]:
         follow = partial(
             self._follow, plan, WatchProgress(plan.watch, old_events=not self._is_reload)
         )
         return self._scope.supervise(f"watch-{plan.watch.type}", follow)
 
-    async def _follow(self, plan: Plan, progress: WatchProgress) -> None:
+    async def _follow(self, plan: ConfiguredWatch, progress: WatchProgress) -> None:
         while True:
             response = await self._fetch(plan.watch, progress.query())
             if response.status not in (200, 404):
@@ -221,7 +223,7 @@ async def _news(progress: WatchProgress, response: Response) -> bytes | None:
     return to_json(payload) + b"\n" if is_news else None
 
 
-async def _run_handler(plan: Plan, body: bytes, index: int) -> None:
+async def _run_handler(plan: ConfiguredWatch, body: bytes, index: int) -> None:
     if isinstance(plan.handler, HttpHandler):
         await _call_url(plan.handler, body, index)
         return

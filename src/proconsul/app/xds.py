@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING
 from proconsul.agent.agent import Agent
 from proconsul.mesh.envoy.resources import ResourceSet
 from proconsul.mesh.proxycfg.environment import ProtectedMachine, ProxyEnvironment
-from proconsul.mesh.proxycfg.host import Host
+from proconsul.mesh.proxycfg.host import HostMonitor
 from proconsul.mesh.proxycfg.queries import ProxyQueries
 from proconsul.mesh.proxycfg.source import ProxySource
 from proconsul.mesh.xds.server import XdsConfig, XdsServer
@@ -102,5 +102,5 @@ def _environment(agent: Agent, config: AgentConfig) -> ProxyEnvironment:
         exposed_checks=agent.registrations.exposed.paths,
         wait_for_defaults=agent.registrations.central.wait_for_defaults,
         protected=_protected_machine(agent, config),
-        host=Host(),
+        host=HostMonitor(),
     )

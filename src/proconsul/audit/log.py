@@ -23,7 +23,7 @@ from msgspec.structs import astuple
 from proconsul.acl.resolver import TokenResolver
 from proconsul.audit.outcomes import SUCCESS, Outcome
 from proconsul.audit.redaction import ITEMS_MAX, UNSUCCESSFUL_ITEMS_MAX, Redactor
-from proconsul.audit.sink import FileSink
+from proconsul.audit.sink import AuditFileSink
 from proconsul.cluster.identity import Identity
 from proconsul.domain.acl.types import TOKEN_ANONYMOUS_ID, ACLToken
 from proconsul.domain.base import bytes_of
@@ -93,11 +93,11 @@ class AuditLog:
         self._tokens = tokens
         self._metrics = metrics
         self._sinks = [
-            FileSink(sink, lambda count: self._notice("lost", events=count)) for sink in sinks
+            AuditFileSink(sink, lambda count: self._notice("lost", events=count)) for sink in sinks
         ]
         self._scope = TaskScope("audit")
-        self._reported = Counter[tuple[str, FileSink]]()
-        self._failing: set[FileSink] = set()
+        self._reported = Counter[tuple[str, AuditFileSink]]()
+        self._failing: set[AuditFileSink] = set()
         self._is_started = False
         self._tokenless = TokenBucket(TOKENLESS_BYTES_PER_S, TOKENLESS_BURST_BYTES)
         self._throttled = 0
@@ -228,7 +228,7 @@ class AuditLog:
                 "them: find their sender in its recent lines, and fix or block it"
             )
 
-    def _report(self, sink: FileSink) -> None:
+    def _report(self, sink: AuditFileSink) -> None:
         path = sink.settings.path
         problem = sink.problem()
         labels = (("sink", sink.settings.name),)

@@ -30,7 +30,7 @@ WAIT_S = 2.0
 """How long the start and the end of an agent wait for the disk."""
 
 
-class FileSink:
+class AuditFileSink:
     """One destination. Only `open` and `close` block."""
 
     def __init__(self, settings: AuditSink, gap_line: Callable[[int], bytes]) -> None:

@@ -9,7 +9,7 @@ from msgspec import Struct
 
 from proconsul.compat.capabilities import TAG, Capability
 from proconsul.compat.releases import Release, consul_release, proconsul_release
-from proconsul.compat.servers import Replica
+from proconsul.compat.servers import ServerRelease
 from proconsul.rpc.dialer import Destination
 from proconsul.util.address import parse_host_port
 
@@ -54,9 +54,9 @@ class ServerMeta(Struct, frozen=True):
         )
 
     @property
-    def replica(self) -> Replica:
+    def replica(self) -> ServerRelease:
         """The server as a member of a `ServerSet`."""
-        return Replica(self.node, self.release)
+        return ServerRelease(self.node, self.release)
 
     def has(self, needed: Capability) -> bool:
         """Returns True if the server has all these capabilities."""

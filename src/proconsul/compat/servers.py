@@ -17,7 +17,7 @@ class Requirement(NamedTuple):
     needs: Capability
 
 
-class Replica(NamedTuple):
+class ServerRelease(NamedTuple):
     """A server, and the release that it runs."""
 
     name: str
@@ -39,7 +39,7 @@ class ServerSet(NamedTuple):
     """Servers of one datacenter. The set has a capability only if each of them has it."""
 
     datacenter: str
-    replicas: Sequence[Replica]
+    replicas: Sequence[ServerRelease]
 
     def has(self, needed: Capability) -> bool:
         """Returns True if all servers have these capabilities."""
@@ -49,7 +49,7 @@ class ServerSet(NamedTuple):
         """Returns True if all servers have the rule set of Consul 1.16, and one has no other (ADR 26)."""
         return self.has(Capability.VIRTUAL_IPS) and not self.has(Capability.LEGACY_RULES)
 
-    def lacking(self, needed: Capability) -> Replica | None:
+    def lacking(self, needed: Capability) -> ServerRelease | None:
         """Returns a server that lacks one of these capabilities, or None."""
         return next((server for server in self.replicas if not server.release.has(needed)), None)
 

@@ -65,5 +65,7 @@ class NameServer:
         if question is None or (name := b".".join(question.name).decode()) not in self.records:
             return dns.encode(query.id, flags | dns.NXDOMAIN, question)
         addresses = self.records.get(name, ()) if question.qtype == dns.A else ()
-        records = [dns.Record(None, dns.A, 1, (socket.inet_aton(each),)) for each in addresses]
+        records = [
+            dns.ResourceRecord(None, dns.A, 1, (socket.inet_aton(each),)) for each in addresses
+        ]
         return dns.encode(query.id, flags, question, (records, (), ()))

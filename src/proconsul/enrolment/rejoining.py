@@ -31,7 +31,7 @@ CALL_S = 5.0
 REJOIN_S = 5.0
 
 
-class Rejoiner:
+class GossipKeyFetcher:
     """Fetches the gossip keys whenever a join fails because of them."""
 
     def __init__(

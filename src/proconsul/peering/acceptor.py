@@ -18,8 +18,8 @@ from msgspec.structs import replace
 from proconsul.domain.log.messages import MessageType
 from proconsul.domain.peering import types as p
 from proconsul.peering import protocol
-from proconsul.peering.session import Session
-from proconsul.peering.streams import NotLeadingError, Streams
+from proconsul.peering.session import PeeringSession
+from proconsul.peering.streams import NotLeadingError, PeeringStreams
 from proconsul.peering.tracker import Cause, PeerError
 from proconsul.proto import peering_pb2
 from proconsul.proto import peerstream_pb2 as pb
@@ -43,7 +43,7 @@ class Acceptor:
     """Authenticates dialers. Each server has one, but only the leader serves streams."""
 
     def __init__(
-        self, streams: Streams, leader: Callable[[], Destination | None], dialer: Dialer
+        self, streams: PeeringStreams, leader: Callable[[], Destination | None], dialer: Dialer
     ) -> None:
         self._streams = streams
         self._leader = leader
@@ -137,7 +137,9 @@ class Acceptor:
         if not self._streams.may_open(peering):
             raise GrpcError(Status.UNAVAILABLE, "too many streams were opened, try again later")
         record = self._streams.tracker.record(peering.id)
-        await self._streams.serve(peering, Session(self._context, peering, secret, call, record))
+        await self._streams.serve(
+            peering, PeeringSession(self._context, peering, secret, call, record)
+        )
 
     def _peering(self, peering_id: str) -> p.Peering | None:
         peering = self._peerings.with_id(peering_id).value

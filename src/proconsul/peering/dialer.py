@@ -23,7 +23,7 @@ from proconsul.net.stream import StreamError
 from proconsul.net.tls import client_handshake
 from proconsul.peering import protocol
 from proconsul.peering.addresses import through_gateways
-from proconsul.peering.session import Session
+from proconsul.peering.session import PeeringSession
 from proconsul.peering.tracker import Cause, PeerError
 from proconsul.proto import peering_pb2
 from proconsul.proto import peerstream_pb2 as pb
@@ -35,7 +35,7 @@ from proconsul.util.address import Address, host_port, parse_host_port
 from proconsul.util.errors import ConfigError, ProconsulError
 
 if TYPE_CHECKING:
-    from proconsul.peering.streams import Streams
+    from proconsul.peering.streams import PeeringStreams
 
 T = TypeVar("T")
 
@@ -89,7 +89,7 @@ async def exchange_secret(
     raise failure
 
 
-async def keep_stream(streams: Streams, peering_id: str, secret: str) -> None:
+async def keep_stream(streams: PeeringStreams, peering_id: str, secret: str) -> None:
     """Reopens the stream whenever it ends, until the peering has ended or has another secret."""
     context = streams.context
     peerings = streams.context.store.peerings
@@ -111,7 +111,9 @@ async def keep_stream(streams: Streams, peering_id: str, secret: str) -> None:
         await backoff.wait()
 
 
-async def _stream(streams: Streams, peering: Peering, secret: str, client: GrpcClient) -> None:
+async def _stream(
+    streams: PeeringStreams, peering: Peering, secret: str, client: GrpcClient
+) -> None:
     """Returns when the stream has ended. Raises only if the acceptor does not open it."""
     context = streams.context
     remote = peering_pb2.RemoteInfo(datacenter=context.datacenter)
@@ -126,7 +128,7 @@ async def _stream(streams: Streams, peering: Peering, secret: str, client: GrpcC
         if first is None:
             raise StreamError("the peer has closed the stream")
         record = streams.tracker.record(peering.id)
-        session = Session(context, peering, secret, call, record, call.end_requests)
+        session = PeeringSession(context, peering, secret, call, record, call.end_requests)
         with suppress(ProconsulError, TimeoutError):  # `serve` has recorded it
             await streams.serve(peering, session, first)
 

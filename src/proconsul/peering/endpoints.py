@@ -2,20 +2,20 @@
 
 from __future__ import annotations
 
-from proconsul.peering.listing import Listing
+from proconsul.peering.listing import PeeringReads
 from proconsul.peering.management import Management
 from proconsul.peering.reads import ProxyReads
 from proconsul.peering.shared_services import SharedServices
-from proconsul.peering.streams import Streams
+from proconsul.peering.streams import PeeringStreams
 from proconsul.raft.node import RaftNode
 from proconsul.server.context import ServerContext
 from proconsul.server.subsystem import Subsystem
 
 
-def peering(context: ServerContext, streams: Streams, raft: RaftNode) -> Subsystem:
+def peering(context: ServerContext, streams: PeeringStreams, raft: RaftNode) -> Subsystem:
     """Returns the endpoints and the leader routines of cluster peering."""
     tracker = streams.tracker
-    listing = Listing(context, tracker, lambda: raft.applied_index)
+    listing = PeeringReads(context, tracker, lambda: raft.applied_index)
     owners = Management(context, tracker), listing, ProxyReads(context), SharedServices(context)
     routines = {"peering streams": streams.run, "peering status": listing.announce_changes}
     return Subsystem(

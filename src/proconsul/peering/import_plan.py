@@ -34,19 +34,19 @@ _CHAR_BYTES = 4
 
 
 @dataclass
-class Usage:
+class ImportUsage:
     """The size of a peer's catalog, in the units of its limits."""
 
     instances: int = 0
     memory_bytes: int = 0
 
 
-def measure(catalog: Tables) -> Steps[Usage]:
+def measure(catalog: Tables) -> Steps[ImportUsage]:
     """Returns the usage of a peer's catalog, which must not change meanwhile."""
     services = [row for of_node in catalog.services.values() for row in of_node.values()]
     rows: list[_Row] = [*catalog.nodes.values(), *services]
     sizes = yield from map_rows(rows, _memory_bytes)
-    return Usage(len(services), sum(sizes))
+    return ImportUsage(len(services), sum(sizes))
 
 
 def _memory_bytes(row: _Row) -> int:
@@ -65,10 +65,12 @@ def _memory_bytes(row: _Row) -> int:
     return fixed + _CHAR_BYTES * size.chars + _ITEM_BYTES * size.values
 
 
-class Plan:
+class ImportPlan:
     """The changes for one service. It updates `usage` as if they were applied."""
 
-    def __init__(self, catalog: Tables, peer: str, name: str, usage: Usage, bytes_max: int) -> None:
+    def __init__(
+        self, catalog: Tables, peer: str, name: str, usage: ImportUsage, bytes_max: int
+    ) -> None:
         self._bytes_max = bytes_max
         self._catalog = catalog
         self._peer = peer

@@ -27,8 +27,8 @@ from proconsul.peering.import_checks import require, shown
 from proconsul.peering.import_log import ImportLog
 from proconsul.peering.import_plan import (
     Change,
-    Plan,
-    Usage,
+    ImportPlan,
+    ImportUsage,
     measure,
     node_deletion,
     service_deletion,
@@ -55,7 +55,7 @@ class Importer:
         self._name = peering.name
         self._log = ImportLog(context, peering)
         self._bytes_max = context.config.peering.max_import_bytes
-        self._usage: Usage | None = None
+        self._usage: ImportUsage | None = None
         """None until it is measured, and after a write of unknown outcome."""
         self.imported: list[str] = []
         """The sorted names in the peer's last list of services."""
@@ -143,7 +143,7 @@ class Importer:
             self._usage = measured
         usage, self._usage = self._usage, None
         async with _throttled():
-            plan = Plan(self._log.catalog, self._name, name, usage, self._bytes_max)
+            plan = ImportPlan(self._log.catalog, self._name, name, usage, self._bytes_max)
             await run_steps(plan.replace_instances(rows), internal=True)
         await self._log.commit(plan.changes)
         changed = map(go_lower, {name, *plan.displaced})

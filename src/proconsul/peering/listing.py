@@ -27,7 +27,7 @@ COMPARE_INTERVAL_S = 1.0
 """How often the streams are compared. This also limits the entries that a flapping peer adds to the log."""
 
 
-class Listing:
+class PeeringReads:
     """Reads and lists peerings. Both need `peering:read`."""
 
     def __init__(

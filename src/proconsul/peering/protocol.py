@@ -37,7 +37,7 @@ _CAUSES = {
 }
 
 
-class Link(Protocol):
+class ResourceStream(Protocol):
     """Either end of a call of `StreamResources`."""
 
     async def send(self, message: bytes, /) -> None: ...

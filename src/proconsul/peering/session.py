@@ -20,7 +20,7 @@ from proconsul.domain.peering import resources as r
 from proconsul.domain.peering.types import DELETING, Peering, TerminateRequest
 from proconsul.peering.exporter import Exporter
 from proconsul.peering.importer import Importer
-from proconsul.peering.protocol import MESSAGE_BYTES_MAX, Link, decode, diagnose
+from proconsul.peering.protocol import MESSAGE_BYTES_MAX, ResourceStream, decode, diagnose
 from proconsul.peering.tracker import Cause, PeerError, StreamRecord, note_outcome, sanitized
 from proconsul.proto import peerstream_pb2 as pb
 from proconsul.rpc.blocking import next_change
@@ -49,7 +49,7 @@ _NAMES = {
 """How the status names each type of resource. A service has its own name."""
 
 
-class Session:
+class PeeringSession:
     """Serves an authenticated stream, as long as the peering is active and keeps its secret."""
 
     def __init__(
@@ -57,7 +57,7 @@ class Session:
         context: ServerContext,
         peering: Peering,
         secret: str,
-        link: Link,
+        link: ResourceStream,
         record: StreamRecord,
         half_close: Callable[[], None] = lambda: None,
     ) -> None:

@@ -27,7 +27,7 @@ from proconsul.util.errors import ProconsulError
 from proconsul.util.throttle import TokenBucket
 
 if TYPE_CHECKING:
-    from proconsul.peering.session import Session
+    from proconsul.peering.session import PeeringSession
 
 log = logging.getLogger("proconsul.peering")
 
@@ -41,7 +41,7 @@ class NotLeadingError(ProconsulError):
     """This server does not maintain the streams, or has just stopped."""
 
 
-class Streams:
+class PeeringStreams:
     """The sessions of all peerings. Each server has one instance, whose `run` is a leader routine."""
 
     def __init__(self, context: ServerContext, tracker: StreamTracker) -> None:
@@ -49,7 +49,7 @@ class Streams:
         self.tracker = tracker
         self._peerings = context.store.peerings
         self.is_leading = False
-        self._sessions: dict[str, tuple[Session, asyncio.Event]] = {}
+        self._sessions: dict[str, tuple[PeeringSession, asyncio.Event]] = {}
         """By the ID of the peering. The event is set when the session has ended."""
         self._openings: dict[str, TokenBucket] = {}
 
@@ -76,7 +76,9 @@ class Streams:
         bucket = self._openings.setdefault(peering.id, TokenBucket(OPENINGS_PER_S, OPENINGS_BURST))
         return bucket.take(asyncio.get_running_loop().time())
 
-    async def serve(self, peering: Peering, session: Session, first: bytes | None = None) -> None:
+    async def serve(
+        self, peering: Peering, session: PeeringSession, first: bytes | None = None
+    ) -> None:
         """Runs a session. It replaces the current one, whose connection may have failed unnoticed.
 
         Raises `NotLeadingError`, and the errors of the session and of Raft.

@@ -47,7 +47,7 @@ class Authority:
 
 
 @dataclass(frozen=True, slots=True)
-class Subject:
+class LeafSubject:
     """The owner of a leaf certificate. Names in the signing request are ignored."""
 
     common_name: str
@@ -131,7 +131,7 @@ def load_authority_request(
     return request, public
 
 
-def check_leaf(pem: str, subject: Subject) -> None:
+def check_leaf(pem: str, subject: LeafSubject) -> None:
     """Checks that an external CA has signed exactly these names. Raises `ProconsulError`."""
     values = (extension.value for extension in load_certificate(pem).extensions)
     names = next((set(v) for v in values if isinstance(v, x509.SubjectAlternativeName)), set())
@@ -142,7 +142,7 @@ def check_leaf(pem: str, subject: Subject) -> None:
 
 def sign_leaf(
     request_pem: str,
-    subject: Subject,
+    subject: LeafSubject,
     authority: Authority,
     serial: int,
     now: datetime,
@@ -200,7 +200,7 @@ def authority_request(trust: SigningId, name: str, key: PrivateKey) -> str:
     return pem_of(builder.sign(key, hashes.SHA256()))
 
 
-def leaf_request(subject: Subject, key: PrivateKey) -> str:
+def leaf_request(subject: LeafSubject, key: PrivateKey) -> str:
     """Returns a request (PEM) for the certificate of a service or an agent."""
     builder = (
         x509.CertificateSigningRequestBuilder()

@@ -17,8 +17,8 @@ from proconsul.raft.core.types import Diverged, LeadershipLost, RaftError
 from proconsul.raft.state_machine import (
     Committed,
     FrozenState,
-    Fsm,
     Replace,
+    ReplicatedFsm,
     Restored,
     StateMachine,
 )
@@ -29,7 +29,7 @@ if TYPE_CHECKING:
     from proconsul.raft.snapshots import Snapshot
     from proconsul.telemetry.metrics import Metrics
 
-__all__ = ["Applier", "Fsm", "Replace"]
+__all__ = ["Applier", "Replace", "ReplicatedFsm"]
 
 log = logging.getLogger("proconsul.raft")
 
@@ -44,7 +44,7 @@ class Applier:
 
     def __init__(
         self,
-        fsm: Fsm,
+        fsm: ReplicatedFsm,
         on_failure: Callable[[Exception], None],
         metrics: Metrics,
         main_loop: EventLoop | None = None,

@@ -61,7 +61,7 @@ _REPEATED_BYTES_MAX = 512
 """Messages up to this size, such as heartbeats, are cached in case they are repeated."""
 
 
-class Connection:
+class RaftConnection:
     """A stream and its decoder, which keeps bytes that belong to the next message."""
 
     def __init__(

@@ -31,7 +31,7 @@ from proconsul.raft.core.types import (
     Verified,
 )
 from proconsul.raft.errors import Halted, WriteHeldUp
-from proconsul.raft.freshness import Freshness
+from proconsul.raft.freshness import ReplicaFreshness
 from proconsul.raft.store import DiskFull, RaftStore
 from proconsul.raft.transport import Transport
 from proconsul.runtime.loops import EventLoop, settle
@@ -105,7 +105,7 @@ class Engine:
         self._failure: Exception | None = None
         self.full: DiskFull | None = None
         """The reason why nothing can be written at present."""
-        self.freshness = Freshness(0.0)
+        self.freshness = ReplicaFreshness(0.0)
         self.is_transferring = False
         """True while another server is asked to lead for that reason."""
         self._transfer_at = 0.0
@@ -117,7 +117,7 @@ class Engine:
         """Starts the machine."""
         self.core = core
         self.now = asyncio.get_running_loop().time  # looking up the loop costs a system call
-        self.freshness = Freshness(self.now())
+        self.freshness = ReplicaFreshness(self.now())
         core.start(self.now())
         self.pump()
 
@@ -297,7 +297,7 @@ class Engine:
                 was = self._leading
                 self._leading = role is Role.LEADER
                 if was and role is not Role.LEADER:
-                    self.freshness = Freshness(self.now())
+                    self.freshness = ReplicaFreshness(self.now())
                     self.applier.lost_leadership()
                 if was is not self._leading:
                     self._notify_leadership()

@@ -10,7 +10,7 @@ from math import inf
 from typing import NamedTuple
 
 
-class Freshness(NamedTuple):
+class ReplicaFreshness(NamedTuple):
     """It is replaced and never changed, so that other threads may read it. Times are of the loop's clock."""
 
     current_at: float
@@ -23,15 +23,15 @@ class Freshness(NamedTuple):
     heard_at: float = -inf
     """The leader's last message of any kind."""
 
-    def after_heartbeat(self, now: float) -> Freshness:
+    def after_heartbeat(self, now: float) -> ReplicaFreshness:
         """Notes a message of the leader without a commit index."""
         return self._replace(doubted_at=min(self.doubted_at, now), heard_at=now)
 
-    def after_append(self, commit: int, applied: int, now: float) -> Freshness:
+    def after_append(self, commit: int, applied: int, now: float) -> ReplicaFreshness:
         """Notes the leader's commit index, whether or not its entries could be stored."""
         if applied < self.awaited <= commit:
             return self._replace(heard_at=now)
-        return Freshness(self.as_of(applied), commit, now, inf, now)
+        return ReplicaFreshness(self.as_of(applied), commit, now, inf, now)
 
     def as_of(self, applied: int) -> float:
         """Returns the last time at which the leader had committed nothing that the state lacks."""

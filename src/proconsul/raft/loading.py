@@ -17,7 +17,7 @@ from proconsul.raft.snapshots import (
     SnapshotError,
     snapshot_directories,
 )
-from proconsul.raft.store import RaftStore, StoreError
+from proconsul.raft.store import LogStoreError, RaftStore
 
 log = logging.getLogger("proconsul.raft")
 
@@ -25,14 +25,14 @@ log = logging.getLogger("proconsul.raft")
 def load(store: RaftStore, snapshots: FileSnapshotStore) -> tuple[Snapshot | None, HardState, Log]:
     """Returns the snapshot to start from, term and vote, and the log. Blocks.
 
-    Deletes a snapshot that never had a quorum. Raises `StoreError`, `SnapshotError`, or `Compacted` if log
+    Deletes a snapshot that never had a quorum. Raises `LogStoreError`, `SnapshotError`, or `Compacted` if log
     and snapshot do not fit together.
     """
     snapshot = _choose(store, snapshots)
     hard = store.hard_state()
     index, term = (snapshot.meta.index, snapshot.meta.term) if snapshot else (0, 0)
     if hard.term < term:
-        raise StoreError(
+        raise LogStoreError(
             f"the raft log beside {snapshots.path} is older than the latest snapshot, this "
             f"server's term and vote are lost: {REFETCH}"
         )

@@ -19,9 +19,9 @@ from msgspec import Struct, field
 
 from proconsul.net.stream import PushStream
 from proconsul.raft import stats
-from proconsul.raft.applier import Applier, Fsm
+from proconsul.raft.applier import Applier
 from proconsul.raft.core.machine import Raft
-from proconsul.raft.core.membership import Change
+from proconsul.raft.core.membership import ConfigurationChange
 from proconsul.raft.core.types import Config, NotLeader, RaftError, Role
 from proconsul.raft.engine import Engine, Hooks
 from proconsul.raft.group_commit import GroupCommit
@@ -30,6 +30,7 @@ from proconsul.raft.loading import load
 from proconsul.raft.requests import Deadlines, Proposal, Requests
 from proconsul.raft.snapshots import FileSnapshotStore, Snapshot
 from proconsul.raft.snapshotter import Snapshotter
+from proconsul.raft.state_machine import ReplicatedFsm
 from proconsul.raft.store import DiskFull, RaftStore
 from proconsul.raft.transport import Transport
 from proconsul.runtime.loops import EventLoop
@@ -87,7 +88,7 @@ class RaftNode:
     def __init__(
         self,
         config: NodeConfig,
-        fsm: Fsm,
+        fsm: ReplicatedFsm,
         transport: Transport,
         store: RaftStore,
         snapshots: FileSnapshotStore,
@@ -356,24 +357,32 @@ class RaftNode:
         Raises the same errors as `apply`, and `ConfigurationError`. With `prev_index`, it changes only the
         configuration with that index.
         """
-        return await self._change(Change.ADD_VOTER, server_id, address, deadline, prev_index)
+        return await self._change(
+            ConfigurationChange.ADD_VOTER, server_id, address, deadline, prev_index
+        )
 
     async def add_nonvoter(
         self, server_id: str, address: str, deadline: float, prev_index: int = 0
     ) -> int:
         """Adds a server that replicates without a vote. Otherwise like `add_voter`."""
-        return await self._change(Change.ADD_NONVOTER, server_id, address, deadline, prev_index)
+        return await self._change(
+            ConfigurationChange.ADD_NONVOTER, server_id, address, deadline, prev_index
+        )
 
     async def demote_voter(self, server_id: str, deadline: float, prev_index: int = 0) -> int:
         """Takes a server's vote, but keeps replicating to it. Otherwise like `add_voter`."""
-        return await self._change(Change.DEMOTE_VOTER, server_id, "", deadline, prev_index)
+        return await self._change(
+            ConfigurationChange.DEMOTE_VOTER, server_id, "", deadline, prev_index
+        )
 
     async def remove_server(self, server_id: str, deadline: float, prev_index: int = 0) -> int:
         """Removes a server. A removed leader stops leading once this is committed.
 
         Otherwise like `add_voter`.
         """
-        return await self._change(Change.REMOVE_SERVER, server_id, "", deadline, prev_index)
+        return await self._change(
+            ConfigurationChange.REMOVE_SERVER, server_id, "", deadline, prev_index
+        )
 
     async def leadership_transfer(self, deadline: float, server_id: str | None = None) -> None:
         """Transfers leadership to a server, by default to the most current one. Raises `RaftError`."""
@@ -469,7 +478,12 @@ class RaftNode:
             raise DiskFull(str(full))
 
     async def _change(
-        self, change: Change, server_id: str, address: str, deadline: float, prev_index: int
+        self,
+        change: ConfigurationChange,
+        server_id: str,
+        address: str,
+        deadline: float,
+        prev_index: int,
     ) -> int:
         self._check_disk_space()
         work = self._requests.change(change, server_id, address, deadline, prev_index)

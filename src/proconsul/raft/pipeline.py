@@ -8,7 +8,7 @@ from collections import deque
 from collections.abc import Awaitable, Callable
 
 from proconsul.net.stream import PushStream, StreamError
-from proconsul.raft.connection import Connection
+from proconsul.raft.connection import RaftConnection
 from proconsul.raft.gate import RequestGate
 from proconsul.runtime.scope import TaskScope
 from proconsul.util.errors import ProconsulError, RemoteError, WireError
@@ -82,7 +82,7 @@ class Pipeline:
         except StreamError:
             stream.abort()  # the reader ends, and this request fails with it
 
-    async def run(self, connection: Connection) -> None:
+    async def run(self, connection: RaftConnection) -> None:
         """Writes and reads until something fails."""
         try:
             async with TaskScope("raft pipeline") as scope:
@@ -101,7 +101,7 @@ class Pipeline:
         except (ProconsulError, OSError, TimeoutError) as error:
             log.debug("raft pipeline: %s", str(error) or "timeout")
 
-    async def _write(self, connection: Connection) -> None:
+    async def _write(self, connection: RaftConnection) -> None:
         """Sends the queued requests. While the queue is empty, `put` sends directly."""
         self._stream = connection.stream
         while True:
@@ -111,7 +111,7 @@ class Pipeline:
             self._send(connection.stream, *self._unsent.popleft())
             await connection.stream.drain()
 
-    async def _read(self, connection: Connection) -> None:
+    async def _read(self, connection: RaftConnection) -> None:
         while True:
             await connection.wait_for_response(self._on_response)
             if not self._sent:

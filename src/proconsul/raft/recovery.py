@@ -17,9 +17,9 @@ from proconsul.raft.loading import load
 from proconsul.wire.raft import Configuration, LogType
 
 if TYPE_CHECKING:
-    from proconsul.raft.applier import Fsm
     from proconsul.raft.core.log import Log
     from proconsul.raft.snapshots import FileSnapshotStore
+    from proconsul.raft.state_machine import ReplicatedFsm
     from proconsul.raft.store import RaftStore
 
 log = logging.getLogger("proconsul.raft")
@@ -40,7 +40,7 @@ def last_members(store: RaftStore, snapshots: FileSnapshotStore) -> Configuratio
 
 
 def recover(
-    fsm: Fsm, store: RaftStore, snapshots: FileSnapshotStore, configuration: Configuration
+    fsm: ReplicatedFsm, store: RaftStore, snapshots: FileSnapshotStore, configuration: Configuration
 ) -> int:
     """Makes `configuration` the members. Returns the last index of the state.
 

@@ -23,7 +23,7 @@ from proconsul.telemetry.timing import Saturation
 from proconsul.wire.raft import Configuration, LogType, RaftPeer, Suffrage
 
 if TYPE_CHECKING:
-    from proconsul.raft.core.membership import Change
+    from proconsul.raft.core.membership import ConfigurationChange
     from proconsul.raft.engine import Engine
     from proconsul.telemetry.metrics import Metrics
 
@@ -145,7 +145,12 @@ class Requests:
         engine.pump()
 
     async def change(
-        self, change: Change, server_id: str, address: str, deadline: float, prev_index: int
+        self,
+        change: ConfigurationChange,
+        server_id: str,
+        address: str,
+        deadline: float,
+        prev_index: int,
     ) -> int:
         """Changes the members. Returns the entry's index once it is applied."""
         engine = self._engine
@@ -164,7 +169,7 @@ class Requests:
         return index
 
     def _try_change(
-        self, change: Change, server_id: str, address: str, prev_index: int
+        self, change: ConfigurationChange, server_id: str, address: str, prev_index: int
     ) -> int | None:
         """Returns the new entry's index; None while an earlier change is in progress."""
         core = self._engine.running()

@@ -64,7 +64,7 @@ class Sink(Protocol):
     def abort(self) -> None: ...
 
 
-class FileSink:
+class FileSnapshotSink:
     """The sink of a `FileSnapshotStore`."""
 
     def __init__(self, store: FileSnapshotStore, meta: SnapshotMeta, name: str) -> None:
@@ -162,7 +162,7 @@ class FileSnapshotStore:
             name = self._new_name(meta)
         except OSError as error:
             raise SnapshotError(f"no snapshot in {self.path} can be created: {error}") from error
-        return FileSink(self, meta, name)
+        return FileSnapshotSink(self, meta, name)
 
     def _new_name(self, meta: SnapshotMeta) -> str:
         """Returns a directory name newer than all others of the entry, even if the clock went back."""

@@ -35,7 +35,7 @@ Replace = Callable[[], None]
 """Puts a restored state in place."""
 
 
-class Fsm(Protocol):
+class ReplicatedFsm(Protocol):
     """The replicated state machine."""
 
     def apply(self, index: int, data: bytes, extensions: bytes = b"", term: int = 0) -> object:
@@ -83,9 +83,11 @@ class Restored(Struct, frozen=True):
 
 
 class StateMachine:
-    """Runs one `Fsm`. Call all methods on the loop of the state. Any thread may read `index`."""
+    """Runs one `ReplicatedFsm`. Call all methods on the loop of the state. Any thread may read `index`."""
 
-    def __init__(self, fsm: Fsm, on_failure: Callable[[Exception], None], metrics: Metrics) -> None:
+    def __init__(
+        self, fsm: ReplicatedFsm, on_failure: Callable[[Exception], None], metrics: Metrics
+    ) -> None:
         self._fsm = fsm
         self._on_failure = on_failure
         self._metrics = metrics

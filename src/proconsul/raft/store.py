@@ -57,11 +57,11 @@ _FULL_BYTES = 1 << 20
 """With less free space, LMDB's EIO means that a full disk interrupted the write."""
 
 
-class StoreError(RaftError):
+class LogStoreError(RaftError):
     """The log on disk cannot be used. The message names the path and what to do."""
 
 
-class DiskFull(StoreError):
+class DiskFull(LogStoreError):
     """The disk has no space for the write. Nothing was written, so it can be repeated."""
 
 
@@ -119,7 +119,7 @@ class LmdbStore:
     """The log, term and vote in the directory `path`, which is created if it is missing.
 
     Small batches of new entries are first in the journal (`journal.Journal`). The next transaction in LMDB
-    includes them. Raises `StoreError` if the directory is in use, damaged, not writable, or belongs to
+    includes them. Raises `LogStoreError` if the directory is in use, damaged, not writable, or belongs to
     another program.
     """
 
@@ -146,14 +146,14 @@ class LmdbStore:
         except (lmdb.Error, OSError, WireError, DamagedError) as error:
             opened.close()
             if _is_full(error, self._path):
-                raise StoreError(
+                raise LogStoreError(
                     f"raft log in {self._path} cannot be opened ({error}): free space on its disk"
                 ) from error
-            raise StoreError(
+            raise LogStoreError(
                 f"raft log in {self._path} cannot be opened ({error}): it is damaged or not a raft "
                 f"log; {REFETCH}"
             ) from error
-        except StoreError:
+        except LogStoreError:
             opened.close()
             raise
 
@@ -162,14 +162,14 @@ class LmdbStore:
         path = self._path / "data.mdb"
         if path.exists():
             if path.stat().st_size == 0:
-                raise StoreError(f"raft log {path} is empty, its content is lost: {REFETCH}")
+                raise LogStoreError(f"raft log {path} is empty, its content is lost: {REFETCH}")
             self._note_log()
             return
         snapshots = self._path / "snapshots"
         if os.fstat(self._lock_fd).st_size or (
             snapshots.is_dir() and snapshot_directories(snapshots)
         ):
-            raise StoreError(f"raft log {path} is missing, although there was one: {REFETCH}")
+            raise LogStoreError(f"raft log {path} is missing, although there was one: {REFETCH}")
         new = self._path / "new"
         shutil.rmtree(new, ignore_errors=True)
         new.mkdir(mode=0o700)
@@ -200,7 +200,7 @@ class LmdbStore:
         """Reads the whole log once in a child process, because a damaged page can kill the process that reads
         it.
 
-        Blocks for about a microsecond per entry. Raises `StoreError`.
+        Blocks for about a microsecond per entry. Raises `LogStoreError`.
         """
         reading, writing = os.pipe()
         child = os.fork()
@@ -211,7 +211,7 @@ class LmdbStore:
             reason = pipe.read().decode()
         _, status = os.waitpid(child, 0)
         if status:
-            raise StoreError(
+            raise LogStoreError(
                 f"raft log in {self._path} is damaged or not a raft log"
                 f" ({reason or f'reading it ended by signal {os.WTERMSIG(status)}'}): {REFETCH}"
             )
@@ -230,7 +230,7 @@ class LmdbStore:
             except lmdb.MapFullError:
                 self._grow()
         if number != FORMAT:
-            raise StoreError(
+            raise LogStoreError(
                 f"raft log in {self._path} has format {number}, but this version needs {FORMAT}: run "
                 f"the version that wrote it, or {REFETCH}"
             )
@@ -271,25 +271,25 @@ class LmdbStore:
     def _lock_directory(self) -> int:
         for path in (self._path, *self._path.parents):
             if path.exists() and not path.is_dir():
-                raise StoreError(
+                raise LogStoreError(
                     f"{path} is a file where a directory for raft's data should be: move it away, "
                     "or set another data directory"
                 )
         try:
             make_directory(self._path)
             if (self._path / "raft.db").exists():
-                raise StoreError(
+                raise LogStoreError(
                     f"{self._path} has a raft log of HashiCorp Consul (raft.db), which cannot be "
                     "read: use another data directory and let this server join the others"
                 )
             fd = os.open(self._path / LOCK_FILE, os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, 0o600)
         except OSError as error:
-            raise StoreError(f"raft directory {self._path} is not usable: {error}") from error
+            raise LogStoreError(f"raft directory {self._path} is not usable: {error}") from error
         try:
             fcntl.flock(fd, fcntl.LOCK_EX | fcntl.LOCK_NB)
         except OSError as error:
             os.close(fd)
-            raise StoreError(
+            raise LogStoreError(
                 f"raft directory {self._path} is in use by another process: stop it, or set "
                 "another data directory"
             ) from error
@@ -301,7 +301,7 @@ class LmdbStore:
             with self._resizing, self._env.begin(buffers=True) as txn:
                 yield txn
         except (lmdb.Error, WireError, DamagedError) as error:
-            raise StoreError(
+            raise LogStoreError(
                 f"raft log in {self._path} cannot be read ({error}): {REFETCH}"
             ) from error
 
@@ -385,8 +385,8 @@ class LmdbStore:
                     ) from error
                 raise self._unwritable(error) from error
 
-    def _unwritable(self, error: Exception) -> StoreError:
-        return StoreError(
+    def _unwritable(self, error: Exception) -> LogStoreError:
+        return LogStoreError(
             f"raft log in {self._path} cannot be written ({error}): check the disk's health, then "
             "restart"
         )

@@ -18,7 +18,7 @@ from proconsul.net.stream import (
     PushStream,
     StreamError,
 )
-from proconsul.raft.connection import Connection, ResponseWriter
+from proconsul.raft.connection import RaftConnection, ResponseWriter
 from proconsul.raft.core.pre_vote import liveness_probe
 from proconsul.raft.gate import RequestGate
 from proconsul.raft.identity import RaftIdentity, WrongServerError
@@ -76,8 +76,8 @@ class Transport:
         self.gate = RequestGate()
         self._open = open_stream
         self._timeout_s = timeout_s
-        self._idle: dict[tuple[str, str], list[Connection]] = {}
-        self._unaware: dict[tuple[str, str], Connection] = {}
+        self._idle: dict[tuple[str, str], list[RaftConnection]] = {}
+        self._unaware: dict[tuple[str, str], RaftConnection] = {}
         """Idle connections to processes that do not know pre-votes."""
         self._pipelines: dict[tuple[str, str], Pipeline] = {}
         self._encoder = RequestEncoder(self.gate)
@@ -89,11 +89,11 @@ class Transport:
     def _deadline(self, factor: float = 1.0) -> float:
         return asyncio.get_running_loop().time() + self._timeout_s * factor
 
-    async def _connect(self, key: tuple[str, str], deadline: float) -> Connection:
+    async def _connect(self, key: tuple[str, str], deadline: float) -> RaftConnection:
         if self._closed:
             raise StreamError("raft transport is closed")
         check = partial(self._check_responder, key[0])
-        return Connection(await self._open(*key, deadline), check_responder=check)
+        return RaftConnection(await self._open(*key, deadline), check_responder=check)
 
     def _check_responder(self, expected_id: str, responder_id: bytes) -> None:
         try:
@@ -160,7 +160,7 @@ class Transport:
         return await self._probe_liveness(key, await self._connect(key, deadline), request)
 
     async def _probe_liveness(
-        self, key: tuple[str, str], connection: Connection, request: RequestPreVoteRequest
+        self, key: tuple[str, str], connection: RaftConnection, request: RequestPreVoteRequest
     ) -> RaftResponse | None:
         """Sends a liveness probe to a server that does not know pre-votes.
 
@@ -180,7 +180,7 @@ class Transport:
         return response
 
     async def _exchange(
-        self, key: tuple[str, str], connection: Connection, request: RaftRequest
+        self, key: tuple[str, str], connection: RaftConnection, request: RaftRequest
     ) -> RaftResponse | None:
         reusable = False
         try:
@@ -273,7 +273,7 @@ class Transport:
         """Serves an accepted stream until either side closes it."""
         self._serving.add(stream)
         try:
-            connection = Connection(stream, self._inbound)
+            connection = RaftConnection(stream, self._inbound)
             await _read(connection, handler, self.identity, self.gate, self._timeout_s)
         finally:
             self._serving.discard(stream)
@@ -291,7 +291,7 @@ class Transport:
 
 
 async def _read(
-    connection: Connection,
+    connection: RaftConnection,
     handler: RaftHandler,
     identity: RaftIdentity,
     gate: RequestGate,

@@ -28,7 +28,7 @@ SLOTS = 1 << 20
 """How many recent keys the doorkeeper recognises. Two in one slot displace each other."""
 
 
-class Entry(Struct, Generic[V]):
+class CachedRead(Struct, Generic[V]):
     """A value, the metrics that each hit repeats, and its memory in bytes."""
 
     value: V
@@ -44,7 +44,7 @@ class ValidatedCache(Generic[V]):
         self._metrics = metrics
         self._bytes = 0
         self._bytes_max = bytes_max
-        self._entries: OrderedDict[Hashable, Entry[V]] = OrderedDict()
+        self._entries: OrderedDict[Hashable, CachedRead[V]] = OrderedDict()
         """The least recently used entry is first."""
         self._recordings: WeakValueDictionary[Hashable, MetricsRecording] = WeakValueDictionary()
         """Entries share equal recordings, to save memory."""
@@ -54,13 +54,13 @@ class ValidatedCache(Generic[V]):
     def __len__(self) -> int:
         return len(self._entries)
 
-    def get(self, key: Hashable) -> Entry[V] | None:
+    def get(self, key: Hashable) -> CachedRead[V] | None:
         """Returns the entry, which still has to be validated; None if there is none."""
         if (entry := self._entries.get(key)) is not None:
             self._entries.move_to_end(key)
         return entry
 
-    def count_hit(self, entry: Entry[V], took_ms: float = 0.0) -> None:
+    def count_hit(self, entry: CachedRead[V], took_ms: float = 0.0) -> None:
         """Counts the use of a valid entry, also in the metrics of the read that it replaces."""
         self._metrics.incr("consul.read_cache.hit", 1, self._labels)
         entry.counted.repeat(took_ms)
@@ -81,7 +81,7 @@ class ValidatedCache(Generic[V]):
         if (size := size + ENTRY_COST_BYTES) * ENTRY_FRACTION > self._bytes_max:
             return
         counted = self._recordings.setdefault((*counted.counters, *counted.timers), counted)
-        self._entries[key] = Entry(value, counted, size)
+        self._entries[key] = CachedRead(value, counted, size)
         self._bytes += size
         while self._bytes > self._bytes_max:
             self.discard(next(iter(self._entries)))

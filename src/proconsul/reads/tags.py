@@ -13,7 +13,7 @@ from typing import Any, cast
 
 from proconsul.domain.base import decode
 from proconsul.net.stream import PeerInfo
-from proconsul.reads.cache import Entry, ValidatedCache
+from proconsul.reads.cache import CachedRead, ValidatedCache
 from proconsul.rpc import etag as tags
 from proconsul.rpc.admission import decode_response
 from proconsul.rpc.dependencies import Dependencies, collecting
@@ -51,7 +51,7 @@ class ConditionalReads:
         self._consistent_read = consistent_read
         self._scope = scope
         self._cache = ValidatedCache[Dependencies]("tags", BYTES_MAX, metrics)
-        self._unverified: list[tuple[bytes, Entry[Dependencies], Callable[[bool], None]]] = []
+        self._unverified: list[tuple[bytes, CachedRead[Dependencies], Callable[[bool], None]]] = []
         """The `consistent` reads that wait for the next round with the quorum."""
         self._is_verifying = False
 
@@ -126,7 +126,7 @@ class ConditionalReads:
         self._cache.put(etag, dependencies, len(body), counted.only(_OF_READS))
         return True
 
-    def _check(self, etag: bytes, entry: Entry[Dependencies]) -> bool:
+    def _check(self, etag: bytes, entry: CachedRead[Dependencies]) -> bool:
         """Returns True, and counts the read, if all dependencies hold."""
         dependencies = entry.value
         if (

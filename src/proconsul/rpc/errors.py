@@ -13,7 +13,7 @@ class TransportError(ProconsulError):
         self.safe_to_retry = safe_to_retry
 
 
-class ReplacedError(TransportError):
+class ConnectionReplacedError(TransportError):
     """The connection fell silent, and the call can be repeated on its replacement."""
 
 

@@ -9,7 +9,7 @@ from proconsul.cluster.router import Router
 from proconsul.cluster.server_meta import ServerMeta
 from proconsul.compat.capabilities import Capability
 from proconsul.compat.releases import THIS_BUILD
-from proconsul.compat.servers import Replica, ServerSet
+from proconsul.compat.servers import ServerRelease, ServerSet
 from proconsul.domain.log.commands import COMMAND_NEEDS
 from proconsul.domain.log.messages import MessageType
 from proconsul.domain.requirements import guarded_needs, requirements
@@ -54,12 +54,12 @@ class ReplicaTracker:
             replicas.append(self.joining.replica)
         return ServerSet(self._identity.datacenter, replicas)
 
-    def _replica(self, peer: RaftPeer, server: ServerMeta | None) -> Replica:
+    def _replica(self, peer: RaftPeer, server: ServerMeta | None) -> ServerRelease:
         if peer.id == self._identity.node_id:
-            return Replica(self._identity.node_name, THIS_BUILD)
+            return ServerRelease(self._identity.node_name, THIS_BUILD)
         if server is None:
             name = f"the server {peer.id} at {peer.address}"
-            return Replica(name, oldest_reader(self._store.tables), is_assumed=True)
+            return ServerRelease(name, oldest_reader(self._store.tables), is_assumed=True)
         return server.replica
 
     def check_command(self, type_: MessageType, request: object) -> Capability | None:

@@ -185,7 +185,7 @@ def _severity(record: logging.LogRecord) -> int:
     return next(code for level, code in _SEVERITIES if record.levelno >= level)
 
 
-class Journal(logging.StreamHandler[TextIO]):
+class SystemdJournal(logging.StreamHandler[TextIO]):
     """A stream that leads to systemd's journal, so that `journalctl -p` can select by level."""
 
     @override

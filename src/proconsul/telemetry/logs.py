@@ -19,7 +19,7 @@ from typing_extensions import override
 
 from proconsul.runtime import systemd
 from proconsul.settings.telemetry import Logging
-from proconsul.telemetry.log_outputs import Journal, LogFile, Syslog
+from proconsul.telemetry.log_outputs import LogFile, Syslog, SystemdJournal
 from proconsul.util.throttle import Throttle
 
 TRACE = 5
@@ -190,7 +190,7 @@ def setup(settings: Logging, stream: TextIO | None = None) -> None:
     formatter = JsonFormatter() if settings.json else TextFormatter()
     stream = stream or sys.stdout
     handlers: list[logging.Handler] = [
-        Journal(stream) if systemd.is_journal(stream) else logging.StreamHandler(stream)
+        SystemdJournal(stream) if systemd.is_journal(stream) else logging.StreamHandler(stream)
     ]
     if settings.file:
         handlers.append(

@@ -89,7 +89,7 @@ class Edns(NamedTuple):
     subnet: Subnet | None = None
 
 
-class Record(NamedTuple):
+class ResourceRecord(NamedTuple):
     """A resource record. Name None means the name in the question.
 
     The data consist of parts, which are bytes or names.
@@ -108,7 +108,7 @@ class Message(NamedTuple):
     id: int
     flags: int
     question: Question | None
-    answer: list[Record]
+    answer: list[ResourceRecord]
     edns: Edns | None
 
     @property
@@ -236,7 +236,7 @@ def decode(data: bytes, records_max: int = 1 << 16) -> Message:
         offset += 4
     if offset == len(data):
         return Message(message_id, flags, question, [], None)
-    answer: list[Record] = []
+    answer: list[ResourceRecord] = []
     edns: Edns | None = None
     for section, count in enumerate(counts[1:]):
         for _ in range(count):
@@ -285,7 +285,7 @@ def _name_at(data: bytes, offset: int) -> tuple[Name, int]:
         offset = (length & 0x3F) << 8 | data[offset]
 
 
-def _record_at(data: bytes, offset: int) -> tuple[Record, slice, int]:
+def _record_at(data: bytes, offset: int) -> tuple[ResourceRecord, slice, int]:
     name, offset = _name_at(data, offset)
     if offset + _RECORD_TAIL.size > len(data):
         raise WireError("DNS record cut off")
@@ -293,10 +293,10 @@ def _record_at(data: bytes, offset: int) -> tuple[Record, slice, int]:
     offset += _RECORD_TAIL.size
     if offset + size > len(data):
         raise WireError("data of a DNS record cut off")
-    return Record(name, rtype, ttl, (), rclass), slice(offset, offset + size), offset + size
+    return ResourceRecord(name, rtype, ttl, (), rclass), slice(offset, offset + size), offset + size
 
 
-def _kept(data: bytes, record: Record, rdata: slice) -> tuple[bytes | Name, ...]:
+def _kept(data: bytes, record: ResourceRecord, rdata: slice) -> tuple[bytes | Name, ...]:
     if record.rtype == CNAME:
         target, end = _name_at(data, rdata.start)
         if end > rdata.stop:
@@ -341,7 +341,7 @@ def _subnet_option(option: bytes) -> Subnet:
 # --- encoding
 
 
-def opt_record(edns: Edns, *, scope: int = 0) -> Record:
+def opt_record(edns: Edns, *, scope: int = 0) -> ResourceRecord:
     """Returns the OPT record that answers `edns`."""
     options = b""
     if edns.subnet is not None:
@@ -352,21 +352,21 @@ def opt_record(edns: Edns, *, scope: int = 0) -> Record:
             kept[-1] &= 0xFF << (8 - source % 8) & 0xFF
         option = _SUBNET_HEAD.pack(family, source, scope) + kept
         options = _TYPE_CLASS.pack(_SUBNET_OPTION, len(option)) + option
-    return Record((), OPT, 0, (options,), edns.udp_bytes)
+    return ResourceRecord((), OPT, 0, (options,), edns.udp_bytes)
 
 
-def text_record(name: Name | None, ttl: int, text: str) -> Record:
+def text_record(name: Name | None, ttl: int, text: str) -> ResourceRecord:
     """Returns a TXT record. A long text is split into several strings."""
     raw = text.encode("utf-8", "surrogateescape")
     chunks = [raw[at : at + TEXT_BYTES_MAX] for at in range(0, len(raw), TEXT_BYTES_MAX)] or [b""]
-    return Record(name, TXT, ttl, (b"".join(bytes((len(p),)) + p for p in chunks),))
+    return ResourceRecord(name, TXT, ttl, (b"".join(bytes((len(p),)) + p for p in chunks),))
 
 
 def encode(
     message_id: int,
     flags: int,
     question: Question | None,
-    sections: Sequence[Sequence[Record]] = ((), (), ()),
+    sections: Sequence[Sequence[ResourceRecord]] = ((), (), ()),
     *,
     compress: bool = True,
 ) -> bytes:
@@ -386,7 +386,7 @@ def encode(
     return bytes(out)
 
 
-def record_sizes(question: Question, records: Iterable[Record]) -> list[int]:
+def record_sizes(question: Question, records: Iterable[ResourceRecord]) -> list[int]:
     """Returns each record's size in the compressed message, even if that message would be too large."""
     out = bytearray(HEADER_BYTES)
     seen: dict[Name, int] = {}
@@ -400,7 +400,9 @@ def record_sizes(question: Question, records: Iterable[Record]) -> list[int]:
     return sizes
 
 
-def _put_record(out: bytearray, record: Record, own: Name, seen: dict[Name, int] | None) -> None:
+def _put_record(
+    out: bytearray, record: ResourceRecord, own: Name, seen: dict[Name, int] | None
+) -> None:
     name, rtype, ttl, data, rclass = record
     if name is not None:
         _put_name(out, name, seen, compress=True)
@@ -439,7 +441,7 @@ def _put_name(out: bytearray, name: Name, seen: dict[Name, int] | None, *, compr
     out.append(0)
 
 
-def short_record(record: Record) -> bytes:
+def short_record(record: ResourceRecord) -> bytes:
     """Returns a record with the question's name and plain data, as in a compressed message."""
     data = b"".join(part for part in record.data if isinstance(part, bytes))
     head = _RECORD_TAIL.pack(record.rtype, record.rclass, record.ttl, len(data))
@@ -453,7 +455,7 @@ def srv_record(ttl: int, head: bytes, target: Name) -> bytes:
     return _QUESTION_POINTER + _RECORD_TAIL.pack(SRV, CLASS_IN, ttl, size) + head + name
 
 
-def record_bytes(record: Record, own: Name) -> int:
+def record_bytes(record: ResourceRecord, own: Name) -> int:
     """Returns the record's size in a message without compression."""
     size = name_bytes(own if record.name is None else record.name) + _RECORD_TAIL.size
     for part in record.data:

@@ -16,7 +16,7 @@ from typing import Any, TypeAlias
 
 import msgspec
 
-from proconsul.wire.hcl_scanner import HclError, Scanner, Token, TokenKind
+from proconsul.wire.hcl_scanner import HclError, HclScanner, Token, TokenKind
 
 __all__ = [
     "HclError",
@@ -79,7 +79,7 @@ class _EndOfFile(Exception):
 
 class _Parser:
     def __init__(self, text: str) -> None:
-        self._scanner = Scanner(text)
+        self._scanner = HclScanner(text)
         self._depth = 0
 
     def file(self) -> Items:

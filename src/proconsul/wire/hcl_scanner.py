@@ -70,7 +70,7 @@ _ANCHOR = re.compile(r"<<(-?\w++)\r?\n")
 _WORD_LINE = re.compile(r"^[ \t\r\f\v]*+(\w++)\r*+\n", re.MULTILINE)
 
 
-class Scanner:
+class HclScanner:
     """Returns the tokens of a text one after the other. One of them can be put back."""
 
     def __init__(self, text: str) -> None:

@@ -10,7 +10,7 @@ from collections.abc import Callable, Sequence
 from functools import partial
 from typing import TYPE_CHECKING
 
-from proconsul.raft.core.membership import Change
+from proconsul.raft.core.membership import ConfigurationChange
 from proconsul.raft.core.types import RaftError
 
 if TYPE_CHECKING:
@@ -306,7 +306,7 @@ class SimFaults:
         leader = self._a_leader()
         if leader is not None:
             target = self._any().name
-            self._reconfigure(leader, self._world.rng.choice(list(Change)), target)
+            self._reconfigure(leader, self._world.rng.choice(list(ConfigurationChange)), target)
 
     def on_leader(self, leader: SimServer) -> None:
         """Is called when a server has won an election. Operators may act before its first commit."""
@@ -315,7 +315,7 @@ class SimFaults:
 
     def _change_at(self, leader: SimServer) -> None:
         if leader.life.alive:
-            change = self._world.rng.choice(list(Change))
+            change = self._world.rng.choice(list(ConfigurationChange))
             self._reconfigure(leader, change, self._any().name)
 
     def _burst(self) -> None:
@@ -333,10 +333,12 @@ class SimFaults:
     def _remove_leader(self) -> None:
         leader = self._world.leader()
         if leader is not None and self._world.rng.random() < 0.3:
-            change = self._world.rng.choice([Change.REMOVE_SERVER, Change.DEMOTE_VOTER])
+            change = self._world.rng.choice(
+                [ConfigurationChange.REMOVE_SERVER, ConfigurationChange.DEMOTE_VOTER]
+            )
             self._reconfigure(leader, change, leader.name)
 
-    def _reconfigure(self, leader: SimServer, change: Change, target: str) -> None:
+    def _reconfigure(self, leader: SimServer, change: ConfigurationChange, target: str) -> None:
         self._attempt(leader, lambda: leader.core.change(change, target, target, 0, leader.now()))
         self._world.note(f"{leader.name}: {change.name} {target}")
 

@@ -13,7 +13,7 @@ import pytest
 
 from proconsul.acl.remote_rows import Environment
 from proconsul.acl.resolver import TokenResolver
-from proconsul.agent.access import Access
+from proconsul.agent.access import AgentAccess
 from proconsul.agent.agent import Agent
 from proconsul.agent.local_state import LocalState
 from proconsul.agent.membership import AgentMembership
@@ -69,7 +69,7 @@ async def _nobody(_method: Method, _request: Any) -> Any:
     raise errors.NoServersError
 
 
-def world(*, enabled: bool = True, local: LocalState | None = None) -> Access:
+def world(*, enabled: bool = True, local: LocalState | None = None) -> AgentAccess:
     local = local or LocalState("me", 300.0, discard_output=False)
     local.add_service(c.NodeService(id="web1", service="web"))
     web_check = c.HealthCheck(check_id="up", node="me", service_id="web1", service_name="web")
@@ -85,7 +85,7 @@ def world(*, enabled: bool = True, local: LocalState | None = None) -> Access:
             time.monotonic, time.time_ns, Metrics(),
         ),
     )  # fmt: skip
-    return Access("me", resolver, tokens, local)
+    return AgentAccess("me", resolver, tokens, local)
 
 
 def service(name: str, **fields: Any) -> c.NodeService:
@@ -97,7 +97,7 @@ def check(**fields: Any) -> c.HealthCheck:
 
 
 async def run_check(
-    access: Access, token: str, authorize: Callable[..., None], subject: Any
+    access: AgentAccess, token: str, authorize: Callable[..., None], subject: Any
 ) -> None:
     authorize(await access.authorizer(token), subject)
 
@@ -109,7 +109,7 @@ def lacks(resource: str, name: str, level: str = "write") -> str:
 PROXY = service(
     "web", kind=c.CONNECT_PROXY, proxy=c.ConnectProxyConfig(destination_service_name="db")
 )
-Operation = Callable[[Access, str], Awaitable[None]]
+Operation = Callable[[AgentAccess, str], Awaitable[None]]
 CASES: list[tuple[Operation, dict[str, str]]] = [
     (lambda a, t: a.require_service_write(t, service("web")),
      {"web": "", "db": lacks("service", "web")}),

@@ -10,7 +10,7 @@ from typing import Any
 
 import pytest
 
-from proconsul.app.watches import HttpHandler, Plan, Watches, _convert_long, parse_plans
+from proconsul.app.watches import ConfiguredWatch, HttpHandler, Watches, _convert_long, parse_plans
 from proconsul.domain.api.watches import WatchError, parse_watch
 from proconsul.domain.golang.json import to_json
 from proconsul.domain.kv.types import DirEntry, IndexedDirEntries
@@ -24,7 +24,7 @@ from tests.support.configs import runtime_config
 KEY = {"type": "key", "key": "a"}
 
 
-def parsed(**params: Any) -> Plan:
+def parsed(**params: Any) -> ConfiguredWatch:
     (plan,) = parse_plans([{**KEY, **params}], has_http=True)
     return plan
 
@@ -114,7 +114,7 @@ async def test_a_reload_runs_no_handler_again_for_what_it_knows(tmp_path: Path) 
     other = tmp_path / "other"
     api = build_api(Agent(), runtime_config())  # type: ignore[arg-type]
 
-    def plan(file: Path) -> Plan:
+    def plan(file: Path) -> ConfiguredWatch:
         return parsed(args=["sh", "-c", f"echo $CONSUL_INDEX >> {file}"], token="t")
 
     def has_all(file: Path) -> bool:

@@ -12,16 +12,16 @@ from pathlib import Path
 import pytest
 
 from proconsul.audit import sink as module
-from proconsul.audit.sink import FileSink
+from proconsul.audit.sink import AuditFileSink
 from proconsul.settings.telemetry import AuditSink
 from proconsul.util.errors import ConfigError
 
 LINES = [b"%099d\n" % number for number in range(200)]
 
 
-def make(path: Path, size: int = 0, age_s: float = 0, files: int = 0) -> closing[FileSink]:
+def make(path: Path, size: int = 0, age_s: float = 0, files: int = 0) -> closing[AuditFileSink]:
     settings = AuditSink("a", str(path), 0o666, size, age_s, files)
-    return closing(FileSink(settings, lambda count: b"lost %d\n" % count))
+    return closing(AuditFileSink(settings, lambda count: b"lost %d\n" % count))
 
 
 def wait(condition: Callable[[], object]) -> None:
@@ -31,7 +31,7 @@ def wait(condition: Callable[[], object]) -> None:
         time.sleep(0.005)
 
 
-def write(sink: FileSink, lines: list[bytes]) -> None:
+def write(sink: AuditFileSink, lines: list[bytes]) -> None:
     expected = sink.written + len(lines)
     for line in lines:
         sink.put(line, has_priority=True)

@@ -2,9 +2,9 @@
 
 from __future__ import annotations
 
-from proconsul.raft.freshness import Freshness
+from proconsul.raft.freshness import ReplicaFreshness
 
-CURRENT = Freshness(0.0).after_append(commit=5, applied=5, now=1.0)
+CURRENT = ReplicaFreshness(0.0).after_append(commit=5, applied=5, now=1.0)
 
 
 def test_heartbeats_alone_do_not_keep_the_state_current() -> None:

@@ -14,7 +14,7 @@ from typing_extensions import override
 from proconsul.raft.core.types import RaftError, RaftOutput, SnapshotMeta
 from proconsul.raft.errors import WriteHeldUp
 from proconsul.raft.snapshots import FileSnapshotStore, Sink, SnapshotError
-from proconsul.raft.store import DiskFull, LmdbStore, StoreError
+from proconsul.raft.store import DiskFull, LmdbStore, LogStoreError
 from proconsul.wire.raft import Configuration, RaftPeer, Suffrage
 from tests.support.waiting import until
 from tests.unit.raft.raft_support import Member, leader_of, soon
@@ -39,7 +39,7 @@ class Disk(LmdbStore):
         if self.full:
             raise DiskFull("raft log in /some/where cannot be written, its disk is full")
         if self.broken:
-            raise StoreError("raft log in /some/where cannot be written (Input/output error)")
+            raise LogStoreError("raft log in /some/where cannot be written (Input/output error)")
         super().write(outputs)
         self.batches.append(sum(len(out.append) for out in outputs))
 
@@ -157,7 +157,7 @@ async def test_a_disk_that_fails_otherwise_halts(tmp_path: Path) -> None:
     with pytest.raises(RaftError, match="Input/output error"):
         await member.node.apply(b"lost", soon())
     tried = disks["a"].tried
-    assert [type(error) for error in member.failures] == [StoreError]
+    assert [type(error) for error in member.failures] == [LogStoreError]
     await asyncio.sleep(0.6)
     assert disks["a"].tried == tried  # never again: what such a disk says is worth nothing
     await member.stop()

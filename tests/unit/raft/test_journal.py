@@ -11,7 +11,7 @@ import pytest
 
 from proconsul.raft import journal, records
 from proconsul.raft.core.types import HardState, RaftOutput
-from proconsul.raft.store import LmdbStore, StoreError
+from proconsul.raft.store import LmdbStore, LogStoreError
 from proconsul.wire.raft import Entry, LogType, encode_entry
 
 _PAGE = 4096
@@ -128,17 +128,19 @@ def test_damage_to_an_earlier_batch_is_no_end_of_the_log(tmp_path: Path) -> None
     with open(tmp_path / "journal", "r+b") as file:
         file.seek(_PAGE + 40)
         file.write(b"\xff" * 8)
-    with pytest.raises(StoreError, match=r"record 1 of the journal is damaged.*away and keep it"):
+    with pytest.raises(
+        LogStoreError, match=r"record 1 of the journal is damaged.*away and keep it"
+    ):
         LmdbStore(tmp_path)
 
 
 def test_a_lost_journal_is_not_replaced_by_an_empty_one(tmp_path: Path) -> None:
     _three_batches(tmp_path)
     os.truncate(tmp_path / "journal", _PAGE)
-    with pytest.raises(StoreError, match=r"the journal has 4096 bytes.*away and keep it"):
+    with pytest.raises(LogStoreError, match=r"the journal has 4096 bytes.*away and keep it"):
         LmdbStore(tmp_path)
     (tmp_path / "journal").unlink()
-    with pytest.raises(StoreError, match=r"journal.*away and keep it"):
+    with pytest.raises(LogStoreError, match=r"journal.*away and keep it"):
         LmdbStore(tmp_path)
 
 
@@ -167,7 +169,7 @@ def test_an_older_copy_of_the_log_does_not_go_with_the_journal(
         _write(store, _entry(4 + number))
     store.close()
     (tmp_path / "data.mdb").write_bytes(older)
-    with pytest.raises(StoreError, match=r"the journal is newer than data.mdb"):
+    with pytest.raises(LogStoreError, match=r"the journal is newer than data.mdb"):
         LmdbStore(tmp_path)
 
 

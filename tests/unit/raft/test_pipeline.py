@@ -6,7 +6,7 @@ import asyncio
 
 import pytest
 
-from proconsul.raft.connection import Connection
+from proconsul.raft.connection import RaftConnection
 from proconsul.raft.gate import RequestGate
 from proconsul.raft.pipeline import Pipeline, RequestEncoder
 from proconsul.wire.raft import (
@@ -31,7 +31,7 @@ class Leader:
         ours, self.follower = memory_pair()
         self.responses: list[RaftResponse | None] = []
         self._pipeline = Pipeline(TIMEOUT_S, RequestEncoder(RequestGate()))
-        self.running = asyncio.create_task(self._pipeline.run(Connection(ours)))
+        self.running = asyncio.create_task(self._pipeline.run(RaftConnection(ours)))
 
     async def send(self, count: int = 1) -> None:
         for _ in range(count):

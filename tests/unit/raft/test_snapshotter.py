@@ -18,7 +18,7 @@ from proconsul.raft.core.types import LeadershipLost, RaftOutput, Role, Send, Se
 from proconsul.raft.errors import Halted
 from proconsul.raft.node import NodeConfig, RaftNode, RestoreUndecided
 from proconsul.raft.snapshots import (
-    FileSink,
+    FileSnapshotSink,
     FileSnapshotStore,
     RollbackError,
     SnapshotError,
@@ -217,14 +217,14 @@ async def test_a_snapshot_that_cannot_be_read_is_refused_and_the_server_goes_on(
 async def test_a_refused_snapshot_is_not_deleted_on_the_loop(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    abort = FileSink.abort
+    abort = FileSnapshotSink.abort
     on_a_loop: list[bool] = []
 
-    def recorded(sink: FileSink) -> None:
+    def recorded(sink: FileSnapshotSink) -> None:
         on_a_loop.append(asyncio._get_running_loop() is not None)
         abort(sink)
 
-    monkeypatch.setattr(FileSink, "abort", recorded)
+    monkeypatch.setattr(FileSnapshotSink, "abort", recorded)
     node, _ = await _start(tmp_path)
     await _append(node, L, (0, 0), 1, 1)
     await _install(node, 6, b"bad")

@@ -12,7 +12,7 @@ import pytest
 
 from proconsul.raft.core.types import HardState, RaftOutput, SnapshotMeta
 from proconsul.raft.snapshots import FileSnapshotStore, RollbackError, Snapshot, SnapshotError
-from proconsul.raft.store import LmdbStore, StoreError
+from proconsul.raft.store import LmdbStore, LogStoreError
 from proconsul.wire.raft import Configuration, Entry, LogType
 
 ENTRY = Entry(1, 1, LogType.COMMAND, b"a command")
@@ -88,7 +88,7 @@ def test_unusable_directories_are_reported(tmp_path: Path) -> None:
     (tmp_path / "in-use.lock").mkdir()
     with pytest.raises(SnapshotError, match="not accessible"):
         FileSnapshotStore(tmp_path)
-    with pytest.raises(StoreError, match="not usable"):
+    with pytest.raises(LogStoreError, match="not usable"):
         LmdbStore(tmp_path)
 
 
@@ -99,7 +99,7 @@ def test_an_entry_that_the_disk_refuses_is_not_acknowledged(
     with closing(LmdbStore(tmp_path)) as store:
         store.write([RaftOutput(1, HardState(1))])
         fail(monkeypatch, name, 0)
-        with pytest.raises(StoreError, match="check the disk's health"):
+        with pytest.raises(LogStoreError, match="check the disk's health"):
             store.write([RaftOutput(2, append=[ENTRY])])
         assert store.last_index() == 0
 
@@ -122,5 +122,5 @@ def test_an_entry_that_is_damaged_while_the_server_runs_is_not_returned(tmp_path
         store.write([RaftOutput(1, HardState(1), append=[ENTRY])])
         with (tmp_path / "data.mdb").open("r+b") as file:
             os.pwrite(file.fileno(), file.read().replace(ENTRY.data, b"A command"), 0)
-        with pytest.raises(StoreError, match="the checksum of entry 1 is wrong"):
+        with pytest.raises(LogStoreError, match="the checksum of entry 1 is wrong"):
             store.get(1)

@@ -15,7 +15,7 @@ import pytest
 
 from proconsul.raft import records
 from proconsul.raft.core.types import HardState, RaftOutput
-from proconsul.raft.store import LmdbStore, MemoryStore, RaftStore, StoreError
+from proconsul.raft.store import LmdbStore, LogStoreError, MemoryStore, RaftStore
 from proconsul.wire.raft import Entry, LogType, encode_entry
 
 
@@ -55,20 +55,20 @@ def test_lmdb_grows_and_is_there_again(tmp_path: Path) -> None:
 
 def test_unusable_directories_are_named(tmp_path: Path) -> None:
     store = LmdbStore(tmp_path / "used")
-    with pytest.raises(StoreError, match="in use by another process"):
+    with pytest.raises(LogStoreError, match="in use by another process"):
         LmdbStore(tmp_path / "used")
     store.close()
 
     foreign = tmp_path / "foreign"
     foreign.mkdir()
     (foreign / "raft.db").touch()
-    with pytest.raises(StoreError, match="HashiCorp Consul"):
+    with pytest.raises(LogStoreError, match="HashiCorp Consul"):
         LmdbStore(foreign)
 
     damaged = tmp_path / "damaged"
     damaged.mkdir()
     (damaged / "data.mdb").write_bytes(b"not a database" * 1000)
-    with pytest.raises(StoreError, match=r"damaged.*move the raft directory away"):
+    with pytest.raises(LogStoreError, match=r"damaged.*move the raft directory away"):
         LmdbStore(damaged)
 
 
@@ -76,22 +76,22 @@ def test_lost_logs_are_not_replaced_by_empty_ones(tmp_path: Path) -> None:
     LmdbStore(tmp_path).close()
     (tmp_path / "data.mdb").unlink()
     with pytest.raises(
-        StoreError, match=r"data.mdb is missing, although there was one.*away and keep it"
+        LogStoreError, match=r"data.mdb is missing, although there was one.*away and keep it"
     ):
         LmdbStore(tmp_path)
     (tmp_path / "data.mdb").touch()
-    with pytest.raises(StoreError, match=r"data.mdb is empty.*away and keep it"):
+    with pytest.raises(LogStoreError, match=r"data.mdb is empty.*away and keep it"):
         LmdbStore(tmp_path)
 
     beside = tmp_path / "beside"
     (beside / "snapshots" / "1-5-1700000000000").mkdir(parents=True)
-    with pytest.raises(StoreError, match=r"data.mdb is missing"):
+    with pytest.raises(LogStoreError, match=r"data.mdb is missing"):
         LmdbStore(beside)
 
     file = tmp_path / "file"
     file.touch()
     for path in (file, file / "raft"):
-        with pytest.raises(StoreError, match=r"file is a file where a directory .* should be"):
+        with pytest.raises(LogStoreError, match=r"file is a file where a directory .* should be"):
             LmdbStore(path)
 
 
@@ -160,7 +160,7 @@ def test_formats(tmp_path: Path) -> None:
     assert (tmp_path / "old" / "in-use.lock").read_bytes()
     _conf(tmp_path / "old", later)
     with pytest.raises(
-        StoreError,
+        LogStoreError,
         match="has format 4, but this version needs 3: run the version that wrote it, or move the raft "
         "directory away",
     ):
@@ -195,10 +195,10 @@ def test_a_gap_in_a_log_is_noticed(tmp_path: Path) -> None:
     store.close()
     shutil.copytree(tmp_path / "log", tmp_path / "copy")
     _conf(tmp_path / "log", without_vote)
-    with pytest.raises(StoreError, match=r"term and vote are missing.*away and keep it"):
+    with pytest.raises(LogStoreError, match=r"term and vote are missing.*away and keep it"):
         LmdbStore(tmp_path / "log")
     _conf(tmp_path / "copy", without_entry)
-    with pytest.raises(StoreError, match=r"entry 7 is missing, 8 follows.*away and keep it"):
+    with pytest.raises(LogStoreError, match=r"entry 7 is missing, 8 follows.*away and keep it"):
         LmdbStore(tmp_path / "copy")
 
 
@@ -220,7 +220,7 @@ def test_log_that_lost_its_end_is_an_error_not_the_end_of_the_process(
             damaged.close()
 
     for _ in range(2):  # the first start must not make the second one trust the file
-        with pytest.raises(StoreError, match=r"away and keep it"):
+        with pytest.raises(LogStoreError, match=r"away and keep it"):
             read_all()
 
 
@@ -230,7 +230,7 @@ def test_a_log_that_could_not_be_opened_is_closed(tmp_path: Path) -> None:
 
     with pytest.MonkeyPatch.context() as patch:
         patch.setattr(LmdbStore, "_open_journal", fail)
-        with pytest.raises(StoreError) as raised:  # Its traceback keeps the store alive.
+        with pytest.raises(LogStoreError) as raised:  # Its traceback keeps the store alive.
             LmdbStore(tmp_path)
     LmdbStore(tmp_path).close()
     assert "the journal fails" in str(raised.value)

@@ -15,7 +15,7 @@ from proconsul.domain.operator.lineage import Lineage
 from proconsul.net.buffer import StreamError
 from proconsul.net.stream import Holder, PeerInfo, PushStream
 from proconsul.raft import pipeline, transport
-from proconsul.raft.connection import PENDING_RESPONSES_MAX, Connection
+from proconsul.raft.connection import PENDING_RESPONSES_MAX, RaftConnection
 from proconsul.raft.engine import Engine, Hooks
 from proconsul.raft.store import RaftStore
 from proconsul.raft.transport import Transport
@@ -248,7 +248,7 @@ async def test_the_unread_rest_of_a_snapshot_is_not_parsed_as_a_request() -> Non
     serving = asyncio.create_task(Transport(_nowhere).serve(stream, Handler()))
     heartbeat = AppendEntriesRequest(1, b"a:1")
     snapshot = _snapshot(2 << 20)
-    connection = Connection(leader)
+    connection = RaftConnection(leader)
     await leader.write(encode_request(snapshot))
     for _ in range(2):
         await leader.write(b"x" * (1 << 20))
@@ -369,7 +369,7 @@ async def test_the_largest_configuration_can_be_received_together_with_its_snaps
     leader, stream = memory_pair()
     sending = asyncio.create_task(leader.write(encode_request(request) + bytes(1 << 20)))
     try:
-        received = await Connection(stream).request(60)
+        received = await RaftConnection(stream).request(60)
     finally:
         sending.cancel()
     assert received == request
@@ -381,7 +381,7 @@ async def test_repeated_requests_are_read_correctly_however_they_are_cut(size: i
     second = AppendEntriesRequest(2, b"a:1")
     bursts = [[first], [first], [first, second], [first, second], [second], [second], [first]]
     leader, stream = memory_pair()
-    connection = Connection(stream)
+    connection = RaftConnection(stream)
     for burst in bursts:
         data = b"".join(map(encode_request, burst))
 

@@ -31,10 +31,10 @@ def test_a_message_is_read_as_it_was_written() -> None:
     question = dns.Question(WEB, dns.SRV)
     target = dns.name_of("n1.node.dc1.consul")
     sections = (
-        [dns.Record(None, dns.SRV, 7, (b"\0\1\0\2\0\3", target))],
-        [dns.Record(dns.name_of("consul"), dns.NS, 0, (target,))],
+        [dns.ResourceRecord(None, dns.SRV, 7, (b"\0\1\0\2\0\3", target))],
+        [dns.ResourceRecord(dns.name_of("consul"), dns.NS, 0, (target,))],
         [
-            dns.Record(target, dns.A, 7, (bytes((10, 0, 0, 1)),)),
+            dns.ResourceRecord(target, dns.A, 7, (bytes((10, 0, 0, 1)),)),
             dns.text_record(target, 7, "k=" + "v" * 300),
             dns.opt_record(dns.Edns(1232, dns.Subnet(1, 20, bytes((1, 2, 255, 4)))), scope=20),
         ],
@@ -102,6 +102,6 @@ def test_a_chain_of_pointers_ends() -> None:
 
 
 def test_a_message_that_is_too_large_is_not_sent() -> None:
-    records = [dns.Record(None, dns.A, 0, (b"\1\2\3\4",))] * 5000
+    records = [dns.ResourceRecord(None, dns.A, 0, (b"\1\2\3\4",))] * 5000
     with pytest.raises(WireError, match="DNS message of"):
         dns.encode(1, 0, dns.Question(WEB, dns.A), (records, (), ()))

@@ -7,7 +7,7 @@ from collections.abc import Awaitable, Callable
 
 from msgspec.structs import replace
 
-from proconsul.agent.access import Access
+from proconsul.agent.access import AgentAccess
 from proconsul.agent.local_state import LocalState
 from proconsul.agent.services.definitions import check_ids, service_id_of
 from proconsul.agent.services.registrations import Registrations
@@ -33,7 +33,7 @@ class GuardedRegistrations:
         identity: Identity,
         registrations: Registrations,
         state: LocalState,
-        access: Access,
+        access: AgentAccess,
         settled: Callable[[], Awaitable[None]],
         rpc: RpcCaller,
         *,

@@ -10,7 +10,7 @@ import ssl
 from enum import Enum, auto
 from typing import NamedTuple
 
-from proconsul.domain.federation.gateway_banner import Admission
+from proconsul.domain.federation.gateway_banner import GatewayAdmission
 from proconsul.federation.transport.routes import is_refused
 from proconsul.net import trust
 from proconsul.net.buffer import StreamError
@@ -60,7 +60,7 @@ async def shake_hands(request: Handshake) -> tuple[Reach, str]:
     deadline = asyncio.get_running_loop().time() + HANDSHAKE_S
     reach, error = await _attempt(request, context, deadline)
     may_be_refused = reach is Reach.CLOSED and request.leaves_datacenter
-    if may_be_refused and await is_refused(request.address, Admission.PROXIES, deadline):
+    if may_be_refused and await is_refused(request.address, GatewayAdmission.PROXIES, deadline):
         return Reach.REFUSED, error
     return reach, error
 

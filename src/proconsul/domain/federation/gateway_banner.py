@@ -30,7 +30,7 @@ PADDING_BYTES = 1500
 """It fills a whole packet of Ethernet, so a padded message does not pass a link that drops those."""
 
 
-class Admission(StrEnum):
+class GatewayAdmission(StrEnum):
     """Server names to which a gateway responds with `ADMITTED`, if it takes the caller for one of these."""
 
     ANYBODY = f"anybody.{BANNER_NODE}"

@@ -17,8 +17,8 @@ from proconsul.domain.errors import AccessDeniedError
 from proconsul.domain.federation.gateway_banner import (
     BANNER_NODE,
     ROUTE_NODE,
-    Admission,
     Banner,
+    GatewayAdmission,
     banner_node_at,
 )
 from proconsul.domain.federation.server_names import server_name
@@ -122,7 +122,9 @@ class FederationProber:
         is_closed = outcome.failure and is_silent(outcome.failure) and not outcome.failure.timed_out
         if is_closed and not banner and gateway.source is GatewaySource.CATALOG:
             async with self._slots:
-                if await is_refused(gateway.address, Admission.SERVERS, self._until(SILENT_S)):
+                if await is_refused(
+                    gateway.address, GatewayAdmission.SERVERS, self._until(SILENT_S)
+                ):
                     return replace(outcome, is_refused=True)
         return replace(outcome, banner=banner)
 

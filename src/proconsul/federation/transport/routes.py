@@ -17,7 +17,7 @@ from proconsul.domain.federation.gateway_banner import (
     BANNER_PREFIX,
     RELAY_PREFIX,
     ROUTE_NODE,
-    Admission,
+    GatewayAdmission,
     client_hello,
 )
 from proconsul.domain.federation.server_names import server_name
@@ -46,15 +46,15 @@ async def read_banner(gateway: Address, name: str, deadline: float) -> str:
             stream.abort()
 
 
-async def is_refused(gateway: Address, role: Admission, deadline: float) -> bool:
+async def is_refused(gateway: Address, role: GatewayAdmission, deadline: float) -> bool:
     """Returns True if a gateway works, but does not let this machine's address call other datacenters."""
 
-    async def admits(name: Admission) -> bool:
+    async def admits(name: GatewayAdmission) -> bool:
         with suppress(ProconsulError, OSError, ValueError):
             return ADMITTED in await read_banner(gateway, name, deadline)
         return False
 
-    return not await admits(role) and await admits(Admission.ANYBODY)
+    return not await admits(role) and await admits(GatewayAdmission.ANYBODY)
 
 
 async def next_hop(

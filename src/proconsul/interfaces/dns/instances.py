@@ -12,7 +12,7 @@ from proconsul.interfaces.dns.settings import DnsSettings
 from proconsul.util.errors import WireError
 from proconsul.util.steps import Steps
 from proconsul.wire import dns
-from proconsul.wire.dns import Name, Record
+from proconsul.wire.dns import Name, ResourceRecord
 
 _EITHER = frozenset({dns.SRV, dns.ANY, dns.NS, dns.TXT})
 _SRV = struct.Struct("!HHH")
@@ -25,8 +25,8 @@ class InstanceRecords(NamedTuple):
     With an `alias`, the records to which the alias leads are still missing.
     """
 
-    answer: tuple[Record, ...]
-    additional: tuple[Record, ...]
+    answer: tuple[ResourceRecord, ...]
+    additional: tuple[ResourceRecord, ...]
     key: Hashable
     alias: Name | None = None
     own_address: InstanceRecords | None = None
@@ -48,10 +48,10 @@ class Shape(NamedTuple):
     """The name of the port in SRV records. It is empty for the default port."""
 
 
-def address_record(name: Name | None, ip: bytes, qtype: int, ttl: int) -> Record | None:
+def address_record(name: Name | None, ip: bytes, qtype: int, ttl: int) -> ResourceRecord | None:
     """Returns the A or AAAA record, or None if the question is about other records."""
     rtype = dns.A if len(ip) == 4 else dns.AAAA
-    return Record(name, rtype, ttl, (ip,)) if qtype == rtype or qtype in _EITHER else None
+    return ResourceRecord(name, rtype, ttl, (ip,)) if qtype == rtype or qtype in _EITHER else None
 
 
 def node_name(shape: Shape, node: Node) -> Name:
@@ -74,7 +74,7 @@ def alias_of(settings: DnsSettings, node: Node, host: str) -> Name:
 def instances_of(shape: Shape, rows: Iterable[CheckServiceNode]) -> Steps[list[InstanceRecords]]:
     """Returns the instances of the rows. Rows without records or without a valid name are left out."""
     found: list[InstanceRecords] = []
-    meta_of: dict[str, tuple[Record, ...]] = {}
+    meta_of: dict[str, tuple[ResourceRecord, ...]] = {}
     has_meta = shape.qtype == dns.SRV and shape.settings.options.enable_additional_node_meta_txt
     for row in rows:
         try:
@@ -137,9 +137,9 @@ def _srv_instance(shape: Shape, row: CheckServiceNode, target: Name, ip: bytes) 
     return InstanceRecords((_srv(shape, row, target),), own, _srv_key(shape, row))
 
 
-def _srv(shape: Shape, row: CheckServiceNode, target: Name) -> Record:
+def _srv(shape: Shape, row: CheckServiceNode, target: Name) -> ResourceRecord:
     head = _SRV.pack(PRIORITY, addresses.weight(row) & 0xFFFF, _port(shape, row) & 0xFFFF)
-    return Record(None, dns.SRV, shape.ttl, (head, target))
+    return ResourceRecord(None, dns.SRV, shape.ttl, (head, target))
 
 
 def _srv_key(shape: Shape, row: CheckServiceNode) -> Hashable:
@@ -164,16 +164,16 @@ def _aliased(
         return InstanceRecords(
             (_srv(shape, row, alias),), (), _srv_key(shape, row), alias, fallback
         )
-    record = Record(None, dns.CNAME, shape.ttl, (alias,))
+    record = ResourceRecord(None, dns.CNAME, shape.ttl, (alias,))
     return InstanceRecords((record,), (), alias, alias, fallback)
 
 
-def _with_meta(instance: InstanceRecords, meta: tuple[Record, ...]) -> InstanceRecords:
+def _with_meta(instance: InstanceRecords, meta: tuple[ResourceRecord, ...]) -> InstanceRecords:
     answer, additional, key, alias, own = instance
     return InstanceRecords(answer, additional + meta, key, alias, own and _with_meta(own, meta))
 
 
-def meta_records(name: Name | None, node: Node, ttl: int) -> list[Record]:
+def meta_records(name: Name | None, node: Node, ttl: int) -> list[ResourceRecord]:
     """Returns the node's metadata, as `key=value` of RFC 1464 unless the key begins with `rfc1035-`."""
     return [
         dns.text_record(

@@ -10,7 +10,7 @@ from proconsul.util.address import host_port
 from proconsul.util.clock import Rng
 from proconsul.util.errors import WireError
 from proconsul.wire import dns
-from proconsul.wire.dns import Name, Record
+from proconsul.wire.dns import Name, ResourceRecord
 
 log = logging.getLogger("proconsul.dns")
 
@@ -59,7 +59,7 @@ class Recursion:
         log.error("all resolvers failed for question from client")
         return None
 
-    async def addresses(self, name: Name, qtype: int, *, now: bool) -> list[Record]:
+    async def addresses(self, name: Name, qtype: int, *, now: bool) -> list[ResourceRecord]:
         """Returns the records of an alias for a client's question of `qtype`. Raises `MustWait`.
 
         A question that names no family, such as SRV, gets IPv6 addresses if there are no others.
@@ -68,7 +68,7 @@ class Recursion:
             return []
         if now:
             raise MustWait
-        records: list[Record] = []
+        records: list[ResourceRecord] = []
         for family in (qtype,) if qtype in {dns.A, dns.AAAA} else (dns.A, dns.AAAA):
             if (found := await self._resolve(dns.Question(name, family))) is None:
                 break
@@ -77,7 +77,7 @@ class Recursion:
                 break
         return records
 
-    async def _resolve(self, question: dns.Question) -> list[Record] | None:
+    async def _resolve(self, question: dns.Question) -> list[ResourceRecord] | None:
         """Returns the answer of the first recursor that gives one, or None if all fail."""
         request = dns.encode(0, dns.RD, question)
         for recursor in self._in_order():
@@ -87,7 +87,9 @@ class Recursion:
         log.error("all resolvers failed for name: name=%s", dns.text_of(question.name))
         return None
 
-    async def imported_addresses(self, name: Name, qtype: int, *, now: bool) -> list[Record]:
+    async def imported_addresses(
+        self, name: Name, qtype: int, *, now: bool
+    ) -> list[ResourceRecord]:
         """Returns the same for an alias that a peer has chosen, but nothing if it leads into our domain."""
         if self._imported_lookups >= IMPORTED_LOOKUPS_MAX:
             return []

@@ -11,7 +11,7 @@ from proconsul.interfaces.dns.instances import InstanceRecords
 from proconsul.interfaces.dns.settings import DnsSettings
 from proconsul.interfaces.dns.srv_entries import SrvEntries
 from proconsul.wire import dns
-from proconsul.wire.dns import Name, Record
+from proconsul.wire.dns import Name, ResourceRecord
 
 UDP_ANSWERS_MAX = 8
 """The most records of an answer over UDP without EDNS0. The configuration can only lower it."""
@@ -41,9 +41,9 @@ class DnsReply(Struct):
     compress: bool = True
     rcode: int = dns.NOERROR
     truncated: bool = False
-    answer: list[Record] = field(default_factory=list)
-    authority: list[Record] = field(default_factory=list)
-    additional: list[Record] = field(default_factory=list)
+    answer: list[ResourceRecord] = field(default_factory=list)
+    authority: list[ResourceRecord] = field(default_factory=list)
+    additional: list[ResourceRecord] = field(default_factory=list)
     is_repeatable: bool = True
     """True if all clients with the same question may get this answer until the state changes."""
     pool: Sequence[InstanceRecords] = ()
@@ -159,7 +159,7 @@ def _empty_bytes(reply: DnsReply) -> int:
     return dns.HEADER_BYTES + dns.name_bytes(reply.question.name) + 4
 
 
-def _short_bytes(record: Record) -> int:
+def _short_bytes(record: ResourceRecord) -> int:
     return dns.record_bytes(record._replace(name=()), ()) + 1
 
 
@@ -192,7 +192,7 @@ def _count_fitting(reply: DnsReply, at_most: int, known: _Additional, compress: 
     return count
 
 
-def _sizes(reply: DnsReply, records: Sequence[Record], compress: bool) -> list[int]:
+def _sizes(reply: DnsReply, records: Sequence[ResourceRecord], compress: bool) -> list[int]:
     if compress:
         return dns.record_sizes(reply.question, records)
     own = reply.question.name
@@ -202,7 +202,7 @@ def _sizes(reply: DnsReply, records: Sequence[Record], compress: bool) -> list[i
 class _Additional(Struct):
     """The additional records by name. Of those, an answer keeps the ones that it refers to."""
 
-    by_name: dict[Name, Record]
+    by_name: dict[Name, ResourceRecord]
 
     @classmethod
     def of(cls, reply: DnsReply) -> _Additional:
@@ -221,9 +221,9 @@ class _Additional(Struct):
                 more for record in reply.answer for more in self.needed(record, resolved)
             ]
 
-    def needed(self, record: Record, resolved: set[Name]) -> list[Record]:
+    def needed(self, record: ResourceRecord, resolved: set[Name]) -> list[ResourceRecord]:
         """Returns the records that `record` refers to. Names in `resolved` are skipped, others are added."""
-        needed: list[Record] = []
+        needed: list[ResourceRecord] = []
         if record.rtype != dns.SRV:
             return needed
         target = dns.lower(srv_target(record))
@@ -239,7 +239,7 @@ class _Additional(Struct):
         return needed
 
 
-def srv_target(record: Record) -> Name:
+def srv_target(record: ResourceRecord) -> Name:
     """Returns the name to which an SRV or CNAME record leads."""
     last = record.data[-1]
     return last if isinstance(last, tuple) else ()

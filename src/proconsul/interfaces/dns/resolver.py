@@ -59,7 +59,7 @@ from proconsul.util.clock import Rng
 from proconsul.util.errors import ProconsulError, WireError
 from proconsul.util.goduration import parse_duration_ns
 from proconsul.wire import dns
-from proconsul.wire.dns import Name, Record
+from proconsul.wire.dns import Name, ResourceRecord
 
 log = logging.getLogger("proconsul.dns")
 
@@ -147,7 +147,7 @@ class ZoneResolver:
                     owner = labels + self.settings.domain
                     is_asked = request.question.qtype in (rtype, dns.ANY)
                     section = reply.answer if is_asked else reply.additional
-                    section.append(Record(owner, rtype, self.settings.node_ttl, (address,)))
+                    section.append(ResourceRecord(owner, rtype, self.settings.node_ttl, (address,)))
             case None:
                 log.debug("QName invalid: qname=%s", dns.text_of(labels))
                 self._nothing(reply, dns.NXDOMAIN)
@@ -208,7 +208,7 @@ class ZoneResolver:
             self._nothing(reply, dns.NXDOMAIN)
         elif request.question.qtype in (dns.A, dns.ANY):
             packed = ipaddress.IPv4Address(address).packed
-            reply.answer.append(Record(None, dns.A, self.settings.node_ttl, (packed,)))
+            reply.answer.append(ResourceRecord(None, dns.A, self.settings.node_ttl, (packed,)))
         else:
             reply.authority.append(self._soa())
 
@@ -319,7 +319,7 @@ class ZoneResolver:
     async def _addresses(
         self, request: DnsRequest, shape: Shape, instances: list[InstanceRecords], reply: DnsReply
     ) -> None:
-        aliased: list[Record] = []
+        aliased: list[ResourceRecord] = []
         count = 0
         for instance in instances:
             if instance.alias is not None:
@@ -355,7 +355,7 @@ class ZoneResolver:
                 # The answer is too large already, so `trim` will remove all metadata.
                 reply.additional.extend(instance.additional[:1])
 
-    async def _alias(self, request: DnsRequest, alias: Name, shape: Shape) -> list[Record]:
+    async def _alias(self, request: DnsRequest, alias: Name, shape: Shape) -> list[ResourceRecord]:
         """Returns the records to which an alias leads, with our TTL."""
         inner = request._replace(with_meta=False)
         found = [
@@ -365,7 +365,9 @@ class ZoneResolver:
         ]
         return found if request.edns is not None else found[:RECURSED_RECORDS_MAX]
 
-    async def _follow(self, request: DnsRequest, alias: Name, *, is_imported: bool) -> list[Record]:
+    async def _follow(
+        self, request: DnsRequest, alias: Name, *, is_imported: bool
+    ) -> list[ResourceRecord]:
         """Returns the records to which `alias` leads, from our own domain or from a recursor."""
         qtype = request.question.qtype
         if not self.is_ours(dns.lower(alias)):
@@ -414,7 +416,7 @@ class ZoneResolver:
 
     async def _node_records(
         self, request: DnsRequest, node: c.Node, qtype: int, name: Name | None
-    ) -> list[Record]:
+    ) -> list[ResourceRecord]:
         ttl = self.settings.node_ttl
         ip = addresses.ip_bytes(addresses.node_address(self.settings, node, qtype))
         if ip is not None:
@@ -425,11 +427,11 @@ class ZoneResolver:
         except WireError:
             return []
         found = await self._follow(request, alias, is_imported=bool(node.peer_name))
-        return [Record(name, dns.CNAME, ttl, (alias,)), *found]
+        return [ResourceRecord(name, dns.CNAME, ttl, (alias,)), *found]
 
     async def _nameservers(
         self, request: DnsRequest, reply: DnsReply
-    ) -> tuple[list[Record], list[Record]]:
+    ) -> tuple[list[ResourceRecord], list[ResourceRecord]]:
         """Returns up to three servers as NS records, and their addresses."""
         settings = self.settings
         try:
@@ -446,15 +448,15 @@ class ZoneResolver:
             log.warning("no servers found")
         reply.is_repeatable = len(rows) == 1
         rows = self._rng.sample(rows, min(len(rows), _CANDIDATES_MAX))
-        records: list[Record] = []
-        glue: list[Record] = []
+        records: list[ResourceRecord] = []
+        glue: list[ResourceRecord] = []
         for row in rows:
             if _INVALID_NAME.search(row.node.node):
                 log.warning("Skipping invalid node for NS records: node=%s", row.node.node)
                 continue
             text = f"{row.node.node}.node.{row.node.datacenter}.{settings.domain_text}"
             name = dns.name_of(text.lower())
-            records.append(Record(settings.domain, dns.NS, settings.node_ttl, (name,)))
+            records.append(ResourceRecord(settings.domain, dns.NS, settings.node_ttl, (name,)))
             glue.extend(await self._node_records(request, row.node, dns.ANY, name))
             if len(records) >= NAMESERVERS_MAX:
                 break
@@ -471,7 +473,7 @@ class ZoneResolver:
             log.debug("reverse lookup failed: %s", error)
             return False
         if name is not None:
-            reply.answer.append(Record(None, dns.PTR, 0, (name,)))
+            reply.answer.append(ResourceRecord(None, dns.PTR, 0, (name,)))
             return True
         # For a part of an address, NXDOMAIN would also deny all addresses below it (RFC 8020).
         if self._recursion.is_available or not reverse_address(asked):
@@ -481,7 +483,7 @@ class ZoneResolver:
 
     # -- parts
 
-    def _soa(self) -> Record:
+    def _soa(self) -> ResourceRecord:
         settings = self.settings
         times = _SOA_TIMES.pack(
             int(self._unix_s()) & 0xFFFFFFFF,
@@ -492,7 +494,7 @@ class ZoneResolver:
         )
         domain = settings.domain
         names = ((b"ns", *domain), (b"hostmaster", *domain))
-        return Record(domain, dns.SOA, settings.options.soa.min_ttl, (*names, times))
+        return ResourceRecord(domain, dns.SOA, settings.options.soa.min_ttl, (*names, times))
 
     def _fail(self, reply: DnsReply, error: Exception) -> None:
         log.error("rpc error: error=%s", error)

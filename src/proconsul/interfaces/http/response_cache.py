@@ -19,7 +19,7 @@ from proconsul.agent.agent import Agent
 from proconsul.interfaces.http.api import HandlerResult, complete
 from proconsul.interfaces.http.responses import contact_head, without_contact
 from proconsul.net.http import Request, Response
-from proconsul.reads.cache import Entry, ValidatedCache
+from proconsul.reads.cache import CachedRead, ValidatedCache
 from proconsul.reads.exchange import Exchange, Prefetched
 from proconsul.rpc.dependencies import Dependencies, collecting
 from proconsul.rpc.etag import Revalidated, TaggedRead
@@ -137,7 +137,7 @@ class ResponseCache:
     def _finish_revalidation(
         self,
         request: Request,
-        entry: Entry[Any],
+        entry: CachedRead[Any],
         started: float,
         future: asyncio.Future[HandlerResult],
         outcome: Revalidated,

@@ -66,7 +66,7 @@ def signers(chain_pem: str) -> tuple[str, frozenset[str]]:
 
 def signing_request(request: LeafRequest, trust_domain: str) -> tuple[str, str]:
     """A new private key and the signing request for it, in PEM."""
-    from proconsul.pki.ca import Subject, leaf_request
+    from proconsul.pki.ca import LeafSubject, leaf_request
     from proconsul.pki.certificates import key_pem_of
     from proconsul.pki.mesh_keys import generate
 
@@ -79,5 +79,5 @@ def signing_request(request: LeafRequest, trust_domain: str) -> tuple[str, str]:
     elif request.is_server:
         names = (server_name(request.datacenter, trust_domain),)
     key = generate()
-    subject = Subject(identity.common_name, identity.uri, names, addresses)
+    subject = LeafSubject(identity.common_name, identity.uri, names, addresses)
     return key_pem_of(key), leaf_request(subject, key)

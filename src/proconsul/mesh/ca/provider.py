@@ -25,7 +25,7 @@ from proconsul.domain.mesh.ca.config import AuthorityConfig
 from proconsul.domain.mesh.ca.spiffe import SigningId, authority_common_name
 from proconsul.pki.ca import (
     Authority,
-    Subject,
+    LeafSubject,
     authority_request,
     create_root,
     cross_sign,
@@ -246,7 +246,7 @@ class CaProvider(Struct, frozen=True):
     # -- signing ---------------------------------------------------------------------------
 
     async def sign_leaf(
-        self, request_pem: str, subject: Subject, state: ca.CAConsulProviderState
+        self, request_pem: str, subject: LeafSubject, state: ca.CAConsulProviderState
     ) -> str:
         """Returns a leaf certificate (PEM) that the key in `state` signs. Raises `SigningRequestError`."""
         if state.in_vault:

@@ -27,7 +27,7 @@ from proconsul.domain.mesh.gateways import services_behind
 from proconsul.mesh.ca.authority import CertificateAuthority
 from proconsul.mesh.ca.provider import NOT_INITIALIZED, CaError, UninitializedCaError
 from proconsul.pki import ca as x509
-from proconsul.pki.ca import Subject
+from proconsul.pki.ca import LeafSubject
 from proconsul.pki.certificates import RequestedNames, facts_of, load_request, requested_names
 from proconsul.runtime.workers import compute
 
@@ -116,7 +116,7 @@ class LeafSigner:
             if not root.id and authority.previous_signer():
                 # The key is from a snapshot, and its root was pruned since. Agents keep their leaves.
                 raise UninitializedCaError(NOT_INITIALIZED)
-            subject = Subject(identity.common_name, identity.uri, names.dns, names.addresses)
+            subject = LeafSubject(identity.common_name, identity.uri, names.dns, names.addresses)
             leaf = await provider.sign_leaf(request_pem, subject, signer)
 
         def read() -> tuple[str, str, int, int]:

@@ -22,7 +22,7 @@ from proconsul.domain.mesh.ca.vault_config import (
     parse_vault,
 )
 from proconsul.mesh.ca.vault_client import VaultClient, VaultError
-from proconsul.pki.ca import Subject, check_leaf
+from proconsul.pki.ca import LeafSubject, check_leaf
 from proconsul.pki.certificates import facts_of
 from proconsul.runtime.workers import compute
 from proconsul.server.context import ServerContext
@@ -97,7 +97,7 @@ class VaultKeys:
         return f"{int(min(wanted_ns / 1e9, left_s))}s"
 
     async def sign_leaf(
-        self, request_pem: str, subject: Subject, state: ca.CAConsulProviderState, ttl_ns: int
+        self, request_pem: str, subject: LeafSubject, state: ca.CAConsulProviderState, ttl_ns: int
     ) -> str:
         """Returns a leaf (PEM) with exactly the names of `subject`. Raises `ProconsulError`."""
         key = VaultKey.decode(state.private_key)

@@ -36,7 +36,7 @@ from proconsul.mesh.envoy.upstreams import ResolvedUpstream, add_clusters
 CLUSTER_PREFIX = "exported~"
 
 
-class ExportedService(Struct, frozen=True):
+class GatewayExport(Struct, frozen=True):
     """A service, and the peers that may call it."""
 
     name: str
@@ -47,16 +47,18 @@ class ExportedService(Struct, frozen=True):
     """For HTTP: the chain, with only local endpoints."""
 
 
-class Exports(Struct, frozen=True):
+class GatewayExports(Struct, frozen=True):
     """Everything that a gateway serves to peers."""
 
-    trust: tls.Trust
-    services: tuple[ExportedService, ...]
+    trust: tls.ProxyTrust
+    services: tuple[GatewayExport, ...]
     leaf: tls.Leaf | None = None
     """It is set if a service speaks HTTP."""
 
 
-def add_exports(assembly: Assembly, exports: Exports | None) -> tuple[list[bytes], list[str]]:
+def add_exports(
+    assembly: Assembly, exports: GatewayExports | None
+) -> tuple[list[bytes], list[str]]:
     """Adds clusters, routes and secrets. Returns the encoded filter chains, and their server names."""
     if exports is None:
         return [], []
@@ -83,7 +85,7 @@ def add_exports(assembly: Assembly, exports: Exports | None) -> tuple[list[bytes
 
 
 def _add_chain(
-    assembly: Assembly, name: str, service: ExportedService, peer: tls.PeerTrust, gateway: str
+    assembly: Assembly, name: str, service: GatewayExport, peer: tls.PeerTrust, gateway: str
 ) -> list[bytes]:
     if service.upstream is None:
         chain = assembly.share(name, None, _passing_chain, name, service.name, service.cluster)

@@ -22,7 +22,7 @@ from proconsul.domain.federation.gateway_banner import (
     PADDING_BYTES,
     RELAY_PREFIX,
     ROUTE_NODE,
-    Admission,
+    GatewayAdmission,
     banner_node_at,
 )
 from proconsul.domain.federation.server_names import LOCAL_PROTOCOLS
@@ -215,9 +215,9 @@ def _admission_chains() -> Iterable[bytes]:
     """Yields the chains by which a diagnosis learns whether the gateway refuses its address."""
     response = relays.reliable_banner(ADMITTED)
     for name, filters in (
-        (Admission.ANYBODY, [response]),
-        (Admission.PROXIES, guarded(PROXY_CALLERS, response)),
-        (Admission.SERVERS, guarded(SERVER_CALLERS, response)),
+        (GatewayAdmission.ANYBODY, [response]),
+        (GatewayAdmission.PROXIES, guarded(PROXY_CALLERS, response)),
+        (GatewayAdmission.SERVERS, guarded(SERVER_CALLERS, response)),
     ):
         yield _chain(name, [name], *filters)
 

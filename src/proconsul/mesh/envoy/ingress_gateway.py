@@ -46,7 +46,7 @@ from proconsul.mesh.envoy.upstreams import ResolvedUpstream, add_clusters
 class IngressGatewaySnapshot:
     """Everything that one ingress gateway serves."""
 
-    trust: tls.Trust
+    trust: tls.ProxyTrust
     leaf: tls.Leaf
     addresses: tuple[str, ...]
     """Each port is opened on all of them."""

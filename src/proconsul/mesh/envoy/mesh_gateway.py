@@ -25,7 +25,7 @@ from proconsul.mesh.envoy import clusters, timeouts
 from proconsul.mesh.envoy.assembly import Assembly, Part
 from proconsul.mesh.envoy.balancing import balance_cluster
 from proconsul.mesh.envoy.endpoints import ClusterEndpoint, preferring_healthy
-from proconsul.mesh.envoy.exported import Exports, add_exports
+from proconsul.mesh.envoy.exported import GatewayExports, add_exports
 from proconsul.mesh.envoy.gateway_routes import (
     GatewayRoute,
     add_source_filters,
@@ -118,7 +118,7 @@ class MeshGatewaySnapshot:
     banner: Banner | None = None
     limits: Mapping[str, int] | None = None
     """The circuit breakers for calls of services. They do not apply to traffic between servers."""
-    exports: Exports | None = None
+    exports: GatewayExports | None = None
     stream_servers: tuple[ClusterEndpoint, ...] | None = None
     """Where our servers accept the streams of cluster peers. It is None unless those pass the gateways."""
     peer_routes: PeerRoutes | None = None

@@ -48,7 +48,7 @@ from proconsul.mesh.envoy.resources import (
     XdsResource,
 )
 from proconsul.mesh.envoy.settings import Settings
-from proconsul.mesh.envoy.transparent import Interception, Outbound, add_outbound, intercept
+from proconsul.mesh.envoy.transparent import Interception, OutboundTargets, add_outbound, intercept
 from proconsul.mesh.envoy.upstreams import ResolvedUpstream, add_clusters
 
 PUBLIC_LISTENER = "public_listener"
@@ -59,7 +59,7 @@ UPSTREAM_HATCHES = ("envoy_cluster_json", "envoy_listener_json")
 class SidecarSnapshot(Struct, frozen=True):
     """Everything that one sidecar serves."""
 
-    trust: tls.Trust
+    trust: tls.ProxyTrust
     leaf: tls.Leaf
     public: Bind
     application: ClusterEndpoint
@@ -72,7 +72,7 @@ class SidecarSnapshot(Struct, frozen=True):
     """Exposed checks may be called only from there, and from the loopback."""
     application_socket: str = ""
     """A Unix socket that replaces `application`, except for exposed paths."""
-    outbound: Outbound | None = None
+    outbound: OutboundTargets | None = None
     interception: Interception | None = None
     """Both are set in transparent mode."""
     has_ipv6: bool = False

@@ -52,7 +52,7 @@ class TerminatingGatewaySnapshot:
     """Everything that one terminating gateway serves."""
 
     datacenter: str
-    trust: tls.Trust
+    trust: tls.ProxyTrust
     binds: tuple[Bind, ...]
     services: tuple[ExternalService, ...]
     is_dns_logical: bool = False

@@ -36,7 +36,7 @@ _SOCKET = "envoy.transport_sockets.tls"
 
 
 @dataclass(frozen=True, slots=True)
-class Trust:
+class ProxyTrust:
     """The trust domain of the mesh (`<cluster id>.consul`), and all its root certificates."""
 
     domain: str
@@ -75,7 +75,7 @@ class Leaf:
     key_pem: str = field(repr=False)
 
 
-def secrets(trust: Trust, leaf: Leaf) -> Part:
+def secrets(trust: ProxyTrust, leaf: Leaf) -> Part:
     """Yields the secrets with which a proxy acts for a service."""
     roots = secret_pb2.Secret(name=ROOTS_SECRET)
     roots.validation_context.trusted_ca.inline_string = trust.roots_pem
@@ -86,7 +86,7 @@ def secrets(trust: Trust, leaf: Leaf) -> Part:
     yield XdsResource.of(own.name, own)
 
 
-def callers_secret(trust: Trust) -> Part:
+def callers_secret(trust: ProxyTrust) -> Part:
     """Yields the secret that verifies the callers of our own mesh.
 
     It accepts only our trust domains, since another cluster's CA may have the same root. The domains are

@@ -69,7 +69,7 @@ class DirectTarget(Struct, frozen=True):
     connect_timeout_s: float
 
 
-class Outbound(Struct, frozen=True):
+class OutboundTargets(Struct, frozen=True):
     """Where redirected connections go. No key is in both `upstreams` and `instances`."""
 
     bind: Bind
@@ -89,7 +89,7 @@ class Interception(Struct, frozen=True):
     is_dialed_directly: bool
 
 
-def add_outbound(assembly: Assembly, source: str, outbound: Outbound) -> None:
+def add_outbound(assembly: Assembly, source: str, outbound: OutboundTargets) -> None:
     """Adds the outbound listener of the service `source`, with its routes and clusters."""
     filters = dict.fromkeys(outbound.ambiguous, _encoded(_refusal()))
     http_hosts: dict[int, dict[str, CompiledDiscoveryChain | None]] = {}

@@ -24,7 +24,7 @@ _MACHINE_META = frozenset({"consul-network-segment", "synthetic-node"})
 """Every agent gives its node the first key, and a node of Kubernetes has the second."""
 
 
-class Addresses(NamedTuple):
+class ProxyAddresses(NamedTuple):
     """The addresses of some proxies, in canonical form."""
 
     hosts: frozenset[str] = frozenset()
@@ -85,14 +85,14 @@ def _canonical(host: str) -> str:
     return str(parse_ip(host) or host.lower())
 
 
-def of_proxies(rows: Iterable[catalog.CheckServiceNode]) -> Addresses:
+def of_proxies(rows: Iterable[catalog.CheckServiceNode]) -> ProxyAddresses:
     """Returns the addresses of proxies and of their nodes."""
     hosts = set[str]()
     sources = set[str]()
     for row in rows:
         hosts |= sources_of((row.node.address, row.service.address))
         sources.update(_sources_of_proxy(row))
-    return Addresses(frozenset(hosts - _LOOPBACK), frozenset(sources))
+    return ProxyAddresses(frozenset(hosts - _LOOPBACK), frozenset(sources))
 
 
 def _sources_of_proxy(row: catalog.CheckServiceNode) -> Iterator[str]:

@@ -18,7 +18,7 @@ from proconsul.domain.peering.requests import ServiceBundlesQuery
 from proconsul.domain.peering.trust import bundle_problem
 from proconsul.domain.peering.types import TrustBundle
 from proconsul.mesh.envoy.names import is_valid_sni
-from proconsul.mesh.envoy.tls import PeerTrust, Trust
+from proconsul.mesh.envoy.tls import PeerTrust, ProxyTrust
 from proconsul.mesh.proxycfg import fetch
 from proconsul.mesh.proxycfg.inputs import ProxyInputs
 from proconsul.mesh.proxycfg.queries import RETRY_S_MAX, WAIT_NS, ProxyQuery
@@ -44,7 +44,7 @@ class _Callers(Struct, frozen=True):
 
 
 def calling_peers(
-    inputs: ProxyInputs, trust: Trust, service: str, kind: str = ""
+    inputs: ProxyInputs, trust: ProxyTrust, service: str, kind: str = ""
 ) -> tuple[PeerTrust, ...]:
     """Returns the peers to which a service is exported. With the `kind` of a mesh gateway, it returns all.
 

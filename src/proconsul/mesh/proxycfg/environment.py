@@ -7,7 +7,7 @@ from dataclasses import dataclass
 
 from proconsul.domain.catalog.types import ExposePath, NodeService
 from proconsul.mesh.admin_ports import AdminPorts
-from proconsul.mesh.proxycfg.host import Host
+from proconsul.mesh.proxycfg.host import HostMonitor
 from proconsul.net.local_addresses import IpAddress, is_own
 from proconsul.util.address import Address
 
@@ -42,7 +42,7 @@ class ProxyEnvironment:
     """Returns when the registration with this ID includes the settings of config entries."""
     protected: ProtectedMachine | None = None
     """None unless ACLs deny by default."""
-    host: Host | None = None
+    host: HostMonitor | None = None
     """None for a proxy on another machine."""
 
     @property

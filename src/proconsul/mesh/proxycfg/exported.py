@@ -21,10 +21,10 @@ from proconsul.domain.options import DCSpecificRequest
 from proconsul.domain.peering.service_names import service_identity
 from proconsul.mesh.ca.leaf_request import LeafRequest
 from proconsul.mesh.envoy.endpoints import ClusterEndpoint
-from proconsul.mesh.envoy.exported import CLUSTER_PREFIX, ExportedService, Exports
+from proconsul.mesh.envoy.exported import CLUSTER_PREFIX, GatewayExport, GatewayExports
 from proconsul.mesh.envoy.mesh_gateway import LocalService
 from proconsul.mesh.envoy.names import service_sni
-from proconsul.mesh.envoy.tls import Leaf, Trust
+from proconsul.mesh.envoy.tls import Leaf, ProxyTrust
 from proconsul.mesh.envoy.upstreams import ResolvedUpstream, UpstreamTarget
 from proconsul.mesh.proxycfg import fetch
 from proconsul.mesh.proxycfg.callers import FIRST_RESULT_S, WITHOUT_PEERING, calling_peers
@@ -39,8 +39,12 @@ _Endpoints = Mapping[tuple[str, str], tuple[ClusterEndpoint, ...]]
 
 
 def collect_exports(
-    inputs: ProxyInputs, gateway: str, datacenter: str, trust: Trust, local: Sequence[LocalService]
-) -> Steps[Exports | None]:
+    inputs: ProxyInputs,
+    gateway: str,
+    datacenter: str,
+    trust: ProxyTrust,
+    local: Sequence[LocalService],
+) -> Steps[GatewayExports | None]:
     """Returns what the mesh gateway with this service name serves to peers, or None if there is nothing."""
     if not (wanted := inputs.get_section("the exported services", _exported)):
         return None
@@ -52,13 +56,13 @@ def collect_exports(
         if peers and (chain := _chain(inputs, name, datacenter)):
             if chain.protocol in HTTP_PROTOCOLS:
                 services.append(
-                    ExportedService(name, peers, upstream=_upstream(chain, trust, endpoints))
+                    GatewayExport(name, peers, upstream=_upstream(chain, trust, endpoints))
                 )
             elif target := _tcp_target(chain):
                 cluster = service_sni(
                     target.service, datacenter, trust.domain, subset=target.service_subset
                 )
-                services.append(ExportedService(name, peers, cluster))
+                services.append(GatewayExport(name, peers, cluster))
         yield
     leaf = None
     if any(service.upstream for service in services):
@@ -68,7 +72,7 @@ def collect_exports(
                 reason = 'the gateway has no certificate, for which its token needs mesh = "write"'
                 inputs.leave_out("the export of HTTP services", reason)
         leaf = section.value
-    return Exports(trust, tuple(row for row in services if leaf or not row.upstream), leaf)
+    return GatewayExports(trust, tuple(row for row in services if leaf or not row.upstream), leaf)
 
 
 def names_leading_to(
@@ -118,7 +122,9 @@ def _tcp_target(chain: CompiledDiscoveryChain) -> DiscoveryTarget | None:
     return target if target and _is_local(target, chain) else None
 
 
-def _upstream(chain: CompiledDiscoveryChain, trust: Trust, local: _Endpoints) -> ResolvedUpstream:
+def _upstream(
+    chain: CompiledDiscoveryChain, trust: ProxyTrust, local: _Endpoints
+) -> ResolvedUpstream:
     """Targets in other datacenters or peers get a cluster without endpoints."""
     nodes = {
         key: replace(node, resolver=node.resolver and replace(node.resolver, failover=None))

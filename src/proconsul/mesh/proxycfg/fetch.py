@@ -43,7 +43,7 @@ from proconsul.mesh.envoy.names import is_valid_sni
 from proconsul.mesh.envoy.rbac import ServiceAccess, access_of
 from proconsul.mesh.envoy.registrations import endpoint_of, endpoints_of, exposes_servers
 from proconsul.mesh.envoy.settings import Settings
-from proconsul.mesh.envoy.tls import Leaf, Trust
+from proconsul.mesh.envoy.tls import Leaf, ProxyTrust
 from proconsul.mesh.proxycfg.deleted_subsets import GRACE_S, with_deleted_subsets
 from proconsul.mesh.proxycfg.patterns import usable_chain
 from proconsul.mesh.proxycfg.queries import WAIT_NS, ProxyQuery
@@ -81,12 +81,14 @@ class Instances(Struct, frozen=True):
         return any(endpoint.healthy for endpoint in self.endpoints)
 
 
-async def trust(query: ProxyQuery) -> Trust | None:
+async def trust(query: ProxyQuery) -> ProxyTrust | None:
     """Returns the roots of the mesh, or None while this datacenter has none."""
     response = await query.next(methods.CONNECT_CA_ROOTS, DCSpecificRequest())
     roots = sorted(f"{root.root_cert.strip()}\n" for root in response.roots or ())
     others = tuple(sorted(response.trust_domains - {response.trust_domain}))
-    return Trust(response.trust_domain, "".join(roots), others) if response.trust_domain else None
+    return (
+        ProxyTrust(response.trust_domain, "".join(roots), others) if response.trust_domain else None
+    )
 
 
 async def leaf(query: ProxyQuery, service: str, dns_names: tuple[str, ...]) -> Leaf:

@@ -18,7 +18,7 @@ RETRY_S = 60.0
 """The pause after the kernel has refused a request. It is long, because the refusal is probably permanent."""
 
 
-class Host:
+class HostMonitor:
     """The machine of an agent. It is polled only while a proxy needs a result."""
 
     def __init__(self) -> None:

@@ -15,7 +15,7 @@ from proconsul.domain.options import DCSpecificRequest, ServiceDumpRequest
 from proconsul.mesh.envoy.source_filters import Sources
 from proconsul.mesh.proxycfg import address_rules as rules
 from proconsul.mesh.proxycfg import fetch
-from proconsul.mesh.proxycfg.address_rules import Addresses, OwnAddresses
+from proconsul.mesh.proxycfg.address_rules import OwnAddresses, ProxyAddresses
 from proconsul.mesh.proxycfg.environment import ProxyEnvironment
 from proconsul.mesh.proxycfg.inputs import ProxyInputs
 from proconsul.mesh.proxycfg.mesh_instances import MeshInstances, Shard, mesh_instances
@@ -106,16 +106,16 @@ def _bridges(
             yield network
 
 
-def _proxies(inputs: ProxyInputs) -> Steps[Addresses]:
+def _proxies(inputs: ProxyInputs) -> Steps[ProxyAddresses]:
     """Returns the addresses of all our proxies. Only changed shards of instances are computed again."""
-    parts = [inputs.get(_ingress_gateways) or Addresses()]
+    parts = [inputs.get(_ingress_gateways) or ProxyAddresses()]
     for number, shard in (inputs.get(mesh_instances) or MeshInstances()).shards.items():
         parts.append((yield from inputs.derive(number, _of_shard, shard)))
     hosts = yield from inputs.derive(_UnionSlot.PROXY_HOSTS, _union, [part.hosts for part in parts])
     sources = yield from inputs.derive(
         _UnionSlot.PROXY_SOURCES, _union, [part.sources for part in parts]
     )
-    return Addresses(hosts, sources)
+    return ProxyAddresses(hosts, sources)
 
 
 def _union(parts: list[frozenset[str]]) -> Steps[frozenset[str]]:
@@ -123,7 +123,7 @@ def _union(parts: list[frozenset[str]]) -> Steps[frozenset[str]]:
     return frozenset[str]().union(*parts)
 
 
-def _of_shard(shard: Shard) -> Steps[Addresses]:
+def _of_shard(shard: Shard) -> Steps[ProxyAddresses]:
     yield
     groups = (group for groups in shard.values() for group in groups)
     return rules.of_proxies(row for group in groups for row in group.rows)
@@ -134,7 +134,7 @@ async def _machines(query: ProxyQuery) -> frozenset[str]:
     return rules.of_machines(response.nodes or ())
 
 
-async def _ingress_gateways(query: ProxyQuery) -> Addresses:
+async def _ingress_gateways(query: ProxyQuery) -> ProxyAddresses:
     """Returns the addresses of the only callers that `mesh_instances` lacks."""
     return rules.of_proxies(await _of_kind(query, catalog.INGRESS_GATEWAY))
 

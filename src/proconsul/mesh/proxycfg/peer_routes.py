@@ -26,7 +26,7 @@ from proconsul.mesh.envoy.endpoints import ClusterEndpoint
 from proconsul.mesh.envoy.mesh_gateway import LocalServer
 from proconsul.mesh.envoy.peer_routes import Destinations, PeerRoutes
 from proconsul.mesh.envoy.source_filters import Sources
-from proconsul.mesh.envoy.tls import Trust
+from proconsul.mesh.envoy.tls import ProxyTrust
 from proconsul.mesh.proxycfg import fetch, imports, own_addresses
 from proconsul.mesh.proxycfg.address_rules import PEERING_SOURCES
 from proconsul.mesh.proxycfg.callers import calling_peers
@@ -111,7 +111,7 @@ def stream_servers(servers: Iterable[LocalServer], inputs: ProxyInputs) -> Endpo
 def collect_peer_routes(
     gateway: NodeService,
     agent: ProxyEnvironment,
-    trust: Trust,
+    trust: ProxyTrust,
     permitted: DestinationFilter,
     inputs: ProxyInputs,
 ) -> Steps[PeerRoutes | None]:

@@ -9,7 +9,7 @@ from collections.abc import Container
 
 from msgspec.structs import replace
 
-from proconsul.mesh.envoy.tls import PeerTrust, Trust
+from proconsul.mesh.envoy.tls import PeerTrust, ProxyTrust
 from proconsul.mesh.envoy.upstreams import UpstreamTarget
 from proconsul.mesh.proxycfg import fetch, imports
 from proconsul.mesh.proxycfg.destinations import GATEWAYS, DestinationFilter
@@ -28,7 +28,7 @@ class PeerTargets:
         self,
         inputs: ProxyInputs,
         agent: ProxyEnvironment,
-        trust: Trust,
+        trust: ProxyTrust,
         permitted: DestinationFilter,
     ) -> None:
         self._inputs = inputs

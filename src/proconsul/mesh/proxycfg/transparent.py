@@ -36,7 +36,7 @@ from proconsul.mesh.envoy.transparent import (
     Dialed,
     DirectTarget,
     Interception,
-    Outbound,
+    OutboundTargets,
 )
 from proconsul.mesh.envoy.upstreams import ResolvedUpstream
 from proconsul.mesh.proxycfg import fetch, imports
@@ -164,7 +164,7 @@ def _configs(
 
 def collect_transparent(
     sidecar: NodeService, collector: Upstreams, inputs: ProxyInputs
-) -> Steps[tuple[Outbound, Interception]]:
+) -> Steps[tuple[OutboundTargets, Interception]]:
     """Returns how the sidecar treats redirected connections in both directions."""
     proxy = sidecar.proxy
     claims: list[_Claim] = []
@@ -187,7 +187,7 @@ def collect_transparent(
     targets = {claim.dialed: claim.target for claim in _granted(claims, inputs)}
     denied = {claim.dialed for claim in claims} - targets.keys()
     settings = proxy.transparent_proxy or TransparentProxyConfig()
-    outbound = Outbound(
+    outbound = OutboundTargets(
         Bind(OUTBOUND_LISTENER, "127.0.0.1", settings.outbound_listener_port or OUTBOUND_PORT),
         {key: to for key, to in targets.items() if isinstance(to, ResolvedUpstream)},
         {key: to for key, to in targets.items() if isinstance(to, DirectTarget)},

@@ -19,7 +19,7 @@ from proconsul.mesh.envoy.endpoints import ClusterEndpoint
 from proconsul.mesh.envoy.names import peer_cluster, service_sni, trust_domain_of
 from proconsul.mesh.envoy.resources import digest_of
 from proconsul.mesh.envoy.timeouts import UNMEASURED_ROUND_TRIP_MS
-from proconsul.mesh.envoy.tls import Trust
+from proconsul.mesh.envoy.tls import ProxyTrust
 from proconsul.mesh.envoy.transparent import DirectTarget
 from proconsul.mesh.envoy.upstreams import ResolvedUpstream, UpstreamTarget
 from proconsul.mesh.proxycfg import fetch, links
@@ -38,7 +38,7 @@ class Upstreams:
         self,
         inputs: ProxyInputs,
         agent: ProxyEnvironment,
-        trust: Trust,
+        trust: ProxyTrust,
         *,
         shares_routes: bool = False,
         permitted: DestinationFilter = keep_all,

@@ -28,7 +28,7 @@ _LINE_END = re.compile(rb"\n")
 _TOO_MANY_SPOOLS = "Too many large requests are being received already: try again later"
 
 
-class Phase(Enum):
+class RequestPhase(Enum):
     """What is being received. The time limit depends on it."""
 
     IDLE = auto()
@@ -36,9 +36,9 @@ class Phase(Enum):
     BODY = auto()
 
 
-IDLE = Phase.IDLE
-HEADERS = Phase.HEADERS
-BODY = Phase.BODY
+IDLE = RequestPhase.IDLE
+HEADERS = RequestPhase.HEADERS
+BODY = RequestPhase.BODY
 """These aliases exist because looking up a member of an enum is slow."""
 
 
@@ -56,7 +56,7 @@ class Incoming:
         self._limits = server.limits
         self._kept = kept
         self.peer = ("", 0)
-        self.phase = Phase.IDLE
+        self.phase = RequestPhase.IDLE
         self.complete: Request | None = None
         """The request that is ready to be answered. Nothing more is parsed until it is taken."""
         self.refusal: Response | None = None

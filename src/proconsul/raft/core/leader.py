@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING
 
 from msgspec import Struct
 
-from proconsul.raft.core.membership import Change, changed, has_vote, quorum, voters
+from proconsul.raft.core.membership import ConfigurationChange, changed, has_vote, quorum, voters
 from proconsul.raft.core.replication import Replication
 from proconsul.raft.core.types import (
     ChangePending,
@@ -81,7 +81,7 @@ class Leadership:
         return self._append(items, now)
 
     def change(
-        self, change: Change, server_id: str, address: str, prev_index: int, now: float
+        self, change: ConfigurationChange, server_id: str, address: str, prev_index: int, now: float
     ) -> int:
         """Appends a changed configuration and returns its index. Only one change at a time is allowed."""
         state = self._state

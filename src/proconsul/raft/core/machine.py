@@ -17,7 +17,7 @@ from msgspec import Struct, field
 
 from proconsul.raft.core import follower
 from proconsul.raft.core.leader import Leadership, not_leader
-from proconsul.raft.core.membership import Change, check, has_vote, quorum, voters
+from proconsul.raft.core.membership import ConfigurationChange, check, has_vote, quorum, voters
 from proconsul.raft.core.pre_vote import PreVote
 from proconsul.raft.core.state import RaftState
 from proconsul.raft.core.types import ConfigurationError, HardState, Role, RoleChanged, SendMode
@@ -154,7 +154,7 @@ class Raft:
         return index
 
     def change(
-        self, change: Change, server_id: str, address: str, prev_index: int, now: float
+        self, change: ConfigurationChange, server_id: str, address: str, prev_index: int, now: float
     ) -> int:
         """Changes the members. Returns the entry's index. Also raises `ConfigurationError`.
 

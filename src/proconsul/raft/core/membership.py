@@ -24,7 +24,7 @@ from proconsul.wire.raft import (
 )
 
 
-class Change(Enum):
+class ConfigurationChange(Enum):
     """The ways to change the members."""
 
     ADD_VOTER = auto()
@@ -114,7 +114,7 @@ def check(configuration: Configuration) -> None:
 
 
 def changed(
-    current: Configuration, change: Change, server_id: str, address: str = ""
+    current: Configuration, change: ConfigurationChange, server_id: str, address: str = ""
 ) -> Configuration:
     """Returns the configuration after `change`. Raises `ConfigurationError` if it would be invalid.
 
@@ -124,21 +124,21 @@ def changed(
     servers = list(current.servers)
     at = next((i for i, server in enumerate(servers) if server.id == server_id), None)
     match change:
-        case Change.ADD_VOTER:
+        case ConfigurationChange.ADD_VOTER:
             new = RaftPeer(Suffrage.VOTER, server_id, address)
             if at is None:
                 servers.append(new)
             else:
                 servers[at] = new
-        case Change.ADD_NONVOTER:
+        case ConfigurationChange.ADD_NONVOTER:
             if at is None:
                 servers.append(RaftPeer(Suffrage.NONVOTER, server_id, address))
             else:
                 servers[at] = replace(servers[at], address=address)
-        case Change.DEMOTE_VOTER:
+        case ConfigurationChange.DEMOTE_VOTER:
             if at is not None:
                 servers[at] = replace(servers[at], suffrage=Suffrage.NONVOTER)
-        case Change.REMOVE_SERVER:
+        case ConfigurationChange.REMOVE_SERVER:
             if at is not None:
                 del servers[at]
     result = Configuration(tuple(servers))

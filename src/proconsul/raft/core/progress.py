@@ -28,7 +28,7 @@ class Flow(Enum):
     """The log no longer has the entries that the follower needs, so it gets a snapshot."""
 
 
-class Progress(Struct):
+class FollowerProgress(Struct):
     """One follower during one term of leadership. Invariant: `match < next`."""
 
     server: RaftPeer

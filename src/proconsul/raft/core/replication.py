@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING
 from msgspec import Struct
 
 from proconsul.raft.core.log import Compacted
-from proconsul.raft.core.progress import Commitment, Flow, Progress
+from proconsul.raft.core.progress import Commitment, Flow, FollowerProgress
 from proconsul.raft.core.types import SendMode
 from proconsul.wire.raft import AppendEntriesRequest, AppendEntriesResponse
 
@@ -46,7 +46,7 @@ def next_heartbeats(now: float) -> float:
 class _Call(Struct, frozen=True):
     """A request that awaits its response. `request` is None for a snapshot."""
 
-    progress: Progress
+    progress: FollowerProgress
     epoch: int
     append: bool
     request: AppendEntriesRequest | None
@@ -61,12 +61,12 @@ class Replication:
         self.later_term = 0
         """A later term that a follower reported, or 0."""
         self.commitment = Commitment(state.log.last_index + 1)
-        self.progress: dict[str, Progress] = {}
+        self.progress: dict[str, FollowerProgress] = {}
         """Every other server in the latest configuration, by ID."""
         self.verification = 0
         """The latest round of verifying leadership. Requests that are sent from now on confirm it."""
-        self._leaving: list[Progress] = []
-        self._everyone: tuple[Progress, ...] = ()
+        self._leaving: list[FollowerProgress] = []
+        self._everyone: tuple[FollowerProgress, ...] = ()
         self._calls: dict[int, _Call] = {}
 
     def configure(self, now: float) -> None:
@@ -84,7 +84,7 @@ class Replication:
         for server_id, server in wanted.items():
             progress = self.progress.get(server_id)
             if progress is None:
-                self.progress[server_id] = Progress(server, last + 1, now, now)
+                self.progress[server_id] = FollowerProgress(server, last + 1, now, now)
             elif progress.server != server:
                 moved = progress.server.address != server.address
                 progress.server = server
@@ -140,7 +140,7 @@ class Replication:
 
     def _appended(
         self,
-        progress: Progress,
+        progress: FollowerProgress,
         request: AppendEntriesRequest,
         response: AppendEntriesResponse,
         now: float,
@@ -164,7 +164,7 @@ class Replication:
             # It may be a Consul server whose restored snapshot reached no quorum. Only a snapshot repairs it
             self._send_snapshot(progress)
 
-    def _matched(self, progress: Progress, index: int) -> None:
+    def _matched(self, progress: FollowerProgress, index: int) -> None:
         if index > progress.match:
             progress.match = index
             progress.refusals = 0
@@ -246,7 +246,7 @@ class Replication:
 
     # -- inner workings
 
-    def _replicate(self, progress: Progress, now: float) -> None:
+    def _replicate(self, progress: FollowerProgress, now: float) -> None:
         """Sends the entries that the follower lacks, as far as its flow allows."""
         state = self._state
         if progress.stop_at is not None and progress.match >= progress.stop_at:
@@ -264,7 +264,7 @@ class Replication:
             if not self._send_append(progress):
                 return
 
-    def _send_append(self, progress: Progress) -> bool:
+    def _send_append(self, progress: FollowerProgress) -> bool:
         """Sends one AppendEntries from `next` on. Returns False if it started a snapshot instead."""
         state = self._state
         log = state.log
@@ -291,7 +291,7 @@ class Replication:
         progress.commit_at = None
         return True
 
-    def _send_snapshot(self, progress: Progress) -> None:
+    def _send_snapshot(self, progress: FollowerProgress) -> None:
         # Ignore responses to earlier requests, because each of them could start another snapshot
         progress.restart(progress.next)
         progress.flow = Flow.SNAPSHOT
@@ -299,7 +299,7 @@ class Replication:
         rid = self._state.send(progress.server, None, SendMode.SNAPSHOT)
         self._calls[rid] = _Call(progress, progress.epoch, True, None, 0)
 
-    def _heartbeat(self, progress: Progress, now: float) -> None:
+    def _heartbeat(self, progress: FollowerProgress, now: float) -> None:
         if progress.heartbeats >= HEARTBEATS_MAX:
             return
         state = self._state
@@ -309,12 +309,12 @@ class Replication:
         progress.heartbeats += 1
         self._plan_heartbeat(progress, now)
 
-    def _plan_heartbeat(self, progress: Progress, now: float) -> None:
+    def _plan_heartbeat(self, progress: FollowerProgress, now: float) -> None:
         interval = self._state.config.heartbeat_timeout_s / 10
         by_timeout = now + self._state.rng.uniform(interval, 2 * interval)
         progress.heartbeat_at = min(by_timeout, next_heartbeats(now))
 
-    def _forget(self, progress: Progress) -> None:
+    def _forget(self, progress: FollowerProgress) -> None:
         self._leaving = [other for other in self._leaving if other is not progress]
         self._everyone = (*self.progress.values(), *self._leaving)
         self._calls = {rid: c for rid, c in self._calls.items() if c.progress is not progress}

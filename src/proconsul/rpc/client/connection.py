@@ -15,7 +15,7 @@ from proconsul.net.buffer import StreamError
 from proconsul.net.stream import PushStream
 from proconsul.rpc.admission import charge_response
 from proconsul.rpc.batch.client import BatchClient, Outcome
-from proconsul.rpc.errors import ReplacedError, TransportError
+from proconsul.rpc.errors import ConnectionReplacedError, TransportError
 from proconsul.rpc.methods import policy_of
 from proconsul.rpc.routing.cross_dc import CALL_S
 from proconsul.rpc.yamux.session import YamuxSession
@@ -201,7 +201,7 @@ class PooledConnection:
                 return response
         except TransportError as error:
             if self._is_replaced and (error.safe_to_retry or policy_of(method).is_read):
-                raise ReplacedError(str(error), safe_to_retry=True) from error
+                raise ConnectionReplacedError(str(error), safe_to_retry=True) from error
             raise
         except TimeoutError:
             # A slow call, or a broken route? Packets may be dropped silently, so check the connection.
@@ -217,7 +217,7 @@ class PooledConnection:
                 self._give_back(client, healthy=healthy)
 
     def give_up(self) -> None:
-        """Fails reads and unsent calls with `ReplacedError`.
+        """Fails reads and unsent calls with `ConnectionReplacedError`.
 
         Writes cannot be repeated, so they wait in case the connection recovers.
         """

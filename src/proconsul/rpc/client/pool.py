@@ -22,7 +22,7 @@ from proconsul.rpc.batch.client import Outcome
 from proconsul.rpc.client import liveness
 from proconsul.rpc.client.connection import PooledConnection, RpcClientStream
 from proconsul.rpc.dialer import Destination, Dialer, Purpose
-from proconsul.rpc.errors import DeadlineError, ReplacedError, TransportError
+from proconsul.rpc.errors import ConnectionReplacedError, DeadlineError, TransportError
 from proconsul.rpc.etag import TaggedRead
 from proconsul.rpc.methods import OPERATOR_TRANSFER_LEADER, PEERING_METHODS, policy_of
 from proconsul.rpc.routing.cross_dc import with_remaining_wait
@@ -132,11 +132,11 @@ class ConnectionPool:
                     # The peer may have closed the session long ago without our noticing.
                     if not error.safe_to_retry:
                         raise
-                    if isinstance(error, ReplacedError):
+                    if isinstance(error, ConnectionReplacedError):
                         body = with_remaining_wait(body, deadline - connection.loop.time())
             while True:
                 connection = await self._with_capacity(to, deadline)
-                with suppress(ReplacedError):
+                with suppress(ConnectionReplacedError):
                     return await connection.call(method, body, deadline)
                 body = with_remaining_wait(body, deadline - connection.loop.time())
         except RemoteError as error:

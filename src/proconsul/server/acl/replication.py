@@ -40,7 +40,7 @@ BATCH_BYTES = 64 * 1024
 RATE_LIMITS = RateLimits(applies_per_s=100.0, applies_burst=10)
 
 
-class Difference(NamedTuple):
+class ReplicationDiff(NamedTuple):
     """Ids of what must be deleted, and of what must be fetched and written."""
 
     deletes: list[str]
@@ -56,7 +56,7 @@ class AclChanges(NamedTuple):
 
 def difference(
     local: Iterable[tuple[str, object]], remote: Iterable[tuple[str, object]]
-) -> Steps[Difference]:
+) -> Steps[ReplicationDiff]:
     """Compares (id, version) of our rows and the primary's. Indexes would mislead after a restore.
 
     Rows without an id (tokens that are not upgraded yet) are passed over.
@@ -71,7 +71,7 @@ def difference(
         if row_id and ours.pop(row_id, None) != version:
             upserts.append(row_id)
         yield
-    return Difference(sorted(ours), sorted(upserts))
+    return ReplicationDiff(sorted(ours), sorted(upserts))
 
 
 def batches(rows: Sequence[S], size: Callable[[S], int]) -> Iterator[Sequence[S]]:

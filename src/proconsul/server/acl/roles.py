@@ -26,7 +26,7 @@ from proconsul.state.table import POLICIES, ROLES
 from proconsul.util.steps import map_rows
 
 
-class Roles:
+class RoleEndpoints:
     def __init__(self, system: AclSystem) -> None:
         self._system = system
         self._context = system.context
@@ -108,7 +108,7 @@ class Roles:
 
 
 def endpoints(system: AclSystem) -> list[Endpoint]:
-    roles = Roles(system)
+    roles = RoleEndpoints(system)
     check = system.check
     to_primary = system.to_primary
     return [

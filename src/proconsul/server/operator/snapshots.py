@@ -16,7 +16,7 @@ from functools import partial
 from typing import IO, TYPE_CHECKING, BinaryIO, TypeVar, cast
 
 from proconsul.compat.releases import THIS_BUILD
-from proconsul.compat.servers import Replica
+from proconsul.compat.servers import ServerRelease
 from proconsul.domain import errors
 from proconsul.domain.errors import DomainError
 from proconsul.domain.operator.types import SnapshotOp, SnapshotRequest, SnapshotResponse
@@ -295,7 +295,7 @@ class Snapshots:
         return failure
 
 
-def _obstacle(tables: Tables, servers: list[Replica]) -> str:
+def _obstacle(tables: Tables, servers: list[ServerRelease]) -> str:
     """Returns the error if one of these servers cannot restore this state, or ""."""
     for release, server in {server.release: server for server in servers}.items():
         missing = tables.needed & ~release.capabilities

@@ -17,7 +17,12 @@ from proconsul.cli.reports import decode_report
 from proconsul.domain.catalog.types import CheckServiceNode
 from proconsul.domain.error_decoder import remote_error
 from proconsul.domain.errors import NoPathToDatacenterError, PermissionDeniedError
-from proconsul.domain.federation.gateway_banner import ADMITTED, Admission, Banner, banner_node_at
+from proconsul.domain.federation.gateway_banner import (
+    ADMITTED,
+    Banner,
+    GatewayAdmission,
+    banner_node_at,
+)
 from proconsul.domain.federation.states import FederationState
 from proconsul.domain.federation.topology import Topology
 from proconsul.federation.status import probe as status_probe
@@ -314,7 +319,7 @@ async def test_one_stalled_connection_does_not_fail_a_probe(authority: TestAutho
 async def test_a_gateway_that_refuses_our_address_needs_a_setting(
     authority: TestAuthority, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    admitted = set(Admission)
+    admitted = set(GatewayAdmission)
 
     async def read_banner(_gateway: Address, name: str, _deadline: float) -> str:
         return ADMITTED if name in admitted else ""
@@ -323,7 +328,7 @@ async def test_a_gateway_that_refuses_our_address_needs_a_setting(
     async with world(authority) as w:
         w.local.routes = {"server.dc1.consul": w.home_at}
         assert "federation_source_cidrs" not in (await w.row())["Remedy"]
-        admitted.remove(Admission.SERVERS)
+        admitted.remove(GatewayAdmission.SERVERS)
         remedy = (await w.row())["Remedy"]
         assert "federation_source_cidrs" in remedy
         assert "has no leader, or an older one" in remedy

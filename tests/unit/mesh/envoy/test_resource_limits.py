@@ -33,7 +33,7 @@ from proconsul.mesh.envoy.terminating_gateway import (
     terminating_gateway_resources,
 )
 
-TRUST = tls.Trust("x.consul", "roots")
+TRUST = tls.ProxyTrust("x.consul", "roots")
 LEAF = tls.Leaf("web", "chain", "key")
 BIND = Bind("public", "127.0.0.1", 1)
 REPEATED_DENIALS = (

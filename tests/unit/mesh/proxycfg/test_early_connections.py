@@ -11,7 +11,7 @@ from envoy.config.listener.v3.listener_pb2 import Listener
 from envoy.extensions.filters.network.tcp_proxy.v3 import tcp_proxy_pb2
 
 from proconsul.mesh.envoy.resources import TYPE_PREFIX, ResourceSet
-from proconsul.mesh.proxycfg.host import Host
+from proconsul.mesh.proxycfg.host import HostMonitor
 from proconsul.net import netlink
 from proconsul.runtime.scope import TaskScope
 from tests.support.imports_support import caller, decoded
@@ -34,7 +34,7 @@ async def test_only_a_port_that_has_lost_its_listener_is_dialled_early(
     listening = set[int]()
     monkeypatch.setattr(netlink, "listening_ports", listening.copy)
     async with TaskScope("proxies") as scope:
-        seen = Agent(scope, replace(ENVIRONMENT, host=Host())).serve(caller())
+        seen = Agent(scope, replace(ENVIRONMENT, host=HostMonitor())).serve(caller())
         assert await waits_for_handshake(seen)  # the application may be in a container
         listening.add(80)
         assert await waits_for_handshake(seen)

@@ -194,7 +194,7 @@ async def test_a_peer_keeps_its_chain_with_a_connection_limit_but_not_in_a_custo
 
 def test_callers_may_have_each_trust_domain_of_a_datacenter_that_moves_to_another_mesh() -> None:
     (secret,) = tls.callers_secret(
-        tls.Trust("new.consul", root("new") + root("old"), ("old.consul",))
+        tls.ProxyTrust("new.consul", root("new") + root("old"), ("old.consul",))
     )
     validator = Secret.FromString(secret.body).validation_context.custom_validator_config
     config = SPIFFECertValidatorConfig.FromString(validator.typed_config.value)
@@ -203,7 +203,7 @@ def test_callers_may_have_each_trust_domain_of_a_datacenter_that_moves_to_anothe
 
 def test_a_root_without_its_issuer_gets_the_validator_that_accepts_such_an_anchor() -> None:
     intermediate = Authority("t.consul").leaf("any").cert_pem
-    (secret,) = tls.callers_secret(tls.Trust("t.consul", intermediate))
+    (secret,) = tls.callers_secret(tls.ProxyTrust("t.consul", intermediate))
     assert (
         Secret.FromString(secret.body).validation_context.trusted_ca.inline_string == intermediate
     )

@@ -17,7 +17,7 @@ from msgspec.structs import replace
 from proconsul.domain.catalog import types as c
 from proconsul.domain.federation.gateway_banner import Banner
 from proconsul.mesh.envoy.resources import LISTENER, ResourceSet
-from proconsul.mesh.proxycfg.host import Host
+from proconsul.mesh.proxycfg.host import HostMonitor
 from proconsul.mesh.proxycfg.own_addresses import GRACE_S
 from proconsul.net import netlink
 from proconsul.runtime.scope import TaskScope
@@ -39,7 +39,7 @@ class Site(Importer):
     """dc2 has registered gateways inside this datacenter."""
 
     def __init__(self, scope: TaskScope) -> None:
-        self._agent = Agent(scope, dataclasses.replace(ENVIRONMENT, host=Host()))
+        self._agent = Agent(scope, dataclasses.replace(ENVIRONMENT, host=HostMonitor()))
         super().__init__(self._agent.servers)
         self.federate(*INSIDE)
         self._seen = self._agent.serve(replace(GATEWAY, meta=EXPOSING))

@@ -31,7 +31,7 @@ from proconsul.mesh.envoy.names import source_hint
 from proconsul.mesh.envoy.rbac import ServiceAccess, access_of
 from proconsul.mesh.envoy.resources import CLUSTER, LISTENER, ResourceSet, XdsResource
 from proconsul.mesh.envoy.sidecar import SidecarSnapshot, sidecar_resources
-from proconsul.mesh.envoy.tls import Leaf, Trust
+from proconsul.mesh.envoy.tls import Leaf, ProxyTrust
 from proconsul.mesh.envoy.transparent import Interception
 from proconsul.mesh.xds import listener_history, retirement
 from proconsul.mesh.xds.listener_history import ListenerHistory
@@ -89,7 +89,7 @@ class Proxy:
 
 
 def sidecar(access: ServiceAccess, protocol: str = "tcp", **fields: Any) -> ResourceSet:
-    identity = Trust("t.consul", ""), Leaf("db", "", "")
+    identity = ProxyTrust("t.consul", ""), Leaf("db", "", "")
     addresses = Bind("public", "10.0.0.1", 21000), ClusterEndpoint("127.0.0.1", 80)
     snapshot = SidecarSnapshot(*identity, *addresses, protocol, access, **fields)
     return sidecar_resources(snapshot, Assembly())

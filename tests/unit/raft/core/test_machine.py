@@ -8,7 +8,7 @@ import pytest
 
 from proconsul.raft.core.log import Compacted, Log, MemoryLogStore
 from proconsul.raft.core.machine import Raft
-from proconsul.raft.core.membership import Change
+from proconsul.raft.core.membership import ConfigurationChange
 from proconsul.raft.core.types import (
     Config,
     ConfigurationError,
@@ -306,7 +306,7 @@ def test_a_server_that_was_never_reached_gets_one_entry_until_it_responds() -> N
             if isinstance(send.request, AppendEntriesRequest) and not send.request.is_heartbeat
         ]
 
-    raft.change(Change.ADD_NONVOTER, "b", "b:1", 0, 0.0)
+    raft.change(ConfigurationChange.ADD_NONVOTER, "b", "b:1", 0, 0.0)
     ((first, _),) = appends()
     raft.propose([(LogType.COMMAND, b"x")] * 10, 0.0)
     raft.failed(first, 0.0)

@@ -8,7 +8,7 @@ import pytest
 
 from proconsul.raft.core.log import Log, MemoryLogStore
 from proconsul.raft.core.machine import Raft
-from proconsul.raft.core.membership import Change
+from proconsul.raft.core.membership import ConfigurationChange
 from proconsul.raft.core.types import (
     Config,
     ConfigurationError,
@@ -85,7 +85,7 @@ def test_nothing_new_is_taken_until_it_is_over() -> None:
     with pytest.raises(RestoreInProgress):
         raft.propose([(LogType.COMMAND, b"x")], 1.0)
     with pytest.raises(RestoreInProgress):
-        raft.change(Change.REMOVE_SERVER, "c", "", 0, 1.0)
+        raft.change(ConfigurationChange.REMOVE_SERVER, "c", "", 0, 1.0)
     with pytest.raises(RestoreInProgress):
         raft.transfer(object(), None, 1.0)
     with pytest.raises(RestoreInProgress):
@@ -155,7 +155,7 @@ def test_not_before_an_entry_of_the_term_is_committed() -> None:
 
 def test_not_while_the_members_change() -> None:
     raft = leader()
-    raft.change(Change.REMOVE_SERVER, "c", "", 0, 0.0)
+    raft.change(ConfigurationChange.REMOVE_SERVER, "c", "", 0, 0.0)
     with pytest.raises(ConfigurationError, match="cannot restore snapshot now, wait until the"):
         raft.begin_restore(5)
 
@@ -200,7 +200,7 @@ def test_a_snapshot_from_outside_that_was_not_restored_counts_for_nothing() -> N
 
 def test_a_removed_server_gets_no_entry_after_its_removal_and_so_needs_the_next_snapshot() -> None:
     raft = leader()
-    raft.change(Change.REMOVE_SERVER, "c", "", 0, 0.0)
+    raft.change(ConfigurationChange.REMOVE_SERVER, "c", "", 0, 0.0)
     removal = raft.state.log.last_index
     to_removed = []
     for now in (0.0, 0.1, 0.2):  # the removed server does not respond

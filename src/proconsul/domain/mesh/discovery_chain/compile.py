@@ -31,7 +31,7 @@ from proconsul.domain.mesh.discovery_chain.graph import (
     NO_RESOLVER,
     ChainError,
     Graph,
-    Node,
+    GraphNode,
     Target,
 )
 from proconsul.domain.mesh.discovery_chain.nearest import add_nearest
@@ -164,7 +164,7 @@ def _merged_headers(outer: Later[ServiceSplit], inner: Later[ServiceSplit]) -> L
     )
 
 
-def _reachable(start: Node, splits: Splits) -> set[str]:
+def _reachable(start: GraphNode, splits: Splits) -> set[str]:
     """Returns the keys of the nodes that remain after merging."""
     found = {start.key, *(key for _, key in start.routes)}
     for key in found & splits.keys():
@@ -173,7 +173,7 @@ def _reachable(start: Node, splits: Splits) -> set[str]:
 
 
 def _shown_node(
-    node: Node,
+    node: GraphNode,
     splits: list[t.DiscoverySplit] | None,
     request: t.CompileRequest,
     entries: t.ChainEntries,
@@ -195,7 +195,7 @@ def _shown_node(
     )
 
 
-def _shown_failover(node: Node) -> t.DiscoveryFailover | None:
+def _shown_failover(node: GraphNode) -> t.DiscoveryFailover | None:
     if node.nearest is None:
         return t.DiscoveryFailover(list(node.failover)) if node.failover else None
     # It stays even without targets. Otherwise Envoy's listener would change with them.

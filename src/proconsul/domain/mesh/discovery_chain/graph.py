@@ -93,7 +93,7 @@ def _qualified(service: str, namespace: str, partition: str) -> str:
     return f"{service}.{namespace}.{partition}" if partition else f"{service}.{namespace}"
 
 
-class Node:
+class GraphNode:
     """A node of the graph. Other nodes refer to it by its `key`."""
 
     __slots__ = ("failover", "key", "name", "nearest", "routes", "splits", "target", "type")
@@ -149,10 +149,10 @@ class Graph:
         self.cost = 0
         """The work so far, in the units of `COST_MAX`."""
         self._default_protocol = protocol_of(None, entries.proxy)
-        self._splitters: dict[str, Node] = {}
-        self._resolvers: dict[str, Node] = {}
+        self._splitters: dict[str, GraphNode] = {}
+        self._resolvers: dict[str, GraphNode] = {}
         """The resolvers by the requested target."""
-        self.nodes: dict[str, Node] = {}
+        self.nodes: dict[str, GraphNode] = {}
         self.targets: dict[str, Target] = {}
         """The ends of the chain by ID."""
         self.protocol = ""
@@ -160,7 +160,7 @@ class Graph:
         self.is_reduced = False
         """True if `plain` has omitted something."""
 
-    def assemble(self) -> Node:
+    def assemble(self) -> GraphNode:
         """Adds all nodes and returns the first. Raises `ChainError`."""
         start = self._start()
         self._refuse_cycles(start)
@@ -187,19 +187,19 @@ class Graph:
         size = size_of(settings)
         self.spend(size.chars + 16 * size.values)
 
-    def spend_on_routes(self, start: Node) -> None:
+    def spend_on_routes(self, start: GraphNode) -> None:
         """Counts the splits behind each route, since Envoy repeats them. Raises `ChainTooLargeError`."""
         for _, key in start.routes:
             self.spend(_EDGE_COST * len(self.nodes[key].splits))
 
-    def _start(self) -> Node:
+    def _start(self) -> GraphNode:
         router = self._entries.router(self._service)
         if router is not None and self._plain:
             router = None
             self.is_reduced = True
         if router is None:
             return self._split_or_resolve(self._service)
-        node = Node(ROUTER, _qualified(router.name, DEFAULT_NAMESPACE, self._partition))
+        node = GraphNode(ROUTER, _qualified(router.name, DEFAULT_NAMESPACE, self._partition))
         routes = []
         self._record_protocol(router.name)
         for route in (*(router.routes or ()), _default_route(router, self._partition)):
@@ -215,11 +215,11 @@ class Graph:
         self.nodes[node.key] = node
         return node
 
-    def _split_or_resolve(self, service: str, namespace: str = "") -> Node:
+    def _split_or_resolve(self, service: str, namespace: str = "") -> GraphNode:
         splitter = self._split(service)
         return splitter or self._resolve(self._target(service, "", namespace))
 
-    def _split(self, service: str) -> Node | None:
+    def _split(self, service: str) -> GraphNode | None:
         """Returns the service's splitter, if it has one.
 
         Adds all nodes after it, depth first as in Consul.
@@ -255,14 +255,14 @@ class Graph:
         if self._plain:
             self.is_reduced = True
             return []
-        node = self._splitters[service] = Node(
+        node = self._splitters[service] = GraphNode(
             SPLITTER, _qualified(service, DEFAULT_NAMESPACE, self._partition)
         )
         self.nodes[node.key] = node
         node.splits = splits = list[tuple[ServiceSplit, str]]()
         return [(service, iter(splitter.splits or ()), splits)]
 
-    def _refuse_cycles(self, start: Node) -> None:
+    def _refuse_cycles(self, start: GraphNode) -> None:
         """Refuses splitters that lead back to themselves. Each node is checked once."""
         done: set[str] = set()
         path = {start.key: self._splitters_behind(start)}
@@ -279,7 +279,7 @@ class Graph:
             if key not in done:
                 path[key] = self._splitters_behind(self.nodes[key])
 
-    def _splitters_behind(self, node: Node) -> list[str]:
+    def _splitters_behind(self, node: GraphNode) -> list[str]:
         """Returns the keys of the splitters to which a node leads."""
         nodes = self.nodes
         return [key for _, key in (*node.routes, *node.splits) if nodes[key].type == SPLITTER]
@@ -303,7 +303,7 @@ class Graph:
             service, subset, namespace or DEFAULT_NAMESPACE, self._datacenter, self._partition
         )
 
-    def _resolve(self, target: Target, *, is_failover: bool = False) -> Node:
+    def _resolve(self, target: Target, *, is_failover: bool = False) -> GraphNode:
         history: dict[str, None] = {}
         while True:
             self.spend(_EDGE_COST + len(target.id))
@@ -324,7 +324,7 @@ class Graph:
         if resolver is not None or target.subset:
             self._check_end(target, resolver or NO_RESOLVER)
         self.targets[target.id] = target
-        node = Node(RESOLVER, target.id, target)
+        node = GraphNode(RESOLVER, target.id, target)
         if not is_failover:
             self.nodes[node.key] = self._resolvers[target.id] = node
             if resolver is not None and resolver.failover:
@@ -356,7 +356,7 @@ class Graph:
                 )
 
     def _fail_over(
-        self, node: Node, target: Target, failovers: dict[str, ServiceResolverFailover]
+        self, node: GraphNode, target: Target, failovers: dict[str, ServiceResolverFailover]
     ) -> None:
         to = failovers.get(target.subset, failovers.get(WILDCARD))
         if to is None:

@@ -12,7 +12,7 @@ from collections.abc import Callable
 from msgspec import Struct
 
 from proconsul.gossip.core.memberlist.config import MemberlistConfig
-from proconsul.gossip.core.memberlist.membership import Membership
+from proconsul.gossip.core.memberlist.membership import MemberTable
 from proconsul.gossip.core.memberlist.packets import PacketSender, Sealer
 from proconsul.gossip.core.memberlist.probe import Prober
 from proconsul.gossip.core.memberlist.streams import Streams
@@ -86,7 +86,7 @@ class Memberlist:
         self._left = False
         emit = self._emit
         timers = self._timers
-        self._membership = Membership(config, delegate, rng, timers, self.log)
+        self._membership = MemberTable(config, delegate, rng, timers, self.log)
         sealer = Sealer(config, rng)
         self._packets = PacketSender(config, delegate, self._membership, sealer, emit, self.log)
         self._membership.on_left = self._inform_left_node

@@ -47,7 +47,7 @@ _CLAIM_S = 60.0
 _ALIVE, _SUSPECT, _DEAD, _LEFT = NodeState
 
 
-class Membership:
+class MemberTable:
     """The table of nodes, and the rules by which rumours change it."""
 
     def __init__(

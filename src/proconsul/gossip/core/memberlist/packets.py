@@ -6,7 +6,7 @@ import logging
 from collections.abc import Callable
 
 from proconsul.gossip.core.memberlist.config import MemberlistConfig
-from proconsul.gossip.core.memberlist.membership import Membership
+from proconsul.gossip.core.memberlist.membership import MemberTable
 from proconsul.gossip.core.memberlist.types import (
     Delegate,
     GossipNode,
@@ -65,7 +65,7 @@ class PacketSender:
         self,
         config: MemberlistConfig,
         delegate: Delegate,
-        membership: Membership,
+        membership: MemberTable,
         sealer: Sealer,
         emit: Callable[[MemberlistOutput], None],
         log: logging.Logger,

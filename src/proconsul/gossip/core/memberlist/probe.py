@@ -11,7 +11,7 @@ from collections.abc import Callable
 from typing import Protocol
 
 from proconsul.gossip.core.memberlist.config import MemberlistConfig
-from proconsul.gossip.core.memberlist.membership import Membership
+from proconsul.gossip.core.memberlist.membership import MemberTable
 from proconsul.gossip.core.memberlist.packets import PacketSender
 from proconsul.gossip.core.memberlist.timers import Timer, TimerHeap
 from proconsul.gossip.core.memberlist.types import Delegate, GossipNode, host_of, packed
@@ -191,7 +191,7 @@ class Prober:
         self,
         config: MemberlistConfig,
         delegate: Delegate,
-        membership: Membership,
+        membership: MemberTable,
         packets: PacketSender,
         timers: TimerHeap,
         stream_ping: StreamPing,

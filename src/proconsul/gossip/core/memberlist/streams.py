@@ -9,7 +9,7 @@ from collections.abc import Callable
 from msgspec import Struct
 
 from proconsul.gossip.core.memberlist.config import MemberlistConfig
-from proconsul.gossip.core.memberlist.membership import Membership
+from proconsul.gossip.core.memberlist.membership import MemberTable
 from proconsul.gossip.core.memberlist.packets import Sealer
 from proconsul.gossip.core.memberlist.tables import TableExchange
 from proconsul.gossip.core.memberlist.timers import Timer, TimerHeap
@@ -83,7 +83,7 @@ class Streams:
         self,
         config: MemberlistConfig,
         delegate: Delegate,
-        membership: Membership,
+        membership: MemberTable,
         timers: TimerHeap,
         sealer: Sealer,
         emit: Callable[[MemberlistOutput], None],

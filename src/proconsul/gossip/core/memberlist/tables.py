@@ -8,7 +8,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 from itertools import islice
 
-from proconsul.gossip.core.memberlist.membership import Membership
+from proconsul.gossip.core.memberlist.membership import MemberTable
 from proconsul.gossip.core.memberlist.types import Delegate, GossipNode
 from proconsul.util.steps import Steps, batched
 from proconsul.wire.memberlist import NodeRow, NodeState, encode_row
@@ -30,7 +30,7 @@ _VERSIONS_MAX = 1000
 class TableExchange:
     """Encodes our table and merges a peer's. These are the two halves of a push/pull."""
 
-    def __init__(self, delegate: Delegate, membership: Membership) -> None:
+    def __init__(self, delegate: Delegate, membership: MemberTable) -> None:
         self._delegate = delegate
         self._membership = membership
         self.now = 0.0

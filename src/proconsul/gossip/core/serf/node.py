@@ -36,7 +36,7 @@ from proconsul.gossip.core.serf.internal import PREFIX, InternalQueries
 from proconsul.gossip.core.serf.lamport import LamportClock, RecentRing
 from proconsul.gossip.core.serf.member import Member
 from proconsul.gossip.core.serf.queries import Queries
-from proconsul.gossip.core.serf.roster import IntentVerdict, Roster
+from proconsul.gossip.core.serf.roster import IntentVerdict, SerfRoster
 from proconsul.gossip.core.serf.snapshot import SerfSnapshot
 from proconsul.util.address import host_port
 from proconsul.util.clock import Rng
@@ -65,7 +65,7 @@ class SerfNode:
         self.tags: Mapping[str, str] = {}
         self.set_tags(config.tags)
         self.boundary = ClusterBoundary(config.node_name)
-        self.roster = Roster(config, self.emit, self.log)
+        self.roster = SerfRoster(config, self.emit, self.log)
         self.clock = LamportClock(1)
         self.event_clock = LamportClock(1)
         self.recent_events: RecentRing[tuple[str, bytes]] = RecentRing(config.event_buffer)

@@ -75,7 +75,7 @@ class _Intent(Struct, frozen=True):
     received_at: float
 
 
-class Roster:
+class SerfRoster:
     """The members, and intents for names that are not members yet."""
 
     def __init__(

@@ -27,7 +27,12 @@ from proconsul.gossip.core.serf import (
 )
 from proconsul.gossip.core.serf.coordinate import CoordinateClient, CoordinateError
 from proconsul.gossip.core.serf.lamport import LamportClock, RecentRing
-from proconsul.gossip.core.serf.roster import ERASED_PER_STEP, INTENTS_MAX, IntentVerdict, Roster
+from proconsul.gossip.core.serf.roster import (
+    ERASED_PER_STEP,
+    INTENTS_MAX,
+    IntentVerdict,
+    SerfRoster,
+)
 from proconsul.gossip.core.serf.snapshot import parse_address, replay
 from proconsul.util.errors import ConfigError, WireError
 
@@ -48,7 +53,7 @@ class Book:
     def __init__(self, **settings_: Any) -> None:
         self.events: list[MemberEvent] = []
         config = make_config(**settings_)
-        self.roster = Roster(config, self.events.append, logging.getLogger("test"))
+        self.roster = SerfRoster(config, self.events.append, logging.getLogger("test"))
 
     def join(self, name: str, now: float = 0.0) -> None:
         self.roster.joined(name, lambda s: Member(name, ("10.0.0.2", 1), {}, s), now)
