@@ -12,7 +12,7 @@ from collections.abc import Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from types import FrameType
 
-from proconsul.cli.errors import CommandError
+from proconsul.util.command_errors import CommandError
 
 _FORWARDED = (signal.SIGINT, signal.SIGTERM)
 

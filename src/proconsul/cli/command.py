@@ -11,12 +11,12 @@ import textwrap
 from collections.abc import Callable, Sequence
 from typing import TYPE_CHECKING, NamedTuple
 
-from proconsul.cli.errors import CommandError, file_errors
 from proconsul.config.goflags import Flag, Parsed, bool_flag, string_flag
+from proconsul.util.command_errors import CommandError, file_errors
 from proconsul.util.printable import escape_controls
 
 if TYPE_CHECKING:
-    from proconsul.cli.client import Client
+    from proconsul.client import Client
 
 
 def out(text: str = "") -> None:
@@ -137,8 +137,9 @@ def connect(parsed: Parsed, *, as_root: bool = True) -> Client:
     Without a token, root gets the machine's. Commands that pass their token on, delete it, or have the
     agent store it must turn `as_root` off.
     """
-    from proconsul.cli.client import Client, settings_from
+    from proconsul.cli.connection import settings_from
     from proconsul.cli.tokens import with_guarded_token, with_root_token
+    from proconsul.client import Client
 
     settings = settings_from(parsed)
     if as_root and not (settings.token or parsed.given.keys() & {"token", "token-file"}):

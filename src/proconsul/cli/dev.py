@@ -15,7 +15,6 @@ from pathlib import Path
 from types import FrameType
 
 from proconsul.cli.command import command
-from proconsul.cli.errors import CommandError, UsageError
 from proconsul.config.goflags import Parsed, bool_flag, int_flag, string_flag
 from proconsul.dev import netns
 from proconsul.dev.detour_proof import CUT, detour_steps
@@ -29,6 +28,7 @@ from proconsul.dev.proof import Step, isolated, steps
 from proconsul.dev.spec import Host, Software, WorldError, world_spec
 from proconsul.dev.world import World
 from proconsul.mesh.envoy_process.bootstrap import find_envoy
+from proconsul.util.command_errors import CommandError, UsageError
 from proconsul.util.errors import ProconsulError
 
 STEP_TIMEOUT_S = 60.0

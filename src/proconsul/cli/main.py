@@ -14,10 +14,10 @@ from collections.abc import Sequence
 from importlib import import_module
 
 from proconsul.cli.command import Command, err, out
-from proconsul.cli.errors import CommandError, UsageError
 from proconsul.cli.groups import GROUPS
 from proconsul.cli.unsupported import run_unsupported
 from proconsul.config.goflags import FlagError, parse
+from proconsul.util.command_errors import CommandError, UsageError
 
 COMMANDS: dict[str, tuple[str, str]] = {
     "acl auth-method create": (".acl.auth_method:create", "Create an ACL auth method"),

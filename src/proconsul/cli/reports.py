@@ -9,9 +9,9 @@ from typing import TYPE_CHECKING, TypeVar
 import msgspec
 
 from proconsul.cli.command import columnize
-from proconsul.cli.errors import UsageError, error_prefix
 from proconsul.config.goflags import Parsed, parse
 from proconsul.domain.base import prepared
+from proconsul.util.command_errors import UsageError, error_prefix
 from proconsul.util.printable import printable
 
 if TYPE_CHECKING:

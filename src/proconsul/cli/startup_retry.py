@@ -10,11 +10,11 @@ import time
 from collections.abc import Callable
 from typing import TypeVar
 
-from proconsul.cli.client import AgentAbsentError
 from proconsul.cli.command import err
-from proconsul.cli.errors import CommandError
+from proconsul.client import AgentAbsentError
 from proconsul.config.goflags import duration_flag
 from proconsul.domain import errors
+from proconsul.util.command_errors import CommandError
 
 T = TypeVar("T")
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import os
 
-from proconsul.cli.client import ApiError, Client, ConnectionSettings
+from proconsul.client import ApiError, Client, ConnectionSettings
 from proconsul.util import socket_paths
 from proconsul.util.defaults import AGENT_USER, CONFIG_DIRECTORY, HTTP_PORT, MANAGEMENT_TOKEN_FILE
 

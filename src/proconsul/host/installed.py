@@ -7,9 +7,8 @@ from dataclasses import dataclass
 from pathlib import Path
 
 from proconsul.agent.tokens import AgentTokenKind, AgentTokens
-from proconsul.cli.client import AgentAbsentError, Client, ConnectionSettings, settings_from
-from proconsul.cli.errors import CommandError
-from proconsul.config.goflags import Parsed
+from proconsul.client import AgentAbsentError, Client, ConnectionSettings
+from proconsul.client.settings import read_settings
 from proconsul.config.load import load_config
 from proconsul.host import system as host
 from proconsul.host import texts
@@ -17,6 +16,7 @@ from proconsul.host.setup import sockets
 from proconsul.host.setup.spec import config_directory
 from proconsul.host.stamp import Stamp
 from proconsul.settings.agent import AgentConfig
+from proconsul.util.command_errors import CommandError
 from proconsul.util.defaults import MANAGEMENT_TOKEN_FILE
 
 TIMEOUT_S = 30.0
@@ -71,10 +71,7 @@ class Installed:
 
     def operator_token(self) -> str:
         """Returns the token of the environment, or else the machine's management token, or ""."""
-        return (
-            settings_from(Parsed(())).token
-            or host.read(self.folder / MANAGEMENT_TOKEN_FILE).strip()
-        )
+        return read_settings().token or host.read(self.folder / MANAGEMENT_TOKEN_FILE).strip()
 
     def agent(self, kind: AgentTokenKind, timeout_s: float = TIMEOUT_S) -> Client:
         """Returns a client with one of the agent's own tokens. Raises like `client`."""

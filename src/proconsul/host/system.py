@@ -16,7 +16,6 @@ from collections.abc import Iterator
 from contextlib import AbstractContextManager, contextmanager, nullcontext, suppress
 from pathlib import Path
 
-from proconsul.cli.errors import CommandError, os_reason
 from proconsul.cli.privileges import as_user
 from proconsul.config import sockaddr
 from proconsul.host.texts import (
@@ -28,6 +27,7 @@ from proconsul.host.texts import (
 )
 from proconsul.runtime import regular_file
 from proconsul.util.address import Address, host_port
+from proconsul.util.command_errors import CommandError, os_reason
 from proconsul.util.defaults import BACKUP_DIRECTORY, MANAGEMENT_TOKEN_FILE
 
 UNIT_DIRECTORY = Path("/etc/systemd/system")

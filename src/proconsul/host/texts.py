@@ -10,8 +10,8 @@ from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from pathlib import Path
 
-from proconsul.cli.errors import CommandError
 from proconsul.util import defaults, socket_paths
+from proconsul.util.command_errors import CommandError
 
 CONFIG_DIRECTORY = Path(defaults.CONFIG_DIRECTORY)
 DATA_DIRECTORY = Path("/var/lib/proconsul")

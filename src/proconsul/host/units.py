@@ -6,10 +6,10 @@ from contextlib import suppress
 from pathlib import Path
 
 from proconsul.cli.command import out
-from proconsul.cli.errors import CommandError
 from proconsul.host import system as host
 from proconsul.host import texts
 from proconsul.runtime import atomic_file
+from proconsul.util.command_errors import CommandError
 
 
 def drop_in(unit: str) -> Path:

@@ -11,7 +11,7 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from typing import Any
 
-from proconsul.cli.client import ApiError, Client
+from proconsul.client import ApiError, Client
 from proconsul.cluster.versions import version_in
 from proconsul.migration.findings import PROCONSUL, Findings, Member
 from proconsul.migration.this_agent import Rehearsal, belongs_to

@@ -21,7 +21,7 @@ from proconsul.agent.services.sidecars import expand_sidecar
 from proconsul.agent.services.stored import LOCAL
 from proconsul.agent.tokens import AgentTokens
 from proconsul.app import build
-from proconsul.cli.client import ApiError, Client
+from proconsul.client import ApiError, Client
 from proconsul.domain.acl.gateways import needs_existing_gateway
 from proconsul.domain.acl.raw_envoy import raw_settings_of
 from proconsul.domain.catalog.definitions import CheckType

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from proconsul.cli.client import Client, ConnectionSettings
+from proconsul.client import Client, ConnectionSettings
 from proconsul.domain.kv.types import KeyRequest
 from proconsul.host.drain.instance import Instance
 from proconsul.rpc import methods

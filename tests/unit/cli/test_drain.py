@@ -10,7 +10,6 @@ from typing import Any
 
 import pytest
 
-from proconsul.cli.errors import CommandError
 from proconsul.cli.machine import drain
 from proconsul.cli.main import main
 from proconsul.host.drain import hooks, waiting
@@ -19,6 +18,7 @@ from proconsul.host.drain.instance import Instance, find_proxy
 from proconsul.mesh.envoy.clusters import POOLED_S_MAX
 from proconsul.mesh.envoy_process import admin
 from proconsul.util import socket_paths
+from proconsul.util.command_errors import CommandError
 from tests.unit.cli.cli_support import Agent, fake_agent
 
 PROXY = "api-sidecar-proxy"

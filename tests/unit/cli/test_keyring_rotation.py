@@ -6,8 +6,8 @@ from unittest import mock
 
 import pytest
 
-from proconsul.cli.client import ApiError
 from proconsul.cli.main import main
+from proconsul.client import ApiError
 from proconsul.domain.error_decoder import decode_error
 
 

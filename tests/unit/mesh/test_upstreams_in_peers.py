@@ -10,7 +10,6 @@ from envoy.config.cluster.v3.cluster_pb2 import Cluster
 from envoy.config.listener.v3.listener_pb2 import Listener
 from msgspec.structs import replace
 
-from proconsul.cli.errors import CommandError
 from proconsul.config.decode import decode
 from proconsul.config.schema import SERVICE
 from proconsul.domain.catalog import types as c
@@ -23,6 +22,7 @@ from proconsul.domain.peering.requests import ServiceBundlesQuery
 from proconsul.mesh.builtin_proxy.config import from_registration
 from proconsul.rpc import methods
 from proconsul.runtime.scope import TaskScope
+from proconsul.util.command_errors import CommandError
 from tests.support.imports_support import (
     GATEWAY,
     addresses,

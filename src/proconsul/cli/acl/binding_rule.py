@@ -6,8 +6,8 @@ import json
 
 from proconsul.cli.acl import support as s
 from proconsul.cli.command import FORMAT_FLAG, NAMESPACED_FLAGS, command, connect, pairs
-from proconsul.cli.errors import CommandError, error_prefix
 from proconsul.config.goflags import Parsed, string_flag, strings_flag
+from proconsul.util.command_errors import CommandError, error_prefix
 from proconsul.util.goquote import go_quote
 
 _PATH = "/v1/acl/binding-rule"

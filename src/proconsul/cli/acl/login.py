@@ -7,7 +7,6 @@ from contextlib import suppress
 from pathlib import Path
 
 from proconsul.cli.acl import support as s
-from proconsul.cli.client import Client
 from proconsul.cli.command import (
     API_FLAGS,
     NAMESPACED_FLAGS,
@@ -16,8 +15,9 @@ from proconsul.cli.command import (
     load_file,
     pairs,
 )
-from proconsul.cli.errors import CommandError, UsageError, error_prefix, file_errors
+from proconsul.client import Client
 from proconsul.config.goflags import Parsed, bool_flag, string_flag, strings_flag
+from proconsul.util.command_errors import CommandError, UsageError, error_prefix, file_errors
 
 
 @command(

@@ -3,10 +3,10 @@
 from __future__ import annotations
 
 from proconsul.cli.acl import support as s
-from proconsul.cli.client import Client
 from proconsul.cli.command import API_FLAGS, command, connect, load_data, out
-from proconsul.cli.errors import CommandError
+from proconsul.client import Client
 from proconsul.config.goflags import Parsed, bool_flag
+from proconsul.util.command_errors import CommandError
 from proconsul.util.goquote import go_quote
 
 _KINDS = {

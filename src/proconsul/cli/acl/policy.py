@@ -5,12 +5,12 @@ from __future__ import annotations
 from contextlib import suppress
 
 from proconsul.cli.acl import support as s
-from proconsul.cli.client import Client
 from proconsul.cli.command import FORMAT_FLAG, NAMESPACED_FLAGS, command, connect, err
-from proconsul.cli.errors import CommandError, UsageError
+from proconsul.client import Client
 from proconsul.config.goflags import Parsed, bool_flag, string_flag, strings_flag
 from proconsul.domain.acl.parsing import parse_rules
 from proconsul.domain.acl.rules import RulesError
+from proconsul.util.command_errors import CommandError, UsageError
 from proconsul.util.goquote import go_quote
 
 _FIELDS = (

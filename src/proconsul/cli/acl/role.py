@@ -5,8 +5,8 @@ from __future__ import annotations
 from proconsul.cli.acl import support as s
 from proconsul.cli.acl import templated_policy
 from proconsul.cli.command import FORMAT_FLAG, NAMESPACED_FLAGS, command, connect
-from proconsul.cli.errors import CommandError, UsageError
 from proconsul.config.goflags import Parsed, string_flag
+from proconsul.util.command_errors import CommandError, UsageError
 from proconsul.util.goquote import go_quote
 
 _FIELDS = (

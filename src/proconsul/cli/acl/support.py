@@ -9,11 +9,12 @@ from datetime import UTC, datetime
 from functools import partial
 from typing import Any
 
-from proconsul.cli.client import Client, Query
 from proconsul.cli.command import connect, load_data, out, wants_json
-from proconsul.cli.errors import CommandError, UsageError, error_prefix
+from proconsul.client import Client
+from proconsul.client.sync import Query
 from proconsul.config.goflags import Flag, Parsed, bool_flag, string_flag, strings_flag
 from proconsul.util import defaults
+from proconsul.util.command_errors import CommandError, UsageError, error_prefix
 from proconsul.util.goquote import go_quote
 
 AclRow = dict[str, Any]

@@ -7,8 +7,8 @@ from typing import Any
 
 from proconsul.cli.acl import support as s
 from proconsul.cli.command import FORMAT_FLAG, NAMESPACED_FLAGS, command, connect, load_file
-from proconsul.cli.errors import CommandError, UsageError, error_prefix
 from proconsul.config.goflags import Flag, Parsed, bool_flag, string_flag, strings_flag
+from proconsul.util.command_errors import CommandError, UsageError, error_prefix
 from proconsul.util.goquote import go_quote
 
 _PATH = "/v1/acl/templated-policy"

@@ -12,8 +12,8 @@ from proconsul.cli.command import (
     connect,
     load_file,
 )
-from proconsul.cli.errors import CommandError
 from proconsul.config.goflags import Flag, Parsed, bool_flag, string_flag, strings_flag
+from proconsul.util.command_errors import CommandError
 from proconsul.util.goduration import parse_duration_ns
 from proconsul.util.goquote import go_quote
 

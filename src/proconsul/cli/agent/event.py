@@ -5,8 +5,8 @@ from __future__ import annotations
 import json
 
 from proconsul.cli.command import CLIENT_FLAGS, command, connect, out
-from proconsul.cli.errors import CommandError, UsageError, error_prefix
 from proconsul.config.goflags import Parsed, string_flag
+from proconsul.util.command_errors import CommandError, UsageError, error_prefix
 
 FILTER_FLAGS = (
     string_flag("node", "Regular expression that the node's name has to match."),

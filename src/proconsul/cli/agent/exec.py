@@ -11,10 +11,10 @@ import time
 from typing import Any
 
 from proconsul.cli.agent.event import FILTER_FLAGS, check_filters
-from proconsul.cli.client import Client
 from proconsul.cli.command import API_FLAGS, command, connect, err, out
-from proconsul.cli.errors import CommandError, UsageError, error_prefix
+from proconsul.client import Client
 from proconsul.config.goflags import Parsed, bool_flag, duration_flag, string_flag
+from proconsul.util.command_errors import CommandError, UsageError, error_prefix
 from proconsul.util.goduration import format_duration
 
 PREFIX = "_rexec"

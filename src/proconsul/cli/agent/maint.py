@@ -2,10 +2,10 @@
 
 from __future__ import annotations
 
-from proconsul.cli.client import Client
 from proconsul.cli.command import CLIENT_FLAGS, command, connect, out
-from proconsul.cli.errors import CommandError, error_prefix
+from proconsul.client import Client
 from proconsul.config.goflags import Parsed, bool_flag, string_flag
+from proconsul.util.command_errors import CommandError, error_prefix
 from proconsul.util.goquote import go_quote
 
 

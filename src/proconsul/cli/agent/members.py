@@ -5,12 +5,12 @@ from __future__ import annotations
 import re
 from typing import Any
 
-from proconsul.cli.client import TOKEN_MISSING
 from proconsul.cli.command import CLIENT_FLAGS, columnize, command, connect, err, out
-from proconsul.cli.errors import error_prefix
 from proconsul.cli.tokens import lacks_token
+from proconsul.client.errors import TOKEN_MISSING
 from proconsul.config.goflags import Parsed, bool_flag, string_flag
 from proconsul.util.address import host_port
+from proconsul.util.command_errors import error_prefix
 
 _STATUS = {0: "none", 1: "alive", 2: "leaving", 3: "left", 4: "failed"}
 _ALL_SEGMENTS = "_all"

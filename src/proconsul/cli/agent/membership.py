@@ -3,8 +3,8 @@
 from __future__ import annotations
 
 from proconsul.cli.command import CLIENT_FLAGS, command, connect, err, out
-from proconsul.cli.errors import CommandError, UsageError, error_prefix
 from proconsul.config.goflags import Parsed, bool_flag
+from proconsul.util.command_errors import CommandError, UsageError, error_prefix
 
 
 @command(

@@ -3,8 +3,8 @@
 from __future__ import annotations
 
 from proconsul.cli.command import CLIENT_FLAGS, command, connect, out
-from proconsul.cli.errors import CommandError
 from proconsul.config.goflags import Parsed, bool_flag, string_flag
+from proconsul.util.command_errors import CommandError
 
 
 @command(

@@ -10,13 +10,13 @@ from msgspec.structs import replace
 
 from proconsul import CONSUL_VERSION, VERSION
 from proconsul.cli.command import command, err, out
-from proconsul.cli.errors import CommandError, error_prefix
 from proconsul.config.agent_flags import agent_flags
 from proconsul.config.goflags import Parsed, bool_flag, string_flag
 from proconsul.config.load import load_config
 from proconsul.config.node_id import resolve_node_id
 from proconsul.runtime import systemd
 from proconsul.settings.agent import AgentConfig
+from proconsul.util.command_errors import CommandError, error_prefix
 from proconsul.util.errors import ConfigError
 
 

@@ -12,11 +12,11 @@ import msgspec
 
 from proconsul.cli.children import exit_text, signals_forwarded, start
 from proconsul.cli.command import API_FLAGS, command, connect, err, out_bytes
-from proconsul.cli.errors import CommandError, UsageError
 from proconsul.cli.startup_retry import WAIT_FLAG, StartupRetry
 from proconsul.config.goflags import Parsed, bool_flag, parse_bool, string_flag, strings_flag
 from proconsul.domain.api.watches import WatchError, WatchPlan, WatchProgress, parse_watch
 from proconsul.domain.golang.json import to_json
+from proconsul.util.command_errors import CommandError, UsageError
 from proconsul.util.defaults import QUERY_RETRY_S
 from proconsul.util.goduration import format_duration
 from proconsul.util.goquote import go_quote

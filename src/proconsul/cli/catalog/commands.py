@@ -4,7 +4,6 @@ from __future__ import annotations
 
 from typing import Any
 
-from proconsul.cli.client import TOKEN_MISSING
 from proconsul.cli.command import (
     API_FLAGS,
     NAMESPACED_FLAGS,
@@ -16,9 +15,10 @@ from proconsul.cli.command import (
     out,
     pairs,
 )
-from proconsul.cli.errors import CommandError, error_prefix
 from proconsul.cli.tokens import lacks_token
+from proconsul.client.errors import TOKEN_MISSING
 from proconsul.config.goflags import Parsed, bool_flag, string_flag, strings_flag
+from proconsul.util.command_errors import CommandError, error_prefix
 
 _META = strings_flag("node-meta", "Only nodes with this `key=value`. May be given several times.")
 

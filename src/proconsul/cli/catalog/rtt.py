@@ -5,10 +5,10 @@ from __future__ import annotations
 from collections.abc import Iterable
 from typing import Any
 
-from proconsul.cli.client import Client
 from proconsul.cli.command import CLIENT_FLAGS, command, connect, out
-from proconsul.cli.errors import CommandError, UsageError, error_prefix
+from proconsul.client import Client
 from proconsul.config.goflags import Parsed, bool_flag
+from proconsul.util.command_errors import CommandError, UsageError, error_prefix
 from proconsul.util.gocase import equal_fold
 from proconsul.util.goquote import go_quote
 

@@ -7,9 +7,9 @@ from collections.abc import Sequence
 from typing import Any
 
 from proconsul.cli.command import NAMESPACED_FLAGS, command, connect, err, out, pairs
-from proconsul.cli.errors import CommandError, error_prefix
 from proconsul.config.goflags import Parsed, int_flag, string_flag, strings_flag
 from proconsul.util.address import is_ip
+from proconsul.util.command_errors import CommandError, error_prefix
 
 
 def _from_files(paths: Sequence[str]) -> list[dict[str, Any]]:

@@ -6,12 +6,12 @@ import json
 import time
 from collections.abc import Sequence
 
-from proconsul.cli.client import ApiError, Client
 from proconsul.cli.command import CLIENT_FLAGS, command, connect, out
-from proconsul.cli.errors import CommandError, error_prefix
 from proconsul.cli.reports import decode_report
+from proconsul.client import ApiError, Client
 from proconsul.config.goflags import Parsed, bool_flag, duration_flag, strings_flag
 from proconsul.domain.enrolment.agent_ca import NO_SIGNER, Awaited, RotationStatus
+from proconsul.util.command_errors import CommandError, error_prefix
 
 PATH = "/v1/operator/agent-ca"
 POLL_S = 0.5

@@ -9,7 +9,6 @@ from msgspec.structs import replace
 
 from proconsul.cli.command import CLIENT_FLAGS, command, connect, err, out
 from proconsul.cli.enrolment import kubernetes
-from proconsul.cli.errors import UsageError, error_prefix
 from proconsul.cli.reports import decode_report, only_argument, table
 from proconsul.config.goflags import (
     Parsed,
@@ -25,6 +24,7 @@ from proconsul.domain.enrolment.invitations import (
     InvitationSummary,
 )
 from proconsul.domain.errors import DomainError
+from proconsul.util.command_errors import UsageError, error_prefix
 
 _PATH = "/v1/operator/federation/invitation"
 

@@ -6,10 +6,10 @@ import json
 import re
 import uuid
 
-from proconsul.cli.errors import UsageError
 from proconsul.domain.catalog.kubernetes import is_namespace
 from proconsul.domain.enrolment.invitations import InvitationLine
 from proconsul.util.address import host_port
+from proconsul.util.command_errors import UsageError
 
 CHART_VERSION = "1.9.3"
 SECRET = "consul-federation"

@@ -7,7 +7,6 @@ import time
 from collections.abc import Iterator
 from typing import Any
 
-from proconsul.cli.client import ApiError, Client
 from proconsul.cli.command import (
     API_FLAGS,
     CLIENT_FLAGS,
@@ -18,8 +17,8 @@ from proconsul.cli.command import (
     out,
     wants_json,
 )
-from proconsul.cli.errors import CommandError, UsageError, error_prefix
 from proconsul.cli.reports import decode_report, numbered, only_argument, table
+from proconsul.client import ApiError, Client
 from proconsul.config.goflags import Parsed, bool_flag, duration_flag, string_flag
 from proconsul.domain.federation.machines import (
     KEY_CHARS,
@@ -27,6 +26,7 @@ from proconsul.domain.federation.machines import (
     MachineSummary,
     RevocationReport,
 )
+from proconsul.util.command_errors import CommandError, UsageError, error_prefix
 from proconsul.util.printable import printable
 
 PATH = "/v1/operator/machines"

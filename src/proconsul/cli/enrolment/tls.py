@@ -6,8 +6,8 @@ from pathlib import Path
 from typing import TYPE_CHECKING
 
 from proconsul.cli.command import command, out
-from proconsul.cli.errors import CommandError, error_prefix, file_errors
 from proconsul.config.goflags import Parsed, bool_flag, int_flag, string_flag, strings_flag
+from proconsul.util.command_errors import CommandError, error_prefix, file_errors
 
 if TYPE_CHECKING:
     from proconsul.pki.certs import KeyPair

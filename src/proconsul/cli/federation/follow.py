@@ -5,8 +5,8 @@ from __future__ import annotations
 import json
 
 from proconsul.cli.command import CLIENT_FLAGS, command, connect, out
-from proconsul.cli.errors import error_prefix
 from proconsul.config.goflags import Parsed
+from proconsul.util.command_errors import error_prefix
 
 
 @command(*CLIENT_FLAGS)

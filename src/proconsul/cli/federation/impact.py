@@ -5,11 +5,11 @@ from __future__ import annotations
 from collections.abc import Iterator, Sequence
 from typing import TYPE_CHECKING
 
-from proconsul.cli.client import ApiError
 from proconsul.cli.command import connect
-from proconsul.cli.errors import CommandError
 from proconsul.cli.reports import decode_report
+from proconsul.client import ApiError
 from proconsul.config.goflags import Parsed
+from proconsul.util.command_errors import CommandError
 from proconsul.util.printable import printable
 
 if TYPE_CHECKING:

@@ -6,7 +6,6 @@ import json
 from collections.abc import Iterator, Sequence
 
 from proconsul.cli.command import CLIENT_FLAGS, command, connect, out
-from proconsul.cli.errors import UsageError, error_prefix
 from proconsul.cli.federation.impact import FAULTS_MAX, affected
 from proconsul.cli.mesh import why as mesh_why
 from proconsul.cli.reports import decode_report, failing_part, table, topology_lines, two_ends
@@ -19,6 +18,7 @@ from proconsul.diagnostics.overview.matrix_rows import (
     MatrixReplication,
     MatrixRow,
 )
+from proconsul.util.command_errors import UsageError, error_prefix
 from proconsul.util.printable import printable
 
 _EXIT_STATUS = {"works": 0, "fails": 1, "unknown": 2, "degraded": 3, "depends": 3}

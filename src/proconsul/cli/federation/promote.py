@@ -7,14 +7,14 @@ import time
 from typing import TYPE_CHECKING
 
 from proconsul.cli.command import CLIENT_FLAGS, columnize, command, connect, out
-from proconsul.cli.errors import CommandError, UsageError, error_prefix
 from proconsul.cli.reports import decode_report, only_argument
 from proconsul.config.goflags import Flag, Parsed, bool_flag
 from proconsul.domain.federation.promotion import ConflictSummary, PrimaryStatus, PromotionPlan
+from proconsul.util.command_errors import CommandError, UsageError, error_prefix
 from proconsul.util.printable import printable
 
 if TYPE_CHECKING:
-    from proconsul.cli.client import Client
+    from proconsul.client import Client
 
 _PATH = "/v1/operator/federation"
 FOLLOW_S = 90.0

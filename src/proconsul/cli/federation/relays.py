@@ -6,10 +6,10 @@ import json
 from collections.abc import Iterable
 
 from proconsul.cli.command import CLIENT_FLAGS, command, connect, err, out
-from proconsul.cli.errors import UsageError, error_prefix
 from proconsul.cli.reports import decode_report
 from proconsul.config.goflags import Parsed, bool_flag, strings_flag
 from proconsul.domain.federation.topology import RelaysResponse
+from proconsul.util.command_errors import UsageError, error_prefix
 from proconsul.util.printable import printable
 
 _PATH = "/v1/operator/federation/relays"

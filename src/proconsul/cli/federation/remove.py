@@ -8,10 +8,10 @@ from collections.abc import Iterator
 from msgspec.structs import astuple
 
 from proconsul.cli.command import CLIENT_FLAGS, command, connect, out
-from proconsul.cli.errors import UsageError, error_prefix
 from proconsul.cli.reports import decode_report, findings, numbered, only_argument, table
 from proconsul.config.goflags import Parsed, bool_flag
 from proconsul.diagnostics.inventory.references import RemovalReport
+from proconsul.util.command_errors import UsageError, error_prefix
 from proconsul.util.printable import printable
 
 

@@ -6,7 +6,6 @@ import json
 from collections.abc import Iterator, Sequence
 
 from proconsul.cli.command import CLIENT_FLAGS, columnize, command, connect, out
-from proconsul.cli.errors import error_prefix
 from proconsul.cli.federation.impact import FAULTS_MAX, affected
 from proconsul.cli.reports import decode_report, failing_part, topology_lines
 from proconsul.config.goflags import Parsed, bool_flag
@@ -22,6 +21,7 @@ from proconsul.federation.status.status_report import (
     ReplicationRow,
 )
 from proconsul.peering.status.report import DEGRADED, PeeringReport, PeerProblem
+from proconsul.util.command_errors import error_prefix
 from proconsul.util.printable import printable
 
 _DASH = "-"

@@ -7,13 +7,13 @@ from collections.abc import Iterator
 from itertools import takewhile
 
 from proconsul.cli.command import CLIENT_FLAGS, command, connect, out
-from proconsul.cli.errors import UsageError, error_prefix
 from proconsul.cli.reports import decode_report, findings, table
 from proconsul.config.goflags import Parsed, bool_flag, parse, strings_flag
 from proconsul.diagnostics.inventory.consequences import Quorum
 from proconsul.diagnostics.inventory.links import LinkRoute
 from proconsul.diagnostics.inventory.situation import Place
 from proconsul.diagnostics.inventory.what_if import ChangedRoute, ChangedService, Prediction
+from proconsul.util.command_errors import UsageError, error_prefix
 
 _VERDICTS = {
     "unaffected": (0, "Nothing would change."),

@@ -5,11 +5,11 @@ from __future__ import annotations
 import base64
 from typing import Any
 
-from proconsul.cli.client import Client
 from proconsul.cli.command import NAMESPACED_FLAGS, command, connect, load_data, out, out_bytes
-from proconsul.cli.errors import CommandError, error_prefix
+from proconsul.client import Client
 from proconsul.config.goflags import Parsed, bool_flag, string_flag, uint_flag
 from proconsul.util import gobase64
+from proconsul.util.command_errors import CommandError, error_prefix
 
 _CAS = bool_flag(
     "cas", "Write only if the key has not changed since -modify-index, which is required."

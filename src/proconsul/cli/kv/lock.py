@@ -9,7 +9,6 @@ from types import FrameType
 
 from proconsul.cli.children import exit_text, start
 from proconsul.cli.command import API_FLAGS, command, connect, err, out
-from proconsul.cli.errors import CommandError, error_prefix
 from proconsul.cli.kv.locking import InUseError, Lock, Lockable, Semaphore
 from proconsul.cli.startup_retry import WAIT_FLAG, StartupRetry
 from proconsul.config.goflags import (
@@ -20,6 +19,7 @@ from proconsul.config.goflags import (
     int_flag,
     string_flag,
 )
+from proconsul.util.command_errors import CommandError, error_prefix
 from proconsul.util.goduration import parse_duration
 
 KILL_GRACE_S = 5.0

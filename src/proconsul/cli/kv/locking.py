@@ -17,8 +17,8 @@ from typing import Any
 
 from typing_extensions import override
 
-from proconsul.cli.client import ApiError, Client
-from proconsul.cli.errors import CommandError, error_prefix
+from proconsul.client import ApiError, Client
+from proconsul.util.command_errors import CommandError, error_prefix
 from proconsul.util.goduration import format_duration
 
 LOCK_FLAG = 0x2DDCCBC058A50C18

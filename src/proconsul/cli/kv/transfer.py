@@ -8,10 +8,10 @@ from typing import Any
 import msgspec
 
 from proconsul.cli.command import NAMESPACED_FLAGS, command, connect, load_data, out, out_bytes
-from proconsul.cli.errors import CommandError, error_prefix
 from proconsul.cli.kv.commands import key_argument
 from proconsul.config.goflags import Parsed, string_flag
 from proconsul.util import gobase64
+from proconsul.util.command_errors import CommandError, error_prefix
 
 
 class _Entry(msgspec.Struct, omit_defaults=True):

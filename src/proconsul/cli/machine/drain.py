@@ -7,16 +7,17 @@ import re
 import time
 from contextlib import suppress
 
-from proconsul.cli.client import DEFAULT_ADDRESS, Client
 from proconsul.cli.command import CLIENT_FLAGS, command, connect, out
-from proconsul.cli.errors import CommandError, UsageError, error_prefix
 from proconsul.cli.machine.support import DIR_FLAG, directory_of, machine_errors
 from proconsul.cli.reports import only_argument
+from proconsul.client import Client
+from proconsul.client.settings import DEFAULT_ADDRESS
 from proconsul.config.goflags import Parsed, bool_flag, duration_flag, string_flag
 from proconsul.domain.catalog.types import CRITICAL, INGRESS_GATEWAY
 from proconsul.host.drain import hooks, waiting
 from proconsul.host.drain.envoy import Envoy, EnvoyError
 from proconsul.host.drain.instance import Instance
+from proconsul.util.command_errors import CommandError, UsageError, error_prefix
 from proconsul.util.defaults import CONFIG_DIRECTORY
 
 REQUEST_S = 10.0

@@ -8,14 +8,14 @@ import syslog
 from typing import Any
 
 from proconsul.agent.tokens import AgentTokenKind
-from proconsul.cli.client import ApiError, Client
 from proconsul.cli.command import command, out
-from proconsul.cli.errors import CommandError, UsageError
 from proconsul.cli.machine.support import DIR_FLAG, directory_of, machine_errors
+from proconsul.client import ApiError, Client
 from proconsul.config.goflags import Parsed
 from proconsul.domain.acl.types import POLICY_MANAGEMENT_ID
 from proconsul.host.installed import Installed
 from proconsul.runtime import atomic_file
+from proconsul.util.command_errors import CommandError, UsageError
 from proconsul.util.defaults import MANAGEMENT_TOKEN_FILE
 
 

@@ -12,11 +12,10 @@ from pathlib import Path
 
 import msgspec
 
-from proconsul.cli.client import ApiError
 from proconsul.cli.command import columnize, command, out
-from proconsul.cli.errors import CommandError, UsageError
 from proconsul.cli.machine.support import DIR_FLAG, directory_of, machine_errors
 from proconsul.cli.privileges import as_owner_of_raft
+from proconsul.client import ApiError
 from proconsul.config.goflags import Parsed, bool_flag, string_flag
 from proconsul.domain.base import prepared
 from proconsul.domain.operator import quorum_recovery as recovery
@@ -32,6 +31,7 @@ from proconsul.runtime import atomic_file, regular_file
 from proconsul.server.operator import peers_file
 from proconsul.server.standing.disk import SET_ASIDE
 from proconsul.server.takeover import raft_directory
+from proconsul.util.command_errors import CommandError, UsageError
 from proconsul.util.printable import printable
 
 CONTAINER_DATA = Path("/consul/data")

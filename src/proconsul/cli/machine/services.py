@@ -10,11 +10,10 @@ from functools import partial
 from pathlib import Path
 
 from proconsul.agent.tokens import AgentTokenKind
-from proconsul.cli.client import ApiError
 from proconsul.cli.command import command, out
-from proconsul.cli.errors import CommandError, UsageError
 from proconsul.cli.machine.support import DIR_FLAG, directory_of, machine_errors
 from proconsul.cli.reports import only_argument
+from proconsul.client import ApiError
 from proconsul.config.goflags import (
     Parsed,
     bool_flag,
@@ -35,6 +34,7 @@ from proconsul.host.services.proxies import drain_for_removal
 from proconsul.mesh.envoy_process.bootstrap import find_envoy
 from proconsul.runtime import atomic_file
 from proconsul.runtime.listeners import listeners
+from proconsul.util.command_errors import CommandError, UsageError
 
 POLL_S = 0.2
 REPLICATION_S = 30.0

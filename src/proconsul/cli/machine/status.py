@@ -7,13 +7,13 @@ import textwrap
 from dataclasses import asdict
 
 from proconsul.cli.command import FORMAT_FLAG, columnize, command, out, wants_json
-from proconsul.cli.errors import UsageError, error_prefix
 from proconsul.cli.machine.support import DIR_FLAG, directory_of, machine_errors
 from proconsul.cli.reports import LINE_CHARS
 from proconsul.config.goflags import Parsed
 from proconsul.host.installed import Installed
 from proconsul.host.status.inspection import Finding, Inspection
 from proconsul.host.texts import AGENT_FILE, SECRETS_FILE, SOCKETS_FILE
+from proconsul.util.command_errors import UsageError, error_prefix
 from proconsul.util.errors import ConfigError
 from proconsul.util.printable import printable
 

@@ -6,9 +6,9 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
 
-from proconsul.cli.client import ApiError
-from proconsul.cli.errors import CommandError, os_reason
+from proconsul.client import ApiError
 from proconsul.config.goflags import Parsed, string_flag
+from proconsul.util.command_errors import CommandError, os_reason
 from proconsul.util.errors import ProconsulError
 
 DIR_FLAG = string_flag("dir", "The directory of a machine that was set up with -dir.")

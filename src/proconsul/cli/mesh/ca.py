@@ -6,8 +6,8 @@ import json
 from typing import Any
 
 from proconsul.cli.command import API_FLAGS, command, connect, out
-from proconsul.cli.errors import CommandError, error_prefix, file_errors
 from proconsul.config.goflags import Parsed, bool_flag, string_flag
+from proconsul.util.command_errors import CommandError, error_prefix, file_errors
 
 _CONFIGURATION = "/v1/connect/ca/configuration"
 _SHOWN = ("Provider", "Config", "State", "CreateIndex", "ModifyIndex")

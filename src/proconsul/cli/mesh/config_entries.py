@@ -6,10 +6,10 @@ import json
 from typing import TYPE_CHECKING, Any
 
 from proconsul.cli.command import NAMESPACED_FLAGS, command, connect, load_file, out
-from proconsul.cli.errors import CommandError, error_prefix
 from proconsul.cli.mesh.disconnect import note_spared, restricted_sources
 from proconsul.config.goflags import Parsed, bool_flag, string_flag, uint_flag
 from proconsul.domain.error_decoder import ProtocolConflictError
+from proconsul.util.command_errors import CommandError, error_prefix
 
 if TYPE_CHECKING:
     from proconsul.domain.mesh.config_entries.kinds import ConfigEntry

@@ -8,10 +8,10 @@ import time
 from contextlib import suppress
 from typing import Any
 
-from proconsul.cli.client import Client
 from proconsul.cli.command import err
-from proconsul.cli.errors import CommandError
 from proconsul.cli.peering.sources import read_in_primary
+from proconsul.client import Client
+from proconsul.util.command_errors import CommandError
 
 Json = dict[str, Any]
 

@@ -8,11 +8,11 @@ from __future__ import annotations
 import json
 from typing import Any
 
-from proconsul.cli.client import Client
 from proconsul.cli.command import API_FLAGS, command, connect, out
-from proconsul.cli.errors import CommandError, UsageError, error_prefix
 from proconsul.cli.mesh.intention import Finder
+from proconsul.client import Client
 from proconsul.config.goflags import Parsed, int_flag, string_flag, strings_flag
+from proconsul.util.command_errors import CommandError, UsageError, error_prefix
 
 _KIND = "ingress-gateway"
 

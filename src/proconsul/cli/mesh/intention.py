@@ -8,13 +8,13 @@ from contextlib import suppress
 from datetime import UTC, datetime
 from typing import Any
 
-from proconsul.cli.client import ApiError, Client
 from proconsul.cli.command import NAMESPACED_FLAGS, columnize, command, connect, err, out, pairs
-from proconsul.cli.errors import CommandError, error_prefix, file_errors
 from proconsul.cli.mesh.disconnect import note_spared, request_disconnect
 from proconsul.cli.peering import sources as peer_sources
+from proconsul.client import ApiError, Client
 from proconsul.config.goflags import Parsed, bool_flag, strings_flag
 from proconsul.domain.peering.report_names import split_imported_name
+from proconsul.util.command_errors import CommandError, error_prefix, file_errors
 
 _PATH = "/v1/connect/intentions"
 _DEFAULT_NAMESPACE = re.compile(r"^(peer:[^/]+/)?default/")

@@ -10,11 +10,11 @@ import contextlib
 
 import uvloop
 
-from proconsul.cli.client import Client, settings_from
 from proconsul.cli.command import API_FLAGS, Command, out
-from proconsul.cli.errors import CommandError, UsageError, error_prefix
+from proconsul.cli.connection import settings_from
 from proconsul.cli.mesh.proxy_lookup import SIDECAR_KIND, proxy_flags, registration, sidecar_id
 from proconsul.cli.startup_retry import WAIT_FLAG, StartupRetry
+from proconsul.client import Client
 from proconsul.config.goflags import Flag, Parsed, bool_flag, string_flag
 from proconsul.domain.catalog.types import TRANSPARENT
 from proconsul.mesh.builtin_proxy import process
@@ -30,6 +30,7 @@ from proconsul.mesh.builtin_proxy.config import (
 from proconsul.settings.telemetry import Logging
 from proconsul.telemetry import logs
 from proconsul.util.address import host_port
+from proconsul.util.command_errors import CommandError, UsageError, error_prefix
 
 HELP = """
   Runs a proxy that connects a service to the mesh without Envoy, until a signal

@@ -8,10 +8,10 @@ from __future__ import annotations
 import os
 from typing import Any
 
-from proconsul.cli.client import ApiError, Client
-from proconsul.cli.errors import CommandError
 from proconsul.cli.startup_retry import StartupRetry
+from proconsul.client import ApiError, Client
 from proconsul.config.goflags import Flag, string_flag
+from proconsul.util.command_errors import CommandError
 
 SIDECAR_KIND = "connect-proxy"
 

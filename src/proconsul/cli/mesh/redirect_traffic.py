@@ -12,13 +12,13 @@ from collections.abc import Iterator
 from ipaddress import IPv4Address, IPv4Network
 from typing import NamedTuple
 
-from proconsul.cli.client import Client
 from proconsul.cli.command import API_FLAGS, command, connect, out
-from proconsul.cli.errors import CommandError, UsageError, error_prefix
 from proconsul.cli.mesh.proxy_lookup import catalog_registration
+from proconsul.client import Client
 from proconsul.config.goflags import Parsed, int_flag, string_flag, strings_flag
 from proconsul.domain.catalog.types import CONNECT_PROXY, OUTBOUND_PORT
 from proconsul.mesh.envoy.settings import Settings
+from proconsul.util.command_errors import CommandError, UsageError, error_prefix
 
 _INBOUND = "CONSUL_PROXY_INBOUND"
 _OUTPUT = "CONSUL_PROXY_OUTPUT"

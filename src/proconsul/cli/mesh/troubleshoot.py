@@ -13,10 +13,11 @@ from functools import partial
 from typing import Any
 from urllib.parse import urlsplit
 
-from proconsul.cli.client import Client, ConnectionSettings, settings_from
 from proconsul.cli.command import API_FLAGS, command, out
-from proconsul.cli.errors import CommandError, UsageError, error_prefix, os_reason
+from proconsul.cli.connection import settings_from
+from proconsul.client import Client, ConnectionSettings
 from proconsul.config.goflags import Parsed, string_flag
+from proconsul.util.command_errors import CommandError, UsageError, error_prefix, os_reason
 
 CONNECT_S = 5.0
 AGENT_PORTS = (8300, 8301, 8302, 8500, 8501, 8502, 8503, 8600)

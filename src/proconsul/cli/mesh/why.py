@@ -6,10 +6,10 @@ import json
 from collections.abc import Iterator
 
 from proconsul.cli.command import CLIENT_FLAGS, columnize, command, connect, out
-from proconsul.cli.errors import UsageError, error_prefix
 from proconsul.cli.reports import decode_report, two_ends
 from proconsul.config.goflags import Parsed, bool_flag, string_flag
 from proconsul.diagnostics.explanation.report import Report
+from proconsul.util.command_errors import UsageError, error_prefix
 from proconsul.util.printable import printable
 
 _VERDICTS = {

@@ -5,10 +5,10 @@ from __future__ import annotations
 import json
 from typing import Any
 
-from proconsul.cli.client import Client
 from proconsul.cli.command import API_FLAGS, columnize, command, connect, out
-from proconsul.cli.errors import CommandError, error_prefix
+from proconsul.client import Client
 from proconsul.config.goflags import Flag, Parsed, bool_flag, string_flag, uint_flag
+from proconsul.util.command_errors import CommandError, error_prefix
 from proconsul.util.goduration import format_duration_ns, parse_duration_ns
 from proconsul.util.goquote import go_quote
 

@@ -10,11 +10,11 @@ from contextlib import suppress
 from functools import partial
 from typing import Any
 
-from proconsul.cli.client import Client
 from proconsul.cli.command import CLIENT_FLAGS, command, connect, err, out
-from proconsul.cli.errors import CommandError, error_prefix
+from proconsul.client import Client
 from proconsul.config.goflags import Parsed, bool_flag, int_flag, string_flag
 from proconsul.domain.error_decoder import SilentMembersError
+from proconsul.util.command_errors import CommandError, error_prefix
 
 RELAY_FACTOR_MAX = 5
 ATTEMPTS_MAX = 3

@@ -8,7 +8,6 @@ from collections.abc import Iterable
 from typing import Any
 
 from proconsul.cli.command import CLIENT_FLAGS, FORMAT_FLAG, command, connect, out, wants_json
-from proconsul.cli.errors import UsageError, error_prefix
 from proconsul.compat.releases import Support
 from proconsul.config.goflags import Parsed, bool_flag, string_flag, strings_flag
 from proconsul.migration.differences import check_differences
@@ -17,6 +16,7 @@ from proconsul.migration.handshakes import check_handshakes
 from proconsul.migration.peerings import check_peerings
 from proconsul.migration.running import check_agent, check_servers
 from proconsul.raft.snapshot_archive import ArchiveError
+from proconsul.util.command_errors import UsageError, error_prefix
 
 _VERDICTS = {
     "safe": (0, "A rolling migration is safe."),

@@ -15,8 +15,8 @@ from proconsul.cli.command import (
     out,
     wants_json,
 )
-from proconsul.cli.errors import CommandError, error_prefix
 from proconsul.config.goflags import Parsed, bool_flag
+from proconsul.util.command_errors import CommandError, error_prefix
 
 _OF_CLUSTER = ("Healthy", "FailureTolerance", "OptimisticFailureTolerance", "Leader")
 _OF_SERVER = (

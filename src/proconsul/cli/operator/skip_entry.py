@@ -9,7 +9,6 @@ from pathlib import Path
 from typing import Any
 
 from proconsul.cli.command import columnize, command, out
-from proconsul.cli.errors import CommandError
 from proconsul.cli.privileges import as_owner_of_raft
 from proconsul.config.goflags import Parsed, bool_flag, string_flag, uint_flag
 from proconsul.domain.base import bytes_of, decode
@@ -20,6 +19,7 @@ from proconsul.raft.core.types import RaftError, RaftOutput
 from proconsul.raft.snapshots import FileSnapshotStore
 from proconsul.raft.store import LmdbStore
 from proconsul.runtime.atomic_file import sync_directory
+from proconsul.util.command_errors import CommandError
 from proconsul.util.errors import WireError
 from proconsul.util.redact import HIDDEN
 from proconsul.wire.msgpack import unpack_large

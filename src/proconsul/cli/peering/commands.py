@@ -19,8 +19,8 @@ from proconsul.cli.command import (
     pairs,
     wants_json,
 )
-from proconsul.cli.errors import CommandError, error_prefix
 from proconsul.config.goflags import Parsed, string_flag, strings_flag
+from proconsul.util.command_errors import CommandError, error_prefix
 from proconsul.util.printable import printable
 
 FLAGS = (*CLIENT_FLAGS, DATACENTER_FLAG)

@@ -14,10 +14,10 @@ from proconsul.cli.command import (
     out,
     wants_json,
 )
-from proconsul.cli.errors import CommandError, error_prefix
 from proconsul.cli.peering.commands import FLAGS, compact_json, required
 from proconsul.cli.reports import table
 from proconsul.config.goflags import Parsed, string_flag
+from proconsul.util.command_errors import CommandError, error_prefix
 from proconsul.util.unsupported import PARTITIONS
 
 _ENTRY = {"Kind": "exported-services", "Name": "default"}

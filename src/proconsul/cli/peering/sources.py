@@ -9,8 +9,8 @@ import json
 from contextlib import suppress
 from typing import Any
 
-from proconsul.cli.client import ApiError, Client
-from proconsul.cli.errors import CommandError
+from proconsul.client import ApiError, Client
+from proconsul.util.command_errors import CommandError
 from proconsul.util.gocase import go_lower
 
 Json = dict[str, Any]

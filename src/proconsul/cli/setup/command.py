@@ -5,9 +5,9 @@ from __future__ import annotations
 import re
 
 from proconsul.cli.command import command
-from proconsul.cli.errors import CommandError, os_reason
 from proconsul.config.goflags import Parsed, bool_flag, duration_flag, string_flag, strings_flag
 from proconsul.domain.enrolment.invitations import LINE_PREFIX
+from proconsul.util.command_errors import CommandError, os_reason
 from proconsul.util.errors import ProconsulError
 
 _FOR_OTHER_MACHINES = {"server", "client", "output"}

@@ -6,11 +6,11 @@ import os
 import tempfile
 from pathlib import Path
 
-from proconsul.cli.client import Client
 from proconsul.cli.command import API_FLAGS, command, connect, out
-from proconsul.cli.errors import CommandError, error_prefix, os_reason
 from proconsul.cli.snapshot.sources import STORE_FLAGS, file_argument, open_snapshot
+from proconsul.client import Client
 from proconsul.config.goflags import Parsed, bool_flag, string_flag
+from proconsul.util.command_errors import CommandError, error_prefix, os_reason
 
 _PATH = "/v1/snapshot"
 

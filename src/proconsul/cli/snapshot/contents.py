@@ -15,7 +15,6 @@ from typing import Any, BinaryIO
 import msgspec
 
 from proconsul.cli.command import FORMAT_FLAG, columnize, command, out, wants_json
-from proconsul.cli.errors import error_prefix, file_errors
 from proconsul.cli.snapshot.sources import STORE_FLAGS, file_argument, open_snapshot
 from proconsul.config.goflags import Parsed, bool_flag, string_flag, uint_flag
 from proconsul.domain.base import decode
@@ -25,6 +24,7 @@ from proconsul.domain.mesh.config_entries.messages import open_request
 from proconsul.raft.snapshot_archive import ArchiveError, read_archive
 from proconsul.state.errors import FsmError
 from proconsul.state.restore import split_records
+from proconsul.util.command_errors import error_prefix, file_errors
 from proconsul.util.errors import WireError
 from proconsul.util.naming import go_name
 from proconsul.wire.msgpack import unpack_large

@@ -14,10 +14,10 @@ from proconsul.cli.command import (
     out,
     wants_json,
 )
-from proconsul.cli.errors import CommandError, UsageError, error_prefix
 from proconsul.cli.reports import decode_report
 from proconsul.cli.snapshot.sources import STORE_FLAGS, locate
 from proconsul.config.goflags import Parsed
+from proconsul.util.command_errors import CommandError, UsageError, error_prefix
 from proconsul.util.goduration import format_duration
 
 

@@ -9,8 +9,8 @@ from contextlib import contextmanager
 from pathlib import Path
 from typing import TYPE_CHECKING, BinaryIO
 
-from proconsul.cli.errors import CommandError, error_prefix, file_errors
 from proconsul.config.goflags import Parsed, string_flag, strings_flag
+from proconsul.util.command_errors import CommandError, error_prefix, file_errors
 from proconsul.util.defaults import CONFIG_DIRECTORY
 from proconsul.util.errors import ProconsulError
 

@@ -11,8 +11,8 @@ import re
 from typing import NamedTuple
 from urllib.parse import quote
 
-from proconsul.cli.errors import CommandError
 from proconsul.mesh.envoy_process import admin
+from proconsul.util.command_errors import CommandError
 
 TIMEOUT_S = 10.0
 _OF_SERVICES = r"(?!transit~).+\.(internal|external)\.[^.]+\.consul"

@@ -10,13 +10,13 @@ import os
 import time
 from contextlib import suppress
 
-from proconsul.cli.client import AgentAbsentError, ApiError, Client
 from proconsul.cli.command import out
-from proconsul.cli.errors import CommandError, error_prefix
+from proconsul.client import AgentAbsentError, ApiError, Client
 from proconsul.domain.catalog.types import CRITICAL, SIDECAR_SUFFIX, STOPPING_PREFIX
 from proconsul.host.drain import waiting
 from proconsul.host.drain.envoy import Envoy
 from proconsul.host.drain.instance import Instance, UnknownInstanceError
+from proconsul.util.command_errors import CommandError, error_prefix
 
 GAP_S = 5.0
 """The last instance keeps serving for at most this long, until no call is in flight."""

@@ -7,13 +7,13 @@ from collections.abc import Mapping
 from contextlib import suppress
 from typing import Any, NamedTuple
 
-from proconsul.cli.client import ApiError, Client
-from proconsul.cli.errors import CommandError
 from proconsul.cli.mesh.proxy_lookup import SIDECAR_KIND
+from proconsul.client import ApiError, Client
 from proconsul.domain.catalog.types import CRITICAL, META_WAN_FEDERATION, PASSING, WARNING
 from proconsul.domain.mesh.config_entries.service_resolver import ServiceResolverSubset
 from proconsul.domain.mesh.rules import proxy_filter
 from proconsul.util.address import reachable_host
+from proconsul.util.command_errors import CommandError
 from proconsul.util.goduration import parse_duration
 
 FAILOVER_TARGETS_MAX = 3

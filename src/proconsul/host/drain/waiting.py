@@ -8,10 +8,10 @@ from __future__ import annotations
 import time
 from collections.abc import Callable
 
-from proconsul.cli.client import ApiError
-from proconsul.cli.errors import CommandError
+from proconsul.client import ApiError
 from proconsul.host.drain.envoy import Load
 from proconsul.host.drain.instance import Instance
+from proconsul.util.command_errors import CommandError
 
 TIMEOUT_S = 30.0
 POLL_S = 0.25

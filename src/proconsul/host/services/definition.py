@@ -9,10 +9,10 @@ from dataclasses import dataclass, field, replace
 from pathlib import Path
 from typing import Any
 
-from proconsul.cli.errors import CommandError
 from proconsul.domain.enrolment.grants import MANAGED_BY
 from proconsul.host import system as host
 from proconsul.runtime.listeners import listeners
+from proconsul.util.command_errors import CommandError
 
 LOOPBACK = "127.0.0.1"
 UPSTREAM_PORTS = range(20000, 21000)

@@ -8,9 +8,8 @@ from contextlib import suppress
 from dataclasses import replace
 
 from proconsul.agent.tokens import AgentTokenKind
-from proconsul.cli.client import ApiError, Client
 from proconsul.cli.command import out
-from proconsul.cli.errors import CommandError, UsageError
+from proconsul.client import ApiError, Client
 from proconsul.config.goflags import Parsed
 from proconsul.domain.catalog.types import SIDECAR_SUFFIX
 from proconsul.domain.enrolment.grants import name_problem
@@ -18,6 +17,7 @@ from proconsul.host import system as host
 from proconsul.host.installed import Installed
 from proconsul.host.services import definition, sidecar
 from proconsul.host.services.definition import Definition, Upstream
+from proconsul.util.command_errors import CommandError, UsageError
 
 
 def plan(machine: Installed, name: str, parsed: Parsed) -> Definition:

@@ -8,7 +8,6 @@ from pathlib import Path
 from proconsul.agent.services.persisted import stored_token
 from proconsul.agent.tokens import AgentTokenKind
 from proconsul.cli.command import out
-from proconsul.cli.errors import CommandError
 from proconsul.domain.api.json_decode import decode_service_definition
 from proconsul.domain.enrolment.machines import GATEWAY_SERVICE
 from proconsul.host import system as host
@@ -18,6 +17,7 @@ from proconsul.host.drain.instance import Instance
 from proconsul.host.installed import Installed
 from proconsul.host.services import sidecar
 from proconsul.host.setup import sockets
+from proconsul.util.command_errors import CommandError
 
 
 def locate(machine: Installed, name: str, given_token: str = "") -> tuple[Instance, str]:

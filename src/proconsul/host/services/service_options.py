@@ -5,8 +5,7 @@ from __future__ import annotations
 from typing import Any
 
 from proconsul.agent.tokens import AgentTokenKind
-from proconsul.cli.client import ApiError
-from proconsul.cli.errors import UsageError
+from proconsul.client import ApiError
 from proconsul.config.goflags import Parsed, bool_flag, string_flag
 from proconsul.domain.enrolment import namesakes
 from proconsul.domain.enrolment.grants import MANAGED_BY
@@ -15,6 +14,7 @@ from proconsul.domain.enrolment.token_claims import PROTOCOLS, ServiceSettings
 from proconsul.domain.mesh.config_entries.service_failover import NEAREST
 from proconsul.host.installed import Installed
 from proconsul.host.services.definition import Definition
+from proconsul.util.command_errors import UsageError
 
 FLAGS = (
     string_flag(

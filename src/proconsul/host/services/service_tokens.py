@@ -8,10 +8,9 @@ from pathlib import Path
 import msgspec
 
 from proconsul.agent.tokens import AgentTokenKind
-from proconsul.cli.client import ApiError
 from proconsul.cli.command import out
-from proconsul.cli.errors import CommandError
 from proconsul.cli.reports import decode_report
+from proconsul.client import ApiError
 from proconsul.domain.enrolment.grants import service_kind
 from proconsul.domain.enrolment.token_claims import (
     ClaimResult,
@@ -25,6 +24,7 @@ from proconsul.host import system as host
 from proconsul.host.installed import Installed
 from proconsul.host.setup.credentials import new_token, read_identity
 from proconsul.pki.token_claims import sign_claim
+from proconsul.util.command_errors import CommandError
 
 
 def obtain(machine: Installed, settings: ServiceSettings, known: list[str]) -> str:

@@ -14,9 +14,8 @@ from pathlib import Path
 from typing import Any
 
 from proconsul.agent.services.persisted import delete_service
-from proconsul.cli.client import ApiError
 from proconsul.cli.command import out
-from proconsul.cli.errors import CommandError
+from proconsul.client import ApiError
 from proconsul.config.sources import read_paths
 from proconsul.domain.enrolment.invitations import InvitationLine
 from proconsul.domain.enrolment.machines import GATEWAY, GATEWAY_SERVICE, SERVER
@@ -32,6 +31,7 @@ from proconsul.server.standing import disk
 from proconsul.settings.agent import AgentConfig
 from proconsul.util import defaults
 from proconsul.util.address import host_port
+from proconsul.util.command_errors import CommandError
 
 
 def converge(plan: Plan) -> None:

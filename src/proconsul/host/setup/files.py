@@ -9,7 +9,6 @@ from collections.abc import Collection
 from pathlib import Path
 
 from proconsul.agent import tokens as agent_tokens
-from proconsul.cli.errors import CommandError
 from proconsul.cluster import membership_file, tls_files
 from proconsul.config.load import load_config
 from proconsul.domain.enrolment.machines import GATEWAY, SERVER
@@ -26,6 +25,7 @@ from proconsul.pki.pins import pinned_roots
 from proconsul.runtime import atomic_file
 from proconsul.settings.agent import AgentConfig
 from proconsul.util import defaults
+from proconsul.util.command_errors import CommandError
 from proconsul.util.defaults import MANAGEMENT_TOKEN_FILE
 
 RECOVERY_TOKEN_FILE = "tokens/recovery"

@@ -14,7 +14,6 @@ from dataclasses import replace
 from pathlib import Path
 
 from proconsul.cli.command import out
-from proconsul.cli.errors import CommandError
 from proconsul.cli.operator.keyring import new_gossip_key
 from proconsul.cli.snapshot.sources import open_snapshot
 from proconsul.config.goflags import Parsed
@@ -47,6 +46,7 @@ from proconsul.server.replication.fingerprint import federation_fingerprint
 from proconsul.settings.agent import AgentConfig
 from proconsul.util import defaults
 from proconsul.util.address import Address, host_port
+from proconsul.util.command_errors import CommandError
 from proconsul.wire.raft import RaftPeer, Suffrage
 
 

@@ -12,7 +12,6 @@ from functools import partial
 from pathlib import Path
 from typing import BinaryIO
 
-from proconsul.cli.errors import CommandError
 from proconsul.domain.acl.types import POLICY_MANAGEMENT_ID
 from proconsul.domain.catalog.types import SERF_CHECK_ID, Node
 from proconsul.domain.enrolment.agent_ca import AGENT_CA
@@ -33,6 +32,7 @@ from proconsul.state.errors import StateError
 from proconsul.state.fsm import Fsm
 from proconsul.state.table import TOKENS
 from proconsul.util.address import Address, parse_host_port
+from proconsul.util.command_errors import CommandError
 from proconsul.util.steps import run_to_completion
 from proconsul.wire.raft import Configuration, RaftPeer
 

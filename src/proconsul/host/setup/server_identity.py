@@ -11,7 +11,6 @@ from pathlib import Path
 
 from cryptography import x509
 
-from proconsul.cli.errors import CommandError
 from proconsul.cluster import membership_file, tls_files
 from proconsul.domain.enrolment.agent_ca import AgentName, Issued, Signer
 from proconsul.domain.federation.membership import (
@@ -31,6 +30,7 @@ from proconsul.pki.certificates import facts_of
 from proconsul.runtime import regular_file
 from proconsul.settings.enrolment import AgentCaSection
 from proconsul.util import defaults
+from proconsul.util.command_errors import CommandError
 from proconsul.util.validity import Validity
 
 

@@ -7,9 +7,8 @@ import time
 from contextlib import suppress
 from pathlib import Path
 
-from proconsul.cli.client import ApiError, Client, ConnectionSettings
 from proconsul.cli.command import out
-from proconsul.cli.errors import CommandError
+from proconsul.client import ApiError, Client, ConnectionSettings
 from proconsul.domain.catalog.types import PASSING, SERF_CHECK_ID
 from proconsul.domain.enrolment.machines import GATEWAY_SERVICE
 from proconsul.host import system as host
@@ -18,6 +17,7 @@ from proconsul.host.setup import sockets
 from proconsul.host.setup.spec import GATEWAY_PORT, HOST_DNS, Plan
 from proconsul.settings.agent import AgentConfig
 from proconsul.util.address import host_port, reachable_host
+from proconsul.util.command_errors import CommandError
 
 POLL_S = 0.2
 

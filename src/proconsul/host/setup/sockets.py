@@ -10,7 +10,7 @@ import shutil
 from collections.abc import Sequence
 from pathlib import Path
 
-from proconsul.cli.client import ApiError
+from proconsul.client import ApiError
 from proconsul.domain.enrolment.machines import GATEWAY_SERVICE
 from proconsul.host import system as host
 from proconsul.host import texts

@@ -11,7 +11,6 @@ from contextlib import suppress
 from dataclasses import dataclass, replace
 from pathlib import Path
 
-from proconsul.cli.errors import CommandError, error_prefix, file_errors
 from proconsul.cli.mesh.envoy.gateway_addresses import can_bind, parse_address
 from proconsul.config import sockaddr, sockaddr_functions
 from proconsul.config.goflags import Parsed
@@ -28,6 +27,7 @@ from proconsul.host import system as host
 from proconsul.host import texts, units
 from proconsul.host.stamp import Stamp
 from proconsul.util.address import Address, host_port
+from proconsul.util.command_errors import CommandError, error_prefix, file_errors
 from proconsul.util.defaults import BACKUP_DIRECTORY, DOMAIN
 
 GATEWAY_PORT = 8443

@@ -9,7 +9,6 @@ from __future__ import annotations
 import shlex
 
 from proconsul.cli.command import out
-from proconsul.cli.errors import CommandError
 from proconsul.config.goflags import Parsed
 from proconsul.config.load import load_config
 from proconsul.domain.enrolment.machines import GATEWAY
@@ -21,6 +20,7 @@ from proconsul.host.setup.spec import HOST_DNS, Plan, make_plan
 from proconsul.host.setup.upgrade import separate_users
 from proconsul.host.texts import AGENT_FILE, FIRST_START_FILE
 from proconsul.util import defaults
+from proconsul.util.command_errors import CommandError
 from proconsul.util.defaults import MANAGEMENT_TOKEN_FILE
 
 

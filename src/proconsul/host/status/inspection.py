@@ -13,9 +13,10 @@ from pathlib import Path
 from typing import Any
 
 from proconsul.agent.tokens import AgentTokenKind
-from proconsul.cli.client import ApiError, Query
 from proconsul.cli.mesh.envoy.gateway_addresses import can_bind
 from proconsul.cli.reports import decode_report
+from proconsul.client import ApiError
+from proconsul.client.sync import Query
 from proconsul.cluster.copies import files as copies
 from proconsul.config.tls import tls_config
 from proconsul.diagnostics.overview.server_rows import Overview

@@ -8,11 +8,12 @@ from collections.abc import Awaitable, Callable
 from functools import partial
 from typing import Any, TypeVar
 
-from proconsul.cli.client import ApiError, Client, Query
-from proconsul.cli.errors import CommandError
+from proconsul.client import ApiError, Client
+from proconsul.client.sync import Query
 from proconsul.runtime.backoff import Backoff
 from proconsul.runtime.clients import BusyError
 from proconsul.runtime.workers import WorkerPool
+from proconsul.util.command_errors import CommandError
 from proconsul.util.errors import ProconsulError
 
 log = logging.getLogger("proconsul.proxy")

@@ -6,9 +6,9 @@ from collections.abc import Mapping
 from dataclasses import dataclass, field
 from typing import Any
 
-from proconsul.cli.errors import CommandError
 from proconsul.mesh.envoy.settings import Settings
 from proconsul.util.address import Address
+from proconsul.util.command_errors import CommandError
 
 LOOPBACK = "127.0.0.1"
 ANY_ADDRESS = "0.0.0.0"

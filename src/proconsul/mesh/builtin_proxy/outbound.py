@@ -11,7 +11,7 @@ import logging
 import random
 from typing import Any, NamedTuple
 
-from proconsul.cli.client import ApiError, Client
+from proconsul.client import ApiError, Client
 from proconsul.mesh.builtin_proxy.agent_api import AgentApi
 from proconsul.mesh.builtin_proxy.certificates import Certificates, service_of
 from proconsul.mesh.builtin_proxy.config import PREPARED_QUERY, UpstreamListener

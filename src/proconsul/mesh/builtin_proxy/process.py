@@ -10,8 +10,8 @@ import time
 from typing import Any
 from urllib.parse import parse_qsl
 
-from proconsul.cli.client import ApiError, Client
 from proconsul.cli.mesh.proxy_lookup import SIDECAR_KIND
+from proconsul.client import ApiError, Client
 from proconsul.config.goflags import Parsed
 from proconsul.interfaces.http.profiler import Profiler
 from proconsul.mesh.builtin_proxy.agent_api import AgentApi

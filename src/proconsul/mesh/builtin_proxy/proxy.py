@@ -8,8 +8,7 @@ from dataclasses import replace
 from functools import partial
 from typing import Any
 
-from proconsul.cli.client import ApiError
-from proconsul.cli.errors import CommandError
+from proconsul.client import ApiError
 from proconsul.mesh.builtin_proxy.agent_api import AgentApi
 from proconsul.mesh.builtin_proxy.certificates import Certificates
 from proconsul.mesh.builtin_proxy.config import ProxyConfig, UpstreamListener, from_registration
@@ -20,6 +19,7 @@ from proconsul.net.stream import PushStream
 from proconsul.runtime.scope import TaskScope
 from proconsul.telemetry.metrics import Metrics
 from proconsul.util.address import Address, host_port
+from proconsul.util.command_errors import CommandError
 
 log = logging.getLogger("proconsul.proxy")
 

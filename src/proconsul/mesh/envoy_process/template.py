@@ -11,10 +11,10 @@ import operator
 from collections.abc import Mapping
 from typing import Any
 
-from proconsul.cli.errors import error_prefix
 from proconsul.config.sockaddr_template import Function, render
 from proconsul.mesh.envoy.api_v2 import translated, translated_cluster
 from proconsul.mesh.envoy_process.bootstrap import AGENT_CLUSTER, Bootstrap
+from proconsul.util.command_errors import error_prefix
 
 TEMPLATE_SETTING = "envoy_bootstrap_json_tpl"
 _FUNCTIONS: Mapping[str, Function] = {

@@ -9,8 +9,8 @@ from typing import Any
 import pytest
 
 from proconsul.cli.acl import support as s
-from proconsul.cli.errors import CommandError
 from proconsul.cli.main import main
+from proconsul.util.command_errors import CommandError
 from tests.unit.cli.cli_support import fake_agent
 
 

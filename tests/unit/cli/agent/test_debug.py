@@ -11,7 +11,7 @@ from typing import Any
 import pytest
 
 from proconsul.cli.agent import debug
-from proconsul.cli.errors import CommandError
+from proconsul.util.command_errors import CommandError
 
 
 class Agent:

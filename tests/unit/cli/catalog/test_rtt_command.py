@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import pytest
 
-from proconsul.cli.client import Client
 from proconsul.cli.main import main
+from proconsul.client import Client
 
 
 @pytest.mark.parametrize("arguments", ["wEB dB", "-wan wEB.dc1 dB.dc1"])

@@ -10,8 +10,8 @@ from typing import Any
 
 import pytest
 
-from proconsul.cli.client import Client
 from proconsul.cli.main import main
+from proconsul.client import Client
 from proconsul.dev.ports import free_port
 from proconsul.domain.acl import types as t
 from proconsul.domain.catalog import types as c

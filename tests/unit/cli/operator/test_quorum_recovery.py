@@ -10,7 +10,6 @@ from unittest.mock import Mock
 
 import pytest
 
-from proconsul.cli.errors import CommandError
 from proconsul.cli.machine.recover_quorum import restart
 from proconsul.cli.main import main
 from proconsul.domain.errors import DomainError
@@ -19,6 +18,7 @@ from proconsul.domain.operator.quorum_recovery import check_recovery
 from proconsul.domain.operator.standing import COPIED, EMPTY, ListedServer, ServerReport
 from proconsul.host import system as host
 from proconsul.raft.store import LmdbStore
+from proconsul.util.command_errors import CommandError
 
 VOTERS = tuple(ListedServer(name, f"{name}:8300") for name in ("s1", "s2", "s3"))
 

@@ -17,10 +17,9 @@ from unittest.mock import Mock
 import pytest
 from msgspec.structs import replace
 
-from proconsul.cli.client import ApiError
-from proconsul.cli.errors import CommandError
 from proconsul.cli.machine.services import _register
 from proconsul.cli.main import main
+from proconsul.client import ApiError
 from proconsul.config.load import load_config
 from proconsul.config.sockaddr import Interface
 from proconsul.config.sockaddr_functions import expand
@@ -34,6 +33,7 @@ from proconsul.host.services import definition
 from proconsul.host.setup import credentials, services, this_machine
 from proconsul.host.setup.spec import make_plan
 from proconsul.runtime import atomic_file
+from proconsul.util.command_errors import CommandError
 from tests.support.enrolment_support import ROOT, Cluster, started_primary
 from tests.support.waiting import until
 

@@ -8,8 +8,8 @@ from pathlib import Path
 import pytest
 
 from proconsul.app.socket_directory import prepare_socket
-from proconsul.cli.client import AgentAbsentError, ApiError, Client, ConnectionSettings
 from proconsul.cli.tokens import with_guarded_token
+from proconsul.client import AgentAbsentError, ApiError, Client, ConnectionSettings
 from proconsul.host import texts
 from proconsul.host.setup import sockets, upgrade
 from proconsul.util import socket_paths

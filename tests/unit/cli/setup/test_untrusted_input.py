@@ -18,11 +18,10 @@ from hypothesis import strategies as st
 from msgspec.structs import asdict, replace
 
 from proconsul.cli import tokens
-from proconsul.cli.client import ApiError, Client, ConnectionSettings
 from proconsul.cli.command import err, out, out_bytes
-from proconsul.cli.errors import CommandError
 from proconsul.cli.main import load_command, main
 from proconsul.cli.privileges import as_user
+from proconsul.client import ApiError, Client, ConnectionSettings
 from proconsul.config.goflags import parse
 from proconsul.config.sources import parse_object
 from proconsul.domain.enrolment.invitations import InvitationLine
@@ -36,6 +35,7 @@ from proconsul.host import texts
 from proconsul.host.setup.server_identity import ServerIdentity
 from proconsul.host.setup.spec import HOST_DNS, make_plan
 from proconsul.runtime import regular_file
+from proconsul.util.command_errors import CommandError
 from proconsul.util.errors import ProconsulError
 from tests.support.enrolment_support import Cluster, applicant, started_primary
 

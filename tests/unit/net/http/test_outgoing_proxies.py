@@ -12,7 +12,7 @@ from pathlib import Path
 import pytest
 
 from proconsul.agent.checks.network import ProbeError, http_probe
-from proconsul.cli.client import Client, ConnectionSettings
+from proconsul.client import Client, ConnectionSettings
 from proconsul.net import trust
 from proconsul.util.gourl import parse_url, proxy_for
 from tests.support.blocking import run_blocking

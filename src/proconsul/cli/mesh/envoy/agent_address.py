@@ -5,12 +5,12 @@ from __future__ import annotations
 import os
 import sys
 
-from proconsul.cli.client import ApiError, Client
 from proconsul.cli.command import err
-from proconsul.cli.errors import CommandError
+from proconsul.client import ApiError, Client
 from proconsul.config.goflags import Flag, Parsed, string_flag
 from proconsul.mesh.envoy_process.bootstrap import AgentAddress, resolved
 from proconsul.net import trust
+from proconsul.util.command_errors import CommandError
 from proconsul.util.defaults import GRPC_PORT
 
 

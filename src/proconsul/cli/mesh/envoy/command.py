@@ -11,9 +11,7 @@ from collections.abc import Mapping
 from dataclasses import replace
 from typing import Any
 
-from proconsul.cli.client import ApiError, Client
 from proconsul.cli.command import CLIENT_FLAGS, NAMESPACE_FLAG, Command, connect, out
-from proconsul.cli.errors import CommandError, error_prefix
 from proconsul.cli.mesh.envoy.agent_address import (
     find_grpc_address,
     grpc_flags,
@@ -35,6 +33,7 @@ from proconsul.cli.mesh.proxy_lookup import (
     sidecar_id,
 )
 from proconsul.cli.startup_retry import WAIT_FLAG, StartupRetry
+from proconsul.client import ApiError, Client
 from proconsul.config.goflags import Flag, Parsed, bool_flag, int_flag, string_flag
 from proconsul.mesh.envoy.settings import Settings
 from proconsul.mesh.envoy_process.bootstrap import (
@@ -56,6 +55,7 @@ from proconsul.mesh.envoy_process.template import TEMPLATE_SETTING, from_templat
 from proconsul.net import trust
 from proconsul.util import socket_paths, unsupported
 from proconsul.util.address import host_port
+from proconsul.util.command_errors import CommandError, error_prefix
 from proconsul.util.errors import ProconsulError
 
 GATEWAY_KINDS = {

@@ -11,8 +11,8 @@ from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from typing import Any
 
-from proconsul.cli.errors import CommandError
 from proconsul.config import sockaddr_functions
+from proconsul.util.command_errors import CommandError
 
 GATEWAY_PORT = 8443
 

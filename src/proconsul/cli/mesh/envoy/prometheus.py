@@ -6,9 +6,9 @@ from collections.abc import Mapping
 from dataclasses import dataclass
 from typing import Any
 
-from proconsul.cli.errors import CommandError
 from proconsul.config.goflags import Parsed, string_flag
 from proconsul.net.trust import read_authorities
+from proconsul.util.command_errors import CommandError
 
 PROMETHEUS_FLAGS = (
     string_flag(

@@ -11,19 +11,18 @@ import json
 import os
 import re
 import socket
-import sys
 from collections.abc import Iterator, Mapping
-from contextlib import closing, contextmanager, nullcontext, suppress
-from typing import IO, TYPE_CHECKING, Any, NamedTuple
+from contextlib import closing, contextmanager, suppress
+from typing import IO, TYPE_CHECKING, Any
 from urllib.parse import quote, urlencode
 
-from proconsul.cli.errors import CommandError, error_prefix, os_reason
-from proconsul.config.goflags import Parsed, parse_bool
+from proconsul.client.errors import TOKEN_MISSING, AgentAbsentError, ApiError
+from proconsul.client.settings import ConnectionSettings
 from proconsul.util import socket_paths
-from proconsul.util.defaults import CONFIG_DIRECTORY, HTTP_PORT, MANAGEMENT_TOKEN_FILE
+from proconsul.util.command_errors import error_prefix, os_reason
+from proconsul.util.defaults import CONFIG_DIRECTORY
 from proconsul.util.errors import ConfigError
 from proconsul.util.gourl import parse_url, proxy_for
-from proconsul.util.unsupported import PARTITIONS
 
 if TYPE_CHECKING:
     import ssl
@@ -32,129 +31,6 @@ Query = Mapping[str, Any]
 """URL parameters. A list gives the same parameter several times."""
 
 _READ_BYTES = 256 * 1024
-DEFAULT_ADDRESS = f"127.0.0.1:{HTTP_PORT}"
-TOKEN_MISSING = (
-    "No token was given, and ACLs need one: set CONSUL_HTTP_TOKEN. After `proconsul setup`, the first\n"
-    f"server has one in {CONFIG_DIRECTORY}/{MANAGEMENT_TOKEN_FILE}, and `proconsul acl recover` replaces it."
-)
-
-
-class ApiError(CommandError):
-    """The agent could not be reached, or did not answer 200. It also has the class of the agent's error."""
-
-    def __init__(self, text: str, status: int = 0, index: int = 0, body: str = "") -> None:
-        self.args = (text,)
-        self.status = status
-        self.body = body
-        self.index = index
-        """The index from which a blocking query continues after a 404."""
-
-
-class AgentAbsentError(ApiError):
-    """Nothing listens at the agent's address."""
-
-
-class ConnectionSettings(NamedTuple):
-    """How to reach the agent, and the options of its requests."""
-
-    address: str = DEFAULT_ADDRESS
-    scheme: str = "http"
-    """http, https or unix (then `address` is a path)."""
-    token: str = ""
-    ca_file: str = ""
-    ca_path: str = ""
-    client_cert: str = ""
-    client_key: str = ""
-    tls_server_name: str = ""
-    verify: bool = True
-    basic_auth: str = ""
-    datacenter: str = ""
-    stale: bool = False
-    namespace: str = ""
-    timeout_s: float | None = None
-    """The limit for each operation on the socket."""
-    listening_user: str = ""
-    """The only local user who may get the token. Anybody can listen at the port while the agent is down."""
-
-    def has_expected_listener(self, connected: socket.socket | None = None) -> bool:
-        """Returns False if `listening_user` is set, and does not own the port or the connected socket."""
-        if not self.listening_user:
-            return True
-        from proconsul.runtime.listeners import is_port_of, is_socket_of
-
-        if self.scheme == "unix":
-            return connected is None or is_socket_of(self.listening_user, connected)
-        return is_port_of(self.listening_user, int(self.address.rpartition(":")[2]))
-
-    # typing_extensions, for `override`, would take longer to load than the rest of a command.
-    def __repr__(self) -> str:  # type: ignore[explicit-override]
-        """Leaves out the secrets."""
-        return f"Settings({self.scheme}://{self.address})"
-
-
-def settings_from(parsed: Parsed) -> ConnectionSettings:
-    """Returns the settings. Flags override the environment. Raises CommandError."""
-    env = os.environ
-
-    def pick(flag: str, *variables: str) -> str:
-        if flag in parsed.given:
-            return str(parsed.given[flag])
-        return next((env[v] for v in variables if env.get(v)), "")
-
-    if (partition := pick("partition", "CONSUL_PARTITION")) not in {"", "default"}:
-        raise CommandError(f'Invalid partition "{partition}": {PARTITIONS}')
-    address = pick("http-addr", "PROCONSUL_HTTP_ADDR", "PROCONSUL", "CONSUL_HTTP_ADDR")
-    scheme = "https" if _env_bool("CONSUL_HTTP_SSL", False) else "http"
-    prefix, separator, rest = (address or DEFAULT_ADDRESS).partition("://")
-    if separator:
-        if prefix not in ("http", "https", "unix"):
-            raise CommandError(
-                f"Error connecting to Consul agent: Unknown protocol scheme: {prefix}"
-            )
-        scheme = "https" if scheme == "https" and prefix == "http" else prefix
-        address = rest
-    else:
-        address = prefix
-    return ConnectionSettings(
-        address=address if scheme == "unix" else address.rstrip("/"),
-        scheme=scheme,
-        token=_token(parsed, env.get("CONSUL_HTTP_TOKEN", "")),
-        ca_file=pick("ca-file", "CONSUL_CACERT"),
-        ca_path=pick("ca-path", "CONSUL_CAPATH"),
-        client_cert=pick("client-cert", "CONSUL_CLIENT_CERT"),
-        client_key=pick("client-key", "CONSUL_CLIENT_KEY"),
-        tls_server_name=pick("tls-server-name", "CONSUL_TLS_SERVER_NAME"),
-        verify=_env_bool("CONSUL_HTTP_SSL_VERIFY", True),
-        basic_auth=env.get("CONSUL_HTTP_AUTH", ""),
-        datacenter=parsed.given.get("datacenter", ""),
-        stale=parsed.given.get("stale", False),
-        namespace=parsed.given.get("namespace", "") or env.get("CONSUL_NAMESPACE", ""),
-    )
-
-
-def _env_bool(name: str, default: bool) -> bool:
-    try:
-        return parse_bool(os.environ.get(name, ""))
-    except ValueError:
-        return default
-
-
-def _token(parsed: Parsed, from_environment: str) -> str:
-    """Flags come before the environment, and within each a file comes first."""
-    path = parsed.given.get("token-file")
-    if not path and not parsed.given.get("token"):
-        path = os.environ.get("CONSUL_HTTP_TOKEN_FILE")
-    if path:
-        try:
-            with nullcontext(sys.stdin) if path == "-" else open(path, encoding="utf-8") as file:
-                text = file.read().strip()
-        except OSError as error:
-            raise CommandError(
-                f"Error connecting to Consul agent: Error loading token file: {error.strerror}"
-            ) from None
-        if text:
-            return text
-    return str(parsed.given.get("token", "") or from_environment)
 
 
 class Client:

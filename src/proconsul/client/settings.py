@@ -1,0 +1,134 @@
+"""How to reach an agent. The environment variables are those of Consul's `api` package."""
+
+from __future__ import annotations
+
+import os
+import socket
+import sys
+from contextlib import nullcontext
+from typing import NamedTuple, TypedDict, Unpack
+
+from proconsul.client.errors import SettingsError
+from proconsul.util.defaults import HTTP_PORT
+from proconsul.util.gobool import parse_bool
+from proconsul.util.unsupported import PARTITIONS
+
+DEFAULT_ADDRESS = f"127.0.0.1:{HTTP_PORT}"
+
+
+class ConnectionSettings(NamedTuple):
+    """How to reach the agent, and the options of its requests."""
+
+    address: str = DEFAULT_ADDRESS
+    scheme: str = "http"
+    """http, https or unix (then `address` is a path)."""
+    token: str = ""
+    ca_file: str = ""
+    ca_path: str = ""
+    client_cert: str = ""
+    client_key: str = ""
+    tls_server_name: str = ""
+    verify: bool = True
+    basic_auth: str = ""
+    datacenter: str = ""
+    stale: bool = False
+    namespace: str = ""
+    timeout_s: float | None = None
+    """The limit for each operation on the socket."""
+    listening_user: str = ""
+    """The only local user who may get the token. Anybody can listen at the port while the agent is down."""
+
+    def has_expected_listener(self, connected: socket.socket | None = None) -> bool:
+        """Returns False if `listening_user` is set, and does not own the port or the connected socket."""
+        if not self.listening_user:
+            return True
+        from proconsul.runtime.listeners import is_port_of, is_socket_of
+
+        if self.scheme == "unix":
+            return connected is None or is_socket_of(self.listening_user, connected)
+        return is_port_of(self.listening_user, int(self.address.rpartition(":")[2]))
+
+    # typing_extensions, for `override`, would take longer to load than the rest of a command.
+    def __repr__(self) -> str:  # type: ignore[explicit-override]
+        """Leaves out the secrets."""
+        return f"Settings({self.scheme}://{self.address})"
+
+
+class Overrides(TypedDict, total=False):
+    """The settings that a program can give in place of the environment's."""
+
+    token: str
+    token_file: str
+    ca_file: str
+    ca_path: str
+    client_cert: str
+    client_key: str
+    tls_server_name: str
+    verify: bool
+    basic_auth: str
+    datacenter: str
+    stale: bool
+    namespace: str
+    partition: str
+    timeout_s: float | None
+
+
+def read_settings(address: str | None = None, **given: Unpack[Overrides]) -> ConnectionSettings:
+    """Returns the settings of the environment, overridden by the arguments. Raises `SettingsError`."""
+    if unknown := given.keys() - Overrides.__optional_keys__:
+        known = ", ".join(sorted(Overrides.__optional_keys__))
+        raise TypeError(f"unknown setting {min(unknown)!r}: use one of {known}")
+    if (partition := given.get("partition", _variable("CONSUL_PARTITION"))) not in {"", "default"}:
+        raise SettingsError(f'Invalid partition "{partition}": {PARTITIONS}')
+    if address is None:
+        address = _variable("PROCONSUL_HTTP_ADDR", "PROCONSUL", "CONSUL_HTTP_ADDR")
+    scheme, address = _split_address(address or DEFAULT_ADDRESS)
+    return ConnectionSettings(
+        address=address,
+        scheme=scheme,
+        token=_read_token(given),
+        ca_file=given.get("ca_file", _variable("CONSUL_CACERT")),
+        ca_path=given.get("ca_path", _variable("CONSUL_CAPATH")),
+        client_cert=given.get("client_cert", _variable("CONSUL_CLIENT_CERT")),
+        client_key=given.get("client_key", _variable("CONSUL_CLIENT_KEY")),
+        tls_server_name=given.get("tls_server_name", _variable("CONSUL_TLS_SERVER_NAME")),
+        verify=given.get("verify", parse_bool(_variable("CONSUL_HTTP_SSL_VERIFY")) is not False),
+        basic_auth=given.get("basic_auth", _variable("CONSUL_HTTP_AUTH")),
+        datacenter=given.get("datacenter", ""),
+        stale=given.get("stale", False),
+        namespace=given.get("namespace") or _variable("CONSUL_NAMESPACE"),
+        timeout_s=given.get("timeout_s"),
+    )
+
+
+def _variable(*names: str) -> str:
+    """Returns the value of the first of these environment variables that is not empty."""
+    return next((os.environ[name] for name in names if os.environ.get(name)), "")
+
+
+def _split_address(text: str) -> tuple[str, str]:
+    """Returns the scheme and the rest. As in Consul, CONSUL_HTTP_SSL also overrides "http://"."""
+    scheme, address = text.split("://", 1) if "://" in text else ("http", text)
+    if scheme not in {"http", "https", "unix"}:
+        raise SettingsError(f"Error connecting to Consul agent: Unknown protocol scheme: {scheme}")
+    if scheme == "http" and parse_bool(_variable("CONSUL_HTTP_SSL")):
+        scheme = "https"
+    return scheme, address if scheme == "unix" else address.rstrip("/")
+
+
+def _read_token(given: Overrides) -> str:
+    """Returns the token. Arguments come before the environment, and within each a file comes first."""
+    path = given.get("token_file")
+    if not path and "token" not in given:
+        path = _variable("CONSUL_HTTP_TOKEN_FILE")
+    if path:
+        try:
+            with nullcontext(sys.stdin) if path == "-" else open(path, encoding="utf-8") as file:
+                text = file.read().strip()
+        except OSError as error:
+            raise SettingsError(
+                f"Error connecting to Consul agent: Error loading token file: {error.strerror}"
+            ) from None
+        if text:
+            return text
+    return given.get("token", _variable("CONSUL_HTTP_TOKEN"))
