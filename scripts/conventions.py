@@ -1,0 +1,157 @@
+"""Checks the conventions of docs/architecture.md for which ruff has no rule. `make lint` runs it.
+
+It only reads syntax trees. The rules for imports are contracts in pyproject.toml.
+"""
+
+from __future__ import annotations
+
+import ast
+import re
+import sys
+from collections.abc import Iterable, Iterator
+from pathlib import Path
+from typing import NamedTuple
+
+ROOT = Path(__file__).parents[1]
+FOLDERS = ("src", "scripts", "bench", "packaging", "tests")
+PACKAGE = "src/proconsul/"
+API_USERS = tuple(
+    f"{PACKAGE}{folder}/" for folder in ("cli", "host", "migration", "mesh/builtin_proxy")
+)
+"""The folders that must reach an agent through the methods of `proconsul.client`."""
+
+STANDARD_TERMS = {
+    "credible": "authorized",
+    "vouch": "verify",
+    "vouched": "verified",
+    "vouches": "verifies",
+    "patience": "timeout",
+    "vetting": "ACL filtering",
+}
+_WORD = re.compile(r"[A-Z]?[a-z]+|[A-Z]+(?![a-z])")
+_FAILURE_NAME = re.compile(r"(^|_)(why_\w+|(refusal|objection|complaint|obstacle|problem)(_of)?)$")
+_FAILURE_DOCSTRING = re.compile(r"(Returns |Says )?([Ww]hy|[Tt]he reason|[Ww]hat is wrong)\b")
+
+Function = ast.FunctionDef | ast.AsyncFunctionDef
+
+
+class Violation(NamedTuple):
+    path: str
+    line: int
+    message: str
+
+
+def find_violations(sources: Iterable[tuple[str, str]]) -> Iterator[Violation]:
+    """Checks modules, each given as its path from the root of the checkout and its text."""
+    class_paths: dict[str, str] = {}
+    for path, text in sources:
+        if _is_generated(text):
+            continue
+        module = ast.parse(text, path)
+        for statement in _statements(module):
+            for message in _check_statement(statement, in_package=path.startswith(PACKAGE)):
+                yield Violation(path, statement.lineno, message)
+        if path.startswith(PACKAGE):
+            yield from _duplicate_classes(path, module, class_paths)
+        if path.startswith(API_USERS):
+            yield from _url_literals(path, text)
+
+
+def _is_generated(text: str) -> bool:
+    return "do not edit" in text[:400].lower()
+
+
+def _statements(node: ast.AST) -> Iterator[ast.stmt]:
+    """Yields all nested statements. It is much faster than `ast.walk`, which visits expressions too."""
+    for block in ("body", "handlers", "cases", "orelse", "finalbody"):
+        for child in getattr(node, block, ()):
+            if isinstance(child, ast.stmt):
+                yield child
+            yield from _statements(child)
+
+
+def _check_statement(statement: ast.stmt, *, in_package: bool) -> Iterator[str]:
+    if _is_packed(statement):
+        yield "bind one name in each statement, unless it swaps values"
+    if not in_package:
+        return
+    if isinstance(statement, Function) and _returns_failure_as_string(statement):
+        yield f"{statement.name} returns a failure as a string: raise, or return `Refusal | None`"
+    for word in _WORD.findall(_defined_name(statement)):
+        if standard := STANDARD_TERMS.get(word.lower()):
+            yield f'write "{standard}" instead of "{word}"'
+
+
+def _is_packed(statement: ast.stmt) -> bool:
+    """Returns True for `a, b = x, y`, unless one of the values reads the target of another."""
+    match statement:
+        case ast.Assign(targets=[ast.Tuple(targets)], value=ast.Tuple(values)):
+            if any(isinstance(item, ast.Starred) for item in targets + values):
+                return False
+            names = [ast.unparse(target) for target in targets]
+            return not any(
+                ast.unparse(part) in names[:position] + names[position + 1 :]
+                for position, value in enumerate(values)
+                for part in ast.walk(value)
+            )
+    return False
+
+
+def _returns_failure_as_string(function: Function) -> bool:
+    """Returns True if the name or the docstring promises a reason, and the string may be absent."""
+    if function.returns is None:
+        return False
+    docstring = ast.get_docstring(function, clean=False) or ""
+    if not (_FAILURE_NAME.search(function.name) or _FAILURE_DOCSTRING.match(docstring)):
+        return False
+    annotation = ast.unparse(function.returns)
+    results = [node.value for node in _statements(function) if isinstance(node, ast.Return)]
+    return annotation == "str | None" or (annotation == "str" and any(map(_may_be_empty, results)))
+
+
+def _may_be_empty(expression: ast.expr | None) -> bool:
+    match expression:
+        case ast.Constant("") | ast.Call(func=ast.Name("next"), args=[_, ast.Constant("")]):
+            return True
+        case ast.IfExp(body=first, orelse=second):
+            return _may_be_empty(first) or _may_be_empty(second)
+    return False
+
+
+def _defined_name(statement: ast.stmt) -> str:
+    match statement:
+        case ast.FunctionDef(name) | ast.AsyncFunctionDef(name) | ast.ClassDef(name):
+            return name
+        case ast.Assign(targets=[target]) | ast.AnnAssign(target=target):
+            return getattr(target, "id", "") or getattr(target, "attr", "")
+    return ""
+
+
+def _duplicate_classes(path: str, module: ast.Module, seen: dict[str, str]) -> Iterator[Violation]:
+    """Yields the public classes whose names are in `seen`, and adds the others with their path."""
+    for node in module.body:
+        if isinstance(node, ast.ClassDef) and not node.name.startswith("_"):
+            first_path = seen.setdefault(node.name, path)
+            if first_path != path:
+                message = f"rename {node.name}: {first_path} has a class of that name"
+                yield Violation(path, node.lineno, message)
+
+
+def _url_literals(path: str, text: str) -> Iterator[Violation]:
+    for number, line in enumerate(text.splitlines(), start=1):
+        if "/v1/" in line:
+            yield Violation(path, number, "call a method of proconsul.client instead of a path")
+
+
+def main() -> int:
+    """Prints the violations of the whole checkout. Returns the exit status."""
+    paths = sorted(path for folder in FOLDERS for path in (ROOT / folder).rglob("*.py"))
+    sources = ((str(path.relative_to(ROOT)), path.read_text(encoding="utf-8")) for path in paths)
+    violations = list(find_violations(sources))
+    for violation in violations:
+        print(f"{violation.path}:{violation.line}: {violation.message}")
+    return 1 if violations else 0
+
+
+if __name__ == "__main__":
+    sys.exit(main())
