@@ -10,13 +10,13 @@ from collections.abc import Sequence
 from contextlib import closing
 from typing import Any, NamedTuple
 
-from proconsul.cli.operator.keyring import new_gossip_key
 from proconsul.cluster import tls_files
 from proconsul.domain.enrolment.agent_ca import AgentName, Issued
 from proconsul.domain.enrolment.invitations import InvitationLine
 from proconsul.domain.enrolment.machines import Applicant
 from proconsul.enrolment.client import enrol
 from proconsul.pki import agent_ca
+from proconsul.pki.gossip_keys import new_gossip_key
 from scripts.references.routes import Operation, areas
 from tests.interop.acl_support import MASTER, acl_ready, acls, call, call_json
 from tests.interop.agent_support import OURS, STEADY, Agents, until

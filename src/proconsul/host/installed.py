@@ -10,9 +10,8 @@ from proconsul.agent.tokens import AgentTokenKind, AgentTokens
 from proconsul.client import AgentAbsentError, Client, ConnectionSettings
 from proconsul.client.settings import read_settings
 from proconsul.config.load import load_config
+from proconsul.host import sockets, texts
 from proconsul.host import system as host
-from proconsul.host import texts
-from proconsul.host.setup import sockets
 from proconsul.host.setup.spec import config_directory
 from proconsul.host.stamp import Stamp
 from proconsul.settings.agent import AgentConfig

@@ -16,8 +16,8 @@ from collections.abc import Iterator
 from contextlib import AbstractContextManager, contextmanager, nullcontext, suppress
 from pathlib import Path
 
-from proconsul.cli.privileges import as_user
 from proconsul.config import sockaddr
+from proconsul.host.privileges import as_user
 from proconsul.host.texts import (
     CONFIG_DIRECTORY,
     DATA_DIRECTORY,

@@ -219,7 +219,7 @@ def _sockets(patch: pytest.MonkeyPatch) -> None:
     _replace(patch, socket, "getaddrinfo", lambda process, *a, **_: process.host.resolve(*a))
     patch.setattr("proconsul.host.system.check_port", _nothing)
     # A simulated machine has neither Unix sockets nor other users, so its commands use the ports.
-    patch.setattr("proconsul.host.setup.sockets.write_setting", _nothing)
+    patch.setattr("proconsul.host.sockets.write_setting", _nothing)
     patch.setattr("proconsul.host.installed.Installed.lacks_sockets", _nothing)
     patch.setattr("proconsul.host.status.inspection.users_at", lambda _: set())
     patch.setattr("proconsul.net.dns_server._Datagrams", lambda *_: SimpleNamespace(close=_nothing))

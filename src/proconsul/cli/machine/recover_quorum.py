@@ -14,7 +14,6 @@ import msgspec
 
 from proconsul.cli.command import columnize, command, out
 from proconsul.cli.machine.support import DIR_FLAG, directory_of, machine_errors
-from proconsul.cli.privileges import as_owner_of_raft
 from proconsul.client import ApiError
 from proconsul.config.goflags import Parsed, bool_flag, string_flag
 from proconsul.domain.base import prepared
@@ -23,6 +22,7 @@ from proconsul.domain.operator.standing import ServerReport
 from proconsul.host import system as host
 from proconsul.host import texts
 from proconsul.host.installed import Installed
+from proconsul.host.privileges import as_owner_of_raft
 from proconsul.host.setup.spec import config_directory
 from proconsul.raft.recovery import last_members
 from proconsul.raft.snapshots import FileSnapshotStore

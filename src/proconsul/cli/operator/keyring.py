@@ -2,9 +2,7 @@
 
 from __future__ import annotations
 
-import base64
 import json
-import secrets
 from collections.abc import Callable
 from contextlib import suppress
 from functools import partial
@@ -14,6 +12,7 @@ from proconsul.cli.command import CLIENT_FLAGS, command, connect, err, out
 from proconsul.client import Client
 from proconsul.config.goflags import Parsed, bool_flag, int_flag, string_flag
 from proconsul.domain.error_decoder import SilentMembersError
+from proconsul.pki.gossip_keys import new_gossip_key
 from proconsul.util.command_errors import CommandError, error_prefix
 
 RELAY_FACTOR_MAX = 5
@@ -107,11 +106,6 @@ def _reach_all(request: Callable[[], Any]) -> Any:
         with suppress(SilentMembersError):
             return request()
     return request()
-
-
-def new_gossip_key() -> str:
-    """Returns a random key for AES-256, in base64."""
-    return base64.b64encode(secrets.token_bytes(32)).decode()
 
 
 def _change(client: Client, action: str, key: str, query: dict[str, str]) -> None:

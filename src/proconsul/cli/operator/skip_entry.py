@@ -9,12 +9,12 @@ from pathlib import Path
 from typing import Any
 
 from proconsul.cli.command import columnize, command, out
-from proconsul.cli.privileges import as_owner_of_raft
 from proconsul.config.goflags import Parsed, bool_flag, string_flag, uint_flag
 from proconsul.domain.base import bytes_of, decode
 from proconsul.domain.log.guard import Guard
 from proconsul.domain.log.messages import IGNORE_UNKNOWN_TYPE_FLAG, MessageType
 from proconsul.domain.mesh.config_entries.messages import open_request
+from proconsul.host.privileges import as_owner_of_raft
 from proconsul.raft.core.types import RaftError, RaftOutput
 from proconsul.raft.snapshots import FileSnapshotStore
 from proconsul.raft.store import LmdbStore

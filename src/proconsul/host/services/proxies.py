@@ -10,13 +10,12 @@ from proconsul.agent.tokens import AgentTokenKind
 from proconsul.cli.command import out
 from proconsul.domain.api.json_decode import decode_service_definition
 from proconsul.domain.enrolment.machines import GATEWAY_SERVICE
+from proconsul.host import sockets, texts
 from proconsul.host import system as host
-from proconsul.host import texts
 from proconsul.host.drain import hooks, waiting
 from proconsul.host.drain.instance import Instance
 from proconsul.host.installed import Installed
 from proconsul.host.services import sidecar
-from proconsul.host.setup import sockets
 from proconsul.util.command_errors import CommandError
 
 

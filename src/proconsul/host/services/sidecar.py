@@ -4,11 +4,10 @@ from __future__ import annotations
 
 from pathlib import Path
 
+from proconsul.host import sockets, texts
 from proconsul.host import system as host
-from proconsul.host import texts
 from proconsul.host.installed import Installed
 from proconsul.host.services.definition import Definition
-from proconsul.host.setup import sockets
 
 
 def unit_of(service_id: str) -> str:

@@ -14,7 +14,6 @@ from pathlib import Path
 from msgspec.structs import replace
 
 from proconsul.cli.command import out
-from proconsul.cli.operator.keyring import new_gossip_key
 from proconsul.cluster import membership_file, tls_files
 from proconsul.domain.enrolment.agent_ca import AgentName
 from proconsul.domain.enrolment.invitations import InvitationLine
@@ -30,10 +29,11 @@ from proconsul.domain.errors import EnrolmentRefusedError
 from proconsul.domain.federation.membership import Membership
 from proconsul.enrolment.client import NoServerReachedError, enrol
 from proconsul.host import system as host
-from proconsul.host.setup.spec import Plan
+from proconsul.host.setup.spec import MachineSpec
 from proconsul.host.texts import Datacenter
 from proconsul.pki import agent_ca
 from proconsul.pki.certificates import facts_of, key_pem_of, load_key
+from proconsul.pki.gossip_keys import new_gossip_key
 from proconsul.pki.token_claims import sign_claim
 from proconsul.runtime import atomic_file, regular_file
 from proconsul.util import defaults
@@ -45,7 +45,7 @@ PENDING_KEY_FILE = "join-key.pem"
 
 @dataclass(frozen=True, slots=True, repr=False)
 class Credentials:
-    """What a machine needs besides its plan."""
+    """What a machine needs besides its spec."""
 
     datacenter: Datacenter
     is_first_server: bool
@@ -64,27 +64,27 @@ def new_token() -> str:
     return str(uuid.uuid4())
 
 
-def create(plan: Plan) -> Credentials:
+def create(spec: MachineSpec) -> Credentials:
     """Returns new credentials for the first server of a federation."""
-    name = AgentName(plan.datacenter, plan.machine.name, True, (plan.machine.address,))
+    name = AgentName(spec.datacenter, spec.machine.name, True, (spec.machine.address,))
     return Credentials(
-        Datacenter(plan.datacenter, plan.datacenter),
+        Datacenter(spec.datacenter, spec.datacenter),
         is_first_server=True,
         gossip_keys=[new_gossip_key()],
-        tokens={kind: new_token() for kind in token_kinds(plan.roles)},
-        write_certificate=partial(tls_files.create_first, name=name, roles=plan.roles),
+        tokens={kind: new_token() for kind in token_kinds(spec.roles)},
+        write_certificate=partial(tls_files.create_first, name=name, roles=spec.roles),
         management_token=new_token(),
     )
 
 
-def redeem(plan: Plan, invitation: InvitationLine, gossip_port: int) -> Credentials:
+def redeem(spec: MachineSpec, invitation: InvitationLine, gossip_port: int) -> Credentials:
     """Enrols the machine. Raises `ProconsulError`; the key then stays only if a server may know it."""
-    pending = plan.config / PENDING_KEY_FILE
+    pending = spec.config / PENDING_KEY_FILE
     if is_new := not pending.exists():
         atomic_file.write(pending, agent_ca.new_key())
     key = pending.read_text(encoding="utf-8")
     try:
-        enrolment = asyncio.run(enrol(invitation, _applicant(plan, key, gossip_port), plan.via))
+        enrolment = asyncio.run(enrol(invitation, _applicant(spec, key, gossip_port), spec.via))
     except (EnrolmentRefusedError, NoServerReachedError):
         if is_new:
             pending.unlink()
@@ -95,30 +95,30 @@ def redeem(plan: Plan, invitation: InvitationLine, gossip_port: int) -> Credenti
             f"The new certificate {fault}: correct the clock of this machine or of the servers of"
             f" {enrolment.primary_datacenter}, and repeat the command"
         )
-    if not (enrolment.retry_join or enrolment.bootstrap_expect or plan.snapshot or plan.saved):
+    if not (enrolment.retry_join or enrolment.bootstrap_expect or spec.snapshot or spec.saved):
         out(
             f"==> Warning: the primary knows no address in {enrolment.datacenter}, so this agent will find"
             " nobody. Run `proconsul setup -via ADDRESS` with the address of a server"
         )
-    return _enrolled(plan, key, enrolment, is_new_machine=True)
+    return _enrolled(spec, key, enrolment, is_new_machine=True)
 
 
-def change_roles(plan: Plan, invitation: InvitationLine, gossip_port: int) -> Credentials:
+def change_roles(spec: MachineSpec, invitation: InvitationLine, gossip_port: int) -> Credentials:
     """Enrols the machine's present key with the planned roles. Raises `ProconsulError`, `OSError`."""
-    with host.as_owner(plan.directory):
-        (certificate, key) = read_identity(plan.data)
-        known = membership_file.read(plan.data)
-    applicant = _applicant(plan, key, gossip_port)
+    with host.as_owner(spec.directory):
+        (certificate, key) = read_identity(spec.data)
+        known = membership_file.read(spec.data)
+    applicant = _applicant(spec, key, gossip_port)
     proof = sign_claim(applicant.role_claim(invitation.secret), certificate, key)
-    enrolment = asyncio.run(enrol(invitation, replace(applicant, proof=proof), plan.via))
+    enrolment = asyncio.run(enrol(invitation, replace(applicant, proof=proof), spec.via))
     founders = (
         0
-        if (plan.data / "raft").exists() and enrolment.bootstrap_expect == 1
+        if (spec.data / "raft").exists() and enrolment.bootstrap_expect == 1
         else enrolment.bootstrap_expect
     )
     record = known.merged(Membership.decode(enrolment.membership or {}))
     return _enrolled(
-        plan,
+        spec,
         key,
         replace(enrolment, membership=record.encode(), bootstrap_expect=founders),
         is_new_machine=False,
@@ -132,28 +132,30 @@ def read_identity(data_dir: Path) -> tuple[str, str]:
     return "".join(chain), key_pem_of(load_key(both))
 
 
-def has_raft_state(plan: Plan) -> bool:
+def has_raft_state(spec: MachineSpec) -> bool:
     """Returns True if the machine has the state of a server."""
-    if not (plan.data / "raft").exists():
+    if not (spec.data / "raft").exists():
         return False
     from proconsul.host.setup import saved_state  # it loads the whole state store
 
-    with host.as_owner(plan.directory):
-        return saved_state.has_raft_state(plan.data)
+    with host.as_owner(spec.directory):
+        return saved_state.has_raft_state(spec.data)
 
 
-def _applicant(plan: Plan, key: str, gossip_port: int) -> Applicant:
-    own = plan.machine
-    brings_state = plan.snapshot or (plan.data / "raft").exists()
-    state = STARTS_EMPTY if plan.starts_empty else "" if brings_state else NEEDS_STATE
+def _applicant(spec: MachineSpec, key: str, gossip_port: int) -> Applicant:
+    own = spec.machine
+    brings_state = spec.snapshot or (spec.data / "raft").exists()
+    state = STARTS_EMPTY if spec.starts_empty else "" if brings_state else NEEDS_STATE
     return Applicant(
-        own.name, plan.roles, (own.address, gossip_port), agent_ca.signing_request(key), state
+        own.name, spec.roles, (own.address, gossip_port), agent_ca.signing_request(key), state
     )
 
 
-def _enrolled(plan: Plan, key: str, enrolment: Enrolment, *, is_new_machine: bool) -> Credentials:
+def _enrolled(
+    spec: MachineSpec, key: str, enrolment: Enrolment, *, is_new_machine: bool
+) -> Credentials:
     fields = {
-        "Datacenter": enrolment.datacenter == plan.datacenter,
+        "Datacenter": enrolment.datacenter == spec.datacenter,
         "GossipKeys": bool(enrolment.gossip_keys),
     }
     require_valid("the enrolment", fields)
@@ -171,7 +173,7 @@ def _enrolled(plan: Plan, key: str, enrolment: Enrolment, *, is_new_machine: boo
         datacenter,
         is_first,
         enrolment.gossip_keys,
-        {kind: enrolment.tokens[kind] for kind in token_kinds(plan.roles)},
+        {kind: enrolment.tokens[kind] for kind in token_kinds(spec.roles)},
         install,
         is_new_machine=is_new_machine,
     )

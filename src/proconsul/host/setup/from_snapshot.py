@@ -14,7 +14,6 @@ from dataclasses import replace
 from pathlib import Path
 
 from proconsul.cli.command import out
-from proconsul.cli.operator.keyring import new_gossip_key
 from proconsul.cli.snapshot.sources import open_snapshot
 from proconsul.config.goflags import Parsed
 from proconsul.config.merge import merge
@@ -38,10 +37,11 @@ from proconsul.host.setup import credentials, server_identity
 from proconsul.host.setup.credentials import Credentials, new_token
 from proconsul.host.setup.saved_state import SavedState
 from proconsul.host.setup.server_identity import ServerIdentity
-from proconsul.host.setup.spec import Plan
+from proconsul.host.setup.spec import MachineSpec
 from proconsul.host.setup.survivors import Route, Search, Survivor, credible
 from proconsul.host.texts import GATEWAY_TOKEN_FILE, SECRETS_FILE, Datacenter
 from proconsul.mesh.ca.restore import recorded_commands
+from proconsul.pki.gossip_keys import new_gossip_key
 from proconsul.server.replication.fingerprint import federation_fingerprint
 from proconsul.settings.agent import AgentConfig
 from proconsul.util import defaults
@@ -53,28 +53,28 @@ from proconsul.wire.raft import RaftPeer, Suffrage
 class Rebuild:
     """Rebuilds one server. Its methods raise `CommandError`, `ProconsulError` and `OSError`."""
 
-    def __init__(self, plan: Plan, parsed: Parsed, config: AgentConfig) -> None:
+    def __init__(self, spec: MachineSpec, parsed: Parsed, config: AgentConfig) -> None:
         """Reads the snapshot. `config` is the server's future configuration."""
-        self._plan = plan
+        self._spec = spec
         self._config = config
         self._force = parsed["force"]
-        self._domain = plan.invitation.domain if plan.invitation else config.domain.rstrip(".")
-        with open_snapshot(parsed, plan.snapshot) as file:
+        self._domain = spec.invitation.domain if spec.invitation else config.domain.rstrip(".")
+        with open_snapshot(parsed, spec.snapshot) as file:
             self._saved = SavedState(file)
-        if (owner := self._saved.datacenter()) not in ("", plan.datacenter):
+        if (owner := self._saved.datacenter()) not in ("", spec.datacenter):
             remedy = (
-                f"use an invitation to {owner}" if plan.invitation else f"add -datacenter {owner}"
+                f"use an invitation to {owner}" if spec.invitation else f"add -datacenter {owner}"
             )
             raise CommandError(f"The snapshot is of {owner}: {remedy}")
-        self._has_key = not plan.invitation and (plan.data / defaults.AGENT_CERT_FILE).exists()
+        self._has_key = not spec.invitation and (spec.data / defaults.AGENT_CERT_FILE).exists()
         self._parent = Lineage()
 
     def prepare(self) -> Credentials:
         """Finds the server's identity, asks the survivors, and merges all into the state in memory."""
-        plan = self._plan
+        spec = self._spec
         saved = self._saved
-        line = self._plan.invitation
-        enrolled = credentials.redeem(plan, line, self._config.ports.serf_lan) if line else None
+        line = self._spec.invitation
+        enrolled = credentials.redeem(spec, line, self._config.ports.serf_lan) if line else None
         identity = self._identity(enrolled)
         survivors = self._ask_survivors(identity)
         identity = identity.knowing(*(row.record for row in survivors if row.record))
@@ -91,21 +91,21 @@ class Rebuild:
         record = identity.record
         keys = self._gossip_keys(survivors, enrolled)
         # An invitation brings the primary's copy.
-        awaited = set() if enrolled else saved.datacenters(record) - heard - {plan.datacenter}
+        awaited = set() if enrolled else saved.datacenters(record) - heard - {spec.datacenter}
         self._amend(record, keys, sorted(awaited))
-        self._parent = latest_lineage(record, plan.datacenter)
+        self._parent = latest_lineage(record, spec.datacenter)
         return self._credentials(identity, keys, enrolled)
 
     def write_state(self) -> None:
         """Writes Raft's directory. Call it last, since a server with state is not set up again."""
         address = host_port(self._config.addresses.rpc_advertise)
         server = RaftPeer(Suffrage.VOTER, resolve_node_id(self._config), address)
-        self._saved.install(self._plan.data, server, self._parent)
+        self._saved.install(self._spec.data, server, self._parent)
 
     def _credentials(
         self, identity: ServerIdentity, keys: GossipKeys, enrolled: Credentials | None
     ) -> Credentials:
-        name = self._plan.datacenter
+        name = self._spec.datacenter
         saved = self._saved
         primary = saved.primary(identity.record)
         fields = {
@@ -128,28 +128,28 @@ class Rebuild:
         )
 
     def _identity(self, enrolled: Credentials | None) -> ServerIdentity:
-        plan = self._plan
+        spec = self._spec
         saved = self._saved
         if enrolled:
             return self._with_snapshot(ServerIdentity.written_by(enrolled.write_certificate))
         if self._has_key:
-            with host.as_owner(plan.directory):
-                own = ServerIdentity.read(plan.data)
-            return server_identity.continued(self._with_snapshot(own), plan, saved, self._domain)
+            with host.as_owner(spec.directory):
+                own = ServerIdentity.read(spec.data)
+            return server_identity.continued(self._with_snapshot(own), spec, saved, self._domain)
         if (signer := saved.ca.signer(saved.record.trust.signing_root)) is None:
             raise CommandError(f"The snapshot has no key of the agents' CA. {self._invite()}")
-        return server_identity.enrolled_by(signer, plan, saved.record, self._domain)
+        return server_identity.enrolled_by(signer, spec, saved.record, self._domain)
 
     def _with_snapshot(self, identity: ServerIdentity) -> ServerIdentity:
         if not identity.is_related(self._saved):
             raise CommandError(
                 "The snapshot is of another federation than this machine's certificate or invitation."
-                f" Choose another snapshot, or move {self._plan.data} away and leave -join out"
+                f" Choose another snapshot, or move {self._spec.data} away and leave -join out"
             )
         return identity.knowing(self._saved.record)
 
     def _search(self, identity: ServerIdentity) -> Search:
-        plan = self._plan
+        spec = self._spec
         record = identity.record
         known = federation_fingerprint(self._saved.store)
         federation = RolesResponse(
@@ -157,16 +157,16 @@ class Rebuild:
         )
         rows = (identity.row,) if identity.row else ()
         hello = Hello(
-            plan.datacenter, plan.machine.name, federation, rows, "", record.latest_endorsements()
+            spec.datacenter, spec.machine.name, federation, rows, "", record.latest_endorsements()
         )
         return Search(identity.tls(), hello, self._domain)
 
     def _ask_survivors(self, identity: ServerIdentity) -> list[Survivor]:
-        plan = self._plan
+        spec = self._spec
         record = identity.record
         search = self._search(identity)
         found = asyncio.run(search.ask(self._routes(record), Membership()))
-        reached = {plan.datacenter, *(row.route.datacenter for row in found)}
+        reached = {spec.datacenter, *(row.route.datacenter for row in found)}
         for route, reason in sorted(search.failures.items()):
             if route.datacenter not in reached:
                 out(f"==> Did not reach {route.describe()}: {reason}")
@@ -174,19 +174,19 @@ class Rebuild:
 
     def _routes(self, record: Membership) -> set[Route]:
         """A gateway that has kept running still routes, although its datacenter has no servers."""
-        plan = self._plan
+        spec = self._spec
         saved = self._saved
-        servers = (*saved.servers(), *(plan.invitation.servers if plan.invitation else ()))
-        routes = {Route(plan.datacenter, address) for address in servers}
-        nearby = (*saved.gateways(record, plan.datacenter, wan=False), *plan.via)
-        for name in saved.datacenters(record).union(plan.via_datacenters):
+        servers = (*saved.servers(), *(spec.invitation.servers if spec.invitation else ()))
+        routes = {Route(spec.datacenter, address) for address in servers}
+        nearby = (*saved.gateways(record, spec.datacenter, wan=False), *spec.via)
+        for name in saved.datacenters(record).union(spec.via_datacenters):
             gateways = (*nearby, *self._gateways_to(name, record))
             routes.update(Route(name, address) for address in gateways)
         return routes
 
     def _gateways_to(self, datacenter: str, record: Membership) -> list[Address]:
         """Returns its gateways and those of relays. A spoke of the snapshot's time may have links now."""
-        hops = record.roles.topology.next_hops(self._plan.datacenter, datacenter)
+        hops = record.roles.topology.next_hops(self._spec.datacenter, datacenter)
         names = dict.fromkeys((datacenter, *hops))
         found = (at for name in names for at in self._saved.gateways(record, name, wan=True))
         return list(filter(syntax.is_address, found))
@@ -195,7 +195,7 @@ class Rebuild:
         self, identity: ServerIdentity, survivors: Sequence[Survivor], *, is_enrolled: bool
     ) -> None:
         """Raises `CommandError` if the server would supersede later data, or would be locked out."""
-        name = self._plan.datacenter
+        name = self._spec.datacenter
         primary = self._saved.primary(identity.record)
         for row in survivors:
             if row.route.datacenter == name and row.has_state:
@@ -240,15 +240,15 @@ class Rebuild:
         """The snapshot cannot know which of the others were removed since."""
         choice = " or ".join(f"`proconsul federation promote -force {name}`" for name in others)
         return (
-            f"If `proconsul federation status` in another datacenter names {self._plan.datacenter} as the"
+            f"If `proconsul federation status` in another datacenter names {self._spec.datacenter} as the"
             f" primary, first run {choice} there. {self._invite()}. If you have removed"
             f" {' and '.join(others)} from the federation, add -force instead"
         )
 
     def _invite(self) -> str:
-        roles = "".join(f"-role {role} " for role in self._plan.roles)
+        roles = "".join(f"-role {role} " for role in self._spec.roles)
         return (
-            f"Run `proconsul federation invite {roles}{self._plan.datacenter}` in the primary, and repeat"
+            f"Run `proconsul federation invite {roles}{self._spec.datacenter}` in the primary, and repeat"
             " this command with -join"
         )
 
@@ -270,16 +270,16 @@ class Rebuild:
         return GossipKeys(stored.keys or (new_gossip_key(),), stored.since_ns)
 
     def _own_gossip_keys(self) -> tuple[str, ...]:
-        if not (path := self._plan.data / keyring_file.LAN_FILE).exists():
+        if not (path := self._spec.data / keyring_file.LAN_FILE).exists():
             return ()
-        with host.as_owner(self._plan.directory):
+        with host.as_owner(self._spec.directory):
             keyring = keyring_file.load(path, None, "LAN")
         return tuple(b64encode(key).decode() for key in keyring.keys) if keyring else ()
 
     def _tokens(self) -> dict[str, str]:
         """The same key keeps its tokens. The primary creates all missing ones when the agent starts."""
-        config = self._plan.config
-        kinds = token_kinds(self._plan.roles)
+        config = self._spec.config
+        kinds = token_kinds(self._spec.roles)
         kept: dict[str, str] = {}
         if self._has_key and (config / SECRETS_FILE).exists():
             secrets = merge(read_paths([str(config / SECRETS_FILE)], "", []))
@@ -287,13 +287,13 @@ class Rebuild:
         if self._has_key and (file := Path(config, GATEWAY_TOKEN_FILE)).exists():
             kept[GATEWAY] = file.read_text(encoding="utf-8").strip()
         if self._has_key:
-            with host.as_owner(self._plan.directory):
-                kept |= token_file.read(self._plan.data).secrets
+            with host.as_owner(self._spec.directory):
+                kept |= token_file.read(self._spec.data).secrets
         return {kind: kept.get(kind) or new_token() for kind in kinds}
 
     def _amend(self, record: Membership, keys: GossipKeys, awaited: Sequence[str]) -> None:
         saved = self._saved
-        own = self._plan.machine
+        own = self._spec.machine
         agents = {row.node: row.address for row in saved.agents() if row.address != own.address}
         rows = {
             GOSSIP_KEYS.key(): GOSSIP_KEYS.encode(keys),

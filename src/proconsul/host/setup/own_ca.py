@@ -12,13 +12,13 @@ from collections.abc import Callable, Sequence
 from pathlib import Path
 
 from proconsul.cli.command import err, out
-from proconsul.cli.operator.keyring import new_gossip_key
 from proconsul.config.goflags import Parsed
 from proconsul.host import system as host
 from proconsul.host import texts
 from proconsul.host.setup.credentials import new_token
 from proconsul.host.texts import Datacenter, Machine
 from proconsul.pki import certs
+from proconsul.pki.gossip_keys import new_gossip_key
 from proconsul.util.command_errors import CommandError
 
 _LABEL = re.compile(r"[A-Za-z0-9]([A-Za-z0-9-]{0,61}[A-Za-z0-9])?")

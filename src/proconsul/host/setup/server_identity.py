@@ -22,7 +22,7 @@ from proconsul.domain.federation.membership import (
 )
 from proconsul.host.setup.credentials import read_identity
 from proconsul.host.setup.saved_state import SavedState
-from proconsul.host.setup.spec import Plan
+from proconsul.host.setup.spec import MachineSpec
 from proconsul.net.tls_config import TlsConfig, TlsContexts
 from proconsul.pki import agent_ca
 from proconsul.pki.agent_proofs import claims_of
@@ -110,12 +110,14 @@ def _ending(machines: list[ListedMachine], reason: str) -> Membership:
     )
 
 
-def continued(own: ServerIdentity, plan: Plan, saved: SavedState, domain: str) -> ServerIdentity:
+def continued(
+    own: ServerIdentity, spec: MachineSpec, saved: SavedState, domain: str
+) -> ServerIdentity:
     """Keeps the key. If possible it gets a new certificate, since the files may be from an old backup."""
     held = claims_of(own.issued.certificate).name
-    if (held.datacenter, held.node, held.is_server) != (plan.datacenter, plan.machine.name, True):
+    if (held.datacenter, held.node, held.is_server) != (spec.datacenter, spec.machine.name, True):
         raise CommandError(
-            f"The certificate in {plan.data} is that of {held.node} in {held.datacenter}: give that"
+            f"The certificate in {spec.data} is that of {held.node} in {held.datacenter}: give that"
             " server's -datacenter and -node, or move the directory away"
         )
     trust = own.record.trust
@@ -124,14 +126,16 @@ def continued(own: ServerIdentity, plan: Plan, saved: SavedState, domain: str) -
         return own
     request = agent_ca.signing_request(own.key)
     ttl_s = AgentCaSection().cert_ttl_s
-    chain = agent_ca.sign_agent(signer, _name(plan), domain, request, datetime.now(UTC), ttl_s)
+    chain = agent_ca.sign_agent(signer, _name(spec), domain, request, datetime.now(UTC), ttl_s)
     return replace(own, issued=Issued(chain, trust.bundle))
 
 
-def enrolled_by(signer: Signer, plan: Plan, record: Membership, domain: str) -> ServerIdentity:
+def enrolled_by(
+    signer: Signer, spec: MachineSpec, record: Membership, domain: str
+) -> ServerIdentity:
     """Enrols a new key with the snapshot's signer. Survivors accept that only from a primary."""
     return ServerIdentity.written_by(
-        lambda path: tls_files.enrol_offline(path, _name(plan), plan.roles, signer, record, domain)
+        lambda path: tls_files.enrol_offline(path, _name(spec), spec.roles, signer, record, domain)
     )
 
 
@@ -139,5 +143,5 @@ def _issuers(certificates: str) -> set[x509.Name]:
     return {each.issuer for each in x509.load_pem_x509_certificates(certificates.encode())}
 
 
-def _name(plan: Plan) -> AgentName:
-    return AgentName(plan.datacenter, plan.machine.name, True, (plan.machine.address,))
+def _name(spec: MachineSpec) -> AgentName:
+    return AgentName(spec.datacenter, spec.machine.name, True, (spec.machine.address,))

@@ -11,7 +11,6 @@ from contextlib import suppress
 from dataclasses import dataclass, replace
 from pathlib import Path
 
-from proconsul.cli.mesh.envoy.gateway_addresses import can_bind, parse_address
 from proconsul.config import sockaddr, sockaddr_functions
 from proconsul.config.goflags import Parsed
 from proconsul.config.merge import Merged, merge
@@ -26,6 +25,7 @@ from proconsul.domain.enrolment.machines import CLIENT, GATEWAY, NODE_NAME, ROLE
 from proconsul.host import system as host
 from proconsul.host import texts, units
 from proconsul.host.stamp import Stamp
+from proconsul.mesh.envoy_process.gateway_addresses import can_bind, parse_address
 from proconsul.util.address import Address, host_port
 from proconsul.util.command_errors import CommandError, error_prefix, file_errors
 from proconsul.util.defaults import BACKUP_DIRECTORY, DOMAIN
@@ -36,7 +36,7 @@ SNAPSHOTS = "snapshots"
 
 
 @dataclass(frozen=True, slots=True)
-class Plan:
+class MachineSpec:
     """What this machine is to become."""
 
     machine: texts.Machine
@@ -103,7 +103,7 @@ def written_settings(config: Path) -> Merged:
     return merge(read_paths([str(config / texts.AGENT_FILE)], "", []))
 
 
-def make_plan(parsed: Parsed) -> Plan:
+def make_plan(parsed: Parsed) -> MachineSpec:
     """Reads the invitation and fills in the defaults. Raises `CommandError`, `ProconsulError`."""
     directory = Path(parsed["dir"]).absolute() if parsed["dir"] else None
     host.check_directories(config_directory(directory), directory)
@@ -135,7 +135,7 @@ def make_plan(parsed: Parsed) -> Plan:
         known = written_settings(texts.CONFIG_DIRECTORY).get("domain") if saved else DOMAIN
         if invitation.domain not in (DOMAIN, known):
             declined += (HOST_DNS,)  # With "com", a server would receive the host's other lookups.
-    return Plan(
+    return MachineSpec(
         texts.Machine(name, address, SERVER in roles),
         datacenter,
         roles,

@@ -12,9 +12,9 @@ from pathlib import Path
 
 from proconsul.cli.command import err, out
 from proconsul.domain.enrolment.machines import GATEWAY
+from proconsul.host import sockets, texts, units
 from proconsul.host import system as host
-from proconsul.host import texts, units
-from proconsul.host.setup import services, sockets
+from proconsul.host.setup import services
 from proconsul.host.stamp import Stamp
 from proconsul.host.texts import GATEWAY_UNIT, GATEWAY_USER, USER
 from proconsul.runtime import atomic_file

@@ -13,7 +13,6 @@ from pathlib import Path
 from typing import Any
 
 from proconsul.agent.tokens import AgentTokenKind
-from proconsul.cli.mesh.envoy.gateway_addresses import can_bind
 from proconsul.cli.reports import decode_report
 from proconsul.client import ApiError
 from proconsul.client.sync import Query
@@ -34,12 +33,12 @@ from proconsul.domain.operator import incidents
 from proconsul.domain.operator.scheduled_snapshots import parse_name
 from proconsul.federation.status.blame import HEALTH
 from proconsul.federation.status.status_report import FederationStatus
+from proconsul.host import sockets, texts, units
 from proconsul.host import system as host
-from proconsul.host import texts, units
 from proconsul.host.installed import Installed
 from proconsul.host.services import definition, service_options, service_tokens, sidecar
 from proconsul.host.services.definition import LOOPBACK, Definition, Upstream
-from proconsul.host.setup import sockets
+from proconsul.mesh.envoy_process.gateway_addresses import can_bind
 from proconsul.peering.status.report import DEGRADED, PeerRow
 from proconsul.pki.certificates import facts_of
 from proconsul.runtime import regular_file

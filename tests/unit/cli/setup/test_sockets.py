@@ -10,8 +10,8 @@ import pytest
 from proconsul.app.socket_directory import prepare_socket
 from proconsul.cli.tokens import with_guarded_token
 from proconsul.client import AgentAbsentError, ApiError, Client, ConnectionSettings
-from proconsul.host import texts
-from proconsul.host.setup import sockets, upgrade
+from proconsul.host import sockets, texts
+from proconsul.host.setup import upgrade
 from proconsul.util import socket_paths
 from proconsul.util.errors import ConfigError
 

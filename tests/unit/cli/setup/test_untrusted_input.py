@@ -20,7 +20,6 @@ from msgspec.structs import asdict, replace
 from proconsul.cli import tokens
 from proconsul.cli.command import err, out, out_bytes
 from proconsul.cli.main import load_command, main
-from proconsul.cli.privileges import as_user
 from proconsul.client import ApiError, Client, ConnectionSettings
 from proconsul.config.goflags import parse
 from proconsul.config.sources import parse_object
@@ -32,6 +31,7 @@ from proconsul.enrolment.validation import check_enrolment
 from proconsul.gossip import keyring_file
 from proconsul.host import system as host
 from proconsul.host import texts
+from proconsul.host.privileges import as_user
 from proconsul.host.setup.server_identity import ServerIdentity
 from proconsul.host.setup.spec import HOST_DNS, make_plan
 from proconsul.runtime import regular_file

@@ -17,12 +17,6 @@ from proconsul.cli.mesh.envoy.agent_address import (
     grpc_flags,
     read_agent_authorities,
 )
-from proconsul.cli.mesh.envoy.gateway_addresses import (
-    AddressFlag,
-    bind_config,
-    parse_address,
-    parse_named_address,
-)
 from proconsul.cli.mesh.envoy.prometheus import PROMETHEUS_FLAGS, parse_prometheus_flags
 from proconsul.cli.mesh.proxy_lookup import (
     SIDECAR_KIND,
@@ -49,6 +43,12 @@ from proconsul.mesh.envoy_process.bootstrap import (
     reported_version,
     resolved,
     with_quick_drain,
+)
+from proconsul.mesh.envoy_process.gateway_addresses import (
+    AddressFlag,
+    bind_config,
+    parse_address,
+    parse_named_address,
 )
 from proconsul.mesh.envoy_process.settings import configured
 from proconsul.mesh.envoy_process.template import TEMPLATE_SETTING, from_template

@@ -17,9 +17,9 @@ from typing_extensions import override
 from proconsul.cli import startup_retry
 from proconsul.cli.main import main
 from proconsul.cli.mesh.envoy import command as connect_envoy
-from proconsul.cli.mesh.envoy.gateway_addresses import AddressFlag, parse_address
 from proconsul.client import Client
 from proconsul.mesh.envoy_process.bootstrap import envoy_argv, find_envoy
+from proconsul.mesh.envoy_process.gateway_addresses import AddressFlag, parse_address
 from proconsul.util.errors import ProconsulError
 from tests.support.certs import TestAuthority
 

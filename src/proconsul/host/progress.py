@@ -1,0 +1,6 @@
+"""The callback by which long operations on this machine inform their caller."""
+
+from collections.abc import Callable
+
+Progress = Callable[[str], None]
+"""Receives one message for the operator. A command passes the function that prints a line."""
