@@ -15,8 +15,9 @@ from proconsul.cli.command import (
     wants_json,
 )
 from proconsul.cli.reports import decode_report
-from proconsul.cli.snapshot.sources import STORE_FLAGS, locate
+from proconsul.cli.snapshot.sources import STORE_FLAGS, store_options
 from proconsul.config.goflags import Parsed
+from proconsul.server.scheduled_snapshots.locations import locate
 from proconsul.util.command_errors import CommandError, UsageError, error_prefix
 from proconsul.util.goduration import format_duration
 
@@ -76,7 +77,7 @@ def list_all(parsed: Parsed) -> None:
     as_json = wants_json(parsed)
     if len(parsed.args) > 1:
         raise UsageError(f"Too many arguments (expected at most 1, got {len(parsed.args)})")
-    schedule = locate(parsed, "".join(parsed.args))
+    schedule = locate("".join(parsed.args), store_options(parsed))
     try:
         sizes = open_store(schedule).sizes()
     except StoreError as error:  # the remedies of a directory are meant for a server

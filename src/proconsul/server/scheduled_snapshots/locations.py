@@ -1,0 +1,94 @@
+"""Finds snapshots in directories and in S3, without an agent."""
+
+from __future__ import annotations
+
+import os
+import tempfile
+from collections.abc import Iterator
+from contextlib import contextmanager
+from pathlib import Path
+from typing import TYPE_CHECKING, BinaryIO, NamedTuple
+
+from proconsul.util.command_errors import CommandError, error_prefix, file_errors
+from proconsul.util.defaults import CONFIG_DIRECTORY
+from proconsul.util.errors import ProconsulError
+
+if TYPE_CHECKING:
+    from proconsul.settings.snapshots import S3Settings, SnapshotSchedule
+
+
+class StoreOptions(NamedTuple):
+    """Where the settings of a store come from."""
+
+    config_paths: tuple[str, ...] = ()
+    """Files and directories with `snapshot_agent`. The default is the agent's usual directory."""
+    s3_endpoint: str = ""
+    s3_region: str = ""
+    """Both override the configuration, unless they are empty."""
+
+
+@contextmanager
+def open_location(location: str, options: StoreOptions) -> Iterator[BinaryIO]:
+    """Opens the snapshot in a file or at `s3://BUCKET/KEY`. Raises `CommandError`."""
+    is_remote = location.startswith("s3://")
+    with file_errors("Error opening snapshot file", location):
+        file = tempfile.TemporaryFile() if is_remote else Path(location).open("rb")  # noqa: SIM115 - closed below
+    with file:
+        if is_remote:
+            from proconsul.server.scheduled_snapshots.s3 import S3Store
+
+            folder, _, name = location.rpartition("/")
+            if not name or not folder.startswith("s3://"):
+                raise CommandError("Name one snapshot. `proconsul snapshot list` shows them")
+            with error_prefix("Error downloading snapshot", ProconsulError, OSError):
+                S3Store(_bucket(options, folder)).download(name, file)
+                file.seek(0)
+        yield file
+
+
+def locate(location: str, options: StoreOptions) -> SnapshotSchedule:
+    """Returns the settings for a directory or S3 URL. "" is the configured one. Raises `CommandError`."""
+    from proconsul.settings.snapshots import SnapshotSchedule
+
+    if not location:
+        if (configured := _configured(options)) is None:
+            raise CommandError(
+                "Found no readable configuration with snapshot_agent: add -config-dir, or name a "
+                "directory or s3://BUCKET/PREFIX"
+            )
+        location = configured.location
+    if location.startswith("s3://"):
+        return SnapshotSchedule(s3=_bucket(options, location))
+    return SnapshotSchedule(path=location)
+
+
+def _bucket(options: StoreOptions, url: str) -> S3Settings:
+    """The configured endpoint and keys apply only to the configured bucket."""
+    from msgspec.structs import replace
+
+    from proconsul.settings.snapshots import S3Settings
+
+    bucket, _, prefix = url.removeprefix("s3://").partition("/")
+    configured = _configured(options)
+    s3 = configured.s3 if configured else None
+    if s3 is None or s3.s3_bucket != bucket:
+        s3 = S3Settings(bucket)
+    return replace(
+        s3,
+        s3_key_prefix=prefix,
+        s3_endpoint=options.s3_endpoint or s3.s3_endpoint,
+        s3_region=options.s3_region or s3.s3_region,
+    )
+
+
+def _configured(options: StoreOptions) -> SnapshotSchedule | None:
+    from proconsul.config import snapshot_agent
+    from proconsul.config.merge import merge
+    from proconsul.config.sources import read_paths
+
+    paths = list(options.config_paths)
+    if not paths and os.access(CONFIG_DIRECTORY, os.R_OK):
+        paths = [CONFIG_DIRECTORY]
+    with error_prefix("Error reading the configuration", ProconsulError):
+        merged = merge(read_paths(paths, "", []))
+        return None if merged.get("snapshot_agent") is None else snapshot_agent.read(merged)
