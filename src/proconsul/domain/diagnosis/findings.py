@@ -1,0 +1,163 @@
+"""A `Cause` declares something that can be wrong, and a `Finding` says where it was observed.
+
+Detection belongs to the features, and the rows of their JSON reports are views of findings.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Mapping
+from enum import StrEnum
+
+from msgspec import Struct
+from msgspec.structs import replace
+
+from proconsul.domain.federation.remedies import Remedy, Step, remedy_text
+
+DATACENTER = "{datacenter}"
+NODE = "{node}"
+PEER = "{peer}"
+SERVICE = "{service}"
+"""These placeholders in a declared remedy stand for the place of the finding."""
+_PLACEHOLDER = re.compile(r"\{([a-z_]+)\}")
+
+
+class Severity(StrEnum):
+    """How urgent a finding is, the most urgent first. The values are part of the JSON output."""
+
+    CRITICAL = "critical"
+    """Something does not work."""
+    UNKNOWN = "unknown"
+    """Something could not be checked."""
+    WARNING = "warning"
+    """Calls work, but with less redundancy, or only in part, which may be intended."""
+    NOTE = "note"
+
+    @property
+    def rank(self) -> int:
+        """The sort key, which is 0 for the most urgent severity."""
+        return list(Severity).index(self)
+
+
+class Component(StrEnum):
+    """The part that is at fault. The values are part of the JSON output."""
+
+    ACL = "acl"
+    AGENT = "agent"
+    BUNDLE = "bundle"
+    CERTIFICATE = "certificate"
+    CLOCK = "clock"
+    CONFIGURATION = "configuration"
+    DATACENTER = "datacenter"
+    """No single part is known to be at fault."""
+    GATEWAY = "gateway"
+    GOSSIP_KEY = "gossip-key"
+    INTENTIONS = "intentions"
+    LINK = "link"
+    MACHINE = "machine"
+    PROXY = "proxy"
+    REPLICATION = "replication"
+    SERVERS = "servers"
+    SERVICES = "services"
+    SNAPSHOTS = "snapshots"
+    STREAM = "stream"
+
+
+class Cause(Struct, frozen=True, eq=False):
+    """Something that can be wrong. Each is declared once in `causes`, so compare them with `is`."""
+
+    id: str
+    """It is unique and never changes."""
+    component: Component
+    severity: Severity
+    description: str
+    """One sentence for the reference."""
+    remedy: Remedy = ()
+    """Its strings may have placeholders such as `{node}`."""
+    follows_from: tuple[Cause, ...] = ()
+    """The causes that explain this one if they are found at the same place."""
+    reported_as: str = ""
+    """The name in reports, if a public report uses the ID of another cause for this one."""
+
+    @property
+    def code(self) -> str:
+        """The value of the field `Cause` in reports."""
+        return self.reported_as or self.id
+
+    def __repr__(self) -> str:
+        return f"Cause({self.id!r})"
+
+    def remedy_for(self, **values: str) -> Remedy:
+        """Returns the remedy with its placeholders filled. One without a value reads `<name>`."""
+        return tuple(_fill_step(step, values) for step in self.remedy)
+
+    def found(
+        self,
+        reason: str = "",
+        *,
+        datacenter: str = "",
+        node: str = "",
+        peer: str = "",
+        service: str = "",
+        depends_on: tuple[str, ...] = (),
+        remedy: Remedy | None = None,
+        severity: Severity | None = None,
+        values: Mapping[str, str] | None = None,
+    ) -> Finding:
+        """Returns a finding of this cause. The default `reason` is the description.
+
+        The place and `values` fill the declared remedy. Pass `remedy` only if the evidence selects other
+        steps, and `severity` only if it shows another effect, as when a second gateway takes the calls.
+        """
+        place = {"datacenter": datacenter, "node": node, "peer": peer, "service": service}
+        return Finding(
+            cause=self,
+            reason=reason or self.description,
+            remedy=self.remedy_for(**place, **(values or {})) if remedy is None else remedy,
+            severity=severity or self.severity,
+            depends_on=depends_on,
+            **place,
+        )
+
+
+class Finding(Struct, frozen=True, kw_only=True):
+    """One occurrence of a cause. A part of the place is empty if the finding is not limited to one."""
+
+    cause: Cause
+    reason: str
+    """What was observed, with names and addresses."""
+    remedy: Remedy
+    severity: Severity
+    datacenter: str = ""
+    node: str = ""
+    peer: str = ""
+    service: str = ""
+    depends_on: tuple[str, ...] = ()
+    """Other datacenters whose faults can explain it, such as the primary for a replica."""
+
+    @property
+    def advice(self) -> str:
+        """The remedy as text for operators."""
+        return remedy_text(self.remedy)
+
+
+def sentence(clause: str) -> str:
+    """Returns a reason or a remedy with a capital letter and a full stop. An empty one stays empty."""
+    if not clause:
+        return ""
+    return clause[0].upper() + clause[1:] + ("" if clause.endswith((".", "?")) else ".")
+
+
+def _fill_step(step: Step, values: Mapping[str, str]) -> Step:
+    def fill(template: str) -> str:
+        return _PLACEHOLDER.sub(lambda match: values.get(match[1]) or f"<{match[1]}>", template)
+
+    return replace(
+        step,
+        datacenter=fill(step.datacenter),
+        nodes=tuple(map(fill, step.nodes)),
+        argv=tuple(map(fill, step.argv)),
+        condition=fill(step.condition),
+        note=fill(step.note),
+        peer=fill(step.peer),
+    )
