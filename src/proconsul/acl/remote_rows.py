@@ -126,7 +126,7 @@ class RemoteRows:
     def __init__(
         self, settings: AclSettings, environment: Environment, *, may_be_disabled: bool
     ) -> None:
-        """With `may_be_disabled`, believe servers that say that ACLs are off. Client agents do."""
+        """With `may_be_disabled`, it trusts servers that say that ACLs are off. Client agents do."""
         self._settings = settings
         self._env = environment
         self.acl_datacenter = self._env.acl_datacenter

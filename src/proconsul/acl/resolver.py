@@ -49,7 +49,7 @@ class TokenResolver:
         *,
         may_be_disabled: bool = False,
     ) -> None:
-        """With `may_be_disabled`, believe servers that say that ACLs are off. Client agents do."""
+        """With `may_be_disabled`, it trusts servers that say that ACLs are off. Client agents do."""
         self.settings = settings
         self._source = source
         self._env = environment

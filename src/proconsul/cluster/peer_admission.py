@@ -74,11 +74,11 @@ class PeerAdmission:
             if record.revocation(Revoked.KEY, key_id):
                 return "is revoked"
             return "is not listed" if record.is_strict else ""
-        if not record.belongs(row, self.identity.datacenter):
+        if not record.is_active(row, self.identity.datacenter):
             return "is revoked"
         return "" if row.is_server == is_server else "is not listed in this role"
 
-    def ended_nodes(self, *, as_servers: bool = False) -> set[tuple[str, str]]:
+    def revoked_nodes(self, *, as_servers: bool = False) -> set[tuple[str, str]]:
         """Returns (datacenter, node) for each name whose machines are all revoked or removed.
 
         With `as_servers`, it also returns the names of machines that are not servers.
@@ -90,6 +90,6 @@ class PeerAdmission:
         held = {
             (row.datacenter, row.node)
             for row in rows
-            if self.record.belongs(row, own) and (row.is_server or not as_servers)
+            if self.record.is_active(row, own) and (row.is_server or not as_servers)
         }
         return {(row.datacenter, row.node) for row in rows} - held

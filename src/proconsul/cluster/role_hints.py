@@ -1,7 +1,7 @@
 """Notices in gossip that a server knows of a promotion, a removal or other servers (ADRs 22 and 38).
 
 Anybody with the gossip key can forge a tag, so a tag is only a reason to ask that server. The response is
-believed because we dialled the server and verified its certificate.
+trusted because we dialled the server and verified its certificate.
 """
 
 from __future__ import annotations

@@ -79,12 +79,12 @@ async def _commit(
             raise GrantRefusedError(str(error)) from None
     rows = [record.grant(owner, name).switched(is_active=is_active) for name in services]
     # A later grant must not make these secrets valid again.
-    ended = [
+    revocations = [
         Revocation(Revoked.TOKEN, token.id, context.unix_ns() // 10**9, "withdrawn")
         for token in context.membership.ledger.rows_of(machine)
         if service_of(token.kind) in services and not is_active
     ]
-    await context.membership.commit(*rows, *ended)
+    await context.membership.commit(*rows, *revocations)
     log.info(
         "%s service names: datacenter=%s node=%s services=%s",
         "granted" if is_active else "withdrew", machine.datacenter, machine.node, ",".join(services),

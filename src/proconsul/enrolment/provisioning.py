@@ -79,7 +79,7 @@ def sign(context: ServerContext, datacenter: str, applicant: Applicant) -> tuple
     key_id = key_id_of(load_certificate(chain))
     record = context.membership.refresh()
     earlier = (row for row in record.machines.values() if row.key_id == key_id)
-    if record.revocation(Revoked.KEY, key_id) or not all(map(record.belongs, earlier)):
+    if record.revocation(Revoked.KEY, key_id) or not all(map(record.is_active, earlier)):
         raise EnrolmentRefusedError(
             f"the key of {applicant.node} was revoked: delete join-key.pem in its configuration"
             " directory, and repeat this command"
@@ -246,7 +246,7 @@ async def provision(
     """Lists the machine and creates its tokens, unless an earlier attempt has done that."""
     row = await _add_to_record(context, machine, site.datacenter, invitation)
     secrets = await issue_tokens(context, row)
-    if not context.membership.current.belongs(row):
+    if not context.membership.current.is_active(row):
         raise EnrolmentRefusedError(f"{row.node} was revoked, or {row.datacenter} was removed")
     return Enrolment(
         datacenter=site.datacenter,

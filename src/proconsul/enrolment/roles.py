@@ -83,7 +83,7 @@ async def commit(
             context, datacenter, old.node, old.key_id, planned.roles,
             enrolment_id=old.enrolment_id, invitation=old.invitation, earliest_s=old.enrolled_s + 1,
         )  # fmt: skip
-        await membership.commit(row, *listing.ended_tokens(context, old, row))
+        await membership.commit(row, *listing.token_revocations(context, old, row))
         spent = f"{invitation}/{row.enrolment_id}"
         await membership.commit(
             Revocation(Revoked.INVITATION, spent, row.enrolled_s, "changed roles")

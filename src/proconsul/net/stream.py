@@ -45,12 +45,12 @@ class PeerInfo(Struct, frozen=True):
     """SHA-256 of the public key (hex), if the verified certificate is from the agents' managed CA."""
 
 
-Refusal: TypeAlias = Callable[[PeerInfo], str]
+PeerCheck: TypeAlias = Callable[[PeerInfo], str]
 """Describes a peer that is refused, such as "a machine that is revoked". Returns "" for any other."""
 
 
 def admit_all(_peer: PeerInfo) -> str:
-    """The `Refusal` that refuses nobody."""
+    """The `PeerCheck` that refuses nobody."""
     return ""
 
 

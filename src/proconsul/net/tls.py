@@ -17,7 +17,7 @@ from typing import cast
 from proconsul.domain.federation.server_names import URI_PREFIX
 from proconsul.net.buffer import ReceiveBuffer, StreamError, copy_error
 from proconsul.net.host_names import name_matches
-from proconsul.net.stream import PeerInfo, PushStream, Receiver, Refusal, admit_all
+from proconsul.net.stream import PeerCheck, PeerInfo, PushStream, Receiver, admit_all
 from proconsul.net.tls_config import filter_of, requested_name, withdrawal_of
 from proconsul.net.tls_errors import (
     TlsAlpnError,
@@ -119,7 +119,7 @@ class TlsStream:
         self.context = context
         self._is_withdrawn = withdrawal_of(context)
         self._filter = filter_of(context)
-        self._admitted_by: Refusal = admit_all
+        self._admitted_by: PeerCheck = admit_all
         self._head = b""
         self._record_left = 0
         """The received part of the next record's header, and how many bytes the current record lacks."""

@@ -18,7 +18,7 @@ from msgspec.structs import replace
 
 from proconsul.domain.federation.server_names import MEMBERSHIP_PROTOCOL
 from proconsul.net import trust
-from proconsul.net.stream import Refusal, admit_all
+from proconsul.net.stream import PeerCheck, admit_all
 from proconsul.settings.tls import Tls
 from proconsul.util.errors import ConfigError
 from proconsul.util.section import Section
@@ -100,7 +100,7 @@ class AutoTls(Section, frozen=True):
 class ServerFilter:
     """Decides which servers may be dialled. Open connections apply a new rule before their next byte."""
 
-    refusal: Refusal = admit_all
+    refusal: PeerCheck = admit_all
 
 
 class TlsContexts:

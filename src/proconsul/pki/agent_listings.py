@@ -63,7 +63,9 @@ def _encoded(public: ec.EllipticCurvePublicKey) -> str:
     return public.public_bytes(Encoding.X962, PublicFormat.CompressedPoint).hex()
 
 
-def vouched(record: Membership, rows: Membership, issuers: Container[str] | None) -> Membership:
+def verify_signatures(
+    record: Membership, rows: Membership, issuers: Container[str] | None
+) -> Membership:
     """Returns the trust and the machines in `rows` that a valid signer of `record` has signed.
 
     Only the signers of the datacenters in `issuers` count, or all if that is None. Endorsements lead from

@@ -82,7 +82,7 @@ def verify_request(
 ) -> tuple[AgentCertificate, KnownSigner | None]:
     """Checks that the sender has the key of its certificate. Raises `CertificateError`.
 
-    Also returns the signer that vouches for the certificate, at any time. If that is None, the claims
+    Also returns the signer that has issued the certificate, at any time. If that is None, the claims
     are unproven, except for the key.
     """
     chain = _load_chain(request.certificate)

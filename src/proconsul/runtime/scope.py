@@ -92,7 +92,7 @@ class TaskScope:
         if not task.cancelled() and (error := task.exception()) is not None:
             log.error("task %s failed: %r", task.get_name(), error, exc_info=error)
 
-    async def ended(self, timeout_s: float) -> None:
+    async def join(self, timeout_s: float) -> None:
         """Waits until all tasks have ended normally, at most for `timeout_s`."""
         if self._tasks:
             self._empty = asyncio.Event()  # `asyncio.wait` would take long for thousands of tasks

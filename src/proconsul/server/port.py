@@ -8,7 +8,7 @@ from functools import partial
 from typing import TYPE_CHECKING
 
 from proconsul.domain.errors import NoLeaderError
-from proconsul.net.stream import PushStream, Refusal
+from proconsul.net.stream import PeerCheck, PushStream
 from proconsul.net.tls_config import TlsContexts
 from proconsul.raft.node import RaftNode
 from proconsul.reads.tags import ConditionalReads
@@ -109,7 +109,7 @@ class ServerPort:
                 f"{bind_hint(error)} Change bind_addr or ports.server"
             ) from error
 
-    def refuse(self, refusal: Refusal) -> None:
+    def refuse(self, refusal: PeerCheck) -> None:
         """Replaces the rule by which peers are refused, also on open connections."""
         self._own.post(self._listener.admitted.refuse, refusal)
 

@@ -42,7 +42,7 @@ SHRUNK = {
     "a datacenter's first server is enrolled while the primary's clock is ahead": (
         "0 single single; remove dc2 +1; jump a1 100 +0; invite b5 server +5"
     ),
-    "a removed datacenter vouches for a retired root": (
+    "a removed datacenter endorses a retired root": (
         "0 single single single; remove dc3 +1; rotate +15; lose_disk dc1 0 +1"
     ),
     "the primary returns with a retired root, and knows no other datacenter": (

@@ -24,7 +24,7 @@ async def test_servers_that_join_together_are_examined_only_once_and_too_many_be
         )
         for _ in range(1000):
             bootstrapper.server_joined()
-        await scope.ended(10)
+        await scope.join(10)
         assert (len(looks), bootstrapper.waiting) == (1, True)
 
 

@@ -93,7 +93,7 @@ def _cells(row: MachineSummary) -> list[str]:
         keys,
         row.invitation,
         row.enrolled,
-        row.ended,
+        row.revoked,
         ",".join(row.services),
     ]
 

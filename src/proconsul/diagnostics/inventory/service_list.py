@@ -210,11 +210,11 @@ class _List:
 
         async with TaskScope(name) as scope:
             reading: asyncio.Task[ServiceDump | Exception] = scope.spawn("catalog", read())
-            await scope.ended(PING_S)
+            await scope.join(PING_S)
             while not reading.done():
                 await self._client.ping(name)
                 self._heard[name] = datetime.now(UTC).replace(microsecond=0)
-                await scope.ended(PING_S)
+                await scope.join(PING_S)
         if isinstance(result := reading.result(), Exception):
             raise result
         return result

@@ -23,7 +23,7 @@ def attested(record: Membership, datacenter: str) -> list[Generation]:
         if row.datacenter == datacenter
         and (machine := record.machines.get(row.id))
         and machine.is_server
-        and record.belongs(machine)
+        and record.is_active(machine)
     ]
 
 

@@ -31,7 +31,8 @@ class MachineSummary(GoStruct, frozen=True):
     invitation: str
     enrolled: str
     state: str
-    ended: str
+    revoked: str = field(name="Ended")
+    """When it was revoked or replaced."""
     services: tuple[str, ...] = ()
     """The granted names."""
 
@@ -79,7 +80,7 @@ def enrolments(record: Membership) -> list[list[ListedMachine]]:
         key=lambda rows: (
             rows[0].datacenter,
             rows[0].node,
-            any(map(record.belongs, rows)),
+            any(map(record.is_active, rows)),
             rows[0].enrolled_s,
         ),
     )
@@ -98,10 +99,10 @@ def summarize(
     record: Membership, rows: list[ListedMachine], services: Sequence[str] = ()
 ) -> MachineSummary:
     """Describes one result of `enrolments`."""
-    valid = list(filter(record.belongs, rows))
+    valid = list(filter(record.is_active, rows))
     row = (valid or rows)[0]
-    revoked = record.revocation(Revoked.KEY, row.key_id)
-    ended = revoked or record.revocation(Revoked.MACHINE, row.enrolment_id)
+    key_revocation = record.revocation(Revoked.KEY, row.key_id)
+    revocation = key_revocation or record.revocation(Revoked.MACHINE, row.enrolment_id)
     return MachineSummary(
         row.datacenter,
         row.node,
@@ -109,8 +110,8 @@ def summarize(
         tuple(other.key_id for other in valid or rows),
         row.invitation,
         _time(row.enrolled_s),
-        ACTIVE if valid else REVOKED if revoked else REPLACED if ended else REMOVED,
-        _time(ended.at_s if ended else 0),
+        ACTIVE if valid else REVOKED if key_revocation else REPLACED if revocation else REMOVED,
+        _time(revocation.at_s if revocation else 0),
         tuple(services),
     )
 

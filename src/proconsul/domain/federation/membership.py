@@ -321,7 +321,7 @@ class Membership(Struct, frozen=True):
         return UNLISTED_KEYS.id in self.revocations
 
     def valid_signers(self) -> list[KnownSigner]:
-        """Returns the signers that are neither retired nor revoked, and whose datacenter belongs."""
+        """Returns the signers that are neither retired nor revoked, and whose datacenter is a member."""
         signers = self.trust.revoking(self.roles.removed).pruned().signers
         return [
             row
@@ -335,7 +335,7 @@ class Membership(Struct, frozen=True):
         return tuple(rows[-ENDORSEMENTS_SHOWN:])
 
     def machine(self, datacenter: str, node: str, key_id: str) -> ListedMachine | None:
-        """Returns the row of a key under a name, whether or not it still belongs."""
+        """Returns the row of a key under a name, whether or not it is still active."""
         return self.machines.get(f"{datacenter}/{node.lower()}/{key_id}")
 
     def revocation(self, kind: Revoked, subject: str) -> Revocation | None:
@@ -357,19 +357,20 @@ class Membership(Struct, frozen=True):
     def replacement(self, datacenter: str, node: str, key_id: str) -> Revocation | None:
         """Returns the revocation of a machine if a successor has taken its name."""
         row = self.machine(datacenter, node, key_id)
-        ended = self.revocation(Revoked.MACHINE, row.enrolment_id) if row else None
+        revocation = self.revocation(Revoked.MACHINE, row.enrolment_id) if row else None
         return (
-            ended
-            if ended and (ended.reason == REPLACED or self.members(datacenter, node.lower()))
+            revocation
+            if revocation
+            and (revocation.reason == REPLACED or self.members(datacenter, node.lower()))
             else None
         )
 
     def notice_for(self, key_id: str) -> Revocation | None:
         """Returns the revocation to show to the holder of a key. It lacks the operator's private text."""
         for row in (row for row in self.machines.values() if row.key_id == key_id):
-            if ended := self.revocation(Revoked.MACHINE, row.enrolment_id):
+            if revocation := self.revocation(Revoked.MACHINE, row.enrolment_id):
                 is_replaced = self.replacement(row.datacenter, row.node, key_id)
-                return replace(ended, reason=REPLACED if is_replaced else "revoked")
+                return replace(revocation, reason=REPLACED if is_replaced else "revoked")
         return None
 
     def grant(self, enrolment_id: str, service: str) -> Grant:
@@ -389,7 +390,7 @@ class Membership(Struct, frozen=True):
         row = self.datacenters.get(name)
         return row if row and self.roles.admits(name, row.incarnation) else None
 
-    def belongs(self, machine: ListedMachine, within: str = "") -> bool:
+    def is_active(self, machine: ListedMachine, within: str = "") -> bool:
         """Returns False if the machine or its key is revoked, or if its datacenter was removed since.
 
         The machines of a removed datacenter still count `within` that datacenter.
@@ -404,11 +405,11 @@ class Membership(Struct, frozen=True):
         )
 
     def members(self, datacenter: str = "", node: str = "") -> list[ListedMachine]:
-        """Returns the machines that belong to the federation, sorted. Empty arguments match all."""
+        """Returns the active machines, sorted. Empty arguments match all."""
         return sorted(
             row
             for row in self.machines.values()
-            if datacenter in ("", row.datacenter) and node in ("", row.node) and self.belongs(row)
+            if datacenter in ("", row.datacenter) and node in ("", row.node) and self.is_active(row)
         )
 
 

@@ -49,12 +49,12 @@ class TokenLedger:
         return ListedToken(secret_hash, "", *place, owner.kind, token.accessor_id)
 
     def is_valid(self, row: ListedToken) -> bool:
-        """Returns False if the token was deleted, or has ended with its grant, machine or datacenter."""
+        """Returns False if the token was deleted, or revoked with its grant, machine or datacenter."""
         record = self.record
         named = self._by_name.get((row.datacenter, row.node), ())
         owners = [machine for machine in named if row.is_of(machine)]
         if owners:
-            has_owner = any(map(record.belongs, owners))
+            has_owner = any(map(record.is_active, owners))
         elif row.enrolment_id:  # the machine's row may arrive later
             has_owner = not record.revocation(Revoked.MACHINE, row.enrolment_id)
         else:

@@ -82,7 +82,7 @@ class TrustFollower:
         identity = self._context.config.identity
         key_id = claims_of(self._tls.certificate_pem).key_id
         row = record.machine(identity.datacenter, identity.node_name, key_id)
-        return record.belongs(row) if row else identity.datacenter not in record.roles.removed
+        return record.is_active(row) if row else identity.datacenter not in record.roles.removed
 
     async def _follow(self, record: Membership) -> None:
         await self._context.update_record(

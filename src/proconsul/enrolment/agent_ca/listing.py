@@ -18,7 +18,7 @@ from proconsul.domain.federation.membership import (
 )
 from proconsul.enrolment.agent_ca import upgrade
 from proconsul.enrolment.agent_ca.signing import NoSignerError, ca_state, valid_signer
-from proconsul.pki.agent_listings import sign_listing, vouched
+from proconsul.pki.agent_listings import sign_listing, verify_signatures
 from proconsul.pki.agent_proofs import AgentCertificate, verify_request
 from proconsul.runtime.workers import compute
 from proconsul.server.context import ServerContext
@@ -88,7 +88,7 @@ async def recognise(
     known = record.machine(*key)
     shown = rows.machine(*key)
     if known is None or (shown and known.merged(shown) != known):
-        rows = vouched(record, rows, record.roles.issuers(identity.primary_datacenter))
+        rows = verify_signatures(record, rows, record.roles.issuers(identity.primary_datacenter))
         row = well_formed(context, name.datacenter, rows).machine(*key)
         if (
             not listing
@@ -97,7 +97,7 @@ async def recognise(
         ):
             row = await upgrade.earlier_listing(context, held)
         if row is not None:
-            await membership.commit(row, *(ended_tokens(context, known, row) if known else ()))
+            await membership.commit(row, *(token_revocations(context, known, row) if known else ()))
             log.info(
                 "listed a machine that the record lacked: node=%s datacenter=%s",
                 row.node,
@@ -116,15 +116,15 @@ async def recognise(
     return row
 
 
-def ended_tokens(
+def token_revocations(
     context: ServerContext, old: ListedMachine, new: ListedMachine
 ) -> list[Revocation]:
     """Returns the rows that revoke the tokens of the roles that a machine has dropped."""
-    ended = set(token_kinds(old.roles)).difference(token_kinds(new.roles))
+    revoked_kinds = set(token_kinds(old.roles)).difference(token_kinds(new.roles))
     return [
         Revocation(Revoked.TOKEN, token.id, new.enrolled_s, "its role was removed")
         for token in context.membership.ledger.rows_of(old)
-        if token.kind in ended
+        if token.kind in revoked_kinds
     ]
 
 

@@ -19,7 +19,7 @@ from proconsul.domain.federation.membership import Membership
 from proconsul.enrolment.agent_ca.signing import issue
 from proconsul.net.tls_config import TlsConfig, TlsContexts
 from proconsul.pki import agent_ca
-from proconsul.pki.agent_listings import vouched
+from proconsul.pki.agent_listings import verify_signatures
 from proconsul.pki.agent_proofs import (
     check_valid,
     claims_of,
@@ -56,11 +56,11 @@ async def readmit(context: ServerContext, request: SignedRequest, _call: Call) -
     if not (row and row.is_server and name.is_server and record.is_strict):
         raise DomainError(_REFUSAL)
     await compute(verify_request, request, Trust())
-    if ended := record.notice_for(held.key_id):
-        return Readmission(Membership.of(ended).encode())
+    if revocation := record.notice_for(held.key_id):
+        return Readmission(Membership.of(revocation).encode())
     # A rotation voids the enrolments of a datacenter that has never started.
     started = {signer.datacenter for signer in record.trust.signers if not signer.revoked}
-    if not (record.belongs(row, context.datacenter) and name.datacenter in started):
+    if not (record.is_active(row, context.datacenter) and name.datacenter in started):
         raise DomainError(_REFUSAL)
     rows = Membership.of(*record.latest_endorsements(), *attested(record, name.datacenter)).encode()
     state = context.store.metadata.get(AGENT_CA).value
@@ -121,12 +121,12 @@ class ReadmissionClient:
         rows = Membership.decode(response.rows or {})
         issuers = record.roles.issuers(context.config.identity.primary_datacenter)
         # Revocations grant nothing, and `well_formed` checks the signatures of generations.
-        believed = Membership(revocations=rows.revocations, generations=rows.generations)
-        believed = believed.merged(vouched(record, rows, issuers))
-        context.membership.learn(well_formed(context, sender, believed))
+        accepted = Membership(revocations=rows.revocations, generations=rows.generations)
+        accepted = accepted.merged(verify_signatures(record, rows, issuers))
+        context.membership.learn(well_formed(context, sender, accepted))
         if not response.certificate:
             raise DomainError("our key is revoked" if rows.revocations else "it has no signer")
-        # The thief of a retired signer may have listed a key here, which the others would then believe.
+        # The thief of a retired signer may have listed a key here, which the others would then trust.
         for row in context.membership.current.members():
             if row.enrolled_s > (response.enrolled_s or {}).get(row.id, -1):
                 raise DomainError(

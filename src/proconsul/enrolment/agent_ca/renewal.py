@@ -50,7 +50,7 @@ class AgentRegistry:
         if held.name.datacenter != context.datacenter:
             raise DomainError(f"{context.datacenter} renews no certificates of other datacenters")
         row = await listing.recognise(context, held, signer, request.listing)
-        # A client could put a server's address into a certificate that nobody vouches for.
+        # A client could put a server's address into a certificate that no signer has issued.
         name = held.name if signer or row.is_server else replace(held.name, addresses=())
         # A readmitted server is ahead of its datacenter, and must not return to the retired root.
         recorded = context.membership.current.trust

@@ -109,12 +109,12 @@ class Signers:
         """Signs a key for the datacenter of the listed server that asks."""
         context = self._context
         record = self._context.membership.refresh()
-        held, voucher = await compute(verify_request, request, record.trust.pruned())
+        held, issuer = await compute(verify_request, request, record.trust.pruned())
         datacenter = held.name.datacenter
         is_upgrading = not upgrade.has_listed(record, datacenter)
         is_listed = record.machine(datacenter, held.name.node, held.key_id)
-        if is_listed or not (is_upgrading and upgrade.is_earlier(context, held, voucher)):
-            await listing.recognise(context, held, voucher, request.listing)
+        if is_listed or not (is_upgrading and upgrade.is_earlier(context, held, issuer)):
+            await listing.recognise(context, held, issuer, request.listing)
         if not held.name.is_server:
             raise DomainError("an intermediate needs a server's certificate")
         chain = certify(context, request.root_id, datacenter, request.csr)

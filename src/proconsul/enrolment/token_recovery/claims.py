@@ -35,7 +35,7 @@ async def authenticate(context: ServerContext, request: c.TokenClaim) -> ListedM
     record = context.membership.refresh()
     name = sender.name
     machine = record.machine(name.datacenter, name.node, sender.key_id)
-    if machine is None or not record.belongs(machine):
+    if machine is None or not record.is_active(machine):
         raise PermissionDeniedError(
             f"the key of {name.node[:64]!r} is {'revoked' if machine else 'not listed yet'}: see"
             " `proconsul machines list`"

@@ -1,4 +1,4 @@
-"""Decides which servers may exchange the membership record, and which of their rows are believed."""
+"""Decides which servers may exchange the membership record, and which of their rows are accepted."""
 
 from __future__ import annotations
 
@@ -43,7 +43,7 @@ def _introduced(context: ServerContext, peer: PeerInfo, hello: Hello) -> Members
     that promotion, so that no secondary's signer lists a machine unnoticed. Anybody can replay the rows of
     others, so they prove no promotion.
     """
-    from proconsul.pki.agent_listings import vouched  # it loads the X.509 library
+    from proconsul.pki.agent_listings import verify_signatures  # it loads the X.509 library
 
     record = context.membership.current
     primary = context.config.identity.primary_datacenter
@@ -51,8 +51,8 @@ def _introduced(context: ServerContext, peer: PeerInfo, hello: Hello) -> Members
     claimed = hello.federation.roles
     issuers = record.roles.issuers(primary)
     # The endorsements may retire the signer of its row. An impostor would just leave them out.
-    listed = vouched(record, Membership.of(*hello.machines), issuers)
-    found = vouched(record, rows, issuers).merged(listed)
+    listed = verify_signatures(record, Membership.of(*hello.machines), issuers)
+    found = verify_signatures(record, rows, issuers).merged(listed)
     if (
         found.machines
         or claimed.latest <= record.roles.latest
@@ -60,16 +60,16 @@ def _introduced(context: ServerContext, peer: PeerInfo, hello: Hello) -> Members
     ):
         return found
     roles = record.roles.merged(Roles(claimed.history, (primary, claimed.latest.primary)))
-    promoted = vouched(record, rows, roles.issuers(primary))
+    promoted = verify_signatures(record, rows, roles.issuers(primary))
     own = promoted.machine(hello.datacenter, hello.node, peer.key_id)
-    is_proved = own is not None and own.is_server and record.merged(promoted).belongs(own)
+    is_proved = own is not None and own.is_server and record.merged(promoted).is_active(own)
     return promoted.merged(Membership(roles)) if is_proved else found
 
 
-def credible(context: ServerContext, sender: Hello, rows: Membership) -> Membership:
+def authorized_updates(context: ServerContext, sender: Hello, rows: Membership) -> Membership:
     """Returns the rows that an authenticated server may report.
 
-    The servers of this datacenter and of primaries are believed. That includes a former one, which may have
+    The servers of this datacenter and of primaries are trusted. That includes a former one, which may have
     acted during a split. Any other speaks for its own machines and signers, and needs a primary's signature
     for the rest. Revocations and the hashes of new tokens grant nothing, and always count. So do grants of
     service names and the mesh's roots, which every server could also change with its replication token.
@@ -77,7 +77,7 @@ def credible(context: ServerContext, sender: Hello, rows: Membership) -> Members
     """
     if not context.config.agent_ca.enabled:
         return Membership(datacenters=rows.datacenters)
-    from proconsul.pki.agent_listings import vouched  # it loads the X.509 library
+    from proconsul.pki.agent_listings import verify_signatures  # it loads the X.509 library
 
     record = context.membership.current
     name = sender.datacenter
@@ -96,8 +96,8 @@ def credible(context: ServerContext, sender: Hello, rows: Membership) -> Members
             if row.datacenter == name and row.incarnation <= incarnation
         },
     )
-    found = own.merged(vouched(record.merged(own), rows, issuers))
-    # The row of a server that nobody has vouched for yet arrives with a later exchange.
+    found = own.merged(verify_signatures(record.merged(own), rows, issuers))
+    # The row of a server that no primary has signed yet arrives with a later exchange.
     listed = record.machines.keys() | found.machines.keys()
     return replace(
         found, generations={row.id: row for row in rows.generations.values() if row.id in listed}

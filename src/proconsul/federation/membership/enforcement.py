@@ -55,28 +55,28 @@ async def keep_out(
         record = context.membership.current
         admission = PeerAdmission(record, context.config.identity)
         removed = record.roles.removed - {context.datacenter}
-        ended = admission.ended_nodes()
-        no_servers = admission.ended_nodes(as_servers=True)
+        revoked = admission.revoked_nodes()
+        no_servers = admission.revoked_nodes(as_servers=True)
         if removed != applied[0]:
             log.info("datacenters that are removed from the federation: %s", sorted(removed))
-        if (removed, ended, no_servers) != applied:
-            await _exclude(network, context.datacenter, removed, ended, no_servers)
+        if (removed, revoked, no_servers) != applied:
+            await _exclude(network, context.datacenter, removed, revoked, no_servers)
         network.connections.refuse(admission.refusal)
         for name in removed - applied[0]:
             network.connections.disconnect(name)
             if federation is not None and federation.transport is not None:
                 federation.transport.retire(name)
-        applied = removed, ended, no_servers
+        applied = removed, revoked, no_servers
         await context.membership.next_change(record)
 
 
 async def _exclude(
-    network: ServerNetwork, own: str, removed: frozenset[str], ended: _Names, no_servers: _Names
+    network: ServerNetwork, own: str, removed: frozenset[str], revoked: _Names, no_servers: _Names
 ) -> None:
     def is_out_of_wan(name: str) -> bool:
         node, _, datacenter = name.rpartition(".")
         return datacenter in removed or (datacenter, node.lower()) in no_servers
 
-    await network.gossip.lan.exclude(lambda name: (own, name.lower()) in ended)
+    await network.gossip.lan.exclude(lambda name: (own, name.lower()) in revoked)
     if network.gossip.wan is not None:
         await network.gossip.wan.exclude(is_out_of_wan)

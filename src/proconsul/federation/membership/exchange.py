@@ -209,16 +209,16 @@ class MembershipExchange:
 
     async def _greet(self, session: Session, own: Hello, peer: PeerInfo) -> Hello:
         """Notifies a server that it was replaced or revoked. It may reach none of its own datacenter."""
-        if ended := self._membership.current.notice_for(peer.key_id):
-            await session.greet(replace(own, gossip_keys=(), ended=ended), lambda _: None)
-            raise DomainError(f"that server was {ended.reason}")
+        if revocation := self._membership.current.notice_for(peer.key_id):
+            await session.greet(replace(own, gossip_keys=(), revocation=revocation), lambda _: None)
+            raise DomainError(f"that server was {revocation.reason}")
         hello = await session.greet(own, partial(self._authenticate, peer))
-        if hello.ended:
-            self._learn(peer, hello, Membership.of(hello.ended))
+        if hello.revocation:
+            self._learn(peer, hello, Membership.of(hello.revocation))
         return hello
 
     def _authenticate(self, peer: PeerInfo, hello: Hello) -> None:
-        """Learns the roles too, because they decide whose rows are believed."""
+        """Learns the roles too, because they decide whose rows are accepted."""
         try:
             authority.authenticate(self._context, peer, hello)
         except DomainError as error:
@@ -233,5 +233,7 @@ class MembershipExchange:
         context = self._context
         now_ns = self._context.unix_ns()
         sound = {name: row for name, row in rows.datacenters.items() if is_plausible(row, now_ns)}
-        rows = authority.credible(context, sender, replace(rows, roles=Roles(), datacenters=sound))
+        rows = authority.authorized_updates(
+            context, sender, replace(rows, roles=Roles(), datacenters=sound)
+        )
         self._membership.learn(well_formed(context, sender.datacenter, rows))

@@ -115,7 +115,7 @@ class _Machines:
             if (rows[0].datacenter, rows[0].node) == (request.target, request.node)
             and any(row.key_id.startswith(request.key) for row in rows)
         ]
-        present = [rows for rows in found if any(map(record.belongs, rows))]
+        present = [rows for rows in found if any(map(record.is_active, rows))]
         return [row for rows in present or found[-1:] for row in rows]
 
     def _unknown(self, request: m.RevokeRequest) -> str:

@@ -45,7 +45,7 @@ class Hello(msgspec.Struct, frozen=True):
     """The latest ones, in case the receiver's copy lacks the signer of `machines`."""
     gossip_keys: tuple[str, ...] = ()
     """The fingerprints of its keys for the WAN pool, the primary one first. Only diagnoses use them."""
-    ended: Revocation | None = None
+    revocation: Revocation | None = msgspec.field(default=None, name="ended")
     """The receiver's own revocation. The exchange ends with this hello."""
 
 
@@ -70,7 +70,7 @@ class Session:
         self._is_caller = is_caller
 
     async def greet(self, own: Hello, authenticate: Callable[[Hello], None]) -> Hello:
-        """Returns the other side's hello. `authenticate` raises if that side does not belong."""
+        """Returns the other side's hello. `authenticate` raises if that side is not a member."""
         # Only a peer that does not know us needs these rows, so they must not cut us off from the others.
         for optional in ("endorsements", "machines"):
             if len(msgspec.json.encode(own)) > HELLO_BYTES_MAX:

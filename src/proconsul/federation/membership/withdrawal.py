@@ -82,12 +82,12 @@ async def deregister_revoked(context: ServerContext) -> None:
             await context.apply(
                 MessageType.DEREGISTER, DeregisterRequest(datacenter=datacenter, node=name)
             )
-    for name, service_id in list(_ended_instances(context)):
+    for name, service_id in list(_revoked_instances(context)):
         request = DeregisterRequest(datacenter=datacenter, node=name, service_id=service_id)
         await context.apply(MessageType.DEREGISTER, request)
 
 
-def _ended_instances(context: ServerContext) -> Iterator[tuple[str, str]]:
+def _revoked_instances(context: ServerContext) -> Iterator[tuple[str, str]]:
     """Yields (node, service ID) for former servers, and for the services of withdrawn names."""
     record = context.membership.current
     instance = context.store.catalog.instance

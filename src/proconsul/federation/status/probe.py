@@ -255,7 +255,7 @@ class FederationProber:
         async with self._slots, TaskScope("ping") as scope:
             attempt = partial(_ping_once, dial, self._until(timeout_s), clock_of)
             first: asyncio.Task[ProbeOutcome] = scope.spawn("first", attempt())
-            await scope.ended(HEDGE_S)
+            await scope.join(HEDGE_S)
             if not first.done():
                 second: asyncio.Task[ProbeOutcome] = scope.spawn("second", attempt())
                 for finished in asyncio.as_completed([first, second]):

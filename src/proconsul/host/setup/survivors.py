@@ -63,7 +63,7 @@ class Survivor:
     def is_excluded_by(self, record: Membership) -> bool:
         """Returns True if a copy says that this server was revoked, or that its datacenter was removed."""
         rows = [row for row in record.machines.values() if row.key_id == self.key_id]
-        return bool(rows) and not any(map(record.belongs, rows))
+        return bool(rows) and not any(map(record.is_active, rows))
 
 
 def credible(survivors: Sequence[Survivor], known: Membership) -> list[Survivor]:

@@ -16,7 +16,7 @@ from typing import TYPE_CHECKING, TypeAlias, cast
 from proconsul.compat.releases import has_peering_service
 from proconsul.domain.error_decoder import remote_error
 from proconsul.domain.errors import UnknownMethodError
-from proconsul.net.stream import PeerInfo, Refusal
+from proconsul.net.stream import PeerCheck, PeerInfo
 from proconsul.net.tls_errors import TlsExpiredError, TlsUnknownAuthorityError, TlsUnlistedError
 from proconsul.rpc.batch.client import Outcome
 from proconsul.rpc.client import liveness
@@ -229,7 +229,7 @@ class ConnectionPool:
         """Closes the connections to one server. Their calls fail."""
         self._close(lambda known, _: known == to)
 
-    def refuse(self, refusal: Refusal) -> None:
+    def refuse(self, refusal: PeerCheck) -> None:
         """Closes the connections to the servers that are no longer admitted. Their calls fail."""
         self._close(lambda _, peer: bool(refusal(peer)))
 

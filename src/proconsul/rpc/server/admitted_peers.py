@@ -6,7 +6,7 @@ import asyncio
 import logging
 from collections.abc import Awaitable, Callable
 
-from proconsul.net.stream import PeerInfo, PushStream, Refusal, admit_all
+from proconsul.net.stream import PeerCheck, PeerInfo, PushStream, admit_all
 from proconsul.util.address import host_port
 from proconsul.util.throttle import LogDeduplicator
 
@@ -17,11 +17,11 @@ class AdmittedPeers:
     """Use it on the event loop of the port."""
 
     def __init__(self) -> None:
-        self._refusal: Refusal = admit_all
+        self._refusal: PeerCheck = admit_all
         self._open: dict[asyncio.Timeout, PeerInfo] = {}
         self._logged = LogDeduplicator()
 
-    def refuse(self, refusal: Refusal) -> None:
+    def refuse(self, refusal: PeerCheck) -> None:
         """Replaces the rule, and applies it to the open connections."""
         self._refusal = refusal
         for limit, peer in self._open.items():

@@ -360,7 +360,7 @@ class RpcListener:
             )
             try:
                 await session.wait_closed()
-                await scope.ended(DRAIN_S)
+                await scope.join(DRAIN_S)
             finally:
                 session.abort()
 

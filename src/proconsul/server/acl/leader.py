@@ -200,7 +200,7 @@ def upgraded(token: t.ACLToken, accessor: str) -> t.ACLToken:
 
 
 async def _reap_forever(system: AclSystem) -> None:
-    """Delete tokens that ended: local ones everywhere, global ones in the primary."""
+    """Deletes expired tokens: local ones everywhere, global ones in the primary."""
     while True:
         await asyncio.sleep(ROUND_S)
         for local in (True, False):

@@ -196,7 +196,7 @@ def _are_witnesses(peers: Sequence[ServerReport], best: ServerReport) -> bool:
     if best.leader and not any(row.leads for row in peers):
         return False
     if best.lineage is None and best.leader:
-        return True  # It does not say who votes, so its leader has to be believed.
+        return True  # It does not say who votes, so its leader has to be trusted.
     configurations = filter(None, (best.servers, best.committed_servers))
     return all(_intersects_quorums(intact, servers) for servers in configurations)
 

@@ -78,7 +78,7 @@ class Witness:
         if (own := self._pool.on_request(data)) is not None:
             found.append(decode(own, SignedClaim))
         elif not is_relayed:
-            # A server believes what we return, so it gets only the responses of server ports.
+            # A server trusts what we return, so it gets only the responses of server ports.
             is_server = bool(claim.address.rpc_port)
             ask = self._exchange.ask_server if is_server else self._exchange.ask_agent
             known = self._of_server(claim, peers()) if is_server else self._of_client(claim)

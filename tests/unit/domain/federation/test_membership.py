@@ -55,8 +55,8 @@ def test_merging_never_undoes_a_removal_a_revocation_or_an_epoch(
     assert merged.revocations.keys() >= a.revocations.keys()
     assert all(merged.generations[key].rank >= row.rank for key, row in a.generations.items())
     for row in a.machines.values():
-        if row.incarnation <= a.roles.incarnation(row.datacenter) and not a.belongs(row):
-            assert not merged.belongs(row)
+        if row.incarnation <= a.roles.incarnation(row.datacenter) and not a.is_active(row):
+            assert not merged.is_active(row)
 
 
 @given(copies)

@@ -1,4 +1,4 @@
-"""Only a server's certificate makes an epoch credible."""
+"""Only a server's certificate authenticates an epoch."""
 
 from __future__ import annotations
 

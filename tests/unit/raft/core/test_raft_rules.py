@@ -75,7 +75,7 @@ def _elected(raft: Raft, now: float) -> None:
     assert raft.state.role is Role.LEADER
 
 
-def test_only_what_a_request_vouches_for_is_committed() -> None:
+def test_only_the_entries_that_a_request_confirms_are_committed() -> None:
     raft = _server(1, 1, 1, 1)
     raft.request(0, AppendEntriesRequest(2, b"b", 2, 1, tuple(_entries(3, 1)), 5), 0.0)
     assert _respond(raft).success

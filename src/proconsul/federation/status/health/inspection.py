@@ -110,7 +110,7 @@ class Inspector:
         record = context.membership.refresh()
         identity = context.config.identity
         keys = wan.keyring.fingerprints if wan and wan.keyring else ()
-        ended = sorted({*record.revocations, *record.roles.removed})
+        revoked = sorted({*record.revocations, *record.roles.removed})
         return Beliefs(
             datacenter=identity.datacenter,
             node=identity.node_name,
@@ -120,7 +120,7 @@ class Inspector:
             gateways=self._gateways(),
             roots=dict(self._roots()),
             gossip_keys=TrustedKeys(keys[0], keys) if keys else None,
-            revocations=hashlib.sha256("\n".join(ended).encode()).hexdigest(),
+            revocations=hashlib.sha256("\n".join(revoked).encode()).hexdigest(),
             relays=record.roles.topology.relays,
             spokes=record.roles.topology.spokes,
         )

@@ -121,7 +121,7 @@ class MemberTable:
         alive = Alive(me.incarnation, me.name, me.addr, me.port, me.meta, me.versions)
         self.broadcasts.queue(encode_alive(alive), me.name)
 
-    def _is_credible(self, node: GossipNode, incarnation: int) -> bool:
+    def _is_plausible(self, node: GossipNode, incarnation: int) -> bool:
         """Returns False for an incarnation so high that no refutation could exceed it.
 
         For this node the limit is lower, so that others accept its refutation.
@@ -166,7 +166,7 @@ class MemberTable:
             and m.port == node.port
         ):
             return  # usually, the message is not new
-        if node is not None and not self._is_credible(node, m.incarnation):
+        if node is not None and not self._is_plausible(node, m.incarnation):
             return
         if not bootstrap and not self._acceptable(m):
             return
@@ -215,7 +215,7 @@ class MemberTable:
         node = self.nodes.get(m.node)
         if node is None or m.incarnation < node.incarnation:
             return
-        if not self._is_credible(node, m.incarnation):
+        if not self._is_plausible(node, m.incarnation):
             return
         running = self._suspicions.get(m.node)
         if running is not None:
@@ -256,7 +256,7 @@ class MemberTable:
         node = self.nodes.get(m.node)
         if node is None or m.incarnation < node.incarnation:
             return
-        if not self._is_credible(node, m.incarnation):
+        if not self._is_plausible(node, m.incarnation):
             return
         self._clear_suspicion(m.node)
         if node.gone:

@@ -29,7 +29,7 @@ class LamportClock:
         return self.time
 
     def witness(self, other: int) -> bool:
-        """Moves the clock ahead of `other`. Returns False if that time is too high to be credible."""
+        """Moves the clock ahead of `other`. Returns False if that time is too high to be plausible."""
         if self.time <= other < _TIME_MAX:
             self.time = min(other, max(self.time, _FREE_MAX) + _LEAD_MAX) + 1
         return other < self.time
