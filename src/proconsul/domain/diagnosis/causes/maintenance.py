@@ -1,0 +1,51 @@
+"""Instances that an operator has taken out of use."""
+
+from __future__ import annotations
+
+from proconsul.domain.diagnosis.findings import NODE, Cause, Component, Severity
+from proconsul.domain.federation.remedies import (
+    NO_HELP,
+    Action,
+    Remedy,
+    Step,
+    investigate,
+    provided,
+    wait,
+)
+
+
+def _end_with(*arguments: str) -> Remedy:
+    step = Step(Action.RUN, nodes=(NODE,), argv=("proconsul", *arguments))
+    return provided("it should take calls again", (step,))
+
+
+NODE_MAINTENANCE = Cause(
+    "node-maintenance",
+    Component.MACHINE,
+    Severity.WARNING,
+    "A node is in maintenance, so none of its instances gets calls.",
+    remedy=_end_with("maint", "-disable"),
+)
+SERVICE_MAINTENANCE = Cause(
+    "service-maintenance",
+    Component.SERVICES,
+    Severity.WARNING,
+    "An instance without a proxy is in maintenance.",
+    remedy=_end_with("maint", "-disable", "-service", "{instance}"),
+)
+DRAINED = Cause(
+    "drained",
+    Component.SERVICES,
+    Severity.WARNING,
+    "An instance with a sidecar, or a gateway, is drained or in maintenance.",
+    remedy=_end_with("services", "undrain", "{instance}"),
+)
+STOPPING = Cause(
+    "stopping",
+    Component.PROXY,
+    Severity.WARNING,
+    "A service manager has drained a proxy in order to stop or restart it.",
+    remedy=wait("such a drain expires")
+    + provided(NO_HELP, investigate("start the proxy of {instance} on {node}")),
+)
+PLANNED = (NODE_MAINTENANCE, SERVICE_MAINTENANCE, DRAINED, STOPPING)

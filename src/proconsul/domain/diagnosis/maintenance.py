@@ -1,0 +1,44 @@
+"""Tells maintenance from a failure. Both appear as critical checks."""
+
+from __future__ import annotations
+
+from collections.abc import Collection
+
+from proconsul.domain.catalog import types as catalog
+from proconsul.domain.diagnosis.causes import maintenance
+from proconsul.domain.diagnosis.findings import Cause, Finding
+
+STATES = {
+    maintenance.NODE_MAINTENANCE: "in maintenance with its node",
+    maintenance.SERVICE_MAINTENANCE: "in maintenance",
+    maintenance.DRAINED: "drained for maintenance",
+    maintenance.STOPPING: "drained for a stop",
+}
+"""Each completes the sentence "The instance is ..."."""
+
+
+def maintenance_cause(check_ids: Collection[str], *, has_proxy: bool) -> Cause | None:
+    """Returns why an instance is out of use, given the checks of itself, its proxy and its node."""
+    if any(name.startswith(catalog.SERVICE_MAINTENANCE_PREFIX) for name in check_ids):
+        return maintenance.DRAINED if has_proxy else maintenance.SERVICE_MAINTENANCE
+    if catalog.NODE_MAINTENANCE in check_ids:
+        return maintenance.NODE_MAINTENANCE
+    if any(name.startswith(catalog.STOPPING_PREFIX) for name in check_ids):
+        return maintenance.STOPPING
+    return None
+
+
+def maintenance_of(instance: catalog.CheckServiceNode, datacenter: str) -> Finding | None:
+    """Returns the finding for an instance of the catalog that is out of use on purpose, or None."""
+    service = instance.service
+    check_ids = [check.check_id for check in instance.checks or ()]
+    if not (cause := maintenance_cause(check_ids, has_proxy=bool(service.kind))):
+        return None
+    name = service.proxy.destination_service_id or service.id
+    return cause.found(
+        f"the instance {name} on {instance.node.node} is {STATES[cause]}",
+        datacenter=datacenter,
+        node=instance.node.node,
+        service=service.proxy.destination_service_name or service.service,
+        values={"instance": name},
+    )

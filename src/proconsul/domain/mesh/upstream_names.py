@@ -1,0 +1,27 @@
+"""The syntax in which operators name an upstream. `services add`, `mesh why` and the path test share it."""
+
+from __future__ import annotations
+
+import re
+from typing import NamedTuple, Self
+
+_SYNTAX = re.compile(r"([\w-]+)(?:\.([a-z0-9_-]+)(\.peer)?)?(?::(\d{1,5}))?", re.ASCII)
+
+
+class UpstreamName(NamedTuple):
+    """At most one of `datacenter` and `peer` is set."""
+
+    service: str
+    datacenter: str = ""
+    peer: str = ""
+    port: int | None = None
+    """The port at which the caller's sidecar accepts the calls."""
+
+    @classmethod
+    def parse(cls, text: str) -> Self | None:
+        """Parses NAME[.DATACENTER|.PEER.peer][:PORT]. Returns None for any other string."""
+        if not (match := _SYNTAX.fullmatch(text)):
+            return None
+        service, place, is_peer, port = match.groups("")
+        name = cls(service, peer=place) if is_peer else cls(service, datacenter=place)
+        return name._replace(port=int(port)) if port else name
