@@ -20,7 +20,7 @@ from playwright.sync_api import Browser, expect
 
 from proconsul.dev.mesh import Mesh, upstream
 from proconsul.domain.federation.machines import MachineList, MachineSummary
-from proconsul.peering.status.remedies import ask_peer
+from proconsul.domain.peering.remedies import ask_peer
 from proconsul.peering.status.report import Finding, PeeringReport, PeerRow, quoted
 from proconsul.testing.worlds import Api, World
 from tests.e2e.console_browser import PHONE, Console, chromium, tab

@@ -13,7 +13,7 @@ from pathlib import Path
 import pytest
 
 from proconsul.dev.ports import free_ports
-from proconsul.federation.status.causes import Cause
+from proconsul.federation.status.failures import Cause
 from proconsul.federation.status.probe import FederationProber, ProbeOutcome
 from proconsul.federation.transport.gateway_connect import GatewayConnect, GatewayTraffic
 from proconsul.federation.transport.locator import Gateway

@@ -21,9 +21,9 @@ from proconsul.domain.mesh.config_entries.intention_permissions import (
 from proconsul.domain.mesh.discovery_chain.graph import HTTP_PROTOCOLS
 from proconsul.domain.mesh.intentions import types as ixn
 from proconsul.domain.mesh.rules import REQUIRE_JWT, by_cluster, grant_of
+from proconsul.domain.peering import remedies
 from proconsul.domain.peering.report_names import imported_name
 from proconsul.mesh.envoy.settings import Settings
-from proconsul.peering.status import remedies
 from proconsul.rpc import methods
 from proconsul.util.gocase import go_lower
 

@@ -34,7 +34,7 @@ from proconsul.domain.federation.states import ServerReportRequest
 from proconsul.domain.mesh.discovery_chain.types import DiscoveryTarget
 from proconsul.domain.mesh.rules import first_gateways
 from proconsul.domain.options import DCSpecificRequest
-from proconsul.federation.status.causes import Cause
+from proconsul.federation.status.failures import Cause
 from proconsul.federation.status.faults import clock_skew
 from proconsul.federation.status.reports import ProbeReport
 from proconsul.mesh.envoy.names import service_sni

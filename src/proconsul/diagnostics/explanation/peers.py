@@ -32,10 +32,11 @@ from proconsul.domain.federation.remedies import (
 )
 from proconsul.domain.mesh.discovery_chain.types import DiscoveryTarget
 from proconsul.domain.options import DCSpecificRequest
+from proconsul.domain.peering import remedies
 from proconsul.domain.peering.report_names import peer_label
 from proconsul.domain.peering.requests import PeeringQuery
 from proconsul.net.local_addresses import is_routable
-from proconsul.peering.status import diagnosis, remedies
+from proconsul.peering.status import diagnosis
 from proconsul.peering.status.facts import names_of
 from proconsul.peering.status.report import (
     STREAM,

@@ -16,7 +16,7 @@ from proconsul.diagnostics.overview import matrix_rows as rows
 from proconsul.diagnostics.overview.findings import Freshness, Problem, State, worst
 from proconsul.domain.base import ReportRecord
 from proconsul.federation.status import blame
-from proconsul.federation.status.causes import Cause
+from proconsul.federation.status.failures import Cause
 from proconsul.federation.status.health.findings import Finding
 
 _LINK = blame.LINK

@@ -23,7 +23,7 @@ from proconsul.diagnostics.overview.findings import (
 )
 from proconsul.domain.base import ReportRecord
 from proconsul.domain.operator.types import RaftServer
-from proconsul.federation.status.causes import Cause
+from proconsul.federation.status.failures import Cause
 from proconsul.federation.status.reports import DatacenterProbe, ProbeReport, Status
 from proconsul.util.clock import rfc3339
 

@@ -11,7 +11,7 @@ from proconsul.domain.base import ReportRecord
 from proconsul.domain.federation.remedies import (
     remedy_text,
 )
-from proconsul.federation.status.causes import Cause
+from proconsul.federation.status.failures import Cause
 from proconsul.federation.status.reports import DatacenterProbe, RegisteredGateway, ReplicaProgress
 from proconsul.server.replication.replicator import remedy_for, token_hint
 

@@ -11,7 +11,7 @@ from msgspec.structs import replace
 
 from proconsul.diagnostics.explanation.report import Hop
 from proconsul.diagnostics.overview.findings import Problem
-from proconsul.federation.status.causes import Cause
+from proconsul.federation.status.failures import Cause
 from proconsul.federation.status.reports import Probe
 from proconsul.rpc import dialer
 from proconsul.util.address import is_ip

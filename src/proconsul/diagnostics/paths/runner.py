@@ -21,7 +21,7 @@ from proconsul.diagnostics.paths.hops import connection_hops, failed
 from proconsul.domain.error_decoder import is_error
 from proconsul.domain.errors import AclNotFoundError
 from proconsul.domain.peering.report_names import peer_label, split_imported_name
-from proconsul.federation.status.causes import Cause
+from proconsul.federation.status.failures import Cause
 from proconsul.federation.status.reports import DatacenterProbe, Probe, ServerProbe
 
 

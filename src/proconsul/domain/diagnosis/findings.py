@@ -71,11 +71,13 @@ class Cause(Struct, frozen=True, eq=False):
     component: Component
     severity: Severity
     description: str
-    """One sentence for the reference."""
+    """What it means, in a sentence for the reference."""
     remedy: Remedy = ()
     """Its strings may have placeholders such as `{node}`."""
     follows_from: tuple[Cause, ...] = ()
     """The causes that explain this one if they are found at the same place."""
+    same_node: bool = False
+    """True if these causes explain it only when they are known to concern the same machine."""
     reported_as: str = ""
     """The name in reports, if a public report uses the ID of another cause for this one."""
 
@@ -134,11 +136,18 @@ class Finding(Struct, frozen=True, kw_only=True):
     service: str = ""
     depends_on: tuple[str, ...] = ()
     """Other datacenters whose faults can explain it, such as the primary for a replica."""
+    fault: str = ""
+    """Findings with the same fault, such as `gateway/dc2`, are symptoms of one failed component."""
 
     @property
     def advice(self) -> str:
         """The remedy as text for operators."""
         return remedy_text(self.remedy)
+
+
+def declared_in(namespace: Mapping[str, object]) -> tuple[Cause, ...]:
+    """Returns the causes among the globals of a module, in the order of their declarations."""
+    return tuple(value for value in namespace.values() if isinstance(value, Cause))
 
 
 def sentence(clause: str) -> str:

@@ -3,9 +3,10 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable
+from itertools import chain
 from typing import NamedTuple, TypeVar
 
-from proconsul.domain.diagnosis.findings import Cause, Finding
+from proconsul.domain.diagnosis.findings import Cause, Finding, Severity
 
 RowT = TypeVar("RowT")
 
@@ -22,17 +23,20 @@ def root_causes_first(findings: Iterable[Finding]) -> list[RankedFinding]:
     A root cause is as urgent as its worst consequence. Equally urgent ones keep their order.
     """
     distinct = list(dict.fromkeys(findings))
+    ancestry = {cause: ancestors(cause) for cause in {finding.cause for finding in distinct}}
     by_cause: dict[Cause, list[Finding]] = {}
-    for finding in sorted(distinct, key=lambda finding: finding.severity.rank):
-        by_cause.setdefault(finding.cause, []).append(finding)
-    ancestry = {cause: ancestors(cause) for cause in by_cause}
+    by_fault: dict[str, list[Finding]] = {}
     roots: dict[Finding, Finding] = {}
     groups: dict[Finding, list[Finding]] = {}
     # A cause has more ancestors than any of its ancestors, so this order is topological.
-    for finding in sorted(distinct, key=lambda finding: len(ancestry[finding.cause])):
+    for finding in sorted(distinct, key=lambda row: (len(ancestry[row.cause]), row.severity.rank)):
         causes = (cause for cause in by_cause if cause in ancestry[finding.cause])
-        candidates = (other for cause in causes for other in by_cause[cause])
-        parent = next((other for other in candidates if _affects(other, finding)), None)
+        origins = (row for cause in causes for row in by_cause[cause] if _explains(row, finding))
+        symptoms = by_fault.setdefault(finding.fault, []) if finding.fault else []
+        twins = (row for row in symptoms if _may_be_equal(row.node, finding.node))
+        parent = next(chain(origins, twins), None)
+        by_cause.setdefault(finding.cause, []).append(finding)
+        symptoms.append(finding)
         roots[finding] = roots[parent] if parent else finding
         groups.setdefault(roots[finding], []).append(finding)
     urgent_first = sorted(
@@ -65,15 +69,22 @@ def ancestors(cause: Cause) -> set[Cause]:
     return found
 
 
-def _affects(origin: Finding, effect: Finding) -> bool:
-    """Returns False if the two findings are known to be at unrelated places."""
+def _explains(origin: Finding, effect: Finding) -> bool:
+    """Returns True if `origin`, whose cause is an ancestor of the effect's, is at a place that matters."""
+    if origin.severity is not Severity.CRITICAL and origin.cause not in effect.cause.follows_from:
+        return False  # One dead server explains a lost quorum, but alone none of its consequences.
     if origin.peer and origin.peer != effect.peer:
         return False
-    if origin.datacenter in effect.depends_on:
-        return True
-    places = (
-        (origin.datacenter, effect.datacenter),
-        (origin.node, effect.node),
-        (origin.service, effect.service),
+    is_here = _may_be_equal(origin.datacenter, effect.datacenter)
+    is_bypassed = origin.severity.rank > origin.cause.severity.rank
+    if is_bypassed or effect.cause.same_node:
+        return is_here and bool(origin.node) and origin.node == effect.node
+    return origin.datacenter in effect.depends_on or (
+        is_here
+        and _may_be_equal(origin.node, effect.node)
+        and _may_be_equal(origin.service, effect.service)
     )
-    return all(first == second for first, second in places if first and second)
+
+
+def _may_be_equal(first: str, second: str) -> bool:
+    return not first or not second or first == second

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 
-from proconsul.federation.status.causes import Cause, Failure
+from proconsul.federation.status.failures import Cause, Failure
 
 GATEWAY = "gateway"
 SERVERS = "servers"

@@ -11,11 +11,11 @@ import asyncio
 from collections.abc import Sequence
 
 from proconsul.domain.federation.gateway_banner import Banner
-from proconsul.federation.status.causes import (
+from proconsul.federation.status.datacenter import DatacenterStatus
+from proconsul.federation.status.failures import (
     Cause,
     is_silent,
 )
-from proconsul.federation.status.datacenter import DatacenterStatus
 from proconsul.federation.status.probe import GATEWAYS_MAX, FederationProber
 from proconsul.federation.status.relays import RelayDiagnosis
 from proconsul.federation.status.rows import replication_row

@@ -26,13 +26,13 @@ from proconsul.domain.federation.states import addresses, usable
 from proconsul.domain.options import DCSpecificRequest
 from proconsul.federation.status import faults
 from proconsul.federation.status.blame import attribute_fault, cuts_calls
-from proconsul.federation.status.causes import Cause, Failure, failure_of, is_silent
 from proconsul.federation.status.diagnosis import (
     Diagnosis,
     delayed_by,
     own_gateway,
     registered_fault,
 )
+from proconsul.federation.status.failures import Cause, Failure, failure_of, is_silent
 from proconsul.federation.status.health.verdict import inspect_all, with_findings
 from proconsul.federation.status.packet_size import mtu_failure
 from proconsul.federation.status.probe import GATEWAYS_MAX, FederationProber, ProbeOutcome

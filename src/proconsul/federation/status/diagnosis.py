@@ -29,7 +29,7 @@ from proconsul.domain.federation.remedies import (
     restart_agent,
 )
 from proconsul.domain.federation.states import exposed
-from proconsul.federation.status.causes import Cause, Failure, Suspect, is_silent
+from proconsul.federation.status.failures import Cause, Failure, Suspect, is_silent
 from proconsul.federation.status.faults import GatewayGroup, reissue, renew
 from proconsul.federation.status.probe import ProbeOutcome
 from proconsul.federation.transport.locator import Gateway, GatewaySource

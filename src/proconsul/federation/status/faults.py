@@ -28,7 +28,7 @@ from proconsul.domain.federation.remedies import (
     run,
     wait,
 )
-from proconsul.federation.status.causes import Cause, Failure, Suspect
+from proconsul.federation.status.failures import Cause, Failure, Suspect
 from proconsul.rpc.dialer import DialStage
 from proconsul.util.address import host_port
 

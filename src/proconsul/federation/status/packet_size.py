@@ -8,7 +8,7 @@ from contextlib import suppress
 from proconsul.domain.federation.gateway_banner import BANNER_PREFIX, client_hello
 from proconsul.domain.federation.remedies import investigate
 from proconsul.federation.status import blame
-from proconsul.federation.status.causes import Cause, Failure
+from proconsul.federation.status.failures import Cause, Failure
 from proconsul.net import tcp
 from proconsul.rpc.dialer import DialStage
 from proconsul.runtime.scope import TaskScope

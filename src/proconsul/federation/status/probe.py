@@ -24,7 +24,14 @@ from proconsul.domain.federation.gateway_banner import (
 from proconsul.domain.federation.server_names import server_name
 from proconsul.domain.federation.states import DialBackRequest, FederationStateQuery, ServerClock
 from proconsul.domain.options import DCSpecificRequest
-from proconsul.federation.status.causes import Cause, Failure, ProbeT, denied, failure_of, is_silent
+from proconsul.federation.status.failures import (
+    Cause,
+    Failure,
+    ProbeT,
+    denied,
+    failure_of,
+    is_silent,
+)
 from proconsul.federation.status.packet_size import drops_large_packets
 from proconsul.federation.status.reports import Peer
 from proconsul.federation.status.vantage import Vantage

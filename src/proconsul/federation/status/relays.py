@@ -16,7 +16,7 @@ from proconsul.domain.federation.remedies import NO_HELP, investigate, look_ther
 from proconsul.domain.federation.states import exposed
 from proconsul.domain.federation.topology import Topology
 from proconsul.federation.status import blame
-from proconsul.federation.status.causes import Cause, Failure, Suspect
+from proconsul.federation.status.failures import Cause, Failure, Suspect
 from proconsul.federation.status.faults import GatewayGroup
 from proconsul.federation.status.status_report import DatacenterRow
 from proconsul.federation.transport.routes import parse_hop

@@ -128,8 +128,8 @@ class StatusReporter:
         Callers need no token. Only members of the WAN pool are dialled, each at most once a second.
         """
         await load("proconsul.federation.status.collector")
-        from proconsul.federation.status.causes import Cause
         from proconsul.federation.status.collector import dial_back
+        from proconsul.federation.status.failures import Cause
 
         datacenter, node = key = request.source_datacenter, request.source_node
         wan = self._network.gossip.wan

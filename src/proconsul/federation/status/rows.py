@@ -11,7 +11,7 @@ from proconsul.domain.federation.remedies import (
     remedy_text,
 )
 from proconsul.domain.federation.states import FederationState, usable
-from proconsul.federation.status.causes import Cause, failure_of
+from proconsul.federation.status.failures import Cause, failure_of
 from proconsul.federation.status.status_report import (
     GatewayRow,
     ReplicationRow,

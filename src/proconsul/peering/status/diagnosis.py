@@ -12,7 +12,7 @@ from proconsul.domain.federation.remedies import (
     run,
     wait,
 )
-from proconsul.peering.status import remedies
+from proconsul.domain.peering import remedies
 from proconsul.peering.status.facts import Connection, LocalSide, Services, StreamReport, Trust
 from proconsul.peering.status.report import (
     Finding,

@@ -15,8 +15,8 @@ from proconsul.domain.federation.remedies import (
     run,
     wait,
 )
+from proconsul.domain.peering import remedies
 from proconsul.domain.peering.types import DELETING, TERMINATED
-from proconsul.peering.status import remedies
 from proconsul.peering.status.facts import Connection, LocalSide
 from proconsul.peering.status.report import Finding, PeerProblem, listed, quoted
 from proconsul.peering.tracker import Cause, Failure

@@ -15,7 +15,7 @@ from proconsul.diagnostics.paths.ends import End
 from proconsul.diagnostics.paths.runner import PathTest
 from proconsul.domain.acl.authorizer import AllowAll
 from proconsul.domain.errors import AclNotFoundError
-from proconsul.federation.status.causes import Cause, failure_of
+from proconsul.federation.status.failures import Cause, failure_of
 from proconsul.federation.status.reports import Probe
 from proconsul.net.tcp import ConnectError
 from proconsul.rpc import methods

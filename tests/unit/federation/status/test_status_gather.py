@@ -26,8 +26,8 @@ from proconsul.domain.federation.gateway_banner import (
 from proconsul.domain.federation.states import FederationState
 from proconsul.domain.federation.topology import Topology
 from proconsul.federation.status import probe as status_probe
-from proconsul.federation.status.causes import Cause, Failure
 from proconsul.federation.status.collector import gather
+from proconsul.federation.status.failures import Cause, Failure
 from proconsul.federation.status.reports import Beliefs
 from proconsul.federation.status.status_report import (
     FederationStatus,

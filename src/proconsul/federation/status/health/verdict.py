@@ -24,7 +24,7 @@ from proconsul.domain.federation.remedies import (
 )
 from proconsul.domain.federation.states import InspectRequest, ServerReport
 from proconsul.federation.status import blame
-from proconsul.federation.status.causes import Cause
+from proconsul.federation.status.failures import Cause
 from proconsul.federation.status.health.agreement import dials_old_address, differences
 from proconsul.federation.status.health.findings import Finding
 from proconsul.federation.status.probe import FederationProber

@@ -1,0 +1,71 @@
+"""Lists all declared causes, and turns the rows of received reports back into findings."""
+
+from __future__ import annotations
+
+from contextlib import suppress
+from functools import lru_cache
+from types import ModuleType
+
+from proconsul.domain.diagnosis.causes import (
+    certificates,
+    handshakes,
+    health,
+    losses,
+    peering,
+    replication,
+    requests,
+    routes,
+    servers,
+    snapshots,
+    storage,
+)
+from proconsul.domain.diagnosis.findings import Cause, Component, Severity, declared_in
+from proconsul.domain.diagnosis.route_cause import RouteCause
+from proconsul.domain.federation.remedies import Remedy, investigate, remedy_text
+
+AREAS = (
+    routes,
+    handshakes,
+    health,
+    storage,
+    servers,
+    replication,
+    certificates,
+    snapshots,
+    peering,
+    requests,
+    losses,
+)
+"""The sections of the reference. A module's docstring has its title and its introduction."""
+CAUSES = tuple(cause for area in AREAS for cause in declared_in(vars(area)))
+
+
+@lru_cache(maxsize=512)
+def cause_named(code: str, area: ModuleType | None = None) -> Cause:
+    """Returns the cause that a report calls `code`. If several have that code, the one in `area` wins.
+
+    A cause of another release gets a critical stand-in, so that its finding is still shown.
+    """
+    preferred = declared_in(vars(area)) if area else ()
+    matches = [cause for cause in (*preferred, *CAUSES) if cause.code == code]
+    matches.sort(key=lambda cause: (cause not in preferred, cause.id != code))
+    return matches[0] if matches else _stand_in(code)
+
+
+def route_cause_named(code: str) -> RouteCause:
+    """Returns the cause of a failed probe. Any other code gets a stand-in that says nothing about the route."""
+    cause = cause_named(code)
+    return cause if isinstance(cause, RouteCause) else _stand_in(code)
+
+
+def received_remedy(text: str, steps: Remedy = ()) -> Remedy:
+    """Returns the remedy of a received row. The text wins if this release would word the steps differently."""
+    with suppress(LookupError):  # an unknown action, or other arguments
+        if remedy_text(steps) == text:
+            return steps
+    return investigate(text)
+
+
+def _stand_in(code: str) -> RouteCause:
+    description = "Another release of proconsul has reported this cause."
+    return RouteCause(code, Component.DATACENTER, Severity.CRITICAL, description)

@@ -1,0 +1,66 @@
+"""Certificates and tokens that expire.
+
+`certificates`, `federation status` and the agent's log give these remedies.
+"""
+
+from __future__ import annotations
+
+from proconsul.domain.diagnosis.findings import (
+    Cause,
+    Component,
+    Severity,
+)
+from proconsul.domain.federation.remedies import (
+    investigate,
+)
+
+FILE_EXPIRES = Cause(
+    "certificate-file-expires",
+    Component.CERTIFICATE,
+    Severity.WARNING,
+    "A certificate from a file expires soon, or has expired.",
+    investigate("replace cert_file and key_file, then run `proconsul reload`"),
+)
+NOT_RENEWED = Cause(
+    "certificate-not-renewed",
+    Component.CERTIFICATE,
+    Severity.WARNING,
+    "A certificate that renews itself expires soon, or has expired.",
+    investigate("the agent should have renewed it. Its log says what fails"),
+)
+OWN_CA_EXPIRES = Cause(
+    "own-ca-expires",
+    Component.CERTIFICATE,
+    Severity.WARNING,
+    "Your own CA for agents expires soon, or has expired.",
+    investigate("add a new CA to ca_file on all agents, then replace their certificates"),
+)
+MANAGED_CA_EXPIRES = Cause(
+    "managed-ca-expires",
+    Component.CERTIFICATE,
+    Severity.WARNING,
+    "The managed CA for agents expires soon, or has expired.",
+    investigate("rotate it with `proconsul tls ca rotate`"),
+)
+MESH_ROOT_EXPIRES = Cause(
+    "mesh-root-expires",
+    Component.CERTIFICATE,
+    Severity.WARNING,
+    "The mesh's root expires soon, or has expired.",
+    investigate("rotate it with `proconsul connect ca set-config` in the primary datacenter"),
+)
+INTERMEDIATE_EXPIRES = Cause(
+    "mesh-intermediate-expires",
+    Component.CERTIFICATE,
+    Severity.WARNING,
+    "A datacenter's intermediate CA for the mesh expires soon, or has expired.",
+    investigate("the leader should have renewed it in the primary. Its log says what fails"),
+    follows_from=(MESH_ROOT_EXPIRES,),
+)
+TOKEN_EXPIRES = Cause(
+    "token-expires",
+    Component.ACL,
+    Severity.WARNING,
+    "A token expires soon.",
+    investigate("if the token is still needed, create a new one"),
+)

@@ -1,0 +1,215 @@
+"""The health of the federation.
+
+The servers compare their views of the federation. With the managed CA, each leader also has its listed machines
+try a new connection and their tokens.
+"""
+
+from __future__ import annotations
+
+from proconsul.domain.diagnosis.causes import routes
+from proconsul.domain.diagnosis.findings import (
+    DATACENTER,
+    NODE,
+    SERVICE,
+    Cause,
+    Component,
+    Severity,
+)
+from proconsul.domain.enrolment import namesakes
+from proconsul.domain.federation.remedies import (
+    NO_HELP,
+    Action,
+    Machines,
+    Step,
+    enrol_again,
+    investigate,
+    look_there,
+    provided,
+    run,
+    wait,
+)
+
+_AWAIT_EXCHANGE = wait("servers exchange this automatically") + provided(
+    NO_HELP, look_there(DATACENTER)
+)
+_ENROL = provided(NO_HELP, enrol_again(DATACENTER, NODE))
+_ADD = "proconsul services add {service}"
+_DEAD_GATEWAY = (
+    routes.GATEWAY_AGENT_DOWN,
+    routes.GATEWAY_REFUSED,
+    routes.GATEWAY_SILENT,
+    routes.REMOTE_GATEWAY_UNREACHABLE,
+)
+
+AUTHORITY_INVALID = Cause(
+    "authority-invalid",
+    Component.CERTIFICATE,
+    Severity.CRITICAL,
+    "The mesh's root or an intermediate is expired or not yet valid, or a datacenter has no"
+    " signer for agents.",
+    (
+        Step(Action.SET_CLOCK, DATACENTER, machines=Machines.EVERY_SERVER),
+        *wait("it is replaced automatically"),
+        *provided(
+            "the root is your own or in Vault",
+            investigate("rotate it with `proconsul connect ca set-config` in the primary"),
+        ),
+    ),
+    follows_from=(routes.CLOCK_SKEW,),
+)
+LEAF_INVALID = Cause(
+    "leaf-invalid",
+    Component.CERTIFICATE,
+    Severity.CRITICAL,
+    "A proxy uses a certificate that is expired or not yet valid.",
+    wait("they are renewed automatically")
+    + provided(NO_HELP, investigate("read the log of {node}")),
+    follows_from=(AUTHORITY_INVALID,),
+)
+MACHINE_COPY = Cause(
+    "machine-copy",
+    Component.MACHINE,
+    Severity.WARNING,
+    "A copy of a running machine has started, and was fenced.",
+    investigate("erase the copy, or follow docs/how-to/runbooks/copied-machine.md"),
+)
+MACHINE_NAMESAKE = Cause(
+    "machine-namesake",
+    Component.MACHINE,
+    Severity.CRITICAL,
+    "Two machines are listed under one name, because the primary was lost right after a"
+    " replacement.",
+    run("", "machines", "revoke", "-keep-invitation", "-key", "{key}", "{datacenter}/{node}"),
+)
+MACHINE_SILENT = Cause(
+    "machine-silent",
+    Component.MACHINE,
+    Severity.CRITICAL,
+    "A listed machine is off, has left, or has not started yet.",
+    investigate(
+        "start it, give it a server's new address with `proconsul setup -via`, or revoke it"
+        " with `proconsul machines revoke`"
+    ),
+    follows_from=(routes.SERVER_UNREACHABLE, routes.SERVER_DOWN, *_DEAD_GATEWAY),
+    same_node=True,
+)
+MACHINE_LOCKED_OUT = Cause(
+    "machine-locked-out",
+    Component.MACHINE,
+    Severity.CRITICAL,
+    "A machine is alive in gossip, but TLS or RPC with it fails, or its servers do not list it.",
+    wait("certificates are renewed automatically") + _ENROL,
+    follows_from=(*routes.CUTS, AUTHORITY_INVALID),
+)
+MACHINE_TOKEN = Cause(
+    "machine-token",
+    Component.MACHINE,
+    Severity.CRITICAL,
+    "A machine's agent, DNS, replication or gateway token is unknown or lacks its permissions.",
+    wait("a listed machine regains its tokens automatically") + _ENROL,
+    follows_from=(routes.GATEWAY_TOKEN,),
+    same_node=True,
+)
+PROXY_TOKEN = Cause(
+    "proxy-token",
+    Component.PROXY,
+    Severity.CRITICAL,
+    "A proxy's token was deleted, perhaps by a restore, so its Envoy keeps the last"
+    " intentions that it received.",
+    (Step(Action.SET_PROXY_TOKEN, DATACENTER, (NODE,), (SERVICE,)),),
+)
+MACHINE_GATEWAY = Cause(
+    "machine-gateway",
+    Component.GATEWAY,
+    Severity.CRITICAL,
+    "A machine with the role `gateway` has no healthy gateway.",
+    (Step(Action.RESTART_GATEWAY, DATACENTER, (NODE,)), *_ENROL),
+    follows_from=(*_DEAD_GATEWAY, routes.NO_GATEWAY, routes.SERVERS_NOT_EXPOSED),
+)
+GATEWAY_UNHEALTHY = Cause(
+    "gateway-unhealthy",
+    Component.GATEWAY,
+    Severity.WARNING,
+    "A check of a gateway is critical.",
+    investigate("start its Envoy and its agent, or deregister it"),
+    reported_as="unhealthy",
+)
+TWO_PRIMARIES = Cause(
+    "two-primaries",
+    Component.CONFIGURATION,
+    Severity.CRITICAL,
+    "Two datacenters act as the primary, and the changes in one of them will be lost.",
+    _AWAIT_EXCHANGE,
+)
+PRIMARY_DIFFERS = Cause(
+    "primary-differs",
+    Component.CONFIGURATION,
+    Severity.CRITICAL,
+    "Two servers name different primaries or epochs.",
+    _AWAIT_EXCHANGE,
+    follows_from=(TWO_PRIMARIES,),
+)
+GATEWAYS_DIFFER = Cause(
+    "gateways-differ",
+    Component.GATEWAY,
+    Severity.CRITICAL,
+    "A datacenter dials another one at an old address.",
+    _AWAIT_EXCHANGE,
+    follows_from=routes.CUTS,
+)
+ROOTS_DIFFER = Cause(
+    "roots-differ",
+    Component.CERTIFICATE,
+    Severity.CRITICAL,
+    "A server does not trust the root under which another one signs.",
+    _AWAIT_EXCHANGE,
+    follows_from=routes.CUTS,
+)
+REVOCATIONS_DIFFER = Cause(
+    "revocations-differ",
+    Component.MACHINE,
+    Severity.CRITICAL,
+    "Two servers know different revocations or removals.",
+    _AWAIT_EXCHANGE,
+)
+RELAYS_DIFFER = Cause(
+    "relays-differ",
+    Component.CONFIGURATION,
+    Severity.CRITICAL,
+    "Two servers have different relays or spokes.",
+    _AWAIT_EXCHANGE,
+    follows_from=routes.CUTS,
+)
+UNCHECKED = Cause(
+    "not-checked",
+    Component.DATACENTER,
+    Severity.UNKNOWN,
+    "A server or the leader did not report on its health.",
+    look_there(DATACENTER),
+    follows_from=(*routes.CUTS, routes.SERVER_UNREACHABLE, routes.SERVER_DOWN),
+)
+NAMESAKES = Cause(
+    "service-namesakes",
+    Component.SERVICES,
+    Severity.WARNING,
+    "A service is in several datacenters, and some have not chosen between failover and"
+    " separate services.",
+    investigate(
+        "on one of its machines there, "
+        + namesakes.remedy(f"`{_ADD} -shared`", f"`{_ADD} -separate`")
+    )
+    + provided(
+        "it was registered by hand",
+        investigate(
+            "add its datacenter to Datacenters or Separate of `proconsul config read -kind"
+            " service-failover -name {service}`, and write that entry"
+        ),
+    ),
+)
+PROMOTION_CONFLICTS = Cause(
+    "promotion-conflicts",
+    Component.REPLICATION,
+    Severity.NOTE,
+    "Some rows differed from those of a new primary, and were saved.",
+    investigate("review them with `proconsul federation conflicts`"),
+)

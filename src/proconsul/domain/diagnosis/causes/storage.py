@@ -1,0 +1,79 @@
+"""Servers' disks and data.
+
+Each server reports these itself, also without a leader.
+"""
+
+from __future__ import annotations
+
+from proconsul.domain.diagnosis.findings import (
+    DATACENTER,
+    NODE,
+    Cause,
+    Component,
+    Severity,
+)
+from proconsul.domain.federation.remedies import (
+    NO_HELP,
+    Action,
+    Step,
+    investigate,
+    provided,
+    restart_agent,
+    wait,
+)
+from proconsul.domain.operator import incidents
+
+DISK_LOW = Cause(
+    "disk-low",
+    Component.SERVERS,
+    Severity.WARNING,
+    "A server's data directory has little free space, which is critical once the reserve is"
+    " used up.",
+    (Step(Action.FREE_DISK, DATACENTER, (NODE,)),),
+)
+STALLED = Cause(
+    "server-stalled",
+    Component.SERVERS,
+    Severity.CRITICAL,
+    "A server's log or state has not advanced for some seconds, as with a full disk.",
+    investigate("check the servers' disks, load and logs")
+    + provided(NO_HELP, restart_agent(DATACENTER, [NODE])),
+)
+STATE_DIFFERS = Cause(
+    "state-differs",
+    Component.SERVERS,
+    Severity.CRITICAL,
+    "The states of two servers differ, or a server's data were damaged and nobody has"
+    " acknowledged it.",
+    investigate(f"follow {incidents.RUNBOOK}"),
+)
+SERVER_AWAITED = Cause(
+    "server-awaited",
+    Component.SERVERS,
+    Severity.CRITICAL,
+    "A server has lost its state, and the latest writes may be only on one that does not respond.",
+    investigate("start that server, or give it up (docs/how-to/runbooks/lost-quorum.md)"),
+)
+OTHER_CLUSTER = Cause(
+    "other-cluster",
+    Component.SERVERS,
+    Severity.CRITICAL,
+    "Two servers of a datacenter have unrelated logs.",
+    investigate(
+        "stop the server whose cluster is not this datacenter's, and correct its retry_join"
+    ),
+)
+OTHER_GENERATION = Cause(
+    "other-generation",
+    Component.SERVERS,
+    Severity.CRITICAL,
+    "A server has missed a recovery of its datacenter.",
+    wait("the earlier generation sets its data aside once the later one has a leader"),
+)
+DATA_SET_ASIDE = Cause(
+    "data-set-aside",
+    Component.SERVERS,
+    Severity.NOTE,
+    "A server keeps the data of another history, which may have writes that its datacenter lacks.",
+    investigate("review and delete it, as docs/how-to/runbooks/damaged-data.md describes"),
+)

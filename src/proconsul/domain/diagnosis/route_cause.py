@@ -1,0 +1,39 @@
+"""The facts that a cause declares in addition if probes between servers find it."""
+
+from __future__ import annotations
+
+from enum import Enum, auto
+
+from proconsul.domain.diagnosis.findings import Cause
+
+
+class Side(Enum):
+    """The end of the route that has the faulty component."""
+
+    SOURCE = auto()
+    DESTINATION = auto()
+    DIALED = auto()
+    """The gateway that the server has dialed, which may belong to either datacenter."""
+    BOTH = auto()
+    """The two ends differ, which does not show which of them is wrong."""
+
+
+class Reach(Enum):
+    """How far the failed probe is known to have come."""
+
+    UNKNOWN = auto()
+    FIRST_GATEWAY = auto()
+    """It failed at the first gateway or at a relay, which says nothing about the destination."""
+    SERVER = auto()
+    """It passed all gateways, and failed at the server."""
+    RESPONSE = auto()
+    """A server has responded, so the route itself works."""
+
+
+class RouteCause(Cause, frozen=True, eq=False):
+    """The cause of a failed probe."""
+
+    side: Side = Side.DESTINATION
+    reach: Reach = Reach.UNKNOWN
+    part: str = ""
+    """The field `Part` of reports, where the hop would mislead: a dead remote gateway fails at the hop SNI."""
