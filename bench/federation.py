@@ -57,8 +57,10 @@ def main() -> int:
     parser.add_argument("-json", type=Path, help="also write the figures to this file")
     parser.add_argument("-logs", action="store_true", help="agents log at DEBUG, and logs are kept")
     options = parser.parse_args()
-    if reason := netns.why_not():
-        sys.stderr.write(f"bench: no network namespaces: {reason}\n")
+    try:
+        netns.check_available()
+    except WorldError as error:
+        sys.stderr.write(f"bench: {error}\n")
         return 1
     found: dict[str, Figures] = {}
     for software in (Software.PROCONSUL, Software.CONSUL):

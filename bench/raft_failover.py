@@ -23,10 +23,10 @@ from pathlib import Path
 
 from proconsul.dev.netns_network import NetnsNetwork
 from proconsul.dev.programs import Programs
-from proconsul.dev.quorum import Fault, Faults, quorum_spec
 from proconsul.dev.spec import Host, Software
-from proconsul.dev.traffic import Traffic
 from proconsul.dev.world import World
+from tests.support.quorum_faults import Fault, Faults, quorum_spec
+from tests.support.traffic import Traffic
 
 ROOT = Path(__file__).parents[1]
 CONSUL = os.environ.get("PROCONSUL_CONSUL_BIN", str(ROOT / ".peers/root/usr/bin/consul"))

@@ -21,7 +21,7 @@ from proconsul.dev import netns, proof
 from proconsul.dev.api import ApiError
 from proconsul.dev.netns_network import NetnsNetwork
 from proconsul.dev.programs import Programs
-from proconsul.dev.spec import Software, WanLink, world_spec
+from proconsul.dev.spec import Software, WanLink, WorldError, world_spec
 from proconsul.dev.waiting import until
 from proconsul.dev.world import World
 
@@ -46,8 +46,10 @@ def main() -> int:
     parser.add_argument("-lossy", type=float, default=60.0, help="seconds on the lossy WAN")
     parser.add_argument("-only", choices=[s.value for s in Software], help="one of the two")
     options = parser.parse_args()
-    if reason := netns.why_not():
-        sys.stderr.write(f"bench: no network namespaces: {reason}\n")
+    try:
+        netns.check_available()
+    except WorldError as error:
+        sys.stderr.write(f"bench: {error}\n")
         return 1
     found = {
         software.value: measure(software, options.rounds, options.lossy)

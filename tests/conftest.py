@@ -26,7 +26,7 @@ if TYPE_CHECKING:
 
 pytest_plugins = (
     "pytester",
-    "proconsul.testing.worlds",
+    "proconsul.testing.plugin",
     "tests.support.required",
     "tests.support.event_loops",
     "tests.support.features",

@@ -26,7 +26,7 @@ from bench.table.quorum import quorum
 from proconsul.dev import netns
 from proconsul.dev.netns_network import NetnsNetwork
 from proconsul.dev.programs import Programs
-from proconsul.dev.spec import Software, world_spec
+from proconsul.dev.spec import Software, WorldError, world_spec
 from proconsul.dev.world import World
 
 PAGE = beside.ROOT / "docs/explanation/performance.md"
@@ -178,8 +178,12 @@ def main() -> None:
     options = parser.parse_args()
     if {"production", "servers"} & {*options.parts} and not shutil.which("wrk"):
         raise SystemExit("bench: wrk is missing; as root, run: apt-get install wrk")
-    if "federation" in options.parts and (reason := netns.why_not()):
-        raise SystemExit(f"bench: {reason}; run it as root, or leave `federation` out of --parts")
+    if "federation" in options.parts:
+        try:
+            netns.check_available()
+        except WorldError as error:
+            remedy = "run it as root, or leave `federation` out of --parts"
+            raise SystemExit(f"bench: {error}; {remedy}") from None
     files_max = resource.getrlimit(resource.RLIMIT_NOFILE)[1]
     resource.setrlimit(resource.RLIMIT_NOFILE, (files_max, files_max))
     is_full = options.rounds >= 3 and not (options.only or options.base or options.alone)

@@ -1,4 +1,7 @@
-"""proconsul: service networking for several datacenters, wire-compatible with Consul."""
+"""proconsul: service networking for several datacenters, wire-compatible with Consul.
+
+PYTEST_DONT_REWRITE: the package has a plugin, so pytest would warn if a program has imported it first.
+"""
 
 VERSION = "0.1.0"
 """This distribution's own version. The wheel and the Debian packages take it from here."""

@@ -32,11 +32,11 @@ from proconsul.dev.spec import (
     Software,
     WorldSpec,
 )
-from proconsul.dev.traffic import Traffic
 from proconsul.dev.waiting import until
 from proconsul.dev.world import World
 from tests.e2e.e2e_support import gateways_pass, settles
 from tests.e2e.migration_load import DNS_PORT, SERVICE, Applications, successful
+from tests.support.traffic import Traffic
 
 DATACENTERS = ("dc1", "dc2")
 BEAT_S = 0.5

@@ -24,9 +24,9 @@ from typing_extensions import override
 from proconsul.dev import netns
 from proconsul.dev.netns_network import NetnsNetwork
 from proconsul.dev.spec import Host
-from proconsul.dev.traffic import AgentResponse, NotSentError, Traffic
 from proconsul.dev.world import World
 from tests.e2e.deployments import normal
+from tests.support.traffic import AgentResponse, NotSentError, Traffic
 
 BEAT_S = 0.05
 WAIT_TIMEOUT_S = 10.0

@@ -20,9 +20,9 @@ from typing import Any
 from proconsul.dev import waiting
 from proconsul.dev.netns_network import NetnsNetwork
 from proconsul.dev.spec import Host, Software
-from proconsul.dev.traffic import AgentResponse, NotSentError, Traffic
 from proconsul.dev.world import World
 from tests.support.linearizability import Operation, OperationKind
+from tests.support.traffic import AgentResponse, NotSentError, Traffic
 
 BEAT_S = 0.04
 """Between writes of the beat. They go to the agents in turn, whether earlier ones were answered

@@ -15,13 +15,13 @@ from dataclasses import dataclass, replace
 
 import pytest
 
-from proconsul.dev.quorum import ELECTION_TIMEOUT_S, Fault, Faults, quorum_spec
 from proconsul.dev.spec import Software
 from proconsul.dev.waiting import WAIT_TIMEOUT_S
 from proconsul.testing.worlds import Worlds
 from tests.e2e.e2e_support import QUIET_MACHINE
 from tests.e2e.quorum_load import Load
 from tests.support.linearizability import assert_linearizable
+from tests.support.quorum_faults import ELECTION_TIMEOUT_S, Fault, Faults, quorum_spec
 
 pytestmark = [
     pytest.mark.netns,

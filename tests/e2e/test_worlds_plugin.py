@@ -3,18 +3,12 @@
 from __future__ import annotations
 
 import inspect
-import os
-import re
-import subprocess
-import sys
-from pathlib import Path
 
 import pytest
 
 from proconsul.testing import worlds
 from tests.support import peers
-
-PAGE = Path(__file__).parents[2] / "docs" / "how-to/testing.md"
+from tests.support.plugin_users import PAGE, example, run_as_user
 
 
 def test_the_plugins_public_names_and_parameters_stay() -> None:
@@ -38,18 +32,7 @@ def test_the_plugins_public_names_and_parameters_stay() -> None:
 
 
 @pytest.mark.peer
-def test_the_example_of_the_page(tmp_path: Path) -> None:
+def test_the_example_of_the_page(pytester: pytest.Pytester) -> None:
     peers.envoy()
-    text = PAGE.read_text(encoding="utf-8")
-    found = re.search(r"<!-- test_world.py -->\n```python\n(.*?)```", text, re.DOTALL)
-    assert found
-    (tmp_path / "test_world.py").write_text(found[1], encoding="utf-8")
-    environment = {key: value for key, value in os.environ.items() if "PYTEST" not in key}
-    command = [sys.executable, "-m", "pytest", "-v", "-W", "error", "-p", "no:randomly"]
-    done = subprocess.run(
-        [*command, "test_world.py"], cwd=tmp_path, env=environment, capture_output=True, text=True,
-        check=False,
-    )  # fmt: skip
-    print(done.stdout)
-    assert done.returncode == 0
-    assert "2 passed" in done.stdout
+    pytester.makepyfile(example("test_world.py"))
+    run_as_user(pytester).assert_outcomes(passed=2)

@@ -13,6 +13,7 @@ from pathlib import Path
 import pytest
 
 from proconsul.dev import netns
+from proconsul.dev.spec import WorldError
 from proconsul.testing import binaries
 from proconsul.testing.binaries import locations, missing
 
@@ -167,10 +168,12 @@ def unbound() -> str:
 
 def namespaces() -> None:
     """Skips or fails the test if network namespaces are not available."""
-    if reason := netns.why_not():
+    try:
+        netns.check_available()
+    except WorldError as error:
         if os.environ.get("CI"):
-            pytest.fail(f"no network namespaces: {reason}")
-        pytest.skip(f"no network namespaces: {reason}")
+            pytest.fail(str(error))
+        pytest.skip(str(error))
 
 
 def _daemon(path: str) -> str:

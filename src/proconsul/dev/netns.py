@@ -43,13 +43,13 @@ def ip_batch(commands: Sequence[str], namespace: str = "") -> None:
     run(["ip", *where, "-batch", "-"], "\n".join(commands) + "\n")
 
 
-def why_not() -> str:
-    """Returns the reason why this process cannot use network namespaces, or "" if it can."""
+def check_available() -> None:
+    """Raises `WorldError` with the reason if this process cannot use network namespaces."""
     if os.geteuid() != 0:
-        return "not root"
+        raise WorldError("no network namespaces: not root")
     for tool in ("ip", "iptables", "iptables-restore", "iptables-save"):
         if shutil.which(tool) is None:
-            return f"{tool} is not installed"
+            raise WorldError(f"no network namespaces: {tool} is not installed")
     name = f"pc{os.getpid()}-try{threading.get_native_id()}"
     try:
         run(["ip", "netns", "add", name])
@@ -58,8 +58,7 @@ def why_not() -> str:
         finally:
             run(["ip", "netns", "del", name])
     except WorldError as error:
-        return str(error)
-    return ""
+        raise WorldError(f"no network namespaces: {error}") from None
 
 
 def add(name: str) -> None:

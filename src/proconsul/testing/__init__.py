@@ -1,1 +1,1 @@
-"""Tools for tests, also for those of other projects."""
+"""The pytest plugin, for the tests of other projects and for our own."""

@@ -1,12 +1,10 @@
-"""pytest plugin: federated datacenters of real agents, for tests of programs that use them.
-
-    pytest_plugins = ("proconsul.testing.worlds",)
+"""Federated datacenters of real agents, for tests of programs that use them.
 
     def test_greeting(worlds):
         with worlds(world_spec(2)) as world:
             world.api(world.servers("dc1")[0]).kv_put("greeting", "hello")
 
-PYTEST_DONT_REWRITE: tests import names from here before pytest loads the plugin, and would be warned.
+PYTEST_DONT_REWRITE: tests import names from here before pytest loads it as a plugin, and would be warned.
 
 docs/how-to/testing.md is its manual. The names in `__all__` are public: they stay, and so do their
 parameters.
@@ -19,10 +17,8 @@ import os
 import re
 import shutil
 import sys
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from contextlib import AbstractContextManager
-
-import pytest
 
 from proconsul.dev import netns, proof
 from proconsul.dev.api import Api, ApiError
@@ -42,6 +38,7 @@ from proconsul.dev.spec import (
 )
 from proconsul.dev.world import World
 from proconsul.testing import binaries
+from proconsul.testing.plugin import worlds
 
 __all__ = [
     "AclSpec",
@@ -61,6 +58,9 @@ __all__ = [
     "world_spec",
     "worlds",
 ]
+
+pytest_plugins = ("proconsul.testing.plugin",)
+"""Projects may name this module as a plugin."""
 
 READY_S = 60.0
 
@@ -84,7 +84,7 @@ def running_world(
     If the block fails, the last lines of the agents' logs are written to standard error.
     """
     if network is None:
-        network = LoopbackNetwork() if netns.why_not() else NetnsNetwork()
+        network = _default_network()
     used = {d.software for d in spec.datacenters}
     # A host may become a current Consul later, even if no datacenter starts with it.
     current = Software.CURRENT_CONSUL in used or shutil.which(
@@ -128,22 +128,22 @@ def show_logs(world: World, lines: int = 40) -> None:
         sys.stderr.write("\n".join(world.network.evidence().lines) + "\n")
 
 
-@pytest.fixture(scope="session")
-def worlds() -> Worlds:
-    """Starts worlds: `with worlds(world_spec(2)) as world`. The parameters are those of `running_world`."""
-    return running_world
+def log_sections(fixtures: Iterable[object]) -> Iterator[tuple[str, str]]:
+    """Yields a title and the logs of each world that a fixture is, or has as its `world` or `worlds`."""
+    for value in fixtures:
+        several = getattr(value, "worlds", None)
+        single = getattr(value, "world", value)
+        for world in several.values() if isinstance(several, dict) else [single]:
+            if isinstance(world, World):
+                yield (
+                    "the world's logs",
+                    "\n".join(f"--- {p.name}\n{p.tail(40)}" for p in world.processes()),
+                )
 
 
-@pytest.hookimpl(hookwrapper=True)
-def pytest_runtest_makereport(item: pytest.Item) -> Iterator[None]:
-    """Adds the logs of a shared world to the report of a failed test."""
-    outcome = yield
-    report = outcome.get_result()  # type: ignore[attr-defined]
-    if report.when == "call" and report.failed:
-        for value in getattr(item, "funcargs", {}).values():
-            shared = getattr(value, "world", value)
-            several = getattr(value, "worlds", None)
-            for world in several.values() if isinstance(several, dict) else [shared]:
-                if isinstance(world, World):
-                    text = "\n".join(f"--- {p.name}\n{p.tail(40)}" for p in world.processes())
-                    report.sections.append(("the world's logs", text))
+def _default_network() -> Network:
+    try:
+        netns.check_available()
+    except WorldError:
+        return LoopbackNetwork()
+    return NetnsNetwork()

@@ -1,22 +1,17 @@
-"""`migrate check`: its flags, its report, and the steps of docs/how-to/migrating.md in short."""
+"""`migrate check`: its flags, and the layout of its report."""
 
 from __future__ import annotations
 
-import asyncio
 import json
-from collections.abc import Iterable
-from typing import Any
+
+import msgspec
 
 from proconsul.cli.command import CLIENT_FLAGS, FORMAT_FLAG, command, connect, out, wants_json
-from proconsul.compat.releases import Support
 from proconsul.config.goflags import Parsed, bool_flag, string_flag, strings_flag
-from proconsul.migration.differences import check_differences
+from proconsul.migration.check import check_running, check_saved
 from proconsul.migration.findings import Findings
-from proconsul.migration.handshakes import check_handshakes
-from proconsul.migration.peerings import check_peerings
-from proconsul.migration.running import check_agent, check_servers
-from proconsul.raft.snapshot_archive import ArchiveError
-from proconsul.util.command_errors import UsageError, error_prefix
+from proconsul.migration.report import MigrationReport, VersionGroup, build_report
+from proconsul.util.command_errors import UsageError
 
 _VERDICTS = {
     "safe": (0, "A rolling migration is safe."),
@@ -27,29 +22,18 @@ _NAMES_SHOWN = 5
 
 
 def _examine(parsed: Parsed) -> Findings:
-    findings = Findings()
-    flags = list(parsed.args)
     paths = [*parsed["config-dir"], *parsed["config-file"]]
-    with error_prefix("Error reading the configuration", OSError):
-        if parsed["snapshot"]:
-            findings.check_configuration(paths, flags, {})
-        else:
-            check_agent(findings, connect(parsed), paths, flags, agent_only=parsed["agent-only"])
-    with error_prefix("Error reading the snapshot", ArchiveError, OSError):
-        if parsed["snapshot"]:
-            with open(parsed["snapshot"], "rb") as archive:
-                findings.check_snapshot(archive)
-            findings.warnings.append(
-                "A snapshot shows neither the servers' health nor the versions of all agents and datacenters"
-            )
-        elif not parsed["agent-only"]:
-            check_servers(findings, connect(parsed))
-    findings.check_versions()
-    findings.check_other_agents(are_checked=parsed["agents-checked"])
-    check_peerings(findings)
-    check_differences(findings)
-    asyncio.run(check_handshakes(findings))
-    return findings
+    if parsed["snapshot"]:
+        return check_saved(
+            parsed["snapshot"], paths, parsed.args, agents_checked=parsed["agents-checked"]
+        )
+    return check_running(
+        connect(parsed),
+        paths,
+        parsed.args,
+        agent_only=parsed["agent-only"],
+        agents_checked=parsed["agents-checked"],
+    )
 
 
 @command(
@@ -93,9 +77,9 @@ def check(parsed: Parsed) -> int:
         raise UsageError("-agent-only needs the running agent: leave -snapshot out")
     as_json = wants_json(parsed)
     findings = _examine(parsed)
-    report = _report(findings)
+    report = build_report(findings)
     if as_json:
-        out(json.dumps(report, indent=4))
+        out(json.dumps(msgspec.to_builtins(report), indent=4))
     else:
         _print(report)
         if parsed["agent-only"]:
@@ -106,93 +90,31 @@ def check(parsed: Parsed) -> int:
     return _VERDICTS[findings.verdict][0]
 
 
-def _report(findings: Findings) -> dict[str, Any]:
-    versions: dict[tuple[str, str, Support], list[str]] = {}
-    for member in findings.members:
-        versions.setdefault((member.version, member.role, member.support), []).append(member.name)
-    return {
-        "Verdict": findings.verdict,
-        "Versions": [
-            {"Version": version, "Role": role, "Support": support, "Members": sorted(names)}
-            for (version, role, support), names in sorted(versions.items())
-        ],
-        "MissingFeatures": [
-            {"Feature": feature, "Entries": sorted(entries)}
-            for feature, entries in sorted(findings.missing.items())
-        ],
-        "Obstacles": findings.obstacles,
-        "Unchecked": findings.unchecked,
-        "Warnings": findings.warnings,
-        "Differences": [
-            {"Difference": title, "Entries": entries}
-            for title, entries in findings.differences.items()
-        ],
-        "OtherAgents": findings.other_agents,
-        "Steps": list(_steps(findings)),
-    }
-
-
-def _steps(findings: Findings) -> Iterable[str]:
-    if any(server.support is Support.REFUSED for server in findings.consul_servers):
-        yield "Build a new datacenter with `proconsul setup`"
-        yield "Copy keys, config entries, policies and tokens to it"
-        yield "Move one machine after the other"
-        return
-    if findings.verdict != "safe":
-        yield "Resolve what is reported, and run this check again"
-    yield "Run `proconsul migrate check -agent-only -config-dir DIRECTORY` on every other agent"
-    yield "Run `consul snapshot save before-migration.snap`"
-    if sum(member.role == "server" for member in findings.members) == 1:
-        yield (
-            "Start proconsul as a second server, without bootstrap and bootstrap_expect. "
-            "Add it to retry_join of all agents, and to retry_join_wan in other datacenters"
-        )
-        yield (
-            "Once it votes, run `consul leave` on the old one. That removes the old one's own services: "
-            "start proconsul there as a client, with the same data directory"
-        )
-    else:
-        yield (
-            "On one server after the other, the leader last: run `consul leave`, start `proconsul agent` "
-            "with the same configuration and data directory, and wait until it votes"
-        )
-    yield (
-        "On each client, those of mesh gateways last: stop Consul, which ends its locks, and start "
-        "`proconsul agent`"
-    )
-    yield "Replace each older Envoy right after its agent, with `proconsul connect envoy`"
-    if any(member.role == "remote server" for member in findings.members):
-        yield "Run `proconsul federation status`, and then this check in the next datacenter"
-
-
-def _print(report: dict[str, Any]) -> None:
+def _print(report: MigrationReport) -> None:
     sections = {
-        "Versions": list(map(_version_line, report["Versions"])),
+        "Versions": list(map(_version_line, report.versions)),
         "Features that proconsul lacks": [
-            "\n    ".join([row["Feature"], *map(_printable, row["Entries"])])
-            for row in report["MissingFeatures"]
+            "\n    ".join([row.feature, *map(_printable, row.entries)])
+            for row in report.missing_features
         ],
-        **{
-            key: list(map(_printable, report[key]))
-            for key in ("Obstacles", "Unchecked", "Warnings")
-        },
+        "Obstacles": list(map(_printable, report.obstacles)),
+        "Unchecked": list(map(_printable, report.unchecked)),
+        "Warnings": list(map(_printable, report.warnings)),
         "Differences that this cluster would notice (docs/reference/divergence.md)": [
-            f"{row['Difference']}\n    {_some(row['Entries'])}" for row in report["Differences"]
+            f"{row.difference}\n    {_some(row.entries)}" for row in report.differences
         ],
         "Steps (docs/how-to/migrating.md)": [
-            f"{n}. {step}" for n, step in enumerate(report["Steps"], 1)
+            f"{n}. {step}" for n, step in enumerate(report.steps, 1)
         ],
     }
     for title, lines in sections.items():
         if lines:
             out("\n  ".join([title, *lines]) + "\n")
-    out(_VERDICTS[report["Verdict"]][1])
+    out(_VERDICTS[report.verdict][1])
 
 
-def _version_line(row: dict[str, Any]) -> str:
-    return _printable(
-        f"{row['Version']} ({row['Support']}) as {row['Role']}: {_some(row['Members'])}"
-    )
+def _version_line(row: VersionGroup) -> str:
+    return _printable(f"{row.version} ({row.support}) as {row.role}: {_some(row.members)}")
 
 
 def _some(names: list[str]) -> str:

@@ -35,7 +35,6 @@ from proconsul.interfaces.http.options import (
     token_of,
 )
 from proconsul.interfaces.http.paths import Patterns
-from proconsul.interfaces.http.profiler import Profiler
 from proconsul.interfaces.http.query import ApiRequest, decode_path, parse_params, split_target
 from proconsul.interfaces.http.request_log import FailedRequest
 from proconsul.interfaces.http.responses import (
@@ -49,6 +48,7 @@ from proconsul.interfaces.http.responses import (
     text_response,
 )
 from proconsul.net.http import Request, Response
+from proconsul.net.http.profiler import Profiler
 from proconsul.net.http.protocol import COUNTED_BYTES_MIN
 from proconsul.reads.agent_cache.types import CacheType
 from proconsul.reads.exchange import announce_read

@@ -13,11 +13,11 @@ from urllib.parse import parse_qsl
 from proconsul.cli.mesh.proxy_lookup import SIDECAR_KIND
 from proconsul.client import ApiError, Client
 from proconsul.config.goflags import Parsed
-from proconsul.interfaces.http.profiler import Profiler
 from proconsul.mesh.builtin_proxy.agent_api import AgentApi
 from proconsul.mesh.builtin_proxy.config import ANY_ADDRESS, ProxyConfig
 from proconsul.mesh.builtin_proxy.proxy import Proxy
 from proconsul.net.http import HttpServer, Request, Response
+from proconsul.net.http.profiler import Profiler
 from proconsul.runtime.open_files import allow_open_files
 from proconsul.runtime.scope import TaskScope
 from proconsul.telemetry.metric_names import MetricNames

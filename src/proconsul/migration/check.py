@@ -1,0 +1,59 @@
+"""Runs all parts of `migrate check`, on a running datacenter or on its snapshot."""
+
+from __future__ import annotations
+
+import asyncio
+
+from proconsul.client import Client
+from proconsul.migration.differences import check_differences
+from proconsul.migration.findings import Findings
+from proconsul.migration.handshakes import check_handshakes
+from proconsul.migration.peerings import check_peerings
+from proconsul.migration.running import check_agent, check_servers
+from proconsul.raft.snapshot_archive import ArchiveError
+from proconsul.util.command_errors import error_prefix
+
+
+def check_running(
+    client: Client, paths: list[str], flags: list[str], *, agent_only: bool, agents_checked: bool
+) -> Findings:
+    """Checks the client's agent and, unless `agent_only` is set, its datacenter. Raises `CommandError`.
+
+    `paths` and `flags` are the agent's configuration. With `agents_checked`, the operator confirms that the
+    other agents have passed.
+    """
+    findings = Findings()
+    with error_prefix("Error reading the configuration", OSError):
+        check_agent(findings, client, paths, flags, agent_only=agent_only)
+    if not agent_only:
+        with error_prefix("Error reading the snapshot", ArchiveError, OSError):
+            check_servers(findings, client)
+    _evaluate(findings, agents_checked=agents_checked)
+    return findings
+
+
+def check_saved(
+    snapshot: str, paths: list[str], flags: list[str], *, agents_checked: bool
+) -> Findings:
+    """Checks a snapshot file, and one agent's configuration in `paths` and `flags`. Raises `CommandError`."""
+    findings = Findings()
+    with error_prefix("Error reading the configuration", OSError):
+        findings.check_configuration(paths, flags, {})
+    with (
+        error_prefix("Error reading the snapshot", ArchiveError, OSError),
+        open(snapshot, "rb") as archive,
+    ):
+        findings.check_snapshot(archive)
+    findings.warnings.append(
+        "A snapshot shows neither the servers' health nor the versions of all agents and datacenters"
+    )
+    _evaluate(findings, agents_checked=agents_checked)
+    return findings
+
+
+def _evaluate(findings: Findings, *, agents_checked: bool) -> None:
+    findings.check_versions()
+    findings.check_other_agents(are_checked=agents_checked)
+    check_peerings(findings)
+    check_differences(findings)
+    asyncio.run(check_handshakes(findings))
