@@ -19,9 +19,9 @@ from pathlib import Path
 from typing import Any
 
 from proconsul.cli.command import CLIENT_FLAGS, command, connect, err, out
-from proconsul.cli.mesh.troubleshoot import check_ports
 from proconsul.client import Client
 from proconsul.config.goflags import Parsed, bool_flag, duration_flag, string_flag, strings_flag
+from proconsul.diagnostics.troubleshooting import check_ports
 from proconsul.util.command_errors import CommandError, error_prefix
 from proconsul.util.goduration import format_duration
 

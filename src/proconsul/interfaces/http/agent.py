@@ -23,8 +23,9 @@ from proconsul.interfaces.http.errors import (
 )
 from proconsul.interfaces.http.json_body import Rows
 from proconsul.interfaces.http.query import LIST_CHARS_MAX, ApiRequest, parse_bool
-from proconsul.interfaces.http.responses import JSON_HEAD, filtered_head, text_response
+from proconsul.interfaces.http.responses import JSON_HEAD, filtered_head
 from proconsul.net.http import Response
+from proconsul.net.http.message import text_response
 from proconsul.rpc.filters import load_filter
 from proconsul.runtime.scheduler import run_steps
 from proconsul.telemetry.logs import Monitor, is_level

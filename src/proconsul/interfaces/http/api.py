@@ -45,9 +45,9 @@ from proconsul.interfaces.http.responses import (
     cache_key,
     meta_head,
     redirect,
-    text_response,
 )
 from proconsul.net.http import Request, Response
+from proconsul.net.http.message import text_response
 from proconsul.net.http.profiler import Profiler
 from proconsul.net.http.protocol import COUNTED_BYTES_MIN
 from proconsul.reads.agent_cache.types import CacheType

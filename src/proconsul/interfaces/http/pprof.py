@@ -6,8 +6,8 @@ from proconsul.domain.errors import AclDisabledError
 from proconsul.interfaces.http.api import HttpApi
 from proconsul.interfaces.http.errors import HttpError
 from proconsul.interfaces.http.query import ApiRequest
-from proconsul.interfaces.http.responses import text_response
 from proconsul.net.http import Response
+from proconsul.net.http.message import text_response
 
 
 async def pprof(api: HttpApi, req: ApiRequest) -> Response:

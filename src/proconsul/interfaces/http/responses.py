@@ -11,7 +11,6 @@ from proconsul.interfaces.http.query import LIST_CHARS_MAX, ApiRequest
 from proconsul.net.http import Request, Response
 
 JSON_HEAD = b"Content-Type: application/json\r\n"
-TEXT_HEAD = b"Content-Type: text/plain; charset=utf-8\r\n"
 VARY_HEAD = b"Vary: Accept-Encoding\r\n"
 
 _KEY_BYTES_MAX = 512
@@ -77,13 +76,6 @@ def without_contact(head: bytes) -> tuple[bytes, bytes] | None:
 
 FAILED_QUERY_HEAD = meta_head(QueryMeta())
 """The headers of a query that failed."""
-
-
-def text_response(status: int, text: str, head: bytes = b"") -> Response:
-    """Returns a plain text response. Without text it has no content type either, as in Go."""
-    if not text:
-        return Response(status, b"", head)
-    return Response(status, text.encode("utf-8", "surrogateescape"), head + TEXT_HEAD)
 
 
 def accepts_gzip(value: str) -> bool:

@@ -13,7 +13,7 @@ STATUS_LINES = {
 # Go's phrases, where they differ from Python's.
 STATUS_LINES[413] = b"HTTP/1.1 413 Request Entity Too Large\r\n"
 STATUS_LINES[414] = b"HTTP/1.1 414 Request URI Too Long\r\n"
-_TEXT = b"Content-Type: text/plain; charset=utf-8\r\n"
+TEXT_HEAD = b"Content-Type: text/plain; charset=utf-8\r\n"
 
 
 class Request:
@@ -83,6 +83,13 @@ def reason(status: int) -> str:
     return STATUS_LINES[status][9:-2].decode()
 
 
+def text_response(status: int, text: str, head: bytes = b"") -> Response:
+    """Returns a plain text response. Without text it has no content type either, as in Go."""
+    if not text:
+        return Response(status, b"", head)
+    return Response(status, text.encode("utf-8", "surrogateescape"), head + TEXT_HEAD)
+
+
 def plain_error(status: int, text: str = "") -> Response:
     """Returns an error like Go's server: plain text, and the connection is closed."""
-    return Response(status, (text or reason(status)).encode(), _TEXT, close=True)
+    return Response(status, (text or reason(status)).encode(), TEXT_HEAD, close=True)

@@ -9,8 +9,8 @@ import time
 from collections import Counter
 from collections.abc import Callable, Mapping
 
-from proconsul.interfaces.http.responses import text_response
 from proconsul.net.http import Response
+from proconsul.net.http.message import text_response
 from proconsul.telemetry import profiling
 from proconsul.wire.pprof import Stack, encode_profile
 

@@ -20,8 +20,9 @@ from proconsul.interfaces.http.errors import HttpError, decode_errors, refused, 
 from proconsul.interfaces.http.json_body import Rows
 from proconsul.interfaces.http.options import query_options
 from proconsul.interfaces.http.query import ApiRequest
-from proconsul.interfaces.http.responses import FAILED_QUERY_HEAD, text_response
+from proconsul.interfaces.http.responses import FAILED_QUERY_HEAD
 from proconsul.net.http import Response
+from proconsul.net.http.message import text_response
 from proconsul.rpc import methods
 from proconsul.rpc.table import Method, RequestT, ResponseT
 from proconsul.runtime.workers import compute
