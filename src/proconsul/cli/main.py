@@ -133,7 +133,7 @@ COMMANDS: dict[str, tuple[str, str]] = {
     "maint": (".agent.maint:run", "Controls node or service maintenance mode"),
     "members": (".agent.members:run", "Lists the members of a cluster"),
     "mesh why": (".mesh.why:explain", "Explains how a call travels, or why it fails"),
-    "migrate check": (".migrate.command:check", "Says whether Consul can be replaced safely"),
+    "migrate check": (".operator.migrate:check", "Says whether Consul can be replaced safely"),
     "monitor": (".agent.monitor:run", "Stream logs from a Consul agent"),
     "operator autopilot get-config": (
         ".operator.commands:get_config",
