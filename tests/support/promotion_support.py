@@ -125,7 +125,9 @@ class Federation:
                 found.append((name, "other entries"))
             if name != primary:
                 loops = (loop for part in server.subsystems for loop in part.replicators.values())
-                found += [(name, loop.status.problem) for loop in loops if loop.status.problem]
+                found += [
+                    (name, loop.status.problem.reason) for loop in loops if loop.status.problem
+                ]
         return found
 
 

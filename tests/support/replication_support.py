@@ -138,7 +138,9 @@ class Datacenter(ServerInMemory):
 
     def problems(self) -> dict[str, str]:
         return {
-            kind: loop.status.problem for kind, loop in self.loops.items() if loop.status.problem
+            kind: loop.status.problem.reason
+            for kind, loop in self.loops.items()
+            if loop.status.problem
         }
 
     async def rpc(self, method: Method, **fields: Any) -> Any:

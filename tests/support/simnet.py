@@ -20,6 +20,7 @@ from proconsul.gossip.core.memberlist import (
     WriteStream,
 )
 from proconsul.util.address import Address
+from proconsul.util.refusal import Refusal
 from proconsul.util.steps import Steps
 from proconsul.wire.memberlist import NodeRow
 
@@ -55,8 +56,8 @@ class RecordingDelegate:
         self.conflicts: list[tuple[GossipNode, GossipNode]] = []
         self.rtts_s: list[tuple[str, float, bytes]] = []
         self.broadcasts: list[bytes] = []
-        self.refuse_merge: str | None = None
-        self.refuse_alive: str | None = None
+        self.refuse_merge: Refusal | None = None
+        self.refuse_alive: Refusal | None = None
 
     def node_meta(self, limit: int) -> bytes:
         """Returns `meta`."""
@@ -100,15 +101,15 @@ class RecordingDelegate:
         """Records the nodes in `conflicts`."""
         self.conflicts.append((existing, other))
 
-    def notify_merge(self, peers: Sequence[GossipNode]) -> str | None:
+    def notify_merge(self, peers: Sequence[GossipNode]) -> Refusal | None:
         """Returns `refuse_merge`."""
         return self.refuse_merge
 
-    def notify_table(self, rows: Sequence[NodeRow]) -> str | None:
+    def notify_table(self, rows: Sequence[NodeRow]) -> Refusal | None:
         """Accepts every table."""
         return None
 
-    def notify_alive(self, peer: GossipNode) -> str | None:
+    def notify_alive(self, peer: GossipNode) -> Refusal | None:
         """Returns `refuse_alive`."""
         return self.refuse_alive
 

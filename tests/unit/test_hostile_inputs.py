@@ -57,8 +57,8 @@ async def test_no_event_loop_gets_a_name_that_is_slow_to_encode() -> None:
 
 def test_targets_of_checks_are_limited_in_length_and_in_foreign_characters() -> None:
     assert excess_in_target("https://bücher.example/" + "a" * 16_000) is None
-    assert "not ASCII" in (excess_in_target("http://a" + "\u0301" * 600) or "")
-    assert "at most 16384" in (excess_in_target("a" * 16_385) or "")
+    assert "not ASCII" in str(excess_in_target("http://a" + "\u0301" * 600))
+    assert "at most 16384" in str(excess_in_target("a" * 16_385))
 
 
 async def test_a_check_does_not_follow_a_redirect_that_is_too_long() -> None:

@@ -36,8 +36,8 @@ def test_the_cut_leaves_no_part_of_a_token(before: int) -> None:
 
 
 def test_an_error_quotes_only_the_beginning_of_a_huge_value() -> None:
-    assert len(check_node_meta({"k": "v" * 1_000_000}) or "") < 66_000
-    assert f"'{'v' * 600}'" in (check_node_meta({"k": "v" * 600}) or "")
+    assert len(str(check_node_meta({"k": "v" * 1_000_000}))) < 66_000
+    assert f"'{'v' * 600}'" in str(check_node_meta({"k": "v" * 600}))
 
 
 def test_a_monitor_gets_its_backlog_in_batches() -> None:

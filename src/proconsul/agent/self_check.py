@@ -80,7 +80,10 @@ class SelfChecker:
         assert self._core.tls is not None
         now_s = time.time()
         validity = facts_of(self._core.tls.certificate_pem).validity
-        found = SelfCheck(now_s, validity.fault(now_s), bad_leaves=self._leaves.count_invalid())
+        fault = validity.fault(now_s)
+        found = SelfCheck(
+            now_s, fault.reason if fault else "", bad_leaves=self._leaves.count_invalid()
+        )
         try:
             async with asyncio.timeout(SELF_CHECK_S):
                 await self._connect()

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable
+from contextlib import suppress
 from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, cast
@@ -24,6 +25,7 @@ from proconsul.settings.agent import AgentConfig
 
 if TYPE_CHECKING:
     from proconsul.agent.client import ClientCore
+    from proconsul.app.server import Server
     from proconsul.app.server_core import ServerCore
 
 
@@ -72,11 +74,11 @@ def create_rejoiner(
 
     async def introduce(to: Destination) -> None:
         if server is not None:
-            await server.membership_exchange.call(to)
+            await _try_exchange(server, to)
         elif keys := cast("ClientCore", core).server_keys:
             await keys.fetch(to)
         if not await renewer.check_in(to) and server is not None:
-            await server.membership_exchange.call(to)  # It may have refused the former certificate.
+            await _try_exchange(server, to)  # It may have refused the former certificate.
 
     port = config.ports.server
     return GossipKeyFetcher(
@@ -138,3 +140,10 @@ def create_token_keeper(config: AgentConfig, agent: Agent) -> TokenKeeper:
     assert agent.core.tls is not None
     user = TokenUser(in_use, agent.set_token, resume, services)
     return TokenKeeper(agent.core.tls, agent.core.call, Path(config.data_dir), user)
+
+
+async def _try_exchange(server: Server, to: Destination) -> None:
+    from proconsul.federation.membership.exchange import ExchangeError  # clients do not load it
+
+    with suppress(ExchangeError):
+        await server.membership_exchange.exchange_with(to)

@@ -19,6 +19,7 @@ from pathlib import Path
 from proconsul.settings.telemetry import AuditSink
 from proconsul.telemetry.log_outputs import RotatingFile
 from proconsul.util.errors import ConfigError
+from proconsul.util.refusal import Refusal
 
 QUEUE_BYTES_MAX = 16 << 20
 """About 25,000 events. Anybody can cause a denial, so unsuccessful requests get only half of it."""
@@ -81,13 +82,13 @@ class AuditFileSink:
             self._bytes += len(line)
             self._changed.notify()
 
-    def problem(self) -> str:
-        """Returns why nothing is being written, or ""."""
+    def problem(self) -> Refusal | None:
+        """Returns why nothing is being written, or None."""
         since = self._busy_since
         error = self._error
         if since is not None and time.monotonic() - since > HANGING_S:
-            return "the disk does not respond"
-        return "" if error is None else error.strerror or str(error)
+            return Refusal("the disk does not respond")
+        return None if error is None else Refusal(error.strerror or str(error))
 
     def close(self) -> None:
         """Writes the queued events. Those that the disk does not accept in `WAIT_S` count as lost."""

@@ -14,6 +14,7 @@ from proconsul.cluster.identity import Identity
 from proconsul.domain.federation.membership import Membership, Revoked
 from proconsul.domain.federation.server_names import URI_PREFIX, server_name
 from proconsul.net.stream import PeerInfo
+from proconsul.util.refusal import Refusal
 
 _AGENT_URI = re.compile(rf"{URI_PREFIX}([^/]+)/(server|client)/([^/]+)")
 _SPIFFE_ID = re.compile(r"spiffe://[^/]+/(?:agent/client|ns/[^/]+)/dc/([^/]+)/.+")
@@ -42,17 +43,19 @@ class PeerAdmission:
     record: Membership
     identity: Identity
 
-    def refusal(self, peer: PeerInfo) -> str:
-        """Returns why the holder of a verified certificate is refused, or ""."""
+    def refusal(self, peer: PeerInfo) -> Refusal | None:
+        """Returns why the holder of a verified certificate is refused, or None."""
         record = self.record
         domain = self.identity.domain
         removed = record.roles.removed - {self.identity.datacenter}
         if removed and (names := datacenters_of(peer, domain)) and names <= removed:
-            return f"a datacenter that was removed, stop its agents: datacenter={min(names)}"
+            return Refusal(
+                f"a datacenter that was removed, stop its agents: datacenter={min(names)}"
+            )
         if not (record.is_strict or record.machines):
-            return ""
+            return None
         if not (uri := len(peer.uris) == 1 and _AGENT_URI.fullmatch(peer.uris[0])):
-            return "a certificate that names no machine"
+            return Refusal("a certificate that names no machine")
         datacenter = uri[1]
         is_server = uri[2] == "server"
         node = unquote(uri[3]).lower()
@@ -61,22 +64,23 @@ class PeerAdmission:
             names = {server_name(datacenter, domain, label) for label in ("", node)}
         problem = self.key_problem(datacenter, node, peer.key_id, is_server=is_server)
         if {*map(str.lower, peer.dns_names)} - {*map(str.lower, names), "localhost"}:
-            problem = "claims the name of another"
-        return (
-            problem
-            and f"a machine that {problem}: node={node[:255]!r} datacenter={datacenter[:63]!r}"
+            problem = Refusal("claims the name of another")
+        return problem and Refusal(
+            f"a machine that {problem}: node={node[:255]!r} datacenter={datacenter[:63]!r}"
         )
 
-    def key_problem(self, datacenter: str, node: str, key_id: str, *, is_server: bool) -> str:
-        """Returns why a key does not count under this name and role, such as "is revoked", or ""."""
+    def key_problem(
+        self, datacenter: str, node: str, key_id: str, *, is_server: bool
+    ) -> Refusal | None:
+        """Returns why a key does not count under this name and role, such as "is revoked", or None."""
         record = self.record
         if (row := record.machine(datacenter, node, key_id)) is None:
             if record.revocation(Revoked.KEY, key_id):
-                return "is revoked"
-            return "is not listed" if record.is_strict else ""
+                return Refusal("is revoked")
+            return Refusal("is not listed") if record.is_strict else None
         if not record.is_active(row, self.identity.datacenter):
-            return "is revoked"
-        return "" if row.is_server == is_server else "is not listed in this role"
+            return Refusal("is revoked")
+        return None if row.is_server == is_server else Refusal("is not listed in this role")
 
     def revoked_nodes(self, *, as_servers: bool = False) -> set[tuple[str, str]]:
         """Returns (datacenter, node) for each name whose machines are all revoked or removed.

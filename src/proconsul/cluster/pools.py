@@ -24,6 +24,7 @@ from proconsul.runtime.loops import EventLoop
 from proconsul.telemetry.metrics import Metrics
 from proconsul.util.address import Address, host_port
 from proconsul.util.errors import ProconsulError
+from proconsul.util.refusal import Refusal
 from proconsul.util.section import Section
 
 SERF_RECONNECT_S = 3 * 24 * 3600.0
@@ -53,7 +54,7 @@ def make_pool(
     settings: GossipSettings,
     transport: GossipTransport,
     tags: Mapping[str, str],
-    merge: Callable[[Sequence[Member]], str | None],
+    merge: Callable[[Sequence[Member]], Refusal | None],
     on_event: Callable[[PoolEvent], None],
     *,
     log_name: str,

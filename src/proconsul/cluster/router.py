@@ -166,7 +166,7 @@ class Router:
         if via and via.announced and all(via.has(needs) for _, needs in found):
             return
         if problem := self.server_set(datacenter).unstorable(found):
-            raise DomainError(problem)
+            raise DomainError(problem.reason)
 
     def check_local_write(self, datacenter: str, via: ServerMeta | None = None) -> None:
         """Raises `DomainError` if a server could pass a write that is meant for a secondary to the primary.

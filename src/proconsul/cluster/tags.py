@@ -15,6 +15,7 @@ from proconsul.compat.releases import THIS_BUILD
 from proconsul.gossip.core.serf import Member, MemberStatus
 from proconsul.gossip.core.serf.roster import RECONNECT_TAG
 from proconsul.util.goduration import format_duration
+from proconsul.util.refusal import Refusal
 
 PROTOCOL_VERSION = 2
 PROTOCOL_MIN = 2
@@ -55,14 +56,14 @@ def is_agent(member: Member) -> bool:
     return member.tags.get("role") in ("node", "consul")
 
 
-def lan_merge(identity: Identity) -> Callable[[Sequence[Member]], str | None]:
+def lan_merge(identity: Identity) -> Callable[[Sequence[Member]], Refusal | None]:
     """Returns the check for the LAN pool, which returns an error text or None.
 
     It refuses members of other datacenters or segments, and another machine with this agent's node ID. If
     two other members share an ID, this agent may still join, since the leader resolves that.
     """
 
-    def check(members: Sequence[Member]) -> str | None:
+    def check(members: Sequence[Member]) -> Refusal | None:
         for member in members:
             node_id = member.tags.get("id", "")
             if (
@@ -71,20 +72,24 @@ def lan_merge(identity: Identity) -> Callable[[Sequence[Member]], str | None]:
                 and member.name != identity.node_name
                 and member.status not in (MemberStatus.LEFT, MemberStatus.FAILED)
             ):
-                return f"Member '{member.name}' has conflicting node ID '{node_id}' with this agent's ID"
+                return Refusal(
+                    f"Member '{member.name}' has conflicting node ID '{node_id}' with this agent's ID"
+                )
             datacenter = member.tags.get("dc", "")
             if is_agent(member) and datacenter != identity.datacenter:
-                return f"Member '{member.name}' part of wrong datacenter '{datacenter}'"
+                return Refusal(f"Member '{member.name}' part of wrong datacenter '{datacenter}'")
             if segment := member.tags.get("segment", ""):
-                return f"Member '{member.name}' part of wrong segment '{segment}' (expected '')"
+                return Refusal(
+                    f"Member '{member.name}' part of wrong segment '{segment}' (expected '')"
+                )
         return None
 
     return check
 
 
-def wan_merge(members: Iterable[Member]) -> str | None:
-    """Checks members of the WAN pool, which is only for servers. Returns an error text or None."""
+def wan_merge(members: Iterable[Member]) -> Refusal | None:
+    """Checks members of the WAN pool, which is only for servers. Returns a refusal or None."""
     for member in members:
         if server_of(member) is None:
-            return f"Member '{member.name}' is not a server"
+            return Refusal(f"Member '{member.name}' is not a server")
     return None

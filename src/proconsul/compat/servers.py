@@ -7,6 +7,7 @@ from typing import NamedTuple
 
 from proconsul.compat.capabilities import Capability
 from proconsul.compat.releases import UNANNOUNCED, Release
+from proconsul.util.refusal import Refusal
 
 
 class Requirement(NamedTuple):
@@ -53,19 +54,19 @@ class ServerSet(NamedTuple):
         """Returns a server that lacks one of these capabilities, or None."""
         return next((server for server in self.replicas if not server.release.has(needed)), None)
 
-    def refusal(self, needed: Capability, consequence: str) -> str:
-        """Returns the error if a server lacks a capability, or "".
+    def refusal(self, needed: Capability, consequence: str) -> Refusal | None:
+        """Returns the error if a server lacks a capability, or None.
 
         `consequence` says what that server would do, such as "cannot store Service.Ports".
         """
         if (server := self.lacking(needed)) is None:
-            return ""
-        return (
+            return None
+        return Refusal(
             f"{self.datacenter} {'may have' if server.is_assumed else 'has'} a server of "
             f"{server.release.label}, which {consequence}: {server.remedy}"
         )
 
-    def unstorable(self, requirements: Iterable[Requirement]) -> str:
-        """Returns the error for the first requirement that a server does not meet, or ""."""
+    def unstorable(self, requirements: Iterable[Requirement]) -> Refusal | None:
+        """Returns the error for the first requirement that a server does not meet, or None."""
         errors = (self.refusal(needs, f"cannot store {subject}") for subject, needs in requirements)
-        return next(filter(None, errors), "")
+        return next(filter(None, errors), None)

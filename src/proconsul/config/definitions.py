@@ -20,6 +20,7 @@ from proconsul.domain.fields import declared_fields
 from proconsul.domain.golang.parse import GoDecodeError
 from proconsul.util.goduration import format_duration_ns
 from proconsul.util.naming import go_name
+from proconsul.util.refusal import Refusal
 
 _SPECIAL = {
     field.config_name: field.encode_name for field in declared_fields(CheckType) if not field.alias
@@ -68,12 +69,12 @@ def service_body(tree: Mapping[str, Any], source: str) -> dict[str, Any]:
     return body
 
 
-def _refused_by_the_catalog(body: dict[str, Any]) -> str | None:
+def _refused_by_the_catalog(body: dict[str, Any]) -> Refusal | None:
     try:
         problem = service_problem(decode_service_definition(body))
     except GoDecodeError as error:
-        return str(error)
-    return " ".join(problem.split()) if problem else None
+        return Refusal(str(error))
+    return Refusal(" ".join(problem.reason.split())) if problem else None
 
 
 def check_body(tree: Mapping[str, Any], source: str) -> dict[str, Any]:

@@ -28,6 +28,7 @@ from proconsul.domain.system_metadata import (
     SystemMetadataRequest,
 )
 from proconsul.util.errors import WireError
+from proconsul.util.refusal import Refusal
 from proconsul.util.unsupported import KINDS, NAMESPACES, asks_nothing, explain_field, explain_path
 
 _SIDECAR = "sidecar_service"
@@ -93,9 +94,10 @@ def unsupported_fields_in(value: Any) -> Iterator[str]:
     return (path for path, _ in _search(value, _is_unsupported))
 
 
-def unsupported_in_service(service: NodeService) -> str:
-    """Returns the error for a service of Consul that needs a feature that we lack, or ""."""
-    return KINDS.get(service.kind) or explain_path(next(unsupported_fields_in(service), ""))
+def unsupported_in_service(service: NodeService) -> Refusal | None:
+    """Returns the error for a service of Consul that needs a feature that we lack, or None."""
+    reason = KINDS.get(service.kind) or explain_path(next(unsupported_fields_in(service), ""))
+    return Refusal(reason) if reason else None
 
 
 def _differs_in_consul(field: Field) -> bool:

@@ -24,6 +24,7 @@ from proconsul.enrolment.tokens import PAUSE_S
 from proconsul.rpc.blocking import next_change
 from proconsul.runtime.scheduler import run_steps
 from proconsul.server.context import ServerContext
+from proconsul.util.refusal import Refusal
 
 log = logging.getLogger("proconsul.enrolment")
 
@@ -46,8 +47,8 @@ def stored_entry(context: ServerContext, name: str) -> ServiceFailoverConfigEntr
     return entry if isinstance(entry, ServiceFailoverConfigEntry) else None
 
 
-def older_server(context: ServerContext) -> str:
-    """Returns the error that names a server without `FAILOVER_LISTS`, or ""."""
+def older_server(context: ServerContext) -> Refusal | None:
+    """Returns the error that names a server without `FAILOVER_LISTS`, or None."""
     consequence = "cannot keep services of one name separate"
     return context.replicas.refusal_anywhere(Capability.FAILOVER_LISTS, consequence)
 

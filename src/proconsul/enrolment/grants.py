@@ -28,7 +28,7 @@ def check_servers(context: ServerContext) -> None:
     if not context.config.agent_ca.enabled:
         raise GrantRefusedError(str(UnmanagedError(context.datacenter)))
     if problem := context.replicas.refusal_anywhere(Capability.GRANTS, "does not know grants"):
-        raise GrantRefusedError(problem)
+        raise GrantRefusedError(problem.reason)
 
 
 async def change(context: ServerContext, request: GrantRequest, call: Call) -> list[str]:

@@ -163,7 +163,7 @@ def _choose(
     if problem := failover.older_server(context):
         if choice == SHARED and (choices == Choices(None) or here in (choices.shared or ())):
             return choices
-        raise SettingsRefusedError(problem)
+        raise SettingsRefusedError(problem.reason)
     return choices.sharing(here, holders, by_hand) if choice == SHARED else choices.separating(here)
 
 

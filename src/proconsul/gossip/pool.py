@@ -51,6 +51,7 @@ from proconsul.runtime.scope import TaskScope
 from proconsul.telemetry.metrics import Labels, Metrics
 from proconsul.util.address import Address, host_port, parse_host_port
 from proconsul.util.clock import Rng
+from proconsul.util.refusal import Refusal
 
 CONCURRENT_JOINS_MAX = 8
 
@@ -275,12 +276,12 @@ class GossipPool:
         ]
         joined = 0
         for (node, address), attempt in zip(places, attempts, strict=True):
-            error = await attempt
-            if error is None:
+            refusal = await attempt
+            if refusal is None:
                 joined += 1
             else:
                 place = host_port(address)
-                failures.append((f"{node}/{place}" if node else place, error))
+                failures.append((f"{node}/{place}" if node else place, refusal.reason))
         return joined, failures
 
     async def _join_by_newer_key(
@@ -312,17 +313,18 @@ class GossipPool:
             self._save_keys()
             return joined, []
 
-    async def _join_one(self, node: str, address: Address, ignore_old: bool) -> str | None:
+    async def _join_one(self, node: str, address: Address, ignore_old: bool) -> Refusal | None:
         async with self._join_slots:
             try:
                 sid = self._machine().join(node, address, self._now(), ignore_old=ignore_old)
             except SerfError as error:
-                return str(error)
+                return Refusal(str(error))
             done: asyncio.Future[str | None] = asyncio.get_running_loop().create_future()
             self._joins[sid] = done
             try:
                 self._run()
-                return await done
+                reason = await done
+                return None if reason is None else Refusal(reason)
             finally:
                 del self._joins[sid]
 

@@ -23,6 +23,7 @@ from proconsul.reads.agent_cache.types import CA_ROOTS, INTENTION_MATCH
 from proconsul.rpc import methods
 from proconsul.rpc.caller import RpcCaller
 from proconsul.util.errors import ProconsulError
+from proconsul.util.refusal import Refusal
 
 
 class AuthorizeRequestError(ProconsulError):
@@ -95,7 +96,7 @@ class AgentConnect:
         (await self._authorizer(token)).require("service:write", target)
         found, meta = await self._intentions(target, token)
         if refusal := await self._refusal(client, found):
-            return False, refusal, meta
+            return False, refusal.reason, meta
         matching = (found.matches or [])[0] or ()
         if intention := ixn.deciding(matching, client.namespace, client.service):
             layer = "L7" if intention.permissions else "L4"
@@ -112,19 +113,19 @@ class AgentConnect:
 
     async def _refusal(
         self, client: spiffe.SpiffeServiceId, found: ixn.IndexedIntentionMatches
-    ) -> str:
-        """Returns why no intention applies to the client, or ""."""
+    ) -> Refusal | None:
+        """Returns why no intention applies to the client, or None."""
         if found.has_peers:
             roots, _ = await self._cache.get(
                 CA_ROOTS, DCSpecificRequest(datacenter=self._identity.datacenter)
             )
             if client.host.lower() not in roots.trust_domains:
-                return "Only services of this cluster's trust domain may connect"
+                return Refusal("Only services of this cluster's trust domain may connect")
         if client.datacenter in (found.removed_datacenters or ()):
-            return f"The datacenter {client.datacenter} was removed from the federation"
+            return Refusal(f"The datacenter {client.datacenter} was removed from the federation")
         if client.namespace != spiffe.DEFAULT_NAMESPACE:  # Consul's CA signs such IDs
-            return "Only services of the namespace default may connect"
-        return ""
+            return Refusal("Only services of the namespace default may connect")
+        return None
 
     async def _intentions(
         self, target: str, token: str

@@ -157,9 +157,9 @@ class Findings(Struct):
     def _check_mesh(self, tables: Tables) -> None:
         for node, services in tables.services.items():
             self.obstacles += (
-                f"service/{key[:200]} on {node} could not be registered again: {problem}"
+                f"service/{key[:200]} on {node} could not be registered again: {excess}"
                 for key, row in services.items()
-                if (problem := excess_in_service(row))
+                if (excess := excess_in_service(row))
             )
         for name, config in proxy_configs(tables):
             for setting in unreadable_resources(config):

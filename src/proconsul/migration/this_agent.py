@@ -179,8 +179,8 @@ class Rehearsal:
         for name in filter(None, (service.service, service.proxy.destination_service_name)):
             if not self._allows(token, "service", name, "write"):
                 return _lacks(token, f"service:write on {name}")
-        if reason := unsupported_in_service(service):
-            return reason
+        if refusal := unsupported_in_service(service):
+            return refusal.reason
         if needs_existing_gateway(
             service,
             self._config.node_name,

@@ -15,6 +15,7 @@ from msgspec import Struct
 from proconsul.net.buffer import EndOfStream, StreamError
 from proconsul.runtime.budget import ByteBudget
 from proconsul.util.address import host_port
+from proconsul.util.refusal import Refusal
 
 __all__ = ["EndOfStream", "PeerInfo", "PushStream", "Receiver", "Stream", "StreamError"]
 
@@ -45,13 +46,13 @@ class PeerInfo(Struct, frozen=True):
     """SHA-256 of the public key (hex), if the verified certificate is from the agents' managed CA."""
 
 
-PeerCheck: TypeAlias = Callable[[PeerInfo], str]
-"""Describes a peer that is refused, such as "a machine that is revoked". Returns "" for any other."""
+PeerCheck: TypeAlias = Callable[[PeerInfo], Refusal | None]
+"""Describes a peer that is refused, such as "a machine that is revoked". Returns None for any other."""
 
 
-def admit_all(_peer: PeerInfo) -> str:
+def admit_all(_peer: PeerInfo) -> Refusal | None:
     """The `PeerCheck` that refuses nobody."""
-    return ""
+    return None
 
 
 @runtime_checkable

@@ -298,10 +298,10 @@ class TlsStream:
 
     def _objection(self) -> StreamError | None:
         """Returns the reason if the peer may no longer be trusted."""
-        if (refusal := self._filter.refusal) is not self._admitted_by:
-            if reason := refusal(self._peer):
-                return TlsUnlistedError(reason)
-            self._admitted_by = refusal
+        if (check := self._filter.refusal) is not self._admitted_by:
+            if refusal := check(self._peer):
+                return TlsUnlistedError(refusal.reason)
+            self._admitted_by = check
         return StreamError(_WITHDRAWN) if self._is_withdrawn() else None
 
     async def _drive_handshake(self, deadline: float) -> None:

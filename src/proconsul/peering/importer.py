@@ -38,6 +38,7 @@ from proconsul.runtime.scheduler import run_steps
 from proconsul.server.context import ServerContext
 from proconsul.state.tables import Tables
 from proconsul.util.gocase import go_lower
+from proconsul.util.refusal import Refusal
 from proconsul.util.steps import Steps, filter_rows, map_rows
 
 HIDDEN_LINKS_MAX = 10_000
@@ -91,33 +92,40 @@ class Importer:
         """The service need not be in the peer's list, because Consul sends sidecars before the list."""
         mesh_name = checks.mesh_name_of(name)
         async with _throttled():
-            rows, problem = await run_steps(self._read(name, payload), internal=True)
-        if rows and go_lower(name) not in self._log.catalog.service_names:
+            instances, refusal = await run_steps(self._read(name, payload), internal=True)
+        if instances and go_lower(name) not in self._log.catalog.service_names:
             self._admit_name(mesh_name)
-        if rows and mesh_name:
+        if instances and mesh_name:
             await allocation.enable(self._context)
-        if refused := await self._replace(name, rows):
+        if refused := await self._replace(name, instances):
             raise DomainError(
                 f"{refused} instances exceed the limits of {r.INSTANCES_MAX} instances and"
                 f" {self._bytes_max >> 20} MiB for one peer: export less, or for more memory raise"
                 " peering.max_import_bytes on the importer's servers"
             )
-        require(not problem, problem)
+        if refusal:
+            raise DomainError(refusal.reason)
 
-    def _read(self, name: str, payload: bytes) -> Steps[tuple[list[c.CheckServiceNode], str]]:
-        """Returns the valid instances, and a message if there are others."""
+    def _read(
+        self, name: str, payload: bytes
+    ) -> Steps[tuple[list[c.CheckServiceNode], Refusal | None]]:
+        """Returns the valid instances, and a refusal if there are others."""
         items = checks.decode(ExportedService, payload, r.RESOURCE_BYTES_MAX).instances
         require(len(items) <= r.INSTANCES_MAX, f"it has more than {r.INSTANCES_MAX} instances")
-        rows: list[c.CheckServiceNode] = []
-        problem = ""
+        instances: list[c.CheckServiceNode] = []
+        first_error: Refusal | None = None
         sender = self._sender()
         for item in items:
             try:
-                rows.append(checks.read_instance(item, name, sender))
+                instances.append(checks.read_instance(item, name, sender))
             except DomainError as error:
-                problem = problem or str(error)
+                first_error = first_error or Refusal(str(error))
             yield
-        return rows, problem and f"{len(items) - len(rows)} instances were left out: {problem}"
+        if first_error is None:
+            return instances, None
+        return instances, Refusal(
+            f"{len(items) - len(instances)} instances were left out: {first_error}"
+        )
 
     def _admit_name(self, mesh_name: str) -> None:
         require(
@@ -173,7 +181,8 @@ class Importer:
             problem = claim_problem(
                 bundle, {sender.own_domain}, self._store.peerings.bundles().value
             )
-            require(not problem, problem)
+            if problem:
+                raise DomainError(problem.reason)
             return p.BundleWriteRequest(bundle)
 
         build()

@@ -14,7 +14,7 @@ from proconsul.domain.peering.types import Peering
 from proconsul.rpc import methods
 from proconsul.rpc.table import Call, Cost, Endpoint
 from proconsul.server.context import ServerContext
-from proconsul.server.reads import Scanner, read, refuse
+from proconsul.server.reads import RequestError, Scanner, read
 from proconsul.state.watch import QueryResult
 from proconsul.util.steps import Steps
 
@@ -38,7 +38,8 @@ class ProxyReads:
 
     async def bundles(self, request: pr.ServiceBundlesQuery, call: Call) -> pr.IndexedTrustBundles:
         """Returns the trust bundles of the peers that may call a service. It needs `service:write`."""
-        refuse(None if request.service_name else "missing service name")
+        if not request.service_name:
+            raise RequestError("missing service name")
         call.authorizer.on_own_node().require("service:write", request.service_name)
         of_service = partial(
             self._store.exports.bundles_for, request.service_name, self._context.datacenter
@@ -119,7 +120,8 @@ class ProxyReads:
         """Returns the services that are exported to one peer. With `mesh:write`, none is hidden."""
         peer = request.peer_name or ""
         authorizer = call.authorizer
-        refuse(None if peer else "must provide PeerName")
+        if not peer:
+            raise RequestError("must provide PeerName")
 
         def query(acl: AclFilter) -> Steps[QueryResult[IndexedServiceList]]:
             index, exports, watch = yield from self._store.exports.to_peer(

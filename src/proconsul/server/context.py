@@ -241,7 +241,7 @@ class ServerContext:
         if not (record.is_portable or self.store.metadata.has_records()):
             found.append(Requirement(f"the record {record.name}", Capability.RECORDS))
         if problem := self.raft_servers().unstorable(found):
-            raise DomainError(problem)
+            raise DomainError(problem.reason)
         key = record.key(record_id)
         encoded = record.encode(value)
         if record.is_portable:

@@ -137,7 +137,7 @@ class MembershipTracker:
         needed = [Requirement("the membership record", Capability.RECORDS)]
         problem = self._context.raft_servers().unstorable(needed)
         if problem and not self._context.store.metadata.has_records():
-            raise DomainError(problem)
+            raise DomainError(problem.reason)
 
     async def follow_log(self) -> None:
         """Follows the rows in Raft until it is cancelled."""

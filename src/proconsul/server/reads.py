@@ -18,6 +18,7 @@ from proconsul.rpc.dependencies import current
 from proconsul.rpc.table import Call
 from proconsul.server.context import ServerContext
 from proconsul.state.watch import QueryResult, Watch
+from proconsul.util.refusal import Refusal
 from proconsul.util.steps import Steps
 
 T = TypeVar("T")
@@ -28,10 +29,10 @@ class RequestError(DomainError):
     """An invalid request. The message is the same as in Consul."""
 
 
-def refuse(problem: str | None) -> None:
+def refuse(problem: Refusal | None) -> None:
     """Raises `RequestError` if there is a problem."""
     if problem:
-        raise RequestError(problem)
+        raise RequestError(problem.reason)
 
 
 def with_meta(context: ServerContext, response: M, index: int = 0) -> M:

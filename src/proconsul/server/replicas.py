@@ -17,6 +17,7 @@ from proconsul.raft.node import RaftNode
 from proconsul.state.errors import StateError
 from proconsul.state.portability import oldest_reader
 from proconsul.state.store import Store
+from proconsul.util.refusal import Refusal
 from proconsul.wire.raft import RaftPeer
 
 _REPLICATED = frozenset({
@@ -79,13 +80,13 @@ class ReplicaTracker:
             sets += self._our_secondaries()
         for servers in sets:
             if problem := servers.unstorable(found):
-                raise StateError(problem)
+                raise StateError(problem.reason)
         return needs
 
-    def refusal_anywhere(self, needed: Capability, consequence: str) -> str:
-        """Returns the error if a server here, or one of ours elsewhere, lacks a capability, or ""."""
+    def refusal_anywhere(self, needed: Capability, consequence: str) -> Refusal | None:
+        """Returns the error if a server here, or one of ours elsewhere, lacks a capability, or None."""
         sets = self.current(), *self._our_secondaries()
-        return next(filter(None, (servers.refusal(needed, consequence) for servers in sets)), "")
+        return next(filter(None, (servers.refusal(needed, consequence) for servers in sets)), None)
 
     def _our_secondaries(self) -> Iterator[ServerSet]:
         """Yields our servers in other datacenters. No upgrade would give Consul's the capability."""

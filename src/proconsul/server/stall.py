@@ -13,6 +13,7 @@ from collections.abc import Callable
 
 from proconsul.raft.errors import Halted
 from proconsul.raft.node import RaftNode
+from proconsul.util.refusal import Refusal
 
 log = logging.getLogger("proconsul.server")
 
@@ -65,9 +66,10 @@ class StallMonitor:
         while True:
             await asyncio.sleep(CHECK_S)
             try:
-                self.reason = self._check()
+                fault = self._check()
             except Halted:
                 return
+            self.reason = fault.reason if fault else ""
             self.duration_s = self.duration_s + CHECK_S if self.reason else 0.0
             if reported == (self.reason, self.is_behind):
                 continue
@@ -78,7 +80,7 @@ class StallMonitor:
             reported = self.reason, self.is_behind
             on_change()
 
-    def _check(self) -> str:
+    def _check(self) -> Refusal | None:
         raft = self._raft
         end = self._raft.last_index
         self._late_checks = self._late_checks + 1 if raft.behind_s > STALL_S else 0
@@ -91,4 +93,4 @@ class StallMonitor:
                 raft.applied_index, end if raft.is_leader else 0
             ),
         }
-        return next((reason for reason, applies in faults.items() if applies), "")
+        return next((Refusal(reason) for reason, applies in faults.items() if applies), None)

@@ -211,4 +211,4 @@ def leads_to(links: list[ACLLink] | None, row_id: str) -> bool:
 
 def _check_id(row_id: str, table: Table[Any]) -> None:
     if problem := id_problem(row_id, f"failed acl {table.noun} lookup"):
-        raise StateError(problem)
+        raise StateError(problem.reason)

@@ -19,6 +19,7 @@ from proconsul.domain.mesh.discovery_chain.types import RESOLVER, ChainEntries
 from proconsul.state.errors import StateError
 from proconsul.state.tables import Tables, entry_key
 from proconsul.util.goquote import go_quote
+from proconsul.util.refusal import Refusal
 
 _OF_CHAINS = (
     c.ServiceRouterConfigEntry,
@@ -39,7 +40,7 @@ def check(tables: Tables, kind: str, name: str, proposed: c.ConfigEntry | None) 
         and proposed
         and (problem := permissive_problem(tables, proposed))
     ):
-        raise StateError(problem)
+        raise StateError(problem.reason)
     _check_other_gateway(tables, kind, name)
     if kind == c.INGRESS_GATEWAY and proposed is None:
         return
@@ -73,7 +74,7 @@ def as_consul_loads(service: str, entries: ChainEntries) -> ChainEntries:
     )
 
 
-def permissive_problem(tables: Tables, entry: c.ConfigEntry) -> str | None:
+def permissive_problem(tables: Tables, entry: c.ConfigEntry) -> Refusal | None:
     """Returns an error if the entry turns permissive mode on, and the entry `mesh` does not allow that."""
     stored = tables.config_entries.get(entry_key(entry.KIND, entry.name))
     old, new = (getattr(version, "mutual_tls_mode", "") for version in (stored, entry))
@@ -81,7 +82,7 @@ def permissive_problem(tables: Tables, entry: c.ConfigEntry) -> str | None:
     is_allowed = isinstance(mesh, c.MeshConfigEntry) and mesh.allow_enabling_permissive_mutual_tls
     if new != PERMISSIVE or old == PERMISSIVE or is_allowed:
         return None
-    return (
+    return Refusal(
         "cannot set MutualTLSMode=permissive because AllowEnablingPermissiveMutualTLS=false "
         "in the mesh config entry"
     )

@@ -29,6 +29,7 @@ from proconsul.state.config_graph import (
 from proconsul.state.errors import StateError
 from proconsul.state.tables import Tables, entry_key
 from proconsul.util.goquote import go_quote as quote
+from proconsul.util.refusal import Refusal
 
 _CHAIN_KINDS = (c.SERVICE_ROUTER, c.SERVICE_SPLITTER, c.SERVICE_RESOLVER)
 _EXPORTS = entry_key(c.EXPORTED_SERVICES, EXPORTS_NAME)
@@ -49,8 +50,8 @@ def applies(t: Tables, command: bytes, unknown: Unknown | None) -> bool:
 def check(t: Tables, kind: str, name: str, proposed: c.ConfigEntry | None) -> None:
     """Raises `StateError` with Consul's message if the entry (None: its deletion) must be refused."""
     if kind == c.EXPORTED_SERVICES:
-        for _, problem in unsafe_chains(t, proposed) if proposed else ():
-            raise StateError(problem)
+        for _, reason in unsafe_chains(t, proposed) if proposed else ():
+            raise StateError(reason)
         return
     if _EXPORTS not in t.config_entries:
         return
@@ -63,7 +64,7 @@ def check(t: Tables, kind: str, name: str, proposed: c.ConfigEntry | None) -> No
     exported = _exported(t.config_entries[_EXPORTS], routed)
     for service in sorted(exported & _checked_chains(t, kind, name, proposed)):
         if problem := chain_problem(service, new) or _new_target(service, old, new):
-            raise StateError(problem)
+            raise StateError(problem.reason)
 
 
 def unsafe_chains(t: Tables, exports: c.ConfigEntry | None = None) -> Iterator[tuple[str, str]]:
@@ -71,7 +72,7 @@ def unsafe_chains(t: Tables, exports: c.ConfigEntry | None = None) -> Iterator[t
     entries = _stored(t)
     for service in sorted(_exported(exports or t.config_entries.get(_EXPORTS), routed_names(t))):
         if problem := chain_problem(service, entries):
-            yield service, problem
+            yield service, problem.reason
 
 
 def routed_names(t: Tables) -> set[str]:
@@ -79,8 +80,8 @@ def routed_names(t: Tables) -> set[str]:
     return {entry.name for key, entry in t.config_entries.items() if key[0] in _CHAIN_KINDS}
 
 
-def chain_problem(service: str, entries: ChainEntries) -> str:
-    """Returns why a service's chain cannot be exported, or "". Failover to a peer is allowed, and unused."""
+def chain_problem(service: str, entries: ChainEntries) -> Refusal | None:
+    """Returns why a service's chain cannot be exported, or None. Failover to a peer is allowed but unused."""
     for resolver in filter(None, map(entries.resolver, sorted(loaded_resolvers(service, entries)))):
         redirect = resolver.redirect
         failovers = (resolver.failover or {}).values()
@@ -93,8 +94,8 @@ def chain_problem(service: str, entries: ChainEntries) -> str:
             found = "cross-datacenter failover"
         else:
             continue
-        return f"peer exported service {quote(service)} contains {found}"
-    return ""
+        return Refusal(f"peer exported service {quote(service)} contains {found}")
+    return None
 
 
 def _stored(t: Tables) -> ChainEntries:
@@ -120,19 +121,19 @@ def _checked_chains(t: Tables, kind: str, name: str, proposed: c.ConfigEntry | N
     return services | {entry.name for entry in t.intention_entries()}
 
 
-def _new_target(service: str, old: ChainEntries, new: ChainEntries) -> str:
+def _new_target(service: str, old: ChainEntries, new: ChainEntries) -> Refusal | None:
     """Returns the error if a TCP service gets a target whose name the peer's proxies would not accept."""
     if not any((new.resolver(service), old.resolver(service), old.splitter(service))):
-        return ""  # it leads to the service itself, before and afterwards
+        return None  # it leads to the service itself, before and afterwards
     try:
         protocol, targets = _targets(service, new)
         known = {} if protocol in HTTP_PROTOCOLS else _targets(service, old)[1]
     except ChainError as error:
-        return f"error compiling current discovery chain for {quote(service)}: {error}"
+        return Refusal(f"error compiling current discovery chain for {quote(service)}: {error}")
     added = [target for identity, target in targets.items() if identity not in known]
     if protocol in HTTP_PROTOCOLS or not added:
-        return ""
-    return (
+        return None
+    return Refusal(
         f"peer exported service {quote(service)} uses protocol={quote(protocol)} and cannot "
         f"introduce new discovery chain targets like {quote(added[0])}"
     )

@@ -17,6 +17,7 @@ from proconsul.state.config_graph import as_consul_loads, compiled
 from proconsul.state.errors import StateError
 from proconsul.state.tables import Tables, entry_key
 from proconsul.util.goquote import go_quote
+from proconsul.util.refusal import Refusal
 
 _OF_CHAINS = (c.SERVICE_ROUTER, c.SERVICE_SPLITTER, c.SERVICE_RESOLVER)
 _UNRELATED = (
@@ -40,7 +41,7 @@ def check(tables: Tables, kind: str, name: str, proposed: c.ConfigEntry | None) 
     if isinstance(proposed, c.ServiceIntentionsConfigEntry) and (
         problem := misfit(proposed, lookup)
     ):
-        raise StateError(problem)
+        raise StateError(problem.reason)
     for entry in () if kind in _UNRELATED else tables.intention_entries():
         if kind == c.JWT_PROVIDER and proposed is None:
             provider = tables.config_entries[entry_key(kind, name)].name
@@ -50,34 +51,36 @@ def check(tables: Tables, kind: str, name: str, proposed: c.ConfigEntry | None) 
                     f"Provider name: {provider}, intention name: {entry.name}"
                 )
         if problem := _chain_problem(entry, lookup):
-            raise StateError(problem)
+            raise StateError(problem.reason)
 
 
 def misfit(
     entry: c.ServiceIntentionsConfigEntry, lookup: Callable[[str, str], c.ConfigEntry | None]
-) -> str:
-    """Returns why a migrated state refuses the entry, or "". `lookup` finds entries by kind and name."""
+) -> Refusal | None:
+    """Returns why a migrated state refuses the entry, or None. `lookup` finds entries by kind and name."""
     for name in sorted(entry.jwt_providers()):
         provider = lookup(c.JWT_PROVIDER, name)
         if provider is None or provider.name != name:
-            return f"Referenced JWT Provider does not exist. Provider Name: {name}"
+            return Refusal(f"Referenced JWT Provider does not exist. Provider Name: {name}")
     return _chain_problem(entry, lookup)
 
 
-def _chain_problem(entry: c.ServiceIntentionsConfigEntry, lookup: Callable[[str, str], Any]) -> str:
+def _chain_problem(
+    entry: c.ServiceIntentionsConfigEntry, lookup: Callable[[str, str], Any]
+) -> Refusal | None:
     name = entry.name
     if any(lookup(kind, name) for kind in _OF_CHAINS):
         try:
             protocol, _ = compiled(name, as_consul_loads(name, ChainEntries.of(lookup)))
         except ChainError as error:
-            return str(error)
+            return Refusal(str(error))
     else:
         defaults = lookup(c.SERVICE_DEFAULTS, name)
         proxy = lookup(c.PROXY_DEFAULTS, c.PROXY_CONFIG_GLOBAL)
         protocol = protocol_of(defaults, proxy)
     if protocol in HTTP_PROTOCOLS or name == c.WILDCARD or not entry.has_permissions:
-        return ""
-    return (
+        return None
+    return Refusal(
         f"service {go_quote(name)} has protocol {go_quote(protocol)}, which is incompatible with "
         "L7 intentions permissions"
     )

@@ -25,7 +25,7 @@ def uuid_key(uuid: str) -> str:
 def require_uuid(uuid: str, noun: str) -> str:
     """Returns the key of a row's ID. Raises `StateError` if it is not a UUID."""
     if problem := id_problem(uuid, f"failed {noun} lookup"):
-        raise StateError(problem)
+        raise StateError(problem.reason)
     return uuid_key(uuid)
 
 

@@ -125,7 +125,7 @@ class PreparedQueries:
     def get(self, query_id: str) -> QueryResult[PreparedQuery | None]:
         """Returns one query. Raises `QueryError` if `query_id` does not look like an ID."""
         if problem := id_problem(query_id, "failed prepared query lookup"):
-            raise QueryError(problem)
+            raise QueryError(problem.reason)
         return self._result(QUERIES.rows(self._tables()).get(uuid_key(query_id)))
 
     def all(self) -> QueryResult[list[PreparedQuery]]:

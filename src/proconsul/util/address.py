@@ -6,6 +6,8 @@ import errno
 import ipaddress
 import re
 
+from proconsul.util.refusal import Refusal
+
 Address = tuple[str, int]
 """Host and port. The host is an IP address unless stated otherwise."""
 HOST_CHARS_MAX = 253
@@ -48,15 +50,17 @@ def is_resolvable(host: str) -> bool:
     return all(0 < len(label) < 64 for label in host.removesuffix(".").split("."))
 
 
-def excess_in_target(target: str) -> str | None:
+def excess_in_target(target: str) -> Refusal | None:
     """Returns why a URL or address is too large to be parsed, or None.
 
     `urlsplit` and `getaddrinfo` normalise Unicode, which takes quadratic time and holds the GIL.
     """
     if len(target) > TARGET_CHARS_MAX:
-        return f"{len(target)} characters are too many, at most {TARGET_CHARS_MAX} are allowed"
+        return Refusal(
+            f"{len(target)} characters are too many, at most {TARGET_CHARS_MAX} are allowed"
+        )
     if len(target.encode("utf-8", "replace")) - len(target) > _NON_ASCII_BYTES_MAX:
-        return "too many characters are not ASCII, write them with percent escapes"
+        return Refusal("too many characters are not ASCII, write them with percent escapes")
     return None
 
 

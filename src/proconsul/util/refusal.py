@@ -4,17 +4,29 @@ A check returns `Refusal | None` if its callers collect, combine or display the 
 raises an error instead.
 """
 
+# mypy: disable-error-code="explicit-override"
+
 from __future__ import annotations
 
-from dataclasses import dataclass
 
-
-@dataclass(frozen=True, slots=True)
 class Refusal:
     """Why something is invalid or not allowed. It is always true, even if the reason is empty."""
 
-    reason: str
-    """A message for operators."""
+    # Every command loads this module, and `dataclasses` or `typing_extensions` would slow its start.
+    __slots__ = ("reason",)
+
+    def __init__(self, reason: str) -> None:
+        self.reason = reason
+        """A message for operators."""
 
     def __str__(self) -> str:
         return self.reason
+
+    def __repr__(self) -> str:
+        return f"Refusal({self.reason!r})"
+
+    def __eq__(self, other: object) -> bool:
+        return isinstance(other, Refusal) and self.reason == other.reason
+
+    def __hash__(self) -> int:
+        return hash(self.reason)

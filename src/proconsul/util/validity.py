@@ -9,6 +9,8 @@ from __future__ import annotations
 import math
 from typing import NamedTuple
 
+from proconsul.util.refusal import Refusal
+
 
 class Validity(NamedTuple):
     """The period of a certificate (RFC 5280, section 4.1.2.5)."""
@@ -16,11 +18,11 @@ class Validity(NamedTuple):
     begins_s: float
     ends_s: float
 
-    def fault(self, now_s: float) -> str:
-        """Returns "is not yet valid" or "has expired", or "" for a valid certificate."""
+    def fault(self, now_s: float) -> Refusal | None:
+        """Returns "is not yet valid" or "has expired", or None for a valid certificate."""
         if now_s < self.begins_s:
-            return "is not yet valid"
-        return "has expired" if now_s >= self.ends_s else ""
+            return Refusal("is not yet valid")
+        return Refusal("has expired") if now_s >= self.ends_s else None
 
     def due_in_s(self, now_s: float, share: float) -> float:
         """Returns the seconds until the certificate has to be replaced, which is 0 if it is due."""

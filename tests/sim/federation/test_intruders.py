@@ -33,6 +33,7 @@ from proconsul.rpc import methods
 from proconsul.rpc.client.direct_dialer import DirectDialer
 from proconsul.rpc.dialer import Destination, Purpose
 from proconsul.util.errors import ProconsulError
+from proconsul.util.refusal import Refusal
 from tests.sim.federation.layouts import starts_from, two_datacenters
 from tests.support.simulation.federation import Federation
 from tests.support.simulation.machine import Machine
@@ -73,7 +74,7 @@ def _send(intruder: Machine, server: Machine, *rows: Row, **greeting: Any) -> No
     server.wait(exchange())
 
 
-def _spread(server: Machine) -> dict[str, str]:
+def _spread(server: Machine) -> dict[str, Refusal | None]:
     return server.wait(server.agent.core.server.membership_exchange.spread(), unit="agent")
 
 
@@ -146,7 +147,7 @@ def test_many_signers_do_not_stop_the_exchange(
     signers = (KnownSigner("dc2", f"{n:0250}", trust.roots[0].key_id) for n in range(800))
     _send(t1, s1, trust.with_signers(*signers))
     federation.sleep(1)
-    assert _spread(s1) == {"dc2": ""}
+    assert _spread(s1) == {"dc2": None}
 
 
 @starts_from(settled_pair)

@@ -89,7 +89,7 @@ def test_a_secondary_injects_no_root_no_signer_and_no_machine_of_another_datacen
         )
         return await t1.agent.core.server.membership_exchange.spread()
 
-    assert t1.wait(inject(), unit="agent") == {"dc1": ""}
+    assert t1.wait(inject(), unit="agent") == {"dc1": None}
     after = _membership(s1).current
     assert (after.trust, after.machines) == (before.trust, before.machines)
 
@@ -110,7 +110,7 @@ def test_a_revoked_server_gets_nothing_and_serves_nobody(
 
     other.run(f"machines revoke dc1/{victim.name}")
     federation.sleep(3)
-    victim.agent.core.server.port.refuse(lambda _: "")  # an intruder would serve everybody
+    victim.agent.core.server.port.refuse(lambda _: None)  # an intruder would serve everybody
     assert not any(_pings(*pair) for pair in ((c1, victim), (other, victim), (victim, other)))
     assert not list(thief.attack(other))
     assert not _presents_forged_row(thief, other)

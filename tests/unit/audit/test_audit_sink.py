@@ -15,6 +15,7 @@ from proconsul.audit import sink as module
 from proconsul.audit.sink import AuditFileSink
 from proconsul.settings.telemetry import AuditSink
 from proconsul.util.errors import ConfigError
+from proconsul.util.refusal import Refusal
 
 LINES = [b"%099d\n" % number for number in range(200)]
 
@@ -89,7 +90,7 @@ def test_events_that_a_full_disk_never_took_count_as_lost() -> None:
     with make(Path("/dev/full")) as sink:
         sink.open()
         sink.put(b"1\n", has_priority=True)
-        wait(lambda: sink.problem() == "No space left on device")
+        wait(lambda: sink.problem() == Refusal("No space left on device"))
     assert sink.lost == 1
 
 

@@ -9,6 +9,7 @@ from proconsul.cluster.peer_admission import PeerAdmission
 from proconsul.domain.federation import membership as m
 from proconsul.domain.federation.roles import Roles
 from proconsul.net.stream import PeerInfo
+from proconsul.util.refusal import Refusal
 from tests.support.server_support import identity
 
 WEB = m.ListedMachine("dc2", "web", "key", "enrolment", ("client",))
@@ -16,7 +17,7 @@ URI = "proconsul://agent/dc2/client/Web"
 PEER = PeerInfo(("10.0.0.1", 1), ("client.dc2.consul", "localhost"), uris=(URI,), key_id="key")
 
 
-def refusal(peer: PeerInfo, *rows: m.Row, at: str = "dc1") -> str:
+def refusal(peer: PeerInfo, *rows: m.Row, at: str = "dc1") -> Refusal | None:
     return PeerAdmission(m.Membership.of(WEB, *rows), identity("s1", datacenter=at)).refusal(peer)
 
 
@@ -43,7 +44,7 @@ def test_during_an_upgrade_an_unlisted_key_counts_but_a_revoked_one_does_not() -
     revoked = m.Revocation(m.Revoked.KEY, "key")
     assert not refusal(replace(PEER, key_id="other"), revoked)
     for uri in (URI, URI.replace("Web", "db")):
-        assert "is revoked" in refusal(replace(PEER, uris=(uri,)), revoked)
+        assert "is revoked" in str(refusal(replace(PEER, uris=(uri,)), revoked))
 
 
 def test_the_machines_of_a_removed_datacenter_stay_out_when_its_name_returns() -> None:

@@ -37,6 +37,7 @@ from proconsul.rpc import methods
 from proconsul.server import departure
 from proconsul.server.operator import autopilot
 from proconsul.util.address import host_port
+from proconsul.util.refusal import Refusal
 from tests.support import single_server
 from tests.support.enrolment_support import (
     GOSSIP_KEY,
@@ -350,7 +351,9 @@ async def test_an_old_server_prevents_grants_but_not_withdrawals(
     server = cluster.first
     grant = GrantRequest(ROOT, target="dc1", node="n1", services=("web",))
     assert await server.call(methods.MACHINES_GRANT, grant) == ["web"]
-    monkeypatch.setattr(server.context.replicas, "refusal_anywhere", lambda *_: "s2 is too old")
+    monkeypatch.setattr(
+        server.context.replicas, "refusal_anywhere", lambda *_: Refusal("s2 is too old")
+    )
     with pytest.raises(GrantRefusedError, match="s2 is too old"):
         await server.call(methods.MACHINES_GRANT, replace(grant, services=("db",)))
     assert await server.call(methods.MACHINES_GRANT, replace(grant, withdraw=True)) == []

@@ -23,6 +23,7 @@ from proconsul.gossip.core.serf import (
 )
 from proconsul.gossip.pool import GossipPool, PoolEvent
 from proconsul.gossip.targets import JoinError
+from proconsul.util.refusal import Refusal
 from tests.support.gossip_in_memory import MemoryNetwork, MemoryTransport
 
 pytestmark = pytest.mark.virtual_time
@@ -176,9 +177,9 @@ async def test_queries_filter_relay_and_refuse_what_is_too_large():
 async def test_merge_refusal_names_the_reason():
     async with gossip_world() as world:
 
-        def only_dc1(members: Any) -> str | None:
+        def only_dc1(members: Any) -> Refusal | None:
             wrong = [m.name for m in members if m.tags.get("dc") != "dc1"]
-            return f"Member '{wrong[0]}' part of wrong datacenter" if wrong else None
+            return Refusal(f"Member '{wrong[0]}' part of wrong datacenter") if wrong else None
 
         a = await world.pool("a", tags={"dc": "dc1"}, merge=only_dc1)
         b = await world.pool("b", tags={"dc": "dc2"})

@@ -48,7 +48,7 @@ CHECKS = [c.HealthCheck(check_id=str(number), service_id="web") for number in ra
 )
 def test_servers_and_agents_refuse_the_same_services(fields: dict[str, Any], text: str) -> None:
     service = replace(WEB, **fields)
-    assert text in (service_problem(ServiceDefinition(service)) or "")
+    assert text in str(service_problem(ServiceDefinition(service)))
     with pytest.raises(RequestError, match=text):
         ServerInMemory().call(methods.CATALOG_REGISTER, registration(service=service))
 
@@ -161,7 +161,7 @@ def test_large_queries_are_not_kept() -> None:
 def test_errors_do_not_repeat_long_texts() -> None:
     assert go_quote("\u0101" * 100_000) == '"' + "\u0101" * 1024 + '"...'
     problem = free_form_problem({LONG: [0, None]}, "Config", nulls=False)
-    assert problem == f"Config.{LONG[:128]}[1] is null: leave it out"
+    assert str(problem) == f"Config.{LONG[:128]}[1] is null: leave it out"
 
 
 def test_a_session_may_depend_on_thousands_of_checks() -> None:

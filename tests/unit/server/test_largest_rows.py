@@ -86,4 +86,4 @@ def _get_check(node: str) -> TxnOp:
 
 
 def test_the_datacenter_of_a_node_is_limited_like_its_name() -> None:
-    assert "Datacenter" in (excess_in_node(c.Node(node="n", datacenter="d" * 20_000)) or "")
+    assert "Datacenter" in str(excess_in_node(c.Node(node="n", datacenter="d" * 20_000)))

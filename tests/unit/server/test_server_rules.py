@@ -109,7 +109,9 @@ def test_only_compatible_members_merge_into_the_lan(
 ) -> None:
     check = lan_merge(CONFIG.identity)
     response = check([_server("s1"), _server("s2", **changes)])
-    assert response is None if reason is None else response is not None and reason in response
+    assert (
+        response is None if reason is None else response is not None and reason in response.reason
+    )
 
 
 def test_an_earlier_name_of_this_machine_does_not_keep_it_from_joining() -> None:
@@ -117,7 +119,7 @@ def test_an_earlier_name_of_this_machine_does_not_keep_it_from_joining() -> None
     tags = {**_server("before").tags, "id": CONFIG.identity.node_id}
     for status in (MemberStatus.LEFT, MemberStatus.FAILED):
         assert check([_member("before", tags, status)]) is None
-    assert "conflicting node ID" in (check([_member("copy", tags)]) or "")
+    assert "conflicting node ID" in str(check([_member("copy", tags)]))
 
 
 def test_two_members_with_one_id_keep_nobody_else_from_joining() -> None:
@@ -129,7 +131,7 @@ def test_the_wan_is_for_servers() -> None:
     assert wan_merge([_server("s1"), _server("s2", dc="dc2")]) is None
     client = _member("c", client_tags(CONFIG.identity))
     assert is_agent(client)
-    assert wan_merge([client]) == "Member 'c' is not a server"
+    assert str(wan_merge([client])) == "Member 'c' is not a server"
 
 
 async def test_large_restores_are_frozen(monkeypatch: pytest.MonkeyPatch) -> None:

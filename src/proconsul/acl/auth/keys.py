@@ -21,6 +21,7 @@ from proconsul.net.http.json_client import RemoteApiError, call_json, split_url,
 from proconsul.runtime.clients import BusyError
 from proconsul.runtime.single_flight import SingleFlight, Spawn
 from proconsul.runtime.workers import compute
+from proconsul.util.refusal import Refusal
 
 log = logging.getLogger("proconsul.acl")
 
@@ -129,8 +130,8 @@ class RemoteKeys:
             self._waiting -= 1
         return self._keys
 
-    async def _refresh(self) -> str:
-        """Replaces the keys. Returns the reason if that fails."""
+    async def _refresh(self) -> Refusal | None:
+        """Replaces the keys. A failure is returned, because the task may have no waiter left."""
         clock = asyncio.get_running_loop().time
         await asyncio.sleep(max(0.0, self._next_attempt_at - clock()))
         self._attempts += 1
@@ -140,13 +141,17 @@ class RemoteKeys:
             key_set = await call_json(url, _KeySet, self._tls)
         except (RemoteApiError, ValueError) as error:
             log.warning("Cannot fetch the keys of an issuer of JWTs: error=%s", error)
-            return str(error)
+            return Refusal(str(error))
         if len(key_set.keys) > KEYS_MAX:
-            return f"the issuer publishes more than {KEYS_MAX} keys"
+            return Refusal(f"the issuer publishes more than {KEYS_MAX} keys")
         self._keys = await compute(_signing_keys, key_set)
         self._keys_attempt = self._attempts
         self._expires_at = clock() + KEYS_TTL_S
-        return f"the issuer publishes no {_USABLE}" if key_set.keys and not self._keys else ""
+        return (
+            Refusal(f"the issuer publishes no {_USABLE}")
+            if key_set.keys and not self._keys
+            else None
+        )
 
     async def _discover(self) -> str:
         """Returns the URL of the keys. Raises `RemoteApiError`, ValueError."""

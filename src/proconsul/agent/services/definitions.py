@@ -141,7 +141,7 @@ def require_runnable(check: CheckType, settings: RuntimeConfig, *, local: bool) 
 def require_short_id(check_id: str) -> None:
     """Raises `DefinitionError` for an ID that the catalog would refuse."""
     if problem := long_check_id(check_id):
-        raise DefinitionError(problem)
+        raise DefinitionError(problem.reason)
 
 
 def require_capacity(service: NodeService, checks: int, token: str) -> None:

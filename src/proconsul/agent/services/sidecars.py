@@ -65,7 +65,7 @@ def expand_sidecar(
     own = replace(service, connect=replace(service.connect, sidecar_service=None))
     given = decode_service_definition(nested)
     if given.service.meta and (wrong := check_service_meta(given.service.kind, given.service.meta)):
-        raise DefinitionError(wrong)
+        raise DefinitionError(wrong.reason)
     sidecar = _sidecar(service, given.service)
     sidecar = replace(
         sidecar, port=sidecar.port if sidecar.port > 0 else _port(sidecar.id, known(), ports)

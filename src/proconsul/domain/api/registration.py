@@ -20,28 +20,29 @@ from proconsul.domain.catalog.definitions import (
 )
 from proconsul.domain.catalog.validate import check_service, check_service_meta, check_weights
 from proconsul.domain.golang.parse import GoDecodeError
+from proconsul.util.refusal import Refusal
 
 
-def service_problem(definition: ServiceDefinition) -> str | None:
+def service_problem(definition: ServiceDefinition) -> Refusal | None:
     """Returns the first error with which the catalog would refuse it, with Consul's message, or None."""
     service = definition.service
     if not service.service:
-        return "Missing service name"
+        return Refusal("Missing service name")
     if is_any_address(service.address):
-        return "Invalid service address"
+        return Refusal("Invalid service address")
     if wrong := excess_in_service(service):
         return wrong
     if wrong := check_weights(service.weights):
-        return f"Invalid Weights: {wrong}"
+        return Refusal(f"Invalid Weights: {wrong}")
     if wrong := check_service_meta(service.kind, service.meta):
-        return f"Invalid Service Meta: {wrong}"
+        return Refusal(f"Invalid Service Meta: {wrong}")
     if problems := check_service(service):
-        return multierror(problems)
+        return Refusal(multierror(problems))
     try:
         if wrong := (_check_problem(definition.checks)):
             return wrong
     except DefinitionError as error:
-        return f"Invalid check: {error}"
+        return Refusal(f"Invalid check: {error}")
     sidecar = service.connect.sidecar_service
     if sidecar is None:
         return None
@@ -49,13 +50,13 @@ def service_problem(definition: ServiceDefinition) -> str | None:
         given = decode_service_definition(sidecar)
         return excess_in_service(given.service) or (_check_problem(given.checks))
     except (DefinitionError, GoDecodeError) as error:
-        return f"Bad request: Invalid check in sidecar_service: {error}"
+        return Refusal(f"Bad request: Invalid check in sidecar_service: {error}")
 
 
-def _check_problem(checks: Sequence[CheckType]) -> str | None:
-    """Returns an error message or None. Raises `DefinitionError` for a check that cannot run."""
+def _check_problem(checks: Sequence[CheckType]) -> Refusal | None:
+    """Returns a refusal or None. Raises `DefinitionError` for a check that cannot run."""
     for check in checks:
         check.validate()
     if any(check.status and not validate_status(check.status) for check in checks):
-        return "Status for checks must 'passing', 'warning', 'critical'"
+        return Refusal("Status for checks must 'passing', 'warning', 'critical'")
     return None

@@ -15,6 +15,7 @@ from msgspec.structs import astuple
 from proconsul.domain.base import encode
 from proconsul.domain.catalog import types as c
 from proconsul.util.goquote import go_quote
+from proconsul.util.refusal import Refusal
 
 if TYPE_CHECKING:
     from proconsul.domain.mesh.config_entries.entry import ConfigEntry
@@ -43,51 +44,53 @@ class Size(NamedTuple):
     chars: int
 
 
-def long_name(**names: str) -> str | None:
+def long_name(**names: str) -> Refusal | None:
     """Returns what is wrong with the first name that is too long for the mesh; None if all are fine."""
     return _first_long_name(names.items())
 
 
 def _first_long_name(
     names: Iterable[tuple[str, str]], chars_max: int = MESH_NAME_CHARS_MAX
-) -> str | None:
+) -> Refusal | None:
     for field, name in names:
         if len(name) > chars_max:
             return too_long(field, len(name), chars_max)
     return None
 
 
-def long_check_id(check_id: str) -> str | None:
-    """Returns an error message if the ID is too long. It often contains the ID of the check's service."""
+def long_check_id(check_id: str) -> Refusal | None:
+    """Returns a refusal if the ID is too long. It often contains the ID of the check's service."""
     return too_long("CheckID", len(check_id), 2 * NAME_CHARS_MAX)
 
 
-def too_long(what: str, chars: int, chars_max: int) -> str | None:
-    """Returns an error message if `what` has too many characters."""
+def too_long(what: str, chars: int, chars_max: int) -> Refusal | None:
+    """Returns a refusal if `what` has too many characters."""
     if chars <= chars_max:
         return None
-    return f"{what}: {chars} characters are too many, at most {chars_max} are allowed"
+    return Refusal(f"{what}: {chars} characters are too many, at most {chars_max} are allowed")
 
 
-def excess_in_node(node: c.Node) -> str | None:
+def excess_in_node(node: c.Node) -> Refusal | None:
     """Returns what is too large in a node, or None."""
     names = ("Node", node.node), ("Address", node.address), ("Datacenter", node.datacenter)
     return _first_long_name(names, NAME_CHARS_MAX) or _too_large("Node", node)
 
 
-def _too_large(what: str, row: Struct) -> str | None:
+def _too_large(what: str, row: Struct) -> Refusal | None:
     size = len(encode(row))
     return (
-        f"{what}: {size} bytes are too many, at most {ROW_BYTES_MAX} are allowed"
+        Refusal(f"{what}: {size} bytes are too many, at most {ROW_BYTES_MAX} are allowed")
         if size > ROW_BYTES_MAX
         else None
     )
 
 
-def excess_in_service(service: c.NodeService) -> str | None:
+def excess_in_service(service: c.NodeService) -> Refusal | None:
     """Returns what is too large in a service, or None. Its kind must be known, too."""
     if service.kind not in _KINDS:
-        return f"Kind: {go_quote(service.kind)} is unknown, leave it out for an ordinary service"
+        return Refusal(
+            f"Kind: {go_quote(service.kind)} is unknown, leave it out for an ordinary service"
+        )
     names = ("Name", service.service), ("ID", service.id), ("Address", service.address)
     return (
         _first_long_name(names, NAME_CHARS_MAX)
@@ -107,7 +110,7 @@ def _names_in_proxy(proxy: c.ConnectProxyConfig) -> Iterator[tuple[str, str]]:
         yield "Path", path.path
 
 
-def excess_in_checks(checks: Sequence[c.HealthCheck]) -> str | None:
+def excess_in_checks(checks: Sequence[c.HealthCheck]) -> Refusal | None:
     """Returns what is too large in the checks of one registration, or None."""
     for check in checks:
         if (
@@ -125,8 +128,8 @@ def excess_in_checks(checks: Sequence[c.HealthCheck]) -> str | None:
     )
 
 
-def excess_in_entry(entry: ConfigEntry) -> str | None:
-    """Returns an error message if a name in a config entry is too long."""
+def excess_in_entry(entry: ConfigEntry) -> Refusal | None:
+    """Returns a refusal if a name in a config entry is too long."""
     return _first_long_name(entry.repeated_names()) or _first_long_name(entry.linked_names())
 
 

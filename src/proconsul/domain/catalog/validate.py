@@ -25,6 +25,7 @@ from proconsul.domain.catalog.types import (
 from proconsul.domain.golang.parse import NESTING_MAX
 from proconsul.util.address import host_port
 from proconsul.util.goquote import go_quote
+from proconsul.util.refusal import Refusal
 from proconsul.util.unsupported import API_GATEWAY
 
 _RESERVED_PREFIX = "consul-"
@@ -47,12 +48,12 @@ _UUID_FORMAT = re.compile(r"[0-9a-fA-F]{8}(-[0-9a-fA-F]{4}){3}-[0-9a-fA-F]{12}")
 _KEY_FORMAT = re.compile(r"[a-zA-Z0-9_-]+\Z")
 
 
-def check_node_meta(meta: dict[str, str] | None, *, allow_reserved: bool = False) -> str | None:
+def check_node_meta(meta: dict[str, str] | None, *, allow_reserved: bool = False) -> Refusal | None:
     """Returns what is wrong with a node's metadata, or None."""
     return _check_meta(meta, allow_reserved, frozenset())
 
 
-def check_service_meta(kind: str, meta: dict[str, str] | None) -> str | None:
+def check_service_meta(kind: str, meta: dict[str, str] | None) -> Refusal | None:
     """Returns what is wrong with a service's metadata, or None. Mesh gateways may use a reserved key."""
     allowed = frozenset({META_WAN_FEDERATION}) if kind == MESH_GATEWAY else frozenset()
     return _check_meta(meta, False, allowed)
@@ -60,43 +61,43 @@ def check_service_meta(kind: str, meta: dict[str, str] | None) -> str | None:
 
 def _check_meta(
     meta: dict[str, str] | None, allow_reserved: bool, allowed: frozenset[str]
-) -> str | None:
+) -> Refusal | None:
     if not meta:
         return None
     if len(meta) > _PAIRS_MAX:
-        return f"Node metadata cannot contain more than {_PAIRS_MAX} key/value pairs"
+        return Refusal(f"Node metadata cannot contain more than {_PAIRS_MAX} key/value pairs")
     for key, value in sorted(meta.items()):  # sorted, so that every server names the same pair
         reason = _check_pair(key, value, allow_reserved or key in allowed)
         if reason:
             pair = f"('{key[:_QUOTED_CHARS_MAX]}', '{value[:_QUOTED_CHARS_MAX]}')"
-            return f"Couldn't load metadata pair {pair}: {reason}"
+            return Refusal(f"Couldn't load metadata pair {pair}: {reason}")
     return None
 
 
-def _check_pair(key: str, value: str, allow_reserved: bool) -> str | None:
+def _check_pair(key: str, value: str, allow_reserved: bool) -> Refusal | None:
     if not key:
-        return "Key cannot be blank"
+        return Refusal("Key cannot be blank")
     if not _KEY_FORMAT.match(key):
-        return "Key contains invalid characters"
+        return Refusal("Key contains invalid characters")
     if len(key) > _KEY_LENGTH_MAX:
-        return f"Key is too long (limit: {_KEY_LENGTH_MAX} characters)"
+        return Refusal(f"Key is too long (limit: {_KEY_LENGTH_MAX} characters)")
     if key.startswith(_RESERVED_PREFIX) and not allow_reserved:
-        return f"Key prefix '{_RESERVED_PREFIX}' is reserved for internal use"
+        return Refusal(f"Key prefix '{_RESERVED_PREFIX}' is reserved for internal use")
     if len(value.encode("utf-8", "surrogateescape")) > _VALUE_LENGTH_MAX:
-        return f"Value is too long (limit: {_VALUE_LENGTH_MAX} characters)"
+        return Refusal(f"Value is too long (limit: {_VALUE_LENGTH_MAX} characters)")
     return None
 
 
-def wrong_uuid(text: str) -> str | None:
+def wrong_uuid(text: str) -> Refusal | None:
     """Returns what is wrong with a UUID, with hashicorp/go-uuid's text, or None."""
     if len(text) != _UUID_LENGTH:
-        return "uuid string is wrong length"
+        return Refusal("uuid string is wrong length")
     if any(text[at] != "-" for at in _UUID_HYPHENS):
-        return "uuid is improperly formatted"
+        return Refusal("uuid is improperly formatted")
     digits = text.replace("-", "", len(_UUID_HYPHENS))
     for digit in digits:
         if digit not in _HEX_DIGITS:
-            return f"encoding/hex: invalid byte: U+{ord(digit):04X} {digit!r}"
+            return Refusal(f"encoding/hex: invalid byte: U+{ord(digit):04X} {digit!r}")
     return None
 
 
@@ -105,47 +106,51 @@ def is_uuid(text: str) -> bool:
     return _UUID_FORMAT.fullmatch(text) is not None
 
 
-def check_weights(weights: Weights | None) -> str | None:
+def check_weights(weights: Weights | None) -> Refusal | None:
     """Returns what is wrong with DNS weights, or None."""
     if weights is None:
         return None
     if weights.passing < 1:
-        return "Passing must be greater than 0"
+        return Refusal("Passing must be greater than 0")
     if weights.warning < 0:
-        return "Warning must be greater or equal than 0"
+        return Refusal("Warning must be greater or equal than 0")
     if weights.passing > 65535 or weights.warning > 65535:
-        return "DNS Weight must be between 0 and 65535"
+        return Refusal("DNS Weight must be between 0 and 65535")
     return None
 
 
-def free_form_problem(value: object, path: str, *, nulls: bool = True) -> str | None:
+def free_form_problem(value: object, path: str, *, nulls: bool = True) -> Refusal | None:
     """Returns what Go's codec cannot read in free-form data, or None.
 
     If a Consul server finds such data in the log, it stops, and stops again after every start. Without
     `nulls`, null is also an error, as in the settings of proxies (`lib.MapWalk`).
     """
     problem = _free_form_problem(value, nulls, NESTING_MAX)
-    return None if problem is None else path + problem
+    return None if problem is None else Refusal(path + problem.reason)
 
 
-def _free_form_problem(value: object, nulls: bool, levels: int) -> str | None:
+def _free_form_problem(value: object, nulls: bool, levels: int) -> Refusal | None:
     """Returns the rest of the path and the problem. Keys may be long, so paths are built only for errors."""
     if not isinstance(value, (dict, list)):
         if value is None:
-            return None if nulls else " is null: leave it out"
+            return None if nulls else Refusal(" is null: leave it out")
         is_plain = isinstance(value, (str, bytes, int, float))
-        return None if is_plain else " is neither text nor number, list nor map"
+        return None if is_plain else Refusal(" is neither text nor number, list nor map")
     if not levels:  # the limit leaves room for the levels that a federation state adds to a gateway
-        return f" is below more than {NESTING_MAX} levels of lists and maps"
+        return Refusal(f" is below more than {NESTING_MAX} levels of lists and maps")
     is_map = isinstance(value, dict)
     items: Iterable[tuple[Any, object]] = (
         value.items() if isinstance(value, dict) else enumerate(value)
     )
     for key, item in items:
         if is_map and not isinstance(key, (str, bytes)):
-            return f": {key!r} is a key and no text"
+            return Refusal(f": {key!r} is a key and no text")
         if (problem := _free_form_problem(item, nulls, levels - 1)) is not None:
-            return f".{key[:_KEY_LENGTH_MAX]!s}{problem}" if is_map else f"[{key}]{problem}"
+            return (
+                Refusal(f".{key[:_KEY_LENGTH_MAX]!s}{problem}")
+                if is_map
+                else Refusal(f"[{key}]{problem}")
+            )
     return None
 
 
@@ -170,11 +175,11 @@ def check_service(service: NodeService) -> list[str]:
     if kind == "api-gateway":
         wrong.append(API_GATEWAY)
     if proxy.config and (problem := free_form_problem(proxy.config, "Proxy.Config")):
-        wrong.append(problem)
+        wrong.append(problem.reason)
     for at, upstream in enumerate(proxy.upstreams or ()):
         config = upstream.config
         if config and (problem := free_form_problem(config, f"Proxy.Upstreams[{at}].Config")):
-            wrong.append(problem)
+            wrong.append(problem.reason)
     if proxy.access_logs:
         wrong += (f"Proxy.AccessLogs: {problem}" for problem in proxy.access_logs.problems())
     if problem := _socket_problem(proxy.local_service_socket_path or ""):
@@ -237,7 +242,7 @@ def _wrong_upstreams(upstreams: Iterable[Upstream]) -> Iterator[str]:
             # Consul's transparent proxies add these, without a listener.
             continue
         if (problem := _upstream_problem(upstream)) is not None:
-            yield problem
+            yield problem.reason
             continue
         key = (
             upstream.destination_type, upstream.destination_name,
@@ -259,34 +264,38 @@ def _wrong_upstreams(upstreams: Iterable[Upstream]) -> Iterator[str]:
         keys.add(key)
 
 
-def _upstream_problem(upstream: Upstream) -> str | None:
+def _upstream_problem(upstream: Upstream) -> Refusal | None:
     if upstream.destination_type not in {"", "service", "prepared_query"}:
-        return f"unknown upstream destination type: {go_quote(upstream.destination_type)}"
+        return Refusal(f"unknown upstream destination type: {go_quote(upstream.destination_type)}")
     if not upstream.destination_name:
-        return "upstream destination name cannot be empty"
+        return Refusal("upstream destination name cannot be empty")
     if upstream.destination_name == "*":
-        return "upstream destination name cannot be a wildcard"
+        return Refusal("upstream destination name cannot be a wildcard")
     if upstream.destination_peer and upstream.datacenter:
-        return "upstream cannot specify both destination peer and datacenter"
+        return Refusal("upstream cannot specify both destination peer and datacenter")
     if upstream.destination_peer and upstream.destination_type == "prepared_query":
-        return "a prepared query cannot have a destination peer: name the peer in the query"
+        return Refusal(
+            "a prepared query cannot have a destination peer: name the peer in the query"
+        )
     path = upstream.local_bind_socket_path or ""
     mode = upstream.local_bind_socket_mode
     if upstream.local_bind_port == 0 and not path:
-        return "upstream local bind port cannot be zero"
+        return Refusal("upstream local bind port cannot be zero")
     if upstream.local_bind_port and path:
-        return (
+        return Refusal(
             "only one of upstream local bind port or local socket path can be defined and nonzero"
         )
     if mode and (not _SOCKET_MODE.fullmatch(mode) or path[:1] in ("", "@")):
-        return 'upstream local bind socket mode must be octal, such as "0660", and needs the path of a file'
+        return Refusal(
+            'upstream local bind socket mode must be octal, such as "0660", and needs the path of a file'
+        )
     problem = _socket_problem(path)
-    return problem and f"upstream local bind socket path {problem}"
+    return problem and Refusal(f"upstream local bind socket path {problem}")
 
 
-def _socket_problem(path: str) -> str | None:
+def _socket_problem(path: str) -> Refusal | None:
     if not path.isprintable() or len(path.encode()) > _SOCKET_BYTES_MAX:
-        return f"must be printable and have at most {_SOCKET_BYTES_MAX} bytes"
+        return Refusal(f"must be printable and have at most {_SOCKET_BYTES_MAX} bytes")
     return None
 
 

@@ -10,6 +10,7 @@ from msgspec import Struct
 from proconsul.domain.catalog.types import SIDECAR_SUFFIX
 from proconsul.domain.errors import DomainError
 from proconsul.domain.options import WriteRequest
+from proconsul.util.refusal import Refusal
 
 SERVICES_MAX = 64
 """How many names one machine may have."""
@@ -68,13 +69,13 @@ def service_of(kind: str) -> str:
     return kind.removeprefix(_KIND_PREFIX) if kind.startswith(_KIND_PREFIX) else ""
 
 
-def name_problem(service: str) -> str:
-    """Returns why a name cannot be granted, or ""."""
+def name_problem(service: str) -> Refusal | None:
+    """Returns why a name cannot be granted, or None."""
     if not _NAME.fullmatch(service):
-        return "must have 1 to 63 lower-case letters, digits and inner dashes"
+        return Refusal("must have 1 to 63 lower-case letters, digits and inner dashes")
     if service in ("consul", "mesh-gateway") or service.endswith(SIDECAR_SUFFIX):
-        return "is reserved for servers, gateways or sidecars: choose another"
-    return ""
+        return Refusal("is reserved for servers, gateways or sidecars: choose another")
+    return None
 
 
 def check_names(services: Collection[str]) -> None:

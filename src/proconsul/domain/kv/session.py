@@ -7,6 +7,7 @@ from typing import Annotated
 from proconsul.domain.base import GoStruct, Int64, Uint64
 from proconsul.domain.fields import Tag
 from proconsul.domain.options import QueryMeta, QueryOptions, WriteRequest
+from proconsul.util.refusal import Refusal
 
 SESSION_CREATE = "create"
 SESSION_DESTROY = "destroy"
@@ -19,8 +20,8 @@ _ID_HYPHENS = 4
 _HEX = frozenset("0123456789abcdefABCDEF")
 
 
-def id_problem(session_id: str, lookup: str = "failed session lookup") -> str:
-    """Returns Consul's error for an ID that is not a UUID; "" if it is one."""
+def id_problem(session_id: str, lookup: str = "failed session lookup") -> Refusal | None:
+    """Returns Consul's error for an ID that is not a UUID; None if it is one."""
     size = len(session_id.encode("utf-8", "surrogateescape"))
     hyphens = session_id.count("-")
     problem = ""
@@ -35,7 +36,7 @@ def id_problem(session_id: str, lookup: str = "failed session lookup") -> str:
             if char != "-" and char not in _HEX:
                 problem = f"Invalid UUID: encoding/hex: invalid byte: U+{ord(char):04X} '{char}'"
                 break
-    return f"{lookup}: index error: {problem}" if problem else ""
+    return Refusal(f"{lookup}: index error: {problem}") if problem else None
 
 
 class ServiceCheck(GoStruct, frozen=True, gc=False):

@@ -157,7 +157,7 @@ def _check_for_consul(request: object) -> None:
                 _check_operation(op)
         case ProxyConfigEntry(config=config) if config:
             if problem := free_form_problem(config, "Config", nulls=False):
-                raise WireError(problem)
+                raise WireError(problem.reason)
         case ServiceConfigEntry() | IngressGatewayConfigEntry():
             _check_passive_health(request)
         case IntentionRequest(

@@ -35,7 +35,7 @@ def check_loose_fields(struct: msgspec.Struct, path: str = "") -> None:
             for at, row in enumerate(value):
                 check_loose_fields(row, f"{path}{key}[{at}].")
         elif value and (problem := free_form_problem(value, path + key)):
-            raise WireError(problem)
+            raise WireError(problem.reason)
         elif name == "sidecar_service":
             connect = decode(encode(value), ServiceBody).connect
             if connect is not None and connect.sidecar_service is not None:

@@ -12,6 +12,7 @@ from msgspec import Raw
 
 from proconsul.domain.base import GoStruct, Int64, bytes_of, raw_bytes
 from proconsul.domain.operator.types import AutopilotConfig
+from proconsul.util.refusal import Refusal
 from proconsul.wire.gotime import ZERO_TIME_NS, decode_time, encode_time
 
 SERF_NONE = 0
@@ -132,19 +133,16 @@ def summary(servers: Iterable[ServerHealth]) -> OperatorHealthReply:
     )
 
 
-def may_remove(voters: int, dead: int, min_quorum: int) -> tuple[bool, str]:
-    """Returns whether `dead` servers may be removed from a cluster of `voters`, and the reason."""
+def removal_refusal(voters: int, dead: int, min_quorum: int) -> Refusal | None:
+    """Returns why `dead` servers must not be removed from a cluster of `voters`, or None."""
     if voters - dead < min_quorum:
-        return False, (
+        return Refusal(
             f"denied, because removing {dead}/{voters} servers would leave less then minimal "
             f"allowed quorum of {min_quorum} servers"
         )
     # 2F+1 servers survive F failures. After removing so many, the others still have a majority.
     if dead > (voters - 1) // 2:
-        return False, (
+        return Refusal(
             f"denied, because removing the majority of servers {dead}/{voters} is not safe"
         )
-    return True, (
-        f"allowed, because removing {dead}/{voters} servers leaves a majority of servers above "
-        f"the minimal allowed quorum {min_quorum}"
-    )
+    return None

@@ -22,6 +22,7 @@ from proconsul.domain.peering.resources import ROOTS_MAX
 from proconsul.util import gobase64
 from proconsul.util.address import is_ip, is_resolvable
 from proconsul.util.goquote import go_quote
+from proconsul.util.refusal import Refusal
 
 TOKEN_CHARS_MAX = 128 << 10
 ADDRESSES_MAX = 256
@@ -71,11 +72,11 @@ def decode_token(encoded: str) -> PeeringToken:
     except (ValueError, msgspec.DecodeError, RecursionError) as error:
         raise DomainError(f"failed to decode token: {error}") from None
     if problem := _token_problem(token):
-        raise DomainError(problem)
+        raise DomainError(problem.reason)
     return token
 
 
-def _token_problem(token: PeeringToken) -> str:
+def _token_problem(token: PeeringToken) -> Refusal | None:
     addresses = (token.manual_server_addresses or []) + (token.server_addresses or [])
     place = token.remote.locality or Locality()
     problems = {
@@ -94,26 +95,28 @@ def _token_problem(token: PeeringToken) -> str:
             for name in (place.region, place.zone)
         ),
     }
-    found = (f"peering token {problem}" for problem, applies in problems.items() if applies)
-    return addresses_problem(addresses) or next(found, "")
+    found = (
+        Refusal(f"peering token {problem}") for problem, applies in problems.items() if applies
+    )
+    return addresses_problem(addresses) or next(found, None)
 
 
-def addresses_problem(addresses: list[str]) -> str:
-    """Returns why the addresses are not a bounded list of `host:port`, or ""."""
+def addresses_problem(addresses: list[str]) -> Refusal | None:
+    """Returns why the addresses are not a bounded list of `host:port`, or None."""
     if len(addresses) > ADDRESSES_MAX:
-        return f"a peering can have at most {ADDRESSES_MAX} server addresses"
+        return Refusal(f"a peering can have at most {ADDRESSES_MAX} server addresses")
     for address in addresses:
         ipv6, host, port = found.groups() if (found := _ADDRESS.fullmatch(address)) else ("", "", 0)
         if not (0 < int(port) < 65536 and (is_ip(ipv6) if ipv6 else is_resolvable(host))):
-            return f"{_shown(address)} is not a valid peering server address"
-    return ""
+            return Refusal(f"{_shown(address)} is not a valid peering server address")
+    return None
 
 
-def name_problem(name: str) -> str:
-    """Returns why a peer cannot have this name, or "". The name becomes a label in DNS."""
+def name_problem(name: str) -> Refusal | None:
+    """Returns why a peer cannot have this name, or None. The name becomes a label in DNS."""
     if _PEER_NAME.fullmatch(name):
-        return ""
-    return (
+        return None
+    return Refusal(
         f"{_shown(name)} is not a valid peer name: a valid peering name must consist of lower case "
         "alphanumeric characters or '-', and must start and end with an alphanumeric character"
     )

@@ -16,6 +16,7 @@ from proconsul.domain.catalog.validate import check_node_meta
 from proconsul.domain.fields import Later, Tag
 from proconsul.domain.options import QueryMeta, QueryOptions, QuerySource, WriteRequest
 from proconsul.util.goduration import parse_duration_ns
+from proconsul.util.refusal import Refusal
 
 NAME_PREFIX_MATCH = "name_prefix_match"
 """The only type of templates. The query's name is a prefix of the names that it answers."""
@@ -182,18 +183,18 @@ def counted_bytes(query: PreparedQuery) -> int:
     return 4096 + size.chars + 64 * size.values
 
 
-def query_problem(query: PreparedQuery) -> str | None:
+def query_problem(query: PreparedQuery) -> Refusal | None:
     """Returns what is wrong with a query that is to be stored, in Consul's words (`parseQuery`), or None."""
     service = query.service
     if not query.name and not query.template.type and not query.session:
-        return "Must be bound to a session"
+        return Refusal("Must be bound to a session")
     if query.token == REDACTED:
-        return (
+        return Refusal(
             f"Bad Token '{query.token}', it looks like a query definition with a redacted token"
             " was submitted"
         )
     if not service.service:
-        return "Must provide a Service name to query"
+        return Refusal("Must provide a Service name to query")
     return (
         _failover_problem(service.failover)
         or check_node_meta(service.node_meta, allow_reserved=True)
@@ -201,21 +202,21 @@ def query_problem(query: PreparedQuery) -> str | None:
     )
 
 
-def _failover_problem(failover: QueryDatacenterOptions) -> str | None:
+def _failover_problem(failover: QueryDatacenterOptions) -> Refusal | None:
     if failover.nearest_n < 0:
-        return f"Bad NearestN '{failover.nearest_n}', must be >= 0"
+        return Refusal(f"Bad NearestN '{failover.nearest_n}', must be >= 0")
     if failover.targets and (failover.nearest_n or failover.datacenters):
-        return "Targets cannot be populated with NearestN or Datacenters"
+        return Refusal("Targets cannot be populated with NearestN or Datacenters")
     if any(bool(target.datacenter) == bool(target.peer) for target in failover.targets or ()):
-        return "Each of the failover's Targets must name either a Datacenter or a Peer"
+        return Refusal("Each of the failover's Targets must name either a Datacenter or a Peer")
     return None
 
 
-def _ttl_problem(ttl: str) -> str | None:
+def _ttl_problem(ttl: str) -> Refusal | None:
     if not ttl:
         return None
     try:
         ttl_ns = parse_duration_ns(ttl)
     except ValueError as error:
-        return f"Bad DNS TTL '{ttl}': {error}"
-    return f"DNS TTL '{ttl_ns}', must be >=0" if ttl_ns < 0 else None
+        return Refusal(f"Bad DNS TTL '{ttl}': {error}")
+    return Refusal(f"DNS TTL '{ttl_ns}', must be >=0") if ttl_ns < 0 else None

@@ -37,6 +37,7 @@ from proconsul.pki.certificates import load_certificate, pem_of, utc
 from proconsul.rpc import methods
 from proconsul.server.context import ServerContext
 from proconsul.util.errors import ProconsulError
+from proconsul.util.refusal import Refusal
 from proconsul.util.throttle import LogDeduplicator
 
 log = logging.getLogger("proconsul.agent_ca")
@@ -91,12 +92,12 @@ class TrustFollower:
         await self._publish()
         await self._revoke_exposed(record)
         problems = [
-            await self._obtain(root)
+            await self._try_to_obtain(root)
             for root in dict.fromkeys((record.trust.signing_root, record.trust.roots[-1]))
         ]
         while await self.take_step():
             await self._await_agents()
-        if problem := next(filter(None, problems), ""):
+        if problem := next(filter(None, problems), None):
             raise DomainError(f"{problem}; see `proconsul tls ca status`")
 
     async def _publish(self) -> None:
@@ -141,22 +142,22 @@ class TrustFollower:
                     )
                 )
 
-    async def _obtain(self, root: Root) -> str:
+    async def _try_to_obtain(self, root: Root) -> Refusal | None:
         """Makes sure that there is a valid signer under `root`. Returns the reason if that fails."""
         context = self._context
         if valid_signer(self._membership.current, ca_state(context), root):
-            return ""
+            return None
         key = self._keys.setdefault(root, agent_ca.new_key())
         try:
             chain = await self._certified(root, agent_ca.signing_request(key))
         except ProconsulError as error:
-            return f"{context.datacenter} has no signer: {error}"
+            return Refusal(f"{context.datacenter} has no signer: {error}")
         del self._keys[root]
         own = load_certificate(chain)
         signer = Signer(root, agent_ca.key_id_of(own), pem_of(own), chain, key)
         await update_state(context, lambda state: replace(state, signers=(*state.signers, signer)))
         await self._publish()
-        return ""
+        return None
 
     async def _certified(self, root: Root, csr: str) -> str:
         """Returns the chain for a new signer. A revoked signer can still certify its successor."""

@@ -31,6 +31,7 @@ from proconsul.rpc.table import Call
 from proconsul.runtime.scope import run_concurrently
 from proconsul.server.context import ServerContext
 from proconsul.util.errors import ProconsulError
+from proconsul.util.refusal import Refusal
 
 log = logging.getLogger("proconsul.agent_ca")
 
@@ -128,16 +129,16 @@ class Rotation:
                 await commit_trust(self._context, trust.advanced())
                 log.info("rotation of the agents' CA: phase=%s", trust.advanced().phase)
 
-    async def _progress(self, trust: Trust) -> dict[str, Progress | str]:
+    async def _progress(self, trust: Trust) -> dict[str, Progress | Refusal]:
         """Returns the report of each datacenter, or the reason why it gave none."""
 
-        async def ask(datacenter: str) -> Progress | str:
+        async def ask(datacenter: str) -> Progress | Refusal:
             try:
                 async with asyncio.timeout(PROGRESS_S):
                     request = DCSpecificRequest(datacenter=datacenter)
                     return await self._context.call(methods.AGENT_CA_PROGRESS, request)
             except (ProconsulError, TimeoutError) as error:
-                return str(error) or "timeout"
+                return Refusal(str(error) or "timeout")
 
         # Gossip forgets a dead datacenter after a while, but only the operator may leave it behind.
         record = self._context.membership.current
@@ -150,7 +151,7 @@ class Rotation:
         return dict(zip(names, await run_concurrently("progress", map(ask, names)), strict=True))
 
 
-def _can_sign(trust: Trust, report: Progress | str) -> bool:
+def _can_sign(trust: Trust, report: Progress | Refusal) -> bool:
     """Returns True if the datacenter has a signer under the newest root."""
     return (
         isinstance(report, Progress)
@@ -159,12 +160,12 @@ def _can_sign(trust: Trust, report: Progress | str) -> bool:
     )
 
 
-def _evaluate(trust: Trust, reports: dict[str, Progress | str]) -> RotationStatus:
+def _evaluate(trust: Trust, reports: dict[str, Progress | Refusal]) -> RotationStatus:
     """Returns who has not confirmed the phase. A datacenter is skipped only while it cannot take part."""
     missing: list[Awaited] = []
     confirmed = 0
     for datacenter, report in reports.items():
-        if isinstance(report, str):
+        if isinstance(report, Refusal):
             missing.append(Awaited(datacenter, f"does not answer: {report}"))
         elif _can_sign(trust, report) and (
             report.trust.step == trust.step or report.trust.phase is trust.phase is Phase.TRUST

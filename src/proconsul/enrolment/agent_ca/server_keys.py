@@ -31,6 +31,7 @@ from proconsul.rpc.table import Empty
 from proconsul.runtime.workers import compute
 from proconsul.util.address import host_port
 from proconsul.util.errors import ProconsulError
+from proconsul.util.refusal import Refusal
 
 
 class ServerKeys:
@@ -61,14 +62,14 @@ class ServerKeys:
         admission = PeerAdmission(self._record, self._identity)
         known = {row.key_id for row in self._record.machines.values()}
 
-        def refusal(peer: PeerInfo) -> str:
-            if (reason := admission.refusal(peer)) and peer.key_id not in known:
+        def check(peer: PeerInfo) -> Refusal | None:
+            if (refusal := admission.refusal(peer)) and peer.key_id not in known:
                 server = Destination(self._identity.datacenter, "", peer.address)
                 self.hints.add(host_port(peer.address), server, "")
-            return reason
+            return refusal
 
-        self._tls.servers.refusal = refusal
-        self._pool.refuse(refusal)
+        self._tls.servers.refusal = check
+        self._pool.refuse(check)
 
     async def is_replaced(self, server: Destination, claimant: str) -> bool:
         """Returns True if the name has a successor, whose key only the IP address `claimant` presents.
@@ -111,8 +112,8 @@ class ServerKeys:
         async with self._learning:
             # Any datacenter may have been promoted while this client had no server.
             proved = await compute(verify_signatures, self._record, view, None)
-            if reason := PeerAdmission(self._record.merged(proved), self._identity).refusal(peer):
-                raise TlsUnlistedError(reason)
+            if refusal := PeerAdmission(self._record.merged(proved), self._identity).refusal(peer):
+                raise TlsUnlistedError(refusal.reason)
             await self._learn(view)
             self._digest = digest_of(view)
         return peer

@@ -33,6 +33,7 @@ from proconsul.server.context import ServerContext
 from proconsul.server.membership_validation import well_formed
 from proconsul.server.routes import ServerRoutes
 from proconsul.util.errors import ProconsulError
+from proconsul.util.refusal import Refusal
 from proconsul.util.throttle import LogDeduplicator
 from proconsul.wire.memberlist_crypto import Keyring
 
@@ -48,6 +49,10 @@ PARTNERS_S = 2.0
 STARTING_S = 4.0
 GREETING_S = 5.0
 TRANSFER_S = 120.0
+
+
+class ExchangeError(ProconsulError):
+    """The partner could not be reached, or one side refused the other."""
 
 
 class MembershipExchange:
@@ -97,14 +102,21 @@ class MembershipExchange:
                 await self._membership.changed.wait(PARTNERS_S)
             await asyncio.Future()
 
-    async def spread(self) -> dict[str, str]:
-        """Calls all other datacenters now. Returns the error of each, or "" if it has our rows."""
-        partners = sorted(self._remote_partners(), key=lambda to: to.datacenter)
-        errors = await run_concurrently("spread", map(self.call, partners))
-        return {to.datacenter: error for to, error in zip(partners, errors, strict=True)}
+    async def spread(self) -> dict[str, Refusal | None]:
+        """Calls all other datacenters now. Returns the failure of each, or None if it has our rows."""
 
-    async def call(self, to: Destination) -> str:
-        """Exchanges the record with a server. Returns the reason if that fails, and otherwise ""."""
+        async def attempt(to: Destination) -> tuple[str, Refusal | None]:
+            try:
+                await self.exchange_with(to)
+            except ExchangeError as error:
+                return to.datacenter, Refusal(str(error))
+            return to.datacenter, None
+
+        partners = sorted(self._remote_partners(), key=lambda to: to.datacenter)
+        return dict(await run_concurrently("spread", map(attempt, partners)))
+
+    async def exchange_with(self, to: Destination) -> None:
+        """Exchanges the record with a server. Raises `ExchangeError`."""
         deadline = asyncio.get_running_loop().time() + GREETING_S
         try:
             async with aclosing(await self.dialer.dial(to, Purpose.MEMBERSHIP, deadline)) as stream:
@@ -113,8 +125,7 @@ class MembershipExchange:
             log.debug("failed to exchange the membership record with %s: %s", to.datacenter, error)
             if self.on_unknown_root and isinstance(error, TlsOwnAuthorityError):
                 await self.on_unknown_root(to)
-            return str(error) or "timeout"
-        return ""
+            raise ExchangeError(str(error) or "timeout") from error
 
     async def serve(self, stream: Stream) -> None:
         """Answers the call of another server."""
@@ -169,7 +180,9 @@ class MembershipExchange:
         backoff = Backoff(RETRY_S_MIN, RETRY_S_MAX)
         while True:
             sent = self._membership.refresh()
-            if await self.call(partner):
+            try:
+                await self.exchange_with(partner)
+            except ExchangeError:
                 pause_s = backoff.fail()
             else:
                 backoff.reset()

@@ -33,6 +33,7 @@ from proconsul.server.context import ServerContext
 from proconsul.server.network import ServerNetwork
 from proconsul.server.subsystem import Subsystem
 from proconsul.util.errors import ProconsulError
+from proconsul.util.refusal import Refusal
 
 log = logging.getLogger("proconsul.federation")
 
@@ -66,7 +67,8 @@ class _Machines:
 
     async def withdraw(self, request: m.RevokeRequest, call: Call) -> str:
         call.authorizer.require("operator:write")
-        return await self._withdraw(request)
+        refusal = await self._withdraw(request)
+        return refusal.reason if refusal else ""  # The response on the wire is a string.
 
     async def revoke(self, request: m.RevokeRequest, call: Call) -> m.RevocationReport:
         """It may be repeated, to learn which datacenters have confirmed since."""
@@ -90,7 +92,7 @@ class _Machines:
             machine=m.summarize(self._membership.current, rows),
             closed_invitation=", ".join(invitations),
             confirmed=tuple(name for name, error in errors.items() if not error),
-            unconfirmed={name: error for name, error in errors.items() if error},
+            unconfirmed={name: error.reason for name, error in errors.items() if error},
             exposures=tuple(machine_exposures(self._context, rows[0])),
         )
 
@@ -126,7 +128,7 @@ class _Machines:
         upgrade = "" if self._membership.current.is_strict else ", and upgrade all servers"
         return f"no machine {name!r} is listed{key}: see `proconsul machines list`{upgrade}"
 
-    async def _release(self, machine: ListedMachine, request: m.RevokeRequest) -> str:
+    async def _release(self, machine: ListedMachine, request: m.RevokeRequest) -> Refusal | None:
         """Frees a server's vote. Unless forced, it returns instead why the datacenter needs the machine."""
         name = machine.node
         datacenter = machine.datacenter
@@ -134,17 +136,17 @@ class _Machines:
             row.node for row in self._membership.current.members(datacenter) if row.is_server
         }
         if not request.force and servers == {name}:
-            return (
+            return Refusal(
                 f"{name} is the last server of {datacenter}: first add another, or give the datacenter up"
                 f" with `proconsul federation remove {datacenter}`"
             )
         if not request.force and GATEWAY in machine.roles and not self._has_other_gateway(machine):
-            return (
+            return Refusal(
                 f"{datacenter} has no other working gateway: first add one with `proconsul federation"
                 f" invite -role gateway {datacenter}`"
             )
-        objection = await self._free_vote(request, len(servers)) if machine.is_server else ""
-        return "" if request.force else objection
+        objection = await self._free_vote(request, len(servers)) if machine.is_server else None
+        return None if request.force else objection
 
     def _has_other_gateway(self, machine: ListedMachine) -> bool:
         record = self._membership.current
@@ -160,18 +162,19 @@ class _Machines:
         }
         return any(row.node in healthy - {machine.node} for row in record.members(datacenter))
 
-    async def _free_vote(self, request: m.RevokeRequest, servers: int) -> str:
+    async def _free_vote(self, request: m.RevokeRequest, servers: int) -> Refusal | None:
         if request.target == self._context.datacenter:
             return await self._withdraw(request)
         try:
             async with asyncio.timeout(WITHDRAW_S):
-                return await self._context.call(
+                reason = await self._context.call(
                     methods.MACHINES_WITHDRAW, replace(request, datacenter=request.target)
                 )
+                return Refusal(reason) if reason else None
         except (ProconsulError, TimeoutError) as error:
             if servers >= SERVERS_TO_LOSE_ONE:
-                return ""
-            return (
+                return None
+            return Refusal(
                 f"{request.target} would lose its quorum, because it cannot be asked to take"
                 f" {request.node} out of Raft ({str(error) or 'timeout'}): run this command there"
             )
@@ -200,14 +203,14 @@ class _Machines:
                 rows[0].node,
             )
 
-    async def _spread(self) -> dict[str, str]:
-        """Returns for each datacenter why it does not enforce the record yet, or "" if it does."""
-        errors = {self._context.datacenter: "", **await self._exchange.spread()}
+    async def _spread(self) -> dict[str, Refusal | None]:
+        """Returns for each datacenter why it does not enforce the record yet, or None if it does."""
+        errors = {self._context.datacenter: None, **await self._exchange.spread()}
         listed = {row.datacenter for row in self._membership.current.members()}
         for name in listed.union(self._router.datacenters()):
             if not all(row.has(Capability.MEMBERSHIP) for row in self._router.servers(name)):
-                errors[name] = "some of its servers have to be upgraded"
-            errors.setdefault(name, "none of its servers is known")
+                errors[name] = Refusal("some of its servers have to be upgraded")
+            errors.setdefault(name, Refusal("none of its servers is known"))
         return dict(sorted(errors.items()))
 
 

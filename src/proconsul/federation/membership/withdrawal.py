@@ -21,6 +21,7 @@ from proconsul.runtime.scope import run_concurrently
 from proconsul.server.context import ServerContext
 from proconsul.server.departure import hand_over
 from proconsul.server.network import ServerNetwork
+from proconsul.util.refusal import Refusal
 from proconsul.wire.raft import Suffrage
 
 log = logging.getLogger("proconsul.federation")
@@ -31,7 +32,7 @@ CHANGE_S = 5.0
 
 async def withdraw(
     context: ServerContext, raft: RaftNode, network: ServerNetwork, request: RevokeRequest
-) -> str:
+) -> Refusal | None:
     """Takes a server out of Raft while it can still vote for that. Returns the reason if it is needed.
 
     If the revocation does not follow, the leader adds the server again. If this server is the one, it hands
@@ -42,7 +43,7 @@ async def withdraw(
     }
     servers = [row for row in network.router.servers(context.datacenter) if row.id in voters]
     if not (leaving := {row.id for row in servers if row.node.lower() == request.node}):
-        return ""
+        return None
     # Gossip would report a failure too late.
     deadline = asyncio.get_running_loop().time() + PING_S
     ping = network.connections.ping
@@ -50,20 +51,22 @@ async def withdraw(
     responding = sum(await run_concurrently("ping", pings))
     remaining = len(voters - leaving)
     if 2 * responding <= remaining:
-        return (
+        return Refusal(
             f"{context.datacenter} would lose its quorum, because {responding} of its {remaining}"
             " other voters respond: first start or add a server"
         )
     if request.dry_run:
-        return ""
+        return None
     if context.config.identity.node_id in leaving:
         await hand_over(raft)
         if raft.is_leader:
-            return f"no other server took the leadership from {request.node}: see their logs"
+            return Refusal(
+                f"no other server took the leadership from {request.node}: see their logs"
+            )
         raise NoLeaderError
     for server_id in leaving:
         await raft.remove_server(server_id, asyncio.get_running_loop().time() + CHANGE_S)
-    return ""
+    return None
 
 
 async def deregister_revoked(context: ServerContext) -> None:

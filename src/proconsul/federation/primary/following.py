@@ -28,7 +28,11 @@ async def problems(context: ServerContext, replicators: Mapping[str, Replicator]
     if failed := [loop for loop in replicators.values() if loop.status.problem]:
         context.primary_appeared.fire()
         await gather_in_order(*(loop.round_ended.wait(RETRY_S) for loop in failed))
-    return {kind: loop.status.problem for kind, loop in replicators.items() if loop.status.problem}
+    return {
+        kind: problem.reason
+        for kind, loop in replicators.items()
+        if (problem := loop.status.problem)
+    }
 
 
 def by_reason(reasons: Mapping[str, str]) -> dict[str, list[str]]:

@@ -14,6 +14,7 @@ from proconsul.rpc.table import Call, Cost, Endpoint
 from proconsul.server.context import ServerContext
 from proconsul.server.gossip import ServerGossip
 from proconsul.server.subsystem import Subsystem
+from proconsul.util.refusal import Refusal
 
 log = logging.getLogger("proconsul.federation")
 
@@ -38,7 +39,7 @@ async def _change(
         if refusal := _check_names(context, request, old, new) or _check_servers(
             context, gossip, new
         ):
-            return RelaysResponse(old.relays, old.spokes, refusal)
+            return RelaysResponse(old.relays, old.spokes, refusal.reason)
         if new != old:
             await context.membership.commit(roles.with_topology(new))
             log.warning(
@@ -51,34 +52,42 @@ async def _change(
 
 def _check_names(
     context: ServerContext, request: RelaysRequest, old: Topology, new: Topology
-) -> str:
+) -> Refusal | None:
     states = context.store.federation.all().value
     known = {row.datacenter for row in states} | {
         row.datacenter for row in context.membership.current.members()
     }
     if len(new.relays) > RELAYS_MAX:
-        return f"at most {RELAYS_MAX} datacenters can be relays: name fewer"
+        return Refusal(f"at most {RELAYS_MAX} datacenters can be relays: name fewer")
     for name in (*new.relays, *request.add_spokes, *request.remove_spokes):
         if name not in known | {*old.relays, *old.spokes}:
-            return f"there is no datacenter {name[:64]!r}: choose from {', '.join(sorted(known))}"
+            return Refusal(
+                f"there is no datacenter {name[:64]!r}: choose from {', '.join(sorted(known))}"
+            )
     with_gateways = {row.datacenter for row in states if exposed(row.mesh_gateways or ())}
     for name in sorted({*new.relays} - {*old.relays} - with_gateways):
-        return f"{name} has no mesh gateway that could relay: start one"
+        return Refusal(f"{name} has no mesh gateway that could relay: start one")
     for name in sorted({*request.add_spokes} - {*new.spokes}):
-        return f"{name} can be a spoke only if other datacenters are the relays: name them, too"
-    return ""
+        return Refusal(
+            f"{name} can be a spoke only if other datacenters are the relays: name them, too"
+        )
+    return None
 
 
-def _check_servers(context: ServerContext, gossip: ServerGossip, new: Topology) -> str:
+def _check_servers(context: ServerContext, gossip: ServerGossip, new: Topology) -> Refusal | None:
     if not new.relays:
-        return ""
+        return None
     if not context.config.federates_through_gateways:
-        return "relays are mesh gateways: first set connect.enable_mesh_gateway_wan_federation on all servers"
+        return Refusal(
+            "relays are mesh gateways: first set connect.enable_mesh_gateway_wan_federation on all servers"
+        )
     if old := sorted(
         name for name, row in gossip.servers().items() if not row.meta.has(Capability.RELAYS)
     ):
-        return f"these servers run Consul or a build without relays: first upgrade {', '.join(old[:10])}"
-    return ""
+        return Refusal(
+            f"these servers run Consul or a build without relays: first upgrade {', '.join(old[:10])}"
+        )
+    return None
 
 
 def relays(context: ServerContext, gossip: ServerGossip) -> Subsystem:

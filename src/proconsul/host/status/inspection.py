@@ -229,8 +229,8 @@ class Inspection:
         until = time.strftime("%F %R UTC", time.gmtime(validity.ends_s))
         yield Finding(
             "Certificate",
-            fault or f"valid until {until}",
-            fault and f"check the clock, and {remedy}",
+            fault.reason if fault else f"valid until {until}",
+            f"check the clock, and {remedy}" if fault else "",
         )
 
     def _units(self) -> Iterator[Finding]:

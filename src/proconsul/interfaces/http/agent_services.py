@@ -124,7 +124,7 @@ def _definition(body: bytes) -> ServiceDefinition:
         value = without_later_fields(value).service
     definition = decode_service_definition(value)
     if problem := service_problem(definition):
-        raise bad_request(problem)
+        raise bad_request(problem.reason)
     return definition
 
 

@@ -124,7 +124,7 @@ def _require_vault_support(
             Capability.VAULT_AUTH_METHODS, f"cannot log in to Vault by {method}"
         )
     if problem:
-        raise CaError(problem)
+        raise CaError(problem.reason)
 
 
 def _refuse_new_key_type(authority: CertificateAuthority, config: ca.CAConfiguration) -> None:

@@ -41,7 +41,7 @@ async def bootstrap_config_entries(context: ServerContext) -> None:
         try:
             check_permissive(context.store, entry)
             if problem := context.raft_servers().unstorable(requirements(entry)):
-                raise RequestError(problem)
+                raise RequestError(problem.reason)
             export_graph.check(context.store.tables, entry.KIND, entry.name, entry)
         except (RequestError, StateError) as error:
             log.error("config_entries.bootstrap: %s/%s: %s", entry.kind, entry.name, error)

@@ -166,7 +166,7 @@ async def change_source(
         ]
         sources.append(source)
         if problem := excess_in_entry(replace(entry, sources=sources)):
-            raise RequestError(problem)
+            raise RequestError(problem.reason)
         # The other sources may be Consul's, and need not pass our stricter rules.
         await validate_entry(
             replace(entry, namespace=new.destination_namespace).with_sources([source])

@@ -131,7 +131,7 @@ class ConfigEntryReplica:
             request = ConfigEntryRequest(op, self._context.datacenter, entry)
             problem = self._context.raft_servers().refusal(entry.NEEDS, "cannot read this kind")
             if problem and op != c.DELETE:
-                raise StateError(problem)
+                raise StateError(problem.reason)
             await commit_entry(self._context, request)
             if op == c.DELETE:
                 progress.log_deleted([f"{entry.kind}/{entry.name}"])

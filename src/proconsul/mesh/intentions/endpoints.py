@@ -209,7 +209,7 @@ class Intentions:
         exact = None if request.intention_id else request.exact
         if not exact and (problem := id_problem(request.intention_id, "failed intention lookup")):
             # As in Consul, only some are an `InvalidUuidError`.
-            raise decode_error(problem, RequestError)
+            raise decode_error(problem.reason, RequestError)
         intentions = self._context.store.intentions
 
         def query(acl: AclFilter) -> Steps[QueryResult[ixn.IndexedIntentions]]:

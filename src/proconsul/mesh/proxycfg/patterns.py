@@ -13,6 +13,7 @@ from msgspec.structs import replace
 from proconsul.domain.golang.regexp import RegexpError, check_for_envoy
 from proconsul.domain.mesh.config_entries.kinds import ServiceRoute, ServiceRouteHTTPMatch
 from proconsul.domain.mesh.discovery_chain.types import CompiledDiscoveryChain
+from proconsul.util.refusal import Refusal
 
 log = logging.getLogger("proconsul.proxycfg")
 
@@ -39,19 +40,19 @@ def usable_chain(
     return replace(chain, nodes={**nodes, chain.start_node: replace(router, routes=usable)})
 
 
-def route_problem(route: ServiceRoute, shares_routes: bool) -> str:
-    """Returns what is wrong with a route, or ""."""
+def route_problem(route: ServiceRoute, shares_routes: bool) -> Refusal | None:
+    """Returns what is wrong with a route, or None."""
     match = (route.match and route.match.http) or ServiceRouteHTTPMatch()
     if route.destination and not route.destination.prefix_rewrite.isprintable():
-        return f"PrefixRewrite {route.destination.prefix_rewrite!r} is not a path"
+        return Refusal(f"PrefixRewrite {route.destination.prefix_rewrite!r} is not a path")
     expressions = [match.path_regex, "|".join(match.methods or ())]
     for parameter in match.query_param or ():
         if len(parameter.name.encode(errors="replace")) > PARAMETER_BYTES_MAX:
-            return f"the name of a QueryParam has more than {PARAMETER_BYTES_MAX} bytes"
+            return Refusal(f"the name of a QueryParam has more than {PARAMETER_BYTES_MAX} bytes")
         expressions.append(parameter.regex)
     for header in match.header or ():
         if not header.name.isprintable():
-            return f"{header.name!r} is not the name of a header"
+            return Refusal(f"{header.name!r} is not the name of a header")
         expressions.append(header.regex)
     for expression in filter(None, expressions):
         try:
@@ -59,5 +60,5 @@ def route_problem(route: ServiceRoute, shares_routes: bool) -> str:
         except RegexpError as error:
             # Envoy takes larger expressions than we do.
             if shares_routes or not error.may_be_valid:
-                return str(error)
-    return ""
+                return Refusal(str(error))
+    return None

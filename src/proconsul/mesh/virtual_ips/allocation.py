@@ -72,7 +72,7 @@ async def enable(context: ServerContext) -> None:
     is_enabled = all(map(context.store.tables.has_flag, v.FLAGS))
     problem = context.raft_servers().refusal(Capability.VIRTUAL_IPS, "cannot allocate virtual IPs")
     if problem and not is_enabled:
-        raise RequestError(problem)
+        raise RequestError(problem.reason)
     await context.set_flags(v.FLAGS)
 
 

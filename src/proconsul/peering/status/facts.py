@@ -147,7 +147,11 @@ def read_trust(store: Store, peer: str) -> Trust:
         return Trust()
     own = [own_domain] if own_domain else []
     refusal = bundle_problem(bundle, own)
-    return Trust(bundle.trust_domain or "?", refusal, max(_expiries_s(bundle), default=0.0))
+    return Trust(
+        bundle.trust_domain or "?",
+        refusal.reason if refusal else "",
+        max(_expiries_s(bundle), default=0.0),
+    )
 
 
 def _expiries_s(bundle: TrustBundle) -> Iterator[float]:
@@ -222,7 +226,7 @@ class ServiceReader:
         entries = ChainEntries.of(self._store.config_entries.find)
         without_chain = {*exports.services} - {*exports.chains}
         for name in sorted(routed_names(self._store.tables) & without_chain):
-            found.bad_chains[name] = chain_problem(name, entries) or _BAD_CHAIN
+            found.bad_chains[name] = str(chain_problem(name, entries) or _BAD_CHAIN)
             yield
         may_read = self._authorizer.intention_read
         targets = {name for chain in exports.chains.values() for name, _ in chain.targets}

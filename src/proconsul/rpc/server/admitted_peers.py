@@ -17,22 +17,22 @@ class AdmittedPeers:
     """Use it on the event loop of the port."""
 
     def __init__(self) -> None:
-        self._refusal: PeerCheck = admit_all
+        self._check: PeerCheck = admit_all
         self._open: dict[asyncio.Timeout, PeerInfo] = {}
         self._logged = LogDeduplicator()
 
-    def refuse(self, refusal: PeerCheck) -> None:
+    def refuse(self, check: PeerCheck) -> None:
         """Replaces the rule, and applies it to the open connections."""
-        self._refusal = refusal
+        self._check = check
         for limit, peer in self._open.items():
-            if not limit.expired() and refusal(peer):
+            if not limit.expired() and check(peer):
                 limit.reschedule(0)
 
     async def serve(self, stream: PushStream, handle: Callable[[], Awaitable[None]]) -> None:
         """Runs `handle`, unless or until the peer is refused. The caller closes the stream."""
-        if reason := self._refusal(stream.peer):
-            if self._logged.should_log(reason, asyncio.get_running_loop().time()):
-                log.warning("refusing %s from=%s", reason, host_port(stream.peer.address))
+        if refusal := self._check(stream.peer):
+            if self._logged.should_log(refusal.reason, asyncio.get_running_loop().time()):
+                log.warning("refusing %s from=%s", refusal, host_port(stream.peer.address))
             return
         limit = asyncio.timeout(None)
         self._open[limit] = stream.peer

@@ -23,6 +23,7 @@ from proconsul.server.reads import RequestError, read
 from proconsul.state.table import AUTH_METHODS, BINDING_RULES
 from proconsul.util.gocase import go_lower
 from proconsul.util.goquote import go_quote
+from proconsul.util.refusal import Refusal
 
 
 class BindingRules:
@@ -110,21 +111,23 @@ class BindingRules:
         return self._rows.by_id(BINDING_RULES, rule_id).value
 
 
-def _target_problem(rule: t.ACLBindingRule, blank: bindings.LoginIdentity) -> str:
-    """Returns why the rule cannot grant anything to any identity, or ""."""
+def _target_problem(rule: t.ACLBindingRule, blank: bindings.LoginIdentity) -> Refusal | None:
+    """Returns why the rule cannot grant anything to any identity, or None."""
     if not rule.bind_type or not rule.bind_name:
-        return f"no {'BindName' if rule.bind_type else 'BindType'} is set"
+        return Refusal(f"no {'BindName' if rule.bind_type else 'BindType'} is set")
     if rule.bind_type not in bindings.BIND_TYPES:
-        return f"unknown BindType {go_quote(rule.bind_type)}. Use {', '.join(bindings.BIND_TYPES)}"
+        return Refusal(
+            f"unknown BindType {go_quote(rule.bind_type)}. Use {', '.join(bindings.BIND_TYPES)}"
+        )
     is_template = rule.bind_type == bindings.TEMPLATE
     if rule.bind_vars and not is_template:
-        return f"BindVars can only be set if the BindType is {bindings.TEMPLATE}"
+        return Refusal(f"BindVars can only be set if the BindType is {bindings.TEMPLATE}")
     bind = bindings.bound_template if is_template else bindings.bound_name
     try:
         bind(rule, dict.fromkeys(blank.variables, "example"))
     except DomainError as error:
-        return f"invalid BindName{' or BindVars' if is_template else ''}: {error}"
-    return ""
+        return Refusal(f"invalid BindName{' or BindVars' if is_template else ''}: {error}")
+    return None
 
 
 def endpoints(system: AclSystem) -> list[Endpoint]:

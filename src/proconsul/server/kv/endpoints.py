@@ -47,7 +47,7 @@ class Kvs:
             if request.op == kv.KV_LOCK:
                 session = request.dir_ent.session
                 if session and (problem := id_problem(session)):
-                    raise RequestError(problem)
+                    raise RequestError(problem.reason)
                 if self._lock_delays.holds(key):
                     log.warning("Rejecting lock of key due to lock-delay: key=%s", key)
                     return False

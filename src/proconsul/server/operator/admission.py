@@ -26,6 +26,7 @@ from proconsul.state.portability import unshareable
 from proconsul.state.tables import GUARDED_COMMANDS
 from proconsul.util.address import host_port
 from proconsul.util.errors import ProconsulError
+from proconsul.util.refusal import Refusal
 from proconsul.wire.raft import RaftPeer
 
 log = logging.getLogger("proconsul.server")
@@ -148,22 +149,22 @@ class QuorumGuard:
         servers = self._servers_for(voters(self._raft.configuration()[0]))
         return [server for server in servers if not server.is_proconsul]
 
-    def _obstacle(self) -> str:
+    def _obstacle(self) -> Refusal | None:
         servers = self._consul_voters()
         leader = self._raft.leader
         for server in servers:
             if leader and leader[0] == server.id and not may_vote(server):
-                return (
+                return Refusal(
                     f"the leader {server.node} runs Consul Enterprise or a version after 1.22 "
                     f"({server.build}), whose log proconsul cannot apply. Run Consul on this server"
                 )
         older = [server for server in servers if not server.has(Capability.PEERING)]
         if older and (names := peerings.active(self._context.store.tables)):
-            return (
+            return Refusal(
                 f"the datacenter has the peering {names[0]}, which proconsul cannot maintain beside "
                 f"Consul {older[0].build}. Upgrade the servers to Consul 1.16 first"
             )
-        return ""
+        return None
 
     def declines_vote(self) -> bool:
         """Returns True if this server has no vote and must not get one."""
@@ -173,7 +174,7 @@ class QuorumGuard:
 
     async def until_refused(self) -> str:
         """Returns the reason once this server has to leave. A voter reports it and avoids leading instead."""
-        obstacle = ""
+        obstacle: Refusal | None = None
         while True:
             await asyncio.sleep(CHECK_S)
             earlier, obstacle = obstacle, self._obstacle()

@@ -249,9 +249,8 @@ class Autopilot:
         voters = sum(peer.suffrage is Suffrage.VOTER for peer in peers)
         if not dead:
             return
-        allowed, why = ap.may_remove(voters, dead, max(config.min_quorum, SERVERS_MIN))
-        if not allowed:
-            log.debug("Failed to remove dead servers: error=%s", why)
+        if refusal := ap.removal_refusal(voters, dead, max(config.min_quorum, SERVERS_MIN)):
+            log.debug("Failed to remove dead servers: error=%s", refusal)
             if not (stale and self._knows_all_listed_servers()):
                 return
             failed = []

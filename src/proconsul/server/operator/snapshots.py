@@ -32,6 +32,7 @@ from proconsul.state.errors import FsmError
 from proconsul.state.portability import Ineffective, examine, unshareable
 from proconsul.state.tables import Tables
 from proconsul.util.errors import ProconsulError
+from proconsul.util.refusal import Refusal
 from proconsul.util.steps import run_to_completion
 from proconsul.wire.raft import SNAPSHOT_VERSION
 
@@ -234,7 +235,7 @@ class Snapshots:
             if server.release is not THIS_BUILD
         ]
 
-        def search() -> tuple[str, list[Ineffective]]:
+        def search() -> tuple[Refusal | None, list[Ineffective]]:
             state.seek(0)
             tables, ineffective = examine(iter(lambda: state.read(READ_BYTES), b""))
             return _obstacle(tables, older), ineffective
@@ -243,11 +244,11 @@ class Snapshots:
             log.warning("restoring a snapshot without checking it for unsupported features")
             return
         try:
-            found, ineffective = await asyncio.to_thread(search)
+            refusal, ineffective = await asyncio.to_thread(search)
         except FsmError as error:
             raise errors.RestoreError(f"failed to restore snapshot: {error}") from error
-        if found:
-            raise errors.RestoreError(found)
+        if refusal:
+            raise errors.RestoreError(refusal.reason)
         if ineffective and not force:
             features = "".join(
                 f"{feature} ({entries[0]!r:.200}, {len(entries)} in all). "
@@ -295,16 +296,16 @@ class Snapshots:
         return failure
 
 
-def _obstacle(tables: Tables, servers: list[ServerRelease]) -> str:
-    """Returns the error if one of these servers cannot restore this state, or ""."""
+def _obstacle(tables: Tables, servers: list[ServerRelease]) -> Refusal | None:
+    """Returns the error if one of these servers cannot restore this state, or None."""
     for release, server in {server.release: server for server in servers}.items():
         missing = tables.needed & ~release.capabilities
         if found := run_to_completion(unshareable(tables, release)) or ", ".join(missing.names):
-            return (
+            return Refusal(
                 f"the snapshot has {found}, which cannot be restored while this datacenter has servers "
                 f"of {release.label}: first {server.remedy}"
             )
-    return ""
+    return None
 
 
 def _temporary_file(directory: str | None = None) -> BinaryIO:

@@ -21,6 +21,7 @@ from proconsul.rpc.table import Method, QueryT, ResponseT
 from proconsul.runtime.scope import gather_in_order
 from proconsul.state.store import Store
 from proconsul.util.defaults import ANONYMOUS_SECRET
+from proconsul.util.refusal import Refusal
 
 _ROOTS_MAX = 128
 
@@ -41,21 +42,23 @@ class Fingerprint(Struct, frozen=True):
         """True if the cluster has a CA or ACLs."""
         return bool(self.root_ids or self.acls_created_ns)
 
-    def mismatch(self, seen: Fingerprint) -> str:
-        """Returns why `seen` is another cluster, or "" if it is this one."""
+    def mismatch(self, seen: Fingerprint) -> Refusal | None:
+        """Returns why `seen` is another cluster, or None if it is this one."""
         if self.cluster_id and seen.cluster_id not in ("", self.cluster_id):
-            return f"its trust domain is {seen.cluster_id}.consul, not {self.cluster_id}.consul"
+            return Refusal(
+                f"its trust domain is {seen.cluster_id}.consul, not {self.cluster_id}.consul"
+            )
         if self.acls_created_ns and seen.acls_created_ns:
             is_same = self.acls_created_ns == seen.acls_created_ns
-            return "" if is_same else "its ACL system was created at another time"
+            return None if is_same else Refusal("its ACL system was created at another time")
         if self.root_ids:
             is_same = bool(set(self.root_ids) & set(seen.root_ids))
-            return "" if is_same else "it has none of the known CA roots"
+            return None if is_same else Refusal("it has none of the known CA roots")
         if self.acls_created_ns:
-            return "it does not have the known ACL system"
+            return Refusal("it does not have the known ACL system")
         if self.fallback_ids and not set(self.fallback_ids) & set(seen.fallback_ids):
-            return "it lacks the known config entries"
-        return ""
+            return Refusal("it lacks the known config entries")
+        return None
 
     def is_same_federation(self, other: Fingerprint) -> bool:
         """Compares the parts that all datacenters share, and that a promotion keeps."""

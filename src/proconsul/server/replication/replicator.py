@@ -32,6 +32,7 @@ from proconsul.runtime.backoff import RateLimiter, remote_backoff
 from proconsul.runtime.wakeup import Signal
 from proconsul.telemetry.metrics import Metrics
 from proconsul.util.errors import ProconsulError
+from proconsul.util.refusal import Refusal
 from proconsul.util.steps import batched
 
 Rows = TypeVar("Rows")
@@ -103,10 +104,12 @@ class ReplicationStatus(Struct):
         return max(0, self.primary_index - self.committed_index)
 
     @property
-    def problem(self) -> str:
-        """Why our copy may differ from the primary's; "" if the last round made them equal."""
+    def problem(self) -> Refusal | None:
+        """Why our copy may differ from the primary's; None if the last round made them equal."""
+        if self.last_error:
+            return Refusal(self.last_error)
         is_checked = self.running and self.last_success
-        return self.last_error or ("" if is_checked else "the first comparison has not ended yet")
+        return None if is_checked else Refusal("the first comparison has not ended yet")
 
 
 class Replica(Protocol[Rows]):

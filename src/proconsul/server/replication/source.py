@@ -113,12 +113,12 @@ class Primary:
             async with self._storing:
                 if known != stored_fingerprint(context.store):
                     continue  # Another loop stored a fingerprint, which may be newer than `seen`.
-                reason = known.mismatch(seen)
+                mismatch = known.mismatch(seen)
                 context.metrics.gauge(
-                    "consul.leader.replication.foreign_primary", int(bool(reason))
+                    "consul.leader.replication.foreign_primary", int(bool(mismatch))
                 )
-                if reason:
-                    raise ForeignPrimaryError(self.datacenter, reason)
+                if mismatch:
+                    raise ForeignPrimaryError(self.datacenter, mismatch.reason)
                 if (updated := known.updated(seen)) != known:
                     await context.put_record(FINGERPRINT, updated)
                 return self._epoch

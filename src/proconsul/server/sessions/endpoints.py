@@ -43,7 +43,7 @@ class Sessions:
                 if problem := s.id_problem(session.id):
                     with_acls = not call.authorizer.is_unrestricted()
                     raise RequestError(
-                        f"Session lookup failed: {problem}" if with_acls else problem
+                        f"Session lookup failed: {problem}" if with_acls else problem.reason
                     )
                 existing = self._context.store.sessions.get(session.id).value
                 if existing is None:

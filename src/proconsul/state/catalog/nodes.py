@@ -30,6 +30,7 @@ from proconsul.state.tables import (
 )
 from proconsul.state.transaction import Transaction
 from proconsul.util.gocase import equal_fold, go_lower
+from proconsul.util.refusal import Refusal
 
 
 def ensure_registration(tx: Transaction, request: RegisterRequest) -> None:
@@ -148,7 +149,7 @@ def node_by_id(t: Tables, node_id: str) -> Node | None:
     return t.nodes.get(t.node_ids.get(go_lower(node_id), ""))
 
 
-def _name_conflict(tx: Transaction, node: Node, *, clash_without_id: bool) -> str | None:
+def _name_conflict(tx: Transaction, node: Node, *, clash_without_id: bool) -> Refusal | None:
     """Returns why `node` may not take its name. A failed or external node that has the name gives way."""
     t = tx.t
     # Only a name that is not ASCII can equal the name under another key.
@@ -159,7 +160,7 @@ def _name_conflict(tx: Transaction, node: Node, *, clash_without_id: bool) -> st
             continue
         serf = t.checks.get(key, {}).get(SERF_CHECK_ID.lower())
         if serf is not None and serf.status != CRITICAL and (other.id or not clash_without_id):
-            return (
+            return Refusal(
                 f"Node name {node.node} is reserved by node {other.id} with name {other.node}"
                 f" ({other.address})"
             )

@@ -48,7 +48,7 @@ def test_a_host_that_is_too_long_is_not_split_into_labels() -> None:
     ],
 )
 def test_long_names_in_config_entries_are_refused(entry: c.ConfigEntry) -> None:
-    assert "at most 4096" in (excess_in_entry(entry) or "")
+    assert "at most 4096" in str(excess_in_entry(entry))
 
 
 @pytest.mark.parametrize(
@@ -61,7 +61,7 @@ def test_long_names_in_config_entries_are_refused(entry: c.ConfigEntry) -> None:
     ],
 )
 def test_long_names_in_proxies_are_refused(proxy: catalog.ConnectProxyConfig) -> None:
-    assert "at most 4096" in (excess_in_service(catalog.NodeService(proxy=proxy)) or "")
+    assert "at most 4096" in str(excess_in_service(catalog.NodeService(proxy=proxy)))
 
 
 def test_permissions_that_repeat_long_denials_are_refused() -> None:

@@ -82,9 +82,8 @@ def test_only_a_limited_number_of_servers_can_be_spared(
 def test_never_so_many_dead_servers_that_the_quorum_goes(
     voters: int, dead: int, minimum: int, allowed: bool
 ) -> None:
-    may_remove, why = ap.may_remove(voters, dead, minimum)
-    assert may_remove is allowed
-    assert why.startswith("allowed" if allowed else "denied")
+    refusal = ap.removal_refusal(voters, dead, minimum)
+    assert refusal is None if allowed else str(refusal).startswith("denied")
 
 
 def test_a_clock_that_goes_back_does_not_delay_a_vote_until_it_has_caught_up() -> None:

@@ -20,6 +20,7 @@ from proconsul.runtime.budget import Account, ByteBudget
 from proconsul.runtime.clients import BusyError
 from proconsul.telemetry.metrics import Metrics
 from proconsul.util.errors import RemoteError
+from proconsul.util.refusal import Refusal
 from tests.support.certs import TestAuthority
 from tests.support.memory_stream import memory_pair
 from tests.support.rpc_support import NativeDialer, Service, contexts, soon
@@ -283,7 +284,7 @@ async def test_a_removal_or_revocation_also_closes_retired_connections(is_revoke
     await until(lambda: len(dialer.sessions) == 1 and len(dialer.sessions[0]) == 1)
     pool.retire(S1.datacenter)
     if is_revoked:
-        pool.refuse(lambda _: "revoked")
+        pool.refuse(lambda _: Refusal("revoked"))
     else:
         pool.disconnect(S1.datacenter)
     with pytest.raises(TransportError, match="session shutdown"):

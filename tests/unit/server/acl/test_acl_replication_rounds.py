@@ -159,7 +159,7 @@ async def test_a_missing_token_is_reported_and_nothing_is_requested() -> None:
     secondary = Secondary()
     secondary.replication_token = ""
     replication = await _rounds(secondary, lambda all_: all_.loops["role"].status.failures)
-    assert "no replication token is set" in replication.loops["role"].status.problem
+    assert "no replication token is set" in replication.loops["role"].status.problem.reason
     assert secondary.calls == []
 
 

@@ -70,7 +70,7 @@ def parse(raw: Mapping[str, Any] | None) -> AuthorityConfig:
     """Parses and checks the settings in `raw`. Raises `CaConfigError` with Consul's text."""
     size = size_of(raw)
     if problem := too_long("Config", size.chars + size.values, SETTINGS_CHARS_MAX):
-        raise CaConfigError(problem)
+        raise CaConfigError(problem.reason)
     found = _decoded(raw or {})
     if found.root_cert and not found.private_key:
         raise CaConfigError("must provide a private key when providing a root cert")

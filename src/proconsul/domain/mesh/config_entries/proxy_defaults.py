@@ -63,7 +63,7 @@ class ProxyConfigEntry(ConfigEntry, frozen=True, gc=False):
         yield from mode_problems(self.mode, self.transparent_proxy or None, self.mutual_tls_mode)
         # The configuration may be missing, but must not contain null values
         if self.config and (odd := free_form_problem(self.config, "Config", nulls=False)):
-            yield odd
+            yield odd.reason
         if self.access_logs:
             yield from self.access_logs.problems()
 

@@ -155,7 +155,7 @@ def _named_configs(
     if problem := too_long(
         "MeshGateway in all upstreams", len(mode) * len(names), REPEATED_BYTES_MAX
     ):
-        raise DomainError(problem)
+        raise DomainError(problem.reason)
     return [
         NamedUpstreamConfig(PeeredServiceName(ServiceName(name), peer), config)
         for peer, name in dict.fromkeys((*names, others))
@@ -183,7 +183,7 @@ def _upstream_configs(
             config = defaults | as_config(replace(override, name=""))
         chars += size_of(config).chars if config else 0
         if problem := too_long("UpstreamConfig in all upstreams", chars, REPEATED_BYTES_MAX):
-            raise DomainError(problem)
+            raise DomainError(problem.reason)
         destination = None if peer else find(c.SERVICE_DEFAULTS, name)
         if (protocol := (destination and destination.protocol) or global_protocol) is not None:
             config = {"protocol": protocol} | config

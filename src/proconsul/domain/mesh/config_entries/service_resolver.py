@@ -18,6 +18,7 @@ from proconsul.domain.mesh.config_entries.entry import WILDCARD, ConfigEntry
 from proconsul.domain.mesh.config_entries.load_balancer import LoadBalancer
 from proconsul.util.goduration import format_duration_ns
 from proconsul.util.goquote import go_quote as quote
+from proconsul.util.refusal import Refusal
 
 SERVICE_RESOLVER = "service-resolver"
 _SUBSET = re.compile(r"[a-z0-9]([a-z0-9-]*[a-z0-9])?")
@@ -185,24 +186,24 @@ def _failover_problems(
             )
 
 
-def _subset_problem(name: str) -> str | None:
+def _subset_problem(name: str) -> Refusal | None:
     """Returns what is wrong with a subset's name, which must be a DNS label because it is part of an SNI."""
     if not name or len(name.encode("utf-8", "surrogateescape")) > _SUBSET_LENGTH_MAX:
-        return "must be non-empty and 63 characters or fewer"
+        return Refusal("must be non-empty and 63 characters or fewer")
     if _SUBSET.fullmatch(name) is None:
-        return (
+        return Refusal(
             "must be 63 characters or fewer, begin or end with lower case alphanumeric "
             "characters, and contain lower case alphanumeric characters or '-' in between"
         )
     return None
 
 
-def _filter_problem(expression: str) -> str | None:
+def _filter_problem(expression: str) -> Refusal | None:
     """As in Consul, only the syntax is checked, and not the selectors."""
     from proconsul.domain.filters.grammar import parse
 
     try:
         parse(expression)
     except FilterError as error:
-        return str(error)
+        return Refusal(str(error))
     return None

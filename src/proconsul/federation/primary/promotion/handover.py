@@ -134,4 +134,4 @@ async def catch_up(
     for kind, loop in replicators.items():
         while problem := loop.status.problem:
             if not await loop.round_ended.wait(deadline - clock()):
-                raise DomainError(f"{kind}: {problem}: {remedy_text(remedy_for(problem))}")
+                raise DomainError(f"{kind}: {problem}: {remedy_text(remedy_for(problem.reason))}")

@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Iterable, Iterator, Mapping
 from datetime import UTC, datetime
-from typing import Any
+from typing import Any, NamedTuple
 
 from msgspec.structs import replace
 
@@ -73,21 +73,19 @@ class Planner:
             config.agent_ca.enabled
         ):  # Consul cannot enrol, so such a client would be an invented one
             agents = list(filter(server_of, agents))
-        token_problem, is_token_untested = (
-            await _token_problem(self._context, request.target) if will_copy else ("", False)
-        )
+        fault = await _try_token(self._context, request.target) if will_copy else None
         return ServerFacts(
             self._identity.primary_datacenter,
             config.acl.enabled,
             config.connect.enabled,
             config.acl.enable_token_replication,
-            token_problem,
+            fault.reason if fault else "",
             tuple(consul_agents(agents)[:NAMES_MAX]),
             self.replicated(),
             next((status.last_error for status in statuses if status.last_error), ""),
             can_store=self._context.raft_servers().has(Capability.RECORDS),
             can_sign=bool(agent_ca and agent_ca.signers),
-            is_token_untested=is_token_untested,
+            is_token_untested=fault is not None and fault.is_untested,
         )
 
     def replicated(self) -> tuple[tuple[str, int], ...]:
@@ -312,13 +310,16 @@ def _inspection_remedy(error: RemoteError) -> str:
     return "see `proconsul federation status`"
 
 
-async def _token_problem(context: ServerContext, target: str) -> tuple[str, bool]:
-    """Tries the replication token in the target, since its policies may be for one datacenter only.
+class _TokenFault(NamedTuple):
+    reason: str
+    is_untested: bool = False
+    """True if the call has failed for another reason than the token."""
 
-    Returns the `token_problem` and `is_token_untested` of `ServerFacts`.
-    """
+
+async def _try_token(context: ServerContext, target: str) -> _TokenFault | None:
+    """Tries the replication token in the target, since its policies may be for one datacenter only."""
     if not (token := context.config.replication_token()):
-        return "it has no replication token", False
+        return _TokenFault("it has no replication token")
 
     async def read(method: Method[RequestT, ResponseT], request: RequestT) -> ResponseT:
         return await context.call(method, with_options(request, datacenter=target))
@@ -333,6 +334,8 @@ async def _token_problem(context: ServerContext, target: str) -> tuple[str, bool
         async with asyncio.timeout(FETCH_S - 1):
             granted = (await gather_in_order(*calls))[0]
     except (ProconsulError, TimeoutError) as error:
-        return str(error) or "deadline exceeded", not isinstance(error, AccessDeniedError)
-    missing = (f"its token lacks {row.resource}:write" for row in granted if not row.allow)
-    return ", ".join(missing), False
+        return _TokenFault(
+            str(error) or "deadline exceeded", is_untested=not isinstance(error, AccessDeniedError)
+        )
+    missing = [f"its token lacks {row.resource}:write" for row in granted if not row.allow]
+    return _TokenFault(", ".join(missing)) if missing else None

@@ -20,6 +20,7 @@ from proconsul.gossip.core.memberlist.timers import Timer, TimerHeap
 from proconsul.gossip.core.memberlist.types import Delegate, GossipNode, host_of, packed
 from proconsul.util.address import Address, host_port
 from proconsul.util.clock import Rng
+from proconsul.util.refusal import Refusal
 from proconsul.wire.memberlist import (
     Alive,
     Dead,
@@ -504,7 +505,7 @@ class MemberTable:
             for n in self._ring.copy()
         )
 
-    def incompatible(self, rows: Sequence[NodeRow]) -> str | None:
+    def incompatible(self, rows: Sequence[NodeRow]) -> Refusal | None:
         """Returns why `rows` cannot be merged, or None: a node uses a version that not all others support.
 
         All alive nodes must support the version, both of the protocol and of the delegate.
@@ -520,7 +521,7 @@ class MemberTable:
             high = min(v[offset + 1] for v in spans)
             for versions, name in speakers.items():
                 if not low <= versions[offset + 2] <= high:
-                    return (
+                    return Refusal(
                         f"Node '{name}' {label} version ({versions[offset + 2]}) "
                         f"is incompatible: [{low}, {high}]"
                     )

@@ -23,6 +23,7 @@ from proconsul.gossip.core.memberlist.types import (
 )
 from proconsul.util.address import Address, host_port
 from proconsul.util.errors import WireError
+from proconsul.util.refusal import Refusal
 from proconsul.util.steps import Steps, run_to_completion
 from proconsul.wire.memberlist import Ack, Ping, encode_ack, encode_ping
 from proconsul.wire.memberlist_stream import (
@@ -50,7 +51,7 @@ _WRITING_PAUSE_S = 0.001
 _NAMES_REQUIRED = "memberlist: node names are required by configuration but one was not provided"
 
 Done = Callable[[str | None], None]
-OnMessage = Callable[[StreamMessage], str | None]
+OnMessage = Callable[[StreamMessage], Refusal | None]
 
 
 class _Session(Struct):
@@ -62,7 +63,7 @@ class _Session(Struct):
     request: bytes | None = None
     """The message to write once connected; b"" for a push/pull, and None for an accepted stream."""
     on_message: OnMessage | None = None
-    """Checks the response and returns an error message or None. None for an accepted stream."""
+    """Checks the response and returns a refusal or None. None for an accepted stream."""
     done: Done | None = None
     join: bool | None = None
     """For an outgoing push/pull: True if it is for a join. None for all other streams."""
@@ -112,10 +113,10 @@ class Streams:
     def push_pull(self, node: str, address: Address, join: bool, now: float, done: Done) -> int:
         """Exchanges the whole state. `done` gets an error message or None. Returns the sid."""
 
-        def refuse(message: StreamMessage) -> str | None:
+        def refuse(message: StreamMessage) -> Refusal | None:
             if isinstance(message, ErrorReply):
-                return f"remote error: {message.text}"
-            return f"expected a push/pull, received {type(message).__name__}"
+                return Refusal(f"remote error: {message.text}")
+            return Refusal(f"expected a push/pull, received {type(message).__name__}")
 
         deadline = now + self._config.tcp_timeout_s
         return self._open(node, address, deadline, b"", refuse, done, join)
@@ -123,9 +124,9 @@ class Streams:
     def ping(self, node: GossipNode, ping: Ping, deadline: float, ok: Callable[[], None]) -> None:
         """Pings over a stream. `ok` is called if the response arrives before `deadline`."""
 
-        def check_ack(message: StreamMessage) -> str | None:
+        def check_ack(message: StreamMessage) -> Refusal | None:
             if not isinstance(message, Ack) or message.seq_no != ping.seq_no:
-                return "unexpected response to a fallback ping"
+                return Refusal("unexpected response to a fallback ping")
             ok()
             return None
 
@@ -236,9 +237,9 @@ class Streams:
             if not others:
                 self._work(sid, session, session.work, now)
         elif session.on_message is None:
-            self._close(sid, self._serve(sid, message))
+            self._finish(sid, self._serve(sid, message))
         else:
-            self._close(sid, session.on_message(message))
+            self._finish(sid, session.on_message(message))
 
     def _work(self, sid: int, session: _Session, work: Steps[None], now: float) -> None:
         """Runs the next step of `work`. Our table is encoded for one peer after the other."""
@@ -288,6 +289,10 @@ class Streams:
         self._sessions[sid] = _Session(peer, self._reader(), timer, request, on_message, done, join)
         return sid
 
+    def _finish(self, sid: int, refusal: Refusal | None) -> None:
+        """Closes a stream whose message was handled or refused."""
+        self._close(sid, refusal.reason if refusal else None)
+
     def _close(self, sid: int, error: str | None, close: bool = True) -> None:
         session = self._sessions.pop(sid, None)
         if session is None:
@@ -324,8 +329,8 @@ class Streams:
 
     # --- messages ------------------------------------------------------------------------------
 
-    def _serve(self, sid: int, message: StreamMessage) -> str | None:
-        """Handles a message on an accepted stream. Returns an error message or None."""
+    def _serve(self, sid: int, message: StreamMessage) -> Refusal | None:
+        """Handles a message on an accepted stream. Returns a refusal or None."""
         if isinstance(message, UserMessage):
             data = message.data
             respond = self._config.respond
@@ -336,10 +341,10 @@ class Streams:
             return None
         if isinstance(message, Ping):
             if message.node and message.node != self._config.name:
-                return f"got ping for unexpected node {message.node!r}"
+                return Refusal(f"got ping for unexpected node {message.node!r}")
             self._write(sid, encode_ack(Ack(message.seq_no)))
             return None
-        return f"unexpected {type(message).__name__}"
+        return Refusal(f"unexpected {type(message).__name__}")
 
     def _write_table(self, sid: int, session: _Session, join: bool) -> Steps[None]:
         session.writing = True
@@ -354,4 +359,4 @@ class Streams:
         session.writing = False
         if incoming:
             yield from self._write_table(sid, session, join)
-        self._close(sid, (yield from self._tables.merge(message, join, solicited=not incoming)))
+        self._finish(sid, (yield from self._tables.merge(message, join, solicited=not incoming)))

@@ -10,6 +10,7 @@ from itertools import islice
 
 from proconsul.gossip.core.memberlist.membership import MemberTable
 from proconsul.gossip.core.memberlist.types import Delegate, GossipNode
+from proconsul.util.refusal import Refusal
 from proconsul.util.steps import Steps, batched
 from proconsul.wire.memberlist import NodeRow, NodeState, encode_row
 from proconsul.wire.memberlist_stream import PushPull, join_push_pull
@@ -46,14 +47,14 @@ class TableExchange:
                 yield
         return join_push_pull(join, encoded, self._delegate.local_state(join))
 
-    def merge(self, message: PushPull, join: bool, *, solicited: bool) -> Steps[str | None]:
+    def merge(self, message: PushPull, join: bool, *, solicited: bool) -> Steps[Refusal | None]:
         """Merges a peer's table, `solicited` if we requested it. Returns why it is refused, or None."""
-        error = yield from self._incompatible(message.rows)
-        if error is None and join:
-            error = yield from self._refusal(message.rows)
-        error = error or self._delegate.notify_table(message.rows)
-        if error is not None:
-            return error
+        refusal = yield from self._incompatible(message.rows)
+        if refusal is None and join:
+            refusal = yield from self._refusal(message.rows)
+        refusal = refusal or self._delegate.notify_table(message.rows)
+        if refusal is not None:
+            return refusal
         cost = 0
         solicited = solicited and not self._membership.is_large_cluster
         for batch in batched(message.rows, _MERGED_PER_CALL):
@@ -67,23 +68,23 @@ class TableExchange:
             yield from self._delegate.merge_remote_state(message.user_state, join)
         return None
 
-    def _incompatible(self, rows: Sequence[NodeRow]) -> Steps[str | None]:
+    def _incompatible(self, rows: Sequence[NodeRow]) -> Steps[Refusal | None]:
         """Returns why the versions do not fit ours, or None. Rows with equal versions are compared once."""
         different: dict[tuple[bytes, NodeState], NodeRow] = {}
         for batch in batched(rows, _COMPARE_BATCH):
             different.update(((row.versions, row.state), row) for row in batch)
             if len(different) > _VERSIONS_MAX:
-                return f"the nodes have more than {_VERSIONS_MAX} different versions"
+                return Refusal(f"the nodes have more than {_VERSIONS_MAX} different versions")
             if len(batch) == _COMPARE_BATCH:
                 yield
         return self._membership.incompatible(list(different.values()))
 
-    def _refusal(self, rows: Sequence[NodeRow]) -> Steps[str | None]:
+    def _refusal(self, rows: Sequence[NodeRow]) -> Steps[Refusal | None]:
         """Returns why the delegate does not let these nodes join, or None."""
         for batch in batched(rows, _VALIDATE_BATCH):
             nodes = [GossipNode.of(row) for row in batch]
-            if (error := self._delegate.notify_merge(nodes)) is not None:
-                return error
+            if (refusal := self._delegate.notify_merge(nodes)) is not None:
+                return refusal
             if len(batch) == _VALIDATE_BATCH:
                 yield
         return None

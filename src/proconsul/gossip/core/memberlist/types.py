@@ -11,6 +11,7 @@ import msgspec
 from typing_extensions import override
 
 from proconsul.util.address import Address, host_port
+from proconsul.util.refusal import Refusal
 from proconsul.util.steps import Steps
 from proconsul.wire.memberlist import NodeRow, NodeState
 
@@ -186,15 +187,15 @@ class Delegate(Protocol):
         """Two nodes use the same name."""
         ...
 
-    def notify_merge(self, peers: Sequence[GossipNode]) -> str | None:
+    def notify_merge(self, peers: Sequence[GossipNode]) -> Refusal | None:
         """Checks nodes before a join merges them. Returns a reason to refuse, or None."""
         ...
 
-    def notify_table(self, rows: Sequence[NodeRow]) -> str | None:
+    def notify_table(self, rows: Sequence[NodeRow]) -> Refusal | None:
         """Checks a peer's whole table at every push/pull. Returns a reason to refuse, or None."""
         ...
 
-    def notify_alive(self, peer: GossipNode) -> str | None:
+    def notify_alive(self, peer: GossipNode) -> Refusal | None:
         """Checks a node that is said to be alive. Returns a reason to ignore the message, or None."""
         ...
 

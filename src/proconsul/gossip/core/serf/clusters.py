@@ -11,6 +11,7 @@ from collections.abc import Sequence
 from proconsul.gossip.core.serf.events import MemberEvent, MemberEventKind
 from proconsul.gossip.core.serf.member import Member
 from proconsul.util.address import Address
+from proconsul.util.refusal import Refusal
 
 SERVER_TAG = "cluster"
 CLIENT_TAG = "client_of"
@@ -48,16 +49,18 @@ class ClusterBoundary:
         ours = self._clusters(set())
         self.cluster = min(ours) if len(ours) == 1 else ""
 
-    def member_refusal(self, member: Member) -> str | None:
+    def member_refusal(self, member: Member) -> Refusal | None:
         """Returns why a member that is said to be alive is ignored, or None."""
         cluster = cluster_of(member)
         is_followed = self.has_server(member) and not self.is_server
         if not cluster or member.name == self._own_name or is_followed:
             return None
         ours = self._clusters(set())
-        return _explain(member.name, cluster, ours) if ours and cluster not in ours else None
+        return (
+            Refusal(_explain(member.name, cluster, ours)) if ours and cluster not in ours else None
+        )
 
-    def table_refusal(self, live: Sequence[Member]) -> str | None:
+    def table_refusal(self, live: Sequence[Member]) -> Refusal | None:
         """Returns why a peer's table with these live servers is refused as a whole, or None."""
         servers = [member for member in live if member.tags.get(SERVER_TAG)]
         theirs = {member.tags[SERVER_TAG] for member in servers}
@@ -67,7 +70,7 @@ class ClusterBoundary:
         ours = self._clusters(shared)
         if stranger is None or not ours or ours & theirs:
             return None
-        return _explain(stranger.name, stranger.tags[SERVER_TAG], ours)
+        return Refusal(_explain(stranger.name, stranger.tags[SERVER_TAG], ours))
 
     def has_server(self, member: Member) -> bool:
         """Returns True if a live server with a cluster has this name and address."""

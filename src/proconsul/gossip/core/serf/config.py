@@ -10,6 +10,7 @@ from msgspec import Struct, field
 from proconsul.gossip.core.memberlist.config import MemberlistConfig
 from proconsul.gossip.core.serf.member import Member
 from proconsul.util.errors import ConfigError, ProconsulError
+from proconsul.util.refusal import Refusal
 
 PROTOCOL_MIN: Final = 2
 PROTOCOL_MAX: Final = 5
@@ -18,7 +19,7 @@ USER_EVENT_BYTES_MAX: Final = 9 * 1024
 RECEIVED_BYTES_MAX: Final = USER_EVENT_BYTES_MAX + 1024
 """The limit for every received message. Events are the largest."""
 
-MergeHook = Callable[[Sequence[Member]], str | None]
+MergeHook = Callable[[Sequence[Member]], Refusal | None]
 """Checks nodes that want to join, or that we want to join. Returns a reason to refuse, or None."""
 
 

@@ -14,6 +14,7 @@ from proconsul.gossip.core.serf.coordinate import CoordinateError, VivaldiCoordi
 from proconsul.gossip.core.serf.member import Member, MemberStatus
 from proconsul.gossip.core.serf.roster import Seen
 from proconsul.util.errors import ProconsulError, WireError
+from proconsul.util.refusal import Refusal
 from proconsul.util.steps import Steps
 from proconsul.wire import serf as wire
 from proconsul.wire import serf_decode as decode
@@ -192,15 +193,15 @@ class SerfDelegate:
         """Two nodes use the same name."""
         self._serf.name_conflict(existing.name, existing.address, other.address)
 
-    def notify_merge(self, peers: Sequence[GossipNode]) -> str | None:
+    def notify_merge(self, peers: Sequence[GossipNode]) -> Refusal | None:
         """Checks nodes before a join. Returns a reason to refuse, or None."""
         return self._call_merge_hook(peers)
 
-    def notify_alive(self, peer: GossipNode) -> str | None:
+    def notify_alive(self, peer: GossipNode) -> Refusal | None:
         """Checks a node that is said to be alive. Returns a reason to refuse, or None."""
         return self._call_merge_hook([peer]) or self._check_cluster(peer)
 
-    def notify_table(self, rows: Sequence[NodeRow]) -> str | None:
+    def notify_table(self, rows: Sequence[NodeRow]) -> Refusal | None:
         """Checks a peer's table at every push/pull. Returns a reason to refuse, or None."""
         tag = clusters.SERVER_TAG.encode()
         limit = clusters.SERVERS_MAX
@@ -217,7 +218,7 @@ class SerfDelegate:
                 self._check_cluster(GossipNode.of(row))
         return refusal
 
-    def _check_cluster(self, peer: GossipNode) -> str | None:
+    def _check_cluster(self, peer: GossipNode) -> Refusal | None:
         serf = self._serf
         member = member_of(peer, MemberStatus.NONE)
         refusal = serf.boundary.member_refusal(member)
@@ -226,8 +227,8 @@ class SerfDelegate:
             serf.memberlist.declare_dead(peer, serf.now)
         return refusal
 
-    def _call_merge_hook(self, peers: Sequence[GossipNode]) -> str | None:
-        hook: Callable[[Sequence[Member]], str | None] | None = self._serf.config.merge
+    def _call_merge_hook(self, peers: Sequence[GossipNode]) -> Refusal | None:
+        hook: Callable[[Sequence[Member]], Refusal | None] | None = self._serf.config.merge
         if hook is None:
             return None
         members = [member_of(peer, _GONE.get(peer.state, MemberStatus.NONE)) for peer in peers]

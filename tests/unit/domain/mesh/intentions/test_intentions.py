@@ -136,5 +136,5 @@ def test_permissions() -> None:
     ],
 )
 def test_ids_that_cannot_be_looked_up(text: str, problem: str) -> None:
-    assert problem in id_problem(text)
-    assert id_problem("00000000-0000-0000-0000-000000000000") == ""
+    assert problem in str(id_problem(text))
+    assert id_problem("00000000-0000-0000-0000-000000000000") is None

@@ -24,6 +24,7 @@ from proconsul.gossip.core.memberlist import (
     membership,
 )
 from proconsul.util.errors import ConfigError
+from proconsul.util.refusal import Refusal
 from proconsul.wire import memberlist as ml
 from proconsul.wire.memberlist_packet import unwrap_packet
 from proconsul.wire.memberlist_stream import PushPull, encode_push_pull, wrap_stream
@@ -237,7 +238,7 @@ def test_update_reaches_all() -> None:
 def test_merge_refusal() -> None:
     world = _World("ab")
     world.add("c")
-    world.delegates["c"].refuse_merge = "wrong datacenter"
+    world.delegates["c"].refuse_merge = Refusal("wrong datacenter")
     world.join("c", "a")
     assert world.outputs["c"] == [JoinDone(2, "wrong datacenter")]
     assert list(world["c"].nodes) == ["c"]
@@ -245,7 +246,7 @@ def test_merge_refusal() -> None:
 
 def test_alive_refusal() -> None:
     machine, delegate = _alone()
-    delegate.refuse_alive = "not of ours"
+    delegate.refuse_alive = Refusal("not of ours")
     machine.handle_packet(_alive(1), _SOURCE, 101.0)
     assert "x" not in machine.nodes
 
