@@ -21,7 +21,7 @@ def pages() -> dict[Path, str]:
         "commands": commands.render(),
         "metrics": metrics.render(),
         "http-api": routes.render_index(),
-        **{area.page: routes.render_area(area) for area in routes.areas()},
+        **{f"http-{area.name}": routes.render_area(area) for area in routes.AREAS},
     }
     contents = {}
     for name, blocks in generated.items():

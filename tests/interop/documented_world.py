@@ -15,15 +15,17 @@ from proconsul.domain.enrolment.agent_ca import AgentName, Issued
 from proconsul.domain.enrolment.invitations import InvitationLine
 from proconsul.domain.enrolment.machines import Applicant
 from proconsul.enrolment.client import enrol
+from proconsul.interfaces.http import routes
+from proconsul.interfaces.http.operation import ApiOperation
 from proconsul.pki import agent_ca
 from proconsul.pki.gossip_keys import new_gossip_key
-from scripts.references.routes import Operation, areas
+from scripts.references.routes import example_target
 from tests.interop.acl_support import MASTER, acl_ready, acls, call, call_json
 from tests.interop.agent_support import OURS, STEADY, Agents, until
 from tests.support.blocking import run_blocking
 from tests.support.issuer_support import Issuer, public_pem
 
-OPERATIONS = {operation.name: operation for area in areas() for operation in area.operations}
+OPERATIONS = {operation.route: operation for operation in routes.OPERATIONS}
 SUBJECTS = {
     "the agent": "app1",
     "the node": "app1",
@@ -111,7 +113,9 @@ class DocumentedWorld:
 
     def _enrol(self) -> None:
         invite = OPERATIONS["PUT /v1/operator/federation/invitation"]
-        line = until(lambda: call_json(self.server, "PUT", invite.path, invite.send))["Line"]
+        line = until(lambda: call_json(self.server, "PUT", invite.path, invite.example_body))[
+            "Line"
+        ]
         key = agent_ca.new_key()
         address = (self.client.address, 8301)
         applicant = Applicant("app1", ("client",), address, agent_ca.signing_request(key))
@@ -154,7 +158,10 @@ class DocumentedWorld:
         """Sends the example of an operation with the management token."""
         operation = OPERATIONS[name]
         return call_json(
-            self.client, operation.method, operation.target, self._expand(operation.send)
+            self.client,
+            operation.method,
+            example_target(operation),
+            self._expand(operation.example_body),
         )
 
     def token(self, permissions: Sequence[str]) -> str:
@@ -178,10 +185,13 @@ class DocumentedWorld:
                     response.status, response.headers, b"" if is_endless else response.read()
                 )
 
-    def prepare(self, operation: Operation) -> tuple[str, bytes]:
+    def prepare(self, operation: ApiOperation) -> tuple[str, bytes]:
         """Restores what the example needs, which others may have changed. Returns its target and body."""
         path = operation.path
-        if "web-2" in operation.target + operation.send or "/agent/health/" in path:
+        if (
+            "web-2" in example_target(operation) + operation.example_body
+            or "/agent/health/" in path
+        ):
             call(self.client, "PUT", "/v1/agent/service/deregister/web-2")
             self.admin("PUT agent/service/register", WEB_2)
         elif path.startswith("/v1/kv/"):
@@ -209,9 +219,11 @@ class DocumentedWorld:
         elif re.match("/v1/acl/(auth-method|binding-rule|log)", path):
             self.run("PUT /v1/acl/auth-method")
             self.run("PUT /v1/acl/binding-rule")
-        if operation.send == "@backup.snap":
+        if operation.example_body == "@backup.snap":
             return path, self.send("GET", path, b"", MASTER).body
-        return self._expand(operation.target), self._expand(operation.send).encode()
+        return self._expand(example_target(operation)), self._expand(
+            operation.example_body
+        ).encode()
 
     def _expand(self, example: str) -> str:
         return re.sub(r"\$([A-Z_]+)", lambda variable: self._value(variable[1]), example)

@@ -17,6 +17,7 @@ from urllib.parse import quote
 import pytest
 
 from proconsul.config.sources import parse_object
+from proconsul.interfaces.http.operation import Supports
 from scripts.references import markdown
 from scripts.references.entries import KINDS_FILE
 from scripts.references.metrics import as_glob, metrics
@@ -68,8 +69,8 @@ def is_denied(reply: Reply, path: str = "") -> bool:
 
 def check_permissions(world: DocumentedWorld, name: str) -> None:
     operation = OPERATIONS[name]
-    needs = operation.needs or []
-    filtered = operation.filtered
+    needs = operation.needs
+    filtered = operation.filtered_by
     exact = world.token(needs + filtered)
     too_weak = {world.token(fewer + filtered): fewer for fewer in weakened(needs)}
     send = partial(world.send, operation.method, *world.prepare(operation))
@@ -105,7 +106,7 @@ def test_a_route_needs_exactly_its_documented_permissions(
 @pytest.mark.parametrize("name", READS)
 def test_a_read_supports_its_documented_parameters(world: DocumentedWorld, name: str) -> None:
     target, _ = world.prepare(OPERATIONS[name])
-    supports = OPERATIONS[name].supports.split()
+    supports = OPERATIONS[name].supports
 
     def get(query: str) -> Reply:
         return world.send("GET", f"{target}{'&' if '?' in target else '?'}{query}", b"", MASTER)
@@ -115,14 +116,14 @@ def test_a_read_supports_its_documented_parameters(world: DocumentedWorld, name:
         started = time.monotonic()
         return get(f"index={index}&wait=30ms").status == 200 and time.monotonic() - started > 0.025
 
-    assert ("X-Cache" in get("cached").headers) == ("cached" in supports)
-    assert (b"NoSuchField" in get("filter=NoSuchField==1").body) == ("filter" in supports)
-    if "consistency" in supports:
+    assert ("X-Cache" in get("cached").headers) == (Supports.CACHED in supports)
+    assert (b"NoSuchField" in get("filter=NoSuchField==1").body) == (Supports.FILTER in supports)
+    if Supports.CONSISTENCY in supports:
         statuses = [get(mode).status for mode in ("stale", "consistent", "stale&consistent")]
         assert statuses == [200, 200, 400]
-    if "dc" in supports:
+    if Supports.DC in supports:
         assert re.search(b"No path to datacenter|nowhere", get("dc=nowhere").body)
-    if "blocking" in supports:
+    if Supports.BLOCKING in supports:
         until(blocks, 30)
 
 

@@ -97,6 +97,8 @@ class Field(NamedTuple):
     alias: str
     annotation: Any
     needs: Capability
+    has_default: bool
+    """True also if a factory makes the default."""
 
     @property
     def is_later(self) -> bool:
@@ -138,7 +140,16 @@ def _read_field(field: msgspec.structs.FieldInfo, common: Tag) -> Field:
         or_, (extra for extra in extras if isinstance(extra, Capability)), Capability.NONE
     )
     return Field(
-        field.name, field.encode_name, type_, field.default, tags, to_json, alias, field.type, needs
+        name=field.name,
+        encode_name=field.encode_name,
+        type=type_,
+        default=field.default,
+        tags=tags,
+        to_json=to_json,
+        alias=alias,
+        annotation=field.type,
+        needs=needs,
+        has_default=not field.required,
     )
 
 

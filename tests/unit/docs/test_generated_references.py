@@ -18,7 +18,7 @@ from proconsul.domain.api import watches
 from proconsul.domain.mesh.ca import config as ca_config
 from proconsul.domain.mesh.config_entries.kinds import MeshConfigEntry
 from proconsul.settings.declare import SettingGroup, declarations
-from scripts.references import routes, settings
+from scripts.references import settings
 from scripts.references.markdown import SOURCE, DescriptionError
 from scripts.references.pages import FOLDER, pages
 from scripts.references.structs import FieldTables
@@ -66,13 +66,6 @@ def test_a_new_field_needs_a_description() -> None:
 
     with pytest.raises(DescriptionError, match=r"\[Colourful\]: describe colour"):
         list(FieldTables().render(Colourful, ""))
-
-
-def test_a_new_route_needs_a_description(monkeypatch: pytest.MonkeyPatch) -> None:
-    table = routes.routes()
-    monkeypatch.setattr(routes, "routes", lambda: table | {"/v1/new": table["/v1/txn"]})
-    with pytest.raises(DescriptionError, match="describe PUT /v1/new"):
-        routes.areas.__wrapped__()
 
 
 def test_writing_a_documented_default_changes_nothing() -> None:

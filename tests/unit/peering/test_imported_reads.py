@@ -18,7 +18,7 @@ from proconsul.domain.base import encode
 from proconsul.domain.catalog import types as c
 from proconsul.domain.errors import DomainError
 from proconsul.domain.log.messages import MessageType as Type
-from proconsul.interfaces.http.options import WITH_PEERS
+from proconsul.interfaces.http.routes import routes
 from proconsul.reads.views.health import ViewResponse
 from proconsul.reads.views.view import View, ViewKey
 from proconsul.rpc import methods
@@ -161,7 +161,7 @@ async def test_a_read_that_cannot_name_a_peer_refuses_one(client: PeeredClient) 
         "/v1/catalog/gateway-services/",
         "/v1/internal/ui/service-topology/",
     ):
-        assert path not in WITH_PEERS
+        assert not routes()[path].takes_peer
         assert (await client.server.send_request(f"{path}web?peer=east", "app")).status == 400
 
 

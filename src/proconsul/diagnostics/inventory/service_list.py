@@ -59,6 +59,13 @@ class Listing(NamedTuple):
     services: list[ServiceRow]
 
 
+class FederatedServices(GoStruct, frozen=True):
+    """The body of the HTTP response, which has the version in a header."""
+
+    datacenters: list[Contact]
+    services: list[ServiceRow]
+
+
 class ServiceLists:
     """The lists of all tokens that have asked recently."""
 

@@ -59,21 +59,7 @@ def console_routes(content_path: str, directory: str) -> list[Route]:
         head += f"Content-Type: {media_type}\r\nX-Content-Type-Options: nosniff\r\n".encode()
         return Response(200, body, head)
 
-    return [
-        Route(content_path, Cost.POINT, ("GET", "HEAD"), serve),
-        Route("/v1/internal/console", Cost.POINT, ("GET",), _datacenters),
-    ]
-
-
-def _datacenters(api: HttpApi, req: ApiRequest) -> Response:
-    """GET /v1/internal/console
-
-    Like the list of all datacenters, it needs no token.
-    """
-    own = api.config.datacenter
-    primary = api.config.identity.primary_datacenter or own
-    about = {"Datacenter": own, "PrimaryDatacenter": primary}
-    return api.json(req, {**about, "HasPrometheus": api.config.ui_metrics.has_prometheus})
+    return [Route(content_path, Cost.POINT, ("GET", "HEAD"), serve)]
 
 
 def _read(root: Path, name: str) -> tuple[bytes, str, str]:

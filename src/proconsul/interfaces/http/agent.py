@@ -47,7 +47,7 @@ class _MemberRow(GoStruct, frozen=True, gc=False):
 
 
 async def self_(api: HttpApi, req: ApiRequest) -> Response:
-    """GET /v1/agent/self"""
+    """Describes the agent."""
     info = dict(await api.agent.self_info(api.token(req)))
     found = info.get("Member")
     if found is not None and not isinstance(found, dict):
@@ -56,14 +56,14 @@ async def self_(api: HttpApi, req: ApiRequest) -> Response:
 
 
 async def version(api: HttpApi, req: ApiRequest) -> Response:
-    """GET /v1/agent/version: the version of Consul whose API this is, as in `/v1/agent/self`."""
+    """Returns the versions."""
     await _require_agent_read(api, req)
     view = {"SHA": "", "BuildDate": BUILD_DATE, "HumanVersion": CONSUL_VERSION, "FIPS": ""}
     return api.json(req, view | {"ProconsulVersion": VERSION})
 
 
 async def members(api: HttpApi, req: ApiRequest) -> Response:
-    """GET /v1/agent/members"""
+    """Lists the members that the agent knows by gossip."""
     wan = bool(req.first("wan"))
     segment = req.first("segment")
     if wan and segment not in {"", ALL_SEGMENTS}:
@@ -81,7 +81,7 @@ async def members(api: HttpApi, req: ApiRequest) -> Response:
 
 
 async def metrics(api: HttpApi, req: ApiRequest) -> Response:
-    """GET /v1/agent/metrics"""
+    """Returns the agent's metrics."""
     await _require_agent_read(api, req)
     if not _wants_prometheus(req):
         return _summary(api, req)
@@ -99,7 +99,7 @@ def _summary(api: HttpApi, req: ApiRequest) -> Response:
 
 
 async def metrics_stream(api: HttpApi, req: ApiRequest) -> Response:
-    """GET /v1/agent/metrics/stream: one document for each interval, while the token may read them."""
+    """Streams the metrics, as one JSON document every 10 s."""
 
     async def summaries() -> AsyncIterator[bytes]:
         try:
@@ -134,7 +134,7 @@ def _wants_prometheus(req: ApiRequest) -> bool:
 
 
 async def host(api: HttpApi, req: ApiRequest) -> Response:
-    """GET /v1/agent/host, reduced to the figures that the kernel provides."""
+    """Describes the machine."""
     (await api.agent.access.authorizer(api.token(req))).require("operator:read")
     pages = {name: os.sysconf(name) for name in ("SC_PHYS_PAGES", "SC_AVPHYS_PAGES", "SC_PAGESIZE")}
     total = pages["SC_PHYS_PAGES"] * pages["SC_PAGESIZE"]
@@ -160,7 +160,7 @@ async def host(api: HttpApi, req: ApiRequest) -> Response:
 
 
 async def join(api: HttpApi, req: ApiRequest) -> Response:
-    """PUT /v1/agent/join/:address"""
+    """Joins the gossip pool of another agent."""
     wan = bool(req.first("wan"))
     if wan and api.config.federates_through_gateways:
         raise HttpError(
@@ -171,13 +171,13 @@ async def join(api: HttpApi, req: ApiRequest) -> Response:
 
 
 async def leave(api: HttpApi, req: ApiRequest) -> Response:
-    """PUT /v1/agent/leave"""
+    """Leaves the cluster gracefully, and stops the agent."""
     await api.agent.leave(api.token(req))
     return Response()
 
 
 async def force_leave(api: HttpApi, req: ApiRequest) -> Response:
-    """PUT /v1/agent/force-leave/:node. With `?wan` the node is removed only from the WAN pool."""
+    """Marks a failed member as left, which removes it from the catalog."""
     await api.agent.membership.force_leave(
         req.rest, req.has("prune"), api.token(req), wan_only=req.has("wan")
     )
@@ -185,7 +185,7 @@ async def force_leave(api: HttpApi, req: ApiRequest) -> Response:
 
 
 async def reload(api: HttpApi, req: ApiRequest) -> Response:
-    """PUT /v1/agent/reload"""
+    """Reads the configuration again."""
     await api.agent.reload(api.token(req))
     return Response()
 
@@ -209,7 +209,7 @@ def _enable(req: ApiRequest) -> bool:
 
 
 async def maintenance(api: HttpApi, req: ApiRequest) -> Response:
-    """PUT /v1/agent/maintenance"""
+    """Starts or ends the maintenance of the node."""
     await set_maintenance(api, req, None)
     return Response()
 

@@ -14,13 +14,13 @@ from proconsul.rpc import methods
 
 
 async def status(api: HttpApi, req: ApiRequest) -> Response:
-    """GET /v1/operator/agent-ca"""
+    """Reports the state of the agents' managed CA."""
     out = await api.agent.rpc(methods.AGENT_CA_STATUS, DCSpecificRequest(**api.write_options(req)))
     return api.json(req, msgspec.to_builtins(out))
 
 
 async def rotate(api: HttpApi, req: ApiRequest) -> Response:
-    """PUT /v1/operator/agent-ca/rotate with `?replaces`, and with names in `?skip`, separated by commas"""
+    """Starts to replace the root of the managed CA."""
     skip = tuple(filter(None, req.first("skip").split(",")))
     if not req.first("replaces") and not skip:
         raise refused("Must specify ?replaces with the ID of the root, or ?skip")

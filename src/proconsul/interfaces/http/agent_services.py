@@ -47,14 +47,14 @@ HASH_WAIT_S_MAX = 10 * 60.0
 
 
 async def services(api: HttpApi, req: ApiRequest) -> Response:
-    """GET /v1/agent/services"""
+    """Returns the agent's services, as an object by instance ID."""
     found, is_filtered = await api.agent.access.services(api.token(req))
     found = await _filtered(req, dict(found), NodeService)
     return api.json(req, Rows(found, partial(_service_view, api)), filtered_head(is_filtered))
 
 
 async def checks(api: HttpApi, req: ApiRequest) -> Response:
-    """GET /v1/agent/checks"""
+    """Returns the agent's checks, as an object by check ID."""
     found, is_filtered = await api.agent.access.checks(api.token(req))
     found = await _filtered(req, found, HealthCheck, lenient=True)
     return api.json(req, Rows(found, partial(_check_view, api)), filtered_head(is_filtered))
@@ -85,7 +85,7 @@ async def _filtered(
 
 
 async def service(api: HttpApi, req: ApiRequest) -> Response:
-    """GET /v1/agent/service/:id, which blocks by the hash of its response and not by index."""
+    """Returns one instance. It blocks by the hash of its response and not by index."""
     wait_s = req.duration_ns("wait", "Invalid wait time") / 1e9
     hash_ = req.first("hash")
     token = api.token(req)
@@ -106,7 +106,7 @@ async def service(api: HttpApi, req: ApiRequest) -> Response:
 
 
 async def register_service(api: HttpApi, req: ApiRequest) -> Response:
-    """PUT /v1/agent/service/register"""
+    """Registers or replaces an instance."""
     with decode_errors("Request decode failed"):
         definition = await api.decode(_definition, req.request.body)
     replace = req.params.get("replace-existing-checks", ["false"])[0] in {"", "true"}
@@ -129,7 +129,7 @@ def _definition(body: bytes) -> ServiceDefinition:
 
 
 async def deregister_service(api: HttpApi, req: ApiRequest) -> Response:
-    """PUT /v1/agent/service/deregister/:id"""
+    """Removes an instance, with its checks and its sidecar."""
     if not req.rest:
         raise HttpError(500, "ServiceID missing")
     await api.agent.guarded.remove_service(req.rest, api.token(req))
@@ -137,13 +137,13 @@ async def deregister_service(api: HttpApi, req: ApiRequest) -> Response:
 
 
 async def service_maintenance(api: HttpApi, req: ApiRequest) -> Response:
-    """PUT /v1/agent/service/maintenance/:id"""
+    """Starts or ends the maintenance of an instance."""
     await set_maintenance(api, req, req.required_rest("Missing service ID"))
     return Response()
 
 
 async def register_check(api: HttpApi, req: ApiRequest) -> Response:
-    """PUT /v1/agent/check/register"""
+    """Registers or replaces a check."""
     definition = await decode_body(api, req, CheckDefinition)
     if not definition.name:
         raise bad_request("Missing check name")
@@ -159,7 +159,7 @@ async def register_check(api: HttpApi, req: ApiRequest) -> Response:
 
 
 async def deregister_check(api: HttpApi, req: ApiRequest) -> Response:
-    """PUT /v1/agent/check/deregister/:id"""
+    """Removes a check."""
     if not req.rest:
         raise HttpError(500, "CheckID missing")
     await api.agent.guarded.remove_check(req.rest, api.token(req))
@@ -167,17 +167,17 @@ async def deregister_check(api: HttpApi, req: ApiRequest) -> Response:
 
 
 def pass_check(api: HttpApi, req: ApiRequest) -> HandlerResult:
-    """PUT /v1/agent/check/pass/:id"""
+    """Sets a TTL check to passing, and restarts its TTL."""
     return _update(api, req, PASSING, req.first("note"))
 
 
 def warn_check(api: HttpApi, req: ApiRequest) -> HandlerResult:
-    """PUT /v1/agent/check/warn/:id"""
+    """Sets a TTL check to warning, and restarts its TTL."""
     return _update(api, req, WARNING, req.first("note"))
 
 
 def fail_check(api: HttpApi, req: ApiRequest) -> HandlerResult:
-    """PUT /v1/agent/check/fail/:id"""
+    """Sets a TTL check to critical."""
     return _update(api, req, CRITICAL, req.first("note"))
 
 
@@ -189,7 +189,7 @@ class CheckUpdate(GoStruct, frozen=True, gc=False):
 
 
 async def update_check(api: HttpApi, req: ApiRequest) -> Response:
-    """PUT /v1/agent/check/update/:id"""
+    """Sets the status and the output of a TTL check."""
     update = await decode_body(api, req, CheckUpdate)
     if not validate_status(update.status):
         raise bad_request(f"Invalid check status: '{update.status}'")
@@ -202,7 +202,7 @@ async def _update(api: HttpApi, req: ApiRequest, status: str, output: str) -> Re
 
 
 async def health_by_id(api: HttpApi, req: ApiRequest) -> Response:
-    """GET /v1/agent/health/service/id/:id: 200, 429 or 503, depending on the worst check."""
+    """Reports the health of an instance, for load balancers."""
     if not req.rest:
         # Consul answers 500 here, too, although the text says "Bad request".
         raise HttpError(500, "Bad request: Missing serviceID")
@@ -222,7 +222,7 @@ async def health_by_id(api: HttpApi, req: ApiRequest) -> Response:
 
 
 async def health_by_name(api: HttpApi, req: ApiRequest) -> Response:
-    """GET /v1/agent/health/service/name/:name: the worst state of all instances on this agent."""
+    """Reports the health of this agent's instances of a service."""
     if not req.rest:
         raise HttpError(500, "Bad request: Missing service Name")
     named = await api.agent.access.services_named(api.token(req), req.rest)

@@ -90,34 +90,23 @@ _UNKNOWN = "not a recognized HTTP API endpoint"
 _NO_VERSION = "if attempting to use the HTTP API, ensure the path starts with '/v1/'"
 _SPOOLED = b"/v1/snapshot"
 _TRANSACTION = b"/v1/txn"
-_OWN_LIMITS = frozenset({"/v1/kv/", "/v1/txn", "/v1/snapshot"})
 _READS = frozenset({"GET", "HEAD", "OPTIONS"})
 _LOGGED = frozenset({403, 405})
 """Refusals that are logged although they are `HttpError`s. Clients see to the others themselves."""
-_QUERIES = frozenset({
-    "/v1/agent/connect/ca/roots", "/v1/connect/ca/roots", "/v1/connect/intentions",
-    "/v1/catalog/nodes", "/v1/catalog/services", "/v1/catalog/service/", "/v1/catalog/connect/",
-    "/v1/catalog/node/", "/v1/catalog/node-services/", "/v1/catalog/gateway-services/",
-    "/v1/coordinate/nodes", "/v1/coordinate/node/", "/v1/discovery-chain/",
-    "/v1/health/node/", "/v1/health/checks/", "/v1/health/state/", "/v1/health/service/",
-    "/v1/health/connect/", "/v1/health/ingress/",
-    "/v1/internal/federation-states", "/v1/internal/federation-states/mesh-gateways",
-    "/v1/internal/federation-state/", "/v1/internal/ui/nodes", "/v1/internal/ui/node/",
-    "/v1/internal/ui/services", "/v1/internal/ui/gateway-services-nodes/",
-    "/v1/internal/ui/exported-services",
-    "/v1/query", "/v1/query/", "/v1/session/info/", "/v1/session/list", "/v1/session/node/",
-})  # fmt: skip
-"""Reads whose errors have the X-Consul headers, too. Those of keys and config entries do not."""
 
 
 class Route(Struct, frozen=True):
-    """One endpoint. A pattern that ends with `/` matches all paths below it."""
+    """The operations that share a pattern. A pattern that ends with `/` matches all paths below it."""
 
     pattern: str
     cost: Cost
     """What its most expensive request costs this agent, apart from the RPCs that it makes."""
     methods: tuple[str, ...]
     handler: Handler
+    takes_peer: bool = False
+    ignores_namespace: bool = False
+    errors_have_index: bool = False
+    has_own_body_limit: bool = False
 
 
 class _PendingResponse(Response):
@@ -401,7 +390,12 @@ class HttpApi:
         req = ApiRequest(request, path, path[len(route.pattern) :], params)
         acls = self.config.acl.enabled
         token = req.token() or self.config.default_token() if acls else ""
-        refuse_other_places(req, route.pattern)
+        refuse_other_places(
+            req,
+            route.pattern,
+            takes_peer=route.takes_peer,
+            ignores_namespace=route.ignores_namespace,
+        )
         if token and not self.agent.access.has_been_valid(token):
             token = ""  # otherwise every invented token would count as another client
         set_if_changed(client, caller(request.peer[0], token, acls=acls))
@@ -427,7 +421,7 @@ class HttpApi:
     async def _handle_large(self, route: Route, req: ApiRequest) -> Response:
         """Answers a request with a large body, if its token may send it and there is memory to decode it."""
         body = req.request.body
-        if route.pattern not in _OWN_LIMITS and (refusal := _body_too_large(len(body))) is not None:
+        if not route.has_own_body_limit and (refusal := _body_too_large(len(body))) is not None:
             return refusal
         values = 0 if route.pattern == "/v1/kv/" else estimate_values(body)
         if len(body) > UNPRIVILEGED_BYTES_MAX or values > UNPRIVILEGED_VALUES_MAX:
@@ -499,7 +493,7 @@ class HttpApi:
         if not isinstance(error, HttpError) or error.status in _LOGGED:
             log.error("%s", FailedRequest(request, found.text))
         head = found.head
-        if route.pattern in _QUERIES and request.method == "GET" and found is not error:
+        if route.errors_have_index and request.method == "GET" and found is not error:
             head += FAILED_QUERY_HEAD
         return text_response(found.status, found.text, head)
 

@@ -40,12 +40,12 @@ T = TypeVar("T")
 
 
 def register(api: HttpApi, req: ApiRequest) -> HandlerResult:
-    """PUT /v1/catalog/register"""
+    """Writes a node, a service or checks directly."""
     return _write(api, req, methods.CATALOG_REGISTER, RegisterRequest)
 
 
 def deregister(api: HttpApi, req: ApiRequest) -> HandlerResult:
-    """PUT /v1/catalog/deregister"""
+    """Removes a node, an instance or a check."""
     return _write(api, req, methods.CATALOG_DEREGISTER, DeregisterRequest)
 
 
@@ -89,7 +89,7 @@ _METRIC_NAMES: dict[Method, str] = {
 
 
 async def datacenters(api: HttpApi, req: ApiRequest) -> Response:
-    """GET /v1/catalog/datacenters"""
+    """Lists the names of all datacenters, the nearest first."""
     count(api, methods.CATALOG_LIST_DATACENTERS)
     options = query_options(req, api.config)
     del options["datacenter"]
@@ -105,7 +105,7 @@ async def datacenters(api: HttpApi, req: ApiRequest) -> Response:
 
 
 def nodes(api: HttpApi, req: ApiRequest) -> HandlerResult:
-    """GET /v1/catalog/nodes"""
+    """Lists the nodes."""
     count(api, methods.CATALOG_LIST_NODES)
     request = DCSpecificRequest(
         source=query_source(req, api.config),
@@ -122,7 +122,7 @@ def nodes(api: HttpApi, req: ApiRequest) -> HandlerResult:
 
 
 def services(api: HttpApi, req: ApiRequest) -> HandlerResult:
-    """GET /v1/catalog/services"""
+    """Returns the names of all services, each with the tags of its instances."""
     count(api, methods.CATALOG_LIST_SERVICES)
     request = DCSpecificRequest(
         node_meta_filters=meta_filters(req),
@@ -138,12 +138,12 @@ def services(api: HttpApi, req: ApiRequest) -> HandlerResult:
 
 
 def service(api: HttpApi, req: ApiRequest) -> HandlerResult:
-    """GET /v1/catalog/service/:name"""
+    """Lists the instances of a service, whatever their health."""
     return _instances(api, req, service_request(api, req))
 
 
 def connect(api: HttpApi, req: ApiRequest) -> HandlerResult:
-    """GET /v1/catalog/connect/:name, the mesh proxies of a service and its native instances."""
+    """Lists the proxies and native instances of a service, whatever their health."""
     return _instances(api, req, msgspec.structs.replace(service_request(api, req), connect=True))
 
 
@@ -158,7 +158,7 @@ def _instances(api: HttpApi, req: ApiRequest, request: ServiceSpecificRequest) -
 
 
 def gateway_services(api: HttpApi, req: ApiRequest) -> HandlerResult:
-    """GET /v1/catalog/gateway-services/:gateway"""
+    """Lists the services behind an ingress or terminating gateway."""
     options = query_options(req, api.config)
     request = ServiceSpecificRequest(
         service_name=req.required_rest("Missing gateway name"), **options
@@ -201,7 +201,7 @@ def node_request(api: HttpApi, req: ApiRequest) -> NodeSpecificRequest:
 
 
 def node(api: HttpApi, req: ApiRequest) -> HandlerResult:
-    """GET /v1/catalog/node/:name"""
+    """Returns a `Node` and its `Services` by ID."""
     count(api, methods.CATALOG_NODE_SERVICES)
     request = node_request(api, req)
     view = view_for(api.config, request.datacenter)
@@ -218,7 +218,7 @@ def node(api: HttpApi, req: ApiRequest) -> HandlerResult:
 
 
 def node_services(api: HttpApi, req: ApiRequest) -> HandlerResult:
-    """GET /v1/catalog/node-services/:name"""
+    """Returns a `Node` and its `Services` as a list."""
     count(api, methods.CATALOG_NODE_SERVICE_LIST)
     request = node_request(api, req)
     view = view_for(api.config, request.datacenter)

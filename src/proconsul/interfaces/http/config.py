@@ -38,7 +38,7 @@ from proconsul.util.goquote import go_quote
 
 
 async def apply(api: HttpApi, req: ApiRequest) -> Response:
-    """PUT /v1/config"""
+    """Creates or replaces a config entry."""
     with decode_errors("Bad request: Request decoding failed", ConfigEntryError, WeakDecodeError):
         entry = await api.decode(_entry, req.request.body)
     op = c.UPSERT
@@ -63,15 +63,19 @@ def _request(api: HttpApi, req: ApiRequest, op: str, entry: c.ConfigEntry) -> Co
     return ConfigEntryRequest(op, datacenter, entry, api.token(req))
 
 
-def config(api: HttpApi, req: ApiRequest) -> HandlerResult:
-    """GET and DELETE /v1/config/:kind[/:name]"""
-    kind, slash, name = req.rest.partition("/")
-    if req.request.method == "DELETE":
-        return _delete(api, req, kind, name if slash else None)
+def list_all(api: HttpApi, req: ApiRequest) -> HandlerResult:
+    """Lists the config entries of a kind."""
+    kind = req.rest
     if kind in unsupported.KINDS:
-        return _kept(api, req, kind, name if slash else None)
-    if not slash:
-        return _filtered(api, req, kind) if req.first("filter") else _list(api, req, kind)
+        return _kept(api, req, kind, None)
+    return _filtered(api, req, kind) if req.first("filter") else _list(api, req, kind)
+
+
+def get(api: HttpApi, req: ApiRequest) -> HandlerResult:
+    """Returns a config entry, or 404."""
+    kind, _, name = req.rest.partition("/")
+    if kind in unsupported.KINDS:
+        return _kept(api, req, kind, name)
 
     def render(out: ConfigEntryResponse) -> Response:
         if out.entry is None:
@@ -127,8 +131,10 @@ async def _filtered(api: HttpApi, req: ApiRequest, kind: str) -> Response:
     return api.json(req, Rows(entries, json_view), api.meta(out))
 
 
-async def _delete(api: HttpApi, req: ApiRequest, kind: str, name: str | None) -> Response:
-    if name is None:
+async def delete(api: HttpApi, req: ApiRequest) -> Response:
+    """Deletes a config entry."""
+    kind, slash, name = req.rest.partition("/")
+    if not slash:
         raise HttpError(404, "Must provide both a kind and name to delete")
     try:
         entry = to_delete(kind, name, req.uint64("cas") if req.has("cas") else 0)

@@ -22,6 +22,7 @@ from proconsul.interfaces.http.api import HttpApi
 from proconsul.interfaces.http.errors import bad_request, decode_errors, refused, refusing
 from proconsul.interfaces.http.options import query_options
 from proconsul.interfaces.http.query import ApiRequest
+from proconsul.interfaces.http.shapes.mesh import ConnectAuthorization
 from proconsul.mesh.connect import AuthorizeRequestError
 from proconsul.net.http import Response
 from proconsul.rpc import methods
@@ -39,7 +40,7 @@ class ConnectAuthorizeRequest(GoStruct, frozen=True, gc=False):
 
 
 class CAConfiguration(GoStruct, frozen=True, gc=False):
-    """The body of `PUT /v1/connect/ca/configuration`. Clients cannot set the cluster's id."""
+    """The body that replaces the configuration. Clients cannot set the cluster's id."""
 
     provider: str = ""
     config: dict[str, Any] | None = None
@@ -50,7 +51,7 @@ class CAConfiguration(GoStruct, frozen=True, gc=False):
 
 
 async def leaf(api: HttpApi, req: ApiRequest) -> Response:
-    """GET /v1/agent/connect/ca/leaf/:service: certificate and key from the agent's cache."""
+    """Returns a certificate for a service."""
     if req.rest.encode(errors="ignore").decode() != req.rest:
         raise bad_request("A certificate needs a service name that is valid UTF-8")
     options = query_options(req, api.config)
@@ -64,26 +65,27 @@ async def leaf(api: HttpApi, req: ApiRequest) -> Response:
 
 
 async def authorize(api: HttpApi, req: ApiRequest) -> Response:
-    """POST /v1/agent/connect/authorize: may the owner of this certificate connect to `Target`?"""
+    """Says whether the owner of a certificate may connect to a native service."""
     request = await api.decode(partial(_decode, ConnectAuthorizeRequest), req.request.body)
     with refusing(AuthorizeRequestError):
         allowed, reason, meta = await api.agent.connect.authorize(
             request.target, request.client_cert_uri, api.token(req)
         )
     return api.json(
-        req, {"Authorized": allowed, "Reason": reason}, _cached(hit=meta.hit, age_s=meta.age_s)
+        req, ConnectAuthorization(allowed, reason), _cached(hit=meta.hit, age_s=meta.age_s)
     )
 
 
 async def configuration(api: HttpApi, req: ApiRequest) -> Response:
-    """GET and PUT /v1/connect/ca/configuration, which contains the CA's key if the user set one."""
+    """Returns the CA's configuration, which contains its key if the user set one."""
     options = query_options(req, api.config)
-    if req.request.method == "GET":
-        out = await api.agent.rpc(
-            methods.CONNECT_CA_CONFIGURATION_GET, DCSpecificRequest(**options)
-        )
-        tree = json_view(replace(out, config=None)) | {"Config": _plain(out.config)}
-        return api.json(req, tree)
+    out = await api.agent.rpc(methods.CONNECT_CA_CONFIGURATION_GET, DCSpecificRequest(**options))
+    return api.json(req, json_view(replace(out, config=None)) | {"Config": _plain(out.config)})
+
+
+async def set_configuration(api: HttpApi, req: ApiRequest) -> Response:
+    """Replaces the configuration of the mesh's CA."""
+    options = query_options(req, api.config)
     given = await api.decode(partial(_decode, CAConfiguration), req.request.body)
     config = ca.CAConfiguration(
         provider=given.provider,

@@ -23,15 +23,10 @@ from proconsul.interfaces.http.errors import (
 from proconsul.interfaces.http.json_body import Rows
 from proconsul.interfaces.http.options import query_options
 from proconsul.interfaces.http.query import ApiRequest, parse_bool
+from proconsul.interfaces.http.shapes.mesh import PublicCARoot
 from proconsul.net.http import Response
 from proconsul.reads.agent_cache.types import CA_ROOTS
 from proconsul.rpc import methods
-
-_PUBLIC_FIELDS = (
-    "ID", "Name", "SerialNumber", "SigningKeyID", "ExternalTrustDomain", "NotBefore", "NotAfter", "RootCert",
-    "IntermediateCerts", "Active", "PrivateKeyType", "PrivateKeyBits", "CreateIndex", "ModifyIndex",
-)  # fmt: skip
-"""The fields of a root that clients get. Its signing key is not among them."""
 
 
 def _require_coordinates(api: HttpApi) -> None:
@@ -40,7 +35,7 @@ def _require_coordinates(api: HttpApi) -> None:
 
 
 async def coordinate_update(api: HttpApi, req: ApiRequest) -> Response:
-    """PUT /v1/coordinate/update, for nodes without an agent"""
+    """Sets the coordinate of a node that has no agent."""
     _require_coordinates(api)
     request = await decode_body(api, req, CoordinateUpdateRequest)
     request = replace(
@@ -53,14 +48,14 @@ async def coordinate_update(api: HttpApi, req: ApiRequest) -> Response:
 
 
 async def coordinate_datacenters(api: HttpApi, req: ApiRequest) -> Response:
-    """GET /v1/coordinate/datacenters"""
+    """Lists the WAN `Coordinates` of the servers of each `Datacenter`."""
     _require_coordinates(api)
     found = await api.agent.rpc(methods.COORDINATE_LIST_DATACENTERS, None)
     return api.json(req, Rows(found or (), json_view))
 
 
 def coordinate_nodes(api: HttpApi, req: ApiRequest) -> HandlerResult:
-    """GET /v1/coordinate/nodes"""
+    """Lists the LAN coordinates of all nodes."""
     _require_coordinates(api)
     request = DCSpecificRequest(**query_options(req, api.config))
 
@@ -71,7 +66,7 @@ def coordinate_nodes(api: HttpApi, req: ApiRequest) -> HandlerResult:
 
 
 def coordinate_node(api: HttpApi, req: ApiRequest) -> HandlerResult:
-    """GET /v1/coordinate/node/:node"""
+    """Lists the coordinates of one node."""
     _require_coordinates(api)
     request = NodeSpecificRequest(node=req.rest, **query_options(req, api.config))
 
@@ -91,7 +86,7 @@ def _of_segment(req: ApiRequest, out: IndexedCoordinates) -> Rows:
 
 
 def ca_roots(api: HttpApi, req: ApiRequest) -> HandlerResult:
-    """GET /v1/connect/ca/roots: JSON, or with `?pem=true` the certificates alone."""
+    """Returns the mesh's trusted roots."""
     request = DCSpecificRequest(**query_options(req, api.config))
     pem = parse_bool(req.first("pem")) if req.first("pem") else False
     if pem is None:
@@ -112,7 +107,7 @@ def ca_roots(api: HttpApi, req: ApiRequest) -> HandlerResult:
 
 
 def agent_ca_roots(api: HttpApi, req: ApiRequest) -> HandlerResult:
-    """GET /v1/agent/connect/ca/roots: the same certificates from the agent's cache.
+    """Returns the mesh's trusted roots from the agent's cache.
 
     They are public and cannot be filtered, so all callers share one entry.
     """
@@ -131,4 +126,4 @@ def _roots(api: HttpApi, req: ApiRequest, out: IndexedCARoots) -> Response:
 
 def _root(root: CARoot) -> dict[str, Any]:
     view = json_view(root)
-    return {name: view[name] for name in _PUBLIC_FIELDS}
+    return {name: view[name] for name in PublicCARoot.__struct_encode_fields__}

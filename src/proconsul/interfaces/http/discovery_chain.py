@@ -28,7 +28,7 @@ from proconsul.rpc import methods
 _GATEWAY_MODES = frozenset({"", "none", "local", "remote"})
 
 
-class _Overrides(GoStruct, frozen=True, gc=False):
+class DiscoveryChainOverrides(GoStruct, frozen=True, gc=False):
     """A proxy's own settings, which override those of the config entries."""
 
     override_mesh_gateway: MeshGatewayConfig = field(default_factory=MeshGatewayConfig)
@@ -37,22 +37,26 @@ class _Overrides(GoStruct, frozen=True, gc=False):
 
 
 def read(api: HttpApi, req: ApiRequest) -> HandlerResult:
-    """GET and POST /v1/discovery-chain/:service"""
-    options = query_options(req, api.config)
-    if not req.rest:
-        raise refused("Missing chain name")
-    if req.request.method == "POST":
-        return _read_overridden(api, req, options)
-    return _read(api, req, options)
+    """Returns the routing of a service, compiled from its config entries."""
+    return _read(api, req, _options(api, req))
 
 
-async def _read_overridden(api: HttpApi, req: ApiRequest, options: dict[str, Any]) -> Response:
+async def read_overridden(api: HttpApi, req: ApiRequest) -> Response:
+    """Returns the routing of a service for a proxy with settings of its own."""
+    options = _options(api, req)
     with decode_errors("Bad request: Request decoding failed", WeakDecodeError):
         given = await api.decode(_overrides, req.request.body)
     if given.override_mesh_gateway.mode not in _GATEWAY_MODES:
         raise bad_request("Invalid OverrideMeshGateway.Mode parameter")
-    overrides = {name: getattr(given, name) for name in _Overrides.__struct_fields__}
+    overrides = {name: getattr(given, name) for name in DiscoveryChainOverrides.__struct_fields__}
     return await complete(_read(api, req, options | overrides))
+
+
+def _options(api: HttpApi, req: ApiRequest) -> dict[str, Any]:
+    options = query_options(req, api.config)
+    if not req.rest:
+        raise refused("Missing chain name")
+    return options
 
 
 def _read(api: HttpApi, req: ApiRequest, options: dict[str, Any]) -> HandlerResult:
@@ -66,13 +70,13 @@ def _read(api: HttpApi, req: ApiRequest, options: dict[str, Any]) -> HandlerResu
     return api.query(methods.DISCOVERY_CHAIN_GET, request, render, cache=DISCOVERY_CHAIN)
 
 
-def _overrides(body: bytes) -> _Overrides:
+def _overrides(body: bytes) -> DiscoveryChainOverrides:
     raw = with_floats(parse_json(body)) or {}
     if not isinstance(raw, dict):
         raise GoDecodeError(
             f"json: cannot unmarshal {kind_name(raw)} into Go value of type map[string]interface {{}}"
         )
-    found, _ = weak_decode(raw, _Overrides)
+    found, _ = weak_decode(raw, DiscoveryChainOverrides)
     return found
 
 

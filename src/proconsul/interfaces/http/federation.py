@@ -19,12 +19,13 @@ from proconsul.interfaces.http.json_body import Rows
 from proconsul.interfaces.http.options import query_options
 from proconsul.interfaces.http.query import ApiRequest
 from proconsul.interfaces.http.responses import meta_view
+from proconsul.interfaces.http.shapes.operator import FollowPrimaryResult
 from proconsul.net.http import Response
 from proconsul.rpc import methods
 
 
 def state(api: HttpApi, req: ApiRequest) -> HandlerResult:
-    """GET /v1/internal/federation-state/:dc
+    """Returns the federation `State` of one datacenter, or 404.
 
     As in Consul, `TargetDatacenter` is the datacenter that answers, from `?dc`, and `Datacenter` is
     the one that the response is about.
@@ -53,7 +54,7 @@ def _gateways(rows: list[CheckServiceNode] | None) -> list[Any]:
 
 
 def states(api: HttpApi, req: ApiRequest) -> HandlerResult:
-    """GET /v1/internal/federation-states"""
+    """Lists the federation states."""
     request = DCSpecificRequest(**query_options(req, api.config))
 
     def render(out: IndexedFederationStates) -> Response:
@@ -64,7 +65,7 @@ def states(api: HttpApi, req: ApiRequest) -> HandlerResult:
 
 
 def mesh_gateways(api: HttpApi, req: ApiRequest) -> HandlerResult:
-    """GET /v1/internal/federation-states/mesh-gateways"""
+    """Returns the mesh gateways by datacenter."""
     request = DCSpecificRequest(**query_options(req, api.config))
 
     def render(out: DatacenterIndexedCheckServiceNodes) -> Response:
@@ -77,7 +78,7 @@ def mesh_gateways(api: HttpApi, req: ApiRequest) -> HandlerResult:
 
 
 async def status(api: HttpApi, req: ApiRequest) -> Response:
-    """GET /v1/internal/federation-status: every datacenter as seen from here."""
+    """Reports the route to every datacenter, or where it fails."""
     report = await api.agent.federation_status(api.token(req))
     from proconsul.federation.status.status_report import public_json  # clients never load it
 
@@ -85,6 +86,8 @@ async def status(api: HttpApi, req: ApiRequest) -> Response:
 
 
 async def follow_primary(api: HttpApi, req: ApiRequest) -> Response:
-    """PUT /v1/operator/federation/follow-primary: accepts the cluster that now answers as the primary."""
+    """Makes a secondary accept a rebuilt primary."""
     request = DCSpecificRequest(**api.write_options(req))
-    return api.json(req, {"Changed": await api.agent.rpc(methods.OPERATOR_FOLLOW_PRIMARY, request)})
+    return api.json(
+        req, FollowPrimaryResult(await api.agent.rpc(methods.OPERATOR_FOLLOW_PRIMARY, request))
+    )

@@ -22,17 +22,17 @@ from proconsul.rpc.table import Method, QueryT
 
 
 def node(api: HttpApi, req: ApiRequest) -> HandlerResult:
-    """GET /v1/health/node/:name"""
+    """Lists the checks of a node and of its services."""
     return _checks(api, req, methods.HEALTH_NODE_CHECKS, node_request(api, req))
 
 
 def checks(api: HttpApi, req: ApiRequest) -> HandlerResult:
-    """GET /v1/health/checks/:service"""
+    """Lists the checks of a service."""
     return _checks(api, req, methods.HEALTH_SERVICE_CHECKS, service_request(api, req))
 
 
 def state(api: HttpApi, req: ApiRequest) -> HandlerResult:
-    """GET /v1/health/state/:state"""
+    """Lists the checks with one status."""
     options = query_options(req, api.config)
     request = ChecksInStateRequest(
         state=req.required_rest("Missing check state"),
@@ -55,17 +55,17 @@ def _checks(
 
 
 def service(api: HttpApi, req: ApiRequest) -> HandlerResult:
-    """GET /v1/health/service/:name, all instances or only those whose checks all pass."""
+    """Lists the instances of a service with their health."""
     return _instances(api, req, service_request(api, req))
 
 
 def connect(api: HttpApi, req: ApiRequest) -> HandlerResult:
-    """GET /v1/health/connect/:name, the mesh proxies of a service and its native instances."""
+    """Lists the proxies and native instances that accept mesh calls for a service."""
     return _instances(api, req, replace(service_request(api, req), connect=True))
 
 
 def ingress(api: HttpApi, req: ApiRequest) -> HandlerResult:
-    """GET /v1/health/ingress/:name, the ingress gateways that offer the service."""
+    """Lists the ingress gateways that offer a service."""
     return _instances(api, req, replace(service_request(api, req), ingress=True))
 
 
@@ -98,12 +98,12 @@ def _invalid_passing(_: IndexedCheckServiceNodes) -> Response:
 
 
 def leader(api: HttpApi, req: ApiRequest) -> HandlerResult:
-    """GET /v1/status/leader"""
+    """Returns the leader's `IP:port` as a string, which is empty if there is none."""
     return _status(api, req, methods.STATUS_LEADER)
 
 
 def peers(api: HttpApi, req: ApiRequest) -> HandlerResult:
-    """GET /v1/status/peers"""
+    """Lists the `IP:port` of the servers in Raft."""
     return _status(api, req, methods.STATUS_PEERS)
 
 

@@ -29,6 +29,8 @@ from proconsul.interfaces.http.errors import (
 from proconsul.interfaces.http.json_body import Rows
 from proconsul.interfaces.http.options import query_options
 from proconsul.interfaces.http.query import ApiRequest
+from proconsul.interfaces.http.shapes.common import WrittenID
+from proconsul.interfaces.http.shapes.mesh import IntentionCheckResult
 from proconsul.net.http import Response
 from proconsul.reads.agent_cache.types import INTENTION_MATCH
 from proconsul.rpc import methods
@@ -54,10 +56,8 @@ def view(row: ixn.Intention) -> dict[str, Any]:
     return shown
 
 
-def intentions(api: HttpApi, req: ApiRequest) -> HandlerResult:
-    """GET and POST /v1/connect/intentions"""
-    if req.request.method == "POST":
-        return _create(api, req)
+def list_all(api: HttpApi, req: ApiRequest) -> HandlerResult:
+    """Lists the intentions, the highest precedence first."""
 
     def render(out: ixn.IndexedIntentions) -> Response:
         return api.json(req, Rows(out.intentions or [], view), api.meta(out), cache=True)
@@ -66,12 +66,13 @@ def intentions(api: HttpApi, req: ApiRequest) -> HandlerResult:
     return api.query(methods.INTENTION_LIST, request, render)
 
 
-async def _create(api: HttpApi, req: ApiRequest) -> Response:
+async def create(api: HttpApi, req: ApiRequest) -> Response:
+    """Creates an intention with an ID, as older clients do."""
     try:
         row = await api.decode(_decode, req.request.body)
     except GoDecodeError as error:
         raise HttpError(500, f"Failed to decode request body: {error}") from None
-    return api.json(req, {"ID": await _apply(api, req, ixn.CREATE, row)})
+    return api.json(req, WrittenID(await _apply(api, req, ixn.CREATE, row)))
 
 
 def _decode(body: bytes) -> ixn.Intention:
@@ -99,15 +100,21 @@ async def _apply(api: HttpApi, req: ApiRequest, op: str, row: ixn.Intention) -> 
     return await api.agent.rpc(methods.INTENTION_APPLY, request)
 
 
-async def intention(api: HttpApi, req: ApiRequest) -> Response:
-    """GET, PUT and DELETE /v1/connect/intentions/:id"""
-    if req.request.method == "PUT":
-        with decode_errors("Bad request: Request decode failed"):
-            row = replace(await api.decode(_decode, req.request.body), id=req.rest)
-        return api.json(req, {"ID": await _apply(api, req, ixn.UPDATE, row)})
-    if req.request.method == "DELETE":
-        await _apply(api, req, ixn.DELETE, ixn.Intention(id=req.rest))
-        return api.json(req, True)
+async def update(api: HttpApi, req: ApiRequest) -> Response:
+    """Replaces an intention by its ID."""
+    with decode_errors("Bad request: Request decode failed"):
+        row = replace(await api.decode(_decode, req.request.body), id=req.rest)
+    return api.json(req, WrittenID(await _apply(api, req, ixn.UPDATE, row)))
+
+
+async def delete(api: HttpApi, req: ApiRequest) -> Response:
+    """Deletes an intention by its ID."""
+    await _apply(api, req, ixn.DELETE, ixn.Intention(id=req.rest))
+    return api.json(req, True)
+
+
+async def get(api: HttpApi, req: ApiRequest) -> Response:
+    """Returns an intention by its ID, or 404."""
     request = m.IntentionQueryRequest(intention_id=req.rest, **query_options(req, api.config))
     try:
         out = await api.agent.rpc(methods.INTENTION_GET, request)
@@ -122,37 +129,35 @@ async def intention(api: HttpApi, req: ApiRequest) -> Response:
     return api.json(req, view(out.intentions[0]))
 
 
-async def exact(api: HttpApi, req: ApiRequest) -> Response:
-    """GET, PUT and DELETE /v1/connect/intentions/exact?source=&destination=
-
-    Clients since Consul 1.9 identify an intention this way. Servers of Consul 1.8 need its ID.
-    """
-    sides = []
+async def get_exact(api: HttpApi, req: ApiRequest) -> Response:
+    """Returns the intention between two services, or 404."""
+    name = _required(req, "source")
     peer = ""
-    for side in ("source", "destination"):
-        if not (name := req.first(side)):
-            raise refused(f"required query parameter '{side}' not set")
-        if side == "source" and req.request.method == "GET" and name.startswith("peer:"):
-            peer, _, name = name.removeprefix("peer:").partition("/")
-        sides.append(_match_entry(side, name))
-    source, to = sides
-    if req.request.method == "PUT":
-        return await _upsert(api, req, source, to)
-    found = await _find(api, req, source, to, peer)
-    if req.request.method == "DELETE":
-        if found is not None:
-            await _apply(
-                api, req, ixn.DELETE, ixn.Intention(id=found.id) if found.id else _names(found)
-            )
-        return api.json(req, True)
+    if name.startswith("peer:"):
+        peer, _, name = name.removeprefix("peer:").partition("/")
+    source = _match_entry("source", name)
+    to = _side(req, "destination")
+    found = await _find(api, query_options(req, api.config), source, to, peer=peer)
     if found is None:
         raise HttpError(404, IntentionNotFoundError.MESSAGE)
     return api.json(req, view(found))
 
 
-async def _upsert(
-    api: HttpApi, req: ApiRequest, source: m.IntentionMatchEntry, to: m.IntentionMatchEntry
-) -> Response:
+async def delete_exact(api: HttpApi, req: ApiRequest) -> Response:
+    """Deletes the intention between two services. Servers of Consul 1.8 need its ID for that."""
+    source = _side(req, "source")
+    to = _side(req, "destination")
+    if found := await _find(api, _options_before_write(api, req), source, to):
+        await _apply(
+            api, req, ixn.DELETE, ixn.Intention(id=found.id) if found.id else _names(found)
+        )
+    return api.json(req, True)
+
+
+async def put_exact(api: HttpApi, req: ApiRequest) -> Response:
+    """Creates or replaces the intention between two services."""
+    source = _side(req, "source")
+    to = _side(req, "destination")
     with decode_errors("Bad request: Request decode failed"):
         row = await api.decode(_decode, req.request.body)
     if row.source_name not in {"", source.name} or row.destination_name not in {"", to.name}:
@@ -169,7 +174,7 @@ async def _upsert(
     try:
         await _apply(api, req, ixn.UPSERT, row)
     except IntentionOperationError:
-        found = await _find(api, req, source, to)
+        found = await _find(api, _options_before_write(api, req), source, to)
         op, known_id = (ixn.UPDATE, found.id) if found else (ixn.CREATE, "")
         await _apply(api, req, op, replace(row, id=known_id))
     return api.json(req, True)
@@ -181,21 +186,31 @@ def _names(row: ixn.Intention) -> ixn.Intention:
     )
 
 
+def _required(req: ApiRequest, parameter: str) -> str:
+    if not (name := req.first(parameter)):
+        raise refused(f"required query parameter '{parameter}' not set")
+    return name
+
+
+def _side(req: ApiRequest, parameter: str) -> m.IntentionMatchEntry:
+    return _match_entry(parameter, _required(req, parameter))
+
+
+def _options_before_write(api: HttpApi, req: ApiRequest) -> dict[str, Any]:
+    """Returns the options of a consistent read in the primary, which decides about intentions."""
+    primary = api.config.identity.primary_datacenter or api.config.datacenter
+    consistent = {"datacenter": primary, "require_consistent": True, "allow_stale": False}
+    return query_options(req, api.config) | consistent
+
+
 async def _find(
     api: HttpApi,
-    req: ApiRequest,
+    options: dict[str, Any],
     source: m.IntentionMatchEntry,
     to: m.IntentionMatchEntry,
     peer: str = "",
 ) -> ixn.Intention | None:
-    """Returns the intention between exactly these two services, or None.
-
-    Before a write the primary datacenter is asked, because it decides about intentions.
-    """
-    options = query_options(req, api.config)
-    if req.request.method != "GET":
-        primary = api.config.identity.primary_datacenter or api.config.datacenter
-        options |= {"datacenter": primary, "require_consistent": True, "allow_stale": False}
+    """Returns the intention between exactly these two services, or None."""
     query = m.IntentionQueryMatch(ixn.MATCH_DESTINATION, [to])
     request = m.IntentionQueryRequest(match=query, with_peers=True, **options)
     out = await api.agent.rpc(methods.INTENTION_MATCH, request)
@@ -213,7 +228,7 @@ async def _find(
 
 
 def match(api: HttpApi, req: ApiRequest) -> HandlerResult:
-    """GET /v1/connect/intentions/match?by=&name=..."""
+    """Returns the intentions that apply to services, including wildcards."""
     options = query_options(req, api.config)
     by = req.params.get("by", [])
     if len(by) != 1:
@@ -242,7 +257,7 @@ def match(api: HttpApi, req: ApiRequest) -> HandlerResult:
 
 
 async def check(api: HttpApi, req: ApiRequest) -> Response:
-    """GET /v1/connect/intentions/check?source=&destination="""
+    """Says whether intentions allow a connection."""
     options = query_options(req, api.config)
     kind = req.params.get("source-type", [ixn.SOURCE_CONSUL])[0]
     sides = []
@@ -259,7 +274,7 @@ async def check(api: HttpApi, req: ApiRequest) -> Response:
     request = m.IntentionQueryRequest(check=query, **options)
     out = await api.agent.rpc(methods.INTENTION_CHECK, request)
     is_allowed = out.allowed and not await _is_denied_here(api, options, source, to)
-    return api.json(req, {"Allowed": is_allowed})
+    return api.json(req, IntentionCheckResult(is_allowed))
 
 
 async def _is_denied_here(

@@ -18,7 +18,7 @@ from proconsul.util.goduration import parse_duration_ns
 BODY_BYTES_MAX = 8192
 
 
-class _Body(GoStruct, frozen=True, gc=False, forbid_unknown_fields=True):
+class InvitationOptions(GoStruct, frozen=True, gc=False, forbid_unknown_fields=True):
     datacenter: str
     roles: tuple[str, ...] = ()
     uses: int | None = None
@@ -29,11 +29,11 @@ class _Body(GoStruct, frozen=True, gc=False, forbid_unknown_fields=True):
 
 
 async def create(api: HttpApi, req: ApiRequest) -> Response:
-    """PUT /v1/operator/federation/invitation: the only response that contains the line."""
+    """Creates an invitation. No other response contains its line."""
     if len(req.request.body) > BODY_BYTES_MAX:
         raise HttpError(413, f"The request may have at most {BODY_BYTES_MAX} bytes")
     try:
-        body = msgspec.json.decode(req.request.body, type=prepared(_Body))
+        body = msgspec.json.decode(req.request.body, type=prepared(InvitationOptions))
         request = InviteRequest(
             target=body.datacenter,
             roles=body.roles,
@@ -55,14 +55,14 @@ async def create(api: HttpApi, req: ApiRequest) -> Response:
 
 
 async def list_all(api: HttpApi, req: ApiRequest) -> Response:
-    """GET /v1/operator/federation/invitations"""
+    """Lists the invitations."""
     request = DCSpecificRequest(**api.write_options(req))
     out = await api.agent.rpc(methods.INVITATION_LIST, request)
     return api.json(req, msgspec.to_builtins(out.invitations))
 
 
 async def revoke(api: HttpApi, req: ApiRequest) -> Response:
-    """DELETE /v1/operator/federation/invitation/:id"""
+    """Revokes an invitation."""
     request = RevokeRequest(id=req.rest, **api.write_options(req))
     if not await api.agent.rpc(methods.INVITATION_REVOKE, request):
         raise HttpError(

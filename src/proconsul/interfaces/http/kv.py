@@ -35,6 +35,7 @@ from proconsul.interfaces.http.query import (
     split_target,
 )
 from proconsul.interfaces.http.responses import redirect
+from proconsul.interfaces.http.shapes.catalog import KVPair
 from proconsul.net.http import Response
 from proconsul.rpc import methods
 from proconsul.runtime.encoder import SHORT_BYTES
@@ -46,39 +47,21 @@ _RAW_HEAD = (
 )
 
 
-class _Entry(msgspec.Struct, rename="pascal", gc=False):
-    """The JSON form of `DirEntry`. The value is base64, or null if nil."""
-
-    lock_index: int
-    key: str
-    flags: int
-    value: bytes | None
-    session: str | msgspec.UnsetType
-    create_index: int
-    modify_index: int
-
-
-def entry_view(row: DirEntry) -> _Entry:
+def entry_view(row: DirEntry) -> KVPair:
     """Returns the JSON form of an entry."""
     value = row.value or None  # Go's codec reads empty bytes as nil, and JSON shows that
     session = row.session or msgspec.UNSET
-    return _Entry(
+    return KVPair(
         row.lock_index, row.key, row.flags, value, session, row.create_index, row.modify_index
     )
 
 
-def kv(api: HttpApi, req: ApiRequest) -> HandlerResult:
-    """GET, PUT and DELETE of a key, or of all keys below a prefix."""
+def get(api: HttpApi, req: ApiRequest) -> HandlerResult:
+    """Reads a key, or all keys with a prefix."""
     options = query_options(req, api.config)
-    method = req.request.method
-    if method == "GET":
-        if not is_clean(req.path) and not is_escaped(req.request):
-            return _get_or_redirect(api, req, options)
-        return _read(api, req, options)
-    write = {"datacenter": options["datacenter"], "token": options.get("token", "")}
-    if method == "PUT":
-        return _put(api, req, write)
-    return _delete(api, req, write)
+    if not is_clean(req.path) and not is_escaped(req.request):
+        return _get_or_redirect(api, req, options)
+    return _read(api, req, options)
 
 
 async def _get_or_redirect(api: HttpApi, req: ApiRequest, options: dict[str, Any]) -> Response:
@@ -147,7 +130,9 @@ def _list_keys(api: HttpApi, req: ApiRequest, options: dict[str, Any]) -> Handle
     return api.query(methods.KVS_LIST_KEYS, request, render, heed_max_stale=False)
 
 
-def _put(api: HttpApi, req: ApiRequest, write: dict[str, str]) -> HandlerResult:
+def put(api: HttpApi, req: ApiRequest) -> HandlerResult:
+    """Writes the body as the value of a key."""
+    write = _write_options(api, req)
     req.required_rest("Missing key name")
     if not api.config.disable_kv_key_validation and _is_misleading(req.rest):
         raise bad_request(
@@ -176,7 +161,9 @@ def _put(api: HttpApi, req: ApiRequest, write: dict[str, str]) -> HandlerResult:
     return _apply(api, req, KVSRequest(op=op, dir_ent=entry, **write))
 
 
-def _delete(api: HttpApi, req: ApiRequest, write: dict[str, str]) -> HandlerResult:
+def delete(api: HttpApi, req: ApiRequest) -> HandlerResult:
+    """Deletes a key, or all keys with a prefix."""
+    write = _write_options(api, req)
     _refuse_conflicting(req, "recurse", "cas")
     op = KV_DELETE
     expected_index = 0
@@ -189,6 +176,12 @@ def _delete(api: HttpApi, req: ApiRequest, write: dict[str, str]) -> HandlerResu
         expected_index = req.uint64("cas")
     entry = DirEntry(key=req.rest, modify_index=expected_index)
     return _apply(api, req, KVSRequest(op=op, dir_ent=entry, **write))
+
+
+def _write_options(api: HttpApi, req: ApiRequest) -> dict[str, str]:
+    """Returns the datacenter and the token. As in Consul, invalid options of reads are refused, too."""
+    options = query_options(req, api.config)
+    return {"datacenter": options["datacenter"], "token": options.get("token", "")}
 
 
 async def _apply(api: HttpApi, req: ApiRequest, request: KVSRequest) -> Response:

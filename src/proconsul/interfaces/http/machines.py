@@ -20,13 +20,13 @@ CLAIM_BYTES_MAX = 32 << 10
 
 
 async def list_all(api: HttpApi, req: ApiRequest) -> Response:
-    """GET /v1/operator/machines"""
+    """Lists the enrolled machines of all datacenters."""
     request = DCSpecificRequest(allow_stale=req.has("stale"), **api.write_options(req))
     return api.json(req, msgspec.to_builtins(await api.agent.rpc(methods.MACHINES_LIST, request)))
 
 
 async def revoke(api: HttpApi, req: ApiRequest) -> Response:
-    """PUT /v1/operator/machines/revoke, with `NODE` or `DATACENTER/NODE` in `?node`"""
+    """Revokes a machine."""
     target, node = _machine(req)
     request = RevokeRequest(
         target=target,
@@ -54,7 +54,16 @@ async def revoke(api: HttpApi, req: ApiRequest) -> Response:
 
 
 async def grant(api: HttpApi, req: ApiRequest) -> Response:
-    """PUT and DELETE /v1/operator/machines/services, with `?node` and `?services`"""
+    """Grants service names to a machine."""
+    return await _change_grant(api, req, is_withdrawal=False)
+
+
+async def withdraw(api: HttpApi, req: ApiRequest) -> Response:
+    """Withdraws service names from a machine, and ends its tokens for them."""
+    return await _change_grant(api, req, is_withdrawal=True)
+
+
+async def _change_grant(api: HttpApi, req: ApiRequest, *, is_withdrawal: bool) -> Response:
     (target, node) = _machine(req)
     services = tuple(req.first("services").split(","))
     try:
@@ -66,13 +75,13 @@ async def grant(api: HttpApi, req: ApiRequest) -> Response:
         target=target or req.first("dc") or api.config.identity.datacenter,
         node=node,
         services=services,
-        withdraw=req.request.method == "DELETE",
+        withdraw=is_withdrawal,
     )
     return api.json(req, await api.agent.rpc(methods.MACHINES_GRANT, request))
 
 
 async def claim_tokens(api: HttpApi, req: ApiRequest) -> Response:
-    """PUT /v1/internal/machine-tokens: forwards a claim that root has signed with the machine's key."""
+    """Forwards a claim that root has signed with the machine's key."""
     await api.agent.access.require_agent_write(api.token(req))
     try:
         claim = msgspec.json.decode(req.request.body[:CLAIM_BYTES_MAX], type=prepared(TokenClaim))

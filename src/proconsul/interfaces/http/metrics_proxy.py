@@ -35,7 +35,7 @@ _INERT_HEAD = b"X-Content-Type-Options: nosniff\r\nCache-Control: no-store\r\n"
 
 
 async def metrics_proxy(api: HttpApi, req: ApiRequest) -> Response:
-    """GET /v1/internal/ui/metrics-proxy/:path"""
+    """Forwards a query to the metrics backend, with its parameters."""
     settings = api.config.ui_metrics
     if not api.config.ui.enabled:
         raise HttpError(404, "UI is not enabled: set ui_config.enabled")

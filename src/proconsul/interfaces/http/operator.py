@@ -32,6 +32,7 @@ from proconsul.interfaces.http.errors import (
 )
 from proconsul.interfaces.http.options import query_options
 from proconsul.interfaces.http.query import ApiRequest
+from proconsul.interfaces.http.shapes.operator import LeaderTransferResult
 from proconsul.net.http import Request, Response
 from proconsul.rpc import methods
 from proconsul.rpc.snapshot_stream import nothing
@@ -44,7 +45,7 @@ _SERF = ("none", "alive", "leaving", "left", "failed")
 
 
 def raft_configuration(api: HttpApi, req: ApiRequest) -> HandlerResult:
-    """GET /v1/operator/raft/configuration"""
+    """Lists the `Servers` in Raft."""
     request = DCSpecificRequest(**query_options(req, api.config))
 
     def render(out: RaftConfigurationResponse) -> Response:
@@ -55,7 +56,7 @@ def raft_configuration(api: HttpApi, req: ApiRequest) -> HandlerResult:
 
 
 async def raft_peer(api: HttpApi, req: ApiRequest) -> Response:
-    """DELETE /v1/operator/raft/peer with `?id` or `?address`"""
+    """Removes a server from Raft."""
     by_id = req.has("id")
     by_address = req.has("address")
     if not by_id and not by_address:
@@ -78,16 +79,14 @@ async def raft_peer(api: HttpApi, req: ApiRequest) -> Response:
 
 
 async def transfer_leader(api: HttpApi, req: ApiRequest) -> Response:
-    """POST /v1/operator/raft/transfer-leader. `?id` chooses the new leader."""
+    """Hands the leadership to another voter."""
     request = TransferLeaderRequest(id=req.first("id"), **api.write_options(req))
     out = await api.agent.rpc(methods.OPERATOR_TRANSFER_LEADER, request)
-    return api.json(req, {"Success": out.success})
+    return api.json(req, LeaderTransferResult(out.success))
 
 
 def autopilot_configuration(api: HttpApi, req: ApiRequest) -> HandlerResult:
-    """GET and PUT /v1/operator/autopilot/configuration. PUT takes `?cas`."""
-    if req.request.method == "PUT":
-        return _set_autopilot(api, req)
+    """Returns the settings of autopilot."""
     request = DCSpecificRequest(**query_options(req, api.config))
 
     def render(out: AutopilotConfig) -> Response:
@@ -110,7 +109,8 @@ def _autopilot_config(body: bytes) -> AutopilotConfig:
     return decode_struct(given | defaults, AutopilotConfig)
 
 
-async def _set_autopilot(api: HttpApi, req: ApiRequest) -> Response:
+async def set_autopilot_configuration(api: HttpApi, req: ApiRequest) -> Response:
+    """Replaces all settings of autopilot."""
     with decode_errors("Bad request: Error parsing autopilot config"):
         config = await api.decode(_autopilot_config, req.request.body)
     cas = req.has("cas")
@@ -130,7 +130,7 @@ async def _set_autopilot(api: HttpApi, req: ApiRequest) -> Response:
 
 
 async def server_health(api: HttpApi, req: ApiRequest) -> Response:
-    """GET /v1/operator/autopilot/health, with status 429 unless all servers are healthy."""
+    """Reports the health of the servers."""
     request = DCSpecificRequest(**query_options(req, api.config))
     out = await api.agent.rpc(methods.OPERATOR_SERVER_HEALTH, request)
     view = {
@@ -142,7 +142,7 @@ async def server_health(api: HttpApi, req: ApiRequest) -> Response:
 
 
 async def autopilot_state(api: HttpApi, req: ApiRequest) -> Response:
-    """GET /v1/operator/autopilot/state, which clients use since Consul 1.10.
+    """Reports the health and the roles of the servers.
 
     It is built from the servers' health, which every server can report, and lacks the nodes'
     metadata.
@@ -175,7 +175,7 @@ def _state(server: ServerHealth) -> dict[str, Any]:
 
 
 async def usage(api: HttpApi, req: ApiRequest) -> Response:
-    """GET /v1/operator/usage. With `?global` it covers all datacenters."""
+    """Counts nodes, services and instances."""
     request = UsageRequest(is_global=req.has("global"), **query_options(req, api.config))
     out = await api.agent.rpc(methods.OPERATOR_USAGE, request)
     found = out.usage or {}
@@ -202,21 +202,28 @@ _HEAD = b"Content-Type: application/x-gzip\r\n"
 """The content type that Go derives from the first bytes."""
 
 
-async def snapshot(api: HttpApi, req: ApiRequest) -> Response:
-    """GET saves and PUT restores a snapshot. With `?stale` any server may save it."""
-    saves = req.request.method == "GET"
-    request = SnapshotRequest(
+async def save_snapshot(api: HttpApi, req: ApiRequest) -> Response:
+    """Returns a snapshot of the servers' state, as a gzipped tar archive."""
+    request = _snapshot_request(api, req, SnapshotOp.SAVE)
+    response, archive = await api.agent.snapshot(request, nothing())
+    return Response(200, head=api.meta(response) + _HEAD, stream=archive)
+
+
+async def restore_snapshot(api: HttpApi, req: ApiRequest) -> Response:
+    """Replaces the whole state of a datacenter by the snapshot in the body."""
+    request = _snapshot_request(api, req, SnapshotOp.RESTORE)
+    _, nothing_more = await api.agent.snapshot(request, _body(req.request))
+    await nothing_more.aclose()
+    return Response(200)
+
+
+def _snapshot_request(api: HttpApi, req: ApiRequest, op: SnapshotOp) -> SnapshotRequest:
+    return SnapshotRequest(
         allow_stale=req.has("stale"),
-        op=SnapshotOp.SAVE if saves else SnapshotOp.RESTORE,
+        op=op,
         force=(req.has("force") and req.first("force") in ("", "1", "true")) or UNSET,
         **api.write_options(req),
     )
-    if not saves:
-        _, nothing_more = await api.agent.snapshot(request, _body(req.request))
-        await nothing_more.aclose()
-        return Response(200)
-    response, archive = await api.agent.snapshot(request, nothing())
-    return Response(200, head=api.meta(response) + _HEAD, stream=archive)
 
 
 async def _body(request: Request) -> AsyncIterator[bytes]:

@@ -31,8 +31,6 @@ from proconsul.rpc import methods
 from proconsul.runtime.time_limit import wait_for_event
 from proconsul.util.goquote import go_quote
 
-KEYRING_METHODS = ("GET", "POST", "PUT", "DELETE")
-_OPERATIONS = {"GET": "list", "POST": "install", "PUT": "use", "DELETE": "remove"}
 RELAY_FACTOR_MAX = 5
 WAIT_S_MAX = 600.0
 _parse_keyring = partial(
@@ -41,14 +39,36 @@ _parse_keyring = partial(
 _DIGITS = re.compile(r"[+-]?[0-9]{1,18}")
 
 
-async def keyring(api: HttpApi, req: ApiRequest) -> Response:
-    """GET, POST, PUT and DELETE /v1/operator/keyring: list, install, use and remove keys."""
-    method = req.request.method
+async def list_keys(api: HttpApi, req: ApiRequest) -> Response:
+    """Lists the gossip keys of all pools."""
+    return api.json(req, [json_view(pool) for pool in await _keyring(api, req, "list")])
+
+
+async def install_key(api: HttpApi, req: ApiRequest) -> Response:
+    """Installs a gossip key on all agents of the federation."""
+    await _keyring(api, req, "install")
+    return Response()
+
+
+async def use_key(api: HttpApi, req: ApiRequest) -> Response:
+    """Makes all agents encrypt with an installed key."""
+    await _keyring(api, req, "use")
+    return Response()
+
+
+async def remove_key(api: HttpApi, req: ApiRequest) -> Response:
+    """Removes a gossip key that is not in use."""
+    await _keyring(api, req, "remove")
+    return Response()
+
+
+async def _keyring(api: HttpApi, req: ApiRequest, operation: str) -> list[KeyringResponse]:
+    """Runs an operation on the keyrings, and returns the response of each pool. Raises `HttpError`."""
     key = ""
     token = ""
     factor = 0
     local_only = False
-    if method != "GET":
+    if operation != "list":
         with decode_errors("Bad request: Request decode failed"):
             key, token, factor, local_only = await api.decode(_parse_keyring, req.request.body)
     if req.first("relay-factor"):
@@ -61,20 +81,19 @@ async def keyring(api: HttpApi, req: ApiRequest) -> Response:
                 f"{go_quote(raw)}: invalid syntax"
             )
         local_only = given
-        if local_only and method != "GET":
+        if local_only and operation != "list":
             raise refused("Invalid use of local-only: local-only can only be set for list requests")
     request = KeyringRequest(
-        operation=_OPERATIONS[method],
+        operation=operation,
         key=key,
         token=api.token(req) or token,
         relay_factor=factor & 0xFF,
-        local_only=local_only and method == "GET",
+        local_only=local_only and operation == "list",
     )
     out = await api.agent.rpc(methods.INTERNAL_KEYRING_OPERATION, request)
     rows = out.responses or []
-    if problem := _problems(rows):
-        raise HttpError(500, problem)
-    return api.json(req, [json_view(row) for row in rows]) if method == "GET" else Response()
+    _require_success(rows)
+    return rows
 
 
 def _relay_factor(raw: str) -> int:
@@ -89,8 +108,8 @@ def _relay_factor(raw: str) -> int:
     return int(raw)
 
 
-def _problems(rows: list[KeyringResponse]) -> str:
-    """Returns all errors as one text, in the format of hashicorp/go-multierror."""
+def _require_success(rows: list[KeyringResponse]) -> None:
+    """Raises `HttpError` with the errors of all pools, in the format of hashicorp/go-multierror."""
     lines: list[str] = []
     for row in rows:
         if row.error:
@@ -99,11 +118,12 @@ def _problems(rows: list[KeyringResponse]) -> str:
             lines += [
                 f"{node}: {message}" for node, message in sorted((row.messages or {}).items())
             ]
-    return multierror(lines) if lines else ""
+    if lines:
+        raise HttpError(500, multierror(lines))
 
 
 async def event_fire(api: HttpApi, req: ApiRequest) -> Response:
-    """PUT /v1/event/fire/:name"""
+    """Gossips an event to the agents of a datacenter."""
     event = FiredEvent(
         id=str(uuid.uuid4()),
         name=req.required_rest("Missing name"),
@@ -128,7 +148,7 @@ async def event_fire(api: HttpApi, req: ApiRequest) -> Response:
 
 
 async def event_list(api: HttpApi, req: ApiRequest) -> Response:
-    """GET /v1/event/list: the events that this agent received. `?index` waits for a change."""
+    """Lists the recent events that this agent received."""
     wait_ns, seen = wait_options(req)
     wait_s = min(wait_ns / 1e9 or WAIT_S_MAX, WAIT_S_MAX)
     name = req.first("name")

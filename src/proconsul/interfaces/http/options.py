@@ -132,7 +132,7 @@ def query_source(req: ApiRequest, config: RuntimeConfig) -> QuerySource:
 
 
 def query_peer(req: ApiRequest) -> str | UnsetType:
-    """Returns the peer, from `?peer`, whose rows are read. The route must be in `WITH_PEERS`."""
+    """Returns the peer, from `?peer`, whose rows are read. The operation must declare it."""
     return req.first("peer") or UNSET
 
 
@@ -152,33 +152,6 @@ def consistency_of(options: Any) -> str:
     return "consistent" if options.require_consistent else "leader"
 
 
-WITHOUT_NAMESPACES = frozenset({
-    "/v1/agent/self", "/v1/agent/version", "/v1/agent/host", "/v1/agent/members", "/v1/agent/metrics",
-    "/v1/agent/maintenance", "/v1/agent/reload", "/v1/agent/join/", "/v1/agent/monitor",
-    "/v1/agent/leave", "/v1/agent/force-leave/", "/v1/agent/token/", "/v1/agent/connect/ca/roots",
-    "/v1/acl/bootstrap", "/v1/acl/replication", "/v1/acl/logout", "/v1/acl/token/self",
-    "/v1/catalog/datacenters",
-    "/v1/catalog/nodes", "/v1/connect/ca/roots", "/v1/connect/ca/configuration",
-    "/v1/coordinate/update", "/v1/coordinate/datacenters", "/v1/coordinate/nodes",
-    "/v1/coordinate/node/", "/v1/event/fire/", "/v1/event/list", "/v1/operator/keyring",
-    "/v1/operator/raft/configuration", "/v1/operator/raft/peer",
-    "/v1/operator/raft/transfer-leader",
-    "/v1/operator/autopilot/configuration", "/v1/operator/autopilot/health",
-    "/v1/operator/autopilot/state", "/v1/operator/usage",
-    "/v1/internal/federation-states", "/v1/internal/federation-states/mesh-gateways",
-    "/v1/internal/federation-state/", "/v1/internal/federation-status",
-    "/v1/status/leader", "/v1/status/peers", "/v1/snapshot",
-})  # fmt: skip
-"""Endpoints about agents and datacenters as a whole, which ignore a namespace."""
-WITH_PEERS = frozenset({
-    "/v1/catalog/nodes", "/v1/catalog/services", "/v1/catalog/service/", "/v1/catalog/connect/",
-    "/v1/catalog/node/", "/v1/catalog/node-services/",
-    "/v1/health/node/", "/v1/health/checks/", "/v1/health/state/", "/v1/health/service/",
-    "/v1/health/connect/",
-    "/v1/internal/ui/node/", "/v1/internal/ui/services", "/v1/internal/ui/exported-services",
-    "/v1/internal/mesh/why",
-})  # fmt: skip
-"""Endpoints that take `?peer`."""
 _PARAMETERS = {
     "ns": "namespace", "partition": "partition", "ap": "partition",
     "sameness-group": "sameness_group", "sg": "sameness_group",
@@ -186,13 +159,15 @@ _PARAMETERS = {
 """Parameters that name a place outside this datacenter, with the fields that mean the same."""
 
 
-def refuse_other_places(req: ApiRequest, pattern: str) -> None:
+def refuse_other_places(
+    req: ApiRequest, pattern: str, *, takes_peer: bool, ignores_namespace: bool
+) -> None:
     """Raises `HttpError` if a request names a namespace, a partition or a peer that the route would ignore.
 
     The request would otherwise read or write something that the client does not mean. A read of all
     namespaces or partitions (`*`) reads the only one.
     """
-    if pattern not in WITH_PEERS and any(req.params.get("peer", ())):
+    if not takes_peer and any(req.params.get("peer", ())):
         raise bad_request(
             f'Bad request: Invalid query parameter: "peer" - {pattern} has no rows of peers: omit it'
         )
@@ -205,7 +180,7 @@ def refuse_other_places(req: ApiRequest, pattern: str) -> None:
         if field := _PARAMETERS.get(name):
             given += [(f'query parameter: "{name}"', field, value) for value in req.params[name]]
     for source, field, value in given:
-        if field == "namespace" and pattern in WITHOUT_NAMESPACES:
+        if field == "namespace" and ignores_namespace:
             continue
         reads_all = value == "*" and req.request.method == "GET"
         if not unsupported.asks_nothing(field, "default" if reads_all else value):

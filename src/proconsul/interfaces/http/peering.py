@@ -29,9 +29,11 @@ from proconsul.util.goquote import go_quote
 T = TypeVar("T")
 R = TypeVar("R", pr.GenerateTokenRequest, pr.EstablishRequest)
 
+_NAME_MISSING = "Must specify a name to fetch."
+
 
 async def generate_token(api: HttpApi, req: ApiRequest) -> Response:
-    """POST /v1/peering/token"""
+    """Creates a peering, and returns the `PeeringToken` for the other cluster."""
     request = await _decode(api, req, pr.GenerateTokenRequest)
     if not request.peer_name:
         raise bad_request(
@@ -42,7 +44,7 @@ async def generate_token(api: HttpApi, req: ApiRequest) -> Response:
 
 
 async def establish(api: HttpApi, req: ApiRequest) -> Response:
-    """POST /v1/peering/establish"""
+    """Connects to the cluster that has generated the token."""
     request = await _decode(api, req, pr.EstablishRequest)
     for field, value in (("PeerName", request.peer_name), ("PeeringToken", request.peering_token)):
         if not value:
@@ -51,14 +53,16 @@ async def establish(api: HttpApi, req: ApiRequest) -> Response:
     return api.json(req, {})
 
 
+async def delete(api: HttpApi, req: ApiRequest) -> Response:
+    """Ends the peer's access."""
+    request = pr.DeleteRequest(name=req.required_rest(_NAME_MISSING), **api.write_options(req))
+    await _if_supported(api.agent.rpc(methods.PEERING_DELETE, request))
+    return Response(200)
+
+
 async def peering(api: HttpApi, req: ApiRequest) -> Response:
-    """GET and DELETE /v1/peering/:name"""
-    if not req.rest:
-        raise bad_request("Must specify a name to fetch.")
-    if req.request.method == "DELETE":
-        request = pr.DeleteRequest(name=req.rest, **api.write_options(req))
-        await _if_supported(api.agent.rpc(methods.PEERING_DELETE, request))
-        return Response(200)
+    """Returns a peering, or 404."""
+    req.required_rest(_NAME_MISSING)
     out = await _if_supported(api.agent.rpc(methods.PEERING_READ, _query(api, req)))
     if out.peering is None:
         raise HttpError(404, f"Peering not found for {go_quote(req.rest)}", api.meta(out))
@@ -66,7 +70,7 @@ async def peering(api: HttpApi, req: ApiRequest) -> Response:
 
 
 async def peerings(api: HttpApi, req: ApiRequest) -> Response:
-    """GET /v1/peerings. Tools call it on every cluster, so it is empty if the servers lack peering."""
+    """Lists the peerings. Tools call it on every cluster, so it is empty if the servers lack peering."""
 
     def render(out: pr.IndexedPeerings) -> Response:
         return api.json(req, Rows(out.peerings or [], _view), api.meta(out))
@@ -80,12 +84,12 @@ async def peerings(api: HttpApi, req: ApiRequest) -> Response:
 
 
 async def exported_services(api: HttpApi, req: ApiRequest) -> Response:
-    """GET /v1/exported-services"""
+    """Lists each `Service` of the config entry `exported-services`, with its `Consumers.Peers`."""
     return await _services(api, req, methods.INTERNAL_LIST_EXPORTS)
 
 
 async def imported_services(api: HttpApi, req: ApiRequest) -> Response:
-    """GET /v1/imported-services"""
+    """Lists each `Service` that has imported instances, with its `SourcePeer`."""
     return await _services(api, req, methods.INTERNAL_LIST_IMPORTS)
 
 

@@ -11,7 +11,7 @@ from proconsul.net.http.message import text_response
 
 
 async def pprof(api: HttpApi, req: ApiRequest) -> Response:
-    """GET /debug/pprof/:what needs `enable_debug` or ACLs, and the permission `operator:read`."""
+    """Returns a profile. It needs `enable_debug` or ACLs, and the permission `operator:read`."""
     if not api.config.enable_debug and not api.config.acl.enabled:
         return text_response(401, AclDisabledError.MESSAGE)
     if not (await api.agent.access.authorizer(api.token(req))).operator_read():

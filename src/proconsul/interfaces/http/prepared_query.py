@@ -18,6 +18,7 @@ from proconsul.interfaces.http.json_body import Rows
 from proconsul.interfaces.http.options import consistency_of, query_options, query_source
 from proconsul.interfaces.http.query import ApiRequest, parse_bool
 from proconsul.interfaces.http.responses import meta_view
+from proconsul.interfaces.http.shapes.common import WrittenID
 from proconsul.interfaces.http.wan_view import view_for
 from proconsul.net.http import Response
 from proconsul.reads.agent_cache.types import PREPARED_QUERY
@@ -26,14 +27,10 @@ from proconsul.rpc.table import Method, QueryT, ResultT
 from proconsul.util.goquote import go_quote
 
 _INTEGER = re.compile(r"[+-]?\d{1,18}")
-EXECUTE = "/execute"
-EXPLAIN = "/explain"
 
 
-def general(api: HttpApi, req: ApiRequest) -> HandlerResult:
-    """POST and GET /v1/query: create one, list all."""
-    if req.request.method == "POST":
-        return _create(api, req)
+def list_all(api: HttpApi, req: ApiRequest) -> HandlerResult:
+    """Lists the prepared queries."""
     request = DCSpecificRequest(**query_options(req, api.config))
 
     def render(out: q.IndexedPreparedQueries) -> Response:
@@ -42,31 +39,23 @@ def general(api: HttpApi, req: ApiRequest) -> HandlerResult:
     return api.query(methods.PREPARED_QUERY_LIST, request, render)
 
 
-async def specific(api: HttpApi, req: ApiRequest) -> Response:
-    """Handles everything below /v1/query/. Which methods are allowed depends on the path."""
-    method = req.request.method
-    run = _execute if req.path.endswith(EXECUTE) else None
-    run = _explain if req.path.endswith(EXPLAIN) else run
-    allowed = b"GET" if run is not None else b"GET,PUT,DELETE"
-    if method == "OPTIONS":
-        return api.json(req, {}, b"Allow: OPTIONS," + allowed + b"\r\n")
-    if method not in allowed.decode().split(","):
-        raise HttpError(405, f"method {method} not allowed", b"Allow: " + allowed + b"\r\n")
-    if run is not None:
-        return await run(api, req, req.rest.removesuffix(EXECUTE).removesuffix(EXPLAIN))
-    if method == "GET":
-        return await _get(api, req)
-    op = q.UPDATE if method == "PUT" else q.DELETE
-    query = q.PreparedQuery()
-    if op == q.UPDATE and req.request.body:
-        query = await decode_body(api, req, q.PreparedQuery)
-    await _apply(api, req, op, replace(query, id=req.rest))
+async def update(api: HttpApi, req: ApiRequest) -> Response:
+    """Replaces a prepared query."""
+    query = await decode_body(api, req, q.PreparedQuery) if req.request.body else q.PreparedQuery()
+    await _apply(api, req, q.UPDATE, replace(query, id=req.rest))
     return Response(200)
 
 
-async def _create(api: HttpApi, req: ApiRequest) -> Response:
+async def delete(api: HttpApi, req: ApiRequest) -> Response:
+    """Deletes a prepared query."""
+    await _apply(api, req, q.DELETE, q.PreparedQuery(id=req.rest))
+    return Response(200)
+
+
+async def create(api: HttpApi, req: ApiRequest) -> Response:
+    """Creates a prepared query, which is a stored search for healthy instances."""
     query = await decode_body(api, req, q.PreparedQuery)
-    return api.json(req, {"ID": await _apply(api, req, q.CREATE, query)})
+    return api.json(req, WrittenID(await _apply(api, req, q.CREATE, query)))
 
 
 async def _apply(api: HttpApi, req: ApiRequest, op: str, query: q.PreparedQuery) -> str:
@@ -74,15 +63,17 @@ async def _apply(api: HttpApi, req: ApiRequest, op: str, query: q.PreparedQuery)
     return await api.agent.rpc(methods.PREPARED_QUERY_APPLY, request)
 
 
-async def _get(api: HttpApi, req: ApiRequest) -> Response:
+async def get(api: HttpApi, req: ApiRequest) -> Response:
+    """Returns a list with one prepared query."""
     options = query_options(req, api.config)
     request = q.PreparedQuerySpecificRequest(query_id=req.rest, **options)
     out = await _query(api, methods.PREPARED_QUERY_GET, request)
     return api.json(req, [json_view(query) for query in out.queries or ()], api.meta(out, request))
 
 
-async def _execute(api: HttpApi, req: ApiRequest, name: str) -> Response:
-    request = _request(api, req, name)
+async def execute(api: HttpApi, req: ApiRequest) -> Response:
+    """Runs a prepared query, by its name or ID."""
+    request = _request(api, req)
     if raw := req.first("connect"):
         connect = parse_bool(raw)
         if connect is None:
@@ -112,8 +103,9 @@ async def _execute(api: HttpApi, req: ApiRequest, name: str) -> Response:
     return await complete(render(await _query(api, methods.PREPARED_QUERY_EXECUTE, request)))
 
 
-async def _explain(api: HttpApi, req: ApiRequest, name: str) -> Response:
-    request = _request(api, req, name)
+async def explain(api: HttpApi, req: ApiRequest) -> Response:
+    """Returns the `Query` that a name would run, with its template filled in."""
+    request = _request(api, req)
     out = await _query(api, methods.PREPARED_QUERY_EXPLAIN, request)
     body = {"Query": json_view(out.query), **meta_view(out, consistency_of(request))}
     return api.json(req, body, api.meta(out, request))
@@ -126,7 +118,7 @@ async def _query(api: HttpApi, method: Method[QueryT, ResultT], request: QueryT)
         raise HttpError(404, str(error)) from None
 
 
-def _request(api: HttpApi, req: ApiRequest, name: str) -> q.PreparedQueryExecuteRequest:
+def _request(api: HttpApi, req: ApiRequest) -> q.PreparedQueryExecuteRequest:
     config = api.config
     source = query_source(req, config)
     options = query_options(req, config)
@@ -138,7 +130,7 @@ def _request(api: HttpApi, req: ApiRequest, name: str) -> q.PreparedQueryExecute
             )
         limit = int(raw)
     return q.PreparedQueryExecuteRequest(
-        query_id_or_name=name,
+        query_id_or_name=req.rest,
         limit=limit,
         source=source,
         agent=QuerySource(datacenter=config.datacenter, node=config.node_name),

@@ -22,13 +22,21 @@ from proconsul.net.http import Response
 from proconsul.rpc import methods
 
 
+async def plan_promotion(api: HttpApi, req: ApiRequest) -> Response:
+    """Plans the promotion of a datacenter, and changes nothing."""
+    return await _promote(api, req, dry_run=True)
+
+
 async def promote(api: HttpApi, req: ApiRequest) -> Response:
-    """GET /v1/operator/federation/promote/:dc returns the plan. PUT carries it out, or fails with 409."""
+    """Makes a datacenter the primary."""
+    return await _promote(api, req, dry_run=False)
+
+
+async def _promote(api: HttpApi, req: ApiRequest, *, dry_run: bool) -> Response:
     target = req.required_rest("Missing datacenter name").lower()
     force = parse_bool(req.first("force") or "true") if req.has("force") else False
     if force is None or req.has("dry-run"):
         raise bad_request("The only parameter is force=true or force=false. For a dry run, use GET")
-    dry_run = req.request.method != "PUT"
     request = PromoteRequest(target=target, force=force, dry_run=dry_run, token=api.token(req))
     try:
         plan = await api.agent.rpc(methods.FEDERATION_PROMOTE, request)
@@ -41,18 +49,22 @@ async def promote(api: HttpApi, req: ApiRequest) -> Response:
 
 
 async def primary(api: HttpApi, req: ApiRequest) -> Response:
-    """GET /v1/operator/federation/primary"""
+    """Says which datacenter is the primary."""
     request = DCSpecificRequest(**api.write_options(req))
     return api.json(req, to_builtins(await api.agent.rpc(methods.FEDERATION_PRIMARY, request)))
 
 
 async def conflicts(api: HttpApi, req: ApiRequest) -> Response:
-    """GET and DELETE /v1/operator/federation/conflicts"""
+    """Lists what a promotion replaced."""
     request = DCSpecificRequest(**api.write_options(req))
-    if req.request.method == "DELETE":
-        return api.json(req, await api.agent.rpc(methods.FEDERATION_DISCARD_CONFLICTS, request))
     found = await api.agent.rpc(methods.FEDERATION_CONFLICTS, request)
     return api.json(req, Rows(found, _view))
+
+
+async def discard_conflicts(api: HttpApi, req: ApiRequest) -> Response:
+    """Discards the saved conflicts."""
+    request = DCSpecificRequest(**api.write_options(req))
+    return api.json(req, await api.agent.rpc(methods.FEDERATION_DISCARD_CONFLICTS, request))
 
 
 def _view(conflict: Conflict) -> dict[str, Any]:

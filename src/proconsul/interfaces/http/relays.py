@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from collections.abc import Awaitable
+
 import msgspec
 
 from proconsul.domain.base import GoStruct, prepared
@@ -11,25 +13,37 @@ from proconsul.domain.federation.topology import RelaysRequest, RelaysResponse, 
 from proconsul.interfaces.http.api import HttpApi
 from proconsul.interfaces.http.errors import HttpError, bad_request
 from proconsul.interfaces.http.query import ApiRequest
+from proconsul.interfaces.http.shapes.operator import RelayTopology
 from proconsul.net.http import Response
 from proconsul.rpc import methods
 
 BODY_BYTES_MAX = 8192
 
 
-class _Body(GoStruct, frozen=True, gc=False, forbid_unknown_fields=True):
+class RelaysChange(GoStruct, frozen=True, gc=False, forbid_unknown_fields=True):
     relays: tuple[str, ...] | None = None
     add_spokes: tuple[str, ...] = ()
     remove_spokes: tuple[str, ...] = ()
 
 
-async def relays(api: HttpApi, req: ApiRequest) -> Response:
-    """/v1/operator/federation/relays: GET returns this datacenter's copy, and PUT changes the primary's."""
+async def read(api: HttpApi, req: ApiRequest) -> Response:
+    """Returns the `Relays` and `Spokes` as this datacenter knows them."""
+    return await _respond(api, req, _read(api, req))
+
+
+async def change(api: HttpApi, req: ApiRequest) -> Response:
+    """Changes the relays and spokes in the primary."""
+    return await _respond(api, req, _change(api, req))
+
+
+async def _respond(
+    api: HttpApi, req: ApiRequest, call: Awaitable[Topology | RelaysResponse]
+) -> Response:
     try:
-        found = await (_change if req.request.method == "PUT" else _read)(api, req)
+        found = await call
     except UnknownMethodError:
         raise HttpError(409, "The servers know no relays: first upgrade them") from None
-    return api.json(req, {"Relays": list(found.relays), "Spokes": list(found.spokes)})
+    return api.json(req, RelayTopology(list(found.relays), list(found.spokes)))
 
 
 async def _read(api: HttpApi, req: ApiRequest) -> Topology | RelaysResponse:
@@ -41,7 +55,7 @@ async def _change(api: HttpApi, req: ApiRequest) -> Topology | RelaysResponse:
     if len(req.request.body) > BODY_BYTES_MAX:
         raise HttpError(413, f"The request may have at most {BODY_BYTES_MAX} bytes")
     try:
-        body = msgspec.json.decode(req.request.body, type=prepared(_Body))
+        body = msgspec.json.decode(req.request.body, type=prepared(RelaysChange))
     except (msgspec.DecodeError, ValueError) as error:
         raise bad_request(f"Invalid relays: {error}") from None
     request = RelaysRequest(token=api.token(req), **msgspec.structs.asdict(body))

@@ -31,6 +31,7 @@ from proconsul.interfaces.http.errors import HttpError, bad_request, decode_erro
 from proconsul.interfaces.http.json_body import Rows
 from proconsul.interfaces.http.options import query_options
 from proconsul.interfaces.http.query import ApiRequest
+from proconsul.interfaces.http.shapes.common import WrittenID
 from proconsul.net.http import Response
 from proconsul.rpc import methods
 from proconsul.rpc.table import Method, QueryT
@@ -45,7 +46,7 @@ _NAMES = {field.encode_name.lower() for field in _FIELDS}
 
 
 async def create(api: HttpApi, req: ApiRequest) -> Response:
-    """PUT /v1/session/create: by default, a session that lasts while this node is alive.
+    """Creates a session, which by default lasts while this node is alive.
 
     Another datacenter does not have this node, or has a different one of the same name.
     """
@@ -63,7 +64,7 @@ async def create(api: HttpApi, req: ApiRequest) -> Response:
     if is_remote and not session.node:
         session = await _held_by_ttl(api, session, write)
     request = SessionRequest(op=SESSION_CREATE, session=_checks_fixed(session), **write)
-    return api.json(req, {"ID": await api.agent.rpc(methods.SESSION_APPLY, request)})
+    return api.json(req, WrittenID(await api.agent.rpc(methods.SESSION_APPLY, request)))
 
 
 async def _held_by_ttl(api: HttpApi, session: Session, where: dict[str, Any]) -> Session:
@@ -126,7 +127,7 @@ def _checks_fixed(session: Session) -> Session:
 
 
 async def destroy(api: HttpApi, req: ApiRequest) -> Response:
-    """PUT /v1/session/destroy/:id"""
+    """Ends a session, and releases or deletes its keys."""
     session = Session(id=req.required_rest("Missing session"))
     request = SessionRequest(op=SESSION_DESTROY, session=session, **api.write_options(req))
     await api.agent.rpc(methods.SESSION_APPLY, request)
@@ -134,7 +135,7 @@ async def destroy(api: HttpApi, req: ApiRequest) -> Response:
 
 
 async def renew(api: HttpApi, req: ApiRequest) -> Response:
-    """PUT /v1/session/renew/:id"""
+    """Restarts the TTL of a session."""
     request = _specific(api, req)
     out = await api.agent.rpc(methods.SESSION_RENEW, request)
     if out.sessions is None:
@@ -143,18 +144,18 @@ async def renew(api: HttpApi, req: ApiRequest) -> Response:
 
 
 def info(api: HttpApi, req: ApiRequest) -> HandlerResult:
-    """GET /v1/session/info/:id"""
+    """Returns a list with one session, or an empty one."""
     return _listed(api, req, methods.SESSION_GET, _specific(api, req))
 
 
 def every(api: HttpApi, req: ApiRequest) -> HandlerResult:
-    """GET /v1/session/list"""
+    """Lists all sessions."""
     request = SessionSpecificRequest(**query_options(req, api.config))
     return _listed(api, req, methods.SESSION_LIST, request)
 
 
 def node(api: HttpApi, req: ApiRequest) -> HandlerResult:
-    """GET /v1/session/node/:node"""
+    """Lists the sessions of a node."""
     options = query_options(req, api.config)
     request = NodeSpecificRequest(node=req.required_rest("Missing node name"), **options)
     return _listed(api, req, methods.SESSION_NODE_SESSIONS, request)

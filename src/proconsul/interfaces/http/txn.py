@@ -87,7 +87,7 @@ class ApiTxnOp(GoStruct, frozen=True, gc=False):
 
 
 async def txn(api: HttpApi, req: ApiRequest) -> Response:
-    """PUT /v1/txn"""
+    """Applies a list of up to 128 operations atomically."""
     ops, writing = await _operations(api, req)
     if writing:
         request = TxnRequest(datacenter=api.datacenter(req), ops=ops, token=api.token(req))

@@ -24,9 +24,10 @@ from proconsul.domain.options import (
     ServiceSpecificRequest,
 )
 from proconsul.interfaces.http.api import HttpApi
-from proconsul.interfaces.http.json_body import Rows, lists_as_rows
+from proconsul.interfaces.http.json_body import Rows, lists_as_rows, report_as_rows
 from proconsul.interfaces.http.options import query_options, query_peer, wait_options
 from proconsul.interfaces.http.query import ApiRequest
+from proconsul.interfaces.http.shapes.overviews import ConsoleInfo
 from proconsul.net.http import Response
 from proconsul.rpc import methods
 from proconsul.rpc.blocking import wait_s
@@ -40,8 +41,15 @@ EXTERNAL_SOURCE = "external-source"
 """The key of an instance's metadata that tells from which system it was synchronised."""
 
 
+def console(api: HttpApi, req: ApiRequest) -> Response:
+    """Returns the facts that the console needs at its start. Like the datacenters, they need no token."""
+    own = api.config.datacenter
+    primary = api.config.identity.primary_datacenter or own
+    return api.json(req, ConsoleInfo(own, primary, api.config.ui_metrics.has_prometheus))
+
+
 async def nodes(api: HttpApi, req: ApiRequest) -> Response:
-    """GET /v1/internal/ui/nodes: ours, and then those of all peers."""
+    """Lists the nodes, each with its `Services` and `Checks`."""
     request = DCSpecificRequest(peer_name="", **query_options(req, api.config))
     out = await query_any_server(api, methods.INTERNAL_NODE_DUMP, request)
     return api.json(
@@ -50,7 +58,7 @@ async def nodes(api: HttpApi, req: ApiRequest) -> Response:
 
 
 async def node(api: HttpApi, req: ApiRequest) -> Response:
-    """GET /v1/internal/ui/node/:node"""
+    """Returns one node with its `Services` and `Checks`, or 404."""
     options = query_options(req, api.config)
     request = NodeSpecificRequest(
         node=req.required_rest("Missing node name"), peer_name=query_peer(req), **options
@@ -68,7 +76,7 @@ def _node(row: NodeInfo) -> dict[str, Any]:
 
 
 async def services(api: HttpApi, req: ApiRequest) -> Response:
-    """GET /v1/internal/ui/services: those of `?peer`, or ours and those of all peers."""
+    """Summarises each service."""
     request = ServiceDumpRequest(peer_name=req.first("peer"), **query_options(req, api.config))
     out = await query_any_server(api, methods.INTERNAL_SERVICE_DUMP, request)
     rows = await run_steps(_summarised([*(out.nodes or ()), *(out.imported_nodes or ())], {}))
@@ -76,7 +84,7 @@ async def services(api: HttpApi, req: ApiRequest) -> Response:
 
 
 async def exported_services(api: HttpApi, req: ApiRequest) -> Response:
-    """GET /v1/internal/ui/exported-services: the names of our services that `?peer` may call."""
+    """Lists the services that are exported to one peer, each with its `Name`."""
     request = ServiceDumpRequest(peer_name=query_peer(req), **query_options(req, api.config))
     out = await query_any_server(api, methods.INTERNAL_EXPORTED_TO_PEER, request)
 
@@ -87,22 +95,24 @@ async def exported_services(api: HttpApi, req: ApiRequest) -> Response:
 
 
 async def services_everywhere(api: HttpApi, req: ApiRequest) -> Response:
-    """GET /v1/internal/federation/services, which Consul lacks (docs/reference/all-datacenters.md)."""
+    """Lists the services of all datacenters."""
     wait_ns, seen = wait_options(req)
     waiting_s = wait_s(wait_ns, BlockingLimits(), random.SystemRandom())
     token = api.token(req) if api.config.acl.enabled else ""
     authorizer = await api.agent.access.authorizer(token)
     await load("proconsul.diagnostics.inventory.service_list")
+    from proconsul.diagnostics.inventory.service_list import FederatedServices
+
     listing = await api.service_lists.get(token, authorizer, seen, waiting_s)
     # The token may have lost permissions during the wait.
     if (present := await api.agent.access.authorizer(token)) is not authorizer:
         listing = await api.service_lists.get(token, present, 0, 0)
-    tree = {"Datacenters": listing.datacenters, "Services": Rows(listing.services)}
+    tree = report_as_rows(FederatedServices(listing.datacenters, listing.services))
     return api.json(req, tree, b"X-Consul-Index: %d\r\n" % listing.version)
 
 
 async def gateway_services(api: HttpApi, req: ApiRequest) -> Response:
-    """GET /v1/internal/ui/gateway-services-nodes/:gateway
+    """Summarises the services behind a gateway.
 
     It shows also under which addresses an ingress gateway offers the services.
     """

@@ -19,7 +19,7 @@ from proconsul.runtime.scheduler import run_steps
 
 
 async def catalog_overview(api: HttpApi, req: ApiRequest) -> Response:
-    """GET /v1/internal/ui/catalog-overview: counts the visible nodes, instances and checks by health."""
+    """Counts nodes, instances and checks by their health."""
     request = DCSpecificRequest(**query_options(req, api.config))
     out = await query_any_server(api, methods.INTERNAL_NODE_DUMP, request)
     return api.json(
@@ -28,7 +28,7 @@ async def catalog_overview(api: HttpApi, req: ApiRequest) -> Response:
 
 
 async def gateway_intentions(api: HttpApi, req: ApiRequest) -> Response:
-    """GET /v1/internal/ui/gateway-intentions/:gateway: those for the services behind it."""
+    """Lists the intentions for the services behind a gateway."""
     name = req.required_rest("Missing gateway name")
     options = query_options(req, api.config)
     out = await intentions_behind(partial(query_any_server, api), name, options)
@@ -36,7 +36,7 @@ async def gateway_intentions(api: HttpApi, req: ApiRequest) -> Response:
 
 
 async def service_topology(api: HttpApi, req: ApiRequest) -> Response:
-    """GET /v1/internal/ui/service-topology/:service: its neighbours by upstreams and intentions."""
+    """Returns the `Upstreams` and `Downstreams` of a service, from registrations and intentions."""
     name = req.required_rest("Missing service name")
     options = query_options(req, api.config)
     default = api.agent.core.acl.settings.allows_calls_by_default

@@ -13,7 +13,7 @@ from proconsul.rpc import methods
 
 
 async def assign(api: HttpApi, req: ApiRequest) -> Response:
-    """PUT /v1/internal/service-virtual-ip"""
+    """Replaces the additional virtual IPs of a service, for transparent proxies."""
     given = await decode_body(api, req, ManualVIPsRequest)
     request = replace(given, **api.write_options(req))
     out = await api.agent.rpc(methods.INTERNAL_ASSIGN_VIRTUAL_IPS, request)

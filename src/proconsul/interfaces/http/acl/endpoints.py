@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Coroutine
+from collections.abc import Callable
 from typing import Any, TypeVar
 
 from msgspec.structs import replace
@@ -12,7 +12,7 @@ from proconsul.domain.acl import types as t
 from proconsul.domain.acl.rules import RulesError
 from proconsul.domain.codec.json_view import json_view
 from proconsul.domain.error_decoder import AclRowMissingError
-from proconsul.domain.errors import AclDisabledError, AclNotFoundError, BootstrapClosedError
+from proconsul.domain.errors import AclNotFoundError, BootstrapClosedError
 from proconsul.domain.options import DCSpecificRequest
 from proconsul.interfaces.http.acl import bodies
 from proconsul.interfaces.http.api import HttpApi
@@ -29,18 +29,11 @@ from proconsul.runtime.workers import compute
 from proconsul.util.errors import ProconsulError
 
 R = TypeVar("R")
-AsyncHandler = Callable[[HttpApi, ApiRequest], Coroutine[Any, Any, Response]]
 
 
-def with_acls(handler: AsyncHandler) -> AsyncHandler:
-    """Returns a handler that answers 401 while ACLs are disabled."""
-
-    async def guarded(api: HttpApi, req: ApiRequest) -> Response:
-        if not api.config.acl.enabled:
-            return text_response(401, AclDisabledError.MESSAGE)
-        return await handler(api, req)
-
-    return guarded
+def required_id(req: ApiRequest, noun: str) -> str:
+    """Returns the ID or name in the path. Raises `HttpError` with the `noun` if it is empty."""
+    return req.required_rest(f"Bad request: Missing {noun}")
 
 
 async def decoded(api: HttpApi, read: Callable[[bytes], R], req: ApiRequest, noun: str) -> R:
@@ -99,7 +92,7 @@ def acl_write_options(api: HttpApi, req: ApiRequest) -> dict[str, str]:
 
 
 async def bootstrap(api: HttpApi, req: ApiRequest) -> Response:
-    """PUT /v1/acl/bootstrap creates the first management token. The body may choose its secret."""
+    """Creates the first management token, and returns it."""
     given = await decoded(api, bodies.read_bootstrap, req, "Request")
     request = r.ACLBootstrapRequest(
         datacenter=api.config.datacenter, bootstrap_secret=given.bootstrap_secret
@@ -112,7 +105,7 @@ async def bootstrap(api: HttpApi, req: ApiRequest) -> Response:
 
 
 async def replication(api: HttpApi, req: ApiRequest) -> Response:
-    """GET /v1/acl/replication"""
+    """Reports how a secondary copies ACLs."""
     request = DCSpecificRequest(**query_options(req, api.config))
     status = await api.agent.rpc(methods.ACL_REPLICATION_STATUS, request)
     return api.json(req, json_view(status))
@@ -122,7 +115,7 @@ async def replication(api: HttpApi, req: ApiRequest) -> Response:
 
 
 async def policies(api: HttpApi, req: ApiRequest) -> Response:
-    """GET /v1/acl/policies"""
+    """Lists the policies."""
     request = r.ACLPolicyListRequest(include_unstored=True, **query_options(req, api.config))
     out = await call_acl(api, methods.ACL_POLICY_LIST, request)
     rows = Rows(out.policies or (), json_view)
@@ -130,7 +123,7 @@ async def policies(api: HttpApi, req: ApiRequest) -> Response:
 
 
 async def create_policy(api: HttpApi, req: ApiRequest) -> Response:
-    """PUT /v1/acl/policy"""
+    """Creates a policy, and returns it."""
     row = await decoded(api, bodies.read_policy, req, "Policy")
     if row.id:
         raise refused("Cannot specify the ID when creating a new policy")
@@ -138,24 +131,28 @@ async def create_policy(api: HttpApi, req: ApiRequest) -> Response:
 
 
 async def policy(api: HttpApi, req: ApiRequest) -> Response:
-    """/v1/acl/policy/:id"""
-    method = req.request.method
-    policy_id = req.rest
-    if method == "PUT":
-        row = await decoded(api, bodies.read_policy, req, "Policy")
-        if row.id not in ("", policy_id):
-            raise refused("Policy ID in URL and payload do not match")
-        return await _set_policy(api, req, replace(row, id=policy_id))
-    if not policy_id:
-        raise refused("Missing policy ID")
-    if method == "DELETE":
-        gone = r.ACLPolicyDeleteRequest(policy_id=policy_id, **acl_write_options(api, req))
-        return await delete_row(api, req, methods.ACL_POLICY_DELETE, gone, "policy")
-    return await _read_policy(api, req, policy_id=policy_id)
+    """Returns a policy, or 404."""
+    return await _read_policy(api, req, policy_id=required_id(req, "policy ID"))
+
+
+async def update_policy(api: HttpApi, req: ApiRequest) -> Response:
+    """Replaces a policy, and returns it."""
+    row = await decoded(api, bodies.read_policy, req, "Policy")
+    if row.id not in ("", req.rest):
+        raise refused("Policy ID in URL and payload do not match")
+    return await _set_policy(api, req, replace(row, id=req.rest))
+
+
+async def delete_policy(api: HttpApi, req: ApiRequest) -> Response:
+    """Deletes a policy."""
+    request = r.ACLPolicyDeleteRequest(
+        policy_id=required_id(req, "policy ID"), **acl_write_options(api, req)
+    )
+    return await delete_row(api, req, methods.ACL_POLICY_DELETE, request, noun="policy")
 
 
 async def policy_by_name(api: HttpApi, req: ApiRequest) -> Response:
-    """GET /v1/acl/policy/name/:name"""
+    """Returns a policy by its name, or 404."""
     if not req.rest:
         raise refused("Missing policy Name")
     return await _read_policy(api, req, policy_name=req.rest)
@@ -179,28 +176,27 @@ async def _set_policy(api: HttpApi, req: ApiRequest, row: t.ACLPolicy) -> Respon
 
 
 async def roles(api: HttpApi, req: ApiRequest) -> Response:
-    """GET /v1/acl/roles"""
+    """Lists the roles."""
     request = r.ACLRoleListRequest(policy=req.first("policy"), **query_options(req, api.config))
     out = await call_acl(api, methods.ACL_ROLE_LIST, request)
     return api.json(req, Rows(out.roles or (), json_view), api.meta(out))
 
 
 async def role(api: HttpApi, req: ApiRequest) -> Response:
-    """/v1/acl/role/:id"""
-    method = req.request.method
-    role_id = req.rest
-    if method == "PUT":
-        return await set_role(api, req)
-    if not role_id:
-        raise refused("Missing role ID")
-    if method == "DELETE":
-        gone = r.ACLRoleDeleteRequest(role_id=role_id, **acl_write_options(api, req))
-        return await delete_row(api, req, methods.ACL_ROLE_DELETE, gone, "role")
-    return await _read_role(api, req, role_id=role_id)
+    """Returns a role, or 404."""
+    return await _read_role(api, req, role_id=required_id(req, "role ID"))
+
+
+async def delete_role(api: HttpApi, req: ApiRequest) -> Response:
+    """Deletes a role."""
+    request = r.ACLRoleDeleteRequest(
+        role_id=required_id(req, "role ID"), **acl_write_options(api, req)
+    )
+    return await delete_row(api, req, methods.ACL_ROLE_DELETE, request, noun="role")
 
 
 async def role_by_name(api: HttpApi, req: ApiRequest) -> Response:
-    """GET /v1/acl/role/name/:name"""
+    """Returns a role by its name, or 404."""
     if not req.rest:
         raise refused("Missing role Name")
     return await _read_role(api, req, role_name=req.rest)
@@ -215,7 +211,7 @@ async def _read_role(api: HttpApi, req: ApiRequest, **selector: Any) -> Response
 
 
 async def set_role(api: HttpApi, req: ApiRequest) -> Response:
-    """PUT /v1/acl/role, with an ID for an update"""
+    """Creates a role, or replaces the one with the ID in the path."""
     row = await decoded(api, bodies.read_role, req, "Role")
     if row.id not in ("", req.rest):
         raise refused("Role ID in URL and payload do not match")
@@ -229,7 +225,7 @@ async def set_role(api: HttpApi, req: ApiRequest) -> Response:
 
 
 async def translate_rules(api: HttpApi, req: ApiRequest) -> Response:
-    """POST /v1/acl/rules/translate converts rules from before Consul 1.4 to the present syntax."""
+    """Converts legacy rules to the present syntax."""
     (await api.agent.access.authorizer(api.token(req))).require("acl:read")
     from proconsul.domain.acl.translate import translate_legacy_rules
 
@@ -239,7 +235,7 @@ async def translate_rules(api: HttpApi, req: ApiRequest) -> Response:
 
 
 async def translate_token(api: HttpApi, req: ApiRequest) -> Response:
-    """GET /v1/acl/rules/translate/:accessor does the same with the rules of a legacy token."""
+    """Returns the rules of a legacy token in the present syntax."""
     if not req.rest:
         raise refused("Missing token ID")
     options = query_options(req, api.config) | {"min_query_index": 0}

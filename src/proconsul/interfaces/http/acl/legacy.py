@@ -24,18 +24,19 @@ from proconsul.interfaces.http.errors import HttpError, bad_request, decode_erro
 from proconsul.interfaces.http.json_body import Rows
 from proconsul.interfaces.http.options import query_options
 from proconsul.interfaces.http.query import ApiRequest
+from proconsul.interfaces.http.shapes.common import WrittenID
 from proconsul.net.http import Response
 from proconsul.rpc import methods
 from proconsul.util.goquote import go_quote
 
 
 async def create(api: HttpApi, req: ApiRequest) -> Response:
-    """PUT /v1/acl/create"""
+    """Creates a legacy token, as clients before Consul 1.4 do."""
     return await _set(api, req, await _body(api, req))
 
 
 async def update(api: HttpApi, req: ApiRequest) -> Response:
-    """PUT /v1/acl/update"""
+    """Replaces a legacy token."""
     acl = await _body(api, req)
     if not acl.id:
         raise bad_request("ACL ID must be set")
@@ -49,11 +50,11 @@ async def _body(api: HttpApi, req: ApiRequest) -> ACL:
 
 async def _set(api: HttpApi, req: ApiRequest, acl: ACL) -> Response:
     request = r.ACLRequest(op="set", acl=acl, **_primary(api), token=api.token(req))
-    return api.json(req, {"ID": await api.agent.rpc(methods.ACL_APPLY, request)})
+    return api.json(req, WrittenID(await api.agent.rpc(methods.ACL_APPLY, request)))
 
 
 async def destroy(api: HttpApi, req: ApiRequest) -> Response:
-    """PUT /v1/acl/destroy/:secret"""
+    """Deletes a legacy token."""
     acl = ACL(id=req.required_rest("Missing ACL"))
     request = r.ACLRequest(op="delete", acl=acl, **_primary(api), token=api.token(req))
     await api.agent.rpc(methods.ACL_APPLY, request)
@@ -61,23 +62,23 @@ async def destroy(api: HttpApi, req: ApiRequest) -> Response:
 
 
 async def info(api: HttpApi, req: ApiRequest) -> Response:
-    """GET /v1/acl/info/:secret"""
+    """Returns a list with one legacy token, or an empty one."""
     out = await _get(api, req)
     return api.json(req, [json_view(acl) for acl in out.acls or ()], api.meta(out))
 
 
 async def clone(api: HttpApi, req: ApiRequest) -> Response:
-    """PUT /v1/acl/clone/:secret"""
+    """Copies a legacy token."""
     out = await _get(api, req)
     if not out.acls:
         raise HttpError(403, PermissionDeniedError.MESSAGE, api.meta(out))
     copy = replace(out.acls[0], id="")
     request = r.ACLRequest(op="set", acl=copy, **_primary(api), token=api.token(req))
-    return api.json(req, {"ID": await call_acl(api, methods.ACL_APPLY, request)}, api.meta(out))
+    return api.json(req, WrittenID(await call_acl(api, methods.ACL_APPLY, request)), api.meta(out))
 
 
 async def every(api: HttpApi, req: ApiRequest) -> Response:
-    """GET /v1/acl/list"""
+    """Lists the legacy tokens, with their secrets."""
     request = DCSpecificRequest(**_options(api, req))
     out = await call_acl(api, methods.ACL_LIST, request)
     return api.json(req, Rows(out.acls or (), json_view), api.meta(out))
@@ -97,7 +98,7 @@ def _primary(api: HttpApi) -> dict[str, str]:
 
 
 async def agent_token(api: HttpApi, req: ApiRequest) -> Response:
-    """PUT /v1/agent/token/:kind"""
+    """Replaces one of the agent's own tokens."""
     (await api.agent.access.authorizer(api.token(req))).require("agent:write", api.config.node_name)
     with decode_errors("Request decode failed"):
         read = partial(parse_fields, go_type="api.AgentToken", token="")

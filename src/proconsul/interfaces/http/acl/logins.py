@@ -10,7 +10,13 @@ from proconsul.domain.acl import requests as r
 from proconsul.domain.acl import types as t
 from proconsul.domain.api.json_decode import decode_json
 from proconsul.domain.codec.json_view import json_view
-from proconsul.interfaces.http.acl.endpoints import call_acl, decoded, delete_row, not_found
+from proconsul.interfaces.http.acl.endpoints import (
+    call_acl,
+    decoded,
+    delete_row,
+    not_found,
+    required_id,
+)
 from proconsul.interfaces.http.api import HttpApi
 from proconsul.interfaces.http.errors import HttpError, decode_errors, refused
 from proconsul.interfaces.http.json_body import Rows
@@ -21,7 +27,7 @@ from proconsul.rpc import methods
 
 
 async def login(api: HttpApi, req: ApiRequest) -> Response:
-    """POST /v1/acl/login"""
+    """Exchanges a JWT for a token, and returns it."""
     with decode_errors("Bad request: Failed to decode request body"):
         auth = await api.decode(partial(decode_json, type_=r.ACLLoginParams), req.request.body)
     request = r.ACLLoginRequest(datacenter=api.datacenter(req), auth=auth)
@@ -30,7 +36,7 @@ async def login(api: HttpApi, req: ApiRequest) -> Response:
 
 
 async def logout(api: HttpApi, req: ApiRequest) -> Response:
-    """POST /v1/acl/logout"""
+    """Deletes the token of the request, which must come from a login."""
     if not api.token(req):
         raise HttpError(401, "Supplied token does not exist")
     await api.agent.rpc(methods.ACL_LOGOUT, r.ACLLogoutRequest(**api.write_options(req)))
@@ -38,7 +44,7 @@ async def logout(api: HttpApi, req: ApiRequest) -> Response:
 
 
 async def rules(api: HttpApi, req: ApiRequest) -> Response:
-    """GET /v1/acl/binding-rules"""
+    """Lists the binding rules."""
     request = r.ACLBindingRuleListRequest(
         auth_method=req.first("authmethod"), **query_options(req, api.config)
     )
@@ -46,17 +52,19 @@ async def rules(api: HttpApi, req: ApiRequest) -> Response:
     return api.json(req, Rows(out.binding_rules or (), json_view), api.meta(out))
 
 
+async def delete_rule(api: HttpApi, req: ApiRequest) -> Response:
+    """Deletes a binding rule."""
+    request = r.ACLBindingRuleDeleteRequest(
+        binding_rule_id=required_id(req, "binding rule ID"), **api.write_options(req)
+    )
+    return await delete_row(api, req, methods.ACL_BINDING_RULE_DELETE, request, noun="binding rule")
+
+
 async def rule(api: HttpApi, req: ApiRequest) -> Response:
-    """/v1/acl/binding-rule/:id"""
-    if req.request.method == "PUT":
-        return await set_rule(api, req)
-    if not req.rest:
-        raise refused("Missing binding rule ID")
-    if req.request.method == "DELETE":
-        gone = r.ACLBindingRuleDeleteRequest(binding_rule_id=req.rest, **api.write_options(req))
-        return await delete_row(api, req, methods.ACL_BINDING_RULE_DELETE, gone, "binding rule")
+    """Returns a binding rule, or 404."""
+    wanted = required_id(req, "binding rule ID")
     options = query_options(req, api.config)
-    request = r.ACLBindingRuleGetRequest(binding_rule_id=req.rest, **options)
+    request = r.ACLBindingRuleGetRequest(binding_rule_id=wanted, **options)
     out = await call_acl(api, methods.ACL_BINDING_RULE_READ, request)
     if out.binding_rule is None:
         raise not_found("binding rule")
@@ -64,24 +72,26 @@ async def rule(api: HttpApi, req: ApiRequest) -> Response:
 
 
 async def auth_methods(api: HttpApi, req: ApiRequest) -> Response:
-    """GET /v1/acl/auth-methods"""
+    """Lists the auth methods."""
     request = r.ACLAuthMethodListRequest(**query_options(req, api.config))
     out = await call_acl(api, methods.ACL_AUTH_METHOD_LIST, request)
     rows = [json_view(row) for row in out.auth_methods or ()]
     return api.json(req, rows, api.meta(out))
 
 
+async def delete_auth_method(api: HttpApi, req: ApiRequest) -> Response:
+    """Deletes an auth method, with its binding rules and its tokens."""
+    request = r.ACLAuthMethodDeleteRequest(
+        auth_method_name=required_id(req, "auth method name"), **api.write_options(req)
+    )
+    return await delete_row(api, req, methods.ACL_AUTH_METHOD_DELETE, request, noun="auth method")
+
+
 async def auth_method(api: HttpApi, req: ApiRequest) -> Response:
-    """/v1/acl/auth-method/:name"""
-    if req.request.method == "PUT":
-        return await set_auth_method(api, req)
-    if not req.rest:
-        raise refused("Missing auth method name")
-    if req.request.method == "DELETE":
-        gone = r.ACLAuthMethodDeleteRequest(auth_method_name=req.rest, **api.write_options(req))
-        return await delete_row(api, req, methods.ACL_AUTH_METHOD_DELETE, gone, "auth method")
+    """Returns an auth method, or 404."""
+    wanted = required_id(req, "auth method name")
     options = query_options(req, api.config)
-    request = r.ACLAuthMethodGetRequest(auth_method_name=req.rest, **options)
+    request = r.ACLAuthMethodGetRequest(auth_method_name=wanted, **options)
     out = await call_acl(api, methods.ACL_AUTH_METHOD_READ, request)
     if out.auth_method is None:
         raise not_found("auth method")
@@ -89,7 +99,7 @@ async def auth_method(api: HttpApi, req: ApiRequest) -> Response:
 
 
 async def set_rule(api: HttpApi, req: ApiRequest) -> Response:
-    """PUT /v1/acl/binding-rule, with an ID for an update"""
+    """Creates a binding rule, or replaces the one with the ID in the path."""
     row = await decoded(api, partial(decode_json, type_=t.ACLBindingRule), req, "BindingRule")
     if row.id not in ("", req.rest):
         raise refused("BindingRule ID in URL and payload do not match")
@@ -101,7 +111,7 @@ async def set_rule(api: HttpApi, req: ApiRequest) -> Response:
 
 
 async def set_auth_method(api: HttpApi, req: ApiRequest) -> Response:
-    """PUT /v1/acl/auth-method, with or without a name"""
+    """Creates or replaces an auth method. Its name is in the path or in the body."""
     row = await decoded(api, partial(decode_json, type_=t.ACLAuthMethod), req, "AuthMethod")
     if req.rest and row.name not in ("", req.rest):
         raise refused("AuthMethod Name in URL and payload do not match")

@@ -24,7 +24,7 @@ from proconsul.util.defaults import ANONYMOUS_SECRET
 
 
 async def permissions(api: HttpApi, req: ApiRequest) -> Response:
-    """GET /v1/internal/acl/rights[?accessor=][&dc=][&resource=&name=&access=]"""
+    """Lists the effective rules of a token."""
     datacenter = api.datacenter(req)
     accessor = req.first("accessor")
     options = {

@@ -17,20 +17,20 @@ from proconsul.net.http import Response
 
 
 async def templates(api: HttpApi, req: ApiRequest) -> Response:
-    """GET /v1/acl/templated-policies"""
+    """Returns the built-in templates for policies, by name."""
     await _require_acl_read(api, req)
     return api.json(req, {name: _view(name) for name in TEMPLATES})
 
 
 async def template(api: HttpApi, req: ApiRequest) -> Response:
-    """GET /v1/acl/templated-policy/name/:name"""
+    """Returns one template."""
     await _require_acl_read(api, req)
     with refusing(DomainError):
         return api.json(req, _view(req.rest))
 
 
 async def preview(api: HttpApi, req: ApiRequest) -> Response:
-    """POST /v1/acl/templated-policy/preview/:name"""
+    """Returns the policy that a template gives for a name."""
     await _require_acl_read(api, req)
     read = partial(decode_json, type_=t.ACLTemplateVariables)
     variables = await decoded(api, read, req, "Variables") if req.request.body else None

@@ -26,6 +26,7 @@ from proconsul.interfaces.http.acl.endpoints import (
     decoded,
     delete_row,
     require_templates_kept,
+    required_id,
 )
 from proconsul.interfaces.http.acl.permissions import linked_rows
 from proconsul.interfaces.http.api import HttpApi
@@ -44,7 +45,7 @@ from proconsul.rpc import methods
 
 
 async def tokens(api: HttpApi, req: ApiRequest) -> Response:
-    """GET /v1/acl/tokens"""
+    """Lists the tokens."""
     request = r.ACLTokenListRequest(
         include_local=True,
         include_global=True,
@@ -66,34 +67,35 @@ async def tokens(api: HttpApi, req: ApiRequest) -> Response:
 
 
 async def create_token(api: HttpApi, req: ApiRequest) -> Response:
-    """PUT /v1/acl/token"""
+    """Creates a token, and returns it."""
     return await _set_token(
         api, req, await decoded(api, bodies.read_token, req, "Token"), create=True
     )
 
 
 async def token(api: HttpApi, req: ApiRequest) -> Response:
-    """/v1/acl/token/:accessor, and `PUT .../clone`"""
-    method = req.request.method
-    accessor = req.rest
-    if method == "PUT" and accessor.endswith("/clone"):
-        return await _clone_token(api, req, accessor.removesuffix("/clone"))
-    if method == "PUT":
-        row = await decoded(api, bodies.read_token, req, "Token")
-        if row.accessor_id not in ("", accessor):
-            raise refused("Token Accessor ID in URL and payload do not match")
-        row = replace(row, accessor_id=accessor)
-        return await _set_token(api, req, row, create=False)
-    if not accessor:
-        raise refused("Missing token ID")
-    if method == "DELETE":
-        gone = r.ACLTokenDeleteRequest(token_id=accessor, **acl_write_options(api, req))
-        return await delete_row(api, req, methods.ACL_TOKEN_DELETE, gone, "token")
-    return await _read_token(api, req, accessor, t.ID_ACCESSOR)
+    """Returns a token, or 403 if it is unknown."""
+    return await _read_token(api, req, required_id(req, "token ID"), t.ID_ACCESSOR)
+
+
+async def update_token(api: HttpApi, req: ApiRequest) -> Response:
+    """Replaces a token, and returns it."""
+    row = await decoded(api, bodies.read_token, req, "Token")
+    if row.accessor_id not in ("", req.rest):
+        raise refused("Token Accessor ID in URL and payload do not match")
+    return await _set_token(api, req, replace(row, accessor_id=req.rest), create=False)
+
+
+async def delete_token(api: HttpApi, req: ApiRequest) -> Response:
+    """Deletes a token."""
+    request = r.ACLTokenDeleteRequest(
+        token_id=required_id(req, "token ID"), **acl_write_options(api, req)
+    )
+    return await delete_row(api, req, methods.ACL_TOKEN_DELETE, request, noun="token")
 
 
 async def own_token(api: HttpApi, req: ApiRequest) -> Response:
-    """GET /v1/acl/token/self"""
+    """Returns the token of the request."""
     return await _read_token(api, req, api.token(req), t.ID_SECRET)
 
 
@@ -128,8 +130,9 @@ async def _set_token(api: HttpApi, req: ApiRequest, row: t.ACLToken, *, create: 
     return api.json(req, json_view(stored))
 
 
-async def _clone_token(api: HttpApi, req: ApiRequest, accessor: str) -> Response:
-    row = replace(await decoded(api, bodies.read_token, req, "Token"), accessor_id=accessor)
+async def clone_token(api: HttpApi, req: ApiRequest) -> Response:
+    """Creates a token with the permissions of another, and returns it."""
+    row = replace(await decoded(api, bodies.read_token, req, "Token"), accessor_id=req.rest)
     request = r.ACLTokenSetRequest(acl_token=row, create=True, **acl_write_options(api, req))
     stored = await api.agent.rpc(methods.ACL_TOKEN_CLONE, request)
     return api.json(req, json_view(stored))

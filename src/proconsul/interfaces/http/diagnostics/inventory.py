@@ -29,7 +29,7 @@ from proconsul.runtime.workers import compute
 
 
 async def calls(api: HttpApi, req: ApiRequest) -> Response:
-    """GET /v1/internal/federation/calls[?service=]"""
+    """Lists which service calls which."""
     authorizer = await api.agent.access.authorizer(api.token(req))
     if not (authorizer.service_read_any() and authorizer.node_read_any()):
         raise PermissionDeniedError(
@@ -43,7 +43,7 @@ async def calls(api: HttpApi, req: ApiRequest) -> Response:
 
 
 async def what_if(api: HttpApi, req: ApiRequest) -> Response:
-    """GET /v1/internal/federation/what-if?datacenter=&server=&gateway=&link="""
+    """Predicts the effects of a loss."""
     authorizer = await api.agent.access.require_operator_read(api.token(req))
     loss = Loss(
         *(frozenset(req.params.get(key, ())) for key in ("datacenter", "server", "gateway", "link"))
@@ -60,7 +60,7 @@ async def what_if(api: HttpApi, req: ApiRequest) -> Response:
 
 
 async def impact(api: HttpApi, req: ApiRequest) -> Response:
-    """GET /v1/internal/federation/impact?links=FROM/TO,FROM/TO"""
+    """Lists the services and calls that depend on links between datacenters."""
     authorizer = await api.agent.access.require_operator_read(api.token(req))
     links = {link.partition("/")[::2] for link in req.first("links").split(",")}
     if not all(map(all, links)):
@@ -78,7 +78,7 @@ async def impact(api: HttpApi, req: ApiRequest) -> Response:
 
 
 async def certificates(api: HttpApi, req: ApiRequest) -> Response:
-    """GET /v1/internal/certificates"""
+    """Lists what expires in all datacenters."""
     authorizer = await api.agent.access.require_operator_read(api.token(req))
     client = InventoryClient(api.agent.rpc, api.token(req))
     with_tokens = api.config.acl.enabled and authorizer.acl_read()

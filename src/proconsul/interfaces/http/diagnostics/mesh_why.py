@@ -20,7 +20,7 @@ NAME_CHARS_MAX = 256
 
 
 async def why(api: HttpApi, req: ApiRequest) -> Response:
-    """GET /v1/internal/mesh/why?source=&destination=[&dc=][&upstream-dc=|&peer=|&source-peer=]"""
+    """Explains how a call travels, or why it fails."""
     await load("proconsul.diagnostics.explanation.collector")
     from proconsul.diagnostics.explanation.collector import explain
     from proconsul.diagnostics.explanation.facts import MeshCall

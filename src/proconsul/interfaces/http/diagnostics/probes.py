@@ -17,7 +17,7 @@ from proconsul.runtime.workers import load
 
 
 async def matrix(api: HttpApi, req: ApiRequest) -> Response:
-    """GET /v1/internal/federation/matrix[?index=][&wait=]"""
+    """Reports which datacenter reaches which."""
     wait_ns, seen_index = wait_options(req)
     token = await _operator_token(api, req)
     await load("proconsul.diagnostics.overview.viewers")
@@ -33,7 +33,7 @@ async def matrix(api: HttpApi, req: ApiRequest) -> Response:
 
 
 async def servers(api: HttpApi, req: ApiRequest) -> Response:
-    """GET /v1/internal/federation/servers[?dc=]"""
+    """Reports on the servers of a datacenter."""
     token = await _operator_token(api, req)
     await load("proconsul.diagnostics.overview.viewers")
     with api.viewers.of(token) as viewer:
@@ -41,7 +41,7 @@ async def servers(api: HttpApi, req: ApiRequest) -> Response:
 
 
 async def history(api: HttpApi, req: ApiRequest) -> Response:
-    """GET /v1/internal/federation/history"""
+    """Lists the recent changes of links, leaders, servers, gateways and the primary."""
     token = await _operator_token(api, req)
     await load("proconsul.diagnostics.overview.viewers")
     with api.viewers.of(token) as viewer:
@@ -51,14 +51,14 @@ async def history(api: HttpApi, req: ApiRequest) -> Response:
 
 
 async def peering_status(api: HttpApi, req: ApiRequest) -> Response:
-    """GET /v1/internal/peering-status[?dc=]"""
+    """Diagnoses the cluster peerings of a datacenter."""
     request = DCSpecificRequest(datacenter=api.datacenter(req), token=api.token(req))
     report = await api.agent.rpc(methods.INTERNAL_PEERING_STATUS, request)
     return api.json(req, json.decode(report.document))
 
 
 async def path(api: HttpApi, req: ApiRequest) -> Response:
-    """GET /v1/internal/federation/test?from=&to="""
+    """Tests one path, hop by hop."""
     await load("proconsul.diagnostics.paths.runner")
     from proconsul.diagnostics.overview.client import ProbeClient
     from proconsul.diagnostics.paths.ends import End

@@ -14,17 +14,32 @@ from proconsul.net.http import Response
 from proconsul.rpc import methods
 
 
+async def plan(api: HttpApi, req: ApiRequest) -> Response:
+    """Reports what the removal of a datacenter would do."""
+    return await _remove(api, req, dry_run=True)
+
+
 async def remove(api: HttpApi, req: ApiRequest) -> Response:
-    """/v1/operator/federation/remove/:dc: GET is a dry run, PUT removes, and DELETE undoes the removal."""
+    """Removes a datacenter from the federation, and keeps it out."""
+    return await _remove(api, req)
+
+
+async def undo(api: HttpApi, req: ApiRequest) -> Response:
+    """Admits the name of a removed datacenter again."""
+    return await _remove(api, req, is_undo=True)
+
+
+async def _remove(
+    api: HttpApi, req: ApiRequest, *, dry_run: bool = False, is_undo: bool = False
+) -> Response:
     if req.has("dry-run"):
         raise bad_request("For a dry run, use GET without parameters")
     target = req.required_rest("Missing datacenter name").lower()
-    verb = req.request.method
     request = RemovalRequest(
         token=api.token(req),
         target=target,
-        dry_run=verb not in {"PUT", "DELETE"},
-        undo=verb == "DELETE",
+        dry_run=dry_run,
+        undo=is_undo,
         force=req.has("force") and req.first("force") in ("", "1", "true"),
     )
     removal = await api.agent.rpc(methods.FEDERATION_REMOVE, request)

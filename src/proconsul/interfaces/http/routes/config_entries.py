@@ -1,0 +1,127 @@
+"""The operations for config entries and discovery chains."""
+
+from __future__ import annotations
+
+from proconsul.domain.base import Uint64
+from proconsul.domain.mesh.config_entries.entry import ConfigEntry
+from proconsul.interfaces.http import config, discovery_chain
+from proconsul.interfaces.http.operation import (
+    ABSENT,
+    NOT_FOUND,
+    NOT_IMPLEMENTED,
+    ApiOperation,
+    QueryParameter,
+    Supports,
+    Trait,
+)
+from proconsul.interfaces.http.shapes.common import EmptyObject
+from proconsul.interfaces.http.shapes.mesh import DiscoveryChainResult
+from proconsul.rpc.table import Cost
+
+OPERATIONS = (
+    ApiOperation(
+        id="config.put",
+        route="PUT /v1/config",
+        handler=config.apply,
+        cost=Cost.WRITE,
+        description=(
+            "Creates or replaces a config entry. The body is the [entry](config-entries.md) as "
+            "JSON. It returns `true`, or `false` if `cas` fails."
+        ),
+        needs=["service:write on the service"],
+        acl_note="That is for the example: [each kind](config-entries.md) has its own.",
+        parameters=[
+            QueryParameter(
+                "cas",
+                Uint64,
+                "Writes only if the entry has this `ModifyIndex`. 0 means that it must not exist",
+            )
+        ],
+        body=ConfigEntry,
+        returns=bool,
+        example_body='{"Kind": "service-defaults", "Name": "web", "Protocol": "http"}',
+    ),
+    ApiOperation(
+        id="config.list",
+        route="GET /v1/config/:kind",
+        handler=config.list_all,
+        cost=Cost.ROWS,
+        description="Lists the config entries of a kind.",
+        needs=[],
+        filtered_by=["service:read on the service"],
+        acl_note="That is for the example: [each kind](config-entries.md) has its own.",
+        supports=Supports.READ_OPTIONS | Supports.FILTER,
+        returns=list[ConfigEntry],
+        statuses=[NOT_IMPLEMENTED],
+    ),
+    ApiOperation(
+        id="config.get",
+        route="GET /v1/config/:kind/:name",
+        handler=config.get,
+        cost=Cost.ROWS,
+        description="Returns a config entry, or 404.",
+        needs=["service:read on the service"],
+        acl_note="That is for the example: [each kind](config-entries.md) has its own.",
+        supports=Supports.READ_OPTIONS,
+        returns=ConfigEntry,
+        statuses=[ABSENT, NOT_IMPLEMENTED],
+    ),
+    ApiOperation(
+        id="config.delete",
+        route="DELETE /v1/config/:kind/:name",
+        handler=config.delete,
+        cost=Cost.ROWS,
+        description="Deletes a config entry. That is refused if other entries would become invalid.",
+        needs=["service:write on the service"],
+        acl_note="That is for the example: [each kind](config-entries.md) has its own.",
+        parameters=[
+            QueryParameter(
+                "cas",
+                Uint64,
+                "Deletes only if the entry has this `ModifyIndex`, and returns whether it did",
+                returns=bool,
+            )
+        ],
+        returns=EmptyObject,
+        statuses=[NOT_FOUND],
+    ),
+    ApiOperation(
+        id="mesh.discovery_chain",
+        route="GET /v1/discovery-chain/:service",
+        handler=discovery_chain.read,
+        cost=Cost.ROWS,
+        description=(
+            "Returns the routing of a service, compiled from its config entries. The `Chain` has a "
+            "`Protocol`, a `StartNode`, `Nodes` for routers, splitters and resolvers, and their "
+            "`Targets`."
+        ),
+        needs=["service:read on the service"],
+        supports=Supports.READ_OPTIONS | Supports.CACHED,
+        traits=Trait.ERRORS_HAVE_INDEX,
+        parameters=[
+            QueryParameter("compile-dc", str, "Compiles the chain for callers in this datacenter")
+        ],
+        returns=DiscoveryChainResult,
+    ),
+    ApiOperation(
+        id="mesh.discovery_chain_with_overrides",
+        route="POST /v1/discovery-chain/:service",
+        handler=discovery_chain.read_overridden,
+        cost=Cost.ROWS,
+        description=(
+            "Returns the routing of a service for a proxy with settings of its own. The example "
+            "has all fields of the body."
+        ),
+        needs=["service:read on the service"],
+        supports=Supports.READ_OPTIONS | Supports.CACHED,
+        parameters=[
+            QueryParameter("compile-dc", str, "Compiles the chain for callers in this datacenter")
+        ],
+        body=discovery_chain.DiscoveryChainOverrides,
+        returns=DiscoveryChainResult,
+        example_body=(
+            '{"OverrideProtocol": "tcp", "OverrideConnectTimeout": "2s", "OverrideMeshGateway": '
+            '{"Mode": "local"}}'
+        ),
+    ),
+)

@@ -1,0 +1,225 @@
+"""The operations for changing a federation."""
+
+from __future__ import annotations
+
+from proconsul.domain.enrolment.invitations import CreatedInvitation, InvitationSummary
+from proconsul.domain.federation.promotion import PrimaryStatus, PromotionPlan
+from proconsul.interfaces.http import federation, invitations, promotion, relays
+from proconsul.interfaces.http.operation import (
+    NOT_FOUND,
+    PRESENCE,
+    REFUSED,
+    ApiOperation,
+    Deferred,
+    QueryParameter,
+    Supports,
+)
+from proconsul.interfaces.http.shapes.operator import (
+    FollowPrimaryResult,
+    RelayTopology,
+    SavedConflict,
+)
+from proconsul.rpc.table import Cost
+
+OPERATIONS = (
+    ApiOperation(
+        id="federation.invite",
+        route="PUT /v1/operator/federation/invitation",
+        handler=invitations.create,
+        cost=Cost.WRITE,
+        description=(
+            "Creates an invitation. Only `Datacenter` is required; "
+            "[Invitations](../how-to/invitations.md) has the defaults. It returns the invitation, "
+            "its secret `Line`, and `Warnings` for the operator."
+        ),
+        needs=["operator:write", "acl:write"],
+        body=invitations.InvitationOptions,
+        returns=CreatedInvitation,
+        statuses=[REFUSED],
+        example_body=(
+            '{"Datacenter": "dc1", "Roles": ["client"], "Services": ["web"], "Uses": 3, "TTL": '
+            '"1h"}'
+        ),
+    ),
+    ApiOperation(
+        id="federation.invitations",
+        route="GET /v1/operator/federation/invitations",
+        handler=invitations.list_all,
+        cost=Cost.ROWS,
+        description=(
+            "Lists the invitations. Each has `ID`, `Datacenter`, `Roles`, `Uses` (the limit), "
+            "`Servers` (how many a new datacenter awaits), `Services`, `Nodes`, `Expires` and "
+            "`Status`."
+        ),
+        needs=["acl:read"],
+        returns=list[InvitationSummary],
+    ),
+    ApiOperation(
+        id="federation.revoke_invitation",
+        route="DELETE /v1/operator/federation/invitation/:invitation_id",
+        handler=invitations.revoke,
+        cost=Cost.WRITE,
+        description="Revokes an invitation. An unknown ID gets 404.",
+        needs=["acl:write"],
+        returns=bool,
+        statuses=[NOT_FOUND],
+    ),
+    ApiOperation(
+        id="federation.primary",
+        route="GET /v1/operator/federation/primary",
+        handler=promotion.primary,
+        cost=Cost.ROWS,
+        description=(
+            "Says which datacenter is the primary. The response has `Primary`, `Epoch`, the "
+            "leader's `Configured` primary, the number of `Conflicts`, and `Handover`: null, or "
+            "`Target` and an `Error` that is empty while it is in progress."
+        ),
+        needs=["operator:read"],
+        supports=Supports.DC,
+        returns=PrimaryStatus,
+    ),
+    ApiOperation(
+        id="federation.plan_promotion",
+        route="GET /v1/operator/federation/promote/:datacenter",
+        handler=promotion.plan_promotion,
+        cost=Cost.POINT,
+        description=(
+            "Plans the promotion of a datacenter, and changes nothing. The plan has `Primary`, "
+            "`Target`, the new `Epoch` (0 if there is nothing to do), and the lists `Refusals`, "
+            "`Warnings` and `MayBeMissing`."
+        ),
+        needs=["operator:write", "acl:write"],
+        parameters=[QueryParameter("force", PRESENCE, "Plans without the present primary")],
+        returns=PromotionPlan,
+    ),
+    ApiOperation(
+        id="federation.promote",
+        route="PUT /v1/operator/federation/promote/:datacenter",
+        handler=promotion.promote,
+        cost=Cost.WRITE,
+        description=(
+            "Makes a datacenter the primary. It returns the plan, or 409 with the refusals. A "
+            "forced [promotion](../how-to/changing-the-primary.md) is then done. A planned one has "
+            "begun: follow it with `primary` in the current primary."
+        ),
+        needs=["operator:write", "acl:write"],
+        parameters=[
+            QueryParameter(
+                "force",
+                PRESENCE,
+                "Promotes without the present primary. Its writes that were not replicated are missing",
+            )
+        ],
+        returns=PromotionPlan,
+        statuses=[REFUSED],
+    ),
+    ApiOperation(
+        id="federation.conflicts",
+        route="GET /v1/operator/federation/conflicts",
+        handler=promotion.conflicts,
+        cost=Cost.ROWS,
+        description=(
+            "Lists what a promotion replaced. Each item has `Epoch`, `Kind`, `Name`, `Difference`, "
+            "`Superseded` and the saved `Row`, with secrets."
+        ),
+        needs=["operator:write", "acl:write"],
+        supports=Supports.DC,
+        returns=list[SavedConflict],
+    ),
+    ApiOperation(
+        id="federation.discard_conflicts",
+        route="DELETE /v1/operator/federation/conflicts",
+        handler=promotion.discard_conflicts,
+        cost=Cost.ROWS,
+        description="Discards the saved conflicts.",
+        needs=["operator:write", "acl:write"],
+        supports=Supports.DC,
+        returns=bool,
+    ),
+    ApiOperation(
+        id="federation.follow_primary",
+        route="PUT /v1/operator/federation/follow-primary",
+        handler=federation.follow_primary,
+        cost=Cost.WRITE,
+        description=(
+            "Makes a secondary accept a rebuilt primary. Its copies of ACLs and config entries are "
+            "then replaced. The response says whether anything `Changed`."
+        ),
+        needs=["operator:write"],
+        supports=Supports.DC,
+        returns=FollowPrimaryResult,
+    ),
+    ApiOperation(
+        id="federation.relays",
+        route="GET /v1/operator/federation/relays",
+        handler=relays.read,
+        cost=Cost.POINT,
+        description=(
+            "Returns the [`Relays` and `Spokes`](../how-to/relays.md) as this datacenter knows "
+            "them."
+        ),
+        needs=["operator:read"],
+        returns=RelayTopology,
+        statuses=[REFUSED],
+    ),
+    ApiOperation(
+        id="federation.set_relays",
+        route="PUT /v1/operator/federation/relays",
+        handler=relays.change,
+        cost=Cost.WRITE,
+        description=(
+            "Replaces the `Relays` if they are given, and applies `AddSpokes` and `RemoveSpokes`. "
+            "It returns the result, or 409 with the reason and the remedy."
+        ),
+        needs=["operator:write"],
+        body=relays.RelaysChange,
+        returns=RelayTopology,
+        statuses=[REFUSED],
+        example_body='{"Relays": []}',
+    ),
+    ApiOperation(
+        id="federation.plan_removal",
+        route="GET /v1/operator/federation/remove/:secondary",
+        handler=Deferred("proconsul.interfaces.http.diagnostics.removal", "plan"),
+        cost=Cost.ROWS,
+        description=(
+            "Reports what the removal of a datacenter would do. [Removing a "
+            "datacenter](federation-api.md#removing-a-datacenter) describes the response."
+        ),
+        needs=["operator:write", "acl:write"],
+        parameters=[
+            QueryParameter("force", PRESENCE, "Accepts a name that the primary does not know")
+        ],
+        returns=Deferred("proconsul.diagnostics.inventory.references", "RemovalReport"),
+        statuses=[REFUSED],
+    ),
+    ApiOperation(
+        id="federation.remove",
+        route="PUT /v1/operator/federation/remove/:secondary",
+        handler=Deferred("proconsul.interfaces.http.diagnostics.removal", "remove"),
+        cost=Cost.ROWS,
+        description=(
+            "Removes a datacenter from the federation, and keeps it out. A refusal gets 409, with "
+            "the reason and the remedy."
+        ),
+        needs=["operator:write", "acl:write"],
+        parameters=[
+            QueryParameter("force", PRESENCE, "Accepts a name that the primary does not know")
+        ],
+        returns=Deferred("proconsul.diagnostics.inventory.references", "RemovalReport"),
+        statuses=[REFUSED],
+    ),
+    ApiOperation(
+        id="federation.undo_removal",
+        route="DELETE /v1/operator/federation/remove/:secondary",
+        handler=Deferred("proconsul.interfaces.http.diagnostics.removal", "undo"),
+        cost=Cost.ROWS,
+        description=(
+            "Admits the name of a removed datacenter again. With the managed CA, it gets 409: "
+            "invite the datacenter instead."
+        ),
+        needs=["operator:write", "acl:write"],
+        returns=Deferred("proconsul.diagnostics.inventory.references", "RemovalReport"),
+        statuses=[REFUSED],
+    ),
+)

@@ -1,0 +1,254 @@
+"""The operations for reports about a federation."""
+
+from __future__ import annotations
+
+from proconsul.domain.catalog.types import CheckServiceNode
+from proconsul.domain.federation.states import FederationState
+from proconsul.interfaces.http import federation, ui
+from proconsul.interfaces.http.diagnostics import mesh_why, probes
+from proconsul.interfaces.http.operation import (
+    ABSENT,
+    ApiOperation,
+    Deferred,
+    QueryParameter,
+    Supports,
+    Trait,
+)
+from proconsul.interfaces.http.routes.parameters import (
+    DESTINATION,
+    SOURCE,
+)
+from proconsul.interfaces.http.shapes.operator import FederationStateResult
+from proconsul.rpc.table import Cost
+
+OPERATIONS = (
+    ApiOperation(
+        id="federation.status",
+        route="GET /v1/internal/federation-status",
+        handler=federation.status,
+        cost=Cost.EVERYBODY,
+        description=(
+            "Reports the route to every datacenter, or where it fails. It is the report of "
+            "[`federation status`](../how-to/federation.md). Send it to a server."
+        ),
+        needs=["operator:read"],
+        acl_note="A server also accepts its `agent_recovery` token.",
+        traits=Trait.IGNORES_NAMESPACE,
+        returns=Deferred("proconsul.federation.status.status_report", "FederationStatus"),
+    ),
+    ApiOperation(
+        id="federation.matrix",
+        route="GET /v1/internal/federation/matrix",
+        handler=probes.matrix,
+        cost=Cost.EVERYBODY,
+        description=(
+            "Reports which datacenter reaches which. [The matrix](federation-api.md#the-matrix) "
+            "describes the response."
+        ),
+        needs=["operator:read"],
+        supports=Supports.BLOCKING,
+        returns=Deferred("proconsul.diagnostics.overview.matrix", "MatrixReport"),
+    ),
+    ApiOperation(
+        id="federation.test",
+        route="GET /v1/internal/federation/test",
+        handler=probes.path,
+        cost=Cost.ROWS,
+        description=(
+            "Tests one path, hop by hop. [The path test](federation-api.md#the-path-test) "
+            "describes the ends and the response."
+        ),
+        needs=["operator:read"],
+        acl_note="A test between two services needs the permissions of `mesh/why` instead.",
+        parameters=[
+            QueryParameter("from", str, "The start of the path", is_required=True),
+            QueryParameter("to", str, "Its end", is_required=True),
+        ],
+        returns=Deferred("proconsul.diagnostics.explanation.report", "Report"),
+        example_query="from=dc1&to=dc2",
+    ),
+    ApiOperation(
+        id="federation.servers",
+        route="GET /v1/internal/federation/servers",
+        handler=probes.servers,
+        cost=Cost.EVERYBODY,
+        description=(
+            "Reports on the servers of a datacenter. [The servers](federation-api.md#the-servers) "
+            "describes the response."
+        ),
+        needs=["operator:read"],
+        supports=Supports.DC,
+        returns=Deferred("proconsul.diagnostics.overview.server_rows", "Overview"),
+    ),
+    ApiOperation(
+        id="federation.services",
+        route="GET /v1/internal/federation/services",
+        handler=ui.services_everywhere,
+        cost=Cost.ROWS,
+        description=(
+            "Lists the services of all datacenters. [Services](all-datacenters.md#services) "
+            "describes the response."
+        ),
+        needs=[],
+        filtered_by=["service:read on the service", "node:read on the node"],
+        supports=Supports.BLOCKING,
+        returns=Deferred("proconsul.diagnostics.inventory.service_list", "FederatedServices"),
+    ),
+    ApiOperation(
+        id="federation.calls",
+        route="GET /v1/internal/federation/calls",
+        handler=Deferred("proconsul.interfaces.http.diagnostics.inventory", "calls"),
+        cost=Cost.ROWS,
+        description=(
+            "Lists which service calls which. [Calls](all-datacenters.md#calls) describes the "
+            "response."
+        ),
+        needs=["service:read on any service", "node:read on any node"],
+        acl_note="It shows only the services, nodes, intentions and queries that the token may read.",
+        parameters=[QueryParameter("service", str, "Only the calls of this service")],
+        returns=Deferred("proconsul.diagnostics.inventory.calls", "CallsReport"),
+    ),
+    ApiOperation(
+        id="federation.what_if",
+        route="GET /v1/internal/federation/what-if",
+        handler=Deferred("proconsul.interfaces.http.diagnostics.inventory", "what_if"),
+        cost=Cost.ROWS,
+        description=(
+            "Predicts the effects of a loss. Give at least one parameter; each may be repeated. "
+            "[What if](all-datacenters.md#what-if) describes the response."
+        ),
+        needs=["operator:read"],
+        acl_note="It is filtered like the calls.",
+        parameters=[
+            QueryParameter("datacenter", list[str], "A lost datacenter"),
+            QueryParameter("server", list[str], "A lost server, as `DC/NODE`"),
+            QueryParameter("gateway", list[str], "A lost gateway, as `DC/NODE`"),
+            QueryParameter(
+                "link", list[str], "A link that is broken in both directions, as `DC/DC`"
+            ),
+        ],
+        returns=Deferred("proconsul.diagnostics.inventory.what_if", "Prediction"),
+        example_query="datacenter=dc1",
+    ),
+    ApiOperation(
+        id="federation.impact",
+        route="GET /v1/internal/federation/impact",
+        handler=Deferred("proconsul.interfaces.http.diagnostics.inventory", "impact"),
+        cost=Cost.ROWS,
+        description=(
+            "Lists the services and calls that depend on links between datacenters. [Affected "
+            "services](all-datacenters.md#affected-services) describes the response."
+        ),
+        needs=["operator:read"],
+        acl_note="It is filtered like the calls.",
+        parameters=[
+            QueryParameter(
+                "links", str, "Pairs of datacenters, such as `dc1/dc3,dc2/dc3`", is_required=True
+            )
+        ],
+        returns=Deferred("proconsul.diagnostics.inventory.impact", "Impact"),
+        example_query="links=dc1/$DATACENTER",
+    ),
+    ApiOperation(
+        id="federation.history",
+        route="GET /v1/internal/federation/history",
+        handler=probes.history,
+        cost=Cost.EVERYBODY,
+        description=(
+            "Lists the recent changes of links, leaders, servers, gateways and the primary. [The "
+            "history](federation-api.md#the-history) describes the response."
+        ),
+        needs=["operator:read"],
+        returns=Deferred("proconsul.diagnostics.overview.timeline", "Timeline"),
+    ),
+    ApiOperation(
+        id="federation.certificates",
+        route="GET /v1/internal/certificates",
+        handler=Deferred("proconsul.interfaces.http.diagnostics.inventory", "certificates"),
+        cost=Cost.ROWS,
+        description=(
+            "Lists what expires in all datacenters. "
+            "[Certificates](all-datacenters.md#certificates) describes the response."
+        ),
+        needs=["operator:read"],
+        acl_note="It is filtered by `node:read`, `service:read` and `acl:read`.",
+        returns=Deferred("proconsul.diagnostics.inventory.certificates", "CertificatesReport"),
+    ),
+    ApiOperation(
+        id="peering.status",
+        route="GET /v1/internal/peering-status",
+        handler=probes.peering_status,
+        cost=Cost.ROWS,
+        description=(
+            "Diagnoses the cluster peerings of a datacenter. [The "
+            "peerings](federation-api.md#the-peerings) describes the response."
+        ),
+        needs=["peering:read"],
+        acl_note="It uses only the upstreams, config entries and intentions that the token may read.",
+        supports=Supports.DC,
+        returns=Deferred("proconsul.peering.status.report", "PeeringReport"),
+    ),
+    ApiOperation(
+        id="mesh.why",
+        route="GET /v1/internal/mesh/why",
+        handler=mesh_why.why,
+        cost=Cost.ROWS,
+        description=(
+            "Explains how a call travels, or why it fails. [Its guide](../how-to/mesh-why.md) "
+            "describes the response."
+        ),
+        needs=[],
+        acl_note=(
+            "It uses only the services, nodes and intentions that the token may read, and names "
+            "the missing rules."
+        ),
+        supports=Supports.DC,
+        parameters=[
+            SOURCE,
+            DESTINATION,
+            QueryParameter("upstream-dc", str, "The datacenter that the caller's upstream names"),
+            QueryParameter("peer", str, "The peer that the caller's upstream names"),
+            QueryParameter("source-peer", str, "The peer in which the caller runs"),
+        ],
+        returns=Deferred("proconsul.diagnostics.explanation.report", "Report"),
+        example_query="source=web&destination=db",
+    ),
+    ApiOperation(
+        id="federation.states",
+        route="GET /v1/internal/federation-states",
+        handler=federation.states,
+        cost=Cost.ROWS,
+        description=(
+            "Lists the federation states. Each has a `Datacenter`, its `MeshGateways` and "
+            "`UpdatedAt`."
+        ),
+        needs=["operator:read"],
+        supports=Supports.READ_OPTIONS,
+        traits=Trait.IGNORES_NAMESPACE | Trait.ERRORS_HAVE_INDEX,
+        returns=list[FederationState],
+    ),
+    ApiOperation(
+        id="federation.state",
+        route="GET /v1/internal/federation-state/:datacenter",
+        handler=federation.state,
+        cost=Cost.POINT,
+        description="Returns the federation `State` of one datacenter, or 404.",
+        needs=["operator:read"],
+        supports=Supports.READ_OPTIONS,
+        traits=Trait.IGNORES_NAMESPACE | Trait.ERRORS_HAVE_INDEX,
+        returns=FederationStateResult,
+        statuses=[ABSENT],
+    ),
+    ApiOperation(
+        id="federation.mesh_gateways",
+        route="GET /v1/internal/federation-states/mesh-gateways",
+        handler=federation.mesh_gateways,
+        cost=Cost.ROWS,
+        description="Returns the mesh gateways by datacenter. Each has `Node`, `Service` and `Checks`.",
+        needs=[],
+        filtered_by=["service:read on the mesh gateway", "node:read on the node"],
+        supports=Supports.READ_OPTIONS,
+        traits=Trait.IGNORES_NAMESPACE | Trait.ERRORS_HAVE_INDEX,
+        returns=dict[str, list[CheckServiceNode]],
+    ),
+)

@@ -1,0 +1,171 @@
+"""The operations for intentions."""
+
+from __future__ import annotations
+
+from typing import Literal
+
+from proconsul.domain.mesh.intentions.types import Intention
+from proconsul.interfaces.http import intentions
+from proconsul.interfaces.http.operation import (
+    ABSENT,
+    ApiOperation,
+    QueryParameter,
+    Supports,
+    Trait,
+)
+from proconsul.interfaces.http.routes.parameters import (
+    DESTINATION,
+    SOURCE,
+)
+from proconsul.interfaces.http.shapes.common import WrittenID
+from proconsul.interfaces.http.shapes.mesh import IntentionCheckResult
+from proconsul.rpc.table import Cost
+
+OPERATIONS = (
+    ApiOperation(
+        id="intention.list",
+        route="GET /v1/connect/intentions",
+        handler=intentions.list_all,
+        cost=Cost.ROWS,
+        description=(
+            "Lists the intentions, the highest precedence first. Each has `SourceName`, "
+            "`DestinationName`, `Precedence`, and an `Action` or `Permissions`."
+        ),
+        needs=[],
+        filtered_by=["intention:read on the destination"],
+        acl_note="The same on the source is enough, too.",
+        supports=Supports.READ_OPTIONS | Supports.FILTER,
+        traits=Trait.ERRORS_HAVE_INDEX,
+        returns=list[Intention],
+    ),
+    ApiOperation(
+        id="intention.put",
+        route="PUT /v1/connect/intentions/exact",
+        handler=intentions.put_exact,
+        cost=Cost.ROWS,
+        description=(
+            "Creates or replaces the intention between two services. The body has `Action` or "
+            "`Permissions`, and a `Description`, [as in a config "
+            "entry](config-entries.md#service-intentions-sources)."
+        ),
+        needs=["intention:write on the destination"],
+        parameters=[SOURCE, DESTINATION],
+        body=Intention,
+        returns=bool,
+        example_query="source=shop&destination=db",
+        example_body='{"Action": "allow"}',
+    ),
+    ApiOperation(
+        id="intention.get",
+        route="GET /v1/connect/intentions/exact",
+        handler=intentions.get_exact,
+        cost=Cost.ROWS,
+        description="Returns the intention between two services, or 404.",
+        needs=["intention:read on the destination"],
+        supports=Supports.DC | Supports.CONSISTENCY,
+        parameters=[SOURCE, DESTINATION],
+        returns=Intention,
+        statuses=[ABSENT],
+        example_query="source=shop&destination=db",
+    ),
+    ApiOperation(
+        id="intention.delete",
+        route="DELETE /v1/connect/intentions/exact",
+        handler=intentions.delete_exact,
+        cost=Cost.ROWS,
+        description="Deletes the intention between two services.",
+        needs=["intention:write on the destination"],
+        parameters=[SOURCE, DESTINATION],
+        returns=bool,
+        example_query="source=shop&destination=db",
+    ),
+    ApiOperation(
+        id="intention.check",
+        route="GET /v1/connect/intentions/check",
+        handler=intentions.check,
+        cost=Cost.ROWS,
+        description=(
+            "Says whether intentions allow a connection. The response has `Allowed`. An intention "
+            "with `Permissions` counts as a denial."
+        ),
+        needs=["service:read on the destination"],
+        supports=Supports.DC | Supports.CONSISTENCY,
+        parameters=[
+            SOURCE,
+            DESTINATION,
+            QueryParameter("source-type", str, "Only `consul`, the default"),
+        ],
+        returns=IntentionCheckResult,
+        example_query="source=shop&destination=db",
+    ),
+    ApiOperation(
+        id="intention.match",
+        route="GET /v1/connect/intentions/match",
+        handler=intentions.match,
+        cost=Cost.ROWS,
+        description=(
+            "Returns the intentions that apply to services, including wildcards. They are listed "
+            "by name, in the order of evaluation."
+        ),
+        needs=["intention:read on the destination"],
+        acl_note="With `by=source`, it is needed on the source.",
+        supports=Supports.READ_OPTIONS | Supports.CACHED,
+        parameters=[
+            QueryParameter(
+                "by",
+                Literal["source", "destination"],
+                "`source` or `destination`",
+                is_required=True,
+            ),
+            QueryParameter("name", list[str], "A service. It may be repeated", is_required=True),
+        ],
+        returns=dict[str, list[Intention] | None],
+        example_query="by=destination&name=db",
+    ),
+    ApiOperation(
+        id="intention.create",
+        route="POST /v1/connect/intentions",
+        handler=intentions.create,
+        cost=Cost.ROWS,
+        description=(
+            "Creates an intention with an ID, as older clients do. It returns the `ID`. The body "
+            "may also have `Description` and `Meta`."
+        ),
+        needs=["intention:write on the destination"],
+        body=Intention,
+        returns=WrittenID,
+        example_body='{"SourceName": "billing", "DestinationName": "db", "Action": "allow"}',
+    ),
+    ApiOperation(
+        id="intention.get_by_id",
+        route="GET /v1/connect/intentions/:intention_id",
+        handler=intentions.get,
+        cost=Cost.ROWS,
+        description="Returns an intention by its ID, or 404.",
+        needs=["intention:read on the destination"],
+        acl_note="The same on the source is enough, too.",
+        supports=Supports.DC | Supports.CONSISTENCY,
+        returns=Intention,
+        statuses=[ABSENT],
+    ),
+    ApiOperation(
+        id="intention.update_by_id",
+        route="PUT /v1/connect/intentions/:intention_id",
+        handler=intentions.update,
+        cost=Cost.ROWS,
+        description="Replaces an intention by its ID.",
+        needs=["intention:write on the destination"],
+        body=Intention,
+        returns=WrittenID,
+        example_body='{"SourceName": "shop", "DestinationName": "db", "Action": "deny"}',
+    ),
+    ApiOperation(
+        id="intention.delete_by_id",
+        route="DELETE /v1/connect/intentions/:intention_id",
+        handler=intentions.delete,
+        cost=Cost.ROWS,
+        description="Deletes an intention by its ID.",
+        needs=["intention:write on the destination"],
+        returns=bool,
+    ),
+)

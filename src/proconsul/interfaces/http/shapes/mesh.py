@@ -1,0 +1,69 @@
+"""The bodies of the routes about the service mesh."""
+
+from __future__ import annotations
+
+from datetime import datetime
+
+from proconsul.domain.base import GoStruct
+from proconsul.domain.catalog.types import ServiceName
+from proconsul.domain.mesh.discovery_chain.types import CompiledDiscoveryChain
+
+
+class DiscoveryChainResult(GoStruct, frozen=True):
+    """The compiled routing of a service."""
+
+    chain: CompiledDiscoveryChain | None
+
+
+class IntentionCheckResult(GoStruct, frozen=True):
+    """The decision of the intentions about a connection."""
+
+    allowed: bool
+
+
+class ConnectAuthorization(GoStruct, frozen=True):
+    """The decision about the owner of a certificate."""
+
+    authorized: bool
+    reason: str
+
+
+class PublicCARoot(GoStruct, frozen=True):
+    """The fields of a root that clients get. Its signing key is not among them."""
+
+    id: str
+    name: str
+    serial_number: int
+    signing_key_id: str
+    external_trust_domain: str
+    not_before: datetime
+    not_after: datetime
+    root_cert: str
+    intermediate_certs: list[str] | None
+    active: bool
+    private_key_type: str
+    private_key_bits: int
+    create_index: int
+    modify_index: int
+
+
+class CARootList(GoStruct, frozen=True):
+    """The roots that the mesh trusts."""
+
+    active_root_id: str
+    trust_domain: str
+    roots: list[PublicCARoot]
+
+
+class VirtualIPOwner(GoStruct, frozen=True):
+    """A service that had a virtual IP."""
+
+    service_name: ServiceName
+    peer: str
+
+
+class VirtualIPAssignment(GoStruct, frozen=True):
+    """The result of assigning virtual IPs to a service."""
+
+    found: bool
+    unassigned_from: list[VirtualIPOwner] | None
