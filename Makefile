@@ -206,6 +206,10 @@ docs: setup
 proto: setup
 	$(BIN)/python -m scripts.proto
 
+.PHONY: client
+client: setup
+	$(BIN)/python -m scripts.client
+
 .PHONY: references
 references: setup
 	$(BIN)/python -m scripts.references

@@ -106,6 +106,7 @@ nav:
           - Nomad: how-to/nomad.md
           - Vault: how-to/vault.md
           - Terraform: how-to/terraform.md
+          - Python: how-to/python.md
           - pytest: how-to/testing.md
   - Reference:
       - The agent:

@@ -18,4 +18,4 @@ def settings_from(parsed: Parsed) -> ConnectionSettings:
     }
     if token := parsed.given.get("token"):
         given["token"] = token
-    return read_settings(parsed.given.get("http-addr"), timeout_s=None, **given)
+    return read_settings(parsed.given.get("http-addr"), timeout_s=None, keep_alive=False, **given)

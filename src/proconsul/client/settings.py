@@ -14,6 +14,7 @@ from proconsul.util.gobool import parse_bool
 from proconsul.util.unsupported import PARTITIONS
 
 DEFAULT_ADDRESS = f"127.0.0.1:{HTTP_PORT}"
+TIMEOUT_S = 60.0
 
 
 class ConnectionSettings(NamedTuple):
@@ -34,9 +35,16 @@ class ConnectionSettings(NamedTuple):
     stale: bool = False
     namespace: str = ""
     timeout_s: float | None = None
-    """The limit for each operation on the socket."""
+    """The limit for each operation on the socket. The wait of a blocking query is added to it."""
     listening_user: str = ""
     """The only local user who may get the token. Anybody can listen at the port while the agent is down."""
+    keep_alive: bool = False
+    """True if connections are reused. `read_settings` turns it on."""
+
+    def for_requests(self, changes: RequestSettings) -> ConnectionSettings:
+        """Returns a copy with changes that need no other connection."""
+        _check_names(changes, RequestSettings.__optional_keys__)
+        return self._replace(**changes)
 
     def has_expected_listener(self, connected: socket.socket | None = None) -> bool:
         """Returns False if `listening_user` is set, and does not own the port or the connected socket."""
@@ -54,10 +62,19 @@ class ConnectionSettings(NamedTuple):
         return f"Settings({self.scheme}://{self.address})"
 
 
-class Overrides(TypedDict, total=False):
-    """The settings that a program can give in place of the environment's."""
+class RequestSettings(TypedDict, total=False):
+    """The settings that may differ between the requests of one connection."""
 
     token: str
+    datacenter: str
+    stale: bool
+    namespace: str
+    timeout_s: float | None
+
+
+class Overrides(RequestSettings, total=False):
+    """The settings that a program can give in place of the environment's."""
+
     token_file: str
     ca_file: str
     ca_path: str
@@ -66,18 +83,24 @@ class Overrides(TypedDict, total=False):
     tls_server_name: str
     verify: bool
     basic_auth: str
-    datacenter: str
-    stale: bool
-    namespace: str
     partition: str
-    timeout_s: float | None
+    keep_alive: bool
+
+
+def resolve_settings(
+    address: str | ConnectionSettings | None, given: Overrides
+) -> ConnectionSettings:
+    """Returns the settings for the arguments of a client."""
+    if not isinstance(address, ConnectionSettings):
+        return read_settings(address, **given)
+    if given:
+        raise TypeError("give either a ConnectionSettings or single settings")
+    return address
 
 
 def read_settings(address: str | None = None, **given: Unpack[Overrides]) -> ConnectionSettings:
     """Returns the settings of the environment, overridden by the arguments. Raises `SettingsError`."""
-    if unknown := given.keys() - Overrides.__optional_keys__:
-        known = ", ".join(sorted(Overrides.__optional_keys__))
-        raise TypeError(f"unknown setting {min(unknown)!r}: use one of {known}")
+    _check_names(given, Overrides.__optional_keys__)
     if (partition := given.get("partition", _variable("CONSUL_PARTITION"))) not in {"", "default"}:
         raise SettingsError(f'Invalid partition "{partition}": {PARTITIONS}')
     if address is None:
@@ -97,8 +120,14 @@ def read_settings(address: str | None = None, **given: Unpack[Overrides]) -> Con
         datacenter=given.get("datacenter", ""),
         stale=given.get("stale", False),
         namespace=given.get("namespace") or _variable("CONSUL_NAMESPACE"),
-        timeout_s=given.get("timeout_s"),
+        timeout_s=given.get("timeout_s", TIMEOUT_S),
+        keep_alive=given.get("keep_alive", True),
     )
+
+
+def _check_names(given: RequestSettings, known: frozenset[str]) -> None:
+    if unknown := given.keys() - known:
+        raise TypeError(f"unknown setting {min(unknown)!r}: use one of {', '.join(sorted(known))}")
 
 
 def _variable(*names: str) -> str:
@@ -111,6 +140,8 @@ def _split_address(text: str) -> tuple[str, str]:
     scheme, address = text.split("://", 1) if "://" in text else ("http", text)
     if scheme not in {"http", "https", "unix"}:
         raise SettingsError(f"Error connecting to Consul agent: Unknown protocol scheme: {scheme}")
+    if scheme != "unix" and "@" in address.partition("/")[0]:
+        raise SettingsError("The address contains a user: set CONSUL_HTTP_AUTH instead")
     if scheme == "http" and parse_bool(_variable("CONSUL_HTTP_SSL")):
         scheme = "https"
     return scheme, address if scheme == "unix" else address.rstrip("/")

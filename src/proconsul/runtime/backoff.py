@@ -1,15 +1,16 @@
 """Slows loops down: exponential backoff with jitter for retries, and a rate limiter for rounds.
 
-Only Raft's pure core has a backoff of its own.
+Only Raft's pure core has a backoff of its own. The synchronous client uses this module, so it loads
+neither asyncio nor dataclasses.
 """
 
 from __future__ import annotations
 
-import asyncio
 import random
-from dataclasses import dataclass
+from typing import TYPE_CHECKING
 
-from proconsul.util.clock import Rng
+if TYPE_CHECKING:
+    from proconsul.util.clock import Rng
 
 RETRY_S_MIN = 0.25
 RETRY_S_MAX = 5.0
@@ -18,16 +19,25 @@ DOUBLINGS_MAX = 32
 """Keeps the power from overflowing in a long outage."""
 
 
-@dataclass(slots=True)
 class Backoff:
     """A delay that doubles with each failure in a row, from `first_s` up to `max_s` seconds."""
 
-    first_s: float
-    max_s: float
-    jitter: float = 0.25
-    """Each delay is shortened by up to this share, so that agents that failed together retry apart."""
-    rng: Rng | None = None
-    failures: int = 0
+    __slots__ = ("failures", "first_s", "jitter", "max_s", "rng")
+
+    def __init__(
+        self,
+        first_s: float,
+        max_s: float,
+        jitter: float = 0.25,
+        rng: Rng | None = None,
+        failures: int = 0,
+    ) -> None:
+        self.first_s = first_s
+        self.max_s = max_s
+        self.jitter = jitter
+        """Each delay is shortened by up to this share, so that agents that failed together retry apart."""
+        self.rng = rng
+        self.failures = failures
 
     def delay_s(self) -> float:
         """Returns the delay for the next failure, without counting it."""
@@ -42,6 +52,8 @@ class Backoff:
 
     async def wait(self) -> None:
         """Counts a failure, and sleeps until the next attempt."""
+        import asyncio
+
         await asyncio.sleep(self.fail())
 
     def reset(self) -> None:
@@ -60,6 +72,8 @@ class RateLimiter:
 
     async def wait(self) -> None:
         """Returns when the next round may start."""
+        import asyncio
+
         now = asyncio.get_running_loop().time()
         self._tokens = min(self._burst, self._tokens + (now - self._at) * self._rate)
         self._at = now

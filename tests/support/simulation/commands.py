@@ -89,6 +89,8 @@ class BlockingSocket:
     def setsockopt(self, *_: object) -> None:
         pass
 
+    settimeout = setsockopt
+
     def close(self) -> None:
         pass
 

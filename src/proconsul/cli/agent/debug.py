@@ -19,7 +19,7 @@ from pathlib import Path
 from typing import Any
 
 from proconsul.cli.command import CLIENT_FLAGS, command, connect, err, out
-from proconsul.client import Client
+from proconsul.client import Client, calls
 from proconsul.config.goflags import Parsed, bool_flag, duration_flag, string_flag, strings_flag
 from proconsul.diagnostics.troubleshooting import check_ports
 from proconsul.util.command_errors import CommandError, error_prefix
@@ -210,7 +210,7 @@ class _Capture:
 
     def _logs(self, deadline: float) -> None:
         with (self._directory / "consul.log").open("w", encoding="utf-8") as log:
-            for line in self._client.lines("/v1/agent/monitor", {"loglevel": "TRACE"}):
+            for line in self._client.lines(calls.agent.monitor(loglevel="TRACE")):
                 log.write(line + "\n")
                 log.flush()
                 if time.monotonic() > deadline:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from proconsul.cli.command import CLIENT_FLAGS, command, connect, out
+from proconsul.client import calls
 from proconsul.config.goflags import Parsed, bool_flag, string_flag
 from proconsul.util.command_errors import CommandError
 
@@ -18,11 +19,9 @@ def run(parsed: Parsed) -> int:
 
     $ proconsul monitor -log-level=debug
     """
-    query = {"loglevel": parsed["log-level"]}
-    if parsed["log-json"]:
-        query["logjson"] = "true"
+    log = calls.agent.monitor(loglevel=parsed["log-level"], logjson=parsed["log-json"])
     try:
-        for line in connect(parsed).lines("/v1/agent/monitor", query):
+        for line in connect(parsed).lines(log):
             out(line or " ")
     except KeyboardInterrupt:
         return 0

@@ -1,0 +1,1 @@
+"""Generates the methods and models of `proconsul.client` from the OpenAPI description: `make client`."""

@@ -1,0 +1,125 @@
+"""Registers a service with a TTL check, keeps the check alive, and deregisters the service."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Mapping, Sequence
+from typing import TypedDict
+
+from proconsul.client.api import calls
+from proconsul.client.errors import AgentAbsentError, ApiError
+from proconsul.client.models import ServiceCheckDefinition, ServiceDefinition
+from proconsul.client.recipes.routine import Routine, new_backoff, warn
+
+HEARTBEATS_PER_TTL = 3
+TIMEOUT_S_MIN = 5.0
+
+
+class RegistrationOptions(TypedDict, total=False):
+    """The options of a registration."""
+
+    id: str
+    """Must be unique on the agent. Default: the name, followed by the port if there is one."""
+    address: str
+    port: int
+    tags: Sequence[str]
+    meta: Mapping[str, str]
+    definition: ServiceDefinition | None
+    """All other fields of the service, such as further checks or a sidecar."""
+    ttl_s: float
+    """How long the service stays healthy after the process has died. Default: 15."""
+    deregister_after_s: float
+    """How long the agent keeps the service while it is unhealthy. Default: 60, the usual minimum."""
+    is_healthy: Callable[[], bool]
+    """Is called before each heartbeat, and must not block. An exception counts as False."""
+
+
+class Registrant:
+    """One registration: run `register`, then `keep_alive` in the background, and finally `deregister`."""
+
+    def __init__(
+        self,
+        name: str,
+        *,
+        id: str = "",
+        address: str | None = None,
+        port: int | None = None,
+        tags: Sequence[str] | None = None,
+        meta: Mapping[str, str] | None = None,
+        definition: ServiceDefinition | None = None,
+        ttl_s: float = 15.0,
+        deregister_after_s: float = 60.0,
+        is_healthy: Callable[[], bool] = lambda: True,
+    ) -> None:
+        if ttl_s <= 0:
+            raise ValueError(f"ttl_s must be positive, not {ttl_s}")
+        definition = definition or ServiceDefinition()
+        port = port or definition.port
+        self.id = id or definition.id or (f"{name}-{port}" if port else name)
+        self._check_id = f"service:{self.id}:heartbeat"
+        self._interval_s = ttl_s / HEARTBEATS_PER_TTL
+        self._is_healthy = is_healthy
+        self._may_exist = False
+        heartbeat = ServiceCheckDefinition(
+            check_id=self._check_id,
+            name="Heartbeat",
+            ttl=f"{ttl_s:g}s",
+            deregister_critical_service_after=f"{deregister_after_s:g}s",
+        )
+        self._register = calls.agent.register_service(
+            name=name,
+            id=self.id,
+            address=address,
+            port=port,
+            tags=tags,
+            meta=meta,
+            checks=[*definition.checks, heartbeat],
+            body=definition,
+        )
+
+    def register(self) -> Routine[None]:
+        """Registers the service, and sends the first heartbeat. Raises `ApiError`."""
+        existed, self._may_exist = self._may_exist, True
+        try:
+            yield self._register
+        except ApiError as error:
+            # After a refusal, a service with this ID is somebody else's.
+            if error.status or isinstance(error, AgentAbsentError):
+                self._may_exist = existed
+            raise
+        yield from self._send_heartbeat()
+
+    def keep_alive(self) -> Routine[None]:
+        """Sends heartbeats, and registers the service again if the agent has lost it."""
+        backoff = new_backoff()
+        is_missing = False
+        yield self._interval_s
+        while True:
+            try:
+                yield from self.register() if is_missing else self._send_heartbeat()
+            except ApiError as error:
+                if not backoff.failures:
+                    warn(f"send the heartbeat of {self.id}, and will try again", error)
+                # For an unknown check, older agents respond with 500 and one of several messages.
+                is_missing = is_missing or error.status in {404, 500}
+                yield min(backoff.fail(), self._interval_s)
+            else:
+                is_missing = False
+                backoff.reset()
+                yield self._interval_s
+
+    def _send_heartbeat(self) -> Routine[None]:
+        try:
+            status = "passing" if self._is_healthy() else "critical"
+        except Exception as error:  # noqa: BLE001 - the heartbeats must continue
+            warn(f"evaluate the health of {self.id}", error)
+            status = "critical"
+        update = calls.agent.update_check(self._check_id, status=status)
+        yield update.with_timeout(max(self._interval_s, TIMEOUT_S_MIN))
+
+    def deregister(self) -> Routine[None]:
+        """Deregisters the service. If that fails, its check expires later."""
+        try:
+            if self._may_exist:
+                yield calls.agent.deregister_service(self.id)
+        except ApiError as error:
+            warn(f"deregister {self.id}, whose check will expire", error)

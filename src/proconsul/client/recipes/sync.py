@@ -1,0 +1,98 @@
+"""Runs routines for `Client`, on the caller's thread and on background threads."""
+
+from __future__ import annotations
+
+import threading
+import time
+from collections.abc import Generator, Iterable, Iterator
+from contextlib import contextmanager, suppress
+from typing import TYPE_CHECKING, TypeVar
+
+from proconsul.client.call import ApiCall
+from proconsul.client.errors import ApiError, ClientClosedError
+
+if TYPE_CHECKING:
+    from proconsul.client.recipes.lock import Contender, HeldLock
+    from proconsul.client.recipes.registration import Registrant
+    from proconsul.client.recipes.routine import Routine
+    from proconsul.client.recipes.watch import Watcher
+    from proconsul.client.sync import Client
+
+T = TypeVar("T")
+
+
+class _StoppedError(Exception):
+    """Ends a background thread."""
+
+
+def run_routine(client: Client, routine: Routine[T], stop: threading.Event | None = None) -> T:
+    """Returns the result of a routine. Once `stop` is set, the routine is not resumed."""
+    outcome: object = None
+    while not (stop and stop.is_set()):
+        try:
+            step = (
+                routine.throw(outcome) if isinstance(outcome, ApiError) else routine.send(outcome)
+            )
+        except StopIteration as end:
+            result: T = end.value
+            return result
+        sleep = stop.wait if stop else time.sleep
+        try:
+            outcome = client.send(step) if isinstance(step, ApiCall) else sleep(max(step, 0))
+        except ApiError as error:
+            outcome = error
+    raise _StoppedError
+
+
+@contextmanager
+def in_background(
+    client: Client, routines: Iterable[Routine[None]], *, join: bool = False
+) -> Iterator[None]:
+    """Runs each routine on a thread during the block. With `join`, its end waits for calls in flight."""
+    stop = threading.Event()
+
+    def run(routine: Routine[None]) -> None:
+        with suppress(_StoppedError):
+            run_routine(client, routine, stop)
+
+    threads = []
+    try:
+        for routine in routines:
+            thread = threading.Thread(target=run, args=[routine], name=__package__, daemon=True)
+            thread.start()
+            threads.append(thread)
+        yield
+    finally:
+        stop.set()
+        for thread in threads if join else ():
+            thread.join()
+
+
+def changes(client: Client, watcher: Watcher[T]) -> Generator[T, None, None]:
+    """Yields each new result until the client is closed."""
+    with suppress(ClientClosedError):
+        while True:
+            yield run_routine(client, watcher.next_change())
+
+
+@contextmanager
+def holding(client: Client, contender: Contender) -> Iterator[HeldLock]:
+    """Holds a lock during the block. Raises `LockLostError` at its end if the lock was lost."""
+    try:
+        held = run_routine(client, contender.acquire())
+        with in_background(client, contender.guards(held)):
+            yield held
+    finally:
+        run_routine(client, contender.release())
+    held.check()
+
+
+@contextmanager
+def registered(client: Client, registrant: Registrant) -> Iterator[str]:
+    """Keeps a service registered during the block, and yields its ID."""
+    try:
+        run_routine(client, registrant.register())
+        with in_background(client, [registrant.keep_alive()], join=True):
+            yield registrant.id
+    finally:
+        run_routine(client, registrant.deregister())
