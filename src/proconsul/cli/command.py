@@ -12,7 +12,7 @@ from collections.abc import Callable, Sequence
 from typing import TYPE_CHECKING, NamedTuple
 
 from proconsul.config.goflags import Flag, Parsed, bool_flag, string_flag
-from proconsul.util.command_errors import CommandError, file_errors
+from proconsul.util.command_errors import CommandError, error_prefix, file_errors
 from proconsul.util.printable import escape_controls
 
 if TYPE_CHECKING:
@@ -145,6 +145,12 @@ def connect(parsed: Parsed, *, as_root: bool = True) -> Client:
     if as_root and not (settings.token or parsed.given.keys() & {"token", "token-file"}):
         settings = with_root_token(settings)
     return Client(settings if "http-addr" in parsed.given else with_guarded_token(settings))
+
+
+def node_name(client: Client) -> str:
+    """Returns the name of the agent's node. Raises `CommandError` with Consul's text."""
+    with error_prefix("Error querying Consul agent"):
+        return client.agent.info().config.node_name
 
 
 def columnize(rows: Sequence[Sequence[str]]) -> str:

@@ -151,6 +151,13 @@ class operation(Generic[P, T]):
         return method if group is None else MethodType(method, group)
 
 
+def required(call: ApiCall[T | None]) -> ApiCall[T]:
+    """Returns the same call, for which a 404 raises `ApiError` instead of giving None."""
+    accepts = tuple(status for status in call.accepts if status != 404)
+    strict: ApiCall[Any] = call._replace(accepts=accepts)
+    return strict
+
+
 def flag(is_set: bool | None) -> str | None:
     """Returns the value of a parameter of which only the presence counts."""
     return "" if is_set else None
