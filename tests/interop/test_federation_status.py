@@ -13,7 +13,7 @@ from pathlib import Path
 import pytest
 
 from proconsul.dev.ports import free_ports
-from proconsul.federation.status.failures import Cause
+from proconsul.domain.diagnosis.causes import handshakes
 from proconsul.federation.status.probe import FederationProber, ProbeOutcome
 from proconsul.federation.transport.gateway_connect import GatewayConnect, GatewayTraffic
 from proconsul.federation.transport.locator import Gateway
@@ -116,7 +116,7 @@ def test_a_certificate_without_the_nodes_name(tmp_path: Path) -> None:
     server, gateway = look(tmp_path, theirs, authority.server("s1", "dc1"))
     assert gateway.is_ok
     assert server.failure is not None
-    assert (server.failure.hop, server.failure.cause) == (DialStage.TLS, Cause.MISSING_NAME)
+    assert (server.failure.hop, server.failure.cause) == (DialStage.TLS, handshakes.MISSING_NAME)
     assert server.failure.offered == ("server.dc2.consul", "localhost")
 
 
@@ -129,7 +129,10 @@ def test_consul_refuses_our_certificate_of_another_authority(tmp_path: Path) -> 
     server, _ = look(tmp_path, authority.server("s1", "dc2"), ours)
     assert server.failure is not None
     assert server.failure.hop is DialStage.TLS
-    assert server.failure.cause in (Cause.OUR_CERTIFICATE_REFUSED, Cause.OUR_AUTHORITY_UNKNOWN)
+    assert server.failure.cause in (
+        handshakes.OUR_CERTIFICATE_REFUSED,
+        handshakes.OUR_AUTHORITY_UNKNOWN,
+    )
 
 
 def test_consul_refuses_our_expired_certificate(tmp_path: Path) -> None:
@@ -138,4 +141,7 @@ def test_consul_refuses_our_expired_certificate(tmp_path: Path) -> None:
     server, _ = look(tmp_path, authority.server("s1", "dc2"), ours)
     assert server.failure is not None
     assert server.failure.hop is DialStage.TLS
-    assert server.failure.cause in (Cause.OUR_CERTIFICATE_REFUSED, Cause.OUR_CERTIFICATE_EXPIRED)
+    assert server.failure.cause in (
+        handshakes.OUR_CERTIFICATE_REFUSED,
+        handshakes.OUR_CERTIFICATE_EXPIRED,
+    )

@@ -17,6 +17,7 @@ from typing import TYPE_CHECKING
 from msgspec import Struct
 
 from proconsul.cluster.identity import Identity
+from proconsul.domain.enrolment import held_certificates as held
 from proconsul.domain.enrolment.held_certificates import CertificateRow
 from proconsul.net.tls_config import TlsContexts
 from proconsul.telemetry.metrics import Metrics
@@ -34,12 +35,6 @@ WARN_AT_SHARE = 0.4
 WARN_AGAIN_S = 24 * 3600.0
 
 AGENT_METRIC = "consul.agent.tls.cert.expiry"
-RENEW_FILES = (
-    "replace cert_file and key_file, then reload (one of auto_encrypt or agent_ca is renewed from the"
-    " servers: the log says what fails)"
-)
-ROTATE_ROOT = "rotate it with `connect ca set-config` in the primary datacenter"
-RENEW_SIGNING = "rotate the root in the primary; a secondary's leader renews its own: see its log"
 
 
 class Use(Struct, frozen=True):
@@ -47,8 +42,11 @@ class Use(Struct, frozen=True):
 
     name: str
     metric: str
-    remedy: str
+    kind: str
+    """One of `held_certificates.KINDS`."""
     pem: Callable[[], str]
+    is_from_servers: Callable[[], bool] = lambda: False
+    """Returns True while the servers issue the certificate, as with `auto_encrypt`."""
 
 
 class Certificate(Struct, frozen=True):
@@ -58,6 +56,7 @@ class Certificate(Struct, frozen=True):
     subject: str
     not_before: datetime
     not_after: datetime
+    issuer: str = ""
 
     def ends_soon(self, now: datetime) -> bool:
         """Whether it is time to renew it. Also True if it has expired."""
@@ -69,7 +68,15 @@ def agent_certificate(tls: TlsContexts | None) -> list[Use]:
     """The certificate that this agent shows to other agents; empty without TLS."""
     if tls is None:
         return []
-    return [Use("agent TLS", AGENT_METRIC, RENEW_FILES, lambda: tls.certificate_pem)]
+    return [
+        Use(
+            "agent TLS",
+            AGENT_METRIC,
+            held.SERVER,
+            pem=lambda: tls.certificate_pem,
+            is_from_servers=lambda: bool(tls.auto.cert_pem),
+        )
+    ]
 
 
 def mesh_certificates(identity: Identity, connect: ConnectQueries) -> list[Use]:
@@ -87,8 +94,13 @@ def mesh_certificates(identity: Identity, connect: ConnectQueries) -> list[Use]:
         return own[-1] if own and (in_vault or not identity.is_primary) else root()
 
     return [
-        Use("mesh root CA", "consul.mesh.active-root-ca.expiry", ROTATE_ROOT, root),
-        Use("mesh signing CA", "consul.mesh.active-signing-ca.expiry", RENEW_SIGNING, signing),
+        Use("mesh root CA", "consul.mesh.active-root-ca.expiry", held.MESH_ROOT, root),
+        Use(
+            "mesh signing CA",
+            "consul.mesh.active-signing-ca.expiry",
+            held.MESH_INTERMEDIATE,
+            signing,
+        ),
     ]
 
 
@@ -158,7 +170,7 @@ class CertificateWatch:
             logging.ERROR if has_ended else logging.WARNING,
             "certificate %s: use=%s subject=%s valid_until=%s; %s",
             "has expired" if has_ended else "ends soon",
-            use.name, certificate.subject, _text(certificate.not_after), use.remedy,
+            use.name, certificate.subject, _text(certificate.not_after), _advice(use, certificate),
         )  # fmt: skip
 
     def report(self) -> tuple[CertificateRow, ...]:
@@ -170,11 +182,18 @@ class CertificateWatch:
                 certificate.subject,
                 _text(certificate.not_after),
                 certificate.ends_soon(now),
-                use.remedy if certificate.ends_soon(now) else "",
+                _advice(use, certificate) if certificate.ends_soon(now) else "",
             )
             for use in self.uses
             if (certificate := self._known.get(use.name)) is not None
         )
+
+
+def _advice(use: Use, certificate: Certificate) -> str:
+    kind = held.AUTO_ENCRYPT if use.is_from_servers() else use.kind
+    if kind == held.MESH_INTERMEDIATE and certificate.issuer == certificate.subject:
+        kind = held.MESH_ROOT  # The primary signs with its root.
+    return held.expiry_cause(kind, certificate.issuer).found().advice
 
 
 def _utc(seconds: float) -> datetime:
@@ -190,4 +209,10 @@ def _read(pem: str) -> Certificate:
 
     found = load_certificate(pem)
     subject = found.subject.rfc4514_string() or f"serial {found.serial_number:x}"
-    return Certificate(pem, subject, found.not_valid_before_utc, found.not_valid_after_utc)
+    return Certificate(
+        pem,
+        subject,
+        found.not_valid_before_utc,
+        found.not_valid_after_utc,
+        issuer=found.issuer.rfc4514_string(),
+    )

@@ -12,6 +12,7 @@ from proconsul.agent.agent import Agent
 from proconsul.agent.certificates import Use
 from proconsul.agent.tokens import AgentTokenKind
 from proconsul.domain.enrolment.grants import MANAGED_BY
+from proconsul.domain.enrolment.held_certificates import AGENT_CA
 from proconsul.domain.enrolment.machines import AGENT, DNS, GATEWAY, GATEWAY_SERVICE, REPLICATION
 from proconsul.domain.federation.recovery import GossipKeys
 from proconsul.enrolment.agent_ca.client import CertificateRenewer
@@ -42,8 +43,7 @@ def create_renewer(
 
         issue = partial(signing.issue, cast("ServerCore", core).server.context)
     metric = "consul.agent.tls.ca.expiry"
-    remedy = "run `proconsul tls ca rotate`"
-    agent.certificates.uses.append(Use("agent CA", metric, remedy, lambda: tls.authority_pems[0]))
+    agent.certificates.uses.append(Use("agent CA", metric, AGENT_CA, lambda: tls.authority_pems[0]))
     identity = agent.settings.identity
     source = config.addresses.rpc_bind[0]
     return CertificateRenewer(

@@ -9,8 +9,9 @@ import logging
 import ssl
 from functools import partial
 
-from proconsul.agent.certificates import AGENT_METRIC, RENEW_FILES, Use
+from proconsul.agent.certificates import AGENT_METRIC, Use
 from proconsul.config.tls import openssl_ciphers
+from proconsul.domain.enrolment.held_certificates import LISTENER
 from proconsul.domain.mesh.ca.stream_names import is_server_name
 from proconsul.enrolment.auto_encrypt import AutoEncrypt
 from proconsul.net import trust
@@ -82,7 +83,7 @@ class SecurePorts:
         def chain(name: str) -> str:
             return self._chains[name]
 
-        return [Use(name, AGENT_METRIC, RENEW_FILES, partial(chain, name)) for name in self._chains]
+        return [Use(name, AGENT_METRIC, LISTENER, partial(chain, name)) for name in self._chains]
 
     def reload(self, https: Tls, grpc: Tls) -> None:
         """Reads the files again. If that fails, it raises `ConfigError` and changes nothing."""

@@ -15,8 +15,7 @@ from proconsul.util.command_errors import UsageError, error_prefix
 from proconsul.util.printable import printable
 
 if TYPE_CHECKING:
-    from proconsul.diagnostics.inventory.client import Gap
-    from proconsul.diagnostics.inventory.consequences import Consequence
+    from proconsul.diagnostics.inventory.rows import DatacenterFinding
     from proconsul.diagnostics.overview.findings import Problem
     from proconsul.domain.federation.removal import Exposure
     from proconsul.federation.status.reports import Probe
@@ -67,7 +66,7 @@ def table(head: list[str], rows: Iterable[list[str]]) -> Iterator[str]:
         yield columnize([head, *cells])
 
 
-def findings(rows: Iterable[Gap | Consequence]) -> Iterator[str]:
+def findings(rows: Iterable[DatacenterFinding]) -> Iterator[str]:
     """Yields a paragraph for each reason and remedy, with all datacenters that it concerns."""
     datacenters: dict[tuple[str, str], list[str]] = {}
     for row in rows:

@@ -26,7 +26,7 @@ async def test_a_certificate_is_reported_from_its_renewal_to_its_expiry(
     shown = [pems[0]]
     clock = [now]
     watch = CertificateWatch(metrics, lambda: clock[0])
-    watch.uses.append(Use("agent TLS", AGENT_METRIC, "renew it", lambda: shown[0]))
+    watch.uses.append(Use("agent TLS", AGENT_METRIC, "server", lambda: shown[0]))
 
     async def logged(at: float) -> list[str]:
         clock[0] = at

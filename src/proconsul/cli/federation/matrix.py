@@ -18,6 +18,7 @@ from proconsul.diagnostics.overview.matrix_rows import (
     MatrixReplication,
     MatrixRow,
 )
+from proconsul.domain.diagnosis.causes import routes
 from proconsul.util.command_errors import UsageError, error_prefix
 from proconsul.util.printable import printable
 
@@ -121,7 +122,7 @@ def _cell(link: Link) -> str:
         return "unknown"
     text = f"{link.round_trip_ms:.1f} ms" + (f" via {link.via}" if link.via else "")
     if link.problem:
-        text += " DETOUR" if link.problem.cause == "detour" else " DEGRADED"
+        text += " DETOUR" if link.problem.cause == routes.DETOUR.code else " DEGRADED"
     return text
 
 
@@ -136,6 +137,7 @@ def _causes(parsed: Parsed, report: MatrixReport) -> Iterator[str]:
     for position, cause in enumerate(report.causes):
         problem = cause.problem
         lines = [f"{cause.title}:", f"  {problem.cause}: {problem.reason}"]
+        lines.append(f"  severity: {cause.state.severity}")
         if cause.symptoms:
             lines.append(f"  noticed at: {', '.join(cause.symptoms)}".replace("→", "to"))
         lines.append(f"  what to do: {problem.remedy or 'Ask again.'}")

@@ -7,11 +7,12 @@ from collections.abc import Iterator, Sequence
 
 from proconsul.cli.command import CLIENT_FLAGS, columnize, command, connect, out
 from proconsul.cli.federation.impact import FAULTS_MAX, affected
-from proconsul.cli.reports import decode_report, failing_part, topology_lines
+from proconsul.cli.reports import decode_report, failing_part, table, topology_lines
 from proconsul.config.goflags import Parsed, bool_flag
-from proconsul.domain.enrolment import namesakes
+from proconsul.domain.diagnosis.causes import routes
+from proconsul.domain.diagnosis.findings import Finding
+from proconsul.domain.diagnosis.ordering import RankedFinding, root_causes_first
 from proconsul.domain.federation.promotion import PrimaryStatus
-from proconsul.federation.status.blame import HEALTH
 from proconsul.federation.status.reports import Probe
 from proconsul.federation.status.status_report import (
     DatacenterRow,
@@ -20,6 +21,7 @@ from proconsul.federation.status.status_report import (
     NamesakeRow,
     ReplicationRow,
 )
+from proconsul.federation.status.summary import conflicts_finding, findings_of, namesake_finding
 from proconsul.peering.status.report import DEGRADED, PeeringReport, PeerProblem
 from proconsul.util.command_errors import error_prefix
 from proconsul.util.printable import printable
@@ -75,7 +77,9 @@ def render(report: FederationStatus) -> Iterator[str]:
     yield from topology_lines(report.relays, report.spokes)
     if promotion := report.promotion:
         yield from _promotion(promotion)
-    is_cut = any(row.primary and row.cause not in {"", "acl"} for row in report.datacenters)
+    is_cut = any(
+        row.primary and row.cause not in {"", routes.ACL.code} for row in report.datacenters
+    )
     yield from _replication(report.replication, is_cut=is_cut)
     for certificate in report.certificates:
         if certificate.ends_soon:
@@ -88,28 +92,47 @@ def render(report: FederationStatus) -> Iterator[str]:
             *(_summary(row) for row in report.datacenters),
         ]
     )
+    ranked = root_causes_first(findings_of(report))
+    yield from _findings(ranked)
     explained_under = _places_of_faults(report.datacenters, report.relays)
-    for row in report.datacenters:
+    places = [row.finding.datacenter for row in ranked] + [
+        row.datacenter for row in report.datacenters
+    ]
+    reasons = [row.finding.reason for row in ranked]
+    for row in sorted(report.datacenters, key=lambda row: places.index(row.datacenter)):
         elsewhere = {
             fault: name for fault, name in explained_under.items() if name != row.datacenter
         }
-        yield from _details(row, elsewhere)
+        yield from _details(row, elsewhere, reasons)
     if report.peering:
         yield from _peers(report.peering)
     yield from map(_namesake, report.namesakes)
 
 
+def _findings(ranked: Sequence[RankedFinding]) -> Iterator[str]:
+    """Yields a table of all findings, with each root cause before its consequences."""
+    rows = [
+        [
+            finding.cause.code,
+            finding.severity,
+            _place(finding),
+            f"{root.cause.code} of {_place(root)}" if root else _DASH,
+        ]
+        for finding, root in ranked
+    ]
+    for text in table(["Finding", "Severity", "Where", "Follows from"], rows):
+        yield f"\n{text}"
+
+
+def _place(finding: Finding) -> str:
+    place = "/".join(filter(None, (finding.datacenter, finding.peer, finding.service)))
+    return f"{place} ({finding.node})" if finding.node else place
+
+
 def _namesake(row: NamesakeRow) -> str:
-    name = printable(row.service)
-    warning = namesakes.warning(namesakes.listing(row.datacenters), fails_over=row.fails_over)
-    add = f"proconsul services add {name}"
-    remedy = namesakes.remedy(f"`{add} -shared`", f"`{add} -separate`")
-    return (
-        f"\nWARNING: the service {name} {printable(warning)}\n"
-        f"  what to do: on one of its machines there, {remedy}.\n"
-        "    If it was registered by hand, add its datacenter to Datacenters or Separate of\n"
-        f"    `proconsul config read -kind service-failover -name {name}`, and write that entry"
-    )
+    finding = namesake_finding(row)
+    remedy = printable(finding.advice).replace(". If ", ".\n    If ")
+    return f"\nWARNING: {printable(finding.reason)}\n  what to do: {remedy}"
 
 
 def _peers(report: PeeringReport) -> Iterator[str]:
@@ -160,8 +183,9 @@ def _promotion(status: PrimaryStatus) -> Iterator[str]:
         state = f"was given up: {handover.error}" if handover.error else "is in progress"
         yield f"The promotion of {handover.target} {state}"
     if status.conflicts:
-        yield f"Conflicts: {status.conflicts} rows differed from the new primary's, and were saved"
-        yield "  what to do: review them with `proconsul federation conflicts`"
+        finding = conflicts_finding(status.conflicts)
+        yield f"Conflicts: {finding.reason}"
+        yield f"  what to do: {finding.advice}"
 
 
 def _replication(status: ReplicationRow | None, *, is_cut: bool) -> Iterator[str]:
@@ -215,14 +239,18 @@ def _gateways(gateways: Sequence[GatewayRow]) -> str:
     return f"{sum(gateway.reachable for gateway in gateways)} of {len(gateways)} work"
 
 
-def _details(row: DatacenterRow, elsewhere: dict[str, str]) -> Iterator[str]:
-    """`elsewhere` has the faults that are explained under another datacenter, with its name."""
+def _details(row: DatacenterRow, elsewhere: dict[str, str], order: list[str]) -> Iterator[str]:
+    """Yields the failures of one datacenter. `order` has the reasons of all findings, root causes first.
+
+    `elsewhere` has the faults that are explained under another datacenter, with its name.
+    """
     reasons = {problem.reason for problem in row.problems}
     findings = [finding for finding in row.findings if finding.reason not in reasons]
     failures = [row, *row.problems, *findings, *row.warnings]
+    failures.sort(key=lambda failure: order.index(failure.reason) if failure.reason in order else 0)
     lines: list[str] = []
     for failure in failures:
-        if failure is row.detour or (failure in row.warnings and failure.part == HEALTH):
+        if failure in row.warnings:
             lines.append(f"  WARNING ({failure.cause}): {failure.reason}")
             lines += () if failure.fault in elsewhere else _remedy(failure, "  ")
         elif other := elsewhere.get(failure.fault):
@@ -231,7 +259,7 @@ def _details(row: DatacenterRow, elsewhere: dict[str, str]) -> Iterator[str]:
             lines += _failure(failure, "  ")
     # A fault that cuts the whole datacenter off is not repeated for each server and gateway.
     explained = {*elsewhere, *(fault for fault in row.cut_by if not row.local)}
-    table = [
+    cells = [
         [
             f"  gateway {gateway.address}",
             gateway.source,
@@ -241,7 +269,7 @@ def _details(row: DatacenterRow, elsewhere: dict[str, str]) -> Iterator[str]:
         ]
         for gateway in row.gateways
     ]
-    lines += [columnize(table)] if table else []
+    lines += [columnize(cells)] if cells else []
     shown_reasons = {failure.reason for failure in failures}
     for server in row.servers:
         if server.reachable and server.status == "alive":
@@ -284,8 +312,7 @@ def _failure(row: Probe, indent: str) -> Iterator[str]:
 
 
 def _remedy(row: Probe, indent: str) -> Iterator[str]:
-    if row.remedy:
-        yield f"{indent}what to do: {row.remedy}".replace(". If ", f".\n{indent}  If ")
+    yield f"{indent}what to do: {row.finding().advice}".replace(". If ", f".\n{indent}  If ")
 
 
 def _milliseconds(value: float | None) -> str:

@@ -81,7 +81,7 @@ def list_all(parsed: Parsed) -> None:
     try:
         sizes = open_store(schedule).sizes()
     except StoreError as error:  # the remedies of a directory are meant for a server
-        problem = error if schedule.s3 else error.reason
+        problem = error if schedule.s3 else error.finding.reason
         raise CommandError(f"Error listing snapshots: {problem}") from None
     rows = [
         {

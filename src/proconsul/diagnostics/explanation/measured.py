@@ -27,6 +27,7 @@ from proconsul.diagnostics.overview.findings import Problem
 from proconsul.domain.base import prepared
 from proconsul.domain.catalog.kubernetes import namespace_of
 from proconsul.domain.catalog.types import CONNECT_PROXY
+from proconsul.domain.diagnosis.causes import routes
 from proconsul.domain.error_decoder import is_error
 from proconsul.domain.errors import AccessDeniedError
 from proconsul.domain.federation.remedies import look_there, remedy_text, restart_agent
@@ -34,7 +35,6 @@ from proconsul.domain.federation.states import ServerReportRequest
 from proconsul.domain.mesh.discovery_chain.types import DiscoveryTarget
 from proconsul.domain.mesh.rules import first_gateways
 from proconsul.domain.options import DCSpecificRequest
-from proconsul.federation.status.failures import Cause
 from proconsul.federation.status.faults import clock_skew
 from proconsul.federation.status.reports import ProbeReport
 from proconsul.mesh.envoy.names import service_sni
@@ -72,7 +72,7 @@ def measure(
     elif here != there and facts.misses == misses and first_gateways(target, here):
         # A handshake may fit into small packets.
         causes += (
-            hop for hop in _federation(facts, here, there) if hop.cause == Cause.PATH_MTU.value
+            hop for hop in _federation(facts, here, there) if hop.cause == routes.PATH_MTU.code
         )
     # A cause comes before its symptoms, and is as certain as they are.
     verdict = worst((Verdict.UNKNOWN, _verdict(hops)))
@@ -171,7 +171,7 @@ def _clocks(facts: Facts, datacenters: Sequence[str]) -> Iterator[Hop]:
             ahead_s.append(((name, found.response.node), found.response.unix_s - found.received_at))
     for (ours, our_s), (theirs, their_s) in combinations([*ahead_s, (("", facts.node), 0.0)], 2):
         if skew := clock_skew(ours, theirs, their_s - our_s):
-            problem = Problem.from_text(skew.cause.value, skew.reason, remedy_text(skew.remedy))
+            problem = Problem.from_text(skew.cause.code, skew.reason, remedy_text(skew.remedy))
             yield Hop("clocks", datacenters[-1]).unknown(
                 problem.cause, problem.reason, problem.remedy
             )

@@ -23,6 +23,8 @@ from proconsul.diagnostics.explanation.measured import DIALS_MAX, new_token_reme
 from proconsul.diagnostics.explanation.report import Hop, Verdict
 from proconsul.diagnostics.overview.findings import Problem
 from proconsul.domain.base import prepared
+from proconsul.domain.diagnosis.causes import peering as causes
+from proconsul.domain.diagnosis.findings import Component, Finding
 from proconsul.domain.federation.remedies import (
     NO_HELP,
     Remedy,
@@ -39,8 +41,6 @@ from proconsul.net.local_addresses import is_routable
 from proconsul.peering.status import diagnosis
 from proconsul.peering.status.facts import names_of
 from proconsul.peering.status.report import (
-    STREAM,
-    Finding,
     PeeringReport,
     PeerProblem,
     PeerRow,
@@ -51,12 +51,12 @@ from proconsul.util.address import host_port, is_ip
 from proconsul.util.gocase import go_lower
 
 _STOP_CALLS = {
-    Finding.DELETING,
-    Finding.TERMINATED,
-    Finding.UNKNOWN_STATE,
-    Finding.BUNDLE_MISSING,
-    Finding.BUNDLE_EXPIRED,
-    Finding.BUNDLE_REFUSED,
+    causes.DELETING.code,
+    causes.TERMINATED.code,
+    causes.UNKNOWN_STATE.code,
+    causes.BUNDLE_MISSING.code,
+    causes.BUNDLE_EXPIRED.code,
+    causes.BUNDLE_REFUSED.code,
 }
 
 
@@ -125,11 +125,13 @@ def _peering_hop(facts: Facts, peer: str) -> tuple[Hop, PeerRow | None]:
         create = remedies.new_token(hop.datacenter, peer, is_dialer=False)
         remedy = investigate("correct the name") + provided("the peering is yet to be made", create)
         reason = f"there is no peer {peer} in {hop.datacenter}"
-        return _stopped(hop, Finding.UNKNOWN_PEER.problem(reason, remedy)), None
+        return _stopped(hop, causes.UNKNOWN_PEER.found(reason, remedy=remedy)), None
     if problem := next((problem for problem in row.problems if problem.cause in _STOP_CALLS), None):
-        return _stopped(hop, problem), row
-    if problem := next((problem for problem in row.problems if problem.part == STREAM), None):
-        hop = _stopped(hop, problem)
+        return _stopped(hop, problem.finding()), row
+    if problem := next(
+        (problem for problem in row.problems if problem.part == Component.STREAM), None
+    ):
+        hop = _stopped(hop, problem.finding())
         if row.trust_domain:
             reason = f"{hop.reason} Calls go on with the last known instances and roots."
             hop = hop.unknown(hop.cause, reason, hop.remedy)
@@ -174,7 +176,7 @@ def _export_hop(facts: Facts, row: PeerRow) -> Hop:
     if go_lower(name) not in map(go_lower, row.exported):
         remedy = remedies.export(hop.datacenter, name, row.name)
         reason = f"the service {name} is not exported to {row.name}"
-        return _stopped(hop, Finding.NOT_EXPORTED.problem(reason, remedy))
+        return _stopped(hop, causes.NOT_EXPORTED.found(reason, remedy=remedy))
     if bad := {key: why for key, why in row.bad_chains.items() if go_lower(key) == go_lower(name)}:
         return _stopped(hop, diagnosis.bad_chain(hop.datacenter, bad))
     return hop.works(f"{hop.datacenter} exports {name} to {row.name}.")
@@ -239,6 +241,7 @@ def _of_handshake(
     return cause, (route + provided(NO_HELP, ask)) if is_local else ask
 
 
-def _stopped(hop: Hop, problem: PeerProblem) -> Hop:
+def _stopped(hop: Hop, finding: Finding) -> Hop:
+    problem = PeerProblem.of(finding)
     text = Problem.from_text(problem.cause, problem.reason, problem.remedy)
     return hop.fails(text.cause, text.reason, text.remedy)

@@ -2,9 +2,9 @@
 
 from __future__ import annotations
 
-from proconsul.diagnostics.inventory.client import Gap
 from proconsul.diagnostics.inventory.facts import Inventory
 from proconsul.diagnostics.inventory.routes import CallRoute, Routes, source_of
+from proconsul.diagnostics.inventory.rows import DatacenterFinding
 from proconsul.diagnostics.inventory.situation import Loss, Place, Situation
 from proconsul.domain.base import GoStruct
 from proconsul.util.gocase import go_lower
@@ -38,7 +38,7 @@ class ListedCall(GoStruct, frozen=True):
 
 class CallsReport(GoStruct, frozen=True):
     calls: list[ListedCall]
-    gaps: list[Gap]
+    gaps: list[DatacenterFinding]
 
 
 def calls(inventory: Inventory, service: str = "") -> CallsReport:

@@ -9,10 +9,13 @@ from typing import NamedTuple
 from msgspec import Struct, field
 
 from proconsul.agent import certificates as watch
-from proconsul.diagnostics.inventory.client import Gap, InventoryClient
+from proconsul.diagnostics.inventory.client import InventoryClient
+from proconsul.diagnostics.inventory.rows import DatacenterFinding
 from proconsul.domain.acl.requests import ACLTokenListRequest
 from proconsul.domain.acl.types import ACLTokenListStub
 from proconsul.domain.base import GoStruct, bytes_of, wire_name
+from proconsul.domain.diagnosis.causes import requests
+from proconsul.domain.diagnosis.findings import sentence
 from proconsul.domain.enrolment import held_certificates as held
 from proconsul.domain.mesh.ca.types import CARoot
 from proconsul.domain.options import DCSpecificRequest
@@ -22,17 +25,6 @@ from proconsul.runtime.workers import compute
 from proconsul.wire.gotime import ZERO_TIME_NS, decode_time
 
 HOLDERS_SHOWN_MAX = 16
-_RENEWS_ITSELF = "The agent should have renewed it. Its log says what fails."
-_REPLACE_FILES = "Replace cert_file and key_file, then run `proconsul reload`."
-_ROTATE_MANAGED = "Rotate it with `proconsul tls ca rotate`."
-_REMEDIES = {
-    held.AGENT_CA: "Add a new CA to ca_file on all agents, then replace their certificates.",
-    held.AUTO_ENCRYPT: _RENEWS_ITSELF,
-    held.LEAF: _RENEWS_ITSELF,
-    held.MESH_ROOT: "Rotate it with `proconsul connect ca set-config` in the primary datacenter.",
-    held.MESH_INTERMEDIATE: "The leader should have renewed it in the primary. Its log says what fails.",
-    held.TOKEN: "If the token is still needed, create a new one.",
-}
 
 
 class DatacenterCertificates(NamedTuple):
@@ -79,7 +71,7 @@ class Rotation(GoStruct, frozen=True):
 class CertificatesReport(GoStruct, frozen=True):
     certificates: list[Expiring]
     rotation: list[Rotation]
-    gaps: list[Gap]
+    gaps: list[DatacenterFinding]
 
 
 async def collect(
@@ -109,21 +101,20 @@ async def collect(
     )
 
 
-def _gaps(datacenter: str, agents: Sequence[held.AgentCertificates]) -> list[Gap]:
+def _gaps(datacenter: str, agents: Sequence[held.AgentCertificates]) -> list[DatacenterFinding]:
     gaps = []
-    for cause, problem, remedy in (
-        (held.UNSUPPORTED, "run Consul, which reports no certificates", "Look at their cert_file."),
+    for state, cause, problem in (
         (
-            held.INCOMPLETE,
-            "did not report all certificates",
-            "See whether `proconsul members` shows them alive.",
+            held.UNSUPPORTED,
+            requests.CENSUS_UNSUPPORTED,
+            "run Consul, which reports no certificates",
         ),
+        (held.INCOMPLETE, requests.CENSUS_INCOMPLETE, "did not report all certificates"),
     ):
-        if nodes := [agent.node for agent in agents if agent.problem == cause]:
+        if nodes := [agent.node for agent in agents if agent.problem == state]:
             reason = f"{len(nodes)} of {len(agents)} agents {problem}: "
-            gaps.append(
-                Gap(datacenter, cause, reason + ", ".join(nodes[:HOLDERS_SHOWN_MAX]), remedy)
-            )
+            reason += ", ".join(nodes[:HOLDERS_SHOWN_MAX])
+            gaps.append(DatacenterFinding.of(cause.found(reason, datacenter=datacenter)))
     return gaps
 
 
@@ -138,7 +129,7 @@ def _authorities(roots: Sequence[CARoot]) -> list[held.HeldCertificate]:
 def report(
     collected: Mapping[str, DatacenterCertificates | None],
     primary: str,
-    gaps: list[Gap],
+    gaps: list[DatacenterFinding],
     now: datetime,
 ) -> CertificatesReport:
     """Joins the datacenters. A certificate that is used in several places gets one row."""
@@ -169,9 +160,7 @@ def _rotation(
 
 
 def _remedy(found: held.HeldCertificate) -> str:
-    if found.issuer.startswith(held.MANAGED_CA_NAME):
-        return _ROTATE_MANAGED if found.kind == held.AGENT_CA else _RENEWS_ITSELF
-    return _REMEDIES.get(found.kind, _REPLACE_FILES)
+    return sentence(held.expiry_cause(found.kind, found.issuer).found().advice)
 
 
 class _Table:

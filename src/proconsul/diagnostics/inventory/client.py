@@ -6,8 +6,10 @@ import asyncio
 from collections.abc import Callable, Coroutine
 from typing import Any, TypeVar
 
+from proconsul.diagnostics.inventory.rows import DatacenterFinding
 from proconsul.domain.acl.enforce import ACLAuthorizationRequest, RemoteACLAuthorizationRequest
-from proconsul.domain.base import GoStruct
+from proconsul.domain.diagnosis.causes import requests
+from proconsul.domain.diagnosis.findings import Cause
 from proconsul.domain.errors import AccessDeniedError, DisabledError, UnknownMethodError
 from proconsul.domain.federation.history import LastKnown, LastKnownRequest
 from proconsul.domain.options import DatacentersRequest, DCSpecificRequest
@@ -23,27 +25,15 @@ PING_S = 2.0
 RESPONSE_TIMEOUT_S = 15.0
 """The time for a long response, from a datacenter that has answered the ping."""
 FAILURES = (ProconsulError, OSError)
-_REMEDIES = {
-    "denied": "Use a global token that has the permissions in this datacenter.",
-    "unsupported": "This needs servers of proconsul. Those of Consul do not know the RPC.",
-    "unreachable": "`proconsul federation status` explains connections that fail.",
-}
 
 
-class Gap(GoStruct, frozen=True):
-    """Something that a report lacks."""
-
-    datacenter: str
-    cause: str
-    reason: str
-    remedy: str
-
-
-def cause_of(error: Exception) -> str:
-    """Returns `denied`, `unsupported` or `unreachable`."""
+def cause_of(error: Exception) -> Cause:
+    """Returns the cause of a failed request."""
     if isinstance(error, AccessDeniedError):
-        return "denied"
-    return "unsupported" if isinstance(error, UnknownMethodError) else "unreachable"
+        return requests.LISTING_DENIED
+    if isinstance(error, UnknownMethodError):
+        return requests.LISTING_UNSUPPORTED
+    return requests.LISTING_FAILS
 
 
 class InventoryClient:
@@ -52,7 +42,7 @@ class InventoryClient:
     def __init__(self, rpc: RpcCaller, token: str) -> None:
         self._rpc = rpc
         self._token = token
-        self.gaps: list[Gap] = []
+        self.gaps: list[DatacenterFinding] = []
 
     async def call(
         self,
@@ -113,8 +103,8 @@ class InventoryClient:
 
     def note_missing_rule(self, datacenter: str, rule: str) -> None:
         """Adds a gap for a rule that the token does not have."""
-        reason = "The report has only the part that the token may see."
-        self.gaps.append(Gap(datacenter, "denied", reason, f"The token needs {rule}."))
+        finding = requests.LISTING_FILTERED.found(datacenter=datacenter, values={"rule": rule})
+        self.gaps.append(DatacenterFinding.of(finding))
 
     async def everywhere(
         self, collect: Callable[[str], Coroutine[Any, Any, T]], skipped: str = ""
@@ -135,5 +125,5 @@ class InventoryClient:
         return dict(zip(names, found, strict=True))
 
     def _note_failure(self, datacenter: str, what: str, error: Exception) -> None:
-        cause = cause_of(error)
-        self.gaps.append(Gap(datacenter, cause, f"{what}: {error}", _REMEDIES[cause]))
+        finding = cause_of(error).found(f"{what}: {error}", datacenter=datacenter)
+        self.gaps.append(DatacenterFinding.of(finding))

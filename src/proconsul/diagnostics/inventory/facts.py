@@ -9,7 +9,7 @@ from dataclasses import dataclass, field
 
 from msgspec.structs import replace
 
-from proconsul.diagnostics.inventory.client import Gap
+from proconsul.diagnostics.inventory.rows import DatacenterFinding
 from proconsul.domain.acl.authorizer import Authorizer
 from proconsul.domain.catalog import types as catalog
 from proconsul.domain.catalog.nearest import Neighbor
@@ -136,7 +136,7 @@ class Inventory:
     primary: str
     authorizer: Authorizer
     default_allows: bool
-    gaps: list[Gap]
+    gaps: list[DatacenterFinding]
     budget_s: float = math.inf
     """The CPU time for a report. Its cost is the product of callers, targets and instances."""
     _started_s: float | None = None

@@ -4,7 +4,8 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Iterator, Sequence
 
-from proconsul.diagnostics.inventory.client import Gap, InventoryClient
+from proconsul.diagnostics.inventory.client import InventoryClient
+from proconsul.diagnostics.inventory.rows import DatacenterFinding
 from proconsul.domain.acl import requests as r
 from proconsul.domain.acl.types import ACLRole, ACLTokenListStub
 from proconsul.domain.base import GoStruct
@@ -33,7 +34,7 @@ class RemovalReport(Removal, frozen=True):
     """The response of `federation remove`: what was removed, and what still refers to the datacenter."""
 
     references: Sequence[Reference] = ()
-    gaps: Sequence[Gap] = ()
+    gaps: Sequence[DatacenterFinding] = ()
 
 
 async def references_to(client: InventoryClient, target: str) -> list[Reference]:

@@ -8,9 +8,10 @@ from __future__ import annotations
 from functools import cache, partial
 from typing import NamedTuple
 
-from proconsul.diagnostics.inventory.client import Gap
 from proconsul.diagnostics.inventory.facts import DatacenterFacts, InstanceList, Inventory
+from proconsul.diagnostics.inventory.rows import DatacenterFinding
 from proconsul.domain.catalog import types as catalog
+from proconsul.domain.diagnosis.causes import requests
 from proconsul.domain.mesh.config_entries.kinds import SERVICE_DEFAULTS, WILDCARD
 from proconsul.domain.mesh.config_entries.resolve import central_upstreams
 from proconsul.domain.mesh.discovery_chain.compile import compile_chain
@@ -90,7 +91,7 @@ class Routes:
     def __init__(self, inventory: Inventory) -> None:
         self._inventory = inventory
         self._templates: dict[tuple[str, str], CompiledTemplate] = {}
-        self.gaps: list[Gap] = []
+        self.gaps: list[DatacenterFinding] = []
 
     def of_proxies(self, origin: DatacenterFacts) -> list[CallRoute]:
         """Returns the routes of all sidecars and ingress gateways. Equal upstreams share one."""
@@ -185,8 +186,8 @@ class Routes:
         except ProconsulError as error:
             if len(self.gaps) < GAPS_MAX:
                 reason = f"The route to {wanted.name} is unknown: {error}"
-                remedy = "`proconsul mesh why` explains a single call."
-                self.gaps.append(Gap(origin.name, "incomplete", reason, remedy))
+                finding = requests.ROUTE_UNKNOWN.found(reason, datacenter=origin.name)
+                self.gaps.append(DatacenterFinding.of(finding))
             return route
 
     def _by_query(self, origin: DatacenterFacts, route: CallRoute) -> CallRoute:

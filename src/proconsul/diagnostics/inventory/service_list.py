@@ -23,6 +23,7 @@ from proconsul.diagnostics.inventory.service_rows import ServiceRow, as_unknown,
 from proconsul.domain.acl.authorizer import Authorizer
 from proconsul.domain.base import GoStruct
 from proconsul.domain.catalog.types import ServiceDump
+from proconsul.domain.diagnosis.causes import requests
 from proconsul.domain.errors import RetryElsewhereError
 from proconsul.domain.options import ServiceDumpRequest
 from proconsul.rpc import methods
@@ -171,10 +172,10 @@ class _List:
 
     async def _note_failure(self, name: str, error: Exception) -> int:
         """Marks the datacenter's services as unknown, or drops them after a refusal. Returns their number."""
-        cause = cause_of(error)
+        cause = cause_of(error).code
         rows = {}
         heard = self._heard.get(name)
-        if cause == "denied":
+        if cause == requests.LISTING_DENIED.code:
             self._read.pop(name, None)
         else:
             known = await self._client.last_known(name)

@@ -10,16 +10,11 @@ from itertools import permutations
 from msgspec import UNSET, UnsetType
 from msgspec.structs import replace
 
-from proconsul.diagnostics.inventory.client import Gap
-from proconsul.diagnostics.inventory.consequences import (
-    Consequence,
-    Quorum,
-    changed_quorum,
-    consequences,
-)
+from proconsul.diagnostics.inventory.consequences import Quorum, changed_quorum, consequences
 from proconsul.diagnostics.inventory.facts import DatacenterFacts, InstanceList, Inventory
 from proconsul.diagnostics.inventory.links import ChangedLink, changed_links
 from proconsul.diagnostics.inventory.routes import CallRoute, Routes, Wanted, dns_route, source_of
+from proconsul.diagnostics.inventory.rows import DatacenterFinding
 from proconsul.diagnostics.inventory.situation import Loss, Place, Situation, gateway_names
 from proconsul.domain.base import GoStruct
 from proconsul.domain.catalog import types as catalog
@@ -65,10 +60,10 @@ class ChangedService(GoStruct, frozen=True):
 class Prediction(GoStruct, frozen=True):
     verdict: str
     quorums: list[Quorum]
-    consequences: list[Consequence]
+    consequences: list[DatacenterFinding]
     services: list[ChangedService]
     routes: list[ChangedRoute]
-    gaps: list[Gap]
+    gaps: list[DatacenterFinding]
     links: list[ChangedLink] | UnsetType = UNSET
 
 

@@ -4,9 +4,24 @@ from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
 
+from msgspec.structs import replace
+
 from proconsul.diagnostics.overview.findings import State
-from proconsul.diagnostics.overview.server_rows import Advice, Overview, ServerRow, Severity
-from proconsul.federation.status.health.findings import Finding
+from proconsul.diagnostics.overview.server_rows import Advice, Overview, ServerRow
+from proconsul.domain.catalog.kubernetes import is_chart_node
+from proconsul.domain.diagnosis.catalog import received_remedy
+from proconsul.domain.diagnosis.causes import routes, servers, snapshots, storage
+from proconsul.domain.diagnosis.findings import Finding, Severity, sentence
+from proconsul.domain.diagnosis.ordering import root_causes_first
+from proconsul.domain.federation.remedies import (
+    GONE,
+    Action,
+    Remedy,
+    provided,
+    recover_quorum,
+    restart_agent,
+    run,
+)
 from proconsul.federation.status.reports import Probe
 from proconsul.runtime.disk_space import RESERVE_BYTES
 
@@ -15,96 +30,94 @@ UNAPPLIED_MAX = 1000
 SNAPSHOT_GRACE_S = 60
 
 
-def advise(overview: Overview, findings: Sequence[Probe] = ()) -> list[Advice]:
-    """Returns all advice, the most urgent first. `findings` are the servers' own."""
-    found = [advice for server in overview.servers for advice in _about_server(server)]
+def advise(overview: Overview, reported: Sequence[Probe] = ()) -> list[Advice]:
+    """Returns all advice, root causes first. `reported` has the servers' own findings."""
+    found = [finding for row in overview.servers for finding in _about_server(overview, row)]
     found = [*_about_quorum(overview), *found, *_about_snapshots(overview)]
-    if any(row.cause == Finding.SERVER_AWAITED for row in findings) and not overview.leader:
-        found = [
-            row
-            for row in found
-            if row.cause not in {"not-bootstrapped", "no-leader", "server-down"}
-        ]
-    found += map(_about_finding, dict.fromkeys(findings))
+    own = [replace(row.finding(), reason=sentence(row.reason), node="") for row in reported]
+    if not overview.leader and any(row.cause is storage.SERVER_AWAITED for row in own):
+        # Their remedies are chosen without knowing which server has the latest writes.
+        superseded = servers.NOT_BOOTSTRAPPED, routes.NO_LEADER, routes.SERVER_DOWN
+        found = [row for row in found if row.cause not in superseded]
+    found += own
     if len(versions := {server.version for server in overview.servers} - {""}) > 1:
         reason = f"The servers run different versions: {', '.join(sorted(versions))}."
-        remedy = "Finish the upgrade one server at a time, and the leader last."
-        found.append(Advice(Severity.NOTE, "versions-differ", reason, remedy))
-    return sorted(found, key=lambda advice: list(Severity).index(advice.severity))
+        found.append(servers.VERSIONS_DIFFER.found(reason))
+    return [Advice.of(ranked.finding) for ranked in root_causes_first(found)]
 
 
-def _about_finding(finding: Probe) -> Advice:
-    severity = Severity.NOTE if finding.cause == Finding.DATA_SET_ASIDE else Severity.CRITICAL
-    reason, remedy = (f"{text[:1].upper()}{text[1:]}." for text in (finding.reason, finding.remedy))
-    return Advice(severity, finding.cause, reason, remedy)
-
-
-def _about_quorum(overview: Overview) -> Iterator[Advice]:
+def _about_quorum(overview: Overview) -> Iterator[Finding]:
     voters = overview.voters
     quorum = overview.quorum
     if not voters:
-        remedy = "Start and join as many servers as bootstrap_expect says."
-        yield Advice(Severity.CRITICAL, "not-bootstrapped", "Raft has no members yet.", remedy)
+        yield servers.NOT_BOOTSTRAPPED.found()
     elif not overview.leader:
         reason = f"There is no leader, so writes fail. It takes {quorum} of {voters} voters to elect one."
-        remedy = (
-            "Start the missing servers, and check that they reach each other's RPC port. "
-            "Only if they are lost for good, run `proconsul operator raft recover` on a survivor "
-            "(docs/how-to/runbooks/lost-quorum.md)."
-        )
-        yield Advice(Severity.CRITICAL, "no-leader", reason, remedy)
+        down = [row.node for row in overview.servers if row.state is State.FAILS]
+        remedy = restart_agent(overview.datacenter, down) + recover_quorum(overview.datacenter)
+        yield routes.NO_LEADER.found(reason, remedy=_also_for_pods(remedy) if down else None)
     elif voters < 3:
-        reason = "With fewer than three voters, the loss of one server stops the datacenter."
-        yield Advice(Severity.NOTE, "few-servers", reason, "In production, run three servers.")
+        yield servers.FEW_SERVERS.found()
     elif overview.failure_tolerance == 0:
-        reason = "If one more server fails, the quorum is lost."
-        remedy = "Repair the unhealthy servers before you restart any other."
-        yield Advice(Severity.WARNING, "no-tolerance", reason, remedy)
+        yield servers.NO_TOLERANCE.found()
     elif voters % 2 == 0:
         reason = f"{voters} voters tolerate no more failures than {voters - 1}."
-        yield Advice(Severity.NOTE, "even-voters", reason, "Add or remove one server.")
+        yield servers.EVEN_VOTERS.found(reason)
 
 
-def _about_snapshots(overview: Overview) -> Iterator[Advice]:
+def _about_snapshots(overview: Overview) -> Iterator[Finding]:
     if (report := overview.snapshots) is None:
         return
     if report.failures:
-        yield Advice(Severity.WARNING, "snapshots-fail", report.reason, report.remedy)
+        yield snapshots.FAIL.found(report.reason, remedy=received_remedy(report.remedy))
     elif (report.age_seconds or 0) > 2 * report.interval_seconds + SNAPSHOT_GRACE_S:
-        reason = "The last good snapshot is older than two intervals."
-        remedy = "Check that a server with `snapshot_agent` leads, and that the storage responds."
-        yield Advice(Severity.WARNING, "snapshots-overdue", reason, remedy)
+        yield snapshots.OVERDUE.found()
     if nodes := [row.node for row in overview.servers if row.version and not row.snapshots]:
         reason = f"No snapshots are taken while {' or '.join(nodes)} leads."
-        remedy = "Run proconsul with the same `snapshot_agent` settings on every server."
-        yield Advice(Severity.WARNING, "snapshots-unscheduled", reason, remedy)
+        yield snapshots.UNSCHEDULED.found(reason)
 
 
-def _about_server(server: ServerRow) -> Iterator[Advice]:
+def _about_server(overview: Overview, server: ServerRow) -> Iterator[Finding]:
     node = server.node
     raft = server.raft
     disk = server.disk
     if server.state is State.FAILS:
-        remedy = f"Start it. If it is gone for good, run `proconsul force-leave {node}`."
-        yield Advice(Severity.WARNING, "server-down", f"{node} does not answer.", remedy, node)
+        yield _server_down(overview, node)
     elif server.health and not server.health.healthy:
         reason = f"Autopilot finds that {node} does not keep up with the leader."
-        remedy = (
-            "Wait if it has just started. Otherwise look at its load, its disk and its network."
-        )
-        yield Advice(Severity.WARNING, "server-behind", reason, remedy, node)
-    elif server.state is State.DEGRADED and (problem := server.problem):
-        yield Advice(Severity.WARNING, problem.cause, problem.reason, problem.remedy, node)
+        yield servers.SERVER_BEHIND.found(reason, node=node)
+    elif server.state is State.DEGRADED and server.problem:  # The leader still reaches it.
+        yield replace(server.problem.finding(), node=node, severity=Severity.WARNING)
     elif not server.voter:
-        remedy = "Unless that is intended, wait until autopilot has seen it stable and promotes it."
-        yield Advice(Severity.NOTE, "not-voter", f"{node} has no vote.", remedy, node)
+        yield servers.NOT_VOTER.found(f"{node} has no vote.", node=node)
     if raft and (unapplied := raft.commit_index - raft.applied_index) > UNAPPLIED_MAX:
         reason = f"{node} has not yet applied {unapplied} committed entries."
-        remedy = "Give it more CPU, or limit writes with limits.request_limits."
-        yield Advice(Severity.WARNING, "apply-behind", reason, remedy, node)
+        yield servers.APPLY_BEHIND.found(reason, node=node)
     # A new snapshot is written before an old one is removed, so a large state needs more space.
     if disk and disk.free_bytes < max(DISK_LOW_BYTES, disk.raft_bytes):
-        severity = Severity.CRITICAL if disk.free_bytes < RESERVE_BYTES else Severity.WARNING
+        severity = Severity.CRITICAL if disk.free_bytes < RESERVE_BYTES else None
         reason = f"{node} has only {disk.free_bytes >> 20} MiB free in its data directory."
-        remedy = "Free space or enlarge the disk. A server with a full disk accepts no writes."
-        yield Advice(severity, "disk-low", reason, remedy, node)
+        yield storage.DISK_LOW.found(reason, node=node, severity=severity)
+
+
+def _server_down(overview: Overview, node: str) -> Finding:
+    """The remedy is that of a direct connection. A leader can also remove the server from Raft."""
+    remedy = routes.SERVER_UNREACHABLE.remedy_for(datacenter=overview.datacenter, node=node)
+    if overview.leader:
+        remedy += provided(GONE, run(overview.datacenter, "force-leave", node))
+    return routes.SERVER_DOWN.found(
+        f"{node} does not answer.",
+        node=node,
+        remedy=_also_for_pods(remedy),
+        severity=None if overview.leader else Severity.CRITICAL,
+    )
+
+
+def _also_for_pods(remedy: Remedy) -> Remedy:
+    """Names no command to restart servers that may be pods, because their namespace is not known here."""
+    return tuple(
+        replace(step, action=Action.INVESTIGATE, note=f"restart {' and '.join(step.nodes)}")
+        if step.action == Action.RESTART_AGENT and any(map(is_chart_node, step.nodes))
+        else step
+        for step in remedy
+    )

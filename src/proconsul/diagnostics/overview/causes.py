@@ -6,8 +6,8 @@ that only the whole matrix shows to be the same, as Alertmanager's inhibition ru
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Sequence
-from itertools import product
+from collections import Counter
+from collections.abc import Iterator, Mapping, Sequence
 from typing import NamedTuple
 
 from msgspec import field
@@ -15,32 +15,22 @@ from msgspec import field
 from proconsul.diagnostics.overview import matrix_rows as rows
 from proconsul.diagnostics.overview.findings import Freshness, Problem, State, worst
 from proconsul.domain.base import ReportRecord
+from proconsul.domain.diagnosis.causes import routes
+from proconsul.domain.diagnosis.findings import Component, Finding
+from proconsul.domain.diagnosis.ordering import RankedFinding, root_causes_first
 from proconsul.federation.status import blame
-from proconsul.federation.status.failures import Cause
-from proconsul.federation.status.health.findings import Finding
+from proconsul.federation.status.reports import HEALTH, Probe
 
-_LINK = blame.LINK
 _VIEW = "view"
-_FOLLOW_A_CUT = {
-    f"{blame.HEALTH}/{finding}"
-    for finding in (
-        Finding.GATEWAYS_DIFFER,
-        Finding.ROOTS_DIFFER,
-        Finding.RELAYS_DIFFER,
-        Finding.GOSSIP_KEY,
-        Finding.UNCHECKED,
-        Finding.MACHINE_LOCKED_OUT,
-    )
-}
 _TITLES = {
-    blame.GATEWAY: "The route through a gateway of {} fails",
-    blame.SERVERS: "Servers of {} do not answer",
-    blame.CERTIFICATE: "A certificate of {} is refused",
-    blame.REPLICATION: "{} cannot replicate",
-    blame.GOSSIP_KEY: "The gossip keys differ",
-    blame.CLOCK: "The clocks differ",
-    blame.HEALTH: "A health check fails: {}",
-    _LINK: "{} do not reach each other",
+    Component.GATEWAY: "The route through a gateway of {} fails",
+    Component.SERVERS: "Servers of {} do not answer",
+    Component.CERTIFICATE: "A certificate of {} is refused",
+    Component.REPLICATION: "{} cannot replicate",
+    Component.GOSSIP_KEY: "The gossip keys differ",
+    Component.CLOCK: "The clocks differ",
+    HEALTH: "A health check reports: {}",
+    Component.LINK: "{} do not reach each other",
     _VIEW: "{} does not report",
 }
 
@@ -67,19 +57,33 @@ class _Symptom(NamedTuple):
 
 
 def root_causes(
-    home: str, primary: str, datacenters: Sequence[rows.Datacenter], links: Sequence[rows.Link]
+    home: str,
+    primary: str,
+    datacenters: Sequence[rows.Datacenter],
+    links: Sequence[rows.Link],
+    *,
+    reported: Mapping[Finding, Probe],
 ) -> list[RootCause]:
-    """Returns the causes, the most urgent first. `home` is the datacenter of the agent."""
+    """Returns the causes, the most urgent first.
+
+    `home` is the datacenter of the agent, and `reported` has what `federation status` shows there.
+    """
     symptoms = [symptom for datacenter in datacenters for symptom in _of_members(datacenter)]
     for link in sorted(links, key=lambda link: link.source != home):
         if link.problem and link.state is not State.UNKNOWN:
-            fault = link.problem.fault or f"{blame.DATACENTER}/{link.to}"
+            fault = link.problem.fault or f"{Component.DATACENTER}/{link.to}"
             label = f"{link.source} → {link.to}"
             cut = f"{link.source}/{link.to}"
             cut = cut if link.state is State.FAILS and blame.cuts_calls(fault) else ""
-            symptoms.append(_Symptom(fault, _LINK, label, link.state, link.problem, link=cut))
+            symptoms.append(
+                _Symptom(fault, Component.LINK, label, link.state, link.problem, link=cut)
+            )
     symptoms += (symptom for datacenter in datacenters for symptom in _of_whole(datacenter))
     symptoms += _of_mesh(datacenters, links)
+    ranked = root_causes_first(reported)
+    faults = _name_faults(ranked, reported)
+    symptoms += (_of_finding(row, faults[row.finding], reported[row.finding]) for row in ranked)
+    declared = [(faults[row.finding], faults[row.root]) for row in ranked if row.root]
     parents: dict[str, str] = {}
 
     def root(fault: str) -> str:
@@ -87,20 +91,46 @@ def root_causes(
             fault = parents[fault]
         return fault
 
-    for effect, cause in _consequences(home, primary, datacenters, symptoms):
+    for effect, cause in (*_consequences(home, primary, datacenters, symptoms), *declared):
         if effect not in parents and root(cause) != effect:
             parents[effect] = cause
     groups: dict[str, list[_Symptom]] = {}
     for symptom in symptoms:
         groups.setdefault(root(symptom.fault), []).append(symptom)
-    causes = [_cause(fault, group) for fault, group in sorted(groups.items())]
-    return sorted(causes, key=lambda cause: -list(State).index(cause.state))
+    in_order = dict.fromkeys((*map(root, faults.values()), *sorted(groups)))
+    causes = [_cause(fault, groups[fault]) for fault in in_order]
+    return sorted(causes, key=lambda cause: cause.state.severity.rank)
+
+
+def _name_faults(
+    ranked: Sequence[RankedFinding], reported: Mapping[Finding, Probe]
+) -> dict[Finding, str]:
+    """Returns the fault of each finding. Equal health checks are numbered, as their remedies differ."""
+    faults = {}
+    counts = Counter[str]()
+    for finding, _ in ranked:
+        fault = finding.fault or f"{Component.DATACENTER}/{finding.datacenter}"
+        if reported[finding].part == HEALTH and not finding.fault:
+            code = finding.cause.code
+            counts[code] += 1
+            fault = f"{HEALTH}/{code}" + (f" ({counts[code]})" if counts[code] > 1 else "")
+        faults[finding] = fault
+    return faults
+
+
+def _of_finding(ranked: RankedFinding, fault: str, probe: Probe) -> _Symptom:
+    """A health check that a root cause explains is listed there, and leaves its severity unchanged."""
+    finding = ranked.finding
+    if ranked.root and probe.part == HEALTH:
+        label = f"{finding.cause.code} in {finding.datacenter}"
+        return _Symptom(fault, HEALTH, label, state=State.WORKS, problem=Problem.of(probe))
+    return _Symptom(fault, "", "", state=State.of(finding.severity), problem=Problem.of(probe))
 
 
 def _of_members(datacenter: rows.Datacenter) -> Iterator[_Symptom]:
     members: list[tuple[str, str, Sequence[rows.MatrixServer | rows.MatrixGateway]]] = [
-        (blame.SERVERS, "Server", datacenter.servers),
-        (blame.GATEWAY, "Gateway", datacenter.gateways),
+        (Component.SERVERS, "Server", datacenter.servers),
+        (Component.GATEWAY, "Gateway", datacenter.gateways),
     ]
     for kind, noun, parts in members:
         for part in parts:
@@ -111,23 +141,27 @@ def _of_members(datacenter: rows.Datacenter) -> Iterator[_Symptom]:
 
 
 def _of_whole(datacenter: rows.Datacenter) -> Iterator[_Symptom]:
-    """Yields the problems of its replication, and its own unless that repeats the problem of a part."""
+    """Yields the problems of its replication, and its own unless a part or a health check has the same."""
     name = datacenter.name
     view = datacenter.view
     problem = datacenter.problem
     for kind in datacenter.replication if view is Freshness.LIVE else ():
         if kind.problem:
-            part = blame.REPLICATION if kind.state is State.FAILS else blame.DATACENTER
+            part = Component.REPLICATION if kind.state is State.FAILS else Component.DATACENTER
             fault = kind.problem.fault or f"{part}/{name}"
             label = f"Replication in {name}"
-            yield _Symptom(fault, blame.REPLICATION, label, kind.state, kind.problem)
-    is_repeated = problem and datacenter.state is State.DEGRADED and not problem.fault
+            yield _Symptom(fault, Component.REPLICATION, label, kind.state, kind.problem)
+    is_repeated = (
+        problem
+        and datacenter.state is State.DEGRADED
+        and (not problem.fault or problem.part == HEALTH)
+    )
     if problem and view is not Freshness.PENDING and not is_repeated:
-        part = _VIEW if view in {Freshness.DENIED, Freshness.LIMITED} else blame.DATACENTER
+        part = _VIEW if view in {Freshness.DENIED, Freshness.LIMITED} else Component.DATACENTER
         fails_inside = view is Freshness.LIVE and datacenter.state is State.FAILS
         fault = problem.fault or f"{part}/{name}"
         cut = f"{name}/{name}" if fails_inside else ""
-        yield _Symptom(fault, blame.DATACENTER, "", datacenter.state, problem, link=cut)
+        yield _Symptom(fault, Component.DATACENTER, "", datacenter.state, problem, link=cut)
 
 
 def _of_mesh(
@@ -141,9 +175,9 @@ def _of_mesh(
     }
     for link in links:
         if link.state is State.WORKS and (problem := problems.get(link.to)):
-            fault = problem.fault or f"{blame.GATEWAY}/{link.to}"
+            fault = problem.fault or f"{Component.GATEWAY}/{link.to}"
             cut = f"{link.source}/{link.to}"
-            yield _Symptom(fault, _LINK, "", State.DEGRADED, problem, link=cut)
+            yield _Symptom(fault, Component.LINK, "", State.DEGRADED, problem, link=cut)
 
 
 def _consequences(
@@ -151,15 +185,15 @@ def _consequences(
 ) -> Iterator[tuple[str, str]]:
     """Yields pairs of a fault and the fault that explains it. The first explanation counts."""
     cuts = {symptom.link: symptom.fault for symptom in symptoms if symptom.link}
-    keys = f"{blame.GOSSIP_KEY}/"
-    unrouted = Cause.GATEWAY_ROUTES_NOTHING.value
+    keys = f"{Component.GOSSIP_KEY}/"
+    unrouted = routes.GATEWAY_ROUTES_NOTHING.code
     without_servers = {symptom.fault for symptom in symptoms if symptom.problem.cause == unrouted}
     nodes: dict[str, set[str]] = {}
     for symptom in symptoms:
         nodes.setdefault(symptom.fault, set()).update(filter(None, [symptom.node]))
     for datacenter in datacenters:
         name = datacenter.name
-        parts = blame.DATACENTER, blame.GATEWAY, blame.SERVERS, blame.CERTIFICATE
+        parts = Component.DATACENTER, Component.GATEWAY, Component.SERVERS, Component.CERTIFICATE
         vague, gateway, servers, certificate = (f"{part}/{name}" for part in parts)
         known = [fault for fault in (gateway, servers, certificate) if fault in nodes]
         if nodes.get(gateway) and nodes[gateway] <= nodes.get(servers, set()):
@@ -171,11 +205,7 @@ def _consequences(
         outgoing = (cuts.get(f"{name}/{other.name}") for other in datacenters)
         yield from ((vague, cause) for cause in (*known, *outgoing) if cause)
         if cut := cuts.get(f"{name}/{primary}") or cuts.get(f"{name}/{name}", ""):
-            yield f"{blame.REPLICATION}/{name}", cut
-    if keys in nodes:
-        yield f"{blame.HEALTH}/{Finding.GOSSIP_KEY}", keys
-    findings = [fault for fault in nodes if fault in _FOLLOW_A_CUT]
-    yield from product(findings, cuts.values())
+            yield f"{Component.REPLICATION}/{name}", cut
     yield from _mutual_blame(cuts, nodes)
 
 
@@ -195,9 +225,11 @@ def _cause(fault: str, symptoms: Sequence[_Symptom]) -> RootCause:
     own = [symptom for symptom in symptoms if symptom.fault == fault] or symptoms
     members = [symptom for symptom in own if symptom.node and symptom.kind == kind]
     title = _TITLES.get(kind, "{} does not answer").format(place)
-    if any(symptom.problem.cause == Cause.NO_LEADER.value for symptom in own):
+    if any(symptom.problem.cause == routes.NO_LEADER.code for symptom in own):
         title = f"{place} has no leader"
-    elif kind == _LINK and any(symptom.problem.cause == Cause.DETOUR.value for symptom in own):
+    elif kind == Component.LINK and any(
+        symptom.problem.cause == routes.DETOUR.code for symptom in own
+    ):
         title = f"The link between {place} is broken"
     elif len(members) > 1:
         title = f"{len(members)} {kind.removesuffix('s')}s of {place} fail"

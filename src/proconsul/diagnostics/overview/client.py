@@ -8,11 +8,13 @@ from typing import Generic, TypeVar
 
 import msgspec
 
-from proconsul.diagnostics.overview import findings
 from proconsul.diagnostics.overview.findings import Problem
 from proconsul.domain import errors
 from proconsul.domain.base import prepared
+from proconsul.domain.diagnosis.causes import requests
+from proconsul.domain.diagnosis.findings import Finding
 from proconsul.domain.federation.history import LastKnown, LastKnownRequest, ServerHistory
+from proconsul.domain.federation.remedies import investigate
 from proconsul.domain.federation.states import ServerReport, ServerReportRequest
 from proconsul.domain.operator.types import RaftServer
 from proconsul.domain.options import DatacentersRequest, DCSpecificRequest
@@ -88,7 +90,7 @@ class ProbeClient:
         """Prefers the leader, because only it replicates, and all agents then share its probes."""
         leader = leader_of(peers.value or [])
         reply = await self.probe_report(datacenter, leader)
-        if leader and reply.problem and reply.cause != findings.DENIED:
+        if leader and reply.problem and reply.cause != requests.DENIED.code:
             reply = await self.probe_report(datacenter, "")
         return ProbeResult(problem=peers.problem) if reply.problem and peers.problem else reply
 
@@ -128,8 +130,9 @@ class ProbeClient:
             )
         except msgspec.DecodeError as error:
             reason = f"The report of {asked} cannot be read: {error}"
-            remedy = "Run the same version of proconsul there and on this agent."
-            return ProbeResult(problem=Problem(findings.CANNOT_PROBE, reason, remedy))
+            remedy = investigate("run the same version of proconsul there and on this agent")
+            finding = requests.CANNOT_PROBE.found(reason, remedy=remedy)
+            return ProbeResult(problem=Problem.from_finding(finding))
 
     async def _call(
         self, method: Method[RequestT, ResponseT], request: RequestT, asked: str, timeout_s: float
@@ -141,7 +144,8 @@ class ProbeClient:
         except (ProconsulError, OSError) as error:  # a timeout is an OSError without a text
             datacenter = getattr(request, "datacenter", "") or self.home
             cause = error if str(error) else TimeoutError(f"silent for {timeout_s:g} s")
-            return ProbeResult(problem=_problem(asked, cause, self.home, datacenter))
+            finding = _diagnose(asked, cause, self.home, datacenter)
+            return ProbeResult(problem=Problem.from_finding(finding))
 
 
 def leader_of(peers: list[RaftServer]) -> str:
@@ -149,25 +153,21 @@ def leader_of(peers: list[RaftServer]) -> str:
     return next((peer.node for peer in peers if peer.leader), "")
 
 
-def _problem(asked: str, error: Exception, home: str, datacenter: str) -> Problem:
+def _diagnose(asked: str, error: Exception, home: str, datacenter: str) -> Finding:
     if isinstance(error, errors.AccessDeniedError):
-        remedy = 'Use a global token that has operator = "read" there.'
-        return Problem(findings.DENIED, f"{asked} refuses the token: {error}", remedy)
+        return requests.DENIED.found(f"{asked} refuses the token: {error}")
     if isinstance(error, errors.CannotReportError):
-        remedy = "Look at it from a server of proconsul, or migrate it."
-        return Problem(findings.CANNOT_PROBE, f"{asked} cannot report: {error}", remedy)
+        return requests.CANNOT_PROBE.found(f"{asked} cannot report: {error}")
     if isinstance(error, errors.UnknownMethodError):
         reason = f"The request for {asked} reached a server of Consul or of an older proconsul."
-        remedy = "Ask a server of proconsul directly, or upgrade the servers."
-        return Problem(findings.CANNOT_PROBE, reason, remedy)
+        remedy = investigate("ask a server of proconsul directly, or upgrade the servers")
+        return requests.CANNOT_PROBE.found(reason, remedy=remedy)
     reason = f"{asked} does not answer: {error}"
-    remedy = "Compare the name with `proconsul members -wan`, and start servers that have failed."
     if isinstance(error, errors.UnknownServerError):
-        return Problem(findings.NO_SUCH_SERVER, reason, remedy)
+        return requests.NO_SUCH_SERVER.found(reason)
     if isinstance(error, errors.NoPathToDatacenterError):
-        return Problem(findings.NO_SUCH_DATACENTER, reason, remedy)
+        return requests.NO_SUCH_DATACENTER.found(reason)
     if datacenter == home:
-        remedy = "Start the servers that `proconsul members` lists as failed, or read their logs."
-    else:
-        remedy = f"`proconsul federation test {home} {datacenter}` shows the hop that fails."
-    return Problem(findings.SILENT, reason, remedy)
+        advice = "start the servers that `proconsul members` lists as failed, or read their logs"
+        return requests.SILENT.found(reason, remedy=investigate(advice))
+    return requests.SILENT.found(reason, datacenter=datacenter, values={"home": home})

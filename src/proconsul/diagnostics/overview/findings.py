@@ -7,15 +7,12 @@ from enum import StrEnum
 from typing import Self
 
 from proconsul.domain.base import ReportRecord
+from proconsul.domain.diagnosis.catalog import cause_named, received_remedy
+from proconsul.domain.diagnosis.causes import requests, routes
+from proconsul.domain.diagnosis.findings import Finding, Severity, sentence
+from proconsul.domain.federation.remedies import remedy_text
 from proconsul.federation.status.reports import Probe
 from proconsul.rpc.dialer import DialStage
-
-DENIED = "missing-rights"
-SILENT = "no-answer"
-CANNOT_PROBE = "cannot-probe"
-NO_SUCH_SERVER = "unknown-server"
-NO_SUCH_DATACENTER = "unknown-datacenter"
-"""The causes for which a request to a server fails."""
 
 
 class State(StrEnum):
@@ -25,6 +22,20 @@ class State(StrEnum):
     UNKNOWN = "unknown"
     DEGRADED = "degraded"
     FAILS = "fails"
+
+    @classmethod
+    def of(cls, severity: Severity) -> State:
+        """Returns the state of a part whose worst finding has this severity."""
+        return next(state for state in cls if state.severity is severity)
+
+    @property
+    def severity(self) -> Severity:
+        return {
+            State.WORKS: Severity.NOTE,
+            State.UNKNOWN: Severity.UNKNOWN,
+            State.DEGRADED: Severity.WARNING,
+            State.FAILS: Severity.CRITICAL,
+        }[self]
 
 
 class Freshness(StrEnum):
@@ -38,6 +49,8 @@ class Freshness(StrEnum):
 
 
 class Problem(ReportRecord, frozen=True):
+    """The view of a finding in the matrix and in other overviews."""
+
     cause: str
     reason: str
     remedy: str = ""
@@ -49,36 +62,43 @@ class Problem(ReportRecord, frozen=True):
     @classmethod
     def from_text(cls, cause: str, reason: str, remedy: str) -> Self:
         """Returns a problem in whole sentences."""
-        return cls(cause, _sentence(reason), _sentence(remedy))
+        return cls(cause, sentence(reason), sentence(remedy))
+
+    @classmethod
+    def from_finding(cls, finding: Finding) -> Self:
+        """Returns the view. The reason keeps its case, because it may begin with a name."""
+        return cls(finding.cause.code, finding.reason, sentence(finding.advice))
 
     @classmethod
     def of(cls, probe: Probe) -> Self:
         """Returns the problem of a probe that has failed, in whole sentences."""
-        remedy = probe.remedy or "Run `proconsul federation status` on a server at both ends."
+        remedy = probe.remedy or remedy_text(routes.ASK_BOTH_ENDS)
         reason = probe.reason
         # Errors of the network may begin with a name or an address, which must keep its case.
         if probe.hop == DialStage.DIAL.value or not reason.partition(" ")[0].isalpha():
             reason = f"The connection fails: {reason}"
         return cls(
-            probe.cause,
-            _sentence(reason),
-            _sentence(remedy),
-            probe.hop,
-            probe.part,
-            probe.suspects,
-            probe.fault,
+            cause=probe.cause,
+            reason=sentence(reason),
+            remedy=sentence(remedy),
+            hop=probe.hop,
+            part=probe.part,
+            suspects=probe.suspects,
+            fault=probe.fault,
         )
+
+    def finding(self, datacenter: str = "") -> Finding:
+        """Returns the finding of which this is a view, with the severity of its cause."""
+        remedy = received_remedy(self.remedy.removesuffix("."))
+        return cause_named(self.cause).found(self.reason, datacenter=datacenter, remedy=remedy)
 
     @property
     def view(self) -> Freshness:
         """The view of a datacenter that gave this problem instead of its report."""
-        return {DENIED: Freshness.DENIED, CANNOT_PROBE: Freshness.LIMITED}.get(
-            self.cause, Freshness.UNREACHABLE
-        )
-
-
-def _sentence(text: str) -> str:
-    return text[0].upper() + text[1:] + ("" if text.endswith((".", "?")) else ".")
+        if self.cause == requests.DENIED.code:
+            return Freshness.DENIED
+        is_limited = self.cause == requests.CANNOT_PROBE.code
+        return Freshness.LIMITED if is_limited else Freshness.UNREACHABLE
 
 
 def worst(states: Iterable[State]) -> State:

@@ -15,31 +15,24 @@ from proconsul.diagnostics.overview import matrix_rows as rows
 from proconsul.diagnostics.overview.causes import RootCause, root_causes
 from proconsul.diagnostics.overview.client import leader_of
 from proconsul.diagnostics.overview.findings import (
-    NO_SUCH_DATACENTER,
     Freshness,
     Problem,
     State,
     worst,
 )
 from proconsul.domain.base import ReportRecord
+from proconsul.domain.diagnosis.causes import requests
+from proconsul.domain.diagnosis.route_cause import Reach
+from proconsul.domain.federation.remedies import investigate
 from proconsul.domain.operator.types import RaftServer
-from proconsul.federation.status.failures import Cause
 from proconsul.federation.status.reports import DatacenterProbe, ProbeReport, Status
+from proconsul.federation.status.summary import probed_findings
+from proconsul.rpc.dialer import DialStage
 from proconsul.util.clock import rfc3339
 
 OVERDUE_S = 5.0
 """If the route is cut, an older report counts as outdated, even before the next request has failed."""
-PENDING = Problem("pending", "The datacenter has been asked, and has not answered yet.")
-_NEAR_CAUSES = {
-    Cause.NO_GATEWAY.value,
-    Cause.GATEWAY_REFUSED.value,
-    Cause.GATEWAY_SILENT.value,
-    Cause.GATEWAY_AGENT_DOWN.value,
-    Cause.GATEWAY_ROUTES_NOTHING.value,
-    Cause.RELAY_UNREACHABLE.value,
-    Cause.GATEWAY_IGNORES_RELAYS.value,
-}
-"""The route fails at its first gateway or at a relay, which says nothing about the datacenter at its end."""
+PENDING = Problem.from_finding(requests.PENDING.found())
 
 
 class Observation(Struct, frozen=True):
@@ -99,7 +92,7 @@ def compose(home: str, observations: Mapping[str, Observation], now: float) -> M
         is_overdue = (
             observation.view is not Freshness.DENIED and now - observation.seen_at > OVERDUE_S
         )
-        if name != home and is_overdue and probe and rows.is_cut(probe):
+        if name != home and is_overdue and probe and probe.is_cut:
             observation = replace(
                 observation, view=Freshness.UNREACHABLE, problem=Problem.of(probe)
             )
@@ -112,7 +105,9 @@ def compose(home: str, observations: Mapping[str, Observation], now: float) -> M
     status = own.probe_report.status if own.probe_report else Status("", "", ())
     primary = status.primary_datacenter
     topology = (status.relays, status.spokes)
-    causes = root_causes(home, primary, datacenters, links)
+    reported = probed_findings(status, home) if own.view is Freshness.LIVE else {}
+    causes = root_causes(home, primary, datacenters, links, reported=reported)
+    hashes.append(hash(frozenset((cause.id, cause.state) for cause in causes)))
     return Matrix(
         primary, worst(states), datacenters, links, causes, hash((*hashes, topology)), *topology
     )
@@ -122,18 +117,19 @@ def _link(source: str, to: str, observation: Observation) -> rows.Link:
     probe = observation.towards(to)
     round_trip_ms = rows.round_trip_ms(probe) if probe else None
     if observation.view is not Freshness.LIVE:
-        last = rows.link_finding(probe)[0] if probe else None
+        last = rows.evaluate_link(probe)[0] if probe else None
         return rows.Link(State.UNKNOWN, observation.problem, source, to, round_trip_ms, last)
     if probe is None:
         return rows.Link(State.FAILS, not_known(source, to), source, to)
-    return rows.Link(*rows.link_finding(probe), source, to, round_trip_ms, via=probe.via or UNSET)
+    return rows.Link(*rows.evaluate_link(probe), source, to, round_trip_ms, via=probe.via or UNSET)
 
 
 def not_known(source: str, to: str) -> Problem:
     """Returns the problem of a datacenter that is missing in the probe report of `source`."""
     reason = f"{source} knows no datacenter {to}."
-    remedy = f"Look at `proconsul members -wan` in {source}, and at its replication."
-    return Problem(NO_SUCH_DATACENTER, reason, remedy, "unknown datacenter")
+    remedy = investigate(f"look at `proconsul members -wan` in {source}, and at its replication")
+    problem = Problem.from_finding(requests.NO_SUCH_DATACENTER.found(reason, remedy=remedy))
+    return replace(problem, hop=DialStage.UNKNOWN_DATACENTER.value)
 
 
 def _datacenter(
@@ -150,10 +146,10 @@ def _datacenter(
         gateways = evaluate(probe, observer.probe_report.gateways.get(name, ()))
     else:
         servers, gateways = _unobserved(name, observation)
-    replication = _replication(observation)
+    replication = _replication(name, observation)
     last_seen = observation.last_seen
     return rows.Datacenter(
-        *_finding(observation, probe, (*servers, *gateways, *replication), outside.towards(name)),
+        *_evaluate(observation, probe, (*servers, *gateways, *replication), outside.towards(name)),
         name=name,
         view=observation.view,
         seen_from=probe_report.status.node if probe_report else "",
@@ -184,11 +180,13 @@ def _unobserved(
     )
 
 
-def _replication(observation: Observation) -> list[rows.MatrixReplication]:
+def _replication(name: str, observation: Observation) -> list[rows.MatrixReplication]:
     if observation.probe_report is None:
         return []
     to_primary = observation.towards(observation.probe_report.status.primary_datacenter)
-    kinds = [rows.replication(replica, to_primary) for replica in observation.probe_report.replicas]
+    kinds = [
+        rows.replication(replica, name, to_primary) for replica in observation.probe_report.replicas
+    ]
     if observation.view is Freshness.LIVE:
         return kinds
     return [
@@ -199,15 +197,16 @@ def _replication(observation: Observation) -> list[rows.MatrixReplication]:
     ]
 
 
-def _finding(
+def _evaluate(
     observation: Observation,
     probe: DatacenterProbe | None,
     parts: Sequence[rows.MatrixRow],
     outside: DatacenterProbe | None,
-) -> rows.Finding:
+) -> rows.Evaluation:
     """`outside` is our datacenter's probe, which has also compared the beliefs of both."""
     if probe and not probe.reachable:
-        return State.UNKNOWN if probe.cause in _NEAR_CAUSES else State.FAILS, Problem.of(probe)
+        is_near = probe.reach is Reach.FIRST_GATEWAY
+        return State.UNKNOWN if is_near else State.FAILS, Problem.of(probe)
     if failed := next((part for part in parts if part.state is State.FAILS), None):
         return State.DEGRADED, failed.problem
     if observation.view is Freshness.LIVE and observation.probe_report:

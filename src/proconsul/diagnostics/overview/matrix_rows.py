@@ -5,20 +5,18 @@ from __future__ import annotations
 from collections.abc import Sequence
 
 from msgspec import UNSET, UnsetType, field
+from msgspec.structs import replace
 
 from proconsul.diagnostics.overview.findings import Freshness, Problem, State
 from proconsul.domain.base import ReportRecord
-from proconsul.domain.federation.remedies import (
-    remedy_text,
-)
-from proconsul.federation.status.failures import Cause
+from proconsul.domain.diagnosis.causes import health, maintenance, routes
+from proconsul.domain.diagnosis.causes.replication import NOT_LEADER
+from proconsul.domain.diagnosis.route_cause import Reach
 from proconsul.federation.status.reports import DatacenterProbe, RegisteredGateway, ReplicaProgress
-from proconsul.server.replication.replicator import remedy_for, token_hint
+from proconsul.server.replication.replicator import diagnose_replication, token_hint
 
-Finding = tuple[State, Problem | None]
-WORKS: Finding = (State.WORKS, None)
-_BEHIND_THE_GATEWAY = {Cause.REMOTE_SERVERS_UNREACHABLE.value, Cause.SERVER_DOWN.value}
-_OF_THE_SERVER = {Cause.SERVER_UNREACHABLE.value, Cause.MISSING_NAME.value, *_BEHIND_THE_GATEWAY}
+Evaluation = tuple[State, Problem | None]
+WORKS: Evaluation = (State.WORKS, None)
 
 
 class MatrixRow(ReportRecord, frozen=True):
@@ -73,18 +71,13 @@ class Datacenter(MatrixRow, frozen=True):
     has_peers: bool = False
 
 
-def is_cut(probe: DatacenterProbe) -> bool:
-    """Returns True if calls do not arrive. A refusal or a lack of a leader is a response."""
-    return not probe.reachable and probe.cause not in {Cause.ACL.value, Cause.NO_LEADER.value}
-
-
 def round_trip_ms(probe: DatacenterProbe) -> float | None:
     """Returns the fastest call. The others may have waited behind the handshakes of the same probe report."""
     times = [row.round_trip_ms for row in (probe, *probe.servers) if row.round_trip_ms is not None]
     return min(times, default=None)
 
 
-def link_finding(probe: DatacenterProbe) -> Finding:
+def evaluate_link(probe: DatacenterProbe) -> Evaluation:
     """Evaluates the route from one datacenter to another."""
     if faults := probe.outbound_faults():
         return State.FAILS, Problem.of(faults[0])
@@ -100,9 +93,9 @@ def servers(probe: DatacenterProbe, leader: str, *, from_inside: bool) -> list[M
     """Evaluates the servers of a datacenter. A server behind a broken route may well be running."""
     rows = []
     for server in sorted(probe.servers, key=lambda server: server.node):
-        state = State.FAILS if from_inside or server.cause in _OF_THE_SERVER else State.UNKNOWN
-        finding = WORKS if server.reachable else (state, Problem.of(server))
-        rows.append(MatrixServer(*finding, server.node, server.address, server.node == leader))
+        state = State.FAILS if from_inside or server.reach is Reach.SERVER else State.UNKNOWN
+        evaluation = WORKS if server.reachable else (state, Problem.of(server))
+        rows.append(MatrixServer(*evaluation, server.node, server.address, server.node == leader))
     return rows
 
 
@@ -115,7 +108,7 @@ def own_gateways(
     rows = [
         gateway_row(gateway, (State.FAILS, failed[gateway.address]))
         if gateway.address in failed
-        else gateway_row(gateway, _checked(gateway))
+        else gateway_row(gateway, _checked(gateway, probe))
         for gateway in registered
     ]
     gone = sorted(failed.keys() - {gateway.address for gateway in registered})
@@ -128,43 +121,45 @@ def far_gateways(
     probe: DatacenterProbe, registered: Sequence[RegisteredGateway]
 ) -> list[MatrixGateway]:
     """Evaluates the gateways of a datacenter that does not report, by the route that leads through them."""
-    if not is_cut(probe) or probe.cause in _BEHIND_THE_GATEWAY:
-        return [gateway_row(gateway, _checked(gateway)) for gateway in registered]
-    are_gone = probe.cause == Cause.REMOTE_GATEWAY_UNREACHABLE.value
-    finding = (State.FAILS if are_gone else State.UNKNOWN, Problem.of(probe))
+    if not probe.is_cut or probe.reach is Reach.SERVER:
+        return [gateway_row(gateway, _checked(gateway, probe)) for gateway in registered]
+    are_gone = probe.cause == routes.REMOTE_GATEWAY_UNREACHABLE.code
+    evaluation = (State.FAILS if are_gone else State.UNKNOWN, Problem.of(probe))
     last = [RegisteredGateway("", "", row.address, row.address) for row in probe.remote_gateways]
-    return [gateway_row(gateway, finding) for gateway in registered or last]
+    return [gateway_row(gateway, evaluation) for gateway in registered or last]
 
 
-def _checked(gateway: RegisteredGateway) -> Finding:
+def _checked(gateway: RegisteredGateway, probe: DatacenterProbe) -> Evaluation:
     if not gateway.failing_check:
         return WORKS
+    for warning in probe.warnings:
+        finding = warning.finding()
+        if finding.cause in maintenance.PLANNED and finding.node == gateway.node:
+            return State.FAILS, Problem.of(warning)
     reason = f"A check of the gateway on {gateway.node} is critical. {gateway.failing_check}"
-    return State.FAILS, Problem(
-        "unhealthy", reason, "Start its Envoy and its agent, or deregister it."
-    )
+    return State.FAILS, Problem.from_finding(health.GATEWAY_UNHEALTHY.found(reason))
 
 
-def gateway_row(gateway: RegisteredGateway, finding: Finding) -> MatrixGateway:
+def gateway_row(gateway: RegisteredGateway, evaluation: Evaluation) -> MatrixGateway:
     """Returns the row of a registered gateway."""
     return MatrixGateway(
-        *finding, gateway.node, gateway.service_id, gateway.address, gateway.wan_address
+        *evaluation, gateway.node, gateway.service_id, gateway.address, gateway.wan_address
     )
 
 
-def replication(replica: ReplicaProgress, to_primary: DatacenterProbe | None) -> MatrixReplication:
+def replication(
+    replica: ReplicaProgress, datacenter: str, to_primary: DatacenterProbe | None
+) -> MatrixReplication:
     """Evaluates one kind. Its blocking query may not have noticed yet that the primary is cut off."""
     known = (replica.kind, replica.index, replica.last_success)
     error = replica.last_error
     if not replica.running:
-        reason = "Only the leader replicates, and no leader has reported."
-        problem = Problem("not-leader", reason, "Check that there is a leader that runs proconsul.")
+        problem = Problem.from_finding(NOT_LEADER.found())
         return MatrixReplication(State.UNKNOWN, problem, *known)
-    if to_primary is not None and is_cut(to_primary):
+    if to_primary is not None and to_primary.is_cut:
         return MatrixReplication(State.FAILS, Problem.of(to_primary), *known)
     if error:
         reason = f"The replication of {replica.kind} fails: {error}{token_hint(error)}"
-        advice = remedy_text(remedy_for(error))
-        remedy = f"{advice[0].upper()}{advice[1:]}."
-        return MatrixReplication(State.FAILS, Problem("replication", reason, remedy), *known)
+        finding = replace(diagnose_replication(error, datacenter), reason=reason)
+        return MatrixReplication(State.FAILS, Problem.from_finding(finding), *known)
     return MatrixReplication(State.WORKS, None, *known, replica.lag_rows, replica.lag_indexes)

@@ -20,7 +20,6 @@ from proconsul.diagnostics.overview.server_rows import (
     HealthRow,
     Overview,
     ServerRow,
-    Severity,
 )
 from proconsul.domain.error_decoder import is_error
 from proconsul.domain.errors import CannotReportError
@@ -31,12 +30,6 @@ from proconsul.federation.status.reports import Probe, ServerDetails
 from proconsul.rpc import methods
 from proconsul.runtime.scope import run_concurrently
 from proconsul.util.clock import rfc3339
-
-_STATES = {
-    Severity.CRITICAL: State.FAILS,
-    Severity.WARNING: State.DEGRADED,
-    Severity.NOTE: State.WORKS,
-}
 
 
 class ServerOverviews:
@@ -64,7 +57,7 @@ class ServerOverviews:
         snapshots = next((row.snapshots for row in rows if row.snapshots), None)
         overview = replace(overview, snapshots=snapshots)
         advice = advise(overview, [*findings, *reported])
-        state = worst(_STATES[item.severity] for item in advice)
+        state = worst(State.of(item.severity) for item in advice)
         overview = replace(overview, state=state, advice=advice)
         self._last[datacenter] = self._wall(), overview
         return overview
@@ -108,7 +101,7 @@ class ServerOverviews:
             state=State.UNKNOWN,
             view=problem.view,
             age_seconds=max(0, int(self._wall() - seen_at)) if seen_at else None,
-            advice=[Advice(Severity.CRITICAL, problem.cause, problem.reason, problem.remedy)],
+            advice=[Advice.of(problem.finding())],
             servers=[replace(server, state=State.UNKNOWN) for server in last.servers],
         )
 

@@ -11,7 +11,7 @@ from msgspec.structs import replace
 
 from proconsul.diagnostics.explanation.report import Hop
 from proconsul.diagnostics.overview.findings import Problem
-from proconsul.federation.status.failures import Cause
+from proconsul.domain.diagnosis.causes import routes
 from proconsul.federation.status.reports import Probe
 from proconsul.rpc import dialer
 from proconsul.util.address import is_ip
@@ -24,15 +24,15 @@ _FAILING = {
     dialer.DialStage.RPC.value: "rpc",
 }
 _BEFORE_ANY_ANSWER = {
-    Cause.BEYOND_GATEWAY.value,
-    Cause.GATEWAY_SILENT.value,
-    Cause.GATEWAY_ROUTES_NOTHING.value,
-    Cause.GATEWAY_LACKS_ROUTE.value,
-    Cause.REMOTE_GATEWAY_UNREACHABLE.value,
-    Cause.REMOTE_SERVERS_UNREACHABLE.value,
-    Cause.PATH_MTU.value,
-    Cause.RELAY_UNREACHABLE.value,
-    Cause.GATEWAY_IGNORES_RELAYS.value,
+    routes.BEYOND_GATEWAY.code,
+    routes.GATEWAY_SILENT.code,
+    routes.GATEWAY_ROUTES_NOTHING.code,
+    routes.GATEWAY_LACKS_ROUTE.code,
+    routes.REMOTE_GATEWAY_UNREACHABLE.code,
+    routes.REMOTE_SERVERS_UNREACHABLE.code,
+    routes.PATH_MTU.code,
+    routes.RELAY_UNREACHABLE.code,
+    routes.GATEWAY_IGNORES_RELAYS.code,
 }
 """With these causes, a handshake that timed out does not prove that the gateways have routed its name."""
 
@@ -49,14 +49,14 @@ def connection_hops(probe: Probe, gateway: str, here: str, there: str) -> list[H
     hops = list(_passed(probe, gateway, here, there))
     if probe.reachable:
         return hops
-    failing = "dns" if probe.cause == Cause.UNRESOLVED.value else _FAILING.get(probe.hop)
+    failing = "dns" if probe.cause == routes.UNRESOLVED.code else _FAILING.get(probe.hop)
     if gateway and failing == "tls" and probe.cause in _BEFORE_ANY_ANSWER:
         failing = "sni"
     for position, hop in enumerate(hops):
         if hop.hop == failing:
-            is_gone = probe.cause == Cause.REMOTE_GATEWAY_UNREACHABLE.value
+            is_gone = probe.cause == routes.REMOTE_GATEWAY_UNREACHABLE.code
             last = Hop("remote-gateway", there) if is_gone else hop
-            if probe.cause == Cause.RELAY_UNREACHABLE.value:
+            if probe.cause == routes.RELAY_UNREACHABLE.code:
                 last = Hop("relay", here)
             return [*hops[:position], failed(last, Problem.of(probe))]
     return [failed(Hop("route", here), Problem.of(probe))]

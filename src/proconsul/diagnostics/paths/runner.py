@@ -12,16 +12,15 @@ from proconsul.diagnostics.explanation.facts import Facts, MeshCall
 from proconsul.diagnostics.explanation.instances import instances_hop
 from proconsul.diagnostics.explanation.relays import relay_hop
 from proconsul.diagnostics.explanation.report import Hop, Path, Report, Verdict, mixed, worst
-from proconsul.diagnostics.overview import findings
 from proconsul.diagnostics.overview.client import ProbeClient
 from proconsul.diagnostics.overview.findings import Problem
 from proconsul.diagnostics.overview.matrix import not_known
 from proconsul.diagnostics.paths.ends import End
 from proconsul.diagnostics.paths.hops import connection_hops, failed
+from proconsul.domain.diagnosis.causes import requests, routes
 from proconsul.domain.error_decoder import is_error
 from proconsul.domain.errors import AclNotFoundError
 from proconsul.domain.peering.report_names import peer_label, split_imported_name
-from proconsul.federation.status.failures import Cause
 from proconsul.federation.status.reports import DatacenterProbe, Probe, ServerProbe
 
 
@@ -119,7 +118,7 @@ class PathTest:
         if not servers:
             reason = f"{here} knows no such server in {there}."
             remedy = "`proconsul members -wan` lists the servers."
-            problem = Problem(findings.NO_SUCH_SERVER, reason, remedy)
+            problem = Problem(requests.NO_SUCH_SERVER.code, reason, remedy)
             if not probe.servers and not probe.reachable:
                 problem = Problem.of(probe)
             return [_path(there, [source, failed(Hop("route", here), problem)])]
@@ -143,16 +142,16 @@ class PathTest:
         """Evaluates whether the destination serves a call that has arrived."""
         there = probe.datacenter
         hop = Hop("rights", there)
-        if probe.cause == Cause.ACL.value:
+        if probe.cause == routes.ACL.code:
             return failed(hop, Problem.of(probe))
-        if probe.cause == Cause.NO_LEADER.value and not self._to.server:
+        if probe.cause == routes.NO_LEADER.code and not self._to.server:
             return failed(Hop("leader", there), Problem.of(probe))
         if not self._to.server and (faults := probe.outbound_faults()):
             return failed(Hop("federation", there), Problem.of(faults[0]))
         problem = (await self._client.peers(there)).problem
         if problem is None:
             return hop.works(f"{there} accepts the token of this request.")
-        if problem.cause != findings.DENIED:
+        if problem.cause != requests.DENIED.code:
             return hop.unknown(problem.cause, problem.reason, problem.remedy)
         conclude = hop.fails if is_error(problem.reason, AclNotFoundError) else hop.depends
         return conclude(problem.cause, problem.reason, problem.remedy)
@@ -169,10 +168,10 @@ def _gateway(server: ServerProbe, probe: DatacenterProbe) -> str:
 
 
 def _unknown_hop(hop: Hop, problem: Problem) -> Hop:
-    if problem.cause in {findings.NO_SUCH_SERVER, findings.NO_SUCH_DATACENTER}:
+    if problem.cause in {requests.NO_SUCH_SERVER.code, requests.NO_SUCH_DATACENTER.code}:
         return failed(hop, problem)
     remedy = problem.remedy
-    if problem.cause == findings.SILENT:
+    if problem.cause == requests.SILENT.code:
         remedy = f"Test the opposite direction, or run this test on a server of {hop.datacenter}."
     return hop.unknown(problem.cause, problem.reason, remedy)
 

@@ -11,6 +11,7 @@ from proconsul.domain.diagnosis.causes import (
     handshakes,
     health,
     losses,
+    maintenance,
     peering,
     replication,
     requests,
@@ -32,6 +33,7 @@ AREAS = (
     replication,
     certificates,
     snapshots,
+    maintenance,
     peering,
     requests,
     losses,
@@ -53,13 +55,13 @@ def cause_named(code: str, area: ModuleType | None = None) -> Cause:
 
 
 def route_cause_named(code: str) -> RouteCause:
-    """Returns the cause of a failed probe. Any other code gets a stand-in that says nothing about the route."""
+    """Returns the cause of a failed probe. Any other code gets a stand-in without facts about the route."""
     cause = cause_named(code)
     return cause if isinstance(cause, RouteCause) else _stand_in(code)
 
 
 def received_remedy(text: str, steps: Remedy = ()) -> Remedy:
-    """Returns the remedy of a received row. The text wins if this release would word the steps differently."""
+    """Returns the remedy of a received row. The text wins if this release words the steps differently."""
     with suppress(LookupError):  # an unknown action, or other arguments
         if remedy_text(steps) == text:
             return steps

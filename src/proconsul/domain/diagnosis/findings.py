@@ -38,6 +38,11 @@ class Severity(StrEnum):
         """The sort key, which is 0 for the most urgent severity."""
         return list(Severity).index(self)
 
+    @property
+    def is_fault(self) -> bool:
+        """True if a report with such a finding is not healthy."""
+        return self in (Severity.CRITICAL, Severity.UNKNOWN)
+
 
 class Component(StrEnum):
     """The part that is at fault. The values are part of the JSON output."""

@@ -36,4 +36,4 @@ class RouteCause(Cause, frozen=True, eq=False):
     side: Side = Side.DESTINATION
     reach: Reach = Reach.UNKNOWN
     part: str = ""
-    """The field `Part` of reports, where the hop would mislead: a dead remote gateway fails at the hop SNI."""
+    """The field `Part` of reports, if the hop would mislead: a dead remote gateway fails at the hop SNI."""

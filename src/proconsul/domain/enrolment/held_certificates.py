@@ -13,6 +13,9 @@ from typing import Annotated
 import msgspec
 
 from proconsul.domain.base import GoStruct, ReportRecord
+from proconsul.domain.diagnosis.causes import certificates as causes
+from proconsul.domain.diagnosis.findings import Cause, Finding
+from proconsul.domain.federation.remedies import investigate
 
 QUERY = "proconsul:certificates"
 PAGE_BYTES_MAX = 800
@@ -93,6 +96,20 @@ def encode_page(certificates: Sequence[HeldCertificate], number: int) -> bytes:
     return msgspec.msgpack.encode(Page(len(pages), len(certificates), rows))
 
 
+def expiry_cause(kind: str, issuer: str) -> Cause:
+    """Returns the cause for a certificate of this kind that expires. It depends on who renews it."""
+    if MANAGED_CA_NAME in issuer:
+        return causes.MANAGED_CA_EXPIRES if kind == AGENT_CA else causes.NOT_RENEWED
+    return {
+        AGENT_CA: causes.OWN_CA_EXPIRES,
+        AUTO_ENCRYPT: causes.NOT_RENEWED,
+        LEAF: causes.NOT_RENEWED,
+        MESH_ROOT: causes.MESH_ROOT_EXPIRES,
+        MESH_INTERMEDIATE: causes.INTERMEDIATE_EXPIRES,
+        TOKEN: causes.TOKEN_EXPIRES,
+    }.get(kind, causes.FILE_EXPIRES)
+
+
 class CertificateRow(ReportRecord, frozen=True):
     """A certificate that a server uses, in `federation status`. `valid_until` is in RFC 3339."""
 
@@ -101,3 +118,10 @@ class CertificateRow(ReportRecord, frozen=True):
     valid_until: str
     ends_soon: bool
     remedy: str
+
+    def finding(self, datacenter: str, node: str) -> Finding:
+        """Returns the finding of a row that ends soon. The JSON does not say who renews the certificate."""
+        reason = f"the certificate of {self.use} ({self.subject}) ends at {self.valid_until}"
+        return causes.EXPIRES.found(
+            reason, datacenter=datacenter, node=node, remedy=investigate(self.remedy)
+        )

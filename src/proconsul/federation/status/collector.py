@@ -10,12 +10,10 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Sequence
 
+from proconsul.domain.diagnosis.causes import routes
 from proconsul.domain.federation.gateway_banner import Banner
 from proconsul.federation.status.datacenter import DatacenterStatus
-from proconsul.federation.status.failures import (
-    Cause,
-    is_silent,
-)
+from proconsul.federation.status.failures import is_silent
 from proconsul.federation.status.probe import GATEWAYS_MAX, FederationProber
 from proconsul.federation.status.relays import RelayDiagnosis
 from proconsul.federation.status.rows import replication_row
@@ -82,13 +80,13 @@ def _by_datacenter(servers: Sequence[WanServer], names: set[str]) -> dict[str, l
 async def dial_back(server: Vantage, datacenter: str, node: str) -> str:
     """Connects to a server through our own gateways, as libp2p's AutoNAT does for a peer behind NAT.
 
-    Returns "" or the value of a `Cause`. It is `BEYOND_GATEWAY` only if all is well on our side.
+    Returns "" or the code of a cause. It is `BEYOND_GATEWAY` only if all is well on our side.
     """
     locator = server.locator
     if locator is None or server.connect is None:
         return ""
     if not locator.has_gateways(datacenter):
-        return Cause.GATEWAY_LACKS_ROUTE.value
+        return routes.GATEWAY_LACKS_ROUTE.code
     deadline = asyncio.get_running_loop().time() + STATUS_S
     prober = FederationProber(
         server.domain, server.dialer, server.connect, deadline, lambda _: False
@@ -97,13 +95,13 @@ async def dial_back(server: Vantage, datacenter: str, node: str) -> str:
     calls = [prober.gateway(gateway, datacenter, node) for gateway in gateways]
     calls += [prober.gateway(gateway, server.datacenter) for gateway in gateways]
     outcomes = await run_concurrently("dial-back", calls)
-    cause = Cause.NO_GATEWAY
+    cause = routes.NO_GATEWAY
     for outcome, at_home in zip(outcomes, outcomes[len(gateways) :], strict=False):
         if outcome.failure is None:
             return ""
         if at_home.banner not in (None, Banner.READY):
-            cause = Cause.GATEWAY_TOKEN
+            cause = routes.GATEWAY_TOKEN
         elif at_home.is_ok:
             has_arrived = outcome.banner and is_silent(outcome.failure)
-            cause = Cause.SERVER_DOWN if has_arrived else outcome.failure.cause
-    return cause.value
+            cause = routes.SERVER_DOWN if has_arrived else outcome.failure.cause
+    return cause.code

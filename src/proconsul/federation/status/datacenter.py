@@ -12,6 +12,7 @@ from typing import Any, TypeVar
 
 from msgspec.structs import replace
 
+from proconsul.domain.diagnosis.causes import routes
 from proconsul.domain.error_decoder import GossipEncryptionError, is_error
 from proconsul.domain.errors import NoLeaderError
 from proconsul.domain.federation.gateway_banner import banner_node_at
@@ -32,7 +33,7 @@ from proconsul.federation.status.diagnosis import (
     own_gateway,
     registered_fault,
 )
-from proconsul.federation.status.failures import Cause, Failure, failure_of, is_silent
+from proconsul.federation.status.failures import Failure, failure_of, is_silent
 from proconsul.federation.status.health.verdict import inspect_all, with_findings
 from proconsul.federation.status.packet_size import mtu_failure
 from proconsul.federation.status.probe import GATEWAYS_MAX, FederationProber, ProbeOutcome
@@ -258,18 +259,16 @@ class DatacenterStatus:
         if not (gateway and node and self._uses_gateways) or home._local_failure(home):
             return None
         cause = await self._prober.dial_back(gateway, name, node, server.datacenter, server.node)
-        if cause is Cause.BEYOND_GATEWAY and self.route.has_link:
+        if cause is routes.BEYOND_GATEWAY and self.route.has_link:
             return home._group.no_return_route(name)
-        if cause is Cause.GOSSIP_KEY:
+        if cause is routes.GOSSIP_KEY:
             return faults.gossip_keys_differ(server.datacenter, name, server.primary_datacenter)
         if cause is None:
             return None
-        reason = (
-            f"the servers of {name} cannot connect to us through their gateways ({cause.value})"
-        )
-        if cause is Cause.RPC:
+        reason = f"the servers of {name} cannot connect to us through their gateways ({cause.code})"
+        if cause is routes.RPC:
             reason = f"the route back from {name} could not be checked in time"
-        return Failure(DialStage.SNI, Cause.NO_RETURN_ROUTE, reason, look_there(name))
+        return Failure.at(DialStage.SNI, routes.NO_RETURN_ROUTE, reason, look_there(name))
 
     def _diagnose(
         self,
@@ -305,7 +304,7 @@ class DatacenterStatus:
         through = list(self._through.values()) if self._uses_gateways else []
         for position, (node, outcome) in enumerate(zip(nodes, self._servers, strict=True)):
             if (failure := outcome.failure) is not None:
-                unused = self._local_failure(home) if failure.cause is Cause.NO_GATEWAY else None
+                unused = self._local_failure(home) if failure.cause is routes.NO_GATEWAY else None
                 self._servers[position] = ProbeOutcome(
                     unused or diagnosis.server(node, failure, through)
                 )
@@ -323,12 +322,15 @@ class DatacenterStatus:
             return stated
         if failure is not None:
             return replace(failure, reason=f"{failure.reason}; {why}")
-        if local:
+        if drained := home._group.maintenance:
+            why = f"no gateway of {home._name} is in use, because {drained[0].reason}"
+            remedy = drained[0].remedy
+        elif local:
             why += "; it answers when asked directly"
             remedy = investigate(
                 "its Envoy runs, so correct its check or its registration, or wait for its next check"
             )
-        return Failure(DialStage.NO_GATEWAY, Cause.NO_GATEWAY, why, remedy)
+        return Failure.at(DialStage.NO_GATEWAY, routes.NO_GATEWAY, why, remedy)
 
     def _verdict(self, home: DatacenterStatus) -> Failure | None:
         """Returns the reason why the datacenter is not reachable, or None if it is."""
@@ -338,11 +340,11 @@ class DatacenterStatus:
             return None
         failure = failure or failure_of(NoLeaderError())
         down = [m.node for m, o in zip(self._members, self._servers, strict=True) if not o.is_ok]
-        if failure.cause is Cause.NO_LEADER and down:
+        if failure.cause is routes.NO_LEADER and down:
             return replace(
                 failure, remedy=restart_agent(self._name, down) + recover_quorum(self._name)
             )
-        if failure.cause in (Cause.ACL, Cause.NO_LEADER) or self._is_own:
+        if failure.cause in (routes.ACL, routes.NO_LEADER) or self._is_own:
             return failure
         join_error = server.join_errors.get(self._name, "")
         keys = faults.gossip_keys_differ(server.datacenter, self._name, server.primary_datacenter)
@@ -365,12 +367,12 @@ class DatacenterStatus:
         if self._uses_gateways and not self._used:
             return self._local_failure(home)
         if self._members:
-            if failure.cause is Cause.RPC:
+            if failure.cause is routes.RPC:
                 failure = replace(failure, remedy=wait("new connections work"))
             return (self._uses_gateways and self._local_failure(home)) or failure
-        return Failure(
+        return Failure.at(
             DialStage.UNKNOWN_DATACENTER,
-            Cause.UNKNOWN_DATACENTER,
+            routes.UNKNOWN_DATACENTER,
             f"no server of {self._name} is in the WAN pool"
             + (f": {join_error}" if join_error else ""),
             look_there(self._name),
@@ -390,7 +392,7 @@ class DatacenterStatus:
         if self._is_own and self._used:
             yield self._local_failure(home)
         for outcome in self._through.values() if self._is_own else ():
-            if outcome.failure and outcome.failure.cause is Cause.GATEWAY_TOKEN:
+            if outcome.failure and outcome.failure.cause is routes.GATEWAY_TOKEN:
                 yield outcome.failure
         for member, outcome in zip(self._members, self._servers, strict=True):
             ours = home._name, self._server.node

@@ -12,6 +12,10 @@ from dataclasses import dataclass
 
 from msgspec.structs import replace
 
+from proconsul.domain.diagnosis.catalog import CAUSES
+from proconsul.domain.diagnosis.causes import handshakes, routes
+from proconsul.domain.diagnosis.findings import Component
+from proconsul.domain.diagnosis.route_cause import RouteCause, Side
 from proconsul.domain.federation.gateway_banner import Banner
 from proconsul.domain.federation.remedies import (
     OLD_SNAPSHOT,
@@ -29,21 +33,22 @@ from proconsul.domain.federation.remedies import (
     restart_agent,
 )
 from proconsul.domain.federation.states import exposed
-from proconsul.federation.status.failures import Cause, Failure, Suspect, is_silent
+from proconsul.federation.status.failures import Failure, Suspect, is_silent
 from proconsul.federation.status.faults import GatewayGroup, reissue, renew
 from proconsul.federation.status.probe import ProbeOutcome
 from proconsul.federation.transport.locator import Gateway, GatewaySource
 from proconsul.mesh.proxycfg.address_rules import FEDERATION_SOURCES
 from proconsul.rpc.dialer import DialStage
 
-_THEIR_CERTIFICATE = {Cause.EXPIRED, Cause.UNKNOWN_AUTHORITY, Cause.MISSING_NAME}
-_OUR_CERTIFICATE = {
-    Cause.OUR_CERTIFICATE_EXPIRED,
-    Cause.OUR_AUTHORITY_UNKNOWN,
-    Cause.OUR_CERTIFICATE_REFUSED,
+_CERTIFICATE = {
+    cause
+    for cause in CAUSES
+    if isinstance(cause, RouteCause) and cause.component is Component.CERTIFICATE
 }
-_OUTSIDE_VALIDITY = {Cause.EXPIRED, Cause.NOT_YET_VALID}
-_LOCAL_GATEWAY = {Cause.GATEWAY_SILENT, Cause.GATEWAY_ROUTES_NOTHING}
+_OUR_CERTIFICATE = {cause for cause in _CERTIFICATE if cause.side is Side.SOURCE}
+_THEIR_CERTIFICATE = _CERTIFICATE - _OUR_CERTIFICATE
+_OUTSIDE_VALIDITY = {handshakes.EXPIRED, handshakes.NOT_YET_VALID}
+_LOCAL_GATEWAY = {routes.GATEWAY_SILENT, routes.GATEWAY_ROUTES_NOTHING}
 _SUSPICIONS = {
     Suspect.WAN_ADDRESS: "the WAN address is wrong",
     Suspect.FIREWALL: "a firewall is closed",
@@ -63,30 +68,31 @@ def own_gateway(gateway: Gateway, outcome: ProbeOutcome, ours: GatewayGroup) -> 
         return replace(announced, gateway=str(gateway))
     if failure is None:
         return None
-    if failure.cause is Cause.GATEWAY_REFUSED:
+    if failure.cause is routes.GATEWAY_REFUSED:
         hint = "correct -address, or read its log and its agent's: it may wait for a valid token"
         return replace(failure, remedy=group.restart() + provided("it runs", investigate(hint)))
-    if ours.is_managed and failure.cause in _THEIR_CERTIFICATE | _OUR_CERTIFICATE:
+    if ours.is_managed and failure.cause in _CERTIFICATE:
         return replace(failure, remedy=investigate("see the server with that certificate"))
     if not is_silent(failure):
         return failure
     if failure.timed_out and not outcome.banner:
         return replace(
             failure,
-            cause=Cause.GATEWAY_SILENT,
+            cause=routes.GATEWAY_SILENT,
             reason=f"the local gateway {gateway} accepts connections, but answers none ({failure.reason}): "
             "its Envoy hangs or is overloaded",
             remedy=group.restart(),
         )
-    name = ours.datacenter
-    remedy = allow_tcp(name, gateway.address[0], f"the RPC port of the servers of {name}")
+    remedy = routes.GATEWAY_ROUTES_NOTHING.remedy_for(
+        datacenter=ours.datacenter, gateway=gateway.address[0]
+    )
     if not outcome.banner:
         check = investigate("check the gateway's agent and token")
         remedy += provided("that is open", check + group.restart())
     return replace(
         failure,
         hop=DialStage.SNI,
-        cause=Cause.GATEWAY_ROUTES_NOTHING,
+        cause=routes.GATEWAY_ROUTES_NOTHING,
         reason=f"the local gateway {gateway} does not reach the servers of its own datacenter "
         f"({failure.reason})",
         remedy=remedy,
@@ -137,16 +143,16 @@ class Diagnosis:
             return None
         if self.theirs.is_managed and failure.cause in _OUR_CERTIFICATE:
             remedy = renew(self.here, self.node) + self._rebuild(failure)
-            if failure.cause is Cause.OUR_AUTHORITY_UNKNOWN:
+            if failure.cause is handshakes.OUR_AUTHORITY_UNKNOWN:
                 remedy += self._readmit()  # Old disks may have rotated on their own.
             return replace(failure, remedy=remedy)
         if self.theirs.is_managed and failure.cause in _THEIR_CERTIFICATE:
             remedy = look_there(name) + self._rebuild(failure)
-            if failure.cause is Cause.UNKNOWN_AUTHORITY:  # they may not even know of us
+            if failure.cause is handshakes.UNKNOWN_AUTHORITY:  # they may not even know of us
                 remedy += provided(OLD_SNAPSHOT, (Step(Action.RESTORE_ANEW, name),))
                 remedy += self._readmit()
             return replace(failure, remedy=remedy)
-        if self.theirs.is_managed and failure.cause is Cause.RPC:
+        if self.theirs.is_managed and failure.cause is routes.RPC:
             # A server closes the connection of an unlisted key after the handshake.
             return replace(failure, remedy=failure.remedy + self._rebuild(failure))
         if gateway.source is not GatewaySource.CATALOG and failure.hop is DialStage.DIAL:
@@ -170,7 +176,7 @@ class Diagnosis:
         if not self.direct:
             return replace(
                 failure,
-                cause=Cause.GATEWAY_LACKS_ROUTE,
+                cause=routes.GATEWAY_LACKS_ROUTE,
                 reason=f"the local gateway {gateway} works, but no gateway of {name} is known here",
                 remedy=self.theirs.restart() + provided("it runs", look_there(name)),
             )
@@ -181,7 +187,7 @@ class Diagnosis:
         registration = "start and upgrade all servers, so that the leader registers the address"
         return replace(
             failure,
-            cause=Cause.GATEWAY_LACKS_ROUTE,
+            cause=routes.GATEWAY_LACKS_ROUTE,
             reason=f"the local gateway {gateway} refuses to lead {self.node} to other datacenters, because"
             " it does not know the address from which that server connects",
             remedy=provided("it connects through NAT", investigate(setting))
@@ -191,7 +197,11 @@ class Diagnosis:
 
     def _rebuild(self, failure: Failure) -> Remedy:
         """`setup -from-snapshot` notices a retired signer only while another datacenter answers."""
-        if failure.cause in (Cause.EXPIRED, Cause.OUR_CERTIFICATE_EXPIRED, Cause.MISSING_NAME):
+        if failure.cause in (
+            handshakes.EXPIRED,
+            handshakes.OUR_CERTIFICATE_EXPIRED,
+            handshakes.MISSING_NAME,
+        ):
             return ()
         return provided(UNHEARD, (Step(Action.RESTORE, self.here),))
 
@@ -229,7 +239,7 @@ class Diagnosis:
         name = self.theirs.datacenter
         return replace(
             failure,
-            cause=Cause.REMOTE_SERVERS_UNREACHABLE,
+            cause=routes.REMOTE_SERVERS_UNREACHABLE,
             reason=f"{self.theirs.name} listens, but no server answers through it ({failure.reason})",
             remedy=provided("the servers are down or hang", restart_agent(name, self.servers))
             + provided("they run, but their gateway cannot reach them", look_there(name)),
@@ -242,7 +252,7 @@ class Diagnosis:
         if reached := next((str(g) for g, outcome in self.direct if outcome.is_ok), ""):
             return replace(
                 failure,
-                cause=Cause.GATEWAY_LACKS_ROUTE,
+                cause=routes.GATEWAY_LACKS_ROUTE,
                 reason=f"{works}, and {theirs.name} answers this server at {reached}, but not the local "
                 "gateway: a firewall is closed between them, or the local gateway's routes are old",
                 remedy=theirs.remedies([Suspect.FIREWALL], self.here)
@@ -255,12 +265,13 @@ class Diagnosis:
         addresses = " and ".join(str(remote) for remote, _ in self.direct)
         reason = f"{works}, but gets no answer from {theirs.name} at {addresses}"
         suspects: tuple[Suspect, ...] = (Suspect.GATEWAY_DOWN,)
-        if any(direct.cause is Cause.GATEWAY_REFUSED for direct in failures):
+        if any(direct.cause is routes.GATEWAY_REFUSED for direct in failures):
             reason += " (connection refused)"
         if all(row.is_critical for row in exposed(theirs.rows)):
             state = "down" if theirs.rows else "not registered any more"
+            state = "in maintenance" if theirs.maintenance else state
             reason += f", and {theirs.datacenter} has reported that it is {state}"
-            remedy = theirs.restart()
+            remedy = theirs.bring_back()
         else:
             suspects = (Suspect.WAN_ADDRESS, Suspect.FIREWALL, Suspect.GATEWAY_DOWN)
             suspects += () if self.has_banners else (Suspect.SERVERS_DOWN,)
@@ -278,7 +289,7 @@ class Diagnosis:
             step = replace(self._new_address(""), datacenter=theirs.datacenter, condition=condition)
             remedy += (step,)
         remedy += self._readmit()
-        cause = Cause.REMOTE_GATEWAY_UNREACHABLE
+        cause = routes.REMOTE_GATEWAY_UNREACHABLE
         return replace(failure, cause=cause, reason=reason, remedy=remedy, suspects=suspects)
 
     def server(self, node: str, failure: Failure, through: Sequence[ProbeOutcome]) -> Failure:
@@ -289,10 +300,10 @@ class Diagnosis:
             # With a signer it would have extended its certificate, and an old snapshot has none.
             rebuild = provided(UNHEARD, (Step(Action.RESTORE, name),))
             return replace(failure, remedy=renew(name, node) + rebuild)
-        if failure.cause in _THEIR_CERTIFICATE | _OUR_CERTIFICATE:
+        if failure.cause in _CERTIFICATE:
             holder = (self.here, self.node) if failure.cause in _OUR_CERTIFICATE else (name, node)
             if (
-                failure.cause is Cause.UNKNOWN_AUTHORITY
+                failure.cause is handshakes.UNKNOWN_AUTHORITY
                 and self.has_retired_root
                 and name != self.here
             ):
@@ -300,21 +311,18 @@ class Diagnosis:
             if self.theirs.is_managed:
                 return replace(failure, remedy=renew(*holder))
             return replace(failure, remedy=failure.remedy + reissue(*holder))
-        check = "check that its RPC port is open"
-        if through:
-            check += f" for the gateways of {name}, and that it is in the catalog there"
-        remedy = restart_agent(name, [node]) + provided("it is running", investigate(check))
         if not is_silent(failure) and failure.hop is not DialStage.DIAL:
             return failure
         if not through:
-            return replace(failure, cause=Cause.SERVER_UNREACHABLE, remedy=remedy)
+            remedy = routes.SERVER_UNREACHABLE.remedy_for(datacenter=name, node=node)
+            return replace(failure, cause=routes.SERVER_UNREACHABLE, remedy=remedy)
         if not any(outcome.is_ok for outcome in through):
             return through[0].failure or failure
         return replace(
             failure,
             hop=DialStage.SNI,
-            cause=Cause.SERVER_DOWN,
+            cause=routes.SERVER_DOWN,
             reason=f"the server {node} does not answer through the gateways, although other "
             f"servers of {name} do",
-            remedy=remedy,
+            remedy=routes.SERVER_DOWN.remedy_for(datacenter=name, node=node),
         )

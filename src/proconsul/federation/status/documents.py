@@ -104,7 +104,9 @@ async def details(
         generation=standing.lineage.generation,
     )
     faults = standing_findings.faults(context.datacenter, await standing.report(), standing)
-    findings = *faults, *await standing_findings.warnings(context)
+    findings = tuple(
+        map(reports.Probe.of_health, (*faults, *await standing_findings.warnings(context)))
+    )
     charts = tuple(_series(intervals, *chart) for chart in _CHARTS)
     return reports.ServerDetails(
         VERSION, views.peers().servers or [], progress, disk, charts, snapshots, findings

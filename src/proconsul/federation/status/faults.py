@@ -11,6 +11,10 @@ from msgspec import Struct
 from msgspec.structs import replace
 
 from proconsul.domain.catalog.types import CRITICAL, MESH_GATEWAY, SERF_CHECK_ID, CheckServiceNode
+from proconsul.domain.diagnosis.causes import routes
+from proconsul.domain.diagnosis.causes.maintenance import STOPPING
+from proconsul.domain.diagnosis.findings import Finding
+from proconsul.domain.diagnosis.maintenance import maintenance_of
 from proconsul.domain.federation.gateway_banner import Banner
 from proconsul.domain.federation.remedies import (
     LAN_ADDRESS,
@@ -28,7 +32,7 @@ from proconsul.domain.federation.remedies import (
     run,
     wait,
 )
-from proconsul.federation.status.failures import Cause, Failure, Suspect
+from proconsul.federation.status.failures import Failure, Suspect
 from proconsul.rpc.dialer import DialStage
 from proconsul.util.address import host_port
 
@@ -73,6 +77,18 @@ class GatewayGroup(Struct, frozen=True):
     @property
     def nodes(self) -> tuple[str, ...]:
         return tuple(row.node.node for row in self.rows)
+
+    @property
+    def maintenance(self) -> list[Finding]:
+        """The findings for the gateways that an operator has drained. A stop of their unit does not count."""
+        found = (maintenance_of(row, self.datacenter) for row in self.rows)
+        return [finding for finding in found if finding and finding.cause is not STOPPING]
+
+    def bring_back(self) -> Remedy:
+        """Returns the remedy for gateways whose checks are all critical."""
+        if not (drained := self.maintenance):
+            return self.restart()
+        return drained[0].remedy + provided(NO_HELP, self.restart())
 
     def restart(self, *, wan: str = "", new_token: bool = False, exposes: bool = True) -> Remedy:
         """Returns the remedy that restarts these gateways. `exposes=False` adds -expose-servers."""
@@ -126,9 +142,9 @@ class GatewayGroup(Struct, frozen=True):
             f"sidecars of {self.datacenter} do not use it"
         )
         remedy = restart_agent(self.datacenter, self.nodes)
-        return Failure(
+        return Failure.at(
             DialStage.NO_GATEWAY,
-            Cause.GATEWAY_AGENT_DOWN,
+            routes.GATEWAY_AGENT_DOWN,
             reason,
             remedy,
             gateway_of=self.datacenter,
@@ -140,9 +156,9 @@ class GatewayGroup(Struct, frozen=True):
             return None
         if banner is Banner.SERVERS_NOT_EXPOSED:
             reason = f"{self.name} was started without -expose-servers"
-            return Failure(
+            return Failure.at(
                 DialStage.SNI,
-                Cause.SERVERS_NOT_EXPOSED,
+                routes.SERVERS_NOT_EXPOSED,
                 reason,
                 self.restart(exposes=False),
                 gateway_of=self.datacenter,
@@ -156,9 +172,9 @@ class GatewayGroup(Struct, frozen=True):
         remedy = self.restart(new_token=True)
         if not self.is_managed:  # an enrolled machine gets its own token again, which reaches less
             remedy = run("", "acl", "token", "create", "-service-identity", service) + remedy
-        return Failure(
+        return Failure.at(
             DialStage.SNI,
-            Cause.GATEWAY_TOKEN,
+            routes.GATEWAY_TOKEN,
             f"{self.name} runs, but its token {problem}",
             remedy,
             gateway_of=self.datacenter,
@@ -167,22 +183,22 @@ class GatewayGroup(Struct, frozen=True):
     def unreached(self, caller: str, gateway: str) -> Failure:
         """These gateways do not answer our `gateway`, while others of their datacenter do."""
         suspects = (Suspect.WAN_ADDRESS, Suspect.FIREWALL, Suspect.GATEWAY_DOWN)
-        return Failure(
+        return Failure.at(
             DialStage.SNI,
-            Cause.REMOTE_GATEWAY_UNREACHABLE,
+            routes.REMOTE_GATEWAY_UNREACHABLE,
             f"the local gateway {gateway} gets no answer from {self.name} at {self.wan_addresses}. "
             "Another gateway there answers and takes the calls, but new connections may be late",
             self.remedies(suspects, caller),
-            gateway,
+            gateway=gateway,
             suspects=suspects,
         )
 
     def no_return_route(self, caller: str) -> Failure:
         """These are our own gateways. They work from inside, but `caller` does not get through."""
         suspects = (Suspect.WAN_ADDRESS, Suspect.FIREWALL)
-        return Failure(
+        return Failure.at(
             DialStage.SNI,
-            Cause.UNREACHABLE_FROM_OUTSIDE,
+            routes.UNREACHABLE_FROM_OUTSIDE,
             f"{self.name} works from inside, but the gateways of {caller} do not reach it at "
             f"{self.wan_addresses}: the WAN address is wrong, or a firewall is closed",
             self.remedies(suspects, caller),
@@ -193,14 +209,11 @@ class GatewayGroup(Struct, frozen=True):
 def gossip_keys_differ(here: str, there: str, primary: str) -> Failure:
     """The primary's key counts as the right one."""
     wrong = there if here == primary else here
-    return Failure(
+    return Failure.at(
         DialStage.UNKNOWN_DATACENTER,
-        Cause.GOSSIP_KEY,
+        routes.GOSSIP_KEY,
         f"the servers of {here} and {there} connect, but cannot decrypt each other's gossip",
-        (
-            *run(primary, "keyring", "-list", "-local-only"),
-            Step(Action.SET_GOSSIP_KEY, wrong, machines=Machines.EVERY_AGENT),
-        ),
+        routes.GOSSIP_KEY.remedy_for(datacenter=wrong, primary=primary),
     )
 
 
@@ -208,9 +221,9 @@ def clock_skew(ours: tuple[str, str], theirs: tuple[str, str], ahead_s: float) -
     """Returns a failure if their clock is too far from ours. Both are given as (datacenter, node)."""
     if abs(ahead_s) <= SKEW_S_MAX:
         return None
-    return Failure(
+    return Failure.at(
         DialStage.TLS,
-        Cause.CLOCK_SKEW,
+        routes.CLOCK_SKEW,
         f"the clock of {theirs[1]} is {abs(ahead_s):.0f} s {'ahead of' if ahead_s > 0 else 'behind'} "
         f"that of {ours[1]}. Beyond 60 s, sidecars refuse new certificates as not yet valid",
         tuple(Step(Action.SET_CLOCK, datacenter, (node,)) for datacenter, node in (ours, theirs)),

@@ -5,10 +5,10 @@ from __future__ import annotations
 import asyncio
 from contextlib import suppress
 
+from proconsul.domain.diagnosis.causes import routes
 from proconsul.domain.federation.gateway_banner import BANNER_PREFIX, client_hello
-from proconsul.domain.federation.remedies import investigate
 from proconsul.federation.status import blame
-from proconsul.federation.status.failures import Cause, Failure
+from proconsul.federation.status.failures import Failure
 from proconsul.net import tcp
 from proconsul.rpc.dialer import DialStage
 from proconsul.runtime.scope import TaskScope
@@ -61,14 +61,10 @@ async def _ask(gateway: Address, name: str, deadline: float, *, is_padded: bool)
 
 def mtu_failure(here: str, there: str) -> Failure:
     """Returns the failure of a route on which `drops_large_packets` holds."""
-    return Failure(
+    return Failure.at(
         DialStage.SNI,
-        Cause.PATH_MTU,
+        routes.PATH_MTU,
         f"the network between {here} and {there} passes small packets, but drops large ones: its MTU"
         " is lower than that of the gateways",
-        investigate(
-            'let ICMP "fragmentation needed" and "packet too big" reach the gateways, clamp the TCP MSS on'
-            " the tunnel or router, or lower the MTU of the gateways' interfaces"
-        ),
         fault=blame.link(here, there),
     )

@@ -12,6 +12,9 @@ from msgspec import Struct
 from msgspec.structs import replace
 
 from proconsul.domain.base import decode, encode
+from proconsul.domain.diagnosis.catalog import route_cause_named
+from proconsul.domain.diagnosis.causes import routes
+from proconsul.domain.diagnosis.route_cause import RouteCause
 from proconsul.domain.error_decoder import is_error
 from proconsul.domain.errors import AccessDeniedError
 from proconsul.domain.federation.gateway_banner import (
@@ -24,14 +27,7 @@ from proconsul.domain.federation.gateway_banner import (
 from proconsul.domain.federation.server_names import server_name
 from proconsul.domain.federation.states import DialBackRequest, FederationStateQuery, ServerClock
 from proconsul.domain.options import DCSpecificRequest
-from proconsul.federation.status.failures import (
-    Cause,
-    Failure,
-    ProbeT,
-    denied,
-    failure_of,
-    is_silent,
-)
+from proconsul.federation.status.failures import Failure, ProbeT, denied, failure_of, is_silent
 from proconsul.federation.status.packet_size import drops_large_packets
 from proconsul.federation.status.reports import Peer
 from proconsul.federation.status.vantage import Vantage
@@ -164,7 +160,7 @@ class FederationProber:
 
     async def dial_back(
         self, gateway: Gateway, datacenter: str, node: str, our_datacenter: str, our_node: str
-    ) -> Cause | None:
+    ) -> RouteCause | None:
         """Returns why `node` cannot connect to us. None means that it can, or is too old to try."""
         request = encode(DialBackRequest(our_datacenter, our_node))
         try:
@@ -172,11 +168,11 @@ class FederationProber:
                 gateway, datacenter, node, methods.STATUS_DIAL_BACK.name, request
             )
             cause = decode(body, str)
-            return Cause(cause) if cause else None
+            return route_cause_named(cause) if cause else None
         except RemoteError:
             return None
         except (ProconsulError, TimeoutError, ValueError):
-            return Cause.RPC
+            return routes.RPC
 
     async def call_through(
         self, gateway: Gateway, datacenter: str, node: str, method: str, body: bytes
@@ -247,7 +243,7 @@ class FederationProber:
         )
         query = FederationStateQuery(datacenter=primary, target_datacenter=primary, token=token)
         _, read = await self.timed(server.call, methods.FEDERATION_STATE_GET, query)
-        if read.failure is not None and read.failure.cause is Cause.ACL:
+        if read.failure is not None and read.failure.cause is routes.ACL:
             return refusal("read", read.failure.reason)
         error = server.publishing_error
         return refusal("write", error) if is_error(error, AccessDeniedError) else None

@@ -11,12 +11,14 @@ from dataclasses import dataclass
 
 from msgspec.structs import replace
 
+from proconsul.domain.diagnosis.causes import routes
+from proconsul.domain.diagnosis.findings import Component
 from proconsul.domain.federation.gateway_banner import BANNER_PREFIX
-from proconsul.domain.federation.remedies import NO_HELP, investigate, look_there, provided, wait
+from proconsul.domain.federation.remedies import investigate, look_there, provided
 from proconsul.domain.federation.states import exposed
 from proconsul.domain.federation.topology import Topology
 from proconsul.federation.status import blame
-from proconsul.federation.status.failures import Cause, Failure, Suspect
+from proconsul.federation.status.failures import Failure, Suspect
 from proconsul.federation.status.faults import GatewayGroup
 from proconsul.federation.status.status_report import DatacenterRow
 from proconsul.federation.transport.routes import parse_hop
@@ -68,7 +70,7 @@ class RelayDiagnosis:
             return None
         broken = cause or self._broken_hop(route.next_hops[0], there)
         reason = f"calls to {there} take a detour through {route.via}, because {broken.reason}"
-        return replace(broken, cause=Cause.DETOUR, reason=reason)
+        return replace(broken, cause=routes.DETOUR, reason=reason)
 
     def outage(self, there: str) -> Failure | None:
         """Returns why no relay leads to a silent datacenter, or None if its direct link is at fault."""
@@ -91,12 +93,12 @@ class RelayDiagnosis:
             row.datacenter: problem
             for row in rows
             for problem in row.problems
-            if problem.cause == Cause.UNREACHABLE_FROM_OUTSIDE.value
+            if problem.cause == routes.UNREACHABLE_FROM_OUTSIDE.code
         }
         for row in rows:
             route = self.routes[row.datacenter]
             faults = [problem.cause for problem in row.problems]
-            if faults == [Cause.NO_RETURN_ROUTE.value] and closed.keys() >= {*route.next_hops}:
+            if faults == [routes.NO_RETURN_ROUTE.code] and closed.keys() >= {*route.next_hops}:
                 cause = closed[route.next_hops[0]]
                 yield replace(row, problems=(cause,), cut_by=(cause.fault,))
             else:
@@ -107,7 +109,7 @@ class RelayDiagnosis:
             return self._broken_link(self.here, there)
         relay = self.routes.get(next_hop)
         if relay is None or next_hop not in relay.used:
-            return replace(self._broken_link(self.here, next_hop), cause=Cause.RELAY_UNREACHABLE)
+            return replace(self._broken_link(self.here, next_hop), cause=routes.RELAY_UNREACHABLE)
         if relay.ignores_relays:
             return _ignores_relays(relay.gateways)
         return self._broken_link(next_hop, there)
@@ -116,7 +118,7 @@ class RelayDiagnosis:
         """If the target answers on another route, its gateway and its address are not suspected."""
         route = self.routes.get(target) or ObservedRoute(GatewayGroup(target, ()), ())
         group = route.gateways
-        fault = f"{blame.GATEWAY}/{target}"
+        fault = f"{Component.GATEWAY}/{target}"
         reason = (
             f"the gateways of {source} get no answer from {group.name} at {group.wan_addresses}"
         )
@@ -129,23 +131,23 @@ class RelayDiagnosis:
             remedy = group.remedies(suspects, source) + provided("it is open", repair)
         elif all(row.is_critical for row in exposed(group.rows)):
             suspects = (Suspect.GATEWAY_DOWN,)
-            remedy = group.restart()
+            remedy = group.bring_back()
             reason += f", which is {'reported to be down' if group.rows else 'not registered'}"
         else:
             remedy = provided("you cannot tell why", look_there(target))
             remedy += group.remedies(suspects, source)
-        failure = Failure(DialStage.SNI, Cause.REMOTE_GATEWAY_UNREACHABLE, reason, remedy)
+        failure = Failure.at(DialStage.SNI, routes.REMOTE_GATEWAY_UNREACHABLE, reason, remedy)
         return replace(failure, suspects=suspects, gateway_of=target, fault=fault)
 
 
 def _ignores_relays(group: GatewayGroup) -> Failure:
     name = group.datacenter
-    upgrade = investigate(f"upgrade proconsul on {' and '.join(group.nodes) or group.name}")
-    return Failure(
+    nodes = " and ".join(group.nodes) or group.name
+    return Failure.at(
         DialStage.SNI,
-        Cause.GATEWAY_IGNORES_RELAYS,
+        routes.GATEWAY_IGNORES_RELAYS,
         f"{group.name} knows no relays: its agent is too old, or has not got the setting",
-        wait("the setting spreads automatically") + provided(NO_HELP, upgrade + look_there(name)),
+        routes.GATEWAY_IGNORES_RELAYS.remedy_for(datacenter=name, node=nodes),
         gateway_of=name,
-        fault=f"{blame.GATEWAY}/{name}",
+        fault=f"{Component.GATEWAY}/{name}",
     )

@@ -14,11 +14,11 @@ from msgspec.structs import replace
 
 from proconsul.cluster.server_members import server_of
 from proconsul.compat.capabilities import Capability
+from proconsul.domain.diagnosis.causes.replication import FAILS
+from proconsul.domain.diagnosis.causes.routes import GOSSIP_KEY, UNKNOWN_DATACENTER
 from proconsul.domain.error_decoder import GossipEncryptionError, is_error
 from proconsul.domain.federation.remedies import (
-    Remedy,
     investigate,
-    remedy_text,
 )
 from proconsul.domain.federation.states import DialBackRequest, InspectRequest, ServerReport
 from proconsul.domain.golang.json import to_json
@@ -39,7 +39,7 @@ from proconsul.runtime.single_flight import SingleFlight
 from proconsul.runtime.workers import load
 from proconsul.server.context import ServerContext
 from proconsul.server.network import ServerNetwork
-from proconsul.server.replication.replicator import Replicator, remedy_for
+from proconsul.server.replication.replicator import Replicator, diagnose_replication
 from proconsul.server.routes import ServerRoutes
 from proconsul.server.standing.keeper import Standing
 from proconsul.util.defaults import STATUS_S
@@ -129,16 +129,15 @@ class StatusReporter:
         """
         await load("proconsul.federation.status.collector")
         from proconsul.federation.status.collector import dial_back
-        from proconsul.federation.status.failures import Cause
 
         datacenter, node = key = request.source_datacenter, request.source_node
         wan = self._network.gossip.wan
         federation = self._federation
         join_error = federation.join_errors.get(datacenter, "") if federation else ""
         if is_error(join_error, GossipEncryptionError):
-            return Cause.GOSSIP_KEY.value
+            return GOSSIP_KEY.code
         if wan is None or wan.member(f"{node}.{datacenter}") is None:
-            return Cause.UNKNOWN_DATACENTER.value
+            return UNKNOWN_DATACENTER.code
         if key not in self._dial_backs:
             known = self._dial_backs.items()
             spawn = self._context.spawn
@@ -228,15 +227,15 @@ class StatusReporter:
                 reasons = await context.call(methods.INTERNAL_REPLICATION_PROBLEMS, request)
         except (ProconsulError, TimeoutError) as error:
             reason = f"the leader did not report: {str(error) or 'deadline exceeded'}"
-            return [_problem(sorted(loops), reason, investigate("run this on the leader"))]
+            finding = FAILS.found(reason, remedy=investigate("run this on the leader"))
+            return [ReplicationProblem.of(sorted(loops), finding)]
         return _by_reason(reasons, context.datacenter)
 
 
 def _by_reason(reasons: Mapping[str, str], datacenter: str) -> list[ReplicationProblem]:
     """Returns one row for each distinct reason, given the reason of each kind."""
     kinds = by_reason(reasons)
-    return [_problem(names, text, remedy_for(text, datacenter)) for text, names in kinds.items()]
-
-
-def _problem(kinds: list[str], reason: str, remedy: Remedy) -> ReplicationProblem:
-    return ReplicationProblem(kinds, reason, remedy_text(remedy), remedy)
+    return [
+        ReplicationProblem.of(names, diagnose_replication(text, datacenter))
+        for text, names in kinds.items()
+    ]

@@ -6,15 +6,24 @@ these types, and `status_report` extends them for `federation status`.
 
 from __future__ import annotations
 
+from typing import Self
+
 from msgspec import field
 
 from proconsul.domain.base import ReportRecord
+from proconsul.domain.diagnosis.catalog import cause_named, received_remedy, route_cause_named
+from proconsul.domain.diagnosis.causes import routes, storage
+from proconsul.domain.diagnosis.findings import Finding
+from proconsul.domain.diagnosis.route_cause import Reach, Side
 from proconsul.domain.federation.remedies import (
     Remedy,
 )
 from proconsul.domain.operator.lineage import Lineage
 from proconsul.domain.operator.scheduled_snapshots import SnapshotsReport
 from proconsul.domain.operator.types import RaftServer
+
+HEALTH = "health"
+"""The `part` of a row that is not about a route."""
 
 
 class Peer(ReportRecord, frozen=True):
@@ -50,6 +59,40 @@ class Probe(ReportRecord, frozen=True):
     inbound: bool = False
     """True for a fault of the route back to the server that reports."""
 
+    @classmethod
+    def of_health(cls, finding: Finding) -> Self:
+        """Returns the row of a finding that is not about a route."""
+        return cls(
+            part=HEALTH,
+            cause=finding.cause.code,
+            reason=finding.reason,
+            remedy=finding.advice,
+            steps=finding.remedy,
+            fault=f"{HEALTH}/{finding.cause.code}",
+        )
+
+    @property
+    def reach(self) -> Reach:
+        """How far the probe has come, if it has failed."""
+        return route_cause_named(self.cause).reach
+
+    def finding(self, datacenter: str = "") -> Finding:
+        """Returns the finding of a failed row. Its node is the only machine that the remedy names, if any."""
+        cause = cause_named(self.cause)
+        nodes = {node for step in self.steps for node in step.nodes}
+        fault = self.fault
+        if self.part == HEALTH:  # The probes may have found the same difference between two ends.
+            fault = f"{cause.component}/" if route_cause_named(self.cause).side is Side.BOTH else ""
+        return Finding(
+            cause=cause,
+            reason=self.reason,
+            remedy=received_remedy(self.remedy, self.steps) or routes.ASK_BOTH_ENDS,
+            severity=cause.severity,
+            datacenter=datacenter,
+            node=nodes.pop() if len(nodes) == 1 else "",
+            fault=fault,
+        )
+
 
 class ServerProbe(Probe, frozen=True):
     node: str = ""
@@ -82,14 +125,21 @@ class DatacenterProbe(Probe, frozen=True):
         return [row for row in (self, *self.problems) if not row.reachable and not row.inbound]
 
     @property
+    def is_cut(self) -> bool:
+        """True if calls do not arrive. A refusal or a lack of a leader is a response."""
+        return not self.reachable and self.reach is not Reach.RESPONSE
+
+    @property
     def detour(self) -> Probe | None:
         """The warning that calls do not take their first choice."""
-        return next((row for row in self.warnings if row.cause == "detour"), None)
+        return next((row for row in self.warnings if row.cause == routes.DETOUR.code), None)
 
     @property
     def awaited(self) -> Probe | None:
         """The finding that a server with the latest writes is missing."""
-        return next((row for row in self.findings if row.cause == "server-awaited"), None)
+        return next(
+            (row for row in self.findings if row.cause == storage.SERVER_AWAITED.code), None
+        )
 
     @property
     def is_direct(self) -> bool:

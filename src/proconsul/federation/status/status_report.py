@@ -7,12 +7,13 @@ The command and the agent may differ in version, so a new field needs a default.
 from __future__ import annotations
 
 from collections.abc import Iterator
-from typing import Any
+from typing import Any, Self
 
 from msgspec import Struct
 from msgspec.structs import replace
 
 from proconsul.domain.base import ReportRecord
+from proconsul.domain.diagnosis.findings import Finding
 from proconsul.domain.enrolment.held_certificates import CertificateRow
 from proconsul.domain.federation.promotion import PrimaryStatus
 from proconsul.domain.federation.remedies import (
@@ -95,6 +96,11 @@ class ReplicationProblem(ReportRecord, frozen=True):
     reason: str
     remedy: str
     steps: Remedy = ()
+
+    @classmethod
+    def of(cls, kinds: list[str], finding: Finding) -> Self:
+        """Returns the view of a finding about these kinds of data."""
+        return cls(kinds, finding.reason, finding.advice, finding.remedy)
 
 
 class ReplicationRow(ReportRecord, frozen=True):

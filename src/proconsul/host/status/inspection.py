@@ -31,7 +31,7 @@ from proconsul.domain.enrolment.machines import CLIENT, GATEWAY, GATEWAY_SERVICE
 from proconsul.domain.federation.remedies import remedy_text
 from proconsul.domain.operator import incidents
 from proconsul.domain.operator.scheduled_snapshots import parse_name
-from proconsul.federation.status.blame import HEALTH
+from proconsul.federation.status.reports import HEALTH
 from proconsul.federation.status.status_report import FederationStatus
 from proconsul.host import sockets, texts, units
 from proconsul.host import system as host

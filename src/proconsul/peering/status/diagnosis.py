@@ -4,45 +4,31 @@ from __future__ import annotations
 
 from collections.abc import Iterator, Mapping, Sequence
 
-from proconsul.domain.federation.remedies import (
-    NO_HELP,
-    OUR_NAME,
-    investigate,
-    provided,
-    run,
-    wait,
-)
+from proconsul.domain.diagnosis.causes import peering as causes
+from proconsul.domain.diagnosis.findings import Finding
+from proconsul.domain.diagnosis.ordering import root_causes_first
 from proconsul.domain.peering import remedies
 from proconsul.peering.status.facts import Connection, LocalSide, Services, StreamReport, Trust
-from proconsul.peering.status.report import (
-    Finding,
-    PeerProblem,
-    PeerRow,
-    listed,
-    quoted,
-    worst_health,
-)
+from proconsul.peering.status.report import PeerProblem, PeerRow, listed, quoted, worst_health
 from proconsul.peering.status.streams import stream_problem
 from proconsul.peering.tracker import sanitized
 from proconsul.util.clock import rfc3339
 from proconsul.util.gocase import go_lower
-
-CALLER = "<its service>"
-"""Stands for the peer's service in an intention, since we do not know its callers."""
 
 
 def diagnose(local: LocalSide, connection: Connection, trust: Trust, services: Services) -> PeerRow:
     """Returns the row of a peering, whose health is `works` only if its stream is known to be connected."""
     peering = connection.peering
     stream = connection.stream or StreamReport()
-    problems = list(filter(None, [stream_problem(local, connection)]))
+    found = list(filter(None, [stream_problem(local, connection)]))
     if peering.is_live:
-        problems += filter(None, [services.route_problem])
-        problems += _of_trust(local, peering.name, trust, stream)
-        problems += _of_refusals(peering.name, stream)
-        problems += _of_exports(local, peering.name, services)
+        found += filter(None, [services.route_problem])
+        found += _of_trust(local, peering.name, trust, stream)
+        found += _of_refusals(peering.name, stream)
+        found += _of_exports(local, peering.name, services)
         if stream.is_connected:  # otherwise the imports are missing or old because of the stream
-            problems += _of_imports(peering.name, services)
+            found += _of_imports(peering.name, services)
+    problems = [PeerProblem.of(ranked.finding) for ranked in root_causes_first(found)]
     return PeerRow(
         name=peering.name,
         health=worst_health(problems),
@@ -60,82 +46,73 @@ def diagnose(local: LocalSide, connection: Connection, trust: Trust, services: S
     )
 
 
-def unknown_peers(datacenter: str, names: Sequence[str]) -> Iterator[PeerProblem]:
+def unknown_peers(datacenter: str, names: Sequence[str]) -> Iterator[Finding]:
     """Yields a warning if `exported-services` has these consumers, for which there are no peerings."""
     if names:
-        yield Finding.UNKNOWN_PEER.problem(
+        yield causes.UNKNOWN_PEER.found(
             f"the entry exported-services names peers that {datacenter} does not have: {listed(names)}",
-            investigate("correct the entry, in which the case of letters matters")
-            + provided(
-                "the peering is yet to be made",
-                remedies.new_token(datacenter, names[0], is_dialer=False),
-            ),
+            datacenter=datacenter,
+            peer=names[0],
         )
 
 
-def same_identities(datacenter: str, by_peer: Mapping[str, set[str]]) -> Iterator[PeerProblem]:
+def same_identities(datacenter: str, by_peer: Mapping[str, set[str]]) -> Iterator[Finding]:
     """Yields a warning for each peer that has a server name or a SPIFFE ID of an earlier one in `by_peer`."""
     owners: dict[str, str] = {}
     for peer, identities in by_peer.items():
         if shared := min(identities & owners.keys(), default=""):
-            yield Finding.SAME_IDENTITY.problem(
+            yield causes.SAME_IDENTITY.found(
                 f"the peers {owners[shared]} and {peer} both use {quoted(shared)}. Unless they share a"
                 " CA, one has copied the other's trust bundle, and can divert or block our calls",
-                investigate("find out which of the two has the keys of that CA")
-                + provided(f"{peer} is the copy", remedies.delete(datacenter, peer))
-                + provided(
-                    f"{owners[shared]} is the copy", remedies.delete(datacenter, owners[shared])
-                ),
+                datacenter=datacenter,
+                peer=peer,
+                values={"other": owners[shared]},
             )
         owners |= dict.fromkeys(identities - owners.keys(), peer)
 
 
-def _of_trust(
-    local: LocalSide, peer: str, trust: Trust, stream: StreamReport
-) -> Iterator[PeerProblem]:
-    by_stream = investigate("bring the stream back, which carries the roots in both directions")
+def _of_trust(local: LocalSide, peer: str, trust: Trust, stream: StreamReport) -> Iterator[Finding]:
     if trust.refusal:
-        yield Finding.BUNDLE_REFUSED.problem(
+        yield causes.BUNDLE_REFUSED.found(
             f"proxies do not trust the peer's bundle, because {trust.refusal}",
-            investigate("the peer needs a mesh CA of its own, and not a copy of another cluster's")
-            + provided("it cannot have one", remedies.delete(local.datacenter, peer)),
+            datacenter=local.datacenter,
+            peer=peer,
         )
     elif trust.domain and trust.expires_s <= local.now_s:
-        rotate = remedies.at_peer(peer, investigate("the peer has to rotate the root of its mesh"))
-        yield Finding.BUNDLE_EXPIRED.problem(
+        yield causes.BUNDLE_EXPIRED.found(
             "the trust bundle is out of date: it has no root that is still valid",
-            rotate if stream.is_connected else by_stream,
+            peer=peer,
+            remedy=None if stream.is_connected else causes.RESTORE_STREAM,
         )
     elif not trust.domain and stream.is_connected:
-        yield Finding.BUNDLE_MISSING.problem(
+        yield causes.BUNDLE_MISSING.found(
             "we have no trust bundle of the peer, so calls fail in both directions",
-            wait("it is sent when the stream begins") + provided(NO_HELP, remedies.ask_peer(peer)),
+            peer=peer,
         )
     if trust.domain and not stream.is_connected and 0 < stream.since_ns < local.rotated_ns:
-        yield Finding.ROOTS_NOT_SENT.problem(
+        yield causes.ROOTS_NOT_SENT.found(
             "the peer's trust bundle of us is out of date: our CA got a new root while the stream was"
             " down. Calls work only while the old root cross-signs the new one",
-            by_stream,
+            peer=peer,
         )
 
 
-def _of_refusals(peer: str, stream: StreamReport) -> Iterator[PeerProblem]:
+def _of_refusals(peer: str, stream: StreamReport) -> Iterator[Finding]:
     if stream.refused_imports:
-        yield Finding.IMPORT_REFUSED.problem(
+        yield causes.IMPORT_REFUSED.found(
             f"we refuse what the peer sends for {_refusals(stream.refused_imports)}",
-            investigate(f"the peer {peer} has to correct this, or export less"),
+            peer=peer,
         )
     if stream.truncated:
-        yield Finding.EXPORT_TRUNCATED.problem(
+        yield causes.EXPORT_TRUNCATED.found(
             f"the peer gets only some instances of {listed(stream.truncated)}, because the protocol"
             " allows 8 MiB for one service",
-            investigate("split the service, or shorten its tags and metadata"),
+            peer=peer,
         )
     if stream.refused_exports:
-        yield Finding.EXPORT_REFUSED.problem(
+        yield causes.EXPORT_REFUSED.found(
             f"the peer refuses what we send for {_refusals(stream.refused_exports)}",
-            investigate("correct this, or export less")
-            + provided(NO_HELP, remedies.ask_peer(peer)),
+            peer=peer,
         )
 
 
@@ -145,28 +122,33 @@ def _refusals(reasons: Sequence[tuple[str, str]]) -> str:
     return f"{quoted(name)}{others}: {quoted(reason)}"
 
 
-def _of_exports(local: LocalSide, peer: str, services: Services) -> Iterator[PeerProblem]:
+def _of_exports(local: LocalSide, peer: str, services: Services) -> Iterator[Finding]:
     here = local.datacenter
     if services.in_mesh and not local.healthy_gateways:
-        yield Finding.NO_GATEWAY.problem(
+        yield causes.NO_GATEWAY.found(
             f"there is no healthy mesh gateway in {here}, so the peer cannot call {listed(services.in_mesh)}",
-            remedies.start_gateway(here, is_registered=bool(local.gateways)),
+            peer=peer,
+            remedy=remedies.start_gateway(here, is_registered=bool(local.gateways)),
         )
     if services.bad_chains:
         yield bad_chain(here, services.bad_chains)
     if names := services.without_intention:
-        yield Finding.NO_INTENTION.problem(
+        yield causes.NO_INTENTION.found(
             f"no intention allows any service of the peer to call {listed(names)}",
-            remedies.allow(here, CALLER, peer, names[0]),
+            datacenter=here,
+            peer=peer,
+            service=names[0],
         )
     if names := services.unexported:
-        yield Finding.NOT_EXPORTED.problem(
+        yield causes.NOT_EXPORTED.found(
             f"intentions allow the peer to call services that are not exported to it: {listed(names)}",
-            remedies.export(here, names[0], peer),
+            datacenter=here,
+            peer=peer,
+            service=names[0],
         )
 
 
-def _of_imports(peer: str, services: Services) -> Iterator[PeerProblem]:
+def _of_imports(peer: str, services: Services) -> Iterator[Finding]:
     imported, reachable = (
         set(map(go_lower, names)) for names in (services.imported, services.reachable)
     )
@@ -176,38 +158,35 @@ def _of_imports(peer: str, services: Services) -> Iterator[PeerProblem]:
     if names := [name for name in services.called if go_lower(name) in unreachable]:
         yield no_peer_gateway(peer, names)
     elif imported and not reachable:
-        yield Finding.ONLY_DISCOVERY.problem(
+        yield causes.ONLY_DISCOVERY.found(
             "the imported services can be discovered, but none has a healthy mesh endpoint",
-            provided("they are to be called through the mesh", remedies.ask_peer(peer)),
+            peer=peer,
         )
 
 
-def no_peer_gateway(peer: str, names: Sequence[str]) -> PeerProblem:
+def no_peer_gateway(peer: str, names: Sequence[str]) -> Finding:
     """Returns the problem of imported services without a healthy mesh endpoint."""
-    return Finding.NO_PEER_GATEWAY.problem(
+    return causes.NO_PEER_GATEWAY.found(
         f"the peer exports {listed(names)} without a healthy mesh endpoint: it has no working mesh"
         " gateway, or no sidecar for the service",
-        remedies.ask_peer(peer)
-        + provided(
-            "it has no mesh gateway",
-            remedies.at_peer(peer, remedies.start_gateway("", is_registered=False)),
-        ),
+        peer=peer,
     )
 
 
-def not_imported(peer: str, names: Sequence[str]) -> PeerProblem:
+def not_imported(peer: str, names: Sequence[str]) -> Finding:
     """Returns the problem of services that we call, but that the peer does not export."""
-    return Finding.NOT_IMPORTED.problem(
+    return causes.NOT_IMPORTED.found(
         f"we call {listed(names)}, which the peer does not export to us",
-        remedies.at_peer(peer, remedies.export("", names[0], OUR_NAME)),
+        peer=peer,
+        service=names[0],
     )
 
 
-def bad_chain(datacenter: str, reasons: Mapping[str, str]) -> PeerProblem:
+def bad_chain(datacenter: str, reasons: Mapping[str, str]) -> Finding:
     """Returns the problem of exported services whose chains our gateways do not serve."""
     names = sorted(reasons)
-    return Finding.BAD_CHAIN.problem(
+    return causes.BAD_CHAIN.found(
         f"the peer cannot call {listed(names)}: {reasons[names[0]]}",
-        run(datacenter, "config", "read", "-kind", "service-resolver", "-name", names[0])
-        + investigate("correct that entry, or the router or splitter of the same name"),
+        datacenter=datacenter,
+        service=names[0],
     )

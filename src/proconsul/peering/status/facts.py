@@ -10,6 +10,7 @@ from typing import Self
 from proconsul.domain.acl.authorizer import Authorizer
 from proconsul.domain.base import ReportRecord
 from proconsul.domain.catalog.types import CONNECT_PROXY, CheckServiceNode, connect_target
+from proconsul.domain.diagnosis.findings import Finding
 from proconsul.domain.mesh.config_entries import kinds
 from proconsul.domain.mesh.discovery_chain.types import ChainEntries
 from proconsul.domain.mesh.intentions.types import DEFAULT_NAMESPACE, MATCH_DESTINATION, Intention
@@ -19,7 +20,6 @@ from proconsul.domain.peering.imported_names import ImportedNames, imported_name
 from proconsul.domain.peering.trust import bundle_problem
 from proconsul.domain.peering.types import Peering, TrustBundle
 from proconsul.peering.addresses import advertised_addresses, through_gateways
-from proconsul.peering.status.report import PeerProblem
 from proconsul.peering.tracker import Failure, StreamRecord
 from proconsul.pki.certificates import facts_of
 from proconsul.state.export_graph import chain_problem, routed_names
@@ -116,7 +116,7 @@ class Services:
     """The targets of `in_mesh` that no service of the peer may call."""
     unexported: list[str] = field(default_factory=list)
     """Our services that have an intention for the peer, but to which no export leads."""
-    route_problem: PeerProblem | None = None
+    route_problem: Finding | None = None
     """Set if our gateways refuse an address of the peer."""
 
 

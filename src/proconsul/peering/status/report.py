@@ -6,24 +6,25 @@ Commands, agents and servers may differ in version, so a new field needs a defau
 from __future__ import annotations
 
 from collections.abc import Iterable, Iterator, Sequence
-from enum import StrEnum
+from typing import Self
 
 from msgspec import field
 
 from proconsul.domain.base import ReportRecord
-from proconsul.domain.federation.remedies import Remedy, remedy_text
+from proconsul.domain.diagnosis.catalog import cause_named, received_remedy
+from proconsul.domain.diagnosis.causes import peering
+from proconsul.domain.diagnosis.findings import Finding, Severity
+from proconsul.domain.federation.remedies import Remedy
 
 WORKS, DEGRADED, UNKNOWN, FAILS = HEALTHS = "works", "degraded", "unknown", "fails"
 """From the best case to the worst. `degraded` is a warning about something that may be intended."""
-STREAM = "stream"
-BUNDLE = "bundle"
-SERVICES = "services"
-"""The parts of a peering that a problem may concern."""
+_HEALTH_OF = {Severity.CRITICAL: FAILS, Severity.UNKNOWN: UNKNOWN, Severity.WARNING: DEGRADED}
+_SEVERITY_OF = {health: severity for severity, health in _HEALTH_OF.items()}
 NAMES_SHOWN_MAX = 5
 
 
 class PeerProblem(ReportRecord, frozen=True):
-    """`reason` and `remedy` are clauses without a final full stop."""
+    """The view of a finding. `reason` and `remedy` are clauses without a final full stop."""
 
     cause: str
     part: str
@@ -32,60 +33,27 @@ class PeerProblem(ReportRecord, frozen=True):
     remedy: str
     steps: Remedy = ()
 
+    @classmethod
+    def of(cls, finding: Finding) -> Self:
+        """Returns the view."""
+        return cls(
+            cause=finding.cause.code,
+            part=finding.cause.component.value,
+            health=_HEALTH_OF.get(finding.severity, DEGRADED),
+            reason=finding.reason,
+            remedy=finding.advice,
+            steps=finding.remedy,
+        )
 
-class Finding(StrEnum):
-    """The values are the causes in reports. docs/how-to/runbooks/broken-peering.md explains each."""
-
-    part: str
-    health: str
-
-    def __new__(cls, cause: str, part: str, health: str = FAILS) -> Finding:
-        member = str.__new__(cls, cause)
-        member._value_ = cause
-        member.part = part
-        member.health = health
-        return member
-
-    UNCHECKED = "not-checked", STREAM, UNKNOWN
-    CONNECTING = "connecting", STREAM, UNKNOWN
-    DELETING = "deleting", STREAM, DEGRADED
-    TERMINATED = "terminated", STREAM
-    UNKNOWN_STATE = "unknown-state", STREAM
-    TOKEN_UNUSED = "token-unused", STREAM
-    TOKEN_REFUSED = "token-refused", STREAM
-    NOT_ESTABLISHED = "not-established", STREAM
-    SECRET_REFUSED = "secret-refused", STREAM
-    UNKNOWN_AT_PEER = "unknown-at-peer", STREAM
-    UNTRUSTED = "peer-untrusted", STREAM
-    NO_STREAM_GATEWAY = "no-gateway-for-stream", STREAM
-    NO_ADDRESS = "no-address", STREAM
-    UNREACHABLE = "peer-unreachable", STREAM
-    NOT_DIALED = "not-dialed", STREAM
-    NO_PEER_LEADER = "no-peer-leader", STREAM
-    STREAM_BROKEN = "stream-broken", STREAM
-
-    BUNDLE_MISSING = "bundle-missing", BUNDLE
-    BUNDLE_EXPIRED = "bundle-expired", BUNDLE
-    BUNDLE_REFUSED = "bundle-refused", BUNDLE
-    ROOTS_NOT_SENT = "roots-not-sent", BUNDLE
-
-    NO_GATEWAY = "no-gateway", SERVICES
-    NO_PEER_GATEWAY = "no-peer-gateway", SERVICES
-    NOT_IMPORTED = "not-exported-by-peer", SERVICES
-    BAD_CHAIN = "chain-not-exportable", SERVICES
-    IMPORT_REFUSED = "import-refused", SERVICES
-    EXPORT_REFUSED = "export-refused", SERVICES
-    EXPORT_TRUNCATED = "export-truncated", SERVICES
-    ADDRESS_REFUSED = "address-refused", SERVICES
-    ADDRESS_SHARED = "address-shared", SERVICES, DEGRADED
-    ONLY_DISCOVERY = "no-mesh-endpoints", SERVICES, DEGRADED
-    NOT_EXPORTED = "not-exported", SERVICES, DEGRADED
-    NO_INTENTION = "no-intention", SERVICES, DEGRADED
-    UNKNOWN_PEER = "unknown-peer", SERVICES, DEGRADED
-    SAME_IDENTITY = "same-identity", SERVICES, DEGRADED
-
-    def problem(self, reason: str, remedy: Remedy) -> PeerProblem:
-        return PeerProblem(self.value, self.part, self.health, reason, remedy_text(remedy), remedy)
+    def finding(self, datacenter: str = "", peer: str = "") -> Finding:
+        """Returns the finding of which this is a view."""
+        return cause_named(self.cause, peering).found(
+            self.reason,
+            datacenter=datacenter,
+            peer=peer,
+            remedy=received_remedy(self.remedy, self.steps),
+            severity=_SEVERITY_OF.get(self.health),
+        )
 
 
 class PeerRow(ReportRecord, frozen=True):
@@ -118,6 +86,12 @@ class PeeringReport(ReportRecord, frozen=True):
     peers: tuple[PeerRow, ...] = ()
     problems: tuple[PeerProblem, ...] = ()
     """The problems that belong to none of the peers."""
+
+    def findings(self) -> Iterator[Finding]:
+        """Yields the findings of all problems."""
+        for peer in self.peers:
+            yield from (problem.finding(peer.datacenter, peer.name) for problem in peer.problems)
+        yield from (problem.finding() for problem in self.problems)
 
     def faults(self) -> Iterator[PeerProblem]:
         """Yields the problems that are more than warnings."""

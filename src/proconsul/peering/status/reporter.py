@@ -12,6 +12,7 @@ from proconsul.cluster.server_meta import ServerMeta
 from proconsul.compat.capabilities import Capability
 from proconsul.domain.acl.authorizer import EVERYTHING, Authorizer
 from proconsul.domain.base import decode, encode, prepared
+from proconsul.domain.diagnosis.causes import peering as causes
 from proconsul.domain.errors import NoLeaderError, PermissionDeniedError, UnknownServerError
 from proconsul.domain.federation.remedies import Remedy, investigate, look_there
 from proconsul.domain.federation.states import InspectRequest, ServerReport
@@ -25,7 +26,7 @@ from proconsul.domain.peering.requests import PeeringQuery
 from proconsul.domain.peering.types import ACTIVE
 from proconsul.peering.status import facts
 from proconsul.peering.status.diagnosis import diagnose, same_identities, unknown_peers
-from proconsul.peering.status.report import Finding, PeeringReport
+from proconsul.peering.status.report import PeeringReport, PeerProblem
 from proconsul.peering.status.routes import read_gateway_rules, route_problem
 from proconsul.peering.tracker import StreamTracker
 from proconsul.rpc import methods
@@ -165,8 +166,8 @@ class PeeringReporter:
         exported = entry.services if entry and entry.can_read(authorizer) else None
         consumers = {to.peer for service in exported or () for to in service.consumers or ()}
         unknown = sorted(consumers - {"", *(peering.name for peering in peerings)})
-        problems = *unknown_peers(here, unknown), *same_identities(here, names)
-        return PeeringReport(tuple(rows), problems)
+        found = *unknown_peers(here, unknown), *same_identities(here, names)
+        return PeeringReport(tuple(rows), tuple(map(PeerProblem.of, found)))
 
     def subsystem(self) -> Subsystem:
         """Returns the endpoint for agents, and those for other servers."""
@@ -210,4 +211,5 @@ def _denied(datacenter: str, reason: str) -> PeeringReport:
 
 def _unchecked(datacenter: str, reason: str, remedy: Remedy) -> PeeringReport:
     reason = f"the peerings of {datacenter} were not checked: {reason}"
-    return PeeringReport(problems=(Finding.UNCHECKED.problem(reason, remedy),))
+    finding = causes.UNCHECKED.found(reason, remedy=remedy)
+    return PeeringReport(problems=(PeerProblem.of(finding),))

@@ -7,13 +7,14 @@ from contextlib import suppress
 from dataclasses import dataclass
 
 from proconsul.domain.catalog import types as catalog
-from proconsul.domain.federation.remedies import investigate, provided
+from proconsul.domain.diagnosis.causes import peering as causes
+from proconsul.domain.diagnosis.findings import Finding
 from proconsul.domain.mesh.config_entries import kinds
 from proconsul.domain.mesh.rules import gateway_mode_of
 from proconsul.domain.peering.types import Peering
 from proconsul.mesh.proxycfg import address_rules as rules
 from proconsul.peering.addresses import through_gateways
-from proconsul.peering.status.report import Finding, PeerProblem, listed, quoted
+from proconsul.peering.status.report import listed, quoted
 from proconsul.state.store import Store
 from proconsul.util.address import Address, host_port, parse_host_port
 from proconsul.util.steps import Steps
@@ -54,9 +55,7 @@ def read_gateway_rules(store: Store) -> Steps[GatewayRules]:
     return GatewayRules(frozenset(own._replace(shared=each) for each in shared), _LOCAL in modes)
 
 
-def route_problem(
-    store: Store, peering: Peering, gateways: GatewayRules
-) -> Steps[PeerProblem | None]:
+def route_problem(store: Store, peering: Peering, gateways: GatewayRules) -> Steps[Finding | None]:
     """Returns a problem if the gateways refuse an address of the peer. It is a warning unless they use it."""
     rows = (yield from store.catalog_of(peering.name).service_dump(catalog.CONNECT_PROXY)).value
     of_calls = gateways.refused({row.best_address(wan=True) for row in rows})
@@ -67,10 +66,8 @@ def route_problem(
     if not (refused := [quoted(host_port(at)) for at in sorted(of_calls | of_stream)]):
         return None
     is_used = of_stream or gateways.carry_calls
-    setting = f"list it in {rules.PEERING_DESTINATIONS} in the proxy configuration of our gateways"
-    return (Finding.ADDRESS_REFUSED if is_used else Finding.ADDRESS_SHARED).problem(
+    return (causes.ADDRESS_REFUSED if is_used else causes.ADDRESS_SHARED).found(
         f"our mesh gateways do not forward to the peer at {listed(refused)}, because an agent, proxy or"
         " gateway of ours is registered there",
-        provided("the peer really shares that host with us", investigate(setting))
-        + provided("it does not", investigate("correct our registration or the peer's address")),
+        peer=peering.name,
     )

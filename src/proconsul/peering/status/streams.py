@@ -5,68 +5,66 @@ Only the dialer learns why its attempts fail. The acceptor sees refused callers,
 
 from __future__ import annotations
 
+from proconsul.domain.diagnosis.causes import peering as causes
+from proconsul.domain.diagnosis.findings import Finding
 from proconsul.domain.federation.remedies import (
     NO_HELP,
-    OUR_NAME,
     Remedy,
     allow_tcp,
     investigate,
     provided,
-    run,
-    wait,
 )
 from proconsul.domain.peering import remedies
 from proconsul.domain.peering.types import DELETING, TERMINATED
 from proconsul.peering.status.facts import Connection, LocalSide
-from proconsul.peering.status.report import Finding, PeerProblem, listed, quoted
+from proconsul.peering.status.report import listed, quoted
 from proconsul.peering.tracker import Cause, Failure
 
 UNTRUSTED_ATTEMPTS_MIN = 5
 """A starting server of Consul shows the certificate from its files for some seconds."""
 _NEEDS_NEW_TOKEN = {
     Cause.TOKEN_REFUSED: (
-        Finding.TOKEN_REFUSED,
+        causes.TOKEN_REFUSED,
         "the peer refuses the token: it was used already, or a newer token or a deletion has revoked it",
     ),
     Cause.SECRET_REFUSED: (
-        Finding.SECRET_REFUSED,
+        causes.SECRET_REFUSED,
         "the peer refuses our secret: one side was restored from a snapshot, or another cluster has"
         " used a newer token",
     ),
     Cause.UNKNOWN_PEERING: (
-        Finding.UNKNOWN_AT_PEER,
+        causes.UNKNOWN_AT_PEER,
         "the peer does not know this peering: it was deleted there, or lost in a restore",
     ),
     Cause.UNTRUSTED: (
-        Finding.UNTRUSTED,
+        causes.UNTRUSTED,
         "our trust bundle is out of date, or another cluster has the peer's address: the server's"
         " certificate does not verify",
     ),
 }
 
 
-def stream_problem(local: LocalSide, connection: Connection) -> PeerProblem | None:
+def stream_problem(local: LocalSide, connection: Connection) -> Finding | None:
     """Returns None exactly if the stream is known to be connected."""
     peering = connection.peering
     stream = connection.stream
     here = local.datacenter
     if peering.state == DELETING:
-        return Finding.DELETING.problem(
-            "the peering was deleted here", wait("the leader is removing the imported data")
-        )
+        return causes.DELETING.found("the peering was deleted here")
     if peering.state == TERMINATED:
         remedy = remedies.peer_anew(here, peering.name, is_dialer=peering.is_dialer)
-        return Finding.TERMINATED.problem("the peer has deleted the peering", remedy)
+        return causes.TERMINATED.found("the peer has deleted the peering", remedy=remedy)
     if not peering.is_live:
-        return Finding.UNKNOWN_STATE.problem(
+        return causes.UNKNOWN_STATE.found(
             f"a later version gave the peering the state {peering.state}, so the peer has no access",
-            remedies.peer_anew(here, peering.name, is_dialer=peering.is_dialer),
+            remedy=remedies.peer_anew(here, peering.name, is_dialer=peering.is_dialer),
         )
     if stream is None:
-        return Finding.UNCHECKED.problem(
+        return causes.UNCHECKED.found(
             f"the leader of {here} did not report on the stream: there is none, or it runs Consul or"
             " an older proconsul",
-            run(here, "peering", "read", "-name", peering.name),
+            datacenter=here,
+            peer=peering.name,
         )
     if stream.is_connected:
         return None
@@ -75,16 +73,14 @@ def stream_problem(local: LocalSide, connection: Connection) -> PeerProblem | No
     return _of_acceptor(local, connection, stream.failure, stream.refused_attempt)
 
 
-def _of_dialer(local: LocalSide, connection: Connection, failure: Failure | None) -> PeerProblem:
+def _of_dialer(local: LocalSide, connection: Connection, failure: Failure | None) -> Finding:
     peer = connection.peering.name
     renew = remedies.new_token(local.datacenter, peer, is_dialer=True)
     if failure and failure.cause is Cause.UNTRUSTED and failure.count < UNTRUSTED_ATTEMPTS_MIN:
         return _broken(peer, failure)
     if failure and failure.cause in _NEEDS_NEW_TOKEN:
-        finding, reason = _NEEDS_NEW_TOKEN[failure.cause]
-        if finding is Finding.UNKNOWN_AT_PEER:
-            renew += provided("it was deleted on purpose", remedies.delete(local.datacenter, peer))
-        return finding.problem(reason, renew)
+        cause, reason = _NEEDS_NEW_TOKEN[failure.cause]
+        return cause.found(reason, datacenter=local.datacenter, peer=peer)
     # The token is not stored, so the leader cannot repeat an exchange that has failed.
     then = () if connection.has_secret else remedies.establish(local.datacenter, peer)
     if problem := _without_gateway(local, then):
@@ -92,18 +88,20 @@ def _of_dialer(local: LocalSide, connection: Connection, failure: Failure | None
     if failure and failure.cause in {Cause.UNREACHABLE, Cause.NO_LOCAL_GATEWAY}:
         return _unreachable(local, connection, failure, then, renew)
     if not connection.has_secret:
-        return Finding.NOT_ESTABLISHED.problem("no token has been exchanged for a secret", renew)
+        return causes.NOT_ESTABLISHED.found(
+            "no token has been exchanged for a secret", datacenter=local.datacenter, peer=peer
+        )
     if failure is None:
-        return Finding.CONNECTING.problem("there is no stream yet", wait("the leader is dialing"))
+        return causes.CONNECTING.found("there is no stream yet")
     if failure.cause is Cause.NO_LEADER:
         reason = "the peer's servers respond, but none of them as the leader"
-        return Finding.NO_PEER_LEADER.problem(reason, remedies.ask_peer(peer))
+        return causes.NO_PEER_LEADER.found(reason, peer=peer)
     return _broken(peer, failure)
 
 
 def _unreachable(
     local: LocalSide, connection: Connection, failure: Failure, then: Remedy, renew: Remedy
-) -> PeerProblem:
+) -> Finding:
     """A gateway closes the connection both if it has no route and if the next hop is down."""
     here = local.datacenter
     peer = connection.peering.name
@@ -121,9 +119,9 @@ def _unreachable(
                 ' token needs peering = "read"'
             ),
         )
-    return Finding.UNREACHABLE.problem(
+    return causes.UNREACHABLE.found(
         f"no TLS handshake with the peer succeeds {route}: {quoted(failure.detail)}",
-        allow_tcp(here, source, addresses)
+        remedy=allow_tcp(here, source, addresses)
         + then
         + of_gateway
         + provided("the fault is behind these addresses", remedies.ask_peer(peer))
@@ -133,7 +131,7 @@ def _unreachable(
 
 def _of_acceptor(
     local: LocalSide, connection: Connection, failure: Failure | None, refused: Failure | None
-) -> PeerProblem:
+) -> Finding:
     peer = connection.peering.name
     renew = remedies.new_token(local.datacenter, peer, is_dialer=False)
     if problem := _without_gateway(local, ()):
@@ -142,26 +140,26 @@ def _of_acceptor(
         reason = (
             "a caller has presented a token that was used already, or that a newer one has revoked"
         )
-        return Finding.TOKEN_REFUSED.problem(reason, renew)
+        return causes.TOKEN_REFUSED.found(reason, remedy=renew)
     if refused:
         reason = "a caller has presented a wrong secret, as the peer does if one side was restored"
-        return Finding.SECRET_REFUSED.problem(reason, renew)
+        return causes.SECRET_REFUSED.found(reason, remedy=renew)
     if connection.has_token:
-        use = remedies.at_peer(peer, remedies.establish("", OUR_NAME))
-        return Finding.TOKEN_UNUSED.problem(
+        use = causes.TOKEN_UNUSED.remedy_for(peer=peer)
+        return causes.TOKEN_UNUSED.found(
             "the token has not been used yet",
-            use + _open_our_port(local) + provided("the token is lost", renew),
+            remedy=use + _open_our_port(local) + provided("the token is lost", renew),
         )
     if failure and failure.cause is Cause.PROTOCOL:
         return _broken(peer, failure)
     if not local.addresses:
-        remedy = investigate(f"set `ports.grpc_tls` on the servers of {local.datacenter}")
+        remedy = causes.NO_ADDRESS.remedy_for(datacenter=local.datacenter)
         reason = "no server has a port for peers, so only external addresses of a token can work"
-        return Finding.NO_ADDRESS.problem(reason, remedy + provided(NO_HELP, renew))
+        return causes.NO_ADDRESS.found(reason, remedy=remedy + provided(NO_HELP, renew))
     lost = f"the peer has lost the peering, or dials none of {listed(local.addresses)}"
-    return Finding.NOT_DIALED.problem(
+    return causes.NOT_DIALED.found(
         "the peer does not connect, and only the peer knows why",
-        remedies.ask_peer(peer) + _open_our_port(local) + provided(lost, renew),
+        remedy=remedies.ask_peer(peer) + _open_our_port(local) + provided(lost, renew),
     )
 
 
@@ -180,17 +178,17 @@ def _open_our_port(local: LocalSide) -> Remedy:
     return provided("the peer cannot connect", remedy)
 
 
-def _without_gateway(local: LocalSide, then: Remedy) -> PeerProblem | None:
+def _without_gateway(local: LocalSide, then: Remedy) -> Finding | None:
     if not local.through_gateways or local.healthy_gateways:
         return None
-    return Finding.NO_STREAM_GATEWAY.problem(
+    return causes.NO_STREAM_GATEWAY.found(
         f"PeerThroughMeshGateways is set, but {local.datacenter} has no healthy mesh gateway",
-        remedies.start_gateway(local.datacenter, is_registered=bool(local.gateways)) + then,
+        remedy=remedies.start_gateway(local.datacenter, is_registered=bool(local.gateways)) + then,
     )
 
 
-def _broken(peer: str, failure: Failure) -> PeerProblem:
-    return Finding.STREAM_BROKEN.problem(
+def _broken(peer: str, failure: Failure) -> Finding:
+    return causes.STREAM_BROKEN.found(
         f"the stream is down ({failure.cause}): {quoted(failure.detail)}",
-        wait("the dialer connects again") + provided(NO_HELP, remedies.ask_peer(peer)),
+        peer=peer,
     )

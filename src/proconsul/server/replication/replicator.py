@@ -17,17 +17,10 @@ from typing import NamedTuple, Protocol, TypeVar
 
 from msgspec import Struct
 
+from proconsul.domain.diagnosis.causes import replication
+from proconsul.domain.diagnosis.findings import Finding
 from proconsul.domain.error_decoder import UnsupportedRowsError, is_error
 from proconsul.domain.errors import AclNotFoundError, ForeignPrimaryError, PermissionDeniedError
-from proconsul.domain.federation.remedies import (
-    Action,
-    Remedy,
-    Step,
-    investigate,
-    provided,
-    remedy_text,
-    run,
-)
 from proconsul.runtime.backoff import RateLimiter, remote_backoff
 from proconsul.runtime.wakeup import Signal
 from proconsul.telemetry.metrics import Metrics
@@ -45,11 +38,6 @@ APPLIES_BURST = 10
 TOKEN_POLL_S = 1.0
 NAMES_PER_LINE = 20
 
-TOKEN_RULES = (
-    '`acl = "write"`, `operator = "write"` and '
-    '`service_prefix "" { policy = "read", intentions = "read" }`'
-)
-"""The permissions that the replication token needs in the primary."""
 CANNOT_STORE = "cannot store"
 CANNOT_APPLY = "cannot apply"
 """Parts of messages that make them an `UnsupportedRowsError`."""
@@ -140,24 +128,15 @@ def token_hint(reason: str) -> str:
     return ""
 
 
-def remedy_for(reason: str, datacenter: str = "this datacenter") -> Remedy:
-    """Returns what an operator should do about an error of replication in `datacenter`."""
+def diagnose_replication(reason: str, datacenter: str = "this datacenter") -> Finding:
+    """Returns the finding for an error of replication in `datacenter`."""
     if is_error(reason, ForeignPrimaryError):
-        follow = run(datacenter, "federation", "follow-primary")
-        return Step(Action.RESTORE), *provided("the new primary's data are to replace ours", follow)
-    if is_error(reason, UnsupportedRowsError):
-        return investigate(
-            "correct these rows in the primary, or run the primary's version of Consul in this datacenter "
-            "if they need it"
-        )
-    if token_hint(reason):
-        return investigate(
-            f"set acl.tokens.replication on this datacenter's servers to a token with {TOKEN_RULES}, "
-            "and without a rule that denies a service"
-        )
-    return investigate(
-        "check that the primary is reachable and has a leader, and read the log of this leader"
-    )
+        cause = replication.FOREIGN_PRIMARY
+    elif is_error(reason, UnsupportedRowsError):
+        cause = replication.UNSUPPORTED_ROWS
+    else:
+        cause = replication.TOKEN if token_hint(reason) else replication.FAILS
+    return cause.found(reason, datacenter=datacenter)
 
 
 class RoundProgress:
@@ -324,7 +303,7 @@ class Replicator:
         message = str(error) or type(error).__name__
         if message != status.last_error and is_error(message, ForeignPrimaryError):
             self._log.error(
-                "replication is suspended: %s: %s", message, remedy_text(remedy_for(message))
+                "replication is suspended: %s: %s", message, diagnose_replication(message).advice
             )
         elif message != status.last_error:
             self._log.warning(

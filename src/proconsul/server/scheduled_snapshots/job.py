@@ -14,6 +14,8 @@ import msgspec
 from msgspec import Struct
 
 from proconsul.domain.base import prepared
+from proconsul.domain.diagnosis.causes import snapshots as causes
+from proconsul.domain.diagnosis.findings import Finding, sentence
 from proconsul.runtime.subprocesses import start_command
 from proconsul.settings.snapshots import SnapshotSchedule
 from proconsul.util.goduration import format_duration
@@ -43,6 +45,11 @@ class JobResult(Struct, frozen=True):
     damaged: tuple[str, ...] = ()
     """Older files that are no longer intact."""
 
+    def failed(self, finding: Finding) -> JobResult:
+        """Returns this result with the view of a finding. Its texts have no full stop at the end."""
+        remedy = sentence(finding.advice).removesuffix(".")
+        return JobResult(self.file, self.size, finding.reason, remedy)
+
 
 async def run_job(job: SnapshotJob) -> JobResult:
     """Runs a worker for at most `timeout_s`, and kills it if cancelled. Raises `CommandFailed`."""
@@ -61,19 +68,18 @@ async def run_job(job: SnapshotJob) -> JobResult:
             status = await worker.status()
     except TimeoutError:
         reason = f"{schedule.location} did not finish within {format_duration(schedule.timeout_s)}"
-        remedy = "Check the storage. If it is only slow, raise `snapshot_agent.snapshot.timeout`"
+        cause = causes.STORE_SLOW
     else:
         if status == 0:
             return _last_result(output)
         # Other output is not shown, since nothing has removed credentials from it.
         reason = "the worker process " + ("was killed" if status < 0 else f"exited with {status}")
-        remedy = "Check the machine's memory. After an upgrade, restart the agent"
-    saved = _last_result(output)
-    return JobResult(saved.file, saved.size, reason, remedy)
+        cause = causes.WORKER_DIED
+    return _last_result(output).failed(cause.found(reason))
 
 
 def _last_result(output: bytes) -> JobResult:
     for line in reversed(output.splitlines()):
         with suppress(ValueError, msgspec.DecodeError):  # a library's warning
             return msgspec.json.decode(line, type=prepared(JobResult))
-    return JobResult(reason="the worker process reported nothing", remedy="Restart the agent")
+    return JobResult().failed(causes.WORKER_DIED.found("the worker process reported nothing"))

@@ -15,6 +15,8 @@ import botocore.session
 from botocore import exceptions
 from botocore.config import Config
 
+from proconsul.domain.diagnosis.causes import snapshots as causes
+from proconsul.domain.diagnosis.findings import Cause
 from proconsul.domain.operator.scheduled_snapshots import SnapshotName, parse_name
 from proconsul.net import trust
 from proconsul.server.scheduled_snapshots.stores import StoreError, verify
@@ -26,22 +28,18 @@ CONNECT_S = 10
 SILENCE_S = 30
 ATTEMPTS = 2
 _REASON_CHARS_MAX = 300
-_KEYS = (
-    "Set valid keys in `snapshot_agent.aws_storage` or in AWS_ACCESS_KEY_ID and "
-    "AWS_SECRET_ACCESS_KEY, or give the machine a role"
-)
-_REMEDIES = {
-    **dict.fromkeys(
-        ("InvalidAccessKeyId", "SignatureDoesNotMatch", "ExpiredToken", "InvalidToken"), _KEYS
-    ),
-    **dict.fromkeys(
-        ("AccessDenied", "403"),
-        "Allow s3:PutObject, s3:GetObject, s3:DeleteObject and s3:ListBucket for these credentials",
-    ),
-    "NoSuchBucket": "Create the bucket, or correct its name",
-    "NoSuchKey": "`proconsul snapshot list` shows the snapshots that exist",
-    "RequestTimeTooSkewed": "Correct the clock of this machine",
+_CAUSES = {
+    "InvalidAccessKeyId": causes.S3_CREDENTIALS,
+    "SignatureDoesNotMatch": causes.S3_CREDENTIALS,
+    "ExpiredToken": causes.S3_CREDENTIALS,
+    "InvalidToken": causes.S3_CREDENTIALS,
+    "AccessDenied": causes.S3_DENIED,
+    "403": causes.S3_DENIED,
+    "NoSuchBucket": causes.S3_NO_BUCKET,
+    "NoSuchKey": causes.S3_NO_OBJECT,
+    "RequestTimeTooSkewed": causes.S3_CLOCK,
 }
+"""The causes by the error codes of S3."""
 
 
 class S3Store:
@@ -128,11 +126,11 @@ class S3Store:
         except StoreError:
             raise
         except Exception as error:  # noqa: BLE001 - botocore passes on errors that may quote headers
-            reason, remedy = _diagnose(error)
+            reason, cause = _diagnose(error)
             for secret in sorted(" ".join(filter(None, self._secrets)).split(), key=len)[::-1]:
                 reason = reason.replace(secret, HIDDEN)
             reason = " ".join(redact_credentials(reason).split())[:_REASON_CHARS_MAX].rstrip(".")
-            raise StoreError(f"cannot {action} {self._location}: {reason}", remedy) from None
+            raise StoreError(cause.found(f"cannot {action} {self._location}: {reason}")) from None
 
 
 def _client(session: Any, settings: S3Settings) -> Any:
@@ -166,19 +164,16 @@ def _encryption(settings: S3Settings) -> dict[str, str]:
     return {"ServerSideEncryption": "AES256"} if settings.s3_server_side_encryption else {}
 
 
-def _diagnose(error: Exception) -> tuple[str, str]:
-    """Returns the reason, which may contain credentials, and the remedy."""
+def _diagnose(error: Exception) -> tuple[str, Cause]:
+    """Returns the reason, which may contain credentials, and the cause."""
     if isinstance(error, exceptions.ClientError):
         details = error.response.get("Error", {})
         code = str(details.get("Code") or error.response["ResponseMetadata"]["HTTPStatusCode"])
-        other = "Check the store's log and free space, and `snapshot_agent.aws_storage`"
-        return f"{code}: {details.get('Message') or 'no message'}", _REMEDIES.get(code, other)
+        cause = _CAUSES.get(code, causes.S3_FAILS)
+        return f"{code}: {details.get('Message') or 'no message'}", cause
     reason = re.sub(r'(://[^/\s"]+)[^\s"]*', r"\1", str(error))  # the host is enough
     if "Credential" in type(error).__name__:
-        return reason, _KEYS
+        return reason, causes.S3_CREDENTIALS
     if isinstance(error, exceptions.SSLError | ConfigError):
-        return (
-            reason,
-            "Check the endpoint, and name the store's CA in `s3_ca_file` or AWS_CA_BUNDLE",
-        )
-    return reason, "Check the endpoint and the region, and that this machine can reach the store"
+        return reason, causes.S3_UNTRUSTED
+    return reason, causes.S3_UNREACHABLE

@@ -9,6 +9,7 @@ from contextlib import suppress
 from msgspec import Struct
 from msgspec.structs import replace
 
+from proconsul.domain.diagnosis.causes import snapshots as causes
 from proconsul.domain.errors import DomainError
 from proconsul.domain.operator.scheduled_snapshots import SavedSnapshot, SnapshotsReport
 from proconsul.domain.system_metadata import Record
@@ -207,11 +208,7 @@ class ScheduledSnapshots:
                 job = SnapshotJob(schedule, context.datacenter, series, taken_s, fd, data_dir)
                 return index, await run_job(job)
         except TimeoutError:
-            remedy = "Check the server's load and disk, or raise `snapshot_agent.snapshot.timeout`"
-            return 0, JobResult(reason="creating the archive took too long", remedy=remedy)
+            finding = causes.ARCHIVE_SLOW.found("creating the archive took too long")
         except (ProconsulError, OSError) as error:
-            remedy = (
-                "Check the quorum, and that `data_dir` and `snapshot_agent.snapshot.local_scratch_path` "
-                "(by default /tmp) are writable and have free space"
-            )
-            return 0, JobResult(reason=str(error), remedy=remedy)
+            finding = causes.FAIL.found(str(error))
+        return 0, JobResult().failed(finding)

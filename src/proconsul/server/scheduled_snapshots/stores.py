@@ -11,6 +11,8 @@ from contextlib import contextmanager, suppress
 from pathlib import Path
 from typing import IO, Protocol
 
+from proconsul.domain.diagnosis.causes import snapshots as causes
+from proconsul.domain.diagnosis.findings import Cause, Finding, sentence
 from proconsul.domain.operator.scheduled_snapshots import SnapshotName, parse_name
 from proconsul.raft.snapshots import make_directory
 from proconsul.runtime.atomic_file import sync_directory
@@ -22,12 +24,11 @@ _CHUNK_BYTES = 1 << 20
 
 
 class StoreError(ProconsulError):
-    """A store has failed. `reason` and `remedy` have no credentials, and no full stop at the end."""
+    """A store has failed. The finding's reason has no credentials, and no full stop at the end."""
 
-    def __init__(self, reason: str, remedy: str) -> None:
-        super().__init__(f"{reason}. {remedy}")
-        self.reason = reason
-        self.remedy = remedy
+    def __init__(self, finding: Finding) -> None:
+        super().__init__(f"{finding.reason}. {sentence(finding.advice).removesuffix('.')}")
+        self.finding = finding
 
 
 class SnapshotStore(Protocol):
@@ -57,10 +58,8 @@ def sha256_of(source: IO[bytes]) -> str:
 def verify(stored: IO[bytes], sha256: str, location: str) -> None:
     """Raises `StoreError` unless `stored` has this digest."""
     if sha256_of(stored) != sha256:
-        raise StoreError(
-            f"{location} returned other bytes than were written",
-            "The storage damages data: repair it, or choose another one",
-        )
+        reason = f"{location} returned other bytes than were written"
+        raise StoreError(causes.STORE_CORRUPTS.found(reason))
 
 
 class DirectoryStore:
@@ -132,15 +131,13 @@ class DirectoryStore:
             yield
         except OSError as error:
             reason = f"cannot {action} {self._path}: {error.strerror}"
-            raise StoreError(reason, self._remedy(error)) from None
+            finding = _cause_of(error).found(reason, values={"path": str(self._path)})
+            raise StoreError(finding) from None
 
-    def _remedy(self, error: OSError) -> str:
-        if error.errno in {errno.ENOSPC, errno.EDQUOT}:
-            return "Enlarge the disk, or delete old snapshots and lower `snapshot_agent.snapshot.retain`"
-        if error.errno in {errno.EROFS, errno.EACCES, errno.EPERM}:
-            return (
-                "Create the directory, with the agent's user as its owner. Under systemd, it must be "
-                f"outside /home and /root: add `ReadWritePaths={self._path}` with "
-                "`systemctl edit proconsul`, and restart the agent"
-            )
-        return "Check the disk, and `snapshot_agent.local_storage.path`"
+
+def _cause_of(error: OSError) -> Cause:
+    if error.errno in {errno.ENOSPC, errno.EDQUOT}:
+        return causes.DIRECTORY_FULL
+    if error.errno in {errno.EROFS, errno.EACCES, errno.EPERM}:
+        return causes.DIRECTORY_DENIED
+    return causes.DIRECTORY_FAILS

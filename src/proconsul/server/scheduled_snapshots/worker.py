@@ -13,6 +13,7 @@ from typing import BinaryIO
 import msgspec
 from msgspec.structs import replace
 
+from proconsul.domain.diagnosis.causes import snapshots as causes
 from proconsul.domain.operator.scheduled_snapshots import DIGEST_CHARS, SnapshotName
 from proconsul.raft.snapshot_archive import ArchiveError, read_archive
 from proconsul.server.scheduled_snapshots.job import JobResult, SnapshotJob
@@ -54,9 +55,9 @@ def work(job: SnapshotJob, archive: BinaryIO) -> Iterator[JobResult]:
         damaged = prune(store, name, job.schedule.retain)
         yield replace(saved, damaged=tuple(old.file for old in damaged[:_DAMAGED_MAX]))
     except StoreError as error:
-        yield replace(saved, reason=error.reason, remedy=error.remedy)
+        yield saved.failed(error.finding)
     except (ArchiveError, OSError) as error:
-        yield replace(saved, reason=str(error), remedy="Check the disk of temporary files")
+        yield saved.failed(causes.SCRATCH_FAILS.found(str(error)))
 
 
 def prune(store: SnapshotStore, newest: SnapshotName, retain: int) -> list[SnapshotName]:

@@ -14,8 +14,9 @@ from proconsul.diagnostics.overview.findings import Problem
 from proconsul.diagnostics.paths.ends import End
 from proconsul.diagnostics.paths.runner import PathTest
 from proconsul.domain.acl.authorizer import AllowAll
+from proconsul.domain.diagnosis.causes import routes
 from proconsul.domain.errors import AclNotFoundError
-from proconsul.federation.status.failures import Cause, failure_of
+from proconsul.federation.status.failures import failure_of
 from proconsul.federation.status.reports import Probe
 from proconsul.net.tcp import ConnectError
 from proconsul.rpc import methods
@@ -70,7 +71,7 @@ def test_reasons_become_sentences_and_names_keep_their_case(reason: str, shown: 
 def test_a_failed_lookup_has_a_cause_of_its_own() -> None:
     error = ConnectError("dial tcp gateway.invalid:8443")
     error.__cause__ = socket.gaierror()
-    assert failure_of(error).cause is Cause.UNRESOLVED
+    assert failure_of(error).cause is routes.UNRESOLVED
 
 
 @pytest.mark.virtual_time

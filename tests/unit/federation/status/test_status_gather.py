@@ -15,6 +15,7 @@ import pytest
 from proconsul.cli.federation.status import render
 from proconsul.cli.reports import decode_report
 from proconsul.domain.catalog.types import CheckServiceNode
+from proconsul.domain.diagnosis.causes import routes
 from proconsul.domain.error_decoder import remote_error
 from proconsul.domain.errors import NoPathToDatacenterError, PermissionDeniedError
 from proconsul.domain.federation.gateway_banner import (
@@ -27,7 +28,7 @@ from proconsul.domain.federation.states import FederationState
 from proconsul.domain.federation.topology import Topology
 from proconsul.federation.status import probe as status_probe
 from proconsul.federation.status.collector import gather
-from proconsul.federation.status.failures import Cause, Failure
+from proconsul.federation.status.failures import Failure
 from proconsul.federation.status.reports import Beliefs
 from proconsul.federation.status.status_report import (
     FederationStatus,
@@ -620,6 +621,6 @@ async def test_the_json_has_only_the_keys_that_apply(authority: TestAuthority) -
         "NeededName",
         "OfferedNames",
     }
-    bare = Failure(DialStage.RPC, Cause.RPC, "")
+    bare = Failure.at(DialStage.RPC, routes.RPC, "", ())
     assert public_json(bare.describe(WarningRow())).keys() == failure
     assert public_json(bare.describe(ProblemRow())).keys() == failure | {"Inbound"}

@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-import re
-from pathlib import Path
 from uuid import uuid4
 
 import pytest
@@ -23,7 +21,7 @@ from proconsul.migration.findings import Findings
 from proconsul.migration.peerings import check_peerings
 from proconsul.peering.status import facts
 from proconsul.peering.status.diagnosis import diagnose
-from proconsul.peering.status.report import Finding, PeeringReport
+from proconsul.peering.status.report import PeeringReport
 from proconsul.peering.tracker import Cause, PeerError, note_outcome
 from proconsul.rpc import methods
 from tests.support.endpoint_support import authorizer_for, registration
@@ -290,11 +288,6 @@ def test_the_status_of_a_machine_has_a_remedy_for_faults_but_not_for_warnings() 
 
 def test_a_status_without_peers_does_not_mention_them() -> None:
     assert "Peering" not in public_json(HEALTHY.with_peering(PeeringReport()))
-
-
-def test_the_runbook_explains_every_cause() -> None:
-    page = Path(__file__).parents[4] / "docs/how-to/runbooks/broken-peering.md"
-    assert set(re.findall(r"^\| `([a-z-]+)` \|", page.read_text(), re.MULTILINE)) == set(Finding)
 
 
 def test_the_status_and_migrate_check_name_the_setting_for_a_peer_on_our_machine() -> None:

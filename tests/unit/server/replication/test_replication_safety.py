@@ -10,12 +10,13 @@ import pytest
 from msgspec.structs import replace
 
 from proconsul.domain.acl import types as t
+from proconsul.domain.diagnosis.causes.routes import TOKEN_RULES
 from proconsul.domain.errors import ForeignPrimaryError, PermissionDeniedError
 from proconsul.domain.federation.states import FederationState
 from proconsul.rpc import methods
 from proconsul.server.acl.replicated import ReplicatedTokens
 from proconsul.server.replication.fingerprint import FINGERPRINT
-from proconsul.server.replication.replicator import TOKEN_RULES, remedy_for
+from proconsul.server.replication.replicator import diagnose_replication
 from proconsul.util.errors import ProconsulError
 from tests.support.replication_support import MASTER, RULES, Pair, federated
 
@@ -106,7 +107,7 @@ async def test_a_weak_token_deletes_nothing(rules: str, datacenters: Any, repair
         rows = await fill(pair)
         pair.token = weak
         await asyncio.sleep(3)
-        assert TOKEN_RULES in remedy_for(pair.secondary.problems()["intentions"])[0].text
+        assert TOKEN_RULES in diagnose_replication(pair.secondary.problems()["intentions"]).advice
         await pair.primary.deny("api", "db")
         await asyncio.sleep(10)
         assert pair.secondary.rows() == rows

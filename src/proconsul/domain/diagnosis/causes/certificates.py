@@ -14,6 +14,13 @@ from proconsul.domain.federation.remedies import (
     investigate,
 )
 
+EXPIRES = Cause(
+    "certificate-expires",
+    Component.CERTIFICATE,
+    Severity.WARNING,
+    "A certificate that a server uses expires soon, or has expired.",
+    investigate("take the remedy for its kind, which the report names"),
+)
 FILE_EXPIRES = Cause(
     "certificate-file-expires",
     Component.CERTIFICATE,

@@ -1,7 +1,7 @@
 """The health of the federation.
 
-The servers compare their views of the federation. With the managed CA, each leader also has its listed machines
-try a new connection and their tokens.
+The servers compare their views of the federation. With the managed CA, each leader also has its listed
+machines try a new connection and their tokens.
 """
 
 from __future__ import annotations

@@ -1,7 +1,7 @@
 """Routes between servers.
 
-Servers find these by probing each datacenter, gateway and server. A fault of one gateway or server is a warning
-while calls get around it, and critical otherwise.
+Servers find these by probing each datacenter, gateway and server. A fault of one gateway or server is a
+warning while calls get around it, and critical otherwise.
 """
 
 from __future__ import annotations

@@ -20,15 +20,12 @@ from proconsul.domain.federation.promotion import (
     PromoteRequest,
     PromotionPlan,
 )
-from proconsul.domain.federation.remedies import (
-    remedy_text,
-)
 from proconsul.domain.federation.roles import ROLES, Promotion, Roles
 from proconsul.federation.primary.fence import open_handover
 from proconsul.rpc import methods
 from proconsul.rpc.blocking import next_change
 from proconsul.server.context import ServerContext
-from proconsul.server.replication.replicator import Replicator, remedy_for
+from proconsul.server.replication.replicator import Replicator, diagnose_replication
 from proconsul.util.errors import ProconsulError
 
 log = logging.getLogger("proconsul.federation")
@@ -134,4 +131,6 @@ async def catch_up(
     for kind, loop in replicators.items():
         while problem := loop.status.problem:
             if not await loop.round_ended.wait(deadline - clock()):
-                raise DomainError(f"{kind}: {problem}: {remedy_text(remedy_for(problem.reason))}")
+                raise DomainError(
+                    f"{kind}: {problem}: {diagnose_replication(problem.reason).advice}"
+                )

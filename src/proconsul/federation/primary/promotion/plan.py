@@ -14,6 +14,7 @@ from proconsul.cluster.server_members import server_of
 from proconsul.compat.capabilities import Capability
 from proconsul.domain.acl.enforce import ACLAuthorizationRequest, RemoteACLAuthorizationRequest
 from proconsul.domain.catalog.kubernetes import NAMESPACE_TAG
+from proconsul.domain.diagnosis.causes.routes import TOKEN_RULES
 from proconsul.domain.enrolment.agent_ca import AGENT_CA
 from proconsul.domain.errors import AccessDeniedError, UnknownMethodError
 from proconsul.domain.federation.promotion import (
@@ -21,9 +22,6 @@ from proconsul.domain.federation.promotion import (
     PromoteRequest,
     PromotionPlan,
     ServerFacts,
-)
-from proconsul.domain.federation.remedies import (
-    remedy_text,
 )
 from proconsul.federation.primary.exchange import RoleExchange
 from proconsul.gossip.core.serf import Member, MemberStatus
@@ -35,7 +33,7 @@ from proconsul.runtime.scope import gather_in_order, run_concurrently
 from proconsul.server.context import ServerContext
 from proconsul.server.gossip import ServerGossip
 from proconsul.server.replication.permissions import require_read_all
-from proconsul.server.replication.replicator import TOKEN_RULES, Replicator, remedy_for
+from proconsul.server.replication.replicator import Replicator, diagnose_replication
 from proconsul.server.routes import ServerRoutes
 from proconsul.util.defaults import ANONYMOUS_SECRET
 from proconsul.util.errors import ProconsulError, RemoteError
@@ -274,7 +272,7 @@ class Planner:
             )
             yield f"could not copy from {target} ({problem}): {remedy}"
         if (problem := facts.replication_problem) and not request.force:
-            yield f"is not in sync ({problem}): {remedy_text(remedy_for(problem))}"
+            yield f"is not in sync ({problem}): {diagnose_replication(problem).advice}"
 
     def _may_be_missing(
         self, responses: Mapping[Destination, ServerFacts | RemoteError | None]

@@ -4,20 +4,19 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 
+from proconsul.domain.diagnosis.causes import health, routes
+from proconsul.domain.diagnosis.findings import Finding
 from proconsul.domain.federation.remedies import (
     NO_HELP,
-    Remedy,
     investigate,
-    look_there,
     provided,
     wait,
 )
 from proconsul.federation.status import faults
-from proconsul.federation.status.health.findings import Finding
-from proconsul.federation.status.reports import Beliefs, Probe
+from proconsul.federation.status.reports import Beliefs
 
 
-def differences(ours: Beliefs, theirs: Beliefs) -> Iterator[Probe]:
+def differences(ours: Beliefs, theirs: Beliefs) -> Iterator[Finding]:
     """Yields the disagreements that stop calls, or that let denied ones pass."""
     yield from _gossip_keys(ours, theirs)
     # Without gateways, datacenters in one WAN pool may each be their own primary, and share no data.
@@ -30,7 +29,7 @@ def differences(ours: Beliefs, theirs: Beliefs) -> Iterator[Probe]:
         reason = (
             f"the servers {_name(ours)} and {_name(theirs)} know different revocations or removals"
         )
-        yield Finding.REVOCATIONS_DIFFER.row(reason, _await_exchange(theirs.datacenter))
+        yield health.REVOCATIONS_DIFFER.found(reason, datacenter=theirs.datacenter)
     if (ours.relays, ours.spokes) != (theirs.relays, theirs.spokes):
         views = ", but ".join(
             f"{_name(side)} has the relays [{', '.join(side.relays)}] "
@@ -38,7 +37,7 @@ def differences(ours: Beliefs, theirs: Beliefs) -> Iterator[Probe]:
             for side in (ours, theirs)
         )
         reason = f"the servers disagree about the routes: {views}"
-        yield Finding.RELAYS_DIFFER.row(reason, _await_exchange(theirs.datacenter))
+        yield health.RELAYS_DIFFER.found(reason, datacenter=theirs.datacenter)
     for owner, other in ((ours, theirs), (theirs, ours)):
         yield from _gateways(owner, other)
         yield from _roots(owner, other)
@@ -54,53 +53,53 @@ def _name(server: Beliefs) -> str:
     return f"{server.node}.{server.datacenter}"
 
 
-def _await_exchange(datacenter: str) -> Remedy:
-    return wait("servers exchange this automatically") + provided(NO_HELP, look_there(datacenter))
-
-
-def _primaries(ours: Beliefs, theirs: Beliefs) -> Probe:
+def _primaries(ours: Beliefs, theirs: Beliefs) -> Finding:
     older, newer = sorted((theirs, ours), key=lambda side: side.epoch)
     views = ", but ".join(
         f"{_name(s)} follows {s.primary} (epoch {s.epoch})" for s in (ours, theirs)
     )
-    remedy = _await_exchange(older.datacenter)
+    remedy = None
     if older.epoch == newer.epoch:
         edit = "give all servers the same `primary_datacenter`, and restart them"
         remedy = wait("a promotion spreads automatically") + provided(NO_HELP, investigate(edit))
     if ours.primary != theirs.primary == theirs.datacenter:
         reason = f"there are two primaries, and the changes in one of them will be lost: {views}"
-        return Finding.TWO_PRIMARIES.row(reason, remedy)
-    return Finding.PRIMARY_DIFFERS.row(f"the servers disagree about the primary: {views}", remedy)
+        return health.TWO_PRIMARIES.found(reason, datacenter=older.datacenter, remedy=remedy)
+    return health.PRIMARY_DIFFERS.found(
+        f"the servers disagree about the primary: {views}",
+        datacenter=older.datacenter,
+        remedy=remedy,
+    )
 
 
-def _gateways(owner: Beliefs, other: Beliefs) -> Iterator[Probe]:
+def _gateways(owner: Beliefs, other: Beliefs) -> Iterator[Finding]:
     name = owner.datacenter
     if name != other.datacenter and dials_old_address(other, owner):
         actual, believed = (" and ".join(side.gateways[name]) for side in (owner, other))
-        yield Finding.GATEWAYS_DIFFER.row(
+        yield health.GATEWAYS_DIFFER.found(
             f"the gateways of {name} are at {actual}, but {other.datacenter} dials {believed}",
-            _await_exchange(other.datacenter),
+            datacenter=other.datacenter,
         )
 
 
-def _roots(owner: Beliefs, other: Beliefs) -> Iterator[Probe]:
+def _roots(owner: Beliefs, other: Beliefs) -> Iterator[Finding]:
     for use, own in owner.roots.items():
         if use in other.roots and own.used not in other.roots[use].accepted:
-            yield Finding.ROOTS_DIFFER.row(
+            yield health.ROOTS_DIFFER.found(
                 f"certificates for {use} in {owner.datacenter} are signed under the root {own.used[:17]}, "
                 f"which {_name(other)} does not trust",
-                _await_exchange(
-                    owner.datacenter if other.datacenter == other.primary else other.datacenter
-                ),
+                datacenter=owner.datacenter
+                if other.datacenter == other.primary
+                else other.datacenter,
             )
 
 
-def _gossip_keys(ours: Beliefs, theirs: Beliefs) -> Iterator[Probe]:
+def _gossip_keys(ours: Beliefs, theirs: Beliefs) -> Iterator[Finding]:
     own = ours.gossip_keys
     other = theirs.gossip_keys
     if own and other and not (own.used in other.accepted and other.used in own.accepted):
         failure = faults.gossip_keys_differ(ours.datacenter, theirs.datacenter, ours.primary)
         keys = f"{own.used} on {_name(ours)} and {other.used} on {_name(theirs)}"
-        yield Finding.GOSSIP_KEY.row(
-            f"{failure.reason}: the keys' fingerprints are {keys}", failure.remedy
+        yield routes.GOSSIP_KEY.found(
+            f"{failure.reason}: the keys' fingerprints are {keys}", remedy=failure.remedy
         )

@@ -9,20 +9,21 @@ import hashlib
 from collections.abc import Callable, Iterator, Mapping
 from typing import TYPE_CHECKING
 
-from proconsul.cluster.copies.files import RUNBOOK
+from msgspec.structs import replace
+
 from proconsul.cluster.server_members import servers_of
-from proconsul.domain.federation import remedies
-from proconsul.domain.federation.remedies import NO_HELP, Action, Step, provided, wait
+from proconsul.domain.diagnosis.causes import health, storage
+from proconsul.domain.diagnosis.findings import Finding
 from proconsul.domain.federation.states import addresses, usable
 from proconsul.domain.mesh.config_entries.exported_services import EXPORTED_SERVICES, EXPORTS_NAME
-from proconsul.domain.operator import incidents
 from proconsul.domain.operator.standing import ServerReport
 from proconsul.federation.primary.following import by_reason, problems
+from proconsul.federation.status.faults import GatewayGroup
 from proconsul.federation.status.health import standing as standing_findings
-from proconsul.federation.status.health.findings import Finding
 from proconsul.federation.status.health.roll_call import roll_call
 from proconsul.federation.status.health.signer import signer_faults
 from proconsul.federation.status.reports import Beliefs, Inspection, Probe, TrustedKeys
+from proconsul.federation.status.summary import out_of_sync
 from proconsul.mesh.ca.authority import CertificateAuthority
 from proconsul.pki.certificates import facts_of
 from proconsul.runtime.scope import gather_in_order
@@ -30,7 +31,7 @@ from proconsul.runtime.single_flight import SingleFlight
 from proconsul.server.context import ServerContext
 from proconsul.server.operator.census import AGENTS_PER_S
 from proconsul.server.replication.fingerprint import federation_fingerprint
-from proconsul.server.replication.replicator import Replicator, remedy_for
+from proconsul.server.replication.replicator import Replicator, diagnose_replication
 from proconsul.server.stall import DISK_FULL, QUARANTINED
 from proconsul.server.standing.keeper import Standing
 from proconsul.util.address import host_port
@@ -74,17 +75,19 @@ class Inspector:
                 self._machines(is_quiet), self._replication(is_quiet), signer_faults(context)
             )
             found += (*self._authorities(), *signer, *replication, *machines)
+            gateways = context.store.catalog.mesh_gateways().value
+            found += GatewayGroup(context.datacenter, gateways).maintenance
         exports = context.store.config_entries.get(EXPORTED_SERVICES, EXPORTS_NAME).value
         has_peers = bool(context.store.peerings.all().value or exports)
         own = await self._standing.report()
         found += standing_findings.faults(context.datacenter, own, self._standing)
-        warnings = await standing_findings.warnings(context)
+        found += (*await standing_findings.warnings(context), *self._copies())
         return Inspection(
-            self.beliefs(),
-            is_leader,
-            tuple(found),
-            has_peers,
-            (*warnings, *self._copies()),
+            beliefs=self.beliefs(),
+            is_leader=is_leader,
+            findings=tuple(Probe.of_health(row) for row in found if row.severity.is_fault),
+            has_peers=has_peers,
+            warnings=tuple(Probe.of_health(row) for row in found if not row.severity.is_fault),
             lineage=own.lineage if own.last_index else None,
             left_behind=self._left_behind(own) if is_leader else (),
         )
@@ -145,71 +148,61 @@ class Inspector:
                 TrustedKeys(trust.signing_root.key_id, tuple(row.key_id for row in trust.roots)),
             )
 
-    def _stall(self) -> Iterator[Probe]:
+    def _stall(self) -> Iterator[Finding]:
         context = self._context
         node = self._context.config.identity.node_name
         if (reason := context.stall.reason) and reason != QUARANTINED:
-            restart = provided(NO_HELP, remedies.restart_agent(context.datacenter, [node]))
-            yield Finding.STALLED.row(
+            free_disk = storage.DISK_LOW.remedy_for(datacenter=context.datacenter, node=node)
+            yield storage.STALLED.found(
                 f"the server {node} has been stalled for {context.stall.duration_s:.0f} s: {reason}",
-                (Step(Action.FREE_DISK, context.datacenter, (node,)),)
-                if reason == DISK_FULL
-                else remedies.investigate("check the servers' disks, load and logs") + restart,
+                datacenter=context.datacenter,
+                node=node,
+                remedy=free_disk if reason == DISK_FULL else None,
             )
 
-    def _integrity(self) -> Iterator[Probe]:
-        remedy = remedies.investigate(f"follow {incidents.RUNBOOK}")
+    def _integrity(self) -> Iterator[Finding]:
         for message in self._context.integrity.messages():
-            yield Finding.STATE_DIFFERS.row(message, remedy)
+            yield storage.STATE_DIFFERS.found(message)
 
-    def _copies(self) -> Iterator[Probe]:
+    def _copies(self) -> Iterator[Finding]:
         for copy, original, _ in self._network.witness.fenced():
-            yield Finding.MACHINE_COPY.row(
+            yield health.MACHINE_COPY.found(
                 f"a copy of the machine {original.node!r} started at {str(copy.address)!r}, and was"
                 f" fenced. The original runs at {str(original.address)!r}",
-                remedies.investigate(f"erase the copy, or follow {RUNBOOK}"),
             )
 
-    def _authorities(self) -> Iterator[Probe]:
+    def _authorities(self) -> Iterator[Finding]:
         context = self._context
         signer = self._authority.signer()
         root = context.store.connect.active_root().value
         name = context.datacenter
-        automatic = wait("it is replaced automatically")
-        rotate = remedies.investigate(
-            "rotate it with `proconsul connect ca set-config` in the primary"
-        )
         pems = {
             "root": root.root_cert if root else "",
             "intermediate": signer.intermediate_cert if signer else "",
         }
         for kind, pem in pems.items():
             if pem and (fault := facts_of(pem).validity.fault(context.unix_ns() / 1e9)):
-                yield Finding.AUTHORITY_INVALID.row(
+                yield health.AUTHORITY_INVALID.found(
                     f"the mesh's {kind} in {name} {fault}, so calls of its services fail",
-                    (
-                        Step(Action.SET_CLOCK, name, machines=remedies.Machines.EVERY_SERVER),
-                        *automatic,
-                        *provided("the root is your own or in Vault", rotate),
-                    ),
+                    datacenter=name,
                 )
 
-    async def _machines(self, is_quiet: bool) -> list[Probe]:
+    async def _machines(self, is_quiet: bool) -> list[Finding]:
         if not self._context.config.agent_ca.enabled:
             return []
         pause_s = self._network.gossip.lan.member_count() / AGENTS_PER_S
         self._roll_call.fresh_s = max(pause_s, QUIET_FRESH_S) if is_quiet else pause_s
         return await self._roll_call
 
-    async def _replication(self, is_quiet: bool) -> list[Probe]:
+    async def _replication(self, is_quiet: bool) -> list[Finding]:
         if is_quiet:  # the matrix has rows of its own for this
             return []
         name = self._context.datacenter
         found = await problems(self._context, self._replicators())
         return [
-            Finding.REPLICATION.row(
-                f"the copy of {', '.join(kinds)} in {name} is not in sync: {reason}",
-                remedy_for(reason, name),
+            replace(
+                diagnose_replication(reason, name),
+                reason=out_of_sync(kinds, name, reason),
             )
             for reason, kinds in by_reason(found).items()
         ]

@@ -12,6 +12,8 @@ from proconsul.compat.capabilities import Capability
 from proconsul.domain.base import prepared
 from proconsul.domain.catalog.kubernetes import DEPARTED_PODS, is_chart_node, scaled_away
 from proconsul.domain.catalog.types import CheckServiceNode
+from proconsul.domain.diagnosis.causes import health
+from proconsul.domain.diagnosis.findings import Finding
 from proconsul.domain.enrolment.machines import GATEWAY
 from proconsul.domain.federation import remedies
 from proconsul.domain.federation.membership import ListedMachine
@@ -27,8 +29,6 @@ from proconsul.domain.federation.remedies import (
 from proconsul.domain.federation.self_check import QUERY, SELF_CHECK_S, TOO_SLOW, SelfCheck
 from proconsul.domain.federation.states import usable
 from proconsul.federation.status import faults
-from proconsul.federation.status.health.findings import Finding
-from proconsul.federation.status.reports import Probe
 from proconsul.gossip.core.serf import Member, MemberStatus, QueryParams
 from proconsul.gossip.pool import GossipPool
 from proconsul.runtime.scheduler import checkpoint
@@ -40,7 +40,7 @@ ATTEMPTS = 2
 FINDINGS_MAX = 32
 
 
-async def roll_call(context: ServerContext, lan: GossipPool) -> list[Probe]:
+async def roll_call(context: ServerContext, lan: GossipPool) -> list[Finding]:
     """Returns what is wrong with the machines, within `ATTEMPTS * QUERY_S`. Raises `SerfError`.
 
     An agent of an older build does not know the query, and only has to be alive in gossip.
@@ -74,7 +74,9 @@ async def roll_call(context: ServerContext, lan: GossipPool) -> list[Probe]:
             found.append(_unlisted(context.datacenter, node))
     if (more := len(found) - FINDINGS_MAX) > 0:
         remedy = remedies.investigate("repair the others first")
-        found[FINDINGS_MAX:] = [Finding.UNCHECKED.row(f"{more} more machines have faults", remedy)]
+        found[FINDINGS_MAX:] = [
+            health.UNCHECKED.found(f"{more} more machines have faults", remedy=remedy)
+        ]
     return found
 
 
@@ -97,36 +99,37 @@ async def _ask(lan: GossipPool, nodes: set[str], responders: int) -> dict[str, S
     return checks
 
 
-def _namesake(earlier: ListedMachine) -> Probe:
+def _namesake(earlier: ListedMachine) -> Finding:
     """An operator decides, because a revocation is final, and a wrong clock can reverse the order."""
-    name = f"{earlier.datacenter}/{earlier.node}"
     key = earlier.key_id[:16]
-    return Finding.MACHINE_NAMESAKE.row(
+    return health.MACHINE_NAMESAKE.found(
         f"two machines are listed as {earlier.node}, since the record of a replacement was lost."
         f" The one with the key {key} was enrolled first",
-        remedies.run("", "machines", "revoke", "-keep-invitation", "-key", key, name),
+        datacenter=earlier.datacenter,
+        node=earlier.node,
+        values={"key": key},
     )
 
 
-def _unlisted(datacenter: str, node: str) -> Probe:
+def _unlisted(datacenter: str, node: str) -> Finding:
     """Its row was lost with a disk or a restore, and a rotation has retired the signature on its own copy."""
     stop = remedies.investigate("stop it, and rotate the gossip key")
-    return Finding.MACHINE_LOCKED_OUT.row(
+    return health.MACHINE_LOCKED_OUT.found(
         f"the machine {node!r} is alive in gossip, but its servers do not list it",
-        provided("you know that machine", remedies.enrol_again(datacenter, node))
+        remedy=provided("you know that machine", remedies.enrol_again(datacenter, node))
         + provided("it does not belong", stop),
     )
 
 
-def _silent(machine: ListedMachine, is_alive: bool, leader_host: str) -> Probe:
+def _silent(machine: ListedMachine, is_alive: bool, leader_host: str) -> Finding:
     datacenter = machine.datacenter
     node = machine.node
     state = "does not respond" if is_alive else "is not alive in gossip"
     revoke = remedies.run("", "machines", "revoke", f"{datacenter}/{node}")
     join = Step(Action.RUN, datacenter, (node,), ("proconsul", "setup", "-via", leader_host))
-    return Finding.MACHINE_SILENT.row(
+    return health.MACHINE_SILENT.found(
         f"the machine {node} is listed, but {state}",
-        remedies.restart_agent(datacenter, [node])
+        remedy=remedies.restart_agent(datacenter, [node])
         + provided(SERVERS_MOVED, () if is_alive or is_chart_node(node) else (join,))
         + provided(NO_HELP, remedies.enrol_again(datacenter, node, machine.roles))
         + provided(GONE, revoke),
@@ -135,17 +138,17 @@ def _silent(machine: ListedMachine, is_alive: bool, leader_host: str) -> Probe:
 
 def _evaluate(
     machine: ListedMachine, check: SelfCheck, leader: str, now_s: float
-) -> Iterator[Probe]:
+) -> Iterator[Finding]:
     """Yields the faults, each before those that it may cause. Texts from gossip are quoted."""
     datacenter = machine.datacenter
     node = machine.node
     enrol = provided(NO_HELP, remedies.enrol_again(datacenter, node, machine.roles))
     if skew := faults.clock_skew((datacenter, leader), (datacenter, node), check.unix_s - now_s):
-        yield Finding.CLOCK_SKEW.row(skew.reason, skew.remedy)
+        yield skew
     if error := f"its certificate {check.certificate}" if check.certificate else check.rpc_error:
-        yield Finding.MACHINE_LOCKED_OUT.row(
+        yield health.MACHINE_LOCKED_OUT.found(
             f"the machine {node} is alive in gossip, but cannot call its servers: {error!r}",
-            wait("certificates are renewed automatically") + enrol,
+            remedy=wait("certificates are renewed automatically") + enrol,
         )
     if check.bad_tokens:
         kinds = ", ".join(map(repr, check.bad_tokens))
@@ -153,32 +156,33 @@ def _evaluate(
         if check.bad_tokens == (GATEWAY,):  # an agent cannot change the token of its Envoy
             actions = Action.SET_GATEWAY_TOKEN, Action.RESTART_GATEWAY
             remedy = tuple(Step(action, datacenter, (node,)) for action in actions)
-        yield Finding.MACHINE_TOKEN.row(
+        yield health.MACHINE_TOKEN.found(
             f"these tokens of the machine {node} are unknown or lack their permissions: {kinds}",
-            remedy + enrol,
+            remedy=remedy + enrol,
         )
     if proxies := tuple(
         name if name.isprintable() else ascii(name) for name in check.stale_proxies
     ):
-        yield Finding.PROXY_TOKEN.row(
+        yield health.PROXY_TOKEN.found(
             f"proxies on {node} get no new intentions, because their tokens are unknown or lack"
             f" permissions: {', '.join(map(repr, proxies))}",
-            (Step(Action.SET_PROXY_TOKEN, datacenter, (node,), proxies),),
+            remedy=(Step(Action.SET_PROXY_TOKEN, datacenter, (node,), proxies),),
         )
     if check.bad_leaves:
-        yield Finding.LEAF_INVALID.row(
+        yield health.LEAF_INVALID.found(
             f"proxies on {node} use {check.bad_leaves} certificates that are expired or not yet valid",
-            wait("they are renewed automatically")
-            + provided(NO_HELP, remedies.investigate(f"read the log of {node}")),
+            node=node,
         )
 
 
-def _of_gateway(machine: ListedMachine, gateways: Sequence[CheckServiceNode]) -> Iterator[Probe]:
+def _of_gateway(machine: ListedMachine, gateways: Sequence[CheckServiceNode]) -> Iterator[Finding]:
     datacenter = machine.datacenter
     node = machine.node
-    if GATEWAY in machine.roles and all(row.node.node.lower() != node for row in usable(gateways)):
+    own = [row for row in gateways if row.node.node.lower() == node]
+    is_drained = bool(faults.GatewayGroup(datacenter, own).maintenance)
+    if GATEWAY in machine.roles and not (usable(own) or is_drained):
         enrol = provided(NO_HELP, remedies.enrol_again(datacenter, node, machine.roles))
-        yield Finding.MACHINE_GATEWAY.row(
+        yield health.MACHINE_GATEWAY.found(
             f"the machine {node} is listed as a gateway, but the catalog has no healthy one there",
-            (Step(Action.RESTART_GATEWAY, datacenter, (node,)), *enrol),
+            remedy=(Step(Action.RESTART_GATEWAY, datacenter, (node,)), *enrol),
         )

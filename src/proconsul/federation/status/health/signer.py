@@ -4,11 +4,11 @@ from __future__ import annotations
 
 import asyncio
 
+from proconsul.domain.diagnosis.causes import health
+from proconsul.domain.diagnosis.findings import Finding
 from proconsul.domain.enrolment.agent_ca import AGENT_CA
 from proconsul.domain.federation.remedies import NO_HELP, Action, Step, provided, run, wait
 from proconsul.domain.options import DCSpecificRequest
-from proconsul.federation.status.health.findings import Finding
-from proconsul.federation.status.reports import Probe
 from proconsul.rpc import methods
 from proconsul.runtime.scope import run_concurrently
 from proconsul.server.context import ServerContext
@@ -18,7 +18,7 @@ PROGRESS_S = 1.0
 _ROTATE = "tls", "ca", "rotate", "-detach"
 
 
-async def signer_faults(context: ServerContext) -> list[Probe]:
+async def signer_faults(context: ServerContext) -> list[Finding]:
     """Returns at most one finding, within `PROGRESS_S`."""
     if not context.config.agent_ca.enabled:
         return []
@@ -30,7 +30,9 @@ async def signer_faults(context: ServerContext) -> list[Probe]:
         reason = f"{name} has no signer for agents, so it renews no certificates"
         remedy += provided("its servers have lost their state", (Step(Action.RESTORE, name),))
         return [
-            Finding.AUTHORITY_INVALID.row(reason, remedy + provided(NO_HELP, run("", *_ROTATE)))
+            health.AUTHORITY_INVALID.found(
+                reason, datacenter=name, remedy=remedy + provided(NO_HELP, run("", *_ROTATE))
+            )
         ]
     root = state.trust.signing_root
     is_retired = record.trust.roots and root not in record.trust.roots
@@ -45,7 +47,7 @@ async def signer_faults(context: ServerContext) -> list[Probe]:
     if awaited:
         remedy += provided(NO_HELP, run("", *_ROTATE, *(f"-skip={each}" for each in awaited)))
     reason = f"{name} has no signer for agents until the rotation of their CA goes on"
-    return [Finding.AUTHORITY_INVALID.row(reason, remedy)]
+    return [health.AUTHORITY_INVALID.found(reason, datacenter=name, remedy=remedy)]
 
 
 async def _awaited(context: ServerContext, datacenter: str) -> list[str]:

@@ -4,17 +4,17 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 
+from proconsul.domain.diagnosis.causes import storage
+from proconsul.domain.diagnosis.findings import Finding
 from proconsul.domain.federation import remedies
 from proconsul.domain.operator.lineage import Lineage
 from proconsul.domain.operator.standing import ServerReport, Waiting
-from proconsul.federation.status.health.findings import Finding
-from proconsul.federation.status.reports import Probe
 from proconsul.server.context import ServerContext
 from proconsul.server.standing.keeper import Standing
 from proconsul.server.standing.overview import of_other_histories, set_aside_directories
 
 
-def faults(datacenter: str, own: ServerReport, standing: Standing) -> Iterator[Probe]:
+def faults(datacenter: str, own: ServerReport, standing: Standing) -> Iterator[Finding]:
     """Yields what this server's last poll shows. It needs no leader."""
     waiting = own.waiting
     if not (waiting or own.leader):  # Another datacenter may reach only this server.
@@ -26,7 +26,7 @@ def faults(datacenter: str, own: ServerReport, standing: Standing) -> Iterator[P
         yield _other_history(datacenter, own, other)
 
 
-def _awaited(datacenter: str, waiting: Waiting, *, has_leader: bool) -> Probe:
+def _awaited(datacenter: str, waiting: Waiting, *, has_leader: bool) -> Finding:
     if names := ", ".join(waiting.awaited):
         reason = (
             f"a server has lost its state, so {datacenter} waits for {names}, where the latest writes"
@@ -38,24 +38,20 @@ def _awaited(datacenter: str, waiting: Waiting, *, has_leader: bool) -> Probe:
         remedy = remedies.investigate("put back the raft directories that were moved away")
     if not has_leader:
         remedy += remedies.recover_quorum(datacenter, [waiting.best])
-    return Finding.SERVER_AWAITED.row(reason, remedy)
+    return storage.SERVER_AWAITED.found(reason, datacenter=datacenter, remedy=remedy)
 
 
-def _other_history(datacenter: str, own: ServerReport, other: ServerReport) -> Probe:
+def _other_history(datacenter: str, own: ServerReport, other: ServerReport) -> Finding:
     ours = own.lineage or Lineage()
     theirs = other.lineage or Lineage()
     pair = sorted((f"{own.name} has {ours.describe()}", f"{other.name} has {theirs.describe()}"))
     reason = f"the servers of {datacenter} have different histories: {'; '.join(pair)}"
     if ours.is_unrelated(theirs):
-        advice = (
-            "stop the server whose cluster is not this datacenter's, and correct its retry_join"
-        )
-        return Finding.OTHER_CLUSTER.row(reason, remedies.investigate(advice))
-    advice = "the earlier generation sets its data aside once the later one has a leader"
-    return Finding.OTHER_GENERATION.row(reason, remedies.wait(advice))
+        return storage.OTHER_CLUSTER.found(reason, datacenter=datacenter)
+    return storage.OTHER_GENERATION.found(reason, datacenter=datacenter)
 
 
-async def warnings(context: ServerContext) -> list[Probe]:
+async def warnings(context: ServerContext) -> list[Finding]:
     """Returns a warning if this server keeps data that it has set aside."""
     paths = await set_aside_directories(context)
     if not paths:
@@ -65,5 +61,4 @@ async def warnings(context: ServerContext) -> list[Probe]:
         f"the server {context.config.identity.node_name} has set its earlier data aside in"
         f" {paths[-1]}{more}, which may have writes that {context.datacenter} lacks"
     )
-    advice = "review and delete it, as docs/how-to/runbooks/damaged-data.md describes"
-    return [Finding.DATA_SET_ASIDE.row(reason, remedies.investigate(advice))]
+    return [storage.DATA_SET_ASIDE.found(reason, datacenter=context.datacenter)]

@@ -11,22 +11,20 @@ import msgspec
 from msgspec.structs import asdict, replace
 
 from proconsul.domain.base import decode, encode, prepared
+from proconsul.domain.diagnosis.causes import health, replication, routes
+from proconsul.domain.diagnosis.findings import Cause, Component
 from proconsul.domain.errors import UnknownMethodError
 from proconsul.domain.federation.remedies import (
     GONE,
     Action,
     Step,
     before_return,
-    look_there,
     provided,
     remedy_text,
     run,
 )
 from proconsul.domain.federation.states import InspectRequest, ServerReport
-from proconsul.federation.status import blame
-from proconsul.federation.status.failures import Cause
 from proconsul.federation.status.health.agreement import dials_old_address, differences
-from proconsul.federation.status.health.findings import Finding
 from proconsul.federation.status.probe import FederationProber
 from proconsul.federation.status.reports import Beliefs, Inspection, Probe
 from proconsul.federation.status.status_report import DatacenterRow, ProblemRow, WarningRow
@@ -89,11 +87,14 @@ def with_findings(
         errors.append(f"the leader of {row.datacenter} was not reached, so its health is unknown")
     findings = [*_findings(row, ours, inspections), *_refused_servers(row)]
     if row.reachable:
-        findings += (Finding.UNCHECKED.row(error, look_there(row.datacenter)) for error in errors)
+        findings += (
+            Probe.of_health(health.UNCHECKED.found(error, datacenter=row.datacenter))
+            for error in errors
+        )
     elif not (inspections or row.local or row.primary or row.alive_servers):
         steps = row.steps + provided(GONE, run("", "federation", "remove", row.datacenter))
         row = replace(row, steps=steps, remedy=remedy_text(steps))
-    moved = next((found for found in findings if found.cause == Finding.GATEWAYS_DIFFER), None)
+    moved = next((found for found in findings if found.cause == health.GATEWAYS_DIFFER.code), None)
     if moved and any(dials_old_address(found.beliefs, ours) for found in inspections):
         row = replace(row, problems=tuple(_explained(problem, moved) for problem in row.problems))
     has_peers = any(found.has_peers for found in inspections)
@@ -105,7 +106,7 @@ def with_findings(
 
 def _with_standing(row: DatacenterRow, inspections: Sequence[Inspection]) -> DatacenterRow:
     """Adds the lineage, and corrects the remedies that were chosen without knowing the servers' disks."""
-    if (awaited := row.awaited) and row.cause == Cause.NO_LEADER.value:
+    if (awaited := row.awaited) and row.cause == routes.NO_LEADER.code:
         row = replace(row, steps=awaited.steps, remedy=awaited.remedy)
     best = max(inspections, key=lambda found: (found.is_leader, bool(found.lineage)), default=None)
     if best is None:
@@ -134,27 +135,30 @@ def _findings(
     row: DatacenterRow, ours: Beliefs, inspections: Sequence[Inspection]
 ) -> Iterator[Probe]:
     """Each kind of disagreement is shown for one server only, the leader if possible."""
-    shown: set[str] = set()
+    shown: set[Cause] = set()
     for inspection in sorted(inspections, key=lambda found: not found.is_leader):
         for found in inspection.findings:
-            if not (row.local and found.cause == Finding.REPLICATION):  # the report's head has that
+            # The report's head has our own replication.
+            if not (row.local and found.cause == replication.FAILS.code):
                 yield found
         new = [found for found in differences(ours, inspection.beliefs) if found.cause not in shown]
         shown.update(found.cause for found in new)
-        yield from new
+        yield from map(Probe.of_health, new)
 
 
 def _refused_servers(row: DatacenterRow) -> Iterator[Probe]:
     """A server with a bad certificate is a fault, although calls get around it."""
     for server in row.servers if row.reachable and not row.problems else ():
-        if server.status == "alive" and server.fault.startswith((blame.CERTIFICATE, blame.CLOCK)):
+        if server.status == "alive" and server.fault.startswith(
+            (Component.CERTIFICATE, Component.CLOCK)
+        ):
             reason = f"TLS with the server {server.node} fails: {server.reason}"
-            yield Finding.MACHINE_LOCKED_OUT.row(reason, server.steps)
+            yield Probe.of_health(health.MACHINE_LOCKED_OUT.found(reason, remedy=server.steps))
 
 
 def _explained(problem: ProblemRow, moved: Probe) -> ProblemRow:
     """An outdated address explains a failed route back, so that no firewall is suspected."""
-    if problem.cause != Cause.UNREACHABLE_FROM_OUTSIDE.value:
+    if problem.cause != routes.UNREACHABLE_FROM_OUTSIDE.code:
         return problem
     return replace(
         problem,

@@ -10,11 +10,12 @@ import asyncio
 import hashlib
 from collections.abc import Iterator
 
+from proconsul.domain.diagnosis.causes import peering as causes
+from proconsul.domain.diagnosis.findings import Severity
 from proconsul.domain.federation import history as h
 from proconsul.domain.peering.types import TrustBundle
 from proconsul.federation.status.history.files import HistoryFile
 from proconsul.peering.status.facts import read_connection
-from proconsul.peering.status.report import FAILS, Finding
 from proconsul.peering.status.reporter import PeeringReporter, Streams
 from proconsul.peering.status.streams import stream_problem
 from proconsul.rpc.blocking import next_change
@@ -23,7 +24,7 @@ from proconsul.server.routes import ServerRoutes
 
 SAMPLE_S = 2.0
 DIGEST_CHARS = 12
-_WAITING = {Finding.TOKEN_UNUSED.value, Finding.NOT_ESTABLISHED.value}
+_WAITING = {causes.TOKEN_UNUSED, causes.NOT_ESTABLISHED}
 
 State = tuple[str, str]
 """The state and the detail of a track."""
@@ -67,8 +68,8 @@ class PeerRecorder:
                 local, read_connection(store, peering, streams.get(peering.id))
             )
             state: State | None = None if problem else (h.WORKS, "")
-            if problem and problem.health == FAILS:
-                state = h.PENDING if problem.cause in _WAITING else h.FAILS, problem.cause
+            if problem and problem.severity is Severity.CRITICAL:
+                state = h.PENDING if problem.cause in _WAITING else h.FAILS, problem.cause.code
             yield (local.datacenter, h.PEER, peering.name), state
             if bundle := store.peerings.bundle(peering.name).value:
                 yield (local.datacenter, h.BUNDLE, peering.name), (h.WORKS, digest_of(bundle))

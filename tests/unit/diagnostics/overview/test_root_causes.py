@@ -7,9 +7,11 @@ from itertools import permutations
 from proconsul.diagnostics.overview import matrix_rows as rows
 from proconsul.diagnostics.overview.causes import root_causes
 from proconsul.diagnostics.overview.findings import Freshness, Problem, State
+from proconsul.domain.diagnosis.causes import routes
+from proconsul.federation.status.reports import Probe
 
 
-def failure(fault: str | None) -> rows.Finding:
+def failure(fault: str | None) -> rows.Evaluation:
     return (State.FAILS, Problem("cause", "Reason.", fault=fault)) if fault else rows.WORKS
 
 
@@ -26,7 +28,9 @@ def causes(faults: dict[str, str], server: str = "", gateway: str = "") -> dict[
             rows.MatrixGateway(*failure("gateway/c"), gateway, "", "", "")
         )
     links = [rows.Link(*failure(faults.get(f"{x}/{y}")), x, y) for x, y in permutations("abc", 2)]
-    return {cause.title: cause.links for cause in root_causes("a", "a", datacenters, links)}
+    return {
+        cause.title: cause.links for cause in root_causes("a", "a", datacenters, links, reported={})
+    }
 
 
 def test_two_healthy_datacenters_that_blame_each_other_have_one_broken_link() -> None:
@@ -48,8 +52,8 @@ def test_a_mere_timeout_is_explained_by_a_known_fault_of_that_datacenter() -> No
 
 
 def test_gossip_keys_are_one_cause_if_both_a_probe_and_a_health_check_find_them() -> None:
-    links = [
-        rows.Link(State.DEGRADED, Problem("gossip-key", "Reason.", fault=fault), "a", to)
-        for to, fault in {"b": "gossip-key/", "c": "health/gossip-key"}.items()
-    ]
-    assert [cause.id for cause in root_causes("a", "a", [], links)] == ["gossip-key/"]
+    problem = Problem("gossip-key", "Reason.", fault="gossip-key/")
+    links = [rows.Link(State.DEGRADED, problem, "a", "b")]
+    check = Probe.of_health(routes.GOSSIP_KEY.found())
+    found = root_causes("a", "a", [], links, reported={check.finding("c"): check})
+    assert [cause.id for cause in found] == ["gossip-key/"]
