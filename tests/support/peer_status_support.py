@@ -11,7 +11,7 @@ from proconsul.domain.log.messages import MessageType
 from proconsul.domain.peering import types as p
 from proconsul.peering.status.report import PeeringReport
 from proconsul.peering.status.reporter import PeeringReporter
-from proconsul.peering.tracker import Cause, PeerError, StreamTracker
+from proconsul.peering.tracker import PeerError, StreamFault, StreamTracker
 from proconsul.rpc.table import EndpointTable
 from proconsul.settings.acl import AclSettings
 from tests.support.blocking import run_blocking
@@ -56,7 +56,7 @@ class Peered:
     def apply(self, type_: MessageType, request: object) -> None:
         run_blocking(self.server.apply(type_, request))
 
-    def fail(self, cause: Cause, detail: str = "refused") -> None:
+    def fail(self, cause: StreamFault, detail: str = "refused") -> None:
         self.stream.fail(PeerError(cause, detail))
 
     def bundle(self, domain: str, *roots: str) -> None:

@@ -28,7 +28,7 @@ from proconsul.net.stream import PushStream
 from proconsul.net.tls import client_handshake
 from proconsul.peering import protocol
 from proconsul.peering.addresses import advertised_addresses
-from proconsul.peering.tracker import Cause, StreamRecord
+from proconsul.peering.tracker import StreamFault, StreamRecord
 from proconsul.proto import peerstream_pb2 as pb
 from proconsul.reads.agent_cache.cache import Cache
 from proconsul.rpc.grpc.client import ClientCall, GrpcClient
@@ -63,7 +63,7 @@ class Site:
         return self.server.peer_streams.status(self.row.id if self.row else "")
 
     @property
-    def cause(self) -> Cause | None:
+    def cause(self) -> StreamFault | None:
         return self.status.failure.cause if self.status.failure else None
 
     @property

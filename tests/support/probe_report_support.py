@@ -80,7 +80,7 @@ class Servers:
     def _probe_report(self, source: str) -> reports.ProbeReport:
         gateways = [reports.RegisteredGateway("g1", "gateway", GATEWAY, GATEWAY)]
         return reports.ProbeReport(
-            reports.Status("s1", "dc1", tuple(self.probes[source].values())),
+            reports.ProbeSummary("s1", "dc1", tuple(self.probes[source].values())),
             dict.fromkeys(self.probes, gateways),
             () if source == "dc1" else (reports.ReplicaProgress("intentions", running=True),),
         )

@@ -20,7 +20,7 @@ from proconsul.domain.peering import types as p
 from proconsul.peering import protocol
 from proconsul.peering.session import PeeringSession
 from proconsul.peering.streams import NotLeadingError, PeeringStreams
-from proconsul.peering.tracker import Cause, PeerError
+from proconsul.peering.tracker import PeerError, StreamFault
 from proconsul.proto import peering_pb2
 from proconsul.proto import peerstream_pb2 as pb
 from proconsul.rpc.dialer import Destination, Dialer, Purpose
@@ -69,13 +69,13 @@ class Acceptor:
                 return await self._forward(leader, request)
             raise GrpcError(Status.FAILED_PRECONDITION, _FOLLOWER)
         if peering is None or not is_valid:
-            raise self._refusal(peering, Cause.TOKEN_REFUSED, _WRONG_TOKEN)
+            raise self._refusal(peering, StreamFault.TOKEN_REFUSED, _WRONG_TOKEN)
         step = p.Secret(secret, str(uuid.uuid4()))
         try:
             command = p.SecretsRequest(peering.id, exchange=step)
             await self._context.apply(MessageType.PEERING_SECRETS_WRITE, command)
         except StateError:  # a concurrent call has used the token
-            raise self._refusal(peering, Cause.TOKEN_REFUSED, _WRONG_TOKEN) from None
+            raise self._refusal(peering, StreamFault.TOKEN_REFUSED, _WRONG_TOKEN) from None
         except (ProconsulError, TimeoutError) as error:
             raise _unavailable() from error
         return pb.ExchangeResponse(stream_secret=step.pending_secret)
@@ -130,7 +130,7 @@ class Acceptor:
                 MessageType.PEERING_WRITE, p.PeeringWriteRequest(row, promote)
             )
         elif not _equal(secrets.secret, hello.secret):
-            raise self._refusal(peering, Cause.SECRET_REFUSED, _WRONG_SECRET)
+            raise self._refusal(peering, StreamFault.SECRET_REFUSED, _WRONG_SECRET)
         return peering
 
     async def _serve(self, call: GrpcCall, peering: p.Peering, secret: str) -> None:
@@ -145,7 +145,7 @@ class Acceptor:
         peering = self._peerings.with_id(peering_id).value
         return None if peering is None or peering.is_dialer else peering
 
-    def _refusal(self, peering: p.Peering | None, cause: Cause, message: str) -> GrpcError:
+    def _refusal(self, peering: p.Peering | None, cause: StreamFault, message: str) -> GrpcError:
         if peering is not None:
             self._streams.tracker.record(peering.id).refuse_attempt(PeerError(cause, message))
         return GrpcError(Status.PERMISSION_DENIED, message)

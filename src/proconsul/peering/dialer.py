@@ -24,7 +24,7 @@ from proconsul.net.tls import client_handshake
 from proconsul.peering import protocol
 from proconsul.peering.addresses import through_gateways
 from proconsul.peering.session import PeeringSession
-from proconsul.peering.tracker import Cause, PeerError
+from proconsul.peering.tracker import PeerError, StreamFault
 from proconsul.proto import peering_pb2
 from proconsul.proto import peerstream_pb2 as pb
 from proconsul.rpc.grpc.call import REQUEST_BYTES_MAX
@@ -50,7 +50,7 @@ FOLLOWERS_MAX = 4
 """The immediate retries through a gateway or a load balancer that has connected us to a follower."""
 DIRECT_EVERY = 4
 """With local gateways, every fourth round also dials the peer directly. That usually times out."""
-_BY_RELEVANCE = (Cause.UNREACHABLE, Cause.NO_LEADER, Cause.UNTRUSTED)
+_BY_RELEVANCE = (StreamFault.UNREACHABLE, StreamFault.NO_LEADER, StreamFault.UNTRUSTED)
 """In ascending order. All other causes rank higher, and a round reports its most relevant failure."""
 
 
@@ -71,11 +71,11 @@ async def exchange_secret(
         with client.call(protocol.EXCHANGE_SECRET) as call:
             data = await call.unary(request.SerializeToString(), REQUEST_BYTES_MAX)
         if not is_uuid(secret := protocol.decode(pb.ExchangeResponse, data).stream_secret):
-            raise PeerError(Cause.PROTOCOL, "the peer's secret is not a UUID")
+            raise PeerError(StreamFault.PROTOCOL, "the peer's secret is not a UUID")
         return secret
 
     backoff = Backoff(RETRY_S_MIN, 0.5)
-    failure = PeerError(Cause.UNREACHABLE, "no response")
+    failure = PeerError(StreamFault.UNREACHABLE, "no response")
     with suppress(TimeoutError):
         async with asyncio.timeout(EXCHANGE_S):
             for round_ in itertools.count():
@@ -83,8 +83,10 @@ async def exchange_secret(
                     return await _first_success(context, peering, round_, exchange)
                 except PeerError as error:
                     failure = error
-                if failure.cause is Cause.SECRET_REFUSED:
-                    raise PeerError(Cause.TOKEN_REFUSED, "invalid peering establishment secret")
+                if failure.cause is StreamFault.SECRET_REFUSED:
+                    raise PeerError(
+                        StreamFault.TOKEN_REFUSED, "invalid peering establishment secret"
+                    )
                 await backoff.wait()
     raise failure
 
@@ -147,16 +149,16 @@ async def _first_success(
                     return await use(client)
             except (ProconsulError, TimeoutError) as error:
                 failure = protocol.diagnose(error)
-            if failure.cause is Cause.SECRET_REFUSED:
+            if failure.cause is StreamFault.SECRET_REFUSED:
                 raise failure
             failures.append(PeerError(failure.cause, f"{route.address}: {failure}"))
-            if failure.cause is not Cause.NO_LEADER:
+            if failure.cause is not StreamFault.NO_LEADER:
                 break
     failure = max(failures, key=lambda error: (*_BY_RELEVANCE, error.cause).index(error.cause))
     store = context.store
     lacks_gateway = through_gateways(store).value and not store.catalog.mesh_gateways().value
-    if lacks_gateway and failure.cause is Cause.UNREACHABLE:
-        raise PeerError(Cause.NO_LOCAL_GATEWAY, str(failure))
+    if lacks_gateway and failure.cause is StreamFault.UNREACHABLE:
+        raise PeerError(StreamFault.NO_LOCAL_GATEWAY, str(failure))
     raise failure
 
 
@@ -179,7 +181,9 @@ def _tls_context(peering: Peering) -> ssl.SSLContext:
     try:
         context = trust.client_context(peering.peer_ca_pems or (), check_name=False)
     except ConfigError:
-        raise PeerError(Cause.UNTRUSTED, "a root certificate of the peer is damaged") from None
+        raise PeerError(
+            StreamFault.UNTRUSTED, "a root certificate of the peer is damaged"
+        ) from None
     context.set_alpn_protocols(["h2"])
     context.options |= ssl.OP_NO_RENEGOTIATION
     return context
@@ -204,12 +208,12 @@ async def _connect(route: _Route, name: str, tls: ssl.SSLContext) -> GrpcClient:
             raise
     except tls_errors.TlsNameError:
         raise PeerError(
-            Cause.UNTRUSTED, "the certificate is not one of the peer's servers"
+            StreamFault.UNTRUSTED, "the certificate is not one of the peer's servers"
         ) from None
     except (tls_errors.TlsUnknownAuthorityError, tls_errors.TlsExpiredError) as error:
-        raise PeerError(Cause.UNTRUSTED, str(error)) from error
+        raise PeerError(StreamFault.UNTRUSTED, str(error)) from error
     except tls_errors.TlsUnservedNameError:
         detail = "its server accepts no peers, because its datacenter has no peering"
-        raise PeerError(Cause.UNKNOWN_PEERING, detail) from None
+        raise PeerError(StreamFault.UNKNOWN_PEERING, detail) from None
     except (StreamError, TimeoutError, ValueError) as error:
-        raise PeerError(Cause.UNREACHABLE, str(error) or "TLS handshake timed out") from error
+        raise PeerError(StreamFault.UNREACHABLE, str(error) or "TLS handshake timed out") from error

@@ -27,7 +27,7 @@ from proconsul.domain.peering import token as t
 from proconsul.domain.peering import types as p
 from proconsul.peering.addresses import advertised_addresses, through_gateways
 from proconsul.peering.status.report import listed
-from proconsul.peering.tracker import Cause, PeerError, StreamTracker
+from proconsul.peering.tracker import PeerError, StreamFault, StreamTracker
 from proconsul.pki.certificates import CertificateError, load_certificate
 from proconsul.rpc import methods
 from proconsul.rpc.blocking import next_change
@@ -46,8 +46,8 @@ REPLACEMENT_S = 120.0
 """How long it waits if it has already used a token, since a failure would waste that token."""
 
 _REMEDIES = {
-    Cause.NO_LOCAL_GATEWAY: "start a mesh gateway in this datacenter",
-    Cause.UNTRUSTED: "ask the peer for a new token, which has its present CA",
+    StreamFault.NO_LOCAL_GATEWAY: "start a mesh gateway in this datacenter",
+    StreamFault.UNTRUSTED: "ask the peer for a new token, which has its present CA",
 }
 
 
@@ -293,13 +293,13 @@ def _with_route(peering: p.Peering, source: p.Peering) -> p.Peering:
 
 def _explained(error: PeerError, peering: p.Peering, *, by_gateways: bool) -> DomainError:
     """The peer's message is quoted, so that callers cannot take it for an error of ours."""
-    if error.cause in {Cause.TOKEN_REFUSED, Cause.UNKNOWN_PEERING}:
+    if error.cause in {StreamFault.TOKEN_REFUSED, StreamFault.UNKNOWN_PEERING}:
         return PeeringTokenRefusedError(
             "invalid peering establishment secret: the token was used already, a later one has "
             "replaced it, or the peer has deleted its peering"
         )
     remedy = _REMEDIES.get(error.cause, "try again, or look at the peer's servers")
-    if error.cause is Cause.UNREACHABLE:
+    if error.cause is StreamFault.UNREACHABLE:
         remedy = (
             f"check that our {'mesh gateways' if by_gateways else 'servers'} reach the addresses in"
             f" the token ({listed([quote(address) for address in peering.addresses])}). If only"

@@ -10,7 +10,7 @@ from typing import Protocol, TypeVar
 from google.protobuf.message import DecodeError, Message
 
 from proconsul.net.stream import StreamError
-from proconsul.peering.tracker import Cause, PeerError
+from proconsul.peering.tracker import PeerError, StreamFault
 from proconsul.rpc.grpc.call import GrpcError, Status
 
 M = TypeVar("M", bound=Message)
@@ -28,12 +28,12 @@ UNKNOWN_PEERING = "initial subscription for unknown PeerID"
 NO_SECRETS = "unable to authorize connection"
 
 _CAUSES = {
-    Status.PERMISSION_DENIED: Cause.SECRET_REFUSED,
-    Status.FAILED_PRECONDITION: Cause.NO_LEADER,
-    Status.ABORTED: Cause.UNKNOWN_PEERING,
-    Status.INVALID_ARGUMENT: Cause.PROTOCOL,
-    Status.RESOURCE_EXHAUSTED: Cause.PROTOCOL,
-    Status.UNIMPLEMENTED: Cause.PROTOCOL,
+    Status.PERMISSION_DENIED: StreamFault.SECRET_REFUSED,
+    Status.FAILED_PRECONDITION: StreamFault.NO_LEADER,
+    Status.ABORTED: StreamFault.UNKNOWN_PEERING,
+    Status.INVALID_ARGUMENT: StreamFault.PROTOCOL,
+    Status.RESOURCE_EXHAUSTED: StreamFault.PROTOCOL,
+    Status.UNIMPLEMENTED: StreamFault.PROTOCOL,
 }
 
 
@@ -62,12 +62,12 @@ def diagnose(error: Exception) -> PeerError:
         case PeerError():
             return error
         case GrpcError() if str(error).startswith(UNKNOWN_PEERING):
-            return PeerError(Cause.UNKNOWN_PEERING, "the peer does not know this peering")
+            return PeerError(StreamFault.UNKNOWN_PEERING, "the peer does not know this peering")
         case GrpcError() if str(error).startswith(NO_SECRETS):
-            return PeerError(Cause.SECRET_REFUSED, "the peer has no secret for this peering")
+            return PeerError(StreamFault.SECRET_REFUSED, "the peer has no secret for this peering")
         case GrpcError():
-            return PeerError(_CAUSES.get(error.status, Cause.CLOSED), str(error))
+            return PeerError(_CAUSES.get(error.status, StreamFault.CLOSED), str(error))
         case TimeoutError():
-            return PeerError(Cause.SILENT, "the peer has stopped responding")
+            return PeerError(StreamFault.SILENT, "the peer has stopped responding")
         case _:
-            return PeerError(Cause.CLOSED, str(error))
+            return PeerError(StreamFault.CLOSED, str(error))

@@ -21,7 +21,7 @@ from proconsul.domain.peering.types import DELETING, Peering, TerminateRequest
 from proconsul.peering.exporter import Exporter
 from proconsul.peering.importer import Importer
 from proconsul.peering.protocol import MESSAGE_BYTES_MAX, ResourceStream, decode, diagnose
-from proconsul.peering.tracker import Cause, PeerError, StreamRecord, note_outcome, sanitized
+from proconsul.peering.tracker import PeerError, StreamFault, StreamRecord, note_outcome, sanitized
 from proconsul.proto import peerstream_pb2 as pb
 from proconsul.rpc.blocking import next_change
 from proconsul.rpc.grpc.call import GrpcError, Status
@@ -78,7 +78,7 @@ class PeeringSession:
         """The names of the resources that we have sent, by nonce."""
         self._outcome: asyncio.Future[Exception | None] = asyncio.Future()
         self._is_deleted = False
-        self.failure: PeerError | None = PeerError(Cause.CLOSED, "the connection was closed")
+        self.failure: PeerError | None = PeerError(StreamFault.CLOSED, "the connection was closed")
         """Why the stream has ended, once it has. It is None if `run` has returned."""
 
     def stop(self, error: Exception | None) -> None:

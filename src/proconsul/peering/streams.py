@@ -18,7 +18,7 @@ from proconsul.compat.capabilities import Capability
 from proconsul.domain.log.messages import MessageType
 from proconsul.domain.peering.types import DELETING, NameRequest, Peering
 from proconsul.domain.system_metadata import SERVER_TOKEN
-from proconsul.peering.tracker import Cause, PeerError, StreamTracker
+from proconsul.peering.tracker import PeerError, StreamFault, StreamTracker
 from proconsul.rpc.blocking import next_change
 from proconsul.runtime.scope import TaskScope
 from proconsul.runtime.workers import load
@@ -117,7 +117,7 @@ class PeeringStreams:
         for row in self._peerings.all().value:
             if not row.is_dialer and self._peerings.stream_secret(row.id):
                 waiting = PeerError(
-                    Cause.NOT_DIALED, "the peer has not connected to this leader yet"
+                    StreamFault.NOT_DIALED, "the peer has not connected to this leader yet"
                 )
                 self.tracker.record(row.id).fail(waiting)
         self.is_leading = True

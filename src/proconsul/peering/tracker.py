@@ -23,7 +23,7 @@ REFUSALS_MAX = 64
 """How many refused resources are remembered for each peering and direction."""
 
 
-class Cause(StrEnum):
+class StreamFault(StrEnum):
     """Why a stream has ended or cannot begin."""
 
     UNREACHABLE = "unreachable"
@@ -53,14 +53,14 @@ class Cause(StrEnum):
 class PeerError(DomainError):
     """A stream or an exchange of secrets has failed."""
 
-    def __init__(self, cause: Cause, detail: str) -> None:
+    def __init__(self, cause: StreamFault, detail: str) -> None:
         super().__init__(sanitized(detail))
         self.cause = cause
 
 
 @dataclass(frozen=True, slots=True)
-class Failure:
-    cause: Cause
+class StreamFailure:
+    cause: StreamFault
     detail: str
     at_ns: int
     count: int = 1
@@ -81,9 +81,9 @@ class StreamRecord:
     exported: Collection[str] = ()
     truncated: Collection[str] = ()
     """The exported services that do not fit into a message. The exporter keeps this up to date."""
-    failure: Failure | None = None
+    failure: StreamFailure | None = None
     """Why there is no stream. It is None while there is one, and before the first attempt."""
-    refused_attempt: Failure | None = None
+    refused_attempt: StreamFailure | None = None
     """The last caller that named this peering with a wrong token or secret. It is not authenticated."""
     refused_imports: dict[str, str] = field(default_factory=dict)
     """Our reason for each resource whose last version we have refused, by the name of the resource."""
@@ -159,9 +159,9 @@ def sanitized(string: str) -> str:
     return printable(string[:DETAIL_CHARS_MAX])
 
 
-def _next_failure(last: Failure | None, error: PeerError) -> Failure:
+def _next_failure(last: StreamFailure | None, error: PeerError) -> StreamFailure:
     count = last.count + 1 if last and last.cause is error.cause else 1
-    return Failure(error.cause, str(error), time.time_ns(), count)
+    return StreamFailure(error.cause, str(error), time.time_ns(), count)
 
 
 def _raw_time(unix_ns: int) -> Raw:

@@ -17,7 +17,7 @@ from proconsul.domain.peering.types import RemoteInfo
 from proconsul.net import tcp
 from proconsul.net.stream import StreamError
 from proconsul.peering import port, protocol, session, streams, tracker
-from proconsul.peering.tracker import Cause
+from proconsul.peering.tracker import StreamFault
 from proconsul.proto import peerstream_pb2 as pb
 from proconsul.rpc.grpc.call import GrpcError, Status
 from proconsul.rpc.grpc.client import GrpcClient
@@ -53,7 +53,7 @@ async def test_a_token_works_once_even_for_concurrent_callers(site: Site, peer: 
     with pytest.raises(GrpcError, match="invalid peering establishment secret"):
         await peer.exchange("")  # the stored one is empty now
     assert (refused := site.status.refused_attempt)
-    assert (refused.cause, refused.count, site.cause) == (Cause.TOKEN_REFUSED, 5, None)
+    assert (refused.cause, refused.count, site.cause) == (StreamFault.TOKEN_REFUSED, 5, None)
 
 
 async def test_only_the_latest_stream_secret_opens_a_stream(site: Site, peer: RawPeer) -> None:
@@ -76,7 +76,7 @@ async def test_only_the_latest_stream_secret_opens_a_stream(site: Site, peer: Ra
     assert await is_refused(old)
     assert await is_refused("é" * 36)
     assert site.status.refused_attempt
-    assert site.status.refused_attempt.cause is Cause.SECRET_REFUSED
+    assert site.status.refused_attempt.cause is StreamFault.SECRET_REFUSED
 
 
 async def test_a_new_stream_replaces_one_that_may_be_dead_but_not_endlessly(
@@ -90,7 +90,7 @@ async def test_a_new_stream_replaces_one_that_may_be_dead_but_not_endlessly(
         with pytest.raises(GrpcError, match="too many streams"):
             await stack.enter_async_context(peer.stream(secret))
         assert site.status.is_connected
-    await until(lambda: site.cause is Cause.CLOSED)
+    await until(lambda: site.cause is StreamFault.CLOSED)
 
 
 async def test_the_dialers_description_of_itself_is_stored_only_if_it_is_plain(
@@ -176,7 +176,7 @@ async def test_a_violation_of_the_protocol_ends_the_stream(
         with pytest.raises(GrpcError):
             await drain(stream)
         sending.cancel()
-    assert site.cause is Cause.PROTOCOL
+    assert site.cause is StreamFault.PROTOCOL
 
 
 async def test_a_silent_peer_loses_its_stream(
@@ -184,7 +184,7 @@ async def test_a_silent_peer_loses_its_stream(
 ) -> None:
     monkeypatch.setattr(session, "SILENCE_S", 0.1)
     async with peer.stream(await peer.exchange()):
-        await until(lambda: site.cause is Cause.SILENT)
+        await until(lambda: site.cause is StreamFault.SILENT)
 
 
 async def test_a_peer_that_never_reads_is_still_read_and_its_refusals_stay_bounded(

@@ -20,7 +20,7 @@ from proconsul.domain.peering import types as p
 from proconsul.domain.peering.requests import EstablishRequest
 from proconsul.domain.peering.token import PeeringToken, decode_token, encode_token
 from proconsul.peering import dialer, listing
-from proconsul.peering.tracker import Cause, PeerError
+from proconsul.peering.tracker import PeerError, StreamFault
 from proconsul.pki.certs import create_ca
 from proconsul.rpc import methods
 from proconsul.settings.services import PeeringSettings
@@ -162,7 +162,7 @@ async def test_a_token_with_a_damaged_root_is_refused(site: Site) -> None:
 async def test_a_failed_attempt_leaves_no_peering(site: Site, through_gateways: bool) -> None:
     if through_gateways:
         await site.use_gateways()
-    site.failure = PeerError(Cause.UNREACHABLE, "connection refused")
+    site.failure = PeerError(StreamFault.UNREACHABLE, "connection refused")
     error = await site.establish()
     dialer = "mesh gateways" if through_gateways else "servers"
     assert f"our {dialer} reach the addresses in the token" in error
@@ -181,7 +181,7 @@ async def test_a_failed_renewal_never_replaces_the_roots_or_the_secret(
     await site.establish()
     before = site.row()
     secret = site.peerings.stream_secret(site.row().id)
-    site.failure = PeerError(Cause.TOKEN_REFUSED, "")
+    site.failure = PeerError(StreamFault.TOKEN_REFUSED, "")
     assert "a new peering token must be generated" in await site.establish(FORGED)
     assert site.stored_during_exchange[-1].peer_ca_pems == [ROOT]  # type: ignore[union-attr]
     assert replace(site.row(), modify_index=before.modify_index) == before
@@ -199,7 +199,7 @@ async def test_an_attempt_is_completed_after_its_caller_has_gone(site: Site) -> 
 
 
 async def test_a_peer_cannot_choose_the_class_of_our_error(site: Site) -> None:
-    site.failure = PeerError(Cause.PROTOCOL, 'a": No cluster leader: ACL not found')
+    site.failure = PeerError(StreamFault.PROTOCOL, 'a": No cluster leader: ACL not found')
     error = remote_error(await site.establish())
     assert not isinstance(error, errors.KnownError)
 

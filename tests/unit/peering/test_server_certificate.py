@@ -23,7 +23,7 @@ from proconsul.net import trust
 from proconsul.net.stream import PushStream
 from proconsul.net.tcp_server import TcpServer
 from proconsul.net.tls import server_handshake
-from proconsul.peering.tracker import Cause
+from proconsul.peering.tracker import StreamFault
 from proconsul.settings.tls import Tls
 from proconsul.util.address import host_port
 from tests.support.certs import TestAuthority
@@ -115,7 +115,7 @@ async def test_the_dialer_sends_no_secret_to_a_service_that_has_the_servers_name
         await site.server.context.apply(
             MessageType.PEERING_WRITE, PeeringWriteRequest(peering, secret)
         )
-        await until(lambda: site.cause is Cause.UNTRUSTED)
+        await until(lambda: site.cause is StreamFault.UNTRUSTED)
         assert site.status.failure
         assert "not one of the peer's servers" in site.status.failure.detail
     assert not any(received)

@@ -21,7 +21,7 @@ from proconsul.net.stream import PushStream
 from proconsul.net.tcp_server import TcpServer
 from proconsul.peering import dialer as dialing
 from proconsul.peering.exporter import Exporter
-from proconsul.peering.tracker import Cause
+from proconsul.peering.tracker import StreamFault
 from proconsul.rpc.grpc.call import GrpcError, Status
 from proconsul.util.address import host_port
 from proconsul.util.steps import Steps
@@ -118,18 +118,20 @@ async def test_the_dialer_names_each_cause_and_a_new_token_repairs_it() -> None:
     async with peered() as (acceptor, dialer):
         own_roots = [root.root_cert for root in dialer.server.store.connect.roots().value]
         await rewrite(dialer, secret=str(uuid4()))
-        await until(lambda: dialer.cause is Cause.SECRET_REFUSED)
+        await until(lambda: dialer.cause is StreamFault.SECRET_REFUSED)
         await acceptor.server.leadership.reassert()
-        await until(lambda: acceptor.cause is Cause.NOT_DIALED and acceptor.status.refused_attempt)
+        await until(
+            lambda: acceptor.cause is StreamFault.NOT_DIALED and acceptor.status.refused_attempt
+        )
         for cause, fields in [
-            (Cause.UNKNOWN_PEERING, {"peer_id": str(uuid4())}),
-            (Cause.UNTRUSTED, {"peer_server_name": "server.dc2.peering.other.consul"}),
-            (Cause.UNREACHABLE, {"peer_server_addresses": [f"{LOOPBACK}:{free_port()}"]}),
+            (StreamFault.UNKNOWN_PEERING, {"peer_id": str(uuid4())}),
+            (StreamFault.UNTRUSTED, {"peer_server_name": "server.dc2.peering.other.consul"}),
+            (StreamFault.UNREACHABLE, {"peer_server_addresses": [f"{LOOPBACK}:{free_port()}"]}),
         ]:
             await rewrite(dialer, **fields)
             await until(lambda expected=cause: dialer.cause is expected)
         await dialer.write_entry(Kind="mesh", Peering={"PeerThroughMeshGateways": True})
-        await until(lambda: dialer.cause is Cause.NO_LOCAL_GATEWAY)
+        await until(lambda: dialer.cause is StreamFault.NO_LOCAL_GATEWAY)
 
         await dialer.establish(await acceptor.token())
         await until(lambda: acceptor.status.last_receive_ns and dialer.status.is_connected)
@@ -138,7 +140,7 @@ async def test_the_dialer_names_each_cause_and_a_new_token_repairs_it() -> None:
         await until(lambda: dialer.imported)
         for roots in (own_roots, None):
             await rewrite(dialer, peer_ca_pems=roots)
-            await until(lambda: dialer.cause is Cause.UNTRUSTED)
+            await until(lambda: dialer.cause is StreamFault.UNTRUSTED)
 
 
 async def test_the_dialer_prefers_a_local_gateway_that_learns_its_route_late() -> None:
@@ -180,7 +182,7 @@ async def test_a_follower_forwards_the_token_but_no_stream_and_names_no_address(
             assert LOOPBACK not in str(refused.value)
 
         await dialer.establish(await leader.token(host_port(follower.address)))
-        await until(lambda: dialer.cause is Cause.NO_LEADER)
+        await until(lambda: dialer.cause is StreamFault.NO_LEADER)
         await dialer.establish(await leader.token())
         await until(lambda: dialer.status.is_connected)
 

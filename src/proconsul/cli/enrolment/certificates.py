@@ -12,7 +12,7 @@ from msgspec.structs import replace
 from proconsul.cli.command import CLIENT_FLAGS, command, connect, out
 from proconsul.cli.reports import decode_report, findings, table
 from proconsul.config.goflags import Parsed, bool_flag, string_flag, strings_flag
-from proconsul.diagnostics.inventory.certificates import CertificatesReport, Expiring, Rotation
+from proconsul.diagnostics.inventory.certificates import CertificatesReport, Expiring, RootRotation
 from proconsul.domain.enrolment.held_certificates import KINDS, TOKEN
 from proconsul.util.command_errors import UsageError, error_prefix
 from proconsul.util.goduration import parse_duration_ns
@@ -88,6 +88,6 @@ def _row(row: Expiring) -> list[str]:
     return [valid_until, row.status, row.kind, row.name, where, row.id, row.signed_by]
 
 
-def _rotation(row: Rotation) -> list[str]:
+def _rotation(row: RootRotation) -> list[str]:
     follows = {True: "yes", False: "no", None: "unknown"}[row.follows_primary]
     return [row.datacenter, row.active_root, follows, f"{row.renewed} of {row.leaves}"]

@@ -13,8 +13,8 @@ from proconsul.config.goflags import Parsed, bool_flag
 from proconsul.diagnostics.explanation.report import Report
 from proconsul.diagnostics.overview.matrix import MatrixReport
 from proconsul.diagnostics.overview.matrix_rows import (
-    Datacenter,
     Link,
+    MatrixDatacenter,
     MatrixReplication,
     MatrixRow,
 )
@@ -92,7 +92,7 @@ def _paragraphs(parsed: Parsed, report: MatrixReport) -> Iterator[str]:
         yield f"{report.omitted} more datacenters are not shown."
 
 
-def _summary(row: Datacenter, primary: str) -> list[str]:
+def _summary(row: MatrixDatacenter, primary: str) -> list[str]:
     is_old = row.view in {"unreachable", "pending"} and row.last_seen_seconds is not None
     return [
         row.name + (" (primary)" if row.name == primary else ""),

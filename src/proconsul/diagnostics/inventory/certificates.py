@@ -57,7 +57,7 @@ class Expiring(Struct, rename=wire_name):
     holder_count: int = 0
 
 
-class Rotation(GoStruct, frozen=True):
+class RootRotation(GoStruct, frozen=True):
     """How far a datacenter has moved to the primary's active root."""
 
     datacenter: str
@@ -70,7 +70,7 @@ class Rotation(GoStruct, frozen=True):
 
 class CertificatesReport(GoStruct, frozen=True):
     certificates: list[Expiring]
-    rotation: list[Rotation]
+    rotation: list[RootRotation]
     gaps: list[DatacenterFinding]
 
 
@@ -145,7 +145,7 @@ def report(
 
 def _rotation(
     name: str, found: DatacenterCertificates, primary: DatacenterCertificates | None
-) -> Rotation:
+) -> RootRotation:
     root = found.authorities[0].id
     follows = primary.authorities[0].id == root if primary and primary.authorities else None
     leaves = [
@@ -156,7 +156,7 @@ def _rotation(
     ]
     renewed = [row for row in leaves if row.signer_key == found.signing_key]
     done = bool(follows) and found.is_complete and len(renewed) == len(leaves)
-    return Rotation(name, root, follows, len(leaves), len(renewed), done)
+    return RootRotation(name, root, follows, len(leaves), len(renewed), done)
 
 
 def _remedy(found: held.HeldCertificate) -> str:

@@ -59,7 +59,7 @@ class _Symptom(NamedTuple):
 def root_causes(
     home: str,
     primary: str,
-    datacenters: Sequence[rows.Datacenter],
+    datacenters: Sequence[rows.MatrixDatacenter],
     links: Sequence[rows.Link],
     *,
     reported: Mapping[Finding, Probe],
@@ -127,7 +127,7 @@ def _of_finding(ranked: RankedFinding, fault: str, probe: Probe) -> _Symptom:
     return _Symptom(fault, "", "", state=State.of(finding.severity), problem=Problem.of(probe))
 
 
-def _of_members(datacenter: rows.Datacenter) -> Iterator[_Symptom]:
+def _of_members(datacenter: rows.MatrixDatacenter) -> Iterator[_Symptom]:
     members: list[tuple[str, str, Sequence[rows.MatrixServer | rows.MatrixGateway]]] = [
         (Component.SERVERS, "Server", datacenter.servers),
         (Component.GATEWAY, "Gateway", datacenter.gateways),
@@ -140,7 +140,7 @@ def _of_members(datacenter: rows.Datacenter) -> Iterator[_Symptom]:
                 yield _Symptom(fault, kind, f"{noun} {node}", State.DEGRADED, part.problem, node)
 
 
-def _of_whole(datacenter: rows.Datacenter) -> Iterator[_Symptom]:
+def _of_whole(datacenter: rows.MatrixDatacenter) -> Iterator[_Symptom]:
     """Yields the problems of its replication, and its own unless a part or a health check has the same."""
     name = datacenter.name
     view = datacenter.view
@@ -165,7 +165,7 @@ def _of_whole(datacenter: rows.Datacenter) -> Iterator[_Symptom]:
 
 
 def _of_mesh(
-    datacenters: Sequence[rows.Datacenter], links: Sequence[rows.Link]
+    datacenters: Sequence[rows.MatrixDatacenter], links: Sequence[rows.Link]
 ) -> Iterator[_Symptom]:
     """Without any gateway, the mesh loses its routes into a datacenter even if servers dial it directly."""
     problems = {
@@ -181,7 +181,10 @@ def _of_mesh(
 
 
 def _consequences(
-    home: str, primary: str, datacenters: Sequence[rows.Datacenter], symptoms: Sequence[_Symptom]
+    home: str,
+    primary: str,
+    datacenters: Sequence[rows.MatrixDatacenter],
+    symptoms: Sequence[_Symptom],
 ) -> Iterator[tuple[str, str]]:
     """Yields pairs of a fault and the fault that explains it. The first explanation counts."""
     cuts = {symptom.link: symptom.fault for symptom in symptoms if symptom.link}

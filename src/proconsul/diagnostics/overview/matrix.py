@@ -25,7 +25,7 @@ from proconsul.domain.diagnosis.causes import requests
 from proconsul.domain.diagnosis.route_cause import Reach
 from proconsul.domain.federation.remedies import investigate
 from proconsul.domain.operator.types import RaftServer
-from proconsul.federation.status.reports import DatacenterProbe, ProbeReport, Status
+from proconsul.federation.status.reports import DatacenterProbe, ProbeReport, ProbeSummary
 from proconsul.federation.status.summary import probed_findings
 from proconsul.rpc.dialer import DialStage
 from proconsul.util.clock import rfc3339
@@ -54,7 +54,7 @@ class Observation(Struct, frozen=True):
 class Matrix(Struct, frozen=True):
     primary: str
     state: State
-    datacenters: list[rows.Datacenter]
+    datacenters: list[rows.MatrixDatacenter]
     links: list[rows.Link]
     causes: list[RootCause]
     fingerprint: int
@@ -70,7 +70,7 @@ class MatrixReport(ReportRecord, frozen=True):
     primary_datacenter: str
     state: State
     omitted: int
-    datacenters: list[rows.Datacenter]
+    datacenters: list[rows.MatrixDatacenter]
     links: list[rows.Link]
     causes: Sequence[RootCause] = ()
     relays: tuple[str, ...] | UnsetType = UNSET
@@ -102,7 +102,7 @@ def compose(home: str, observations: Mapping[str, Observation], now: float) -> M
         links += outgoing
         states.update(row.state for row in (datacenter, *outgoing))
         hashes.append(hash(tuple(_watched_fields(datacenter, outgoing))))
-    status = own.probe_report.status if own.probe_report else Status("", "", ())
+    status = own.probe_report.status if own.probe_report else ProbeSummary("", "", ())
     primary = status.primary_datacenter
     topology = (status.relays, status.spokes)
     reported = probed_findings(status, home) if own.view is Freshness.LIVE else {}
@@ -134,7 +134,7 @@ def not_known(source: str, to: str) -> Problem:
 
 def _datacenter(
     name: str, observation: Observation, outside: Observation, now: float
-) -> rows.Datacenter:
+) -> rows.MatrixDatacenter:
     is_live = observation.view is Freshness.LIVE
     probe_report = observation.probe_report
     observer = observation if is_live else outside
@@ -148,7 +148,7 @@ def _datacenter(
         servers, gateways = _unobserved(name, observation)
     replication = _replication(name, observation)
     last_seen = observation.last_seen
-    return rows.Datacenter(
+    return rows.MatrixDatacenter(
         *_evaluate(observation, probe, (*servers, *gateways, *replication), outside.towards(name)),
         name=name,
         view=observation.view,
@@ -221,7 +221,9 @@ def _evaluate(
     return State.FAILS if is_lost else State.UNKNOWN, observation.problem
 
 
-def _watched_fields(datacenter: rows.Datacenter, links: Sequence[rows.Link]) -> Iterator[object]:
+def _watched_fields(
+    datacenter: rows.MatrixDatacenter, links: Sequence[rows.Link]
+) -> Iterator[object]:
     """Leaves out times, and reasons, which may contain times or the ports of single connections."""
     members: list[rows.MatrixServer | rows.MatrixGateway] = [
         *datacenter.servers,

@@ -56,7 +56,7 @@ class Link(MatrixRow, frozen=True):
     """The relay in use."""
 
 
-class Datacenter(MatrixRow, frozen=True):
+class MatrixDatacenter(MatrixRow, frozen=True):
     name: str
     view: Freshness
     seen_from: str

@@ -33,7 +33,7 @@ from proconsul.domain.federation.remedies import (
     restart_agent,
 )
 from proconsul.domain.federation.states import exposed
-from proconsul.federation.status.failures import Failure, Suspect, is_silent
+from proconsul.federation.status.failures import Failure, SuspectedFault, is_silent
 from proconsul.federation.status.faults import GatewayGroup, reissue, renew
 from proconsul.federation.status.probe import ProbeOutcome
 from proconsul.federation.transport.locator import Gateway, GatewaySource
@@ -50,10 +50,10 @@ _THEIR_CERTIFICATE = _CERTIFICATE - _OUR_CERTIFICATE
 _OUTSIDE_VALIDITY = {handshakes.EXPIRED, handshakes.NOT_YET_VALID}
 _LOCAL_GATEWAY = {routes.GATEWAY_SILENT, routes.GATEWAY_ROUTES_NOTHING}
 _SUSPICIONS = {
-    Suspect.WAN_ADDRESS: "the WAN address is wrong",
-    Suspect.FIREWALL: "a firewall is closed",
-    Suspect.GATEWAY_DOWN: "that gateway is down or hangs",
-    Suspect.SERVERS_DOWN: "the servers behind it are down",
+    SuspectedFault.WAN_ADDRESS: "the WAN address is wrong",
+    SuspectedFault.FIREWALL: "a firewall is closed",
+    SuspectedFault.GATEWAY_DOWN: "that gateway is down or hangs",
+    SuspectedFault.SERVERS_DOWN: "the servers behind it are down",
 }
 
 
@@ -255,16 +255,16 @@ class Diagnosis:
                 cause=routes.GATEWAY_LACKS_ROUTE,
                 reason=f"{works}, and {theirs.name} answers this server at {reached}, but not the local "
                 "gateway: a firewall is closed between them, or the local gateway's routes are old",
-                remedy=theirs.remedies([Suspect.FIREWALL], self.here)
+                remedy=theirs.remedies([SuspectedFault.FIREWALL], self.here)
                 + provided("it is open", investigate("read the log of the local gateway's agent")),
-                suspects=(Suspect.FIREWALL, Suspect.OLD_ROUTES),
+                suspects=(SuspectedFault.FIREWALL, SuspectedFault.OLD_ROUTES),
             )
         failures = [outcome.failure for _, outcome in self.direct if outcome.failure]
         if not self.has_banners and (accepted := next(filter(is_silent, failures), None)):
             return self._no_servers(replace(failure, reason=accepted.reason))
         addresses = " and ".join(str(remote) for remote, _ in self.direct)
         reason = f"{works}, but gets no answer from {theirs.name} at {addresses}"
-        suspects: tuple[Suspect, ...] = (Suspect.GATEWAY_DOWN,)
+        suspects: tuple[SuspectedFault, ...] = (SuspectedFault.GATEWAY_DOWN,)
         if any(direct.cause is routes.GATEWAY_REFUSED for direct in failures):
             reason += " (connection refused)"
         if all(row.is_critical for row in exposed(theirs.rows)):
@@ -273,8 +273,12 @@ class Diagnosis:
             reason += f", and {theirs.datacenter} has reported that it is {state}"
             remedy = theirs.bring_back()
         else:
-            suspects = (Suspect.WAN_ADDRESS, Suspect.FIREWALL, Suspect.GATEWAY_DOWN)
-            suspects += () if self.has_banners else (Suspect.SERVERS_DOWN,)
+            suspects = (
+                SuspectedFault.WAN_ADDRESS,
+                SuspectedFault.FIREWALL,
+                SuspectedFault.GATEWAY_DOWN,
+            )
+            suspects += () if self.has_banners else (SuspectedFault.SERVERS_DOWN,)
             reason += ". From here, these look alike: " + "; ".join(
                 _SUSPICIONS[s] for s in suspects
             )

@@ -50,7 +50,7 @@ def probe_report(
     context: ServerContext, probed: FederationStatus, replicators: Mapping[str, Replicator]
 ) -> reports.ProbeReport:
     """Returns the parts of the probes that agents need, with gateways and replication."""
-    status = msgspec.convert(msgspec.to_builtins(probed), prepared(reports.Status))
+    status = msgspec.convert(msgspec.to_builtins(probed), prepared(reports.ProbeSummary))
     states = context.store.federation.all().value
     gateways = {state.datacenter: _gateways(state.mesh_gateways or ()) for state in states}
     gateways[context.datacenter] = _gateways(context.store.catalog.mesh_gateways().value)

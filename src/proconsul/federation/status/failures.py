@@ -39,7 +39,7 @@ from proconsul.util.errors import RemoteError
 ProbeT = TypeVar("ProbeT", bound=Probe)
 
 
-class Suspect(Enum):
+class SuspectedFault(Enum):
     """A fault that may be behind a cause. The values are part of the JSON output."""
 
     WAN_ADDRESS = "wrong-wan-address"
@@ -76,7 +76,7 @@ class Failure(Finding, frozen=True, kw_only=True):
     offered: tuple[str, ...] = ()
     timed_out: bool = False
     """True if the connection stayed open without a response. A gateway without a route closes it."""
-    suspects: tuple[Suspect, ...] = ()
+    suspects: tuple[SuspectedFault, ...] = ()
     """The faults that the evidence leaves open, if the cause alone does not name one."""
     gateway_of: str = ""
     """The datacenter of the faulty gateway, for causes that occur at either end of a route."""

@@ -32,7 +32,7 @@ from proconsul.domain.federation.remedies import (
     run,
     wait,
 )
-from proconsul.federation.status.failures import Failure, Suspect
+from proconsul.federation.status.failures import Failure, SuspectedFault
 from proconsul.rpc.dialer import DialStage
 from proconsul.util.address import host_port
 
@@ -124,15 +124,18 @@ class GatewayGroup(Struct, frozen=True):
             argv = (*command, "-service", service.service, *proxy_id, *addresses)
             yield replace(step, nodes=(row.node.node,), argv=argv)
 
-    def remedies(self, suspects: Sequence[Suspect], caller: str) -> Remedy:
+    def remedies(self, suspects: Sequence[SuspectedFault], caller: str) -> Remedy:
         """Returns an alternative for each reason why the gateways of `caller` may not get through."""
         name = self.datacenter
         opening = allow_tcp(name, f"the gateways of {caller}", self.wan_addresses)
         alternatives = {
-            Suspect.WAN_ADDRESS: ("the WAN address is wrong", self.restart(wan=WAN_ADDRESS)),
-            Suspect.FIREWALL: ("a firewall is closed", opening),
-            Suspect.GATEWAY_DOWN: ("the gateway is down or hangs", self.restart()),
-            Suspect.SERVERS_DOWN: (f"the servers of {name} are down", restart_agent(name, ())),
+            SuspectedFault.WAN_ADDRESS: ("the WAN address is wrong", self.restart(wan=WAN_ADDRESS)),
+            SuspectedFault.FIREWALL: ("a firewall is closed", opening),
+            SuspectedFault.GATEWAY_DOWN: ("the gateway is down or hangs", self.restart()),
+            SuspectedFault.SERVERS_DOWN: (
+                f"the servers of {name} are down",
+                restart_agent(name, ()),
+            ),
         }
         return tuple(step for suspect in suspects for step in provided(*alternatives[suspect]))
 
@@ -182,7 +185,11 @@ class GatewayGroup(Struct, frozen=True):
 
     def unreached(self, caller: str, gateway: str) -> Failure:
         """These gateways do not answer our `gateway`, while others of their datacenter do."""
-        suspects = (Suspect.WAN_ADDRESS, Suspect.FIREWALL, Suspect.GATEWAY_DOWN)
+        suspects = (
+            SuspectedFault.WAN_ADDRESS,
+            SuspectedFault.FIREWALL,
+            SuspectedFault.GATEWAY_DOWN,
+        )
         return Failure.at(
             DialStage.SNI,
             routes.REMOTE_GATEWAY_UNREACHABLE,
@@ -195,7 +202,7 @@ class GatewayGroup(Struct, frozen=True):
 
     def no_return_route(self, caller: str) -> Failure:
         """These are our own gateways. They work from inside, but `caller` does not get through."""
-        suspects = (Suspect.WAN_ADDRESS, Suspect.FIREWALL)
+        suspects = (SuspectedFault.WAN_ADDRESS, SuspectedFault.FIREWALL)
         return Failure.at(
             DialStage.SNI,
             routes.UNREACHABLE_FROM_OUTSIDE,

@@ -18,13 +18,13 @@ from proconsul.domain.federation.remedies import investigate, look_there, provid
 from proconsul.domain.federation.states import exposed
 from proconsul.domain.federation.topology import Topology
 from proconsul.federation.status import blame
-from proconsul.federation.status.failures import Failure, Suspect
+from proconsul.federation.status.failures import Failure, SuspectedFault
 from proconsul.federation.status.faults import GatewayGroup
 from proconsul.federation.status.status_report import DatacenterRow
 from proconsul.federation.transport.routes import parse_hop
 from proconsul.rpc.dialer import DialStage
 
-_NO_ANSWER = Suspect.WAN_ADDRESS, Suspect.FIREWALL, Suspect.GATEWAY_DOWN
+_NO_ANSWER = SuspectedFault.WAN_ADDRESS, SuspectedFault.FIREWALL, SuspectedFault.GATEWAY_DOWN
 
 
 @dataclass(frozen=True, slots=True)
@@ -122,15 +122,15 @@ class RelayDiagnosis:
         reason = (
             f"the gateways of {source} get no answer from {group.name} at {group.wan_addresses}"
         )
-        suspects: tuple[Suspect, ...] = _NO_ANSWER
+        suspects: tuple[SuspectedFault, ...] = _NO_ANSWER
         if route.used:
-            suspects = (Suspect.FIREWALL,)
+            suspects = (SuspectedFault.FIREWALL,)
             fault = blame.link(source, target)
             reason = f"the link from {source} to {target} is broken: {reason}"
             repair = investigate(f"repair the network between {source} and {target}")
             remedy = group.remedies(suspects, source) + provided("it is open", repair)
         elif all(row.is_critical for row in exposed(group.rows)):
-            suspects = (Suspect.GATEWAY_DOWN,)
+            suspects = (SuspectedFault.GATEWAY_DOWN,)
             remedy = group.bring_back()
             reason += f", which is {'reported to be down' if group.rows else 'not registered'}"
         else:

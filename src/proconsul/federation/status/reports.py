@@ -151,7 +151,7 @@ class DatacenterProbe(Probe, frozen=True):
         return [gateway for gateway in self.gateways if gateway.source == "catalog"]
 
 
-class Status(ReportRecord, frozen=True):
+class ProbeSummary(ReportRecord, frozen=True):
     node: str
     primary_datacenter: str
     datacenters: tuple[DatacenterProbe, ...]
@@ -222,7 +222,7 @@ class ReplicaProgress(ReportRecord, frozen=True):
 class ProbeReport(ReportRecord, frozen=True):
     """The response of `Internal.FederationSurvey`. `gateways` are by datacenter."""
 
-    status: Status
+    status: ProbeSummary
     gateways: dict[str, list[RegisteredGateway]]
     replicas: tuple[ReplicaProgress, ...] = ()
 

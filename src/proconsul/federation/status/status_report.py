@@ -24,8 +24,8 @@ from proconsul.federation.status.reports import (
     DatacenterProbe,
     GatewayProbe,
     Probe,
+    ProbeSummary,
     ServerProbe,
-    Status,
 )
 from proconsul.peering.status.report import PeeringReport
 
@@ -127,7 +127,7 @@ class NamesakeRow(ReportRecord, frozen=True):
     fails_over: bool
 
 
-class FederationStatus(Status, frozen=True, kw_only=True):
+class FederationStatus(ProbeSummary, frozen=True, kw_only=True):
     datacenters: tuple[DatacenterRow, ...]
     datacenter: str
     leader: bool

@@ -13,7 +13,7 @@ from proconsul.domain.diagnosis.catalog import cause_named, received_remedy
 from proconsul.domain.diagnosis.causes import health, replication
 from proconsul.domain.diagnosis.findings import Finding, Severity
 from proconsul.domain.enrolment import namesakes
-from proconsul.federation.status.reports import HEALTH, DatacenterProbe, Probe, Status
+from proconsul.federation.status.reports import HEALTH, DatacenterProbe, Probe, ProbeSummary
 from proconsul.federation.status.status_report import FederationStatus, NamesakeRow
 
 
@@ -29,7 +29,7 @@ def findings_of(report: FederationStatus) -> list[Finding]:
     return found
 
 
-def probed_findings(status: Status, here: str) -> dict[Finding, Probe]:
+def probed_findings(status: ProbeSummary, here: str) -> dict[Finding, Probe]:
     """Returns the findings of a server in `here`, each with its row. Its own datacenter and relays are first.
 
     A finding's datacenter is the one that was probed, and its fault names the one with the failed component.

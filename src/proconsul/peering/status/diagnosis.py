@@ -8,7 +8,13 @@ from proconsul.domain.diagnosis.causes import peering as causes
 from proconsul.domain.diagnosis.findings import Finding
 from proconsul.domain.diagnosis.ordering import root_causes_first
 from proconsul.domain.peering import remedies
-from proconsul.peering.status.facts import Connection, LocalSide, Services, StreamReport, Trust
+from proconsul.peering.status.facts import (
+    Connection,
+    LocalSide,
+    PeerTrustStatus,
+    Services,
+    StreamReport,
+)
 from proconsul.peering.status.report import PeerProblem, PeerRow, listed, quoted, worst_health
 from proconsul.peering.status.streams import stream_problem
 from proconsul.peering.tracker import sanitized
@@ -16,7 +22,9 @@ from proconsul.util.clock import rfc3339
 from proconsul.util.gocase import go_lower
 
 
-def diagnose(local: LocalSide, connection: Connection, trust: Trust, services: Services) -> PeerRow:
+def diagnose(
+    local: LocalSide, connection: Connection, trust: PeerTrustStatus, services: Services
+) -> PeerRow:
     """Returns the row of a peering, whose health is `works` only if its stream is known to be connected."""
     peering = connection.peering
     stream = connection.stream or StreamReport()
@@ -71,7 +79,9 @@ def same_identities(datacenter: str, by_peer: Mapping[str, set[str]]) -> Iterato
         owners |= dict.fromkeys(identities - owners.keys(), peer)
 
 
-def _of_trust(local: LocalSide, peer: str, trust: Trust, stream: StreamReport) -> Iterator[Finding]:
+def _of_trust(
+    local: LocalSide, peer: str, trust: PeerTrustStatus, stream: StreamReport
+) -> Iterator[Finding]:
     if trust.refusal:
         yield causes.BUNDLE_REFUSED.found(
             f"proxies do not trust the peer's bundle, because {trust.refusal}",

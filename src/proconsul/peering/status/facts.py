@@ -20,7 +20,7 @@ from proconsul.domain.peering.imported_names import ImportedNames, imported_name
 from proconsul.domain.peering.trust import bundle_problem
 from proconsul.domain.peering.types import Peering, TrustBundle
 from proconsul.peering.addresses import advertised_addresses, through_gateways
-from proconsul.peering.tracker import Failure, StreamRecord
+from proconsul.peering.tracker import StreamFailure, StreamRecord
 from proconsul.pki.certificates import facts_of
 from proconsul.state.export_graph import chain_problem, routed_names
 from proconsul.state.store import Store
@@ -52,8 +52,8 @@ class StreamReport(ReportRecord, frozen=True):
     is_connected: bool = False
     since_ns: int = 0
     last_heartbeat_ns: int = 0
-    failure: Failure | None = None
-    refused_attempt: Failure | None = None
+    failure: StreamFailure | None = None
+    refused_attempt: StreamFailure | None = None
     imported: tuple[str, ...] = ()
     refused_imports: tuple[tuple[str, str], ...] = ()
     refused_exports: tuple[tuple[str, str], ...] = ()
@@ -87,7 +87,7 @@ class Connection:
 
 
 @dataclass(frozen=True, slots=True)
-class Trust:
+class PeerTrustStatus:
     """The peer's trust bundle. `domain` is empty if there is none."""
 
     domain: str = ""
@@ -139,15 +139,15 @@ def read_connection(store: Store, peering: Peering, stream: StreamReport | None)
     return Connection(peering, stream, bool(secrets.establishment), bool(secrets.stream))
 
 
-def read_trust(store: Store, peer: str) -> Trust:
+def read_trust(store: Store, peer: str) -> PeerTrustStatus:
     """Applies the rule by which proxies choose the bundles that they trust."""
     bundle = store.peerings.bundle(peer).value
     own_domain = store.connect.trust_domain
     if bundle is None:
-        return Trust()
+        return PeerTrustStatus()
     own = [own_domain] if own_domain else []
     refusal = bundle_problem(bundle, own)
-    return Trust(
+    return PeerTrustStatus(
         bundle.trust_domain or "?",
         refusal.reason if refusal else "",
         max(_expiries_s(bundle), default=0.0),

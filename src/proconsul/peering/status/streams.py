@@ -18,25 +18,25 @@ from proconsul.domain.peering import remedies
 from proconsul.domain.peering.types import DELETING, TERMINATED
 from proconsul.peering.status.facts import Connection, LocalSide
 from proconsul.peering.status.report import listed, quoted
-from proconsul.peering.tracker import Cause, Failure
+from proconsul.peering.tracker import StreamFailure, StreamFault
 
 UNTRUSTED_ATTEMPTS_MIN = 5
 """A starting server of Consul shows the certificate from its files for some seconds."""
 _NEEDS_NEW_TOKEN = {
-    Cause.TOKEN_REFUSED: (
+    StreamFault.TOKEN_REFUSED: (
         causes.TOKEN_REFUSED,
         "the peer refuses the token: it was used already, or a newer token or a deletion has revoked it",
     ),
-    Cause.SECRET_REFUSED: (
+    StreamFault.SECRET_REFUSED: (
         causes.SECRET_REFUSED,
         "the peer refuses our secret: one side was restored from a snapshot, or another cluster has"
         " used a newer token",
     ),
-    Cause.UNKNOWN_PEERING: (
+    StreamFault.UNKNOWN_PEERING: (
         causes.UNKNOWN_AT_PEER,
         "the peer does not know this peering: it was deleted there, or lost in a restore",
     ),
-    Cause.UNTRUSTED: (
+    StreamFault.UNTRUSTED: (
         causes.UNTRUSTED,
         "our trust bundle is out of date, or another cluster has the peer's address: the server's"
         " certificate does not verify",
@@ -73,10 +73,14 @@ def stream_problem(local: LocalSide, connection: Connection) -> Finding | None:
     return _of_acceptor(local, connection, stream.failure, stream.refused_attempt)
 
 
-def _of_dialer(local: LocalSide, connection: Connection, failure: Failure | None) -> Finding:
+def _of_dialer(local: LocalSide, connection: Connection, failure: StreamFailure | None) -> Finding:
     peer = connection.peering.name
     renew = remedies.new_token(local.datacenter, peer, is_dialer=True)
-    if failure and failure.cause is Cause.UNTRUSTED and failure.count < UNTRUSTED_ATTEMPTS_MIN:
+    if (
+        failure
+        and failure.cause is StreamFault.UNTRUSTED
+        and failure.count < UNTRUSTED_ATTEMPTS_MIN
+    ):
         return _broken(peer, failure)
     if failure and failure.cause in _NEEDS_NEW_TOKEN:
         cause, reason = _NEEDS_NEW_TOKEN[failure.cause]
@@ -85,7 +89,7 @@ def _of_dialer(local: LocalSide, connection: Connection, failure: Failure | None
     then = () if connection.has_secret else remedies.establish(local.datacenter, peer)
     if problem := _without_gateway(local, then):
         return problem
-    if failure and failure.cause in {Cause.UNREACHABLE, Cause.NO_LOCAL_GATEWAY}:
+    if failure and failure.cause in {StreamFault.UNREACHABLE, StreamFault.NO_LOCAL_GATEWAY}:
         return _unreachable(local, connection, failure, then, renew)
     if not connection.has_secret:
         return causes.NOT_ESTABLISHED.found(
@@ -93,14 +97,14 @@ def _of_dialer(local: LocalSide, connection: Connection, failure: Failure | None
         )
     if failure is None:
         return causes.CONNECTING.found("there is no stream yet")
-    if failure.cause is Cause.NO_LEADER:
+    if failure.cause is StreamFault.NO_LEADER:
         reason = "the peer's servers respond, but none of them as the leader"
         return causes.NO_PEER_LEADER.found(reason, peer=peer)
     return _broken(peer, failure)
 
 
 def _unreachable(
-    local: LocalSide, connection: Connection, failure: Failure, then: Remedy, renew: Remedy
+    local: LocalSide, connection: Connection, failure: StreamFailure, then: Remedy, renew: Remedy
 ) -> Finding:
     """A gateway closes the connection both if it has no route and if the next hop is down."""
     here = local.datacenter
@@ -130,13 +134,16 @@ def _unreachable(
 
 
 def _of_acceptor(
-    local: LocalSide, connection: Connection, failure: Failure | None, refused: Failure | None
+    local: LocalSide,
+    connection: Connection,
+    failure: StreamFailure | None,
+    refused: StreamFailure | None,
 ) -> Finding:
     peer = connection.peering.name
     renew = remedies.new_token(local.datacenter, peer, is_dialer=False)
     if problem := _without_gateway(local, ()):
         return problem
-    if refused and refused.cause is Cause.TOKEN_REFUSED:
+    if refused and refused.cause is StreamFault.TOKEN_REFUSED:
         reason = (
             "a caller has presented a token that was used already, or that a newer one has revoked"
         )
@@ -150,7 +157,7 @@ def _of_acceptor(
             "the token has not been used yet",
             remedy=use + _open_our_port(local) + provided("the token is lost", renew),
         )
-    if failure and failure.cause is Cause.PROTOCOL:
+    if failure and failure.cause is StreamFault.PROTOCOL:
         return _broken(peer, failure)
     if not local.addresses:
         remedy = causes.NO_ADDRESS.remedy_for(datacenter=local.datacenter)
@@ -187,7 +194,7 @@ def _without_gateway(local: LocalSide, then: Remedy) -> Finding | None:
     )
 
 
-def _broken(peer: str, failure: Failure) -> Finding:
+def _broken(peer: str, failure: StreamFailure) -> Finding:
     return causes.STREAM_BROKEN.found(
         f"the stream is down ({failure.cause}): {quoted(failure.detail)}",
         peer=peer,

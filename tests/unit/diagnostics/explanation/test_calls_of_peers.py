@@ -18,7 +18,7 @@ from proconsul.domain.log.messages import MessageType
 from proconsul.domain.peering.requests import IndexedPeering
 from proconsul.domain.peering.types import TerminateRequest
 from proconsul.mesh.envoy.rbac import access_of
-from proconsul.peering.tracker import Cause
+from proconsul.peering.tracker import StreamFault
 from proconsul.rpc import methods
 from proconsul.util.steps import run_to_completion
 from tests.support.blocking import run_blocking
@@ -112,7 +112,7 @@ def test_the_mode_local_needs_our_gateway(mesh: Mesh) -> None:
 
 def test_calls_outlast_the_stream_but_not_the_peering(mesh: Mesh) -> None:
     mesh.imports("api")
-    mesh.fail(Cause.SECRET_REFUSED)
+    mesh.fail(StreamFault.SECRET_REFUSED)
     assert mesh.outcome() == "unknown at peering: secret-refused"
     mesh.apply(MessageType.PEERING_TERMINATE, TerminateRequest(mesh.row.id))
     assert mesh.outcome() == mesh.outcome(source_peer="acme") == "fails at peering: terminated"

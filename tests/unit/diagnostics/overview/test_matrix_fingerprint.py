@@ -8,8 +8,8 @@ from proconsul.domain.operator.types import RaftServer
 from proconsul.federation.status.reports import (
     DatacenterProbe,
     ProbeReport,
+    ProbeSummary,
     ReplicaProgress,
-    Status,
 )
 
 
@@ -19,7 +19,7 @@ def _fingerprint(
     replica = ReplicaProgress("intentions", running=True, lag_rows=lag_rows)
     probes = () if has_peers is None else (DatacenterProbe(datacenter="dc2", has_peers=has_peers),)
     report = ProbeReport(
-        Status("s1", "dc1", probes),
+        ProbeSummary("s1", "dc1", probes),
         {},
         (replica,),
     )

@@ -18,7 +18,7 @@ def failure(fault: str | None) -> rows.Evaluation:
 def causes(faults: dict[str, str], server: str = "", gateway: str = "") -> dict[str, list[str]]:
     """`faults` are by link. `server` and `gateway` are nodes that fail in the datacenter c."""
     datacenters = [
-        rows.Datacenter(*rows.WORKS, name, Freshness.LIVE, "", None, 0, "", [], [], [])
+        rows.MatrixDatacenter(*rows.WORKS, name, Freshness.LIVE, "", None, 0, "", [], [], [])
         for name in "abc"
     ]
     if server:

@@ -20,7 +20,7 @@ from proconsul.domain.federation import history as h
 from proconsul.domain.log.messages import MessageType
 from proconsul.domain.peering import types as p
 from proconsul.federation.status.history import endpoints, peers, recorder
-from proconsul.peering.tracker import Cause, PeerError, StreamRecord
+from proconsul.peering.tracker import PeerError, StreamFault, StreamRecord
 from proconsul.rpc import methods
 from proconsul.telemetry.metrics import Metrics
 from tests.support.promotion_support import MASTER, federation
@@ -74,8 +74,8 @@ async def test_a_follower_shows_the_life_of_a_peering_as_the_leader_sees_it(tmp_
         await shows_last(follower, "peer", "pending", "token-unused")
         stream.connect()
         await shows_last(follower, "peer", "works", "")
-        stream.fail(PeerError(Cause.CLOSED, "<what the peer says>"))
-        stream.refuse_attempt(PeerError(Cause.SECRET_REFUSED, "<what a stranger says>"))
+        stream.fail(PeerError(StreamFault.CLOSED, "<what the peer says>"))
+        stream.refuse_attempt(PeerError(StreamFault.SECRET_REFUSED, "<what a stranger says>"))
         await shows_last(follower, "peer", "fails", "secret-refused")
         await until(lambda: follower.store.peerings.all().value)
         assert (report := await follower.peering_reporter.report("", EVERYTHING)).peers
