@@ -14,7 +14,6 @@ from proconsul.domain.peering.types import Peering
 from proconsul.migration.findings import Findings
 from proconsul.peering.import_checks import Sender, read_instance
 from proconsul.peering.import_plan import measure
-from proconsul.peering.status.report import FAILS
 from proconsul.peering.status.routes import read_gateway_rules, route_problem
 from proconsul.proto.peer_resources_pb2 import Instance
 from proconsul.settings.services import PeeringSettings
@@ -59,8 +58,8 @@ def _check_routes(findings: Findings, peerings: list[Peering]) -> None:
     gateways = run_to_completion(read_gateway_rules(findings.store))
     for peering in peerings:
         if problem := run_to_completion(route_problem(findings.store, peering, gateways)):
-            messages = findings.obstacles if problem.health == FAILS else findings.warnings
-            messages.append(f"With the peer {peering.name}, {problem.reason}: {problem.remedy}")
+            messages = findings.obstacles if problem.severity.is_fault else findings.warnings
+            messages.append(f"With the peer {peering.name}, {problem.reason}: {problem.advice}")
 
 
 def _refused_imports(catalog: Tables, sender: Sender, bytes_max: int) -> Iterator[str]:

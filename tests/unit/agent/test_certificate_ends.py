@@ -40,7 +40,7 @@ async def test_a_certificate_is_reported_from_its_renewal_to_its_expiry(
     assert await logged(now + HOUR_S) == []
     (line,) = await logged(now + 10 * HOUR_S)  # less than 40 % of its life is left
     assert line.startswith("WARNING certificate ends soon: use=agent TLS subject=CN=first")
-    assert line.endswith("renew it")
+    assert line.endswith("replace cert_file and key_file, then run `proconsul reload`")
     assert await logged(now + 11 * HOUR_S) == [], "once a day"
     assert watch.report()[0].ends_soon
     (line,) = await logged(now + 35 * HOUR_S)

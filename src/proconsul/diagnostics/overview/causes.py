@@ -15,7 +15,7 @@ from msgspec import field
 from proconsul.diagnostics.overview import matrix_rows as rows
 from proconsul.diagnostics.overview.findings import Freshness, Problem, State, worst
 from proconsul.domain.base import ReportRecord
-from proconsul.domain.diagnosis.causes import routes
+from proconsul.domain.diagnosis.causes import replication, routes
 from proconsul.domain.diagnosis.findings import Component, Finding
 from proconsul.domain.diagnosis.ordering import RankedFinding, root_causes_first
 from proconsul.federation.status import blame
@@ -83,7 +83,7 @@ def root_causes(
     ranked = root_causes_first(reported)
     faults = _name_faults(ranked, reported)
     symptoms += (_of_finding(row, faults[row.finding], reported[row.finding]) for row in ranked)
-    declared = [(faults[row.finding], faults[row.root]) for row in ranked if row.root]
+    declared = _declared_consequences(ranked, faults)
     parents: dict[str, str] = {}
 
     def root(fault: str) -> str:
@@ -116,6 +116,18 @@ def _name_faults(
             fault = f"{HEALTH}/{code}" + (f" ({counts[code]})" if counts[code] > 1 else "")
         faults[finding] = fault
     return faults
+
+
+def _declared_consequences(
+    ranked: Sequence[RankedFinding], faults: Mapping[Finding, str]
+) -> Iterator[tuple[str, str]]:
+    """Yields pairs of a fault and the fault from which it follows according to the catalog."""
+    for finding, root in ranked:
+        if root:
+            yield faults[finding], faults[root]
+        # The matrix has its own rows for replication, which a health check may explain.
+        if not finding.fault and finding.cause in replication.FAILS.follows_from:
+            yield f"{Component.REPLICATION}/{finding.datacenter}", faults[finding]
 
 
 def _of_finding(ranked: RankedFinding, fault: str, probe: Probe) -> _Symptom:

@@ -31,7 +31,9 @@ def root_causes_first(findings: Iterable[Finding]) -> list[RankedFinding]:
     # A cause has more ancestors than any of its ancestors, so this order is topological.
     for finding in sorted(distinct, key=lambda row: (len(ancestry[row.cause]), row.severity.rank)):
         causes = (cause for cause in by_cause if cause in ancestry[finding.cause])
-        origins = (row for cause in causes for row in by_cause[cause] if _explains(row, finding))
+        # Of several origins with one cause, the last is chosen, so that the finding follows them all.
+        candidates = (row for cause in causes for row in reversed(by_cause[cause]))
+        origins = (row for row in candidates if _explains(row, finding))
         symptoms = by_fault.setdefault(finding.fault, []) if finding.fault else []
         twins = (row for row in symptoms if _may_be_equal(row.node, finding.node))
         parent = next(chain(origins, twins), None)

@@ -29,7 +29,7 @@ async def test_three_healthy_servers_need_no_advice() -> None:
 async def test_a_dead_server_is_named() -> None:
     servers = Servers("dc1")
     servers.errors["s3"] = ConnectionRefusedError("refused")
-    assert await advice(servers) == ("degraded", ["no-tolerance", "server-down s3"])
+    assert await advice(servers) == ("degraded", ["server-down s3", "no-tolerance"])
 
 
 @pytest.mark.virtual_time
@@ -43,7 +43,7 @@ async def test_a_server_that_has_never_seen_a_leader_still_names_its_peers() -> 
         "s3",
     ):
         servers.errors[failing] = NoLeaderError()
-    assert await advice(servers) == ("fails", ["no-leader", "server-down s2", "server-down s3"])
+    assert await advice(servers) == ("fails", ["server-down s2", "server-down s3", "no-leader"])
 
 
 @pytest.mark.parametrize(("free_mib", "state"), [(900, "degraded"), (100, "fails")])

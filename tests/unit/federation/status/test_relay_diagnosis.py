@@ -68,11 +68,11 @@ def test_a_silent_spoke_is_never_blamed_on_its_missing_link(
     banners: dict[str, str], cause: str, fault: str, openings: list[str]
 ) -> None:
     failure = diagnosis(b=SILENT, **banners).outage("b")
-    assert (failure.cause.value, failure.fault) == (cause, fault)
+    assert (failure.cause.id, failure.fault) == (cause, fault)
     steps = (step for step in failure.remedy if step.action == "allow-tcp")
     assert [f"{step.argv[0]} to {step.datacenter}" for step in steps] == openings
 
 
 def test_servers_with_different_relays_are_a_finding() -> None:
     (found,) = differences(Beliefs("a", "s1", "r1", relays=("r1",)), Beliefs("b", "s1", "r1"))
-    assert found.cause == "relays-differ"
+    assert found.cause.id == "relays-differ"

@@ -5,7 +5,7 @@ The leader of each secondary datacenter copies data from the primary.
 
 from __future__ import annotations
 
-from proconsul.domain.diagnosis.causes import routes
+from proconsul.domain.diagnosis.causes import routes, storage
 from proconsul.domain.diagnosis.findings import (
     DATACENTER,
     Cause,
@@ -28,7 +28,7 @@ FAILS = Cause(
     investigate(
         "check that the primary is reachable and has a leader, and read the log of this leader"
     ),
-    follows_from=(*routes.CUTS, routes.ACL),
+    follows_from=(*routes.CUTS, routes.ACL, storage.STALLED),
 )
 FOREIGN_PRIMARY = Cause(
     "foreign-primary",

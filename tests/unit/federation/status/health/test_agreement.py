@@ -32,4 +32,4 @@ def test_only_differences_that_do_harm_are_reported(
     changes: dict[str, Any], causes: list[str]
 ) -> None:
     theirs = replace(OURS, datacenter="dc2", node="t1", **changes)
-    assert [found.cause for found in differences(OURS, theirs)] == causes
+    assert [found.cause.id for found in differences(OURS, theirs)] == causes

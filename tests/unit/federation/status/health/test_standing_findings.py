@@ -33,7 +33,7 @@ def test_only_a_log_of_another_history_is_reported(
     lineage: Lineage | None, index: int, causes: list[str]
 ) -> None:
     found = findings(ServerReport(name="s2", lineage=lineage, last_index=index))
-    assert [row.cause for row in found] == causes
+    assert [row.cause.id for row in found] == causes
     assert all("s2 has cluster" in row.reason for row in found)
 
 
@@ -41,4 +41,4 @@ def test_only_a_log_of_another_history_is_reported(
 def test_giving_up_is_offered_only_without_a_leader(leader: str) -> None:
     other = ServerReport(name="s2", address="s2:8300", leader=leader)
     (found,) = findings(other, Waiting(("s3",), "s2"))
-    assert ("raft recover" in found.remedy) == (not leader)
+    assert ("raft recover" in found.advice) == (not leader)
