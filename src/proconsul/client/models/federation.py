@@ -67,7 +67,7 @@ class CallsReport(Model):
     """An object of `federation.calls`."""
 
     calls: list[models.ListedCall] = json_field("Calls")
-    gaps: list[models.Gap] = json_field("Gaps")
+    gaps: list[models.DatacenterFinding] = json_field("Gaps")
 
 
 class CertificateRow(Model):
@@ -84,8 +84,8 @@ class CertificatesReport(Model):
     """An object of `federation.certificates`."""
 
     certificates: list[models.Expiring] = json_field("Certificates")
-    rotation: list[models.Rotation] = json_field("Rotation")
-    gaps: list[models.Gap] = json_field("Gaps")
+    rotation: list[models.RootRotation] = json_field("Rotation")
+    gaps: list[models.DatacenterFinding] = json_field("Gaps")
 
 
 class ChangedLink(Model):
@@ -119,15 +119,6 @@ class ChangedService(Model):
     after: int = json_field("After")
     fails_over_to: list[models.Place] = json_field("FailsOverTo")
     remains_in: list[str] = json_field("RemainsIn")
-
-
-class Consequence(Model):
-    """An object of `federation.what_if`."""
-
-    datacenter: str = json_field("Datacenter")
-    cause: str = json_field("Cause")
-    reason: str = json_field("Reason")
-    remedy: str = json_field("Remedy")
 
 
 class Contact(Model):
@@ -173,23 +164,13 @@ class CutService(Model):
     remains_in: list[str] = json_field("RemainsIn")
 
 
-class Datacenter(Model):
-    """An object of `federation.matrix`."""
+class DatacenterFinding(Model):
+    """An object of `federation.plan_removal` and other operations."""
 
-    state: str = json_field("State")
-    problem: models.Problem | None = json_field("Problem")
-    name: str = json_field("Name")
-    view: str = json_field("View")
-    seen_from: str = json_field("SeenFrom")
-    seen_at: str | None = json_field("SeenAt")
-    age_seconds: int | None = json_field("AgeSeconds")
-    leader: str = json_field("Leader")
-    servers: list[models.MatrixServer] = json_field("Servers")
-    gateways: list[models.MatrixGateway] = json_field("Gateways")
-    replication: list[models.MatrixReplication] = json_field("Replication")
-    last_seen: str | None = json_field("LastSeen")
-    last_seen_seconds: int | None = json_field("LastSeenSeconds")
-    has_peers: bool = json_field("HasPeers")
+    datacenter: str = json_field("Datacenter")
+    cause: str = json_field("Cause")
+    reason: str = json_field("Reason")
+    remedy: str = json_field("Remedy")
 
 
 class DatacenterRow(Model):
@@ -328,15 +309,6 @@ class FollowPrimaryResult(Model):
     changed: bool = json_field("Changed")
 
 
-class Gap(Model):
-    """An object of `federation.plan_removal` and other operations."""
-
-    datacenter: str = json_field("Datacenter")
-    cause: str = json_field("Cause")
-    reason: str = json_field("Reason")
-    remedy: str = json_field("Remedy")
-
-
 class GatewayRow(Model):
     """An object of `federation.status`."""
 
@@ -400,7 +372,7 @@ class Impact(Model):
 
     services: list[models.CutService] = json_field("Services")
     calls: list[models.CutCall] = json_field("Calls")
-    gaps: list[models.Gap] = json_field("Gaps")
+    gaps: list[models.DatacenterFinding] = json_field("Gaps")
 
 
 class InvitationOptions(Model):
@@ -467,6 +439,25 @@ class ListedCall(Model):
     targets: list[models.CallTarget] = json_field("Targets")
 
 
+class MatrixDatacenter(Model):
+    """An object of `federation.matrix`."""
+
+    state: str = json_field("State")
+    problem: models.Problem | None = json_field("Problem")
+    name: str = json_field("Name")
+    view: str = json_field("View")
+    seen_from: str = json_field("SeenFrom")
+    seen_at: str | None = json_field("SeenAt")
+    age_seconds: int | None = json_field("AgeSeconds")
+    leader: str = json_field("Leader")
+    servers: list[models.MatrixServer] = json_field("Servers")
+    gateways: list[models.MatrixGateway] = json_field("Gateways")
+    replication: list[models.MatrixReplication] = json_field("Replication")
+    last_seen: str | None = json_field("LastSeen")
+    last_seen_seconds: int | None = json_field("LastSeenSeconds")
+    has_peers: bool = json_field("HasPeers")
+
+
 class MatrixGateway(Model):
     """An object of `federation.matrix`."""
 
@@ -497,7 +488,7 @@ class MatrixReport(Model):
     primary_datacenter: str = json_field("PrimaryDatacenter")
     state: str = json_field("State")
     omitted: int = json_field("Omitted")
-    datacenters: list[models.Datacenter] = json_field("Datacenters")
+    datacenters: list[models.MatrixDatacenter] = json_field("Datacenters")
     links: list[models.Link] = json_field("Links")
     causes: list[models.RootCause] = json_field("Causes")
     relays: list[str] = json_field("Relays")
@@ -613,10 +604,10 @@ class Prediction(Model):
 
     verdict: str = json_field("Verdict")
     quorums: list[models.Quorum] = json_field("Quorums")
-    consequences: list[models.Consequence] = json_field("Consequences")
+    consequences: list[models.DatacenterFinding] = json_field("Consequences")
     services: list[models.ChangedService] = json_field("Services")
     routes: list[models.ChangedRoute] = json_field("Routes")
-    gaps: list[models.Gap] = json_field("Gaps")
+    gaps: list[models.DatacenterFinding] = json_field("Gaps")
     links: list[models.ChangedLink] = json_field("Links")
 
 
@@ -757,7 +748,7 @@ class RemovalReport(Model):
     exposures: list[models.Exposure] = json_field("Exposures")
     cut_off: list[str] = json_field("CutOff")
     references: list[models.Reference] = json_field("References")
-    gaps: list[models.Gap] = json_field("Gaps")
+    gaps: list[models.DatacenterFinding] = json_field("Gaps")
 
 
 class ReplicationProblem(Model):
@@ -795,7 +786,7 @@ class RootCause(Model):
     links: list[str] = json_field("Links")
 
 
-class Rotation(Model):
+class RootRotation(Model):
     """An object of `federation.certificates`."""
 
     datacenter: str = json_field("Datacenter")

@@ -159,7 +159,7 @@ def _of_whole(datacenter: rows.MatrixDatacenter) -> Iterator[_Symptom]:
     problem = datacenter.problem
     for kind in datacenter.replication if view is Freshness.LIVE else ():
         if kind.problem:
-            part = Component.REPLICATION if kind.state is State.FAILS else Component.DATACENTER
+            part: str = Component.REPLICATION if kind.state is State.FAILS else Component.DATACENTER
             fault = kind.problem.fault or f"{part}/{name}"
             label = f"Replication in {name}"
             yield _Symptom(fault, Component.REPLICATION, label, kind.state, kind.problem)

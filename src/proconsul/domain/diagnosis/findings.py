@@ -11,6 +11,7 @@ from enum import StrEnum
 
 from msgspec import Struct
 from msgspec.structs import replace
+from typing_extensions import override
 
 from proconsul.domain.federation.remedies import Remedy, Step, remedy_text
 
@@ -91,6 +92,7 @@ class Cause(Struct, frozen=True, eq=False):
         """The value of the field `Cause` in reports."""
         return self.reported_as or self.id
 
+    @override
     def __repr__(self) -> str:
         return f"Cause({self.id!r})"
 
