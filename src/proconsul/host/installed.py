@@ -12,8 +12,8 @@ from proconsul.client.settings import read_settings
 from proconsul.config.load import load_config
 from proconsul.host import sockets, texts
 from proconsul.host import system as host
-from proconsul.host.setup.spec import config_directory
 from proconsul.host.stamp import Stamp
+from proconsul.host.texts import config_directory
 from proconsul.settings.agent import AgentConfig
 from proconsul.util.command_errors import CommandError
 from proconsul.util.defaults import MANAGEMENT_TOKEN_FILE

@@ -16,7 +16,6 @@ from proconsul.host import system as host
 from proconsul.host import texts
 from proconsul.mesh.envoy_process import admin
 from proconsul.mesh.envoy_process.bootstrap import AGENT_CLUSTER
-from proconsul.runtime import atomic_file
 from proconsul.settings.agent import AgentConfig
 from proconsul.settings.network import ListenAddress
 from proconsul.util import socket_paths
@@ -46,16 +45,6 @@ def _create_directory(path: Path, user: str, mode: int) -> None:
     path.mkdir(mode=0o700, exist_ok=True)
     shutil.chown(path, user, texts.ENVOY_GROUP)
     path.chmod(mode)
-
-
-def write_setting(config: Path, directory: Path | None) -> bool:
-    """Writes `sockets.hcl` into `config`. Returns True if that has changed it."""
-    path = config / texts.SOCKETS_FILE
-    text = texts.sockets_config(agent_directory(directory))
-    if host.read(path) == text:
-        return False
-    atomic_file.write(path, text, 0o600 if directory else 0o640)
-    return True
 
 
 def http_url(config: AgentConfig) -> str:

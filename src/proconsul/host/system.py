@@ -32,6 +32,9 @@ from proconsul.util.defaults import BACKUP_DIRECTORY, MANAGEMENT_TOKEN_FILE
 
 UNIT_DIRECTORY = Path("/etc/systemd/system")
 PACKAGED_UNIT_DIRECTORY = Path("/usr/lib/systemd/system")
+IN_HOME_DIRECTORY = (
+    "is in a home directory, where the service cannot read it. Install it below /opt"
+)
 
 
 def default_name() -> str:
@@ -90,11 +93,9 @@ def program() -> str:
     return os.path.abspath(shutil.which("proconsul") or Path(sys.executable).with_name("proconsul"))
 
 
-def program_problem(path: str) -> str:
-    """Returns why the units could not run this program, or ""."""
-    if os.path.realpath(path).startswith(("/home/", "/root/")):
-        return f"{path} is in a home directory, where the service cannot read it. Install it below /opt"
-    return ""
+def is_in_home_directory(path: str) -> bool:
+    """Returns True if the sandbox of the units hides this file."""
+    return os.path.realpath(path).startswith(("/home/", "/root/"))
 
 
 def runs_systemd() -> bool:
@@ -112,8 +113,8 @@ def check_system(*, needs_systemd: bool) -> None:
             "systemd does not run on this machine: add -no-start or -dir DIRECTORY, and run the"
             " commands that are printed"
         )
-    if problem := program_problem(program()):
-        raise CommandError(f"{problem}, or use -dir")
+    if is_in_home_directory(program()):
+        raise CommandError(f"{program()} {IN_HOME_DIRECTORY}, or use -dir")
 
 
 def check_port(address: Address) -> None:

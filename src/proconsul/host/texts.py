@@ -21,6 +21,9 @@ AGENT_FILE = "agent.hcl"
 SECRETS_FILE = "secrets.hcl"
 FIRST_START_FILE = "first-start.hcl"
 GATEWAY_TOKEN_FILE = "tokens/gateway"
+RECOVERY_TOKEN_FILE = "tokens/recovery"
+PENDING_KEY_FILE = "join-key.pem"
+"""It exists while a join is unfinished. The same key costs no second use of the invitation."""
 AGENT_UNIT = "proconsul"
 GATEWAY_UNIT = "proconsul-gateway"
 SIDECAR_UNIT = "proconsul-sidecar@"
@@ -111,6 +114,11 @@ class Datacenter:
     domain: str = defaults.DOMAIN
     has_own_ca: bool = False
     """True if the operator supplies the certificates."""
+
+
+def config_directory(directory: Path | None) -> Path:
+    """Returns the directory of the configuration, for `-dir` or for the system."""
+    return directory / "config" if directory else CONFIG_DIRECTORY
 
 
 def agent_config(machine: Machine, datacenter: Datacenter, data: Path = DATA_DIRECTORY) -> str:

@@ -1,15 +1,10 @@
-"""Installs and removes systemd units. Each function may raise `CommandError` and `OSError`."""
+"""Starts, stops and queries systemd units. Each function may raise `CommandError` and `OSError`."""
 
 from __future__ import annotations
 
-from contextlib import suppress
 from pathlib import Path
 
-from proconsul.cli.command import out
 from proconsul.host import system as host
-from proconsul.host import texts
-from proconsul.runtime import atomic_file
-from proconsul.util.command_errors import CommandError
 
 
 def drop_in(unit: str) -> Path:
@@ -17,42 +12,11 @@ def drop_in(unit: str) -> Path:
     return host.UNIT_DIRECTORY / f"{unit}.service.d" / "10-setup.conf"
 
 
-def install(unit: str, settings: str = "") -> None:
-    """Writes a unit unless a package has it, and its drop-in. It stops a unit whose drop-in changes."""
-    if not host.UNIT_DIRECTORY.is_dir():
-        return
-    name = "".join(unit.partition("@")[:2])
-    text = texts.units(host.program())[name]
-    own = host.UNIT_DIRECTORY / f"{name}.service"
-    if own.is_symlink():
-        raise CommandError(
-            f"The unit {name} is masked or linked: remove {own}, and repeat the command"
-        )
-    if own.exists() and host.read(own) != text:
-        saved = own.rename(own.with_suffix(".service.previous"))
-        out(
-            f"==> Replaced the unit {name}. If you had edited it, see {saved}, and use `systemctl edit`"
-        )
-    if host.read(host.PACKAGED_UNIT_DIRECTORY / own.name) == text:
-        own.unlink(missing_ok=True)  # It would hide the changes of later packages.
-    else:
-        atomic_file.write(own, text, 0o644)
-    if settings and host.read(drop_in(unit)) != settings:
-        stop(unit)
-        atomic_file.write(drop_in(unit), settings, 0o644)
-
-
-def remove(unit: str) -> None:
-    """Stops and disables a unit that has our drop-in, and deletes that. An operator's drop-ins stay."""
-    if not drop_in(unit).exists():
-        return
-    if host.runs_systemd():
-        host.run("systemctl", "disable", "--now", unit)
-        if state(unit) == "failed":
-            host.run("systemctl", "reset-failed", unit)
-    drop_in(unit).unlink()
-    with suppress(OSError):
-        drop_in(unit).parent.rmdir()
+def disable(unit: str) -> None:
+    """Stops and disables a unit, and makes systemd forget its failure."""
+    host.run("systemctl", "disable", "--now", unit)
+    if state(unit) == "failed":
+        host.run("systemctl", "reset-failed", unit)
 
 
 def start(*units: str) -> None:

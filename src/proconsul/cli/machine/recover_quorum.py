@@ -23,7 +23,7 @@ from proconsul.host import system as host
 from proconsul.host import texts
 from proconsul.host.installed import Installed
 from proconsul.host.privileges import as_owner_of_raft
-from proconsul.host.setup.spec import config_directory
+from proconsul.host.texts import config_directory
 from proconsul.raft.recovery import last_members
 from proconsul.raft.snapshots import FileSnapshotStore
 from proconsul.raft.store import LOCK_FILE, LmdbStore

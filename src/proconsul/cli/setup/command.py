@@ -1,10 +1,10 @@
-"""The flags of `setup`, and the choice between its two ways."""
+"""The flags of `setup`, and the choice between its three modes."""
 
 from __future__ import annotations
 
 import re
 
-from proconsul.cli.command import command
+from proconsul.cli.command import command, err, out
 from proconsul.config.goflags import Parsed, bool_flag, duration_flag, string_flag, strings_flag
 from proconsul.domain.enrolment.invitations import LINE_PREFIX
 from proconsul.util.command_errors import CommandError, os_reason
@@ -66,6 +66,11 @@ _FOR_OTHER_MACHINES = {"server", "client", "output"}
         "Only correct the users, permissions and sockets that an earlier version has set up. This may"
         " restart the agent and the gateway.",
     ),
+    bool_flag(
+        "dry-run",
+        "Print the steps that the command would take, and change nothing. It contacts no other agent, and"
+        " does not use the invitation.",
+    ),
     bool_flag("no-start", "Print the commands to run, and start no unit."),
     duration_flag("wait", "How long to wait until the machine works. 0 does not wait.", 120.0),
     string_flag("datacenter", "Name of the datacenter. An invitation brings its own.", "dc1"),
@@ -99,6 +104,8 @@ def run(parsed: Parsed) -> None:
     $ proconsul setup -wan-address 192.0.2.6
     $ proconsul setup -role server -role gateway
 
+    To see the steps of any of these commands without taking them, add -dry-run.
+
     On one server of a datacenter whose servers have all lost their state:
 
     $ proconsul setup -from-snapshot backup.snap
@@ -114,16 +121,19 @@ def run(parsed: Parsed) -> None:
     $ proconsul setup -server s1=10.0.0.1 -server s2=10.0.0.2 -server s3=10.0.0.3 \
         -client web1=10.0.0.11
     """
-    from proconsul.host.setup import own_ca, this_machine, upgrade
+    from proconsul.cli.setup import own_ca, this_machine
+    from proconsul.host.changes.executor import Executor
+    from proconsul.host.setup.upgrade import upgrade
 
     _check_flags(parsed)
+    executor = Executor(report=out, warn=err, is_dry_run=parsed["dry-run"])
     try:
         if parsed["upgrade"]:
-            upgrade.upgrade()
+            upgrade(executor)
         elif _FOR_OTHER_MACHINES & parsed.given.keys():
-            own_ca.write_files(parsed)
+            own_ca.run(parsed, executor)
         else:
-            this_machine.set_up(parsed)
+            this_machine.run(parsed, executor)
     except ProconsulError as error:
         raise CommandError(str(error)) from None
     except OSError as error:
@@ -133,7 +143,7 @@ def run(parsed: Parsed) -> None:
 
 
 def _check_flags(parsed: Parsed) -> None:
-    given = parsed.given
+    given = {name: value for name, value in parsed.given.items() if name != "dry-run"}
     # Errors quote values, which must not reveal a misplaced invitation or the second half of one.
     others = [parsed.args, *(value for name, value in given.items() if name != "join")]
     if LINE_PREFIX in str(others) or (parsed.args and "join" in given):
@@ -141,7 +151,7 @@ def _check_flags(parsed: Parsed) -> None:
     if parsed.args:
         raise CommandError(f"Unexpected arguments: {' '.join(parsed.args)}")
     if parsed["upgrade"] and len(given) > 1:
-        raise CommandError("-upgrade takes no other options: leave them out")
+        raise CommandError("-upgrade takes no other options than -dry-run: leave them out")
     # An unset shell variable must not turn a join into a new federation.
     if empty := [name for name, value in given.items() if value == ""]:
         raise CommandError(f"-{empty[0]} is empty: give it a value")

@@ -21,8 +21,8 @@ from proconsul.domain.enrolment.token_claims import (
 from proconsul.domain.error_decoder import ClaimSignatureError
 from proconsul.domain.federation.token_ledger import token_hash
 from proconsul.host import system as host
+from proconsul.host.credentials import new_token, read_identity
 from proconsul.host.installed import Installed
-from proconsul.host.setup.credentials import new_token, read_identity
 from proconsul.pki.token_claims import sign_claim
 from proconsul.util.command_errors import CommandError
 

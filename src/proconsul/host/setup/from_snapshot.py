@@ -11,11 +11,10 @@ import time
 from base64 import b64encode
 from collections.abc import Sequence
 from dataclasses import replace
+from functools import partial
 from pathlib import Path
+from typing import BinaryIO
 
-from proconsul.cli.command import out
-from proconsul.cli.snapshot.sources import open_snapshot
-from proconsul.config.goflags import Parsed
 from proconsul.config.merge import merge
 from proconsul.config.node_id import resolve_node_id
 from proconsul.config.sources import read_paths
@@ -26,25 +25,24 @@ from proconsul.domain.federation.generations import latest_lineage
 from proconsul.domain.federation.membership import Membership
 from proconsul.domain.federation.promotion import RolesResponse
 from proconsul.domain.federation.recovery import GOSSIP_KEYS, RECOVERY, GossipKeys, Recovery
-from proconsul.domain.operator.lineage import Lineage
 from proconsul.enrolment.token_recovery import token_file
 from proconsul.enrolment.validation import is_gossip_key
 from proconsul.federation.membership import restore
 from proconsul.federation.membership.protocol import Hello
 from proconsul.gossip import keyring_file
 from proconsul.host import system as host
-from proconsul.host.setup import credentials, server_identity
-from proconsul.host.setup.credentials import Credentials, new_token
+from proconsul.host.credentials import Credentials, new_token
+from proconsul.host.progress import Progress
+from proconsul.host.setup import enrolment, server_identity
 from proconsul.host.setup.saved_state import SavedState
 from proconsul.host.setup.server_identity import ServerIdentity
 from proconsul.host.setup.spec import MachineSpec
-from proconsul.host.setup.survivors import Route, Search, Survivor, credible
+from proconsul.host.setup.survivors import Route, Search, Survivor, trusted_survivors
 from proconsul.host.texts import GATEWAY_TOKEN_FILE, SECRETS_FILE, Datacenter
 from proconsul.mesh.ca.restore import recorded_commands
 from proconsul.pki.gossip_keys import new_gossip_key
 from proconsul.server.replication.fingerprint import federation_fingerprint
 from proconsul.settings.agent import AgentConfig
-from proconsul.util import defaults
 from proconsul.util.address import Address, host_port
 from proconsul.util.command_errors import CommandError
 from proconsul.wire.raft import RaftPeer, Suffrage
@@ -53,29 +51,35 @@ from proconsul.wire.raft import RaftPeer, Suffrage
 class Rebuild:
     """Rebuilds one server. Its methods raise `CommandError`, `ProconsulError` and `OSError`."""
 
-    def __init__(self, spec: MachineSpec, parsed: Parsed, config: AgentConfig) -> None:
+    def __init__(
+        self,
+        spec: MachineSpec,
+        archive: BinaryIO,
+        *,
+        config: AgentConfig,
+        keeps_key: bool,
+        report: Progress,
+    ) -> None:
         """Reads the snapshot. `config` is the server's future configuration."""
         self._spec = spec
         self._config = config
-        self._force = parsed["force"]
+        self._has_key = keeps_key
+        self._report = report
         self._domain = spec.invitation.domain if spec.invitation else config.domain.rstrip(".")
-        with open_snapshot(parsed, spec.snapshot) as file:
-            self._saved = SavedState(file)
+        self._saved = SavedState(archive)
         if (owner := self._saved.datacenter()) not in ("", spec.datacenter):
             remedy = (
                 f"use an invitation to {owner}" if spec.invitation else f"add -datacenter {owner}"
             )
             raise CommandError(f"The snapshot is of {owner}: {remedy}")
-        self._has_key = not spec.invitation and (spec.data / defaults.AGENT_CERT_FILE).exists()
-        self._parent = Lineage()
 
     def prepare(self) -> Credentials:
         """Finds the server's identity, asks the survivors, and merges all into the state in memory."""
         spec = self._spec
         saved = self._saved
         line = self._spec.invitation
-        enrolled = credentials.redeem(spec, line, self._config.ports.serf_lan) if line else None
-        identity = self._identity(enrolled)
+        enrolled = enrolment.redeem(spec, line, self._config.ports.serf_lan) if line else None
+        identity = self.identity(enrolled)
         survivors = self._ask_survivors(identity)
         identity = identity.knowing(*(row.record for row in survivors if row.record))
         heard = {row.route.datacenter for row in survivors if row.record}
@@ -85,7 +89,7 @@ class Rebuild:
             if not (enrolled or self._has_key):
                 # The survivors have listed a key that is now discarded.
                 routes = [row.route for row in survivors]
-                asyncio.run(self._search(identity).ask(routes, identity.ended()))
+                asyncio.run(self._search(identity).ask(routes, identity.withdrawal()))
             raise
         identity = identity.without_predecessors()
         record = identity.record
@@ -93,14 +97,12 @@ class Rebuild:
         # An invitation brings the primary's copy.
         awaited = set() if enrolled else saved.datacenters(record) - heard - {spec.datacenter}
         self._amend(record, keys, sorted(awaited))
-        self._parent = latest_lineage(record, spec.datacenter)
         return self._credentials(identity, keys, enrolled)
 
-    def write_state(self) -> None:
-        """Writes Raft's directory. Call it last, since a server with state is not set up again."""
+    def _write_state(self, record: Membership) -> None:
         address = host_port(self._config.addresses.rpc_advertise)
         server = RaftPeer(Suffrage.VOTER, resolve_node_id(self._config), address)
-        self._saved.install(self._spec.data, server, self._parent)
+        self._saved.install(self._spec.data, server, latest_lineage(record, self._spec.datacenter))
 
     def _credentials(
         self, identity: ServerIdentity, keys: GossipKeys, enrolled: Credentials | None
@@ -118,16 +120,19 @@ class Rebuild:
         if enrolled:
             datacenter = replace(enrolled.datacenter, retry_join=(), bootstrap_expect=0)
         return Credentials(
-            datacenter,
+            datacenter=datacenter,
             is_first_server=False,
             gossip_keys=keys.keys,
             tokens=enrolled.tokens if enrolled else self._tokens(),
             write_certificate=identity.write,
-            management_token=saved.management_token() if name == primary or self._force else "",
-            is_new_machine=not self._has_key,
+            management_token=saved.management_token()
+            if name == primary or self._spec.is_forced
+            else "",
+            write_state=partial(self._write_state, identity.record),
         )
 
-    def _identity(self, enrolled: Credentials | None) -> ServerIdentity:
+    def identity(self, enrolled: Credentials | None) -> ServerIdentity:
+        """Returns the key and the certificate of the server. It contacts nobody, and changes nothing."""
         spec = self._spec
         saved = self._saved
         if enrolled:
@@ -169,8 +174,8 @@ class Rebuild:
         reached = {spec.datacenter, *(row.route.datacenter for row in found)}
         for route, reason in sorted(search.failures.items()):
             if route.datacenter not in reached:
-                out(f"==> Did not reach {route.describe()}: {reason}")
-        return credible(found, record)
+                self._report(f"==> Did not reach {route.describe()}: {reason}")
+        return trusted_survivors(found, record)
 
     def _routes(self, record: Membership) -> set[Route]:
         """A gateway that has kept running still routes, although its datacenter has no servers."""
@@ -205,7 +210,7 @@ class Rebuild:
                     " snapshot, then use `proconsul snapshot restore`"
                 )
         accepting = {row.route.datacenter for row in survivors if row.record}
-        if is_enrolled or self._force or primary in accepting - {name}:
+        if is_enrolled or self._spec.is_forced or primary in accepting - {name}:
             return
         # One refusal outweighs the others, since a removed datacenter still accepts an old snapshot.
         ignored = {name, *accepting, *identity.record.roles.removed}
@@ -263,7 +268,7 @@ class Rebuild:
         if keys := tuple(enrolled.gossip_keys) if enrolled else self._own_gossip_keys():
             return GossipKeys(keys, stored.since_ns)
         if not stored.keys:
-            out(
+            self._report(
                 "==> The snapshot has no gossip key, so there is a new one. If this server has a new address,"
                 " put that into retry_join of the surviving agents, and restart them"
             )
@@ -305,4 +310,6 @@ class Rebuild:
         saved.apply(restore.merging_commands(record, ca, fingerprint, saved.store))
         saved.apply(restore.metadata_commands(rows, saved.store))
         if awaited:
-            out(f"==> The server will wait briefly for {', '.join(awaited)}: start a gateway now")
+            self._report(
+                f"==> The server will wait briefly for {', '.join(awaited)}: start a gateway now"
+            )

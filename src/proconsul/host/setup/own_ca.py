@@ -6,187 +6,193 @@ machine. It starts nothing and needs no agent.
 
 from __future__ import annotations
 
-import ipaddress
-import re
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from dataclasses import dataclass
 from pathlib import Path
 
-from proconsul.cli.command import err, out
-from proconsul.config.goflags import Parsed
 from proconsul.host import system as host
 from proconsul.host import texts
-from proconsul.host.setup.credentials import new_token
+from proconsul.host.changes.actions import Announce, CheckPrivate, CreateDirectory, DeleteFile
+from proconsul.host.changes.executor import Action, Executor
+from proconsul.host.credentials import new_token
+from proconsul.host.setup.own_ca_actions import (
+    CreateAuthority,
+    CreateCertificate,
+    CreateSecret,
+    PairPaths,
+    RenderFile,
+)
 from proconsul.host.texts import Datacenter, Machine
-from proconsul.pki import certs
 from proconsul.pki.gossip_keys import new_gossip_key
 from proconsul.util.command_errors import CommandError
 
-_LABEL = re.compile(r"[A-Za-z0-9]([A-Za-z0-9-]{0,61}[A-Za-z0-9])?")
-_THIS_MACHINE = "{{ GetPrivateIP }}"
+_GOSSIP_KEY_FILE = "gossip.key"
 
 
-class _Files:
-    """Writes missing files, and prints what it did with each."""
+@dataclass(frozen=True, slots=True)
+class OwnCaSpec:
+    """The machines whose files are wanted in `directory`."""
 
-    def __init__(self, *, replace: bool) -> None:
-        self._replace = replace
+    datacenter: str
+    machines: Sequence[Machine]
+    directory: Path
+    replaces_edits: bool = False
 
-    def secret(self, path: Path, make: Callable[[], str]) -> str:
-        """Returns the content of a file, which is created if it is missing but never replaced."""
-        if path.exists():
-            if text := path.read_text(encoding="utf-8").strip():
-                return text
-            raise CommandError(f"{path} is empty: restore it, or delete it to get a new one")
-        text = make()
-        self._write(path, text + "\n", secret=True)
-        return text
+    @property
+    def ca(self) -> PairPaths:
+        return PairPaths.named(self.directory / "ca")
 
-    def text(self, path: Path, text: str, *, secret: bool = False) -> None:
-        """Writes a file that depends on the options. If it has changed, only -force replaces it."""
-        if not path.exists():
-            self._write(path, text, secret=secret)
-        elif path.read_text(encoding="utf-8") == text:
-            return
-        elif self._replace:
-            path.unlink()
-            self._write(path, text, secret=secret)
-        else:
-            out(f"==> Kept {path}, which differs from what these options give (see -force)")
-
-    def pair(self, certificate: Path, key: Path, make: Callable[[], tuple[bytes, bytes]]) -> None:
-        """Writes a certificate and its key if they are missing. They are never replaced."""
-        if certificate.exists() and key.exists():
-            return
-        for path, other in ((certificate, key), (key, certificate)):
-            if path.exists():
-                raise CommandError(
-                    f"{path} exists without {other}: restore the missing file, or delete both"
-                )
-        made = make()
-        self._write(key, made[1].decode(), secret=True)
-        self._write(certificate, made[0].decode(), secret=False)
-
-    @staticmethod
-    def _write(path: Path, text: str, *, secret: bool) -> None:
-        certs.write_new(path, text.encode(), secret=secret)
-        out(f"==> Saved {path}")
+    def pair_of(self, machine: Machine) -> PairPaths:
+        kind = "server" if machine.is_server else "client"
+        return PairPaths.named(self.directory / machine.name / "tls" / kind)
 
 
-def write_files(parsed: Parsed) -> None:
-    """Writes the files. Raises `CommandError`, `OSError`."""
-    datacenter = parsed["datacenter"]
-    machines = _machines(parsed["server"], parsed["client"])
-    directory = Path(parsed["output"] or datacenter)
-    files = _Files(replace=parsed["force"])
+@dataclass(frozen=True, slots=True, repr=False)
+class OutputState:
+    """What an earlier run has left in the directory."""
+
+    paths: frozenset[Path]
+    contents: Mapping[Path, str]
+    """The files on which others depend, and those that depend on the options."""
+    program: str
+
+
+def write_files(desired: OwnCaSpec, executor: Executor) -> None:
+    """Writes the missing files. Raises `CommandError`, `OSError`."""
+    installed = _observe(desired)
+    if host.is_in_home_directory(installed.program):
+        executor.warn(
+            f"==> {installed.program} {host.IN_HOME_DIRECTORY}, or correct ExecStart in proconsul.service."
+        )
+    executor.run(plan_files(installed, desired))
+
+
+def _observe(desired: OwnCaSpec) -> OutputState:
+    directory = desired.directory
+    if directory.exists():
+        host.check_private(directory)
     program = host.program()
-    if problem := host.program_problem(program):
-        err(f"==> {problem}, or correct ExecStart in proconsul.service.")
-    directory.mkdir(mode=0o700, parents=True, exist_ok=True)
-    host.check_private(directory)
-    _write_authority(files, directory, machines)
-    for machine in machines:
-        _write_machine(files, directory, machine, machines, datacenter, program)
-    out(
-        f"\nCopy what each machine's directory in {directory}/ holds to {texts.CONFIG_DIRECTORY} there."
-    )
-    out(
-        "Keep the keys and tokens beside these directories secret: they give access to the whole datacenter."
-    )
+    listed = [directory, desired.ca.key]
+    read = [desired.ca.certificate, directory / _GOSSIP_KEY_FILE]
+    for machine in desired.machines:
+        listed += [*_directories(desired, machine), *desired.pair_of(machine)]
+        read += _token_files(desired, machine).values()
+        read += [file.path for file in _derived_files(desired, machine, program)]
+    contents = {path: host.read(path) for path in read if path.exists()}
+    return OutputState(frozenset((*filter(Path.exists, listed), *contents)), contents, program)
 
 
-def _machines(servers: Sequence[str], clients: Sequence[str]) -> list[Machine]:
-    if not servers:
-        if clients:
-            raise CommandError("-client needs the servers, too: give -server NAME=ADDRESS for each")
-        return [Machine(host.default_name(), _THIS_MACHINE, is_server=True)]
-    machines = [_machine(text, is_server=True) for text in servers]
-    machines += [_machine(text, is_server=False) for text in clients]
-    for what in ("name", "address"):
-        values = [getattr(machine, what) for machine in machines]
-        twice = next((value for value in values if values.count(value) > 1), None)
-        if twice:
-            raise CommandError(f"Two machines have the {what} {twice}")
-    if len(servers) % 2 == 0:
-        err(
-            f"==> {len(servers)} servers survive no more failures than {len(servers) - 1}; use 3 or 5"
-        )
-    return machines
+def plan_files(installed: OutputState, desired: OwnCaSpec) -> list[Action]:
+    """Returns the actions, in order. It does no I/O, and never replaces a key, a token or a certificate.
+
+    Raises `CommandError` if a secret is empty, or if a needed key or certificate is lost.
+    """
+    plan: list[Action] = []
+    if (count := sum(machine.is_server for machine in desired.machines)) % 2 == 0:
+        advice = f"{count} servers survive no more failures than {count - 1}; use 3 or 5"
+        plan.append(Announce(advice, is_warning=True, in_dry_run=True))
+    if desired.directory not in installed.paths:
+        # Another user may create it first.
+        plan += [CreateDirectory(desired.directory), CheckPrivate((desired.directory,))]
+    plan += _plan_authority(installed, desired)
+    for machine in desired.machines:
+        plan += _plan_machine(installed, desired, machine)
+    return list(dict.fromkeys(plan))  # The machines share the gossip key and the token for DNS.
 
 
-def _machine(text: str, *, is_server: bool) -> Machine:
-    name, _, address = text.partition("=")
-    flag = "-server" if is_server else "-client"
-    if not _LABEL.fullmatch(name):
-        raise CommandError(
-            f'{flag} "{text}": the name may have letters, digits and - only, as in s1=10.0.0.1'
-        )
-    try:
-        return Machine(name, str(ipaddress.ip_address(address)), is_server)
-    except ValueError:
-        raise CommandError(f'{flag} "{text}" lacks an IP address, as in s1=10.0.0.1') from None
+def _plan_authority(installed: OutputState, desired: OwnCaSpec) -> list[Action]:
+    """Plans the CA. Its key is needed only while certificates are missing."""
+    ca = desired.ca
+    if ca.certificate not in installed.paths or ca.key in installed.paths:
+        return [] if _has_pair(installed, ca) else [CreateAuthority(ca)]
+    lacking = [
+        machine.name
+        for machine in desired.machines
+        if desired.pair_of(machine).certificate not in installed.paths
+    ]
+    if lacking:
+        raise CommandError(f"{ca.key} is needed to create the certificate of {', '.join(lacking)}")
+    return []
 
 
-def _write_authority(files: _Files, directory: Path, machines: Sequence[Machine]) -> None:
-    """Writes the CA. Its key is needed only while certificates are missing."""
-    certificate = directory / "ca.pem"
-    key = directory / "ca-key.pem"
-    if certificate.exists() and not key.exists():
-        lacking = [m.name for m in machines if not _certificate(directory, m).exists()]
-        if not lacking:
-            return
-        raise CommandError(f"{key} is needed to create the certificate of {', '.join(lacking)}")
-
-    def make() -> tuple[bytes, bytes]:
-        pair = certs.create_ca()
-        return pair.certificate, pair.key
-
-    files.pair(certificate, key, make)
+def _has_pair(installed: OutputState, pair: PairPaths) -> bool:
+    """Returns False if both files are missing. Raises `CommandError` if one is."""
+    for path, other in (pair, reversed(pair)):
+        if path in installed.paths and other not in installed.paths:
+            raise CommandError(
+                f"{path} exists without {other}: restore the missing file, or delete both"
+            )
+    return pair.key in installed.paths
 
 
-def _certificate(directory: Path, machine: Machine) -> Path:
-    name = "server.pem" if machine.is_server else "client.pem"
-    return directory / machine.name / "tls" / name
+def _plan_machine(installed: OutputState, desired: OwnCaSpec, machine: Machine) -> Iterator[Action]:
+    for path in _directories(desired, machine):
+        if path not in installed.paths:
+            yield CreateDirectory(path)
+    if not _has_pair(installed, desired.pair_of(machine)):
+        yield CreateCertificate(desired.pair_of(machine), desired.ca, machine, desired.datacenter)
+    ca_copy, *settings = _derived_files(desired, machine, installed.program)
+    yield from _plan_derived_file(installed, desired, ca_copy)
+    secrets = [CreateSecret(desired.directory / _GOSSIP_KEY_FILE, new_gossip_key)]
+    secrets += [CreateSecret(path, new_token) for path in _token_files(desired, machine).values()]
+    for secret in secrets:
+        if secret.path not in installed.paths:
+            yield secret
+        elif not installed.contents[secret.path].strip():
+            raise CommandError(f"{secret.path} is empty: restore it, or delete it to get a new one")
+    for file in settings:
+        yield from _plan_derived_file(installed, desired, file)
 
 
-def _write_machine(
-    files: _Files,
-    directory: Path,
-    machine: Machine,
-    machines: Sequence[Machine],
-    datacenter: str,
-    program: str,
-) -> None:
-    own = directory / machine.name
-    for path in (own, own / "tls", own / "systemd"):
-        path.mkdir(mode=0o700, exist_ok=True)
-    authority = directory / "ca.pem"
+def _plan_derived_file(
+    installed: OutputState, desired: OwnCaSpec, file: RenderFile
+) -> list[Action]:
+    if file.path not in installed.paths:
+        return [file]
+    # A missing source will get a new random value, so the file differs then.
+    expected = file.render(lambda source: installed.contents.get(source, "missing"))
+    if installed.contents[file.path] == expected:
+        return []
+    if desired.replaces_edits:
+        return [DeleteFile(file.path), file]
+    message = f"Kept {file.path}, which differs from what these options give (see -force)"
+    return [Announce(message, in_dry_run=True)]
 
-    def make() -> tuple[bytes, bytes]:
-        role = certs.CertificateRole.SERVER if machine.is_server else certs.CertificateRole.CLIENT
-        ca = certs.KeyPair(authority.read_bytes(), (directory / "ca-key.pem").read_bytes())
-        node = machine.name if machine.is_server else ""
-        try:
-            pair = certs.create_certificate(ca, role, datacenter=datacenter, node=node)
-        except certs.SigningError as error:
-            raise CommandError(str(error)) from None
-        return pair.certificate, pair.key
 
-    certificate = _certificate(directory, machine)
-    files.pair(certificate, certificate.with_name(f"{certificate.stem}-key.pem"), make)
-    files.text(own / "tls" / "ca.pem", authority.read_text(encoding="utf-8"))
-    gossip_key = files.secret(directory / "gossip.key", new_gossip_key)
-    # Names of machines have no dots, so these files cannot collide.
+def _directories(desired: OwnCaSpec, machine: Machine) -> list[Path]:
+    own = desired.directory / machine.name
+    return [own, own / "tls", own / "systemd"]
+
+
+def _token_files(desired: OwnCaSpec, machine: Machine) -> dict[str, Path]:
+    """Returns the files by the keys of `acl.tokens`. They cannot collide, since names have no dots."""
     stems = {
         "agent": machine.name,
         "agent_recovery": f"{machine.name}.recovery",
         "dns": "agents.dns",
     }
-    tokens = {
-        kind: files.secret(directory / f"{stem}.token", new_token) for kind, stem in stems.items()
-    }
-    servers = [other for other in machines if other.is_server]
-    others = [server.address for server in servers if server != machine]
-    settings = Datacenter(datacenter, datacenter, others, len(servers), has_own_ca=True)
-    files.text(own / "agent.hcl", texts.agent_config(machine, settings))
-    files.text(own / "secrets.hcl", texts.secrets_config(gossip_key, tokens), secret=True)
-    files.text(own / "systemd" / "proconsul.service", texts.agent_unit(program))
+    return {kind: desired.directory / f"{stem}.token" for kind, stem in stems.items()}
+
+
+def _derived_files(desired: OwnCaSpec, machine: Machine, program: str) -> list[RenderFile]:
+    """Returns the files that follow from the options and the secrets. The copy of the CA is the first."""
+    own = desired.directory / machine.name
+    servers = [other for other in desired.machines if other.is_server]
+    datacenter = Datacenter(
+        name=desired.datacenter,
+        primary=desired.datacenter,
+        retry_join=[server.address for server in servers if server != machine],
+        bootstrap_expect=len(servers),
+        has_own_ca=True,
+    )
+
+    def secrets(read: Callable[[Path], str]) -> str:
+        tokens = {kind: read(path).strip() for kind, path in _token_files(desired, machine).items()}
+        return texts.secrets_config(read(desired.directory / _GOSSIP_KEY_FILE).strip(), tokens)
+
+    return [
+        RenderFile(own / "tls/ca.pem", lambda read: read(desired.ca.certificate)),
+        RenderFile(own / texts.AGENT_FILE, lambda _: texts.agent_config(machine, datacenter)),
+        RenderFile(own / texts.SECRETS_FILE, secrets, is_secret=True),
+        RenderFile(own / "systemd/proconsul.service", lambda _: texts.agent_unit(program)),
+    ]

@@ -107,13 +107,14 @@ class SavedState:
                 raise RestoreError(f"failed to restore snapshot: {result}")
 
     def install(self, data_dir: Path, server: RaftPeer, parent: Lineage) -> None:
-        """Begins the successor of `parent` on this server alone. Raft's directory appears atomically."""
+        """Begins the successor of `parent` on this server alone.
+
+        Raft's directory must not exist, and appears atomically.
+        """
         staged = data_dir / _STAGED
         final = data_dir / "raft"
         if staged.exists():  # an interrupted run has left it, and no server has used it
             shutil.rmtree(staged)
-        if final.exists():
-            disk.set_aside(final)
         meta = SnapshotMeta(self._meta.index + 1, self._meta.term, Configuration((server,)), 1)
         lineage = parent.successor(str(uuid.uuid4()), meta.term, time.time_ns() // 1_000_000)
         with closing(LmdbStore(staged)) as log:
@@ -122,16 +123,3 @@ class SavedState:
         disk.write(staged, disk.DiskRecord(lineage, disk.log_inode(staged)))
         staged.rename(final)
         sync_directory(data_dir)
-
-
-def has_raft_state(data_dir: Path) -> bool:
-    """Returns False if Raft's directory is missing, or is that of a server that has only waited.
-
-    Raises `StoreError` if it is damaged or in use.
-    """
-    if not (directory := data_dir / "raft").exists():
-        return False
-    if any(directory.glob("snapshots/*/meta.json")):
-        return True
-    with closing(LmdbStore(directory)) as log:
-        return recovery.has_state(log, FileSnapshotStore(directory))

@@ -20,7 +20,7 @@ from proconsul.domain.federation.membership import (
     Revocation,
     Revoked,
 )
-from proconsul.host.setup.credentials import read_identity
+from proconsul.host.credentials import read_identity
 from proconsul.host.setup.saved_state import SavedState
 from proconsul.host.setup.spec import MachineSpec
 from proconsul.net.tls_config import TlsConfig, TlsContexts
@@ -96,14 +96,14 @@ class ServerIdentity:
             return self
         namesakes = self.record.members(own.datacenter, own.node)
         lost = [row for row in namesakes if row.enrolment_id != own.enrolment_id]
-        return self.knowing(_ending(lost, REPLACED))
+        return self.knowing(_revocations(lost, REPLACED))
 
-    def ended(self) -> Membership:
+    def withdrawal(self) -> Membership:
         """Returns the rows that withdraw this enrolment."""
-        return _ending([self.row] if self.row else [], "its setup failed")
+        return _revocations([self.row] if self.row else [], "its setup failed")
 
 
-def _ending(machines: list[ListedMachine], reason: str) -> Membership:
+def _revocations(machines: list[ListedMachine], reason: str) -> Membership:
     now_s = int(time.time())
     return Membership.of(
         *(Revocation(Revoked.MACHINE, row.enrolment_id, now_s, reason) for row in machines)

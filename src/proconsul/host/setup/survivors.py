@@ -66,8 +66,8 @@ class Survivor:
         return bool(rows) and not any(map(record.is_active, rows))
 
 
-def credible(survivors: Sequence[Survivor], known: Membership) -> list[Survivor]:
-    """Returns the survivors that no copy excludes. If two exclude each other, neither is believed."""
+def trusted_survivors(survivors: Sequence[Survivor], known: Membership) -> list[Survivor]:
+    """Returns the survivors that no copy excludes. If two exclude each other, neither is trusted."""
     left = [survivor for survivor in survivors if not survivor.is_excluded_by(known)]
     copies = [survivor.record for survivor in left if survivor.record]
     return [survivor for survivor in left if not any(map(survivor.is_excluded_by, copies))]

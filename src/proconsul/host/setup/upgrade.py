@@ -6,55 +6,81 @@ Envoys used TCP ports for xDS and for the admin interface (ADR 47).
 
 from __future__ import annotations
 
-import pwd
 import re
-from pathlib import Path
+from collections.abc import Iterator
+from dataclasses import dataclass
 
-from proconsul.cli.command import err, out
 from proconsul.domain.enrolment.machines import GATEWAY
-from proconsul.host import sockets, texts, units
 from proconsul.host import system as host
-from proconsul.host.setup import services
+from proconsul.host import texts, units
+from proconsul.host.changes.actions import (
+    Announce,
+    CheckPrivate,
+    CreateSocketDirectories,
+    RunProgram,
+    ShareGatewayToken,
+    WriteFile,
+)
+from proconsul.host.changes.executor import Action, Executor
+from proconsul.host.setup.observation import SystemState, observe_system
 from proconsul.host.stamp import Stamp
 from proconsul.host.texts import GATEWAY_UNIT, GATEWAY_USER, USER
-from proconsul.runtime import atomic_file
+
+_RELOAD = RunProgram(("systemctl", "daemon-reload"))
 
 
-def upgrade() -> None:
-    """Does nothing on a machine that is up to date. Raises `CommandError`, `OSError`."""
+def upgrade(executor: Executor) -> None:
+    """Corrects this machine, unless it is up to date. Raises `CommandError`, `OSError`."""
     host.check_system(needs_systemd=False)
-    separate_users()
+    system = observe_system()
     config = texts.CONFIG_DIRECTORY
-    if (config / texts.SOCKETS_FILE).exists() or not (stamp := Stamp.read(config)):
+    outdated = None if (config / texts.SOCKETS_FILE).exists() else Stamp.read(config)
+    agent_command = units.show(texts.AGENT_UNIT, "ExecStart")
+    executor.run(list(plan_upgrade(system, outdated, agent_command)))
+
+
+def plan_upgrade(
+    system: SystemState, outdated: Stamp | None, agent_command: str
+) -> Iterator[Action]:
+    """Yields the corrections. It does no I/O.
+
+    `outdated` is the stamp of a machine without `sockets.hcl`. `agent_command` is the agent's
+    `ExecStart`, as `systemctl show` prints it.
+    """
+    yield from plan_separate_users(system)
+    if outdated is None:
         return
     # Other files of settings are not read here, so their owners must not keep Envoys on TCP.
-    for path in filter(Path.exists, (config, config / "tokens", config / texts.AGENT_FILE)):
-        host.check_private(path)
+    config = texts.CONFIG_DIRECTORY
+    yield CheckPrivate((config, config / "tokens", config / texts.AGENT_FILE))
     # Another installation of the program may not know the setting.
-    if f"path={host.program()} " in units.show(texts.AGENT_UNIT, "ExecStart"):
-        _move_to_sockets(has_gateway=GATEWAY in stamp.roles)
+    if f"path={system.unit_files.program} " in agent_command:
+        yield from _move_to_sockets(system, has_gateway=GATEWAY in outdated.roles)
     else:
-        err("==> Local users can take over this machine's Envoys until you run `proconsul setup`")
+        yield Announce(
+            "Local users can take over this machine's Envoys until you run `proconsul setup`",
+            is_warning=True,
+            in_dry_run=True,
+        )
 
 
-def _move_to_sockets(*, has_gateway: bool) -> None:
-    """Envoys keep their connections, and use the sockets from their next start on."""
-    sockets.create_directories(has_gateway=has_gateway)
-    envoys = {
-        texts.SIDECAR_UNIT + name: texts.sidecar_drop_in(name)
-        for name in services.added_services(texts.CONFIG_DIRECTORY)
-    }
-    if earlier := host.read(units.drop_in(GATEWAY_UNIT)):
+def _move_to_sockets(system: SystemState, *, has_gateway: bool) -> Iterator[Action]:
+    """Plans the sockets. Envoys keep their connections, and use the sockets from their next start on."""
+    yield CreateSocketDirectories(has_gateway)
+    envoys = {texts.SIDECAR_UNIT + name: texts.sidecar_drop_in(name) for name in system.services}
+    if earlier := system.unit_files.drop_in(GATEWAY_UNIT):
         envoys[GATEWAY_UNIT] = _with_sockets(earlier)
     for unit, text in {texts.AGENT_UNIT: texts.AGENT_DROP_IN, **envoys}.items():
-        atomic_file.write(units.drop_in(unit), text, 0o644)
-    sockets.write_setting(texts.CONFIG_DIRECTORY, None)
-    host.run("systemctl", "daemon-reload")
-    host.run("systemctl", "try-restart", "--no-block", texts.AGENT_UNIT)
+        yield WriteFile(units.drop_in(unit), text)
+    setting = texts.sockets_config(texts.AGENT_SOCKETS)
+    yield WriteFile(texts.CONFIG_DIRECTORY / texts.SOCKETS_FILE, setting, 0o640)
+    yield _RELOAD
+    yield RunProgram(("systemctl", "try-restart", "--no-block", texts.AGENT_UNIT))
     if envoys:
-        err(
-            "==> Local users can take over the running Envoys until you restart them, which cuts"
-            f" their connections: systemctl try-restart {' '.join(envoys)}"
+        yield Announce(
+            "Local users can take over the running Envoys until you restart them, which cuts"
+            f" their connections: systemctl try-restart {' '.join(envoys)}",
+            is_warning=True,
         )
 
 
@@ -69,39 +95,48 @@ def _with_sockets(drop_in: str) -> str:
     return drop_in.replace("[Service]\n", f"[Service]\n{settings}", 1)
 
 
-def separate_users() -> None:
-    """Takes the gateway's user out of the agent's group. Raises `CommandError`, `OSError`."""
-    try:
-        shares_group = pwd.getpwnam(GATEWAY_USER).pw_gid == pwd.getpwnam(USER).pw_gid
-    except KeyError:
-        return
-    if shares_group:
-        _isolate_gateway()
-    if units.show(GATEWAY_UNIT, "User") == USER:
-        err(
-            f"==> The gateway runs as {USER}, and can read the agent's keys. Set"
-            f" User={GATEWAY_USER} with `systemctl edit {GATEWAY_UNIT}`"
+def plan_separate_users(system: SystemState) -> Iterator[Action]:
+    """Yields the actions that take the gateway's user out of the agent's group."""
+    if system.gateway_shares_group:
+        yield from _isolate_gateway(system)
+    if system.gateway_runs_as_agent:
+        yield Announce(
+            f"The gateway runs as {USER}, and can read the agent's keys. Set"
+            f" User={GATEWAY_USER} with `systemctl edit {GATEWAY_UNIT}`",
+            is_warning=True,
+            in_dry_run=True,
         )
 
 
-def _isolate_gateway() -> None:
-    host.run("groupadd", "--system", "--force", GATEWAY_USER)
-    if (texts.CONFIG_DIRECTORY / texts.GATEWAY_TOKEN_FILE).exists():
-        host.share_gateway_token()
+def _isolate_gateway(system: SystemState) -> Iterator[Action]:
+    yield RunProgram(("groupadd", "--system", "--force", GATEWAY_USER))
+    if system.has_gateway_token:
+        yield ShareGatewayToken()
         # A drop-in also covers a unit that no package replaces, and outlasts a downgrade.
-        drop_in = host.UNIT_DIRECTORY / f"{GATEWAY_UNIT}.service.d" / "10-isolation.conf"
-        atomic_file.write(drop_in, f"[Service]\n{texts.GATEWAY_ISOLATION}", 0o644)
-        if not host.runs_systemd():
-            err(f"==> {texts.GATEWAY_BY_HAND}, and without -token-file")
-    if host.runs_systemd():
-        host.run("systemctl", "daemon-reload")
-    # A running process keeps its group.
-    if is_running := units.show(GATEWAY_UNIT, "ActiveState") in ("active", "activating"):
-        host.run("systemctl", "stop", GATEWAY_UNIT)
-    try:
-        # The home was /, and usermod changes the group of the files in a home.
-        host.run("usermod", f"--gid={GATEWAY_USER}", "--home=/nonexistent", GATEWAY_USER)
-    finally:
-        if is_running:
-            host.run("systemctl", "start", "--no-block", GATEWAY_UNIT)
-    out(f"==> Moved the user {GATEWAY_USER} out of the group {USER}")
+        drop_in = units.drop_in(GATEWAY_UNIT).with_name("10-isolation.conf")
+        yield WriteFile(drop_in, f"[Service]\n{texts.GATEWAY_ISOLATION}")
+        if not system.unit_files.runs_systemd:
+            yield Announce(f"{texts.GATEWAY_BY_HAND}, and without -token-file", is_warning=True)
+    if system.unit_files.runs_systemd:
+        yield _RELOAD
+    yield ChangeGatewayGroup()
+    yield Announce(f"Moved the user {GATEWAY_USER} out of the group {USER}")
+
+
+@dataclass(frozen=True)
+class ChangeGatewayGroup(Action):
+    """Gives the gateway's user its own group. The gateway starts again even if that fails."""
+
+    def describe(self) -> str:
+        return f"Move the user {GATEWAY_USER} out of the group {USER}, and restart the gateway if it runs"
+
+    def apply(self, executor: Executor) -> None:
+        # A running process keeps its group.
+        if is_running := units.state(GATEWAY_UNIT) in ("active", "activating"):
+            host.run("systemctl", "stop", GATEWAY_UNIT)
+        try:
+            # The home was /, and usermod changes the group of the files in a home.
+            host.run("usermod", f"--gid={GATEWAY_USER}", "--home=/nonexistent", GATEWAY_USER)
+        finally:
+            if is_running:
+                host.run("systemctl", "start", "--no-block", GATEWAY_UNIT)

@@ -1,0 +1,104 @@
+"""Turns the flags of `setup` into options for this machine, and prints what the operator does next."""
+
+from __future__ import annotations
+
+import getpass
+import shlex
+import sys
+from functools import partial
+from pathlib import Path
+
+from proconsul.cli.command import out
+from proconsul.cli.machine.support import directory_of
+from proconsul.cli.snapshot.sources import open_snapshot
+from proconsul.config.goflags import Parsed
+from proconsul.domain.enrolment.invitations import LINE_PREFIX, InvitationLine
+from proconsul.host import texts
+from proconsul.host.changes.executor import Executor
+from proconsul.host.setup.options import SetupOptions
+from proconsul.host.setup.spec import HOST_DNS, SNAPSHOTS, SnapshotSource
+from proconsul.host.setup.this_machine import SetupResult, set_up
+from proconsul.util import defaults
+from proconsul.util.command_errors import file_errors
+from proconsul.util.defaults import MANAGEMENT_TOKEN_FILE
+
+
+def run(parsed: Parsed, executor: Executor) -> None:
+    """Sets this machine up. Raises `CommandError`, `ProconsulError`, `OSError`."""
+    if result := set_up(options_from(parsed), executor):
+        if not result.spec.starts_units:
+            _print_commands(result)
+        _print_next_steps(result)
+
+
+def options_from(parsed: Parsed) -> SetupOptions:
+    """Returns the operator's choices. It reads neither the invitation nor the snapshot."""
+    source = parsed["join"]
+    location = parsed["from-snapshot"]
+    snapshot = SnapshotSource(location, partial(open_snapshot, parsed, location))
+    return SetupOptions(
+        directory=directory_of(parsed),
+        node=parsed["node"],
+        datacenter=parsed.given.get("datacenter", ""),
+        roles=[role for text in parsed["role"] for role in text.split(",")],
+        address=parsed["address"],
+        wan_address=parsed["wan-address"],
+        read_invitation=(lambda: InvitationLine.parse(_read_line(source))) if source else None,
+        via=parsed["via"],
+        snapshot=snapshot if location else None,
+        host_dns=parsed.given.get(HOST_DNS),
+        saves_snapshots=parsed.given.get(SNAPSHOTS),
+        starts_empty=parsed["start-empty"],
+        is_forced=parsed["force"],
+        starts_units=not (parsed["dir"] or parsed["no-start"]),
+        wait_s=parsed["wait"],
+    )
+
+
+def _read_line(source: str) -> str:
+    if source == "-":
+        if not sys.stdin.isatty():
+            return sys.stdin.buffer.read().decode(errors="replace")
+        try:
+            return getpass.getpass("Paste the invitation (it is not shown): ")
+        except EOFError:
+            return ""
+    if not source.startswith("@") or LINE_PREFIX in source:
+        return source
+    with file_errors("Cannot read the invitation", source[1:]):
+        return Path(source[1:]).read_text(encoding="utf-8", errors="replace")
+
+
+def _print_commands(result: SetupResult) -> None:
+    """Prints what a service manager has to run."""
+    user = "" if result.spec.directory else f" as the user {texts.USER}"
+    out(f"==> Nothing was started. Run this{user}, and keep it running:\n")
+    out(f"    {shlex.join(result.agent_command())}")
+    if command := result.gateway_command():
+        if result.spec.directory is None:
+            out(f"\n{texts.GATEWAY_BY_HAND}:\n")
+        out(f"    {shlex.join(command)}")
+
+
+def _print_next_steps(result: SetupResult) -> None:
+    spec = result.spec
+    if spec.invitation and spec.invitation.domain != defaults.DOMAIN and HOST_DNS in spec.declined:
+        out(f"==> To let the agent resolve all of {spec.invitation.domain} here, add -host-dns")
+    if spec.snapshot:
+        out(
+            f"\n{spec.machine.name} has the state of the snapshot. Start the other machines of"
+            f" {spec.datacenter}, invite\nthose that have lost their files, and check the result with"
+            " `proconsul federation status`."
+        )
+    elif result.is_first_run and not spec.invitation:
+        token = spec.config / MANAGEMENT_TOKEN_FILE
+        export = (
+            f"    export CONSUL_HTTP_TOKEN=$(cat {shlex.quote(str(token))})\n"
+            if spec.directory
+            else ""
+        )
+        out(
+            f"\nThe token in {token} may do everything. Keep a copy in a safe place.\n"
+            "To add servers and gateways:\n\n"
+            f"{export}    proconsul federation invite {spec.datacenter}"
+        )

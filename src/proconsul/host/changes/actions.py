@@ -1,0 +1,158 @@
+"""The actions on files, users and programs that several plans share."""
+
+from __future__ import annotations
+
+import shlex
+from contextlib import suppress
+from dataclasses import dataclass, field
+from pathlib import Path
+
+from proconsul.host import sockets, texts
+from proconsul.host import system as host
+from proconsul.host.changes.executor import Action, Executor
+from proconsul.runtime import atomic_file
+from proconsul.util import socket_paths
+
+
+@dataclass(frozen=True)
+class Announce(Action):
+    """Gives the operator a message."""
+
+    message: str
+    is_warning: bool = False
+    in_dry_run: bool = False
+    """True if the message does not depend on the actions before it."""
+
+    def describe(self) -> None:
+        return None
+
+    def apply(self, executor: Executor) -> None:
+        (executor.warn if self.is_warning else executor.report)(f"==> {self.message}")
+
+    def check(self, executor: Executor) -> None:
+        if self.in_dry_run:
+            self.apply(executor)
+
+
+@dataclass(frozen=True)
+class CheckPrivate(Action):
+    paths: tuple[Path, ...]
+
+    def describe(self) -> str:
+        return f"Check that no other user can change {', '.join(map(str, self.paths))}"
+
+    def apply(self, executor: Executor) -> None:
+        self.check(executor)
+
+    def check(self, executor: Executor) -> None:
+        for path in filter(Path.exists, self.paths):
+            host.check_private(path)
+
+
+@dataclass(frozen=True)
+class CreateDirectory(Action):
+    """Creates a directory that only its owner can enter."""
+
+    path: Path
+
+    def describe(self) -> str:
+        return f"Create the directory {self.path}"
+
+    def apply(self, executor: Executor) -> None:
+        self.path.mkdir(mode=0o700, parents=True, exist_ok=True)
+
+
+@dataclass(frozen=True)
+class WriteFile(Action):
+    """Replaces a file atomically."""
+
+    path: Path
+    text: str = field(repr=False)
+    mode: int = 0o644
+
+    def describe(self) -> str:
+        return f"Write {self.path}"
+
+    def apply(self, executor: Executor) -> None:
+        atomic_file.write(self.path, self.text, self.mode)
+
+
+@dataclass(frozen=True)
+class RenameFile(Action):
+    path: Path
+    target: Path
+
+    def describe(self) -> str:
+        return f"Rename {self.path} to {self.target}"
+
+    def apply(self, executor: Executor) -> None:
+        self.path.rename(self.target)
+
+
+@dataclass(frozen=True)
+class DeleteFile(Action):
+    path: Path
+
+    def describe(self) -> str:
+        return f"Delete {self.path}"
+
+    def apply(self, executor: Executor) -> None:
+        self.path.unlink(missing_ok=True)
+
+
+@dataclass(frozen=True)
+class DeleteEmptyDirectory(Action):
+    path: Path
+
+    def describe(self) -> str:
+        return f"Delete {self.path} if it is empty"
+
+    def apply(self, executor: Executor) -> None:
+        with suppress(OSError):
+            self.path.rmdir()
+
+
+@dataclass(frozen=True)
+class RunProgram(Action):
+    command: tuple[str, ...]
+
+    def describe(self) -> str:
+        return f"Run `{shlex.join(self.command)}`"
+
+    def apply(self, executor: Executor) -> None:
+        host.run(*self.command)
+
+
+@dataclass(frozen=True)
+class CreateUsers(Action):
+    has_gateway: bool
+
+    def describe(self) -> str:
+        if self.has_gateway:
+            return f"Ensure that the users {texts.USER} and {texts.GATEWAY_USER} and their directories exist"
+        return f"Ensure that the user {texts.USER} and its directories exist"
+
+    def apply(self, executor: Executor) -> None:
+        host.create_users(has_gateway=self.has_gateway)
+
+
+@dataclass(frozen=True)
+class CreateSocketDirectories(Action):
+    has_gateway: bool
+
+    def describe(self) -> str:
+        return (
+            f"Ensure that the group {texts.ENVOY_GROUP} and {socket_paths.SYSTEM_DIRECTORY} exist"
+        )
+
+    def apply(self, executor: Executor) -> None:
+        sockets.create_directories(has_gateway=self.has_gateway)
+
+
+@dataclass(frozen=True)
+class ShareGatewayToken(Action):
+    def describe(self) -> str:
+        return f"Let the group {texts.GATEWAY_USER} read the gateway's token"
+
+    def apply(self, executor: Executor) -> None:
+        host.share_gateway_token()

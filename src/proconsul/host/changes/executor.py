@@ -1,0 +1,60 @@
+"""Applies a plan, which is a list of actions from a pure function, or only describes it.
+
+The executor undoes nothing. A planner orders its actions so that a repeated command finishes an
+interrupted one.
+"""
+
+from __future__ import annotations
+
+from abc import ABC, abstractmethod
+from collections.abc import Sequence
+from dataclasses import dataclass, field
+
+from proconsul.domain.enrolment.invitations import InvitationLine
+from proconsul.host.credentials import Credentials
+from proconsul.host.progress import Progress
+from proconsul.settings.agent import AgentConfig
+
+
+class Action(ABC):
+    """One step of a plan. Its methods may raise `CommandError`, `ProconsulError` and `OSError`."""
+
+    @abstractmethod
+    def describe(self) -> str | None:
+        """Returns its line in a dry run, which must have no secret. A mere message has None."""
+
+    @abstractmethod
+    def apply(self, executor: Executor) -> None:
+        """Makes the change."""
+
+    def check(self, executor: Executor) -> None:  # noqa: B027 - most actions have nothing to check
+        """Runs the part of `apply` that changes nothing, so that a dry run finds the same errors."""
+
+
+@dataclass(eq=False, repr=False)
+class Executor:
+    """Runs one plan, and holds the results that its actions pass to later ones."""
+
+    report: Progress
+    warn: Progress
+    is_dry_run: bool = False
+    own_invitation: InvitationLine = field(init=False)
+    """Set by `InviteSelf`."""
+    credentials: Credentials = field(init=False)
+    """Set by the action that creates them or enrols the machine. A plan never contains them."""
+    config: AgentConfig = field(init=False)
+    """Set by `LoadSettings`."""
+
+    def run(self, plan: Sequence[Action]) -> None:
+        """Applies the actions in order until one raises. A dry run checks and reports them instead."""
+        if not self.is_dry_run:
+            for action in plan:
+                action.apply(self)
+            return
+        for action in plan:
+            action.check(self)
+        steps = list(filter(None, (action.describe() for action in plan)))
+        outlook = "take these steps:" if steps else "do nothing."
+        self.report(f"==> Nothing was changed. Without -dry-run, the command would {outlook}")
+        for number, step in enumerate(steps, 1):
+            self.report(f"{number:>3}. {step}")

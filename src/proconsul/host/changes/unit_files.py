@@ -1,0 +1,133 @@
+"""Observes our systemd units, and plans their installation and removal."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Mapping
+from dataclasses import dataclass, field
+from pathlib import Path
+
+from proconsul.host import system as host
+from proconsul.host import texts, units
+from proconsul.host.changes.actions import (
+    Announce,
+    DeleteEmptyDirectory,
+    DeleteFile,
+    RenameFile,
+    WriteFile,
+)
+from proconsul.host.changes.executor import Action, Executor
+from proconsul.util.command_errors import CommandError
+
+
+@dataclass(frozen=True)
+class StopUnit(Action):
+    unit: str
+
+    def describe(self) -> str:
+        return f"Stop the unit {self.unit} if it runs"
+
+    def apply(self, executor: Executor) -> None:
+        units.stop(self.unit)
+
+
+@dataclass(frozen=True)
+class DisableUnit(Action):
+    unit: str
+
+    def describe(self) -> str:
+        return f"Stop and disable the unit {self.unit}"
+
+    def apply(self, executor: Executor) -> None:
+        units.disable(self.unit)
+
+
+@dataclass(frozen=True)
+class StartUnits(Action):
+    names: tuple[str, ...]
+
+    def describe(self) -> str:
+        return f"Enable and start {', '.join(self.names)}"
+
+    def apply(self, executor: Executor) -> None:
+        units.start(*self.names)
+
+
+@dataclass(frozen=True, slots=True)
+class UnitFiles:
+    """The files of some units, as they were observed. The methods that plan are pure."""
+
+    program: str
+    """The path of this command, which the units run."""
+    has_directory: bool = True
+    runs_systemd: bool = True
+    contents: Mapping[Path, str] = field(default_factory=dict)
+    """Our units and drop-ins, and the units of a package. Missing files are left out."""
+    links: frozenset[Path] = frozenset()
+    """The units that are masked or linked."""
+
+    @classmethod
+    def observe(cls, names: Iterable[str]) -> UnitFiles:
+        """Reads the files of these units. Raises `OSError`."""
+        paths: set[Path] = set()
+        links: set[Path] = set()
+        for unit in names:
+            own = _own_file(unit)
+            (links if own.is_symlink() else paths).add(own)
+            paths |= {host.PACKAGED_UNIT_DIRECTORY / own.name, units.drop_in(unit)}
+        return cls(
+            program=host.program(),
+            has_directory=host.UNIT_DIRECTORY.is_dir(),
+            runs_systemd=host.runs_systemd(),
+            contents={path: host.read(path) for path in paths if path.exists()},
+            links=frozenset(links),
+        )
+
+    def drop_in(self, unit: str) -> str | None:
+        """Returns the content of our drop-in, or None if the unit has none."""
+        return self.contents.get(units.drop_in(unit))
+
+    def plan_install(self, drop_ins: Mapping[str, str]) -> list[Action]:
+        """Plans to install units, given as their drop-ins by name. One whose drop-in changes is stopped.
+
+        Raises `CommandError` for a masked unit.
+        """
+        if not self.has_directory:
+            return []
+        plan: list[Action] = []
+        for unit, text in drop_ins.items():
+            plan += self._plan_unit_file(_own_file(unit))
+            if self.drop_in(unit) != text:
+                plan += [StopUnit(unit), WriteFile(units.drop_in(unit), text)]
+        return list(dict.fromkeys(plan))  # All sidecars share one unit file.
+
+    def _plan_unit_file(self, own: Path) -> list[Action]:
+        name = own.stem
+        if own in self.links:
+            raise CommandError(
+                f"The unit {name} is masked or linked: remove {own}, and repeat the command"
+            )
+        text = texts.units(self.program)[name]
+        is_packaged = self.contents.get(host.PACKAGED_UNIT_DIRECTORY / own.name) == text
+        if self.contents.get(own) == text:
+            # Our copy would hide the changes of later packages.
+            return [DeleteFile(own)] if is_packaged else []
+        plan: list[Action] = []
+        if own in self.contents:
+            saved = own.with_suffix(".service.previous")
+            advice = f"If you had edited it, see {saved}, and use `systemctl edit`"
+            plan += [RenameFile(own, saved), Announce(f"Replaced the unit {name}. {advice}")]
+        return plan if is_packaged else [*plan, WriteFile(own, text)]
+
+    def plan_removal(self, unit: str) -> list[Action]:
+        """Plans to disable a unit that has our drop-in, and to delete that. An operator's drop-ins stay."""
+        if self.drop_in(unit) is None:
+            return []
+        path = units.drop_in(unit)
+        plan: list[Action] = [DisableUnit(unit)] if self.runs_systemd else []
+        return [*plan, DeleteFile(path), DeleteEmptyDirectory(path.parent)]
+
+
+def _own_file(unit: str) -> Path:
+    """Returns the path of the unit, or of its template."""
+    name, at, _ = unit.partition("@")
+    return host.UNIT_DIRECTORY / f"{name}{at}.service"

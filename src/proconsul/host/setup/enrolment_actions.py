@@ -1,0 +1,157 @@
+"""The actions that obtain a machine's credentials. No others change anything in the cluster."""
+
+from __future__ import annotations
+
+import json
+from dataclasses import dataclass, field
+from typing import TYPE_CHECKING
+
+from proconsul.client import ApiError
+from proconsul.domain.enrolment.invitations import InvitationLine
+from proconsul.domain.enrolment.machines import CLIENT
+from proconsul.domain.enrolment.syntax import require_valid
+from proconsul.host.changes.executor import Action, Executor
+from proconsul.host.installed import Installed
+from proconsul.host.setup import enrolment
+from proconsul.host.setup.spec import MachineSpec, SnapshotSource
+from proconsul.host.texts import PENDING_KEY_FILE
+from proconsul.settings.agent import AgentConfig
+from proconsul.util.command_errors import CommandError
+
+if TYPE_CHECKING:
+    from proconsul.host.setup.from_snapshot import Rebuild
+
+
+@dataclass(frozen=True)
+class CreateFederation(Action):
+    spec: MachineSpec
+
+    def describe(self) -> str:
+        return f"Create the secrets of a new federation, with {self.spec.datacenter} as its primary"
+
+    def apply(self, executor: Executor) -> None:
+        executor.credentials = enrolment.create(self.spec)
+
+
+@dataclass(frozen=True)
+class Enrol(Action):
+    spec: MachineSpec
+    invitation: InvitationLine = field(repr=False)
+    gossip_port: int
+    was_set_up: bool
+
+    def describe(self) -> str:
+        key = self.spec.config / PENDING_KEY_FILE
+        return f"Use the invitation to enrol {_name_and_roles(self.spec)}, with a new key in {key}"
+
+    def apply(self, executor: Executor) -> None:
+        executor.credentials = enrolment.redeem(self.spec, self.invitation, self.gossip_port)
+        datacenter = executor.credentials.datacenter
+        bootstraps = executor.credentials.is_first_server or datacenter.bootstrap_expect
+        if not (datacenter.retry_join or bootstraps or self.was_set_up):
+            executor.report(
+                f"==> Warning: the primary knows no address in {datacenter.name}, so this agent will find"
+                " nobody. Run `proconsul setup -via ADDRESS` with the address of a server"
+            )
+
+
+@dataclass(frozen=True)
+class InviteSelf(Action):
+    """Obtains the consent to a change of roles with the operator's token."""
+
+    spec: MachineSpec
+    former_roles: tuple[str, ...]
+    domains: tuple[str, ...]
+    """The DNS domains that the operator has accepted. The agent must not choose another."""
+
+    @property
+    def roles(self) -> list[str]:
+        """The roles to invite. Dropping a role needs only the invitation of a client."""
+        return [role for role in self.spec.roles if role not in self.former_roles] or [CLIENT]
+
+    def describe(self) -> str:
+        return f"Create an invitation for one {' and '.join(self.roles)} with your token"
+
+    def apply(self, executor: Executor) -> None:
+        machine = Installed.load(self.spec.directory)
+        token = self._operator_token(machine)
+        try:
+            body = {"Datacenter": self.spec.datacenter, "Roles": self.roles, "Uses": 1, "TTL": "5m"}
+            created = machine.client(token).put_json("/v1/operator/federation/invitation", body)
+        except ApiError as error:
+            raise CommandError(f"{error}\n{self._advice()}") from None
+        invitation = InvitationLine.parse(json.loads(created)["Line"])
+        require_valid("the invitation", {"domain": invitation.domain in self.domains})
+        executor.own_invitation = invitation
+
+    def check(self, executor: Executor) -> None:
+        self._operator_token(Installed.load(self.spec.directory))
+
+    def _operator_token(self, machine: Installed) -> str:
+        if not (token := machine.operator_token()):
+            raise CommandError(self._advice())
+        return token
+
+    def _advice(self) -> str:
+        options = "".join(f"-role {role} " for role in self.roles)
+        return (
+            f"{self.spec.machine.name} is a {' and '.join(self.former_roles)}, and needs an operator's"
+            f" consent to change that. Run `proconsul federation invite {options}-uses 1"
+            f" {self.spec.datacenter}` where you have the management token, and repeat this command"
+            " with -join -"
+        )
+
+
+@dataclass(frozen=True)
+class ChangeRoles(Action):
+    spec: MachineSpec
+    gossip_port: int
+
+    def describe(self) -> str:
+        return f"Use the invitation to enrol {_name_and_roles(self.spec)}, with its present key"
+
+    def apply(self, executor: Executor) -> None:
+        invitation = self.spec.invitation or executor.own_invitation
+        executor.credentials = enrolment.change_roles(self.spec, invitation, self.gossip_port)
+
+
+@dataclass(frozen=True)
+class RebuildFromSnapshot(Action):
+    """Merges the snapshot with what the survivors know. They list a new key when it contacts them."""
+
+    spec: MachineSpec
+    snapshot: SnapshotSource
+    config: AgentConfig = field(repr=False)
+    keeps_key: bool
+
+    def describe(self) -> str:
+        signer = "the invitation" if self.spec.invitation else "its CA"
+        key = "keep the present key" if self.keeps_key else f"use {signer} to enrol a new key"
+        return (
+            f"Read {self.snapshot.location}, {key}, and ask the surviving servers to accept"
+            f" {_name_and_roles(self.spec)}"
+        )
+
+    def apply(self, executor: Executor) -> None:
+        executor.credentials = self._read(executor).prepare()
+
+    def check(self, executor: Executor) -> None:
+        rebuild = self._read(executor)
+        if self.spec.invitation is None:
+            rebuild.identity(None)
+
+    def _read(self, executor: Executor) -> Rebuild:
+        from proconsul.host.setup.from_snapshot import Rebuild  # It loads the whole state store.
+
+        with self.snapshot.open() as archive:
+            return Rebuild(
+                self.spec,
+                archive,
+                config=self.config,
+                keeps_key=self.keeps_key,
+                report=executor.report,
+            )
+
+
+def _name_and_roles(spec: MachineSpec) -> str:
+    return f"{spec.datacenter}/{spec.machine.name} as a {' and '.join(spec.roles)}"

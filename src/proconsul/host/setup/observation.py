@@ -1,0 +1,181 @@
+"""Reads everything about this machine that a plan depends on."""
+
+from __future__ import annotations
+
+import os
+import pwd
+import tempfile
+from collections.abc import Iterable, Iterator
+from contextlib import suppress
+from dataclasses import dataclass, field
+from pathlib import Path
+
+from proconsul.agent import tokens as agent_tokens
+from proconsul.client import ApiError
+from proconsul.cluster.tls_files import FIRST_CA_FILE
+from proconsul.config.load import load_config
+from proconsul.host import sockets, texts, units
+from proconsul.host import system as host
+from proconsul.host.changes.unit_files import UnitFiles
+from proconsul.host.setup.agent_file import AgentFile
+from proconsul.host.setup.spec import MachineSpec
+from proconsul.host.texts import AGENT_FILE, AGENT_UNIT, DNS_UNIT, FIRST_START_FILE, GATEWAY_UNIT
+from proconsul.pki.pins import pinned_roots
+from proconsul.settings.agent import AgentConfig
+from proconsul.util import defaults
+from proconsul.util.errors import ConfigError
+
+RAFT_DIRECTORY = "raft"
+NODE_ID_FILE = "node-id"
+_CONFIG_FILES = (AGENT_FILE, FIRST_START_FILE, texts.PENDING_KEY_FILE, texts.GATEWAY_TOKEN_FILE)
+_DATA_FILES = (
+    RAFT_DIRECTORY,
+    NODE_ID_FILE,
+    FIRST_CA_FILE,
+    agent_tokens.FILE,
+    defaults.AGENT_CERT_FILE,
+    defaults.BOOTSTRAP_ONCE_FILE,
+)
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class SystemState:
+    """The users and the units of the system."""
+
+    unit_files: UnitFiles
+    services: tuple[str, ...] = ()
+    """The IDs of the added instances whose sidecar has a unit."""
+    agent_is_active: bool = False
+    resolved_is_active: bool = False
+    has_gateway_token: bool = False
+    gateway_shares_group: bool = False
+    """True if the gateway's user has the agent's group, as in version 0.1.0."""
+    gateway_runs_as_agent: bool = False
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class MachineState:
+    """What is installed on this machine."""
+
+    preview: AgentConfig = field(repr=False)
+    """The desired settings together with the operator's files, which may change ports."""
+    current: AgentConfig | None = field(default=None, repr=False)
+    """The settings of an earlier run, if they are valid."""
+    agent_file: AgentFile | None = None
+    paths: frozenset[Path] = frozenset()
+    """The files and directories that exist, among those on which a decision depends."""
+    sockets_text: str = ""
+    has_recovery_token: bool = False
+    has_raft_state: bool = False
+    """Observed only if the datacenter is to begin again, because a running server locks its log."""
+    trusts_invitation: bool = False
+    """True if the machine has the files of a server, and trusts a root of the invitation."""
+    system: SystemState | None = None
+    """None with `-dir`."""
+    unprotected_units: frozenset[str] = frozenset()
+    """The Envoys that are stopped or use TCP ports (ADR 47). Observed only if units are to start."""
+
+
+def observe_machine(
+    spec: MachineSpec, earlier: AgentFile | None, *, is_dry_run: bool
+) -> MachineState:
+    """Returns the state of the machine. Raises `CommandError`, `ProconsulError`, `OSError`."""
+    candidates = [spec.config / name for name in _CONFIG_FILES]
+    candidates += [spec.data, *(spec.data / name for name in _DATA_FILES)]
+    paths = frozenset(filter(Path.exists, candidates))
+    has_log = spec.data / RAFT_DIRECTORY in paths
+    was_server = earlier is not None and (has_log or spec.data / FIRST_CA_FILE in paths)
+    is_repeated = earlier is not None and earlier.stamp.origin == spec.origin
+    begins_again = bool(spec.snapshot) or (spec.starts_empty and not is_repeated)
+    system = None if spec.directory else observe_system()
+    return MachineState(
+        preview=_preview_config(spec, _future_domain(spec, earlier)),
+        current=_current_config(spec) if earlier and system else None,
+        agent_file=earlier,
+        paths=paths,
+        sockets_text=host.read(spec.config / texts.SOCKETS_FILE),
+        has_recovery_token=bool(host.read(spec.config / texts.RECOVERY_TOKEN_FILE).strip()),
+        has_raft_state=begins_again and has_log and _has_raft_state(spec, is_dry_run=is_dry_run),
+        trusts_invitation=was_server and _trusts_invitation(spec),
+        system=system,
+        unprotected_units=frozenset(
+            _unprotected_units(system.services) if system and spec.starts_units else ()
+        ),
+    )
+
+
+def observe_system() -> SystemState:
+    """Returns the state of the users and the units. Raises `CommandError`, `OSError`."""
+    config = texts.CONFIG_DIRECTORY
+    tokens = sorted(config.glob(f"{texts.SERVICE_TOKEN_PREFIX}*"))
+    names = (path.name.partition("-")[2] for path in tokens)
+    services = tuple(name for name in names if units.drop_in(texts.SIDECAR_UNIT + name).exists())
+    sidecars = (texts.SIDECAR_UNIT + name for name in services)
+    group = _primary_group(texts.GATEWAY_USER)
+    return SystemState(
+        unit_files=UnitFiles.observe((AGENT_UNIT, GATEWAY_UNIT, DNS_UNIT, *sidecars)),
+        services=services,
+        agent_is_active=units.state(AGENT_UNIT) == "active",
+        resolved_is_active=units.state("systemd-resolved") == "active",
+        has_gateway_token=(config / texts.GATEWAY_TOKEN_FILE).exists(),
+        gateway_shares_group=group is not None and group == _primary_group(texts.USER),
+        gateway_runs_as_agent=group is not None and units.show(GATEWAY_UNIT, "User") == texts.USER,
+    )
+
+
+def _primary_group(user: str) -> int | None:
+    try:
+        return pwd.getpwnam(user).pw_gid
+    except KeyError:
+        return None
+
+
+def _future_domain(spec: MachineSpec, earlier: AgentFile | None) -> str:
+    if earlier and (spec.invitation is None or earlier.stamp.origin == spec.origin):
+        with suppress(ConfigError):  # A snapshot also replaces a damaged file.
+            return earlier.datacenter().domain
+    return spec.invitation.domain if spec.invitation else defaults.DOMAIN
+
+
+def _preview_config(spec: MachineSpec, domain: str) -> AgentConfig:
+    primary = spec.invitation.primary_datacenter if spec.invitation else spec.datacenter
+    datacenter = texts.Datacenter(spec.datacenter, primary, domain=domain)
+    existing = spec.config.iterdir() if os.path.lexists(spec.config) else ()
+    with tempfile.TemporaryDirectory() as directory:
+        draft = Path(directory, AGENT_FILE)
+        draft.write_text(texts.agent_config(spec.machine, datacenter, spec.data), encoding="utf-8")
+        paths = {path.name: path for path in (*existing, draft)}
+        names = sorted(paths.keys() - {texts.SECRETS_FILE, FIRST_START_FILE})
+        flags = [
+            f"-config-file={paths[name]}" for name in names if name.endswith((".hcl", ".json"))
+        ]
+        return load_config(flags, to_run_here=False).config
+
+
+def _current_config(spec: MachineSpec) -> AgentConfig | None:
+    try:
+        return load_config([f"-config-dir={spec.config}"], to_run_here=False).config
+    except ConfigError:  # For example, the machine has lost its address.
+        return None
+
+
+def _has_raft_state(spec: MachineSpec, *, is_dry_run: bool) -> bool:
+    from proconsul.host import raft_log  # LMDB and Raft take long to load.
+
+    with host.as_owner(spec.directory):
+        return raft_log.has_state(spec.data / RAFT_DIRECTORY, is_read_only=is_dry_run)
+
+
+def _trusts_invitation(spec: MachineSpec) -> bool:
+    if spec.invitation is None:
+        return False
+    with host.as_owner(spec.directory):
+        bundle = host.read(spec.data / defaults.AGENT_CA_FILE)
+    return bool(pinned_roots(bundle, spec.invitation.pins))
+
+
+def _unprotected_units(services: Iterable[str]) -> Iterator[str]:
+    for unit in (GATEWAY_UNIT, *(texts.SIDECAR_UNIT + name for name in services)):
+        with suppress(ApiError):  # `status` reports an Envoy that does not respond.
+            if not sockets.is_protected(unit):
+                yield unit

@@ -1,0 +1,232 @@
+"""Decides how this machine gets from its installed state to the desired one (ADR 42). It does no I/O.
+
+The order of the actions lets a repeated command finish an interrupted one. `agent.hcl` is written after
+the credentials, and its first line records the options. Until then, a repeated run writes everything
+again. A running agent is stopped before its files change, and every plan ends by starting it.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from dataclasses import replace
+
+from proconsul.agent import tokens as agent_tokens
+from proconsul.cluster.tls_files import FIRST_CA_FILE
+from proconsul.domain.enrolment.machines import GATEWAY, SERVER
+from proconsul.host import texts
+from proconsul.host.changes.actions import (
+    Announce,
+    CreateDirectory,
+    CreateUsers,
+    DeleteFile,
+    ShareGatewayToken,
+)
+from proconsul.host.changes.executor import Action
+from proconsul.host.changes.unit_files import StopUnit
+from proconsul.host.setup import preconditions, startup
+from proconsul.host.setup.agent_file import AgentFile
+from proconsul.host.setup.enrolment_actions import (
+    ChangeRoles,
+    CreateFederation,
+    Enrol,
+    InviteSelf,
+    RebuildFromSnapshot,
+)
+from proconsul.host.setup.file_actions import (
+    CreateTokenDirectory,
+    DeleteData,
+    DeleteGatewayRegistration,
+    SecretFile,
+    SetRaftStateAside,
+    WriteIdentity,
+    WriteRaftState,
+    WriteSecret,
+    WriteSettings,
+)
+from proconsul.host.setup.observation import RAFT_DIRECTORY, MachineState
+from proconsul.host.setup.spec import MachineSpec
+from proconsul.host.setup.upgrade import plan_separate_users
+from proconsul.server.standing.disk import SET_ASIDE
+from proconsul.util import defaults
+from proconsul.util.address import host_port
+from proconsul.util.command_errors import CommandError
+
+
+def plan_changes(installed: MachineState, desired: MachineSpec) -> list[Action]:
+    """Returns the actions of `setup`, in order.
+
+    Raises `CommandError` if it would lose data or edits, and `ConfigError` for an invalid `agent.hcl`.
+    """
+    plan = list(plan_separate_users(installed.system)) if installed.system else []
+    earlier = installed.agent_file
+    config = installed.preview
+    pending_key = desired.config / texts.PENDING_KEY_FILE
+    has_pending_key = pending_key in installed.paths
+    if not (earlier and preconditions.is_enrolled(installed, desired, earlier.stamp)):
+        plan += _install(installed, desired)
+        has_pending_key = has_pending_key or desired.invitation is not None
+    elif changes := list(_converge(installed, desired, earlier)):
+        plan += changes
+    else:
+        plan.append(
+            Announce(
+                f"Kept the files in {desired.config}, which an earlier run wrote", in_dry_run=True
+            )
+        )
+        config = installed.current or config
+    if has_pending_key:
+        plan.append(DeleteFile(pending_key))
+    return [*plan, *startup.plan_startup(installed, desired, config)]
+
+
+def _install(installed: MachineState, desired: MachineSpec) -> Iterator[Action]:
+    """Plans a first server, a join or a rebuild."""
+    preconditions.check_former_agent(installed, desired)
+    preconditions.check_overrides(installed.preview, desired)
+    yield from preconditions.plan_checks(installed.preview, desired, running=())
+    has_key = desired.data / defaults.AGENT_CERT_FILE in installed.paths
+    keeps_key = bool(has_key and desired.snapshot and not desired.invitation)
+    yield _obtain_credentials(installed, desired, keeps_key=keeps_key)
+    if desired.data not in installed.paths:
+        yield CreateDirectory(desired.data)
+    if installed.system:
+        yield CreateUsers(has_gateway=GATEWAY in desired.roles)
+    yield from _write_identity(installed, desired, keeps_key=keeps_key)
+    yield CreateTokenDirectory(desired.config)
+    is_founder = not (desired.invitation or desired.snapshot)
+    if is_founder or desired.snapshot:
+        yield WriteSecret(desired, SecretFile.MANAGEMENT_TOKEN)
+    yield from _write_secrets(installed, desired, keeps_key=keeps_key, is_founder=is_founder)
+    yield WriteSettings(desired)
+    if desired.snapshot:  # It comes last, since a server with state is not set up again.
+        if desired.data / RAFT_DIRECTORY in installed.paths:
+            yield SetRaftStateAside(desired)
+        yield WriteRaftState(desired)
+    yield Announce(
+        f"Set up {desired.machine.name} ({desired.machine.address}) as a {' and '.join(desired.roles)} of"
+        f" {desired.datacenter}, in {desired.config} and {desired.data}"
+    )
+    for name in installed.system.services if installed.system and not keeps_key else ():
+        yield Announce(
+            f"Warning: the token of {name} has ended with the old key. Run `proconsul services add {name}`"
+        )
+
+
+def _obtain_credentials(
+    installed: MachineState, desired: MachineSpec, *, keeps_key: bool
+) -> Action:
+    if desired.snapshot:
+        return RebuildFromSnapshot(desired, desired.snapshot, installed.preview, keeps_key)
+    if desired.invitation:
+        gossip_port = installed.preview.ports.serf_lan
+        return Enrol(
+            desired, desired.invitation, gossip_port, was_set_up=bool(installed.agent_file)
+        )
+    return CreateFederation(desired)
+
+
+def _converge(
+    installed: MachineState, desired: MachineSpec, earlier: AgentFile
+) -> Iterator[Action]:
+    """Plans other addresses, roles or options for an enrolled machine. Yields nothing if it has them."""
+    preconditions.check_overrides(installed.preview, desired)
+    saved = earlier.stamp
+    written = earlier.datacenter()
+    datacenter = _with_servers_of_via(written, desired, installed.preview.ports.serf_lan)
+    edits = earlier.edited_keys(desired)
+    is_current = earlier.text.partition("\n")[2] == desired.agent_config(datacenter)
+    if saved == desired.stamp and (is_current or (edits and datacenter == written)):
+        return
+    if edits:
+        raise CommandError(
+            f"Your changes of {', '.join(edits)} in {earlier.path} would be lost: move them"
+            " to local.hcl beside it, and repeat the command"
+        )
+    yield from preconditions.plan_checks(installed.preview, desired, running=saved.roles)
+    if installed.system:
+        yield CreateUsers(has_gateway=GATEWAY in desired.roles)
+    if saved.roles != desired.roles:
+        yield from _change_roles(installed, desired, earlier)
+    else:
+        if installed.system and not is_current:
+            yield StopUnit(texts.AGENT_UNIT)
+        yield WriteSettings(desired, datacenter)
+    yield Announce(
+        f"{saved.node} is now a {' and '.join(desired.roles)} at {desired.machine.address}"
+    )
+    if not (installed.system and installed.system.unit_files.runs_systemd):
+        yield Announce("Stop its agent and its gateway, if they still run with the old settings")
+
+
+def _with_servers_of_via(
+    datacenter: texts.Datacenter, desired: MachineSpec, gossip_port: int
+) -> texts.Datacenter:
+    if not desired.via or desired.invitation or desired.snapshot:
+        return datacenter
+    servers = (host_port((address, gossip_port)) for address, _ in desired.via)
+    return replace(datacenter, retry_join=tuple(dict.fromkeys((*servers, *datacenter.retry_join))))
+
+
+def _change_roles(
+    installed: MachineState, desired: MachineSpec, earlier: AgentFile
+) -> Iterator[Action]:
+    """Plans a change of roles. Nothing is stopped or deleted before the primary has agreed."""
+    former_roles = earlier.stamp.roles
+    dropped = set(former_roles).difference(desired.roles)
+    if desired.invitation is None:
+        domains = (installed.preview.domain, earlier.datacenter().domain)
+        yield InviteSelf(desired, former_roles, domains)
+    yield ChangeRoles(desired, installed.preview.ports.serf_lan)
+    if installed.system:
+        yield StopUnit(texts.GATEWAY_UNIT)
+        yield StopUnit(texts.AGENT_UNIT)
+    yield from _write_identity(installed, desired, keeps_key=True)
+    raft = desired.data / RAFT_DIRECTORY
+    if SERVER not in desired.roles:
+        if raft in installed.paths:
+            yield SetRaftStateAside(desired)
+        yield DeleteData(desired, "serf/remote.*")
+    if GATEWAY in dropped:
+        yield DeleteGatewayRegistration(desired)
+    yield CreateTokenDirectory(desired.config)
+    yield from _write_secrets(installed, desired, keeps_key=True, is_founder=False)
+    if SERVER in dropped:
+        yield Announce(
+            f"The server's state is now in {raft}{SET_ASIDE}*. It has the federation's"
+            " secrets, as do its snapshots and any tokens/management: delete them, or move them away"
+        )
+    yield WriteSettings(desired)
+
+
+def _write_identity(
+    installed: MachineState, desired: MachineSpec, *, keeps_key: bool
+) -> Iterator[Action]:
+    """Plans the data directory. Files of an earlier enrolment would override the new credentials."""
+    stale = [defaults.BOOTSTRAP_ONCE_FILE]
+    if not keeps_key:
+        stale.append(agent_tokens.FILE)
+    if not installed.trusts_invitation:
+        stale.append(FIRST_CA_FILE)
+    yield from (
+        DeleteData(desired, name) for name in stale if desired.data / name in installed.paths
+    )
+    yield WriteIdentity(desired, keeps_key)
+
+
+def _write_secrets(
+    installed: MachineState, desired: MachineSpec, *, keeps_key: bool, is_founder: bool
+) -> Iterator[Action]:
+    """Plans the tokens and the gossip key in the configuration directory."""
+    if is_founder:
+        yield WriteSecret(desired, SecretFile.FIRST_START)
+    elif (path := desired.config / texts.FIRST_START_FILE) in installed.paths:
+        yield DeleteFile(path)
+    if not (keeps_key and installed.has_recovery_token):
+        yield WriteSecret(desired, SecretFile.RECOVERY_TOKEN)
+    if GATEWAY in desired.roles:
+        yield WriteSecret(desired, SecretFile.GATEWAY_TOKEN)
+        if installed.system:
+            yield ShareGatewayToken()
+    elif (path := desired.config / texts.GATEWAY_TOKEN_FILE) in installed.paths:
+        yield DeleteFile(path)
+    yield WriteSecret(desired, SecretFile.AGENT_SECRETS)

@@ -1,0 +1,129 @@
+"""The pure rules by which `setup` keeps a machine's key, or refuses to touch the machine."""
+
+from __future__ import annotations
+
+from collections.abc import Collection
+from dataclasses import dataclass
+
+from proconsul.domain.enrolment.machines import GATEWAY, SERVER
+from proconsul.host import system as host
+from proconsul.host.changes.executor import Action, Executor
+from proconsul.host.setup.observation import NODE_ID_FILE, RAFT_DIRECTORY, MachineState
+from proconsul.host.setup.spec import GATEWAY_PORT, MachineSpec
+from proconsul.host.stamp import Stamp
+from proconsul.host.texts import AGENT_FILE
+from proconsul.mesh.envoy_process.bootstrap import find_envoy
+from proconsul.settings.agent import AgentConfig
+from proconsul.util import defaults
+from proconsul.util.address import Address, host_port
+from proconsul.util.command_errors import CommandError
+
+
+def is_enrolled(installed: MachineState, desired: MachineSpec, saved: Stamp) -> bool:
+    """Returns True if the enrolment stays. A new invitation for the same roles replaces it."""
+    has_key = desired.data / defaults.AGENT_CERT_FILE in installed.paths
+    if not (has_key and _has_same_name(saved, desired)):
+        return False
+    is_repeated = saved.origin == desired.origin
+    if desired.snapshot:
+        return is_repeated and installed.has_raft_state
+    return is_repeated or (saved.roles != desired.roles and not desired.starts_empty)
+
+
+def _has_same_name(saved: Stamp, desired: MachineSpec) -> bool:
+    return (saved.datacenter, saved.node) == (desired.datacenter, desired.machine.name)
+
+
+def check_former_agent(installed: MachineState, desired: MachineSpec) -> None:
+    """Raises `CommandError` unless the machine is new, or the same agent is invited or rebuilt."""
+    raft = desired.data / RAFT_DIRECTORY
+    if (desired.snapshot or desired.starts_empty) and installed.has_raft_state:
+        raise CommandError(
+            f"This server has state. If {desired.datacenter} has a leader, use `proconsul snapshot restore`."
+            f" Otherwise follow docs/how-to/runbooks/lost-quorum.md, or move {raft} away"
+        )
+    if not installed.paths & {raft, desired.config / AGENT_FILE, desired.data / NODE_ID_FILE}:
+        if desired.via and not (desired.invitation or desired.snapshot):
+            raise CommandError("-via has no effect on a first server: add -join, or leave it out")
+        return
+    anew = f"To start anew, stop the agent and move {desired.config} and {desired.data} away"
+    if installed.agent_file is None:
+        raise CommandError(f"This machine has an agent that was set up in another way. {anew}")
+    saved = installed.agent_file.stamp
+    if not _has_same_name(saved, desired):
+        raise CommandError(
+            f"This machine was set up with other options: {saved.options}. Its name and its datacenter"
+            f" cannot change. {anew}"
+        )
+    if saved.origin == desired.origin and not desired.snapshot:
+        raise CommandError(
+            f"This machine was set up before, but has lost its certificate in {desired.data}. Bring it back"
+            f" into {desired.datacenter} with -join and a new invitation, or with -from-snapshot if no"
+            f" server has its state. {anew}"
+        )
+    if desired.invitation and installed.system and installed.system.agent_is_active:
+        raise CommandError(
+            f"{saved.node} already runs as a {' and '.join(saved.roles)}. To change that, name all its new"
+            " roles with -role. To replace its key, first run `systemctl stop proconsul proconsul-gateway`"
+        )
+    if raft in installed.paths and not (
+        desired.is_forced or desired.snapshot or installed.trusts_invitation
+    ):
+        raise CommandError(
+            f"The invitation has another CA than this server, so {desired.data} may hold the state of another"
+            f" cluster. {anew}. If the server only missed a rotation of the CA, add -force"
+        )
+
+
+def check_overrides(preview: AgentConfig, desired: MachineSpec) -> None:
+    """Raises `CommandError` if one of the operator's files changes the identity of the agent."""
+    machine = desired.machine
+    identity = (desired.datacenter, machine.name, machine.is_server, str(desired.data))
+    if (preview.datacenter, preview.node_name, preview.server, preview.data_dir) != identity:
+        raise CommandError(
+            f"A file in {desired.config} changes datacenter, node_name, server or data_dir: remove that"
+            " setting, and use the options of this command"
+        )
+
+
+def plan_checks(
+    preview: AgentConfig, desired: MachineSpec, running: Collection[str]
+) -> list[Action]:
+    """Plans to look for the usual reasons of a failed start. Raises `CommandError`.
+
+    The ports of the `running` roles may be in use.
+    """
+    listeners = preview.addresses
+    if not (listeners.http and listeners.grpc):
+        raise CommandError(
+            f"A file in {desired.config} disables ports.http or ports.grpc: remove that setting"
+        )
+    ports = [] if running else [preview.ports.serf_lan]
+    if preview.server and SERVER not in running:
+        ports += [preview.ports.server, preview.ports.serf_wan]
+    if adds_gateway := GATEWAY in desired.roles and GATEWAY not in running:
+        ports.append(GATEWAY_PORT)
+    addresses = [(desired.machine.address, port) for port in ports]
+    if not running:
+        local = (*listeners.http, *listeners.grpc, *listeners.dns)
+        addresses += [address for address in local if not isinstance(address, str)]
+    return [CheckCanStart(tuple(addresses), needs_envoy=adds_gateway)] if addresses else []
+
+
+@dataclass(frozen=True)
+class CheckCanStart(Action):
+    addresses: tuple[Address, ...]
+    needs_envoy: bool
+
+    def describe(self) -> str:
+        envoy = "Envoy is installed, and that " if self.needs_envoy else ""
+        return f"Check that {envoy}nothing listens at {', '.join(map(host_port, self.addresses))}"
+
+    def apply(self, executor: Executor) -> None:
+        self.check(executor)
+
+    def check(self, executor: Executor) -> None:
+        if self.needs_envoy:
+            find_envoy()
+        for address in self.addresses:
+            host.check_port(address)

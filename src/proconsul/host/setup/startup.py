@@ -1,0 +1,149 @@
+"""Plans the sockets, the units and the start of a machine whose credentials are written."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from dataclasses import dataclass
+from pathlib import Path
+
+from proconsul.config.load import load_config
+from proconsul.domain.enrolment.machines import GATEWAY
+from proconsul.host import sockets, texts
+from proconsul.host import system as host
+from proconsul.host.changes.actions import Announce, CreateSocketDirectories, WriteFile
+from proconsul.host.changes.executor import Action, Executor
+from proconsul.host.changes.unit_files import StartUnits, StopUnit
+from proconsul.host.setup.observation import MachineState, SystemState
+from proconsul.host.setup.readiness import wait_until_ready
+from proconsul.host.setup.spec import GATEWAY_PORT, HOST_DNS, MachineSpec
+from proconsul.host.texts import AGENT_UNIT, DNS_UNIT, GATEWAY_UNIT
+from proconsul.settings.agent import AgentConfig
+from proconsul.util.address import host_port, reachable_host
+from proconsul.util.command_errors import CommandError
+
+
+def plan_startup(
+    installed: MachineState, desired: MachineSpec, config: AgentConfig
+) -> Iterator[Action]:
+    """Yields the last actions of `setup`. `config` has the agent's future ports and domain."""
+    yield from _plan_sockets(installed, desired)
+    yield LoadSettings(desired.config)
+    if (system := installed.system) is None:
+        return
+    yield from _plan_units(system, desired)
+    wants_dns = HOST_DNS not in desired.declined and config.addresses.dns
+    if not wants_dns:
+        yield from system.unit_files.plan_removal(DNS_UNIT)
+    elif system.resolved_is_active:
+        address, port = config.addresses.dns[0]
+        drop_in = texts.dns_drop_in(host_port((reachable_host(address), port)), config.domain)
+        yield from system.unit_files.plan_install({DNS_UNIT: drop_in})
+    if not desired.starts_units:
+        return
+    own = (AGENT_UNIT, GATEWAY_UNIT) if GATEWAY in desired.roles else (AGENT_UNIT,)
+    names = (*own, *(texts.SIDECAR_UNIT + name for name in system.services))
+    yield from (StopUnit(unit) for unit in names if unit in installed.unprotected_units)
+    yield StartUnits(names)
+    yield Announce(f"Started {' and '.join(own)}")
+    if wants_dns and (system.resolved_is_active or system.unit_files.drop_in(DNS_UNIT)):
+        yield StartHostDns()
+    yield WaitUntilReady(desired)
+
+
+def _plan_sockets(installed: MachineState, desired: MachineSpec) -> Iterator[Action]:
+    if installed.system:
+        yield CreateSocketDirectories(has_gateway=GATEWAY in desired.roles)
+    text = texts.sockets_config(sockets.agent_directory(desired.directory))
+    if installed.sockets_text == text:
+        return
+    yield WriteFile(desired.config / texts.SOCKETS_FILE, text, desired.config_mode)
+    if installed.agent_file is None:
+        return
+    if installed.system and installed.system.unit_files.runs_systemd:
+        yield StopUnit(AGENT_UNIT)
+    else:
+        yield Announce(
+            "Envoys now use Unix sockets. Restart the agent, and then each Envoy with its new"
+            " command. `proconsul services add NAME` prints that of a sidecar"
+        )
+
+
+def _plan_units(system: SystemState, desired: MachineSpec) -> list[Action]:
+    files = system.unit_files
+    drop_ins = {AGENT_UNIT: texts.AGENT_DROP_IN}
+    drop_ins |= {texts.SIDECAR_UNIT + name: texts.sidecar_drop_in(name) for name in system.services}
+    if (command := gateway_command(desired, files.program)) is None:
+        return files.plan_install(drop_ins) + files.plan_removal(GATEWAY_UNIT)
+    command += ["-token-file", str(desired.config / texts.GATEWAY_TOKEN_FILE)]
+    return files.plan_install(drop_ins | {GATEWAY_UNIT: texts.gateway_drop_in(command)})
+
+
+def gateway_command(spec: MachineSpec, program: str) -> list[str] | None:
+    """Returns the gateway's command without its token and its sockets, or None for other machines."""
+    if spec.wan_address is None:
+        return None
+    lan = host_port((spec.address_template, GATEWAY_PORT))
+    is_direct = spec.wan_address == (spec.machine.address, GATEWAY_PORT)
+    return [
+        program, "connect", "envoy", "-gateway=mesh", "-register", "-expose-servers",
+        "-address", lan,
+        "-wan-address", lan if is_direct else host_port(spec.wan_address),
+    ]  # fmt: skip
+
+
+@dataclass(frozen=True)
+class LoadSettings(Action):
+    config: Path
+
+    def describe(self) -> str:
+        return f"Validate the settings in {self.config}"
+
+    def apply(self, executor: Executor) -> None:
+        executor.config = load_config(["-config-dir", str(self.config)]).config
+
+
+@dataclass(frozen=True)
+class StartHostDns(Action):
+    """Starts the unit that configures systemd-resolved. The agent works without it, so it may fail."""
+
+    def describe(self) -> str:
+        return f"Enable and start {DNS_UNIT}, so that systemd-resolved asks the agent"
+
+    def apply(self, executor: Executor) -> None:
+        config = executor.config
+        try:
+            host.run("systemctl", "enable", "--now", DNS_UNIT)
+        except CommandError:
+            executor.report(
+                f"==> Warning: systemd-resolved was not configured. See `journalctl -u {DNS_UNIT}`"
+            )
+        else:
+            executor.report(
+                "==> Programs on this machine can look up the services of"
+                f" {config.datacenter} as NAME.service.{config.domain.rstrip('.')}"
+            )
+
+
+@dataclass(frozen=True)
+class WaitUntilReady(Action):
+    """Waits for the agent. The secrets of its first start are needed until it has created those tokens."""
+
+    spec: MachineSpec
+
+    def describe(self) -> str | None:
+        if self.spec.wait_s <= 0:
+            return None
+        return (
+            f"Wait up to {self.spec.wait_s:g} s until the machine works, and then delete any"
+            f" {self.spec.config / texts.FIRST_START_FILE}"
+        )
+
+    def apply(self, executor: Executor) -> None:
+        spec = self.spec
+        config = executor.config
+        if config.bootstrap_expect or not (config.server or config.join_lan.retry_join):
+            executor.report(
+                f"==> {config.node_name} will be ready when the servers of {spec.datacenter} are set up"
+            )
+        elif spec.wait_s > 0 and wait_until_ready(spec, config, spec.wait_s, executor.report):
+            (spec.config / texts.FIRST_START_FILE).unlink(missing_ok=True)
