@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+DATACENTER = "dc1"
 DOMAIN = "consul"
 
 TOKEN_ANONYMOUS_ID = "00000000-0000-0000-0000-000000000002"  # an accessor ID, not a secret

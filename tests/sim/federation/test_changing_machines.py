@@ -8,7 +8,7 @@ from itertools import pairwise
 
 import pytest
 
-from proconsul.host.setup import credentials
+from proconsul.host.setup import enrolment
 from tests.sim.federation.layouts import one_server, starts_from
 from tests.support.simulation.federation import Federation
 from tests.support.simulation.services import AddedService
@@ -87,11 +87,11 @@ def test_a_machine_cannot_give_itself_a_role(
     assert "the last server" in t1.change_roles(G, f"-join {line}").output
     assert "the last gateway" in t1.change_roles(S, f"-join {line}").output
 
-    sign = credentials.sign_claim
-    of_server = credentials.read_identity(t1.data)
-    monkeypatch.setattr(credentials, "sign_claim", lambda claim, *_: sign(claim, *of_server))
+    sign = enrolment.sign_claim
+    of_server = enrolment.read_identity(t1.data)
+    monkeypatch.setattr(enrolment, "sign_claim", lambda claim, *_: sign(claim, *of_server))
     assert "only its own roles" in app.change_roles(S, f"-join {line}").output
-    monkeypatch.setattr(credentials, "sign_claim", lambda claim, *own: sign(type(claim)(), *own))
+    monkeypatch.setattr(enrolment, "sign_claim", lambda claim, *own: sign(type(claim)(), *own))
     assert "for another request" in t1.change_roles(S, f"-join {line}").output
     assert t1.status()
 

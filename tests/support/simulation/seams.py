@@ -209,7 +209,7 @@ def _sockets(patch: pytest.MonkeyPatch) -> None:
     real = sockaddr.interfaces
     _replace(patch, sockaddr, "interfaces", interfaces)
     _replace_defaults(patch, {id(real): sockaddr.interfaces})
-    for module in ("host.services.definition", "cli.machine.services"):
+    for module in ("host.services.definition", "host.services.lifecycle"):
         patch.setattr(f"proconsul.{module}.listeners", lambda _: [])
     patch.setattr("proconsul.net.netlink._dump", no_netlink)
     _replace(patch, socket.socket, "bind", bind)
@@ -219,7 +219,7 @@ def _sockets(patch: pytest.MonkeyPatch) -> None:
     _replace(patch, socket, "getaddrinfo", lambda process, *a, **_: process.host.resolve(*a))
     patch.setattr("proconsul.host.system.check_port", _nothing)
     # A simulated machine has neither Unix sockets nor other users, so its commands use the ports.
-    patch.setattr("proconsul.host.sockets.write_setting", _nothing)
+    patch.setattr("proconsul.host.setup.startup._plan_sockets", lambda *_: ())
     patch.setattr("proconsul.host.installed.Installed.lacks_sockets", _nothing)
     patch.setattr("proconsul.host.status.inspection.users_at", lambda _: set())
     patch.setattr("proconsul.net.dns_server._Datagrams", lambda *_: SimpleNamespace(close=_nothing))
@@ -298,5 +298,5 @@ def _programs(patch: pytest.MonkeyPatch) -> None:
     command = "proconsul.cli.mesh.envoy.command"
     patch.setattr(f"{command}.exec_envoy", lambda _, text, *__: block_on(Envoy(text).run()))
     patch.setattr(f"{command}.reported_version", lambda _: "")
-    for module in (command, "proconsul.host.setup.files"):
+    for module in (command, "proconsul.host.setup.preconditions"):
         patch.setattr(f"{module}.find_envoy", lambda *_: "envoy")

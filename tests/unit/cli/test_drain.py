@@ -10,9 +10,8 @@ from typing import Any
 
 import pytest
 
-from proconsul.cli.machine import drain
 from proconsul.cli.main import main
-from proconsul.host.drain import hooks, waiting
+from proconsul.host.drain import hooks, maintenance, waiting
 from proconsul.host.drain.envoy import Load, parse_load
 from proconsul.host.drain.instance import Instance, find_proxy
 from proconsul.mesh.envoy.clusters import POOLED_S_MAX
@@ -37,7 +36,7 @@ class Clock:
 @pytest.fixture(autouse=True)
 def clock(monkeypatch: pytest.MonkeyPatch) -> Clock:
     clock = Clock()
-    for module in (drain, hooks, waiting):
+    for module in (maintenance, hooks, waiting):
         monkeypatch.setattr(module, "time", clock)
     return clock
 
@@ -67,7 +66,7 @@ def agent(monkeypatch: pytest.MonkeyPatch) -> Iterator[Agent]:
     """It also responds as the Envoy of `api`, which has a second instance."""
     monkeypatch.delenv("MAINPID", raising=False)
     with fake_agent(monkeypatch) as agent:
-        monkeypatch.setattr(drain, "USUAL_ADMIN", os.environ["CONSUL_HTTP_ADDR"])
+        monkeypatch.setattr(maintenance, "USUAL_ADMIN", os.environ["CONSUL_HTTP_ADDR"])
         agent.responses = {
             "/v1/agent/services": (200, registered("api", "api", agent.server.server_port)),
             "/v1/agent/checks": (200, {"own": check("tcp", "passing")}),

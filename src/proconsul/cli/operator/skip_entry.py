@@ -3,8 +3,6 @@
 from __future__ import annotations
 
 import json
-import os
-from contextlib import closing
 from pathlib import Path
 from typing import Any
 
@@ -14,16 +12,13 @@ from proconsul.domain.base import bytes_of, decode
 from proconsul.domain.log.guard import Guard
 from proconsul.domain.log.messages import IGNORE_UNKNOWN_TYPE_FLAG, MessageType
 from proconsul.domain.mesh.config_entries.messages import open_request
-from proconsul.host.privileges import as_owner_of_raft
-from proconsul.raft.core.types import RaftError, RaftOutput
-from proconsul.raft.snapshots import FileSnapshotStore
-from proconsul.raft.store import LmdbStore
-from proconsul.runtime.atomic_file import sync_directory
+from proconsul.host.recovery.stopped_log import open_stopped_log
+from proconsul.raft.core.types import RaftError
 from proconsul.util.command_errors import CommandError
 from proconsul.util.errors import WireError
 from proconsul.util.redact import HIDDEN
 from proconsul.wire.msgpack import unpack_large
-from proconsul.wire.raft import Entry, LogType, encode_entry
+from proconsul.wire.raft import Entry, LogType
 
 _SECRETS = frozenset({b"Token", b"SecretID", b"PrivateKey", b"SigningKey", b"ACL"})
 _SHOWN_CHARS_MAX = 16_000
@@ -45,51 +40,20 @@ def run(parsed: Parsed) -> None:
         raise CommandError(
             "Both -data-dir and -index are required. The server's log names the index"
         )
-    directory = Path(parsed["data-dir"]) / "raft"
     try:
-        if not (directory / "data.mdb").exists():
-            raise CommandError(f"There is no raft log in {directory}: check -data-dir")
-        with as_owner_of_raft(directory), closing(LmdbStore(directory)) as store:
-            _skip(store, directory, parsed["index"], replace=parsed["replace"])
+        with open_stopped_log(Path(parsed["data-dir"])) as log:
+            entry = log.entry(parsed["index"])
+            out(_describe(entry))
+            if entry.type is LogType.NOOP:
+                out("The entry is already a no-op.")
+            elif not parsed["replace"]:
+                out("Nothing was changed. Add -replace to replace the entry with a no-op.")
+            else:
+                copy = log.replace_with_noop(entry)
+                out(f"The entry is now a no-op. A copy, which may contain secrets, is in {copy}.")
+                out("Do the same on every other server before you start any of them.")
     except (RaftError, OSError) as error:
         raise CommandError(f"Error! {error}") from None
-
-
-def _skip(store: LmdbStore, directory: Path, index: int, *, replace: bool) -> None:
-    entry = store.get(index)
-    if entry is None:
-        raise CommandError(
-            f"This server has no entry {index}, so nothing was changed. Its log has the entries "
-            f"{store.first_index()} to {store.last_index()}"
-        )
-    out(_describe(entry))
-    if entry.type is LogType.NOOP:
-        out("The entry is already a no-op.")
-    elif not replace:
-        out("Nothing was changed. Add -replace to replace the entry with a no-op.")
-    elif entry.type is not LogType.COMMAND:
-        raise CommandError("Only a command can be replaced: check -index")
-    elif any(snapshot.meta.index >= index for snapshot in FileSnapshotStore(directory).list()[:1]):
-        raise CommandError(
-            "This server has applied the entry, and its snapshot has the result: check -index"
-        )
-    else:
-        copy = _save_copy(directory, entry)
-        later = filter(None, map(store.get, range(index + 1, store.last_index() + 1)))
-        entries = [Entry(index, entry.term, LogType.NOOP), *later]
-        store.write([RaftOutput(1, truncate_from=index, append=entries)])
-        out(f"The entry is now a no-op. A copy, which may contain secrets, is in {copy}.")
-        out("Do the same on every other server before you start any of them.")
-
-
-def _save_copy(directory: Path, entry: Entry) -> Path:
-    path = directory / f"skipped-{entry.index}-term-{entry.term}.msgpack"
-    with open(path, "wb", opener=lambda name, flags: os.open(name, flags, 0o600)) as file:
-        file.write(encode_entry(entry))
-        file.flush()
-        os.fsync(file.fileno())
-    sync_directory(directory)
-    return path
 
 
 def _describe(entry: Entry) -> str:

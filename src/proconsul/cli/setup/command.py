@@ -8,6 +8,7 @@ from proconsul.cli.command import command, err, out
 from proconsul.config.goflags import Parsed, bool_flag, duration_flag, string_flag, strings_flag
 from proconsul.domain.enrolment.invitations import LINE_PREFIX
 from proconsul.util.command_errors import CommandError, os_reason
+from proconsul.util.defaults import DATACENTER
 from proconsul.util.errors import ProconsulError
 
 _FOR_OTHER_MACHINES = {"server", "client", "output"}
@@ -73,7 +74,7 @@ _FOR_OTHER_MACHINES = {"server", "client", "output"}
     ),
     bool_flag("no-start", "Print the commands to run, and start no unit."),
     duration_flag("wait", "How long to wait until the machine works. 0 does not wait.", 120.0),
-    string_flag("datacenter", "Name of the datacenter. An invitation brings its own.", "dc1"),
+    string_flag("datacenter", "Name of the datacenter. An invitation brings its own.", DATACENTER),
     strings_flag("server", "Name and IP address of a server, as s1=10.0.0.1. May be repeated."),
     strings_flag("client", "Name and IP address of a client agent. May be repeated."),
     string_flag("output", "Directory for the files of -server. Default: the datacenter's name."),

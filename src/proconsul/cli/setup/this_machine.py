@@ -5,18 +5,16 @@ from __future__ import annotations
 import getpass
 import shlex
 import sys
-from functools import partial
 from pathlib import Path
 
 from proconsul.cli.command import out
 from proconsul.cli.machine.support import directory_of
-from proconsul.cli.snapshot.sources import open_snapshot
 from proconsul.config.goflags import Parsed
 from proconsul.domain.enrolment.invitations import LINE_PREFIX, InvitationLine
 from proconsul.host import texts
 from proconsul.host.changes.executor import Executor
 from proconsul.host.setup.options import SetupOptions
-from proconsul.host.setup.spec import HOST_DNS, SNAPSHOTS, SnapshotSource
+from proconsul.host.setup.spec import HOST_DNS, SNAPSHOTS
 from proconsul.host.setup.this_machine import SetupResult, set_up
 from proconsul.util import defaults
 from proconsul.util.command_errors import file_errors
@@ -32,10 +30,8 @@ def run(parsed: Parsed, executor: Executor) -> None:
 
 
 def options_from(parsed: Parsed) -> SetupOptions:
-    """Returns the operator's choices. It reads neither the invitation nor the snapshot."""
+    """Returns the operator's choices. It does not read the invitation yet."""
     source = parsed["join"]
-    location = parsed["from-snapshot"]
-    snapshot = SnapshotSource(location, partial(open_snapshot, parsed, location))
     return SetupOptions(
         directory=directory_of(parsed),
         node=parsed["node"],
@@ -45,7 +41,7 @@ def options_from(parsed: Parsed) -> SetupOptions:
         wan_address=parsed["wan-address"],
         read_invitation=(lambda: InvitationLine.parse(_read_line(source))) if source else None,
         via=parsed["via"],
-        snapshot=snapshot if location else None,
+        snapshot=parsed["from-snapshot"],
         host_dns=parsed.given.get(HOST_DNS),
         saves_snapshots=parsed.given.get(SNAPSHOTS),
         starts_empty=parsed["start-empty"],

@@ -10,12 +10,12 @@ import os
 import time
 from contextlib import suppress
 
-from proconsul.cli.command import out
 from proconsul.client import AgentAbsentError, ApiError, Client
 from proconsul.domain.catalog.types import CRITICAL, SIDECAR_SUFFIX, STOPPING_PREFIX
 from proconsul.host.drain import waiting
 from proconsul.host.drain.envoy import Envoy
 from proconsul.host.drain.instance import Instance, UnknownInstanceError
+from proconsul.host.progress import Progress
 from proconsul.util.command_errors import CommandError, error_prefix
 
 GAP_S = 5.0
@@ -26,7 +26,9 @@ APPLICATION_S = 5.0
 """How long a start waits for the application, which may be ordered after its sidecar."""
 
 
-def before_stop(agent: Client, name: str, admin_address: str, timeout_s: float) -> None:
+def before_stop(
+    agent: Client, name: str, *, admin_address: str, timeout_s: float, report: Progress
+) -> None:
     """Returns when the proxy can stop. Raises `CommandError` if that will cut calls."""
     deadline = time.monotonic() + timeout_s
     envoy = Envoy(admin_address)
@@ -36,24 +38,26 @@ def before_stop(agent: Client, name: str, admin_address: str, timeout_s: float) 
         envoy.require_proxy(instance.proxy["ID"])
         has_replacement = instance.has_replacement()
         if not (has_replacement and _announce_stop(instance, timeout_s)):
-            out(f"==> No other instance is healthy, so {name} takes calls until it stops")
+            report(f"==> No other instance is healthy, so {name} takes calls until it stops")
             waiting.wait_while(lambda: envoy.load().calls, min(deadline, time.monotonic() + GAP_S))
             return
     except UnknownInstanceError:
         envoy.require_proxy(name, name + SIDECAR_SUFFIX)
-        out(f"==> {name} is no longer registered")
+        report(f"==> {name} is no longer registered")
         _refuse_calls(envoy, min(deadline, time.monotonic() + GAP_S))
         return
     except ApiError as error:
         envoy.require_proxy(name, name + SIDECAR_SUFFIX)
-        out(f"==> Callers cannot be informed, so {name} refuses new connections instead: {error}")
+        report(
+            f"==> Callers cannot be informed, so {name} refuses new connections instead: {error}"
+        )
         # The wait is an outage if this is the only instance.
         _refuse_calls(envoy, time.monotonic() + (timeout_s if has_replacement else timeout_s / 2))
         return
     envoy.set_draining(True)
     with error_prefix(f"{name} is not drained after {timeout_s:g} s"):
         waiting.wait_until_idle(envoy.load, deadline)
-    out(f"==> {name} has no calls")
+    report(f"==> {name} has no calls")
 
 
 def _find_by_id(agent: Client, service_id: str) -> Instance:
@@ -91,7 +95,7 @@ def _announce_stop(instance: Instance, timeout_s: float) -> bool:
     return has_replacement
 
 
-def after_start(agent: Client, name: str, timeout_s: float) -> None:
+def after_start(agent: Client, name: str, timeout_s: float, report: Progress) -> None:
     """Returns when callers can choose the proxy, or if it is in maintenance. Raises `CommandError`."""
     deadline = time.monotonic() + timeout_s
     with error_prefix(f"{name} takes no calls yet"):
@@ -100,13 +104,13 @@ def after_start(agent: Client, name: str, timeout_s: float) -> None:
         if (check_id := STOPPING_PREFIX + instance.proxy["ID"]) in checks:
             agent.put(f"/v1/agent/check/deregister/{check_id}")
         if any(row["Type"] == "maintenance" for row in checks.values()):
-            out(f"==> {name} stays drained or in maintenance: see `proconsul status`")
+            report(f"==> {name} stays drained or in maintenance: see `proconsul status`")
             return
         others = (row for row in checks.values() if row["ServiceID"] != instance.proxy["ID"])
         if any(row["Status"] == CRITICAL for row in others):
             deadline = min(deadline, time.monotonic() + APPLICATION_S)
         waiting.wait_for_catalog(instance, instance.node(), deadline, is_healthy=True)
-    out(f"==> {name} takes calls")
+    report(f"==> {name} takes calls")
 
 
 def _wait_until_listening(agent: Client, name: str, deadline: float) -> Instance:

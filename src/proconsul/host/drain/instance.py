@@ -7,9 +7,14 @@ from collections.abc import Mapping
 from contextlib import suppress
 from typing import Any, NamedTuple
 
-from proconsul.cli.mesh.proxy_lookup import SIDECAR_KIND
 from proconsul.client import ApiError, Client
-from proconsul.domain.catalog.types import CRITICAL, META_WAN_FEDERATION, PASSING, WARNING
+from proconsul.domain.catalog.types import (
+    CONNECT_PROXY,
+    CRITICAL,
+    META_WAN_FEDERATION,
+    PASSING,
+    WARNING,
+)
 from proconsul.domain.mesh.config_entries.service_resolver import ServiceResolverSubset
 from proconsul.domain.mesh.rules import proxy_filter
 from proconsul.util.address import reachable_host
@@ -88,7 +93,7 @@ class Instance(NamedTuple):
 
     @property
     def is_sidecar(self) -> bool:
-        return bool(self.proxy["Kind"] == SIDECAR_KIND)
+        return bool(self.proxy["Kind"] == CONNECT_PROXY)
 
     def listens(self) -> bool:
         """Returns False if the proxy's port refuses connections."""

@@ -3,28 +3,73 @@
 from __future__ import annotations
 
 import json
-import re
 from contextlib import suppress
-from dataclasses import replace
+from dataclasses import dataclass, replace
 
 from proconsul.agent.tokens import AgentTokenKind
-from proconsul.cli.command import out
 from proconsul.client import ApiError, Client
-from proconsul.config.goflags import Parsed
 from proconsul.domain.catalog.types import SIDECAR_SUFFIX
-from proconsul.domain.enrolment.grants import name_problem
 from proconsul.host import system as host
 from proconsul.host.installed import Installed
+from proconsul.host.progress import Progress
 from proconsul.host.services import definition, sidecar
 from proconsul.host.services.definition import Definition, Upstream
 from proconsul.util.command_errors import CommandError, UsageError
 
 
-def plan(machine: Installed, name: str, parsed: Parsed) -> Definition:
+@dataclass(frozen=True, slots=True, kw_only=True)
+class InstanceRequest:
+    """The instance that the operator asks for."""
+
+    name: str
+    id: str = ""
+    """By default it equals `name`."""
+    port: int = 0
+    check_path: str = ""
+    upstreams: tuple[Upstream, ...] = ()
+    is_repair: bool = False
+    """True keeps the port, the check and the upstreams of an instance that exists."""
+    protocol: str = ""
+    choice: str = ""
+    """`SHARED`, `SEPARATE` or empty. Like the protocol, it holds for all instances of the service."""
+
+
+def plan(machine: Installed, request: InstanceRequest, report: Progress) -> Definition:
     """Returns the instance with all its ports, and any earlier token. Raises `CommandError`."""
-    service_id = parsed["id"] or name
-    if problem := name_problem(service_id):
-        raise UsageError(f'-id "{service_id}" {problem}')
+    if machine.lacks_sockets():
+        raise CommandError(
+            f"The agent has no Unix sockets for sidecars yet: first run {machine.command('setup')}"
+        )
+    service_id = request.id or request.name
+    old = _earlier_definition(machine, request.name, service_id)
+    if old and request.is_repair:
+        return old
+    if not (old or request.id or request.port):
+        refuse_name_of_instances(machine, request.name)
+    wanted = Definition(
+        name=request.name,
+        id=service_id,
+        port=request.port,
+        check_path=request.check_path,
+        upstreams=request.upstreams,
+    )
+    _check_port(machine, wanted)
+    agent = machine.agent(AgentTokenKind.DNS)
+    for upstream in wanted.upstreams:
+        _warn_of_unknown_place(agent, upstream, report)
+    others = agent.get("/v1/agent/services")
+    own = [others.pop(service_id + suffix, None) for suffix in ("", SIDECAR_SUFFIX)]
+    if any(own) and not (old or sidecar.token_path(machine, service_id).exists()):
+        raise CommandError(
+            f"This agent has a service {service_id} that was registered in another way: first deregister it"
+        )
+    first, last = machine.config.ports.sidecar_range
+    service = wanted.with_ports(old, definition.ports_of(others.values()), range(first, last + 1))
+    return replace(service, token=old.token if old else "")
+
+
+def _earlier_definition(machine: Installed, name: str, service_id: str) -> Definition | None:
+    """Returns the definition with this ID. Raises `CommandError` if its file must not be replaced."""
     path = definition.path_of(machine.folder, service_id)
     old = definition.read(path)
     if old and old.name != name:
@@ -36,32 +81,22 @@ def plan(machine: Installed, name: str, parsed: Parsed) -> Definition:
         raise CommandError(
             f"{path} was written or edited by hand, and would be replaced: first move it away"
         )
-    if old and not parsed.given.keys() & {"port", "check", "upstream"}:
-        return old
-    if not (old or parsed["id"] or parsed["port"]):
-        refuse_name_of_instances(machine, name)
-    wanted = _from_flags(name, service_id, parsed)
-    for other in instances_of(machine, name):
-        if other.port == wanted.port and other.id != service_id:
+    return old
+
+
+def _check_port(machine: Installed, wanted: Definition) -> None:
+    if not 0 < wanted.port < 1 << 16:
+        raise UsageError("Give the application's port with -port, from 1 to 65535")
+    for other in instances_of(machine, wanted.name):
+        if other.port == wanted.port and other.id != wanted.id:
             raise CommandError(
-                f"The instance {other.id} has the port {other.port}: give {service_id} its own -port"
+                f"The instance {other.id} has the port {other.port}: give {wanted.id} its own -port"
             )
     ports = machine.config.ports
     if wanted.port in (ports.http, ports.grpc, ports.server):
         raise CommandError(
             f"The port {wanted.port} is the agent's own: give that of the application"
         )
-    for row in wanted.upstreams:
-        _warn_of_unknown_place(machine.agent(AgentTokenKind.DNS), row)
-    others = machine.agent(AgentTokenKind.DNS).get("/v1/agent/services")
-    own = [others.pop(service_id + suffix, None) for suffix in ("", SIDECAR_SUFFIX)]
-    if any(own) and not (old or sidecar.token_path(machine, service_id).exists()):
-        raise CommandError(
-            f"This agent has a service {service_id} that was registered in another way: first deregister it"
-        )
-    first, last = ports.sidecar_range
-    service = wanted.with_ports(old, definition.ports_of(others.values()), range(first, last + 1))
-    return replace(service, token=old.token if old else "")
 
 
 def instances_of(machine: Installed, name: str) -> list[Definition]:
@@ -78,29 +113,16 @@ def refuse_name_of_instances(machine: Installed, name: str) -> None:
         raise CommandError(f"No instance has the ID {name}. Give the ID of one of these: {ids}")
 
 
-def _warn_of_unknown_place(agent: Client, row: Upstream) -> None:
+def _warn_of_unknown_place(agent: Client, row: Upstream, report: Progress) -> None:
     """A machine's tokens may read the imported services, but not the peerings."""
     if row.datacenter and row.datacenter not in agent.get("/v1/catalog/datacenters"):
-        out(
+        report(
             f"==> Warning: there is no datacenter {row.datacenter} yet."
             f" For a peer, write {row.label}.peer"
         )
     with suppress(ApiError):  # older servers lack peering
         if row.peer and not agent.get("/v1/catalog/services", {"peer": row.peer}):
-            out(
+            report(
                 f"==> Warning: there is no peering {row.peer} yet, or nothing is imported from it."
                 " Check the name with `proconsul peering list`"
             )
-
-
-def _from_flags(name: str, service_id: str, parsed: Parsed) -> Definition:
-    if not 0 < parsed["port"] < 1 << 16:
-        raise UsageError("Give the application's port with -port, from 1 to 65535")
-    if not re.fullmatch(r"(/[!-~]*)?", parsed["check"]):
-        raise UsageError("-check must be a path without spaces, such as /health")
-    upstreams = tuple(
-        Upstream.parse(text) for value in parsed["upstream"] for text in value.split(",")
-    )
-    if len({row.label for row in upstreams}) < len(upstreams):
-        raise UsageError("Give each -upstream only once")
-    return Definition(name, service_id, parsed["port"], parsed["check"], upstreams)

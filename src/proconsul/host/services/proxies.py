@@ -7,7 +7,6 @@ from pathlib import Path
 
 from proconsul.agent.services.persisted import stored_token
 from proconsul.agent.tokens import AgentTokenKind
-from proconsul.cli.command import out
 from proconsul.domain.api.json_decode import decode_service_definition
 from proconsul.domain.enrolment.machines import GATEWAY_SERVICE
 from proconsul.host import sockets, texts
@@ -15,6 +14,7 @@ from proconsul.host import system as host
 from proconsul.host.drain import hooks, waiting
 from proconsul.host.drain.instance import Instance
 from proconsul.host.installed import Installed
+from proconsul.host.progress import Progress
 from proconsul.host.services import sidecar
 from proconsul.util.command_errors import CommandError
 
@@ -40,16 +40,22 @@ def locate(machine: Installed, name: str, given_token: str = "") -> tuple[Instan
     return instance._replace(agent=machine.client(given_token or token)), address
 
 
-def drain_for_removal(machine: Installed, service_id: str) -> None:
+def drain_for_removal(machine: Installed, service_id: str, report: Progress) -> None:
     """Drains an added service if its sidecar runs. A failure is only reported."""
     if not os.path.exists(_admin_address(machine, service_id).removeprefix("unix://")):
         return
     try:
         instance, address = locate(machine, service_id)
         if instance.listens():
-            hooks.before_stop(instance.agent, service_id, address, waiting.TIMEOUT_S)
+            hooks.before_stop(
+                instance.agent,
+                service_id,
+                admin_address=address,
+                timeout_s=waiting.TIMEOUT_S,
+                report=report,
+            )
     except CommandError as error:
-        out(f"==> Warning: {error}")
+        report(f"==> Warning: {error}")
 
 
 def _admin_address(machine: Installed, service_id: str) -> str:

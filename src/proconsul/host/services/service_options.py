@@ -6,36 +6,19 @@ from typing import Any
 
 from proconsul.agent.tokens import AgentTokenKind
 from proconsul.client import ApiError
-from proconsul.config.goflags import Parsed, bool_flag, string_flag
 from proconsul.domain.enrolment import namesakes
 from proconsul.domain.enrolment.grants import MANAGED_BY
 from proconsul.domain.enrolment.namesakes import SEPARATE, SHARED, UNDECIDED_KEY
-from proconsul.domain.enrolment.token_claims import PROTOCOLS, ServiceSettings
+from proconsul.domain.enrolment.token_claims import ServiceSettings
 from proconsul.domain.mesh.config_entries.service_failover import NEAREST
 from proconsul.host.installed import Installed
 from proconsul.host.services.definition import Definition
-from proconsul.util.command_errors import UsageError
-
-FLAGS = (
-    string_flag(
-        "protocol",
-        f"The protocol of all instances: {', '.join(PROTOCOLS)}. Default: the present one, or tcp.",
-    ),
-    bool_flag(SHARED, "The name is the same service in other datacenters, and calls fail over."),
-    bool_flag(
-        SEPARATE, "The name is another service in other datacenters, and no call fails over."
-    ),
-)
 
 
-def requested(machine: Installed, service: Definition, parsed: Parsed) -> ServiceSettings:
-    """Returns the options. A protocol that is in force is left out. Raises `CommandError`."""
-    protocol = parsed["protocol"]
-    if protocol not in ("", *PROTOCOLS):
-        raise UsageError(f"-protocol must be one of {', '.join(PROTOCOLS)}")
-    if parsed[SHARED] and parsed[SEPARATE]:
-        raise UsageError("Give either -shared or -separate")
-    choice = next((name for name in (SHARED, SEPARATE) if parsed[name]), "")
+def requested(
+    machine: Installed, service: Definition, protocol: str, choice: str
+) -> ServiceSettings:
+    """Returns the settings to send. A protocol that is in force is left out. Raises `ApiError`."""
     if protocol and protocol == _protocol(machine, service.name):
         protocol = ""
     return ServiceSettings(service.name, service.id, protocol, choice)

@@ -2,15 +2,13 @@
 
 from __future__ import annotations
 
-import json
 from pathlib import Path
 
 import msgspec
 
 from proconsul.agent.tokens import AgentTokenKind
-from proconsul.cli.command import out
-from proconsul.cli.reports import decode_report
 from proconsul.client import ApiError
+from proconsul.domain.base import prepared
 from proconsul.domain.enrolment.grants import service_kind
 from proconsul.domain.enrolment.token_claims import (
     ClaimResult,
@@ -23,11 +21,14 @@ from proconsul.domain.federation.token_ledger import token_hash
 from proconsul.host import system as host
 from proconsul.host.credentials import new_token, read_identity
 from proconsul.host.installed import Installed
+from proconsul.host.progress import Progress
 from proconsul.pki.token_claims import sign_claim
 from proconsul.util.command_errors import CommandError
 
 
-def obtain(machine: Installed, settings: ServiceSettings, known: list[str]) -> str:
+def obtain(
+    machine: Installed, settings: ServiceSettings, known: list[str], report: Progress
+) -> str:
     """Applies the settings, and returns a `known` secret that is or becomes valid, or else a new one.
 
     Raises `CommandError`.
@@ -42,6 +43,7 @@ def obtain(machine: Installed, settings: ServiceSettings, known: list[str]) -> s
         claim = TokenClaim(held=(HeldToken(kind, secret, is_own=True),), service=settings)
         if (result := _send(machine, claim)).ungranted:
             _grant(machine, service)
+            report(f"==> Granted the name {service} to this machine, with your token")
             result = _send(machine, claim)
         if result.objection:
             raise CommandError(result.objection)
@@ -72,7 +74,6 @@ def _grant(machine: Installed, service: str) -> None:
             machine.client(token).put(
                 "/v1/operator/machines/services", query={"node": machine.name, "services": service}
             )
-            out(f"==> Granted the name {service} to this machine, with your token")
             return
     except ApiError as error:
         if error.status != 403:
@@ -98,4 +99,4 @@ def _send(machine: Installed, claim: TokenClaim) -> ClaimResult:
                 "For -protocol, -shared and -separate, first upgrade this agent and all servers"
             ) from None
         raise
-    return decode_report(json.loads(response), ClaimResult)
+    return msgspec.json.decode(response, type=prepared(ClaimResult))

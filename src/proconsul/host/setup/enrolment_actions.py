@@ -13,8 +13,9 @@ from proconsul.domain.enrolment.syntax import require_valid
 from proconsul.host.changes.executor import Action, Executor
 from proconsul.host.installed import Installed
 from proconsul.host.setup import enrolment
-from proconsul.host.setup.spec import MachineSpec, SnapshotSource
+from proconsul.host.setup.spec import MachineSpec
 from proconsul.host.texts import PENDING_KEY_FILE
+from proconsul.server.scheduled_snapshots.locations import StoreOptions, open_location
 from proconsul.settings.agent import AgentConfig
 from proconsul.util.command_errors import CommandError
 
@@ -120,7 +121,6 @@ class RebuildFromSnapshot(Action):
     """Merges the snapshot with what the survivors know. They list a new key when it contacts them."""
 
     spec: MachineSpec
-    snapshot: SnapshotSource
     config: AgentConfig = field(repr=False)
     keeps_key: bool
 
@@ -128,7 +128,7 @@ class RebuildFromSnapshot(Action):
         signer = "the invitation" if self.spec.invitation else "its CA"
         key = "keep the present key" if self.keeps_key else f"use {signer} to enrol a new key"
         return (
-            f"Read {self.snapshot.location}, {key}, and ask the surviving servers to accept"
+            f"Read {self.spec.snapshot}, {key}, and ask the surviving servers to accept"
             f" {_name_and_roles(self.spec)}"
         )
 
@@ -143,7 +143,7 @@ class RebuildFromSnapshot(Action):
     def _read(self, executor: Executor) -> Rebuild:
         from proconsul.host.setup.from_snapshot import Rebuild  # It loads the whole state store.
 
-        with self.snapshot.open() as archive:
+        with open_location(self.spec.snapshot, StoreOptions()) as archive:
             return Rebuild(
                 self.spec,
                 archive,

@@ -74,7 +74,7 @@ class WriteRaftState(Action):
     spec: MachineSpec
 
     def describe(self) -> str:
-        return f"Write the snapshot's state to {self.spec.data / RAFT_DIRECTORY}, with this server as the only voter"
+        return f"Write the snapshot's state to {self.spec.data / RAFT_DIRECTORY}, as its only voter"
 
     def apply(self, executor: Executor) -> None:
         assert executor.credentials.write_state, "RebuildFromSnapshot comes earlier in the plan"

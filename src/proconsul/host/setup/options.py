@@ -22,7 +22,6 @@ from proconsul.host.setup.spec import (
     HOST_DNS,
     SNAPSHOTS,
     MachineSpec,
-    SnapshotSource,
 )
 from proconsul.host.stamp import Stamp
 from proconsul.mesh.envoy_process.gateway_addresses import can_bind, parse_address
@@ -45,7 +44,7 @@ class SetupOptions:
     """It may prompt the operator, so it is called only after the first checks."""
     via: Sequence[str] = ()
     """Each is [DATACENTER=]HOST[:PORT]."""
-    snapshot: SnapshotSource | None = None
+    snapshot: str = ""
     host_dns: bool | None = None
     saves_snapshots: bool | None = None
     starts_empty: bool = False
@@ -113,12 +112,10 @@ def _check_options_of_roles(options: SetupOptions, roles: Sequence[str]) -> None
         raise CommandError("Only a gateway has a -wan-address: add -role gateway, or leave it out")
 
 
-def _origin(
-    line: InvitationLine | None, snapshot: SnapshotSource | None, saved: Stamp | None
-) -> str:
+def _origin(line: InvitationLine | None, snapshot: str, saved: Stamp | None) -> str:
     origin = f"invitation {hash_secret(line.secret)[:ID_CHARS]}" if line else FIRST_SERVER
     if snapshot:
-        return f"{origin} from the snapshot {json.dumps(snapshot.location)}"
+        return f"{origin} from the snapshot {json.dumps(snapshot)}"
     return saved.origin if saved and not line else origin
 
 

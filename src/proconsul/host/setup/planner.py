@@ -116,7 +116,7 @@ def _obtain_credentials(
     installed: MachineState, desired: MachineSpec, *, keeps_key: bool
 ) -> Action:
     if desired.snapshot:
-        return RebuildFromSnapshot(desired, desired.snapshot, installed.preview, keeps_key)
+        return RebuildFromSnapshot(desired, installed.preview, keeps_key)
     if desired.invitation:
         gossip_port = installed.preview.ports.serf_lan
         return Enrol(

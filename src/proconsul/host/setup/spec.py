@@ -2,11 +2,8 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
-from contextlib import AbstractContextManager
 from dataclasses import dataclass, field, replace
 from pathlib import Path
-from typing import BinaryIO
 
 from proconsul.domain.enrolment.invitations import InvitationLine
 from proconsul.host import texts
@@ -18,15 +15,6 @@ GATEWAY_PORT = 8443
 HOST_DNS = "host-dns"
 SNAPSHOTS = "snapshots"
 FIRST_SERVER = "first server"
-
-
-@dataclass(frozen=True, slots=True)
-class SnapshotSource:
-    """The snapshot with the state of a datacenter that has lost its own."""
-
-    location: str
-    """A file or an S3 URL."""
-    open: Callable[[], AbstractContextManager[BinaryIO]]
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -49,7 +37,8 @@ class MachineSpec:
     """The datacenters that `-via` names, because the snapshot may not know them."""
     directory: Path | None = None
     """None for a service of the system."""
-    snapshot: SnapshotSource | None = None
+    snapshot: str = ""
+    """The file or S3 URL with the state of a datacenter that has lost its own."""
     declined: tuple[str, ...] = ()
     """`HOST_DNS` and `SNAPSHOTS`, if they are turned off."""
     starts_empty: bool = False

@@ -10,13 +10,13 @@ from unittest.mock import Mock
 
 import pytest
 
-from proconsul.cli.machine.recover_quorum import restart
 from proconsul.cli.main import main
 from proconsul.domain.errors import DomainError
 from proconsul.domain.operator.lineage import Lineage
 from proconsul.domain.operator.quorum_recovery import check_recovery
 from proconsul.domain.operator.standing import COPIED, EMPTY, ListedServer, ServerReport
 from proconsul.host import system as host
+from proconsul.host.recovery.quorum import restart
 from proconsul.raft.store import LmdbStore
 from proconsul.util.command_errors import CommandError
 

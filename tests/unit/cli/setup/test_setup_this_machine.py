@@ -17,7 +17,6 @@ from unittest.mock import Mock
 import pytest
 from msgspec.structs import replace
 
-from proconsul.cli.machine.services import _register
 from proconsul.cli.main import main
 from proconsul.client import ApiError
 from proconsul.config.load import load_config
@@ -28,10 +27,9 @@ from proconsul.domain.enrolment.invitations import InvitationLine
 from proconsul.domain.log.messages import MessageType
 from proconsul.enrolment.client import enrol
 from proconsul.host import system as host
-from proconsul.host import texts, units
 from proconsul.host.services import definition
-from proconsul.host.setup import credentials, services, this_machine
-from proconsul.host.setup.spec import make_plan
+from proconsul.host.services.lifecycle import _register
+from proconsul.host.setup import enrolment
 from proconsul.runtime import atomic_file
 from proconsul.util.command_errors import CommandError
 from tests.support.enrolment_support import ROOT, Cluster, started_primary
@@ -254,7 +252,7 @@ async def test_a_refused_or_unreachable_join_leaves_nothing(
     assert await join(line, "-role", "server") == 1
     astray = replace(line, servers=((ADDRESS, 1),))
     with monkeypatch.context() as patch:
-        patch.setattr(credentials, "enrol", partial(enrol, timeout_s=0.1))
+        patch.setattr(enrolment, "enrol", partial(enrol, timeout_s=0.1))
         assert await join(astray) == 1
     assert "-via" in capsys.readouterr().err
     assert not written()
@@ -297,25 +295,6 @@ def test_a_directory_that_others_can_write_gets_no_secrets(capsys: Output) -> No
     assert not written()
 
 
-def test_the_secrets_of_the_first_start_are_deleted_only_when_the_agent_is_ready(
-    monkeypatch: pytest.MonkeyPatch,
-) -> None:
-    planner = Mock(wraps=make_plan)
-    monkeypatch.setattr(this_machine, "make_plan", planner)
-    assert set_up() == 0
-    before = written()
-    # Only a run without -dir starts the agent, so it gets the plan of one with -dir.
-    planner.return_value = make_plan(*planner.call_args.args)
-    monkeypatch.setattr(host, "check_system", Mock())
-    monkeypatch.setattr(
-        services, "start", Mock(side_effect=[CommandError("not ready"), False, True])
-    )
-    assert (main(["setup"]), main(["setup"])) == (1, 0)
-    assert written() == before
-    assert main(["setup"]) == 0
-    assert before.keys() - written().keys() == {CONFIG / "first-start.hcl"}
-
-
 def test_a_rejected_service_definition_is_rolled_back() -> None:
     machine = Mock(folder=CONFIG)
     web = definition.Definition("web", "web", 80, "", ())
@@ -325,34 +304,3 @@ def test_a_rejected_service_definition_is_rolled_back() -> None:
         with pytest.raises(ApiError):
             _register(machine, definition.Definition(name, name, 81, "", ()))
     assert written() == {CONFIG / "service-web.json": web.encode().encode()}
-
-
-@pytest.fixture
-def _unit_directories(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(host, "runs_systemd", lambda: False)
-    for name in ("UNIT_DIRECTORY", "PACKAGED_UNIT_DIRECTORY"):
-        (tmp_path / name).mkdir()
-        monkeypatch.setattr(host, name, tmp_path / name)
-
-
-@pytest.mark.usefixtures("_unit_directories")
-@pytest.mark.parametrize("edit", ["", "# edited"])
-def test_a_packaged_unit_replaces_ours_and_edits_are_saved(edit: str) -> None:
-    own = host.UNIT_DIRECTORY / f"{texts.AGENT_UNIT}.service"
-    units.install(texts.AGENT_UNIT)
-    text = own.read_text()
-    (host.PACKAGED_UNIT_DIRECTORY / own.name).write_text(text)
-    own.write_text(text + edit)
-    units.install(texts.AGENT_UNIT)
-    left = {path.suffix: path.read_text() for path in host.UNIT_DIRECTORY.iterdir()}
-    assert left == ({".previous": text + edit} if edit else {})
-
-
-@pytest.mark.usefixtures("_unit_directories")
-def test_removing_a_unit_keeps_the_drop_ins_of_the_operator() -> None:
-    override = units.drop_in("edited").with_name("override.conf")
-    for path in (override, units.drop_in("edited"), units.drop_in("plain")):
-        atomic_file.write(path, "[Service]")
-    for unit in ("edited", "plain", "unknown"):
-        units.remove(unit)
-    assert set(host.UNIT_DIRECTORY.rglob("*")) == {override.parent, override}

@@ -20,6 +20,7 @@ from msgspec.structs import asdict, replace
 from proconsul.cli import tokens
 from proconsul.cli.command import err, out, out_bytes
 from proconsul.cli.main import load_command, main
+from proconsul.cli.setup.this_machine import options_from
 from proconsul.client import ApiError, Client, ConnectionSettings
 from proconsul.config.goflags import parse
 from proconsul.config.sources import parse_object
@@ -32,8 +33,9 @@ from proconsul.gossip import keyring_file
 from proconsul.host import system as host
 from proconsul.host import texts
 from proconsul.host.privileges import as_user
+from proconsul.host.setup.options import resolve_spec
 from proconsul.host.setup.server_identity import ServerIdentity
-from proconsul.host.setup.spec import HOST_DNS, make_plan
+from proconsul.host.setup.spec import HOST_DNS
 from proconsul.runtime import regular_file
 from proconsul.util.command_errors import CommandError
 from proconsul.util.errors import ProconsulError
@@ -126,8 +128,8 @@ def test_only_the_operator_gives_the_agent_another_domain_of_the_host(
     monkeypatch.setattr(texts, "CONFIG_DIRECTORY", tmp_path)
     line = replace(LINE, domain=domain).encode()
     flags = ["-node", "new", "-address", ADDRESS, "-join", line, *options]
-    plan = make_plan(parse(load_command("setup").flags, flags))
-    assert (HOST_DNS not in plan.declined) == is_routed
+    spec = resolve_spec(options_from(parse(load_command("setup").flags, flags)), None)
+    assert (HOST_DNS not in spec.declined) == is_routed
 
 
 @given(SYNTAX, SYNTAX)

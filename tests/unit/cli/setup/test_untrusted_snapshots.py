@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import io
 import os
+import shutil
 from pathlib import Path
 from unittest.mock import AsyncMock
 
@@ -14,15 +15,16 @@ from proconsul.cli.main import main
 from proconsul.domain.federation.membership import Membership
 from proconsul.domain.federation.recovery import GOSSIP_KEYS, GossipKeys
 from proconsul.domain.federation.roles import Promotion, Roles
-from proconsul.domain.operator.lineage import Lineage
 from proconsul.federation.membership.restore import metadata_commands
-from proconsul.host.setup.saved_state import SavedState, has_raft_state
+from proconsul.host import raft_log
+from proconsul.host.setup.saved_state import SavedState
 from proconsul.host.setup.survivors import Route, Search, Survivor
 from proconsul.raft.snapshot_archive import ArchiveMeta, write_archive
+from proconsul.runtime import atomic_file
 from proconsul.state.chunking import ChunkAssembler
 from proconsul.state.fsm import Fsm
 from proconsul.state.snapshot import dump
-from proconsul.wire.raft import Configuration, RaftPeer, Suffrage
+from proconsul.wire.raft import Configuration
 from tests.support.enrolment_support import GOSSIP_KEY, Cluster, started_primary
 
 ADDRESS = f"127.251.{os.getpid() // 250 % 250}.{os.getpid() % 250 + 1}"
@@ -87,18 +89,21 @@ async def test_a_snapshot_replaces_leftovers_but_never_the_state_of_a_server(
     snapshot = tmp_path / "last.snap"
     data = tmp_path / "new/data"
     save(cluster, snapshot, {})
+    command = ["setup", "-node=new", f"-dir={data.parent}", f"-address={ADDRESS}"]
+    atomic_file.write(data.parent / "config/local.hcl", f'client_addr = "{ADDRESS}"')
+    assert main(command) == 0
+    shutil.rmtree(data)
     for name in ("raft", "raft.new", "services"):
         (data / name).mkdir(parents=True)
         (data / name / "old").touch()
-    assert not has_raft_state(data)
-    state = SavedState(io.BytesIO(snapshot.read_bytes()))
-    state.install(data, RaftPeer(Suffrage.VOTER, "id", f"{ADDRESS}:8300"), Lineage())
+    assert await asyncio.to_thread(main, [*command, f"-from-snapshot={snapshot}"]) == 0
     (aside,) = data.glob("raft.set-aside-*")
     assert sorted(data.rglob("old")) == [aside / "old", data / "services/old"]
-    assert has_raft_state(data)
+    assert raft_log.has_state(data / "raft")
 
     (data / "raft/kept").touch()
-    flags = [f"-dir={data.parent}", f"-from-snapshot={snapshot}", f"-address={ADDRESS}"]
-    assert await asyncio.to_thread(main, ["setup", "-node=new", "-force", *flags]) == 1
+    other = snapshot.rename(tmp_path / "other.snap")
+    assert await asyncio.to_thread(main, [*command, f"-from-snapshot={snapshot}"]) == 0
+    assert await asyncio.to_thread(main, [*command, "-force", f"-from-snapshot={other}"]) == 1
     assert "This server has state" in capsys.readouterr().err
     assert (data / "raft/kept").exists()

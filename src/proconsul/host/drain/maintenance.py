@@ -1,0 +1,125 @@
+"""An operator's drain: puts an instance into maintenance, and waits for the effect on its calls."""
+
+from __future__ import annotations
+
+import re
+import time
+from contextlib import suppress
+
+from proconsul.domain.catalog.types import CRITICAL, INGRESS_GATEWAY
+from proconsul.host.drain import waiting
+from proconsul.host.drain.envoy import Envoy, EnvoyError
+from proconsul.host.drain.instance import Instance
+from proconsul.host.progress import Progress
+from proconsul.util.command_errors import CommandError, error_prefix
+
+USUAL_ADMIN = "localhost:19000"
+_REASON = "Drained by `proconsul services drain`"
+
+
+def drain(
+    instance: Instance, address: str, *, timeout_s: float, is_forced: bool, report: Progress
+) -> None:
+    """Returns once the instance has no calls. `address` is that of Envoy's admin interface, or "".
+
+    Raises `CommandError` after the timeout, and for the only healthy instance unless `is_forced`.
+    """
+    name = instance.id
+    deadline = time.monotonic() + timeout_s
+    envoy = _running_envoy(instance, address or USUAL_ADMIN)
+    with error_prefix("Nothing was changed, since the other instances are unknown"):
+        is_unused = any(row["Status"] == CRITICAL for row in instance.checks().values())
+        needs_replacement = not (is_forced or is_unused)
+        is_needed = needs_replacement and not instance.has_replacement()
+    if is_needed:
+        raise CommandError(
+            f"{name} is the only healthy instance of its service or subset, so calls would fail."
+            " Nothing was changed: start another one first, or add -force"
+        )
+    with error_prefix(f"Error draining {name}"):
+        _set_maintenance(instance, enable="true", reason=f"{_REASON} at {address or USUAL_ADMIN}")
+    try:
+        waiting.wait_for_catalog(instance, instance.node(), deadline, is_healthy=False)
+        is_needed = needs_replacement and not instance.has_replacement()
+        if envoy and not is_needed:
+            _empty(instance, envoy, deadline, report)
+    except CommandError as error:
+        raise CommandError(
+            f"{name} is not drained after {timeout_s:g} s: {error}\n"
+            f"It stays out of use. Repeat the command to wait longer, or run {undo_command(instance)}"
+        ) from None
+    if is_needed:
+        _set_maintenance(instance, enable="false")
+        raise CommandError(
+            f"The other instances were drained or failed meanwhile, so {name} takes calls again:"
+            " drain one at a time"
+        )
+
+
+def undo_command(instance: Instance) -> str:
+    """Returns the command that ends the drain, as messages quote it."""
+    return f"`proconsul services undrain {instance.id}`"
+
+
+def undrain(instance: Instance, address: str, timeout_s: float) -> None:
+    """Returns once callers can choose the instance again. Raises `CommandError`."""
+    deadline = time.monotonic() + timeout_s
+    node = instance.node()
+    if address:
+        if envoy := _running_envoy(instance, address):
+            envoy.set_draining(False)
+    else:
+        with suppress(EnvoyError):  # an Envoy with another address is new, and does not drain
+            if envoy := _running_envoy(instance, _noted_address(instance)):
+                envoy.set_draining(False)
+    with error_prefix(f"{instance.id} stays drained"):
+        waiting.wait_for_fresh_checks(instance, deadline)
+        _set_maintenance(instance, enable="false")
+    with error_prefix(f"{instance.id} is no longer drained, but takes no calls yet"):
+        waiting.wait_for_catalog(instance, node, deadline, is_healthy=True)
+    time.sleep(waiting.QUIET_S)
+
+
+def _running_envoy(instance: Instance, address: str) -> Envoy | None:
+    """Returns None if the proxy is stopped. Raises `EnvoyError` if it runs elsewhere."""
+    try:
+        envoy = Envoy(address)
+        envoy.require_proxy(instance.proxy["ID"])
+    except EnvoyError as error:
+        checks = instance.checks().values()
+        own = [row for row in checks if row["ServiceID"] == instance.proxy["ID"]]
+        # The port alone proves nothing, because the agent may be on another machine.
+        is_down = any(row["Type"] == "tcp" and row["Status"] == CRITICAL for row in own)
+        if (is_down or address.startswith("unix://")) and not instance.listens():
+            return None
+        raise EnvoyError(f"{error}\nGive the proxy's -admin-bind as -admin-addr") from None
+    return envoy
+
+
+def _noted_address(instance: Instance) -> str:
+    """Returns the admin address in the reason of the drain. Others can write that, so it must be local."""
+    notes = "\n".join(row["Notes"] for row in instance.checks().values())
+    found = re.search(rf"(?m)^{_REASON} at (unix://.+|(localhost|127[.\d]+|\[::1\]):\d+)$", notes)
+    return found[1] if found else USUAL_ADMIN
+
+
+def _set_maintenance(instance: Instance, **query: str) -> None:
+    """The application counts for DNS. The proxy needs its own, since it may have no alias check."""
+    for service_id in instance.ids:
+        instance.agent.put(f"/v1/agent/service/maintenance/{service_id}", query=query)
+
+
+def _empty(instance: Instance, envoy: Envoy, deadline: float, report: Progress) -> None:
+    envoy.set_draining(True)
+    load = waiting.wait_until_idle(envoy.load, deadline)
+    if load.pooled:
+        report(
+            f"==> Idle connections are still open ({load.pooled}). Each closes after one more"
+            " request, or without a loss when the proxy stops"
+        )
+    elif instance.proxy["Kind"] != INGRESS_GATEWAY:  # its load balancer follows `/ready`
+        envoy.set_draining(False)
+    if load.of_servers:
+        report(
+            f"==> Servers still have connections ({load.of_servers}), and reconnect when it stops"
+        )

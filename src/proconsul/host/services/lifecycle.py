@@ -1,0 +1,193 @@
+"""Adds an instance with its token, registration and sidecar, and removes it (ADR 41).
+
+The functions raise `CommandError`, `ProconsulError` and `OSError`. A repeated call finishes their work.
+"""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Callable
+from dataclasses import replace
+from functools import partial
+from pathlib import Path
+
+from proconsul.agent.tokens import AgentTokenKind
+from proconsul.client import ApiError
+from proconsul.domain.catalog.types import PASSING, SIDECAR_SUFFIX
+from proconsul.domain.enrolment.token_claims import ServiceSettings
+from proconsul.host import system as host
+from proconsul.host import texts, units
+from proconsul.host.changes.executor import Executor
+from proconsul.host.changes.unit_files import StartUnits, UnitFiles
+from proconsul.host.installed import Installed
+from proconsul.host.progress import Progress
+from proconsul.host.services import definition, planning, service_options, service_tokens, sidecar
+from proconsul.host.services.definition import Definition
+from proconsul.host.services.planning import InstanceRequest
+from proconsul.host.services.proxies import drain_for_removal
+from proconsul.mesh.envoy_process.bootstrap import find_envoy
+from proconsul.runtime import atomic_file
+from proconsul.runtime.listeners import listeners
+from proconsul.util.command_errors import CommandError
+
+POLL_S = 0.2
+REPLICATION_S = 30.0
+
+
+class ServiceNotReadyError(CommandError):
+    """The instance is added, but does not work yet."""
+
+
+def load_machine(directory: Path | None) -> Installed:
+    """Returns this machine, if it can have sidecars."""
+    machine = Installed.load(directory)
+    if not machine.config.agent_ca.enabled:
+        raise CommandError(
+            "Only a machine with the managed CA can prove its identity: see docs/how-to/manual-setup.md"
+        )
+    if not machine.config.addresses.grpc:
+        raise CommandError(f"Sidecars need ports.grpc, which a file in {machine.folder} disables")
+    return machine
+
+
+def preview(machine: Installed, request: InstanceRequest, report: Progress) -> dict[Path, str]:
+    """Returns the files that `add` would write, without the token. It changes nothing."""
+    service = planning.plan(machine, request, report)
+    secret = "<the service's token>"
+    files = {
+        definition.path_of(machine.folder, service.id): replace(service, token=secret).encode(),
+        sidecar.token_path(machine, service.id): secret + "\n",
+    }
+    if machine.has_units:
+        files[units.drop_in(sidecar.unit_of(service.id))] = texts.sidecar_drop_in(service.id)
+    return files
+
+
+def add(machine: Installed, request: InstanceRequest, report: Progress) -> Definition:
+    """Registers or changes an instance, and starts its unit. Returns it with the chosen ports."""
+    with host.locked(machine.folder):
+        service = planning.plan(machine, request, report)
+        settings = service_options.requested(machine, service, request.protocol, request.choice)
+        _install(machine, service, settings, report)
+    if settings.choice:
+        report(f"==> {service_options.summary(machine, settings)}")
+    return service
+
+
+def remove(machine: Installed, service_id: str, report: Progress) -> None:
+    """Drains and deregisters an instance, and deletes its files. The last one revokes the shared token."""
+    path = definition.path_of(machine.folder, service_id)
+    token_path = sidecar.token_path(machine, service_id)
+    with host.locked(machine.folder):
+        if not ((service := definition.read(path)) or token_path.exists()):
+            planning.refuse_name_of_instances(machine, service_id)
+            raise CommandError(
+                f"{service_id} was not added to this machine: see {machine.command('status')}"
+            )
+        # The agent must be running to deregister the service.
+        machine.agent(AgentTokenKind.AGENT_MASTER).get("/v1/agent/self")
+        if service:
+            drain_for_removal(machine, service_id, report)
+            path.unlink()
+        try:
+            _reload(machine)
+        finally:
+            if machine.directory is None:
+                unit = sidecar.unit_of(service_id)
+                Executor(report, report).run(UnitFiles.observe([unit]).plan_removal(unit))
+        # This file goes last, so that a repeated command still knows the token.
+        secrets = {host.read(token_path).strip(), service.token if service else ""}
+        if unused := secrets - {row.token for row in definition.read_all(machine.folder)}:
+            service_tokens.retire(machine, unused)
+        token_path.unlink(missing_ok=True)
+
+
+def _install(
+    machine: Installed, service: Definition, settings: ServiceSettings, report: Progress
+) -> None:
+    unit = sidecar.unit_of(service.id)
+    if machine.has_units:
+        find_envoy()
+    token_path = sidecar.token_path(machine, service.id)
+    earlier = host.read(token_path).strip()
+    # The instances of a service share one token, so that a deployment needs no primary.
+    known = [earlier, *(row.token for row in planning.instances_of(machine, service.name))]
+    token = service_tokens.obtain(machine, settings, known, report)
+    if token != earlier:
+        if machine.has_units:
+            units.stop(unit)
+        atomic_file.write(token_path, token + "\n")
+    # Wait for replication, because the agent caches failed token lookups.
+    if not _until(partial(service_tokens.works, machine, token), REPLICATION_S):
+        raise ApiError(f"{machine.config.datacenter} has not copied the token from the primary")
+    if not _until(partial(service_options.are_in_force, machine, settings), REPLICATION_S):
+        raise ApiError(f"{machine.config.datacenter} has not copied the primary's config entries")
+    _register(machine, replace(service, token=token))
+    if machine.has_units:
+        plan = UnitFiles.observe([unit]).plan_install({unit: texts.sidecar_drop_in(service.id)})
+        Executor(report, report).run([*plan, StartUnits((unit,))])
+
+
+def _register(machine: Installed, service: Definition) -> None:
+    """Writes the definition and reloads. Rolls back a rejected file, which would prevent the next start."""
+    path = definition.path_of(machine.folder, service.id)
+    mode = 0o600 if machine.directory else 0o640
+    before = host.read(path)
+    atomic_file.write(path, service.encode(), mode)
+    try:
+        _reload(machine)
+    except ApiError:
+        if before:
+            atomic_file.write(path, before, mode)
+        else:
+            path.unlink()
+        raise
+
+
+def _reload(machine: Installed) -> None:
+    machine.agent(AgentTokenKind.AGENT_MASTER).put("/v1/agent/reload")
+
+
+def _until(condition: Callable[[], bool], timeout_s: float) -> bool:
+    deadline = time.monotonic() + timeout_s
+    while not (is_met := condition()) and time.monotonic() < deadline:
+        time.sleep(POLL_S)
+    return is_met
+
+
+def wait_until_ready(
+    machine: Installed, service: Definition, timeout_s: float, report: Progress
+) -> None:
+    """Waits for the sidecar and the catalog. Raises `ServiceNotReadyError` after the timeout."""
+    deadline = time.monotonic() + timeout_s
+    while True:
+        try:
+            return _check_ready(machine, service, report)
+        except ServiceNotReadyError:
+            if time.monotonic() >= deadline:
+                raise
+        time.sleep(POLL_S)
+
+
+def is_listening(service: Definition) -> bool:
+    """Returns True if the application has opened its port."""
+    return bool(listeners(service.port))
+
+
+def _check_ready(machine: Installed, service: Definition, report: Progress) -> None:
+    """Raises `ServiceNotReadyError`. The application itself may start later."""
+    if not all(map(listeners, (service.sidecar_port, *(row.port for row in service.upstreams)))):
+        raise ServiceNotReadyError("its sidecar does not listen")
+    if machine.has_units and units.state(sidecar.unit_of(service.id)) == "activating":
+        raise ServiceNotReadyError("its sidecar is still starting")
+    ids = {service.id, service.id + SIDECAR_SUFFIX}
+    listed = machine.agent(AgentTokenKind.DNS).get(f"/v1/health/node/{machine.config.node_name}")
+    checks = [check for check in listed if check["ServiceID"] in ids]
+    if {check["ServiceID"] for check in checks} != ids:
+        raise ServiceNotReadyError("the catalog does not have it")
+    if any(check["Type"] == "maintenance" for check in checks):
+        report(f"==> Warning: {service.id} is drained or in maintenance. See `proconsul status`")
+        return
+    for check in checks:
+        if check["Status"] != PASSING and is_listening(service):
+            raise ServiceNotReadyError(f"the check {check['CheckID']} is {check['Status']}")
