@@ -7,6 +7,8 @@ from contextlib import suppress
 from dataclasses import dataclass, field
 from pathlib import Path
 
+from typing_extensions import override
+
 from proconsul.host import sockets, texts
 from proconsul.host import system as host
 from proconsul.host.changes.executor import Action, Executor
@@ -23,12 +25,15 @@ class Announce(Action):
     in_dry_run: bool = False
     """True if the message does not depend on the actions before it."""
 
+    @override
     def describe(self) -> None:
         return None
 
+    @override
     def apply(self, executor: Executor) -> None:
         (executor.warn if self.is_warning else executor.report)(f"==> {self.message}")
 
+    @override
     def check(self, executor: Executor) -> None:
         if self.in_dry_run:
             self.apply(executor)
@@ -38,12 +43,15 @@ class Announce(Action):
 class CheckPrivate(Action):
     paths: tuple[Path, ...]
 
+    @override
     def describe(self) -> str:
         return f"Check that no other user can change {', '.join(map(str, self.paths))}"
 
+    @override
     def apply(self, executor: Executor) -> None:
         self.check(executor)
 
+    @override
     def check(self, executor: Executor) -> None:
         for path in filter(Path.exists, self.paths):
             host.check_private(path)
@@ -55,9 +63,11 @@ class CreateDirectory(Action):
 
     path: Path
 
+    @override
     def describe(self) -> str:
         return f"Create the directory {self.path}"
 
+    @override
     def apply(self, executor: Executor) -> None:
         self.path.mkdir(mode=0o700, parents=True, exist_ok=True)
 
@@ -70,9 +80,11 @@ class WriteFile(Action):
     text: str = field(repr=False)
     mode: int = 0o644
 
+    @override
     def describe(self) -> str:
         return f"Write {self.path}"
 
+    @override
     def apply(self, executor: Executor) -> None:
         atomic_file.write(self.path, self.text, self.mode)
 
@@ -82,9 +94,11 @@ class RenameFile(Action):
     path: Path
     target: Path
 
+    @override
     def describe(self) -> str:
         return f"Rename {self.path} to {self.target}"
 
+    @override
     def apply(self, executor: Executor) -> None:
         self.path.rename(self.target)
 
@@ -93,9 +107,11 @@ class RenameFile(Action):
 class DeleteFile(Action):
     path: Path
 
+    @override
     def describe(self) -> str:
         return f"Delete {self.path}"
 
+    @override
     def apply(self, executor: Executor) -> None:
         self.path.unlink(missing_ok=True)
 
@@ -104,9 +120,11 @@ class DeleteFile(Action):
 class DeleteEmptyDirectory(Action):
     path: Path
 
+    @override
     def describe(self) -> str:
         return f"Delete {self.path} if it is empty"
 
+    @override
     def apply(self, executor: Executor) -> None:
         with suppress(OSError):
             self.path.rmdir()
@@ -116,9 +134,11 @@ class DeleteEmptyDirectory(Action):
 class RunProgram(Action):
     command: tuple[str, ...]
 
+    @override
     def describe(self) -> str:
         return f"Run `{shlex.join(self.command)}`"
 
+    @override
     def apply(self, executor: Executor) -> None:
         host.run(*self.command)
 
@@ -127,11 +147,13 @@ class RunProgram(Action):
 class CreateUsers(Action):
     has_gateway: bool
 
+    @override
     def describe(self) -> str:
         if self.has_gateway:
             return f"Ensure that the users {texts.USER} and {texts.GATEWAY_USER} and their directories exist"
         return f"Ensure that the user {texts.USER} and its directories exist"
 
+    @override
     def apply(self, executor: Executor) -> None:
         host.create_users(has_gateway=self.has_gateway)
 
@@ -140,19 +162,23 @@ class CreateUsers(Action):
 class CreateSocketDirectories(Action):
     has_gateway: bool
 
+    @override
     def describe(self) -> str:
         return (
             f"Ensure that the group {texts.ENVOY_GROUP} and {socket_paths.SYSTEM_DIRECTORY} exist"
         )
 
+    @override
     def apply(self, executor: Executor) -> None:
         sockets.create_directories(has_gateway=self.has_gateway)
 
 
 @dataclass(frozen=True)
 class ShareGatewayToken(Action):
+    @override
     def describe(self) -> str:
         return f"Let the group {texts.GATEWAY_USER} read the gateway's token"
 
+    @override
     def apply(self, executor: Executor) -> None:
         host.share_gateway_token()

@@ -6,6 +6,8 @@ from collections.abc import Iterable, Mapping
 from dataclasses import dataclass, field
 from pathlib import Path
 
+from typing_extensions import override
+
 from proconsul.host import system as host
 from proconsul.host import texts, units
 from proconsul.host.changes.actions import (
@@ -23,9 +25,11 @@ from proconsul.util.command_errors import CommandError
 class StopUnit(Action):
     unit: str
 
+    @override
     def describe(self) -> str:
         return f"Stop the unit {self.unit} if it runs"
 
+    @override
     def apply(self, executor: Executor) -> None:
         units.stop(self.unit)
 
@@ -34,9 +38,11 @@ class StopUnit(Action):
 class DisableUnit(Action):
     unit: str
 
+    @override
     def describe(self) -> str:
         return f"Stop and disable the unit {self.unit}"
 
+    @override
     def apply(self, executor: Executor) -> None:
         units.disable(self.unit)
 
@@ -45,9 +51,11 @@ class DisableUnit(Action):
 class StartUnits(Action):
     names: tuple[str, ...]
 
+    @override
     def describe(self) -> str:
         return f"Enable and start {', '.join(self.names)}"
 
+    @override
     def apply(self, executor: Executor) -> None:
         units.start(*self.names)
 

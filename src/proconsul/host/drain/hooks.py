@@ -27,15 +27,15 @@ APPLICATION_S = 5.0
 
 
 def before_stop(
-    agent: Client, name: str, *, admin_address: str, timeout_s: float, report: Progress
+    client: Client, name: str, *, admin_address: str, timeout_s: float, report: Progress
 ) -> None:
     """Returns when the proxy can stop. Raises `CommandError` if that will cut calls."""
     deadline = time.monotonic() + timeout_s
     envoy = Envoy(admin_address)
     has_replacement = False
     try:
-        instance = _find_by_id(agent, name)
-        envoy.require_proxy(instance.proxy["ID"])
+        instance = _find_by_id(client, name)
+        envoy.require_proxy(instance.proxy.id)
         has_replacement = instance.has_replacement()
         if not (has_replacement and _announce_stop(instance, timeout_s)):
             report(f"==> No other instance is healthy, so {name} takes calls until it stops")
@@ -60,9 +60,9 @@ def before_stop(
     report(f"==> {name} has no calls")
 
 
-def _find_by_id(agent: Client, service_id: str) -> Instance:
+def _find_by_id(client: Client, service_id: str) -> Instance:
     """After a removal, the ID may still be the name of another instance."""
-    instance = Instance.find(agent, service_id)
+    instance = Instance.find(client, service_id)
     if service_id not in instance.ids:
         raise UnknownInstanceError(f"No instance has the ID {service_id}")
     return instance
@@ -80,46 +80,46 @@ def _announce_stop(instance: Instance, timeout_s: float) -> bool:
 
     Undoes that and returns False if the other instances have stopped concurrently.
     """
-    check = {
-        "ID": STOPPING_PREFIX + instance.proxy["ID"],
-        "Name": "Proxy is stopping",
-        "ServiceID": instance.proxy["ID"],
-        "Status": CRITICAL,
-        "TTL": f"{timeout_s + HANDOVER_S:.0f}s",
-    }
-    instance.agent.put_json("/v1/agent/check/register", check)
+    check_id = STOPPING_PREFIX + instance.proxy.id
+    instance.client.agent.register_check(
+        check_id=check_id,
+        name="Proxy is stopping",
+        service_id=instance.proxy.id,
+        status=CRITICAL,
+        ttl=f"{timeout_s + HANDOVER_S:.0f}s",
+    )
     deadline = time.monotonic() + timeout_s / 3
     waiting.wait_for_catalog(instance, instance.node(), deadline, is_healthy=False)
     if not (has_replacement := instance.has_replacement()):
-        instance.agent.put(f"/v1/agent/check/deregister/{check['ID']}")
+        instance.client.agent.deregister_check(check_id)
     return has_replacement
 
 
-def after_start(agent: Client, name: str, timeout_s: float, report: Progress) -> None:
+def after_start(client: Client, name: str, timeout_s: float, report: Progress) -> None:
     """Returns when callers can choose the proxy, or if it is in maintenance. Raises `CommandError`."""
     deadline = time.monotonic() + timeout_s
     with error_prefix(f"{name} takes no calls yet"):
-        instance = _wait_until_listening(agent, name, deadline)
+        instance = _wait_until_listening(client, name, deadline)
         checks = instance.checks()
-        if (check_id := STOPPING_PREFIX + instance.proxy["ID"]) in checks:
-            agent.put(f"/v1/agent/check/deregister/{check_id}")
-        if any(row["Type"] == "maintenance" for row in checks.values()):
+        if (check_id := STOPPING_PREFIX + instance.proxy.id) in checks:
+            client.agent.deregister_check(check_id)
+        if any(check.type == "maintenance" for check in checks.values()):
             report(f"==> {name} stays drained or in maintenance: see `proconsul status`")
             return
-        others = (row for row in checks.values() if row["ServiceID"] != instance.proxy["ID"])
-        if any(row["Status"] == CRITICAL for row in others):
+        others = (check for check in checks.values() if check.service_id != instance.proxy.id)
+        if any(check.status == CRITICAL for check in others):
             deadline = min(deadline, time.monotonic() + APPLICATION_S)
         waiting.wait_for_catalog(instance, instance.node(), deadline, is_healthy=True)
     report(f"==> {name} takes calls")
 
 
-def _wait_until_listening(agent: Client, name: str, deadline: float) -> Instance:
+def _wait_until_listening(client: Client, name: str, deadline: float) -> Instance:
     """Gives up early if the agent is stopped, or if the process that systemd names has ended."""
     problem = "no proxy for this ID listens"
     while time.monotonic() < deadline and os.path.exists(f"/proc/{os.environ.get('MAINPID', '')}"):
         try:
             with suppress(UnknownInstanceError):  # a gateway registers itself
-                if (instance := _find_by_id(agent, name)).listens():
+                if (instance := _find_by_id(client, name)).listens():
                     return instance
         except AgentAbsentError:
             raise

@@ -3,11 +3,11 @@
 from __future__ import annotations
 
 import socket
-from collections.abc import Mapping
+from collections.abc import Iterator, Mapping
 from contextlib import suppress
-from typing import Any, NamedTuple
+from typing import NamedTuple
 
-from proconsul.client import ApiError, Client
+from proconsul.client import ApiError, Client, models
 from proconsul.domain.catalog.types import (
     CONNECT_PROXY,
     CRITICAL,
@@ -22,26 +22,25 @@ from proconsul.util.command_errors import CommandError
 from proconsul.util.goduration import parse_duration
 
 FAILOVER_TARGETS_MAX = 3
-_STALE = {"stale": ""}
 
 
 class UnknownInstanceError(CommandError):
     """The agent has no such instance with a proxy."""
 
 
-def find_proxy(services: Mapping[str, Any], name: str) -> Any:
-    """Returns the proxy in `/v1/agent/services` for an ID, or else for a name. Raises `CommandError`."""
+def find_proxy(services: Mapping[str, models.AgentService], name: str) -> models.AgentService:
+    """Returns the proxy for an ID, or else for a name. Raises `CommandError`."""
     proxies = [
-        row for row in services.values() if row.get("Kind") and not _is_foreign(row, services)
+        proxy for proxy in services.values() if proxy.kind and not _is_foreign(proxy, services)
     ]
-    found = [row for row in proxies if name in (row["ID"], _instance_id(row))]
+    found = [proxy for proxy in proxies if name in (proxy.id, _instance_id(proxy))]
     # Any service can choose an ID that is the name of another, so such an ID does not decide.
-    if all(_service_name(row) != name for row in found):
-        found += [row for row in proxies if name == _service_name(row)]
+    if all(_service_name(proxy) != name for proxy in found):
+        found += [proxy for proxy in proxies if name == _service_name(proxy)]
     if len(found) > 1:
-        ids = [_instance_id(row) for row in found]
+        ids = [_instance_id(proxy) for proxy in found]
         choices = (
-            ids if len(set(ids)) == len(ids) and name not in ids else [row["ID"] for row in found]
+            ids if len(set(ids)) == len(ids) and name not in ids else [proxy.id for proxy in found]
         )
         raise CommandError(f"{name} matches several instances: name one of {', '.join(choices)}")
     if found:
@@ -56,36 +55,35 @@ def find_proxy(services: Mapping[str, Any], name: str) -> Any:
     )
 
 
-def _is_foreign(proxy: Any, services: Mapping[str, Any]) -> bool:
+def _is_foreign(proxy: models.AgentService, services: Mapping[str, models.AgentService]) -> bool:
     """ACLs check a proxy's destination name, so its destination ID can be that of another service."""
     application = services.get(_instance_id(proxy), proxy)
-    return application is not proxy and application["Service"] != _service_name(proxy)
+    return application is not proxy and application.service != _service_name(proxy)
 
 
-def _instance_id(proxy: Any) -> str:
-    return str((proxy.get("Proxy") or {}).get("DestinationServiceID") or proxy["ID"])
+def _instance_id(proxy: models.AgentService) -> str:
+    return proxy.proxy.destination_service_id or proxy.id
 
 
-def _service_name(proxy: Any) -> str:
-    return str((proxy.get("Proxy") or {}).get("DestinationServiceName") or proxy["Service"])
+def _service_name(proxy: models.AgentService) -> str:
+    return proxy.proxy.destination_service_name or proxy.service
 
 
 class Instance(NamedTuple):
     """The methods that ask the agent raise `ApiError`."""
 
-    agent: Client
-    proxy: Any
-    """Its row in `/v1/agent/services`."""
+    client: Client
+    proxy: models.AgentService
     ids: tuple[str, ...]
     """The application, if it is registered, and then the proxy."""
 
     @classmethod
-    def find(cls, agent: Client, name: str) -> Instance:
+    def find(cls, client: Client, name: str) -> Instance:
         """Takes an ID or a name. Raises `CommandError`."""
-        services = agent.get("/v1/agent/services")
+        services = client.agent.services()
         proxy = find_proxy(services, name)
-        ids = dict.fromkeys((_instance_id(proxy), proxy["ID"]))
-        return cls(agent, proxy, tuple(filter(services.__contains__, ids)))
+        ids = dict.fromkeys((_instance_id(proxy), proxy.id))
+        return cls(client, proxy, tuple(filter(services.__contains__, ids)))
 
     @property
     def id(self) -> str:
@@ -93,106 +91,111 @@ class Instance(NamedTuple):
 
     @property
     def is_sidecar(self) -> bool:
-        return bool(self.proxy["Kind"] == CONNECT_PROXY)
+        return self.proxy.kind == CONNECT_PROXY
 
     def listens(self) -> bool:
         """Returns False if the proxy's port refuses connections."""
-        config = (self.proxy.get("Proxy") or {}).get("Config") or {}
-        host = config.get("bind_address") or self.proxy.get("Address") or "127.0.0.1"
-        port = config.get("bind_port") or self.proxy.get("Port", 0)
+        config = self.proxy.proxy.config
+        host = config.get("bind_address") or self.proxy.address or "127.0.0.1"
+        port = config.get("bind_port") or self.proxy.port
         return not _refuses(host, port)
 
     def application_listens(self) -> bool:
         """Returns False if the application has a check that connects to it, and its port refuses."""
-        proxy = self.proxy.get("Proxy") or {}
-        types = {row["Type"] for row in self.checks().values() if row["ServiceID"] == self.id}
-        if not (proxy.get("LocalServicePort") and types & {"tcp", "http", "grpc"}):
+        proxy = self.proxy.proxy
+        types = {check.type for check in self.checks().values() if check.service_id == self.id}
+        if not (proxy.local_service_port and types & {"tcp", "http", "grpc"}):
             return True
-        host = proxy.get("LocalServiceAddress") or "127.0.0.1"
-        return not _refuses(host, proxy["LocalServicePort"])
+        host = proxy.local_service_address or "127.0.0.1"
+        return not _refuses(host, proxy.local_service_port)
 
     def passing_interval_s(self) -> float:
         """Returns the longest interval of the application's passing checks, except for TCP, or 0."""
-        own = (row for row in self.checks().values() if row["ServiceID"] == self.id)
-        passing = (row for row in own if row["Status"] != CRITICAL and row["Type"] != "tcp")
-        return max((parse_duration(row.get("Interval") or "0s") for row in passing), default=0)
+        own = (check for check in self.checks().values() if check.service_id == self.id)
+        passing = (check for check in own if check.status != CRITICAL and check.type != "tcp")
+        return max((parse_duration(check.interval or "0s") for check in passing), default=0)
 
-    def checks(self) -> dict[str, Any]:
+    def checks(self) -> dict[str, models.AgentCheck]:
         """Returns the agent's checks of the application, the proxy and the node, by ID."""
-        checks = self.agent.get("/v1/agent/checks")
-        return {key: row for key, row in checks.items() if row["ServiceID"] in ("", *self.ids)}
+        checks = self.client.agent.checks()
+        return {key: check for key, check in checks.items() if check.service_id in ("", *self.ids)}
 
     def node(self) -> str:
         """Returns the name of the node. A service's token can read it only in a check."""
-        return next((row["Node"] for row in self.checks().values()), "") or self.agent.node_name()
+        return (
+            next((check.node for check in self.checks().values()), "")
+            or self.client.agent.info().config.node_name
+        )
 
     def listed_failures(self, node: str) -> list[str] | None:
         """Returns the IDs of the proxy's critical checks in the catalog, or None if it is not there."""
-        rows = self.agent.get(f"/v1/health/service/{self.proxy['Service']}")
-        return next((_failures(row) for row in rows if self._is_own(row, node)), None)
+        entries = self.client.health.service(self.proxy.service)
+        return next((_failures(entry) for entry in entries if self._is_own(entry, node)), None)
 
     def has_replacement(self) -> bool:
         """Returns True if each subset that has it also has another healthy instance, or a failover."""
         node = self.node()
         name = _service_name(self.proxy)
+        reader = self.client.using(stale=True)
         if not self.is_sidecar:
-            return self._has_other(self.agent.get(f"/v1/health/service/{name}", _STALE), node, {})
-        chain = self.agent.get(f"/v1/discovery-chain/{name}", _STALE)["Chain"]
-        verdicts = []
-        for resolver in filter(None, (row.get("Resolver") for row in chain["Nodes"].values())):
-            target = chain["Targets"][resolver["Target"]]
-            if (target["Service"], target.get("Datacenter")) != (name, chain["Datacenter"]):
-                continue
-            rows = self._instances(target)
-            if any(self._is_own(row, node) for row in rows):
-                keys = (resolver.get("Failover") or {}).get("Targets") or []
-                failover = [chain["Targets"][key] for key in keys[:FAILOVER_TARGETS_MAX]]
-                verdicts.append(
-                    self._has_other(rows, node, target) or self._fails_over(failover, node)
-                )
-        if verdicts:
+            return self._has_other(reader.health.service(name), node)
+        chain = reader.mesh.discovery_chain(name).chain
+        if chain and (verdicts := list(self._subsets_with_replacement(chain, node))):
             return all(verdicts)
-        return self._has_other(self._instances({"Service": name}), node, {})
+        return self._has_other(reader.health.connect(name), node)
 
-    def _instances(self, target: Any) -> Any:
+    def _subsets_with_replacement(
+        self, chain: models.CompiledDiscoveryChain, node: str
+    ) -> Iterator[bool]:
+        """Yields for each local target that has this instance whether its calls can go elsewhere."""
+        for resolver in filter(None, (step.resolver for step in chain.nodes.values())):
+            target = chain.targets[resolver.target]
+            if (target.service, target.datacenter) != (_service_name(self.proxy), chain.datacenter):
+                continue
+            entries = self._instances(target)
+            if any(self._is_own(entry, node) for entry in entries):
+                keys = resolver.failover.targets if resolver.failover else []
+                failover = [chain.targets[key] for key in keys[:FAILOVER_TARGETS_MAX]]
+                has_other = self._has_other(entries, node, only_passing=target.subset.only_passing)
+                yield has_other or self._fails_over(failover, node)
+
+    def _instances(self, target: models.DiscoveryTarget) -> list[models.ServiceEntry]:
         """Returns the proxies of a discovery chain's target."""
-        subset = ServiceResolverSubset(filter=(target.get("Subset") or {}).get("Filter", ""))
-        query = {
-            "filter": proxy_filter(subset),
-            "peer": target.get("Peer"),
-            "dc": target.get("Datacenter"),
-        }
-        given = {key: value for key, value in query.items() if value}
-        return self.agent.get(f"/v1/health/connect/{target['Service']}", _STALE | given)
+        expression = proxy_filter(ServiceResolverSubset(filter=target.subset.filter))
+        reader = self.client.using(stale=True, datacenter=target.datacenter)
+        return reader.health.connect(
+            target.service, filter=expression or None, peer=target.peer or None
+        )
 
-    def _fails_over(self, targets: list[Any], node: str) -> bool:
+    def _fails_over(self, targets: list[models.DiscoveryTarget], node: str) -> bool:
         for target in targets:
             with suppress(ApiError):  # an unreachable datacenter takes no calls
+                entries = self._instances(target)
                 # A peer may have the same names for its datacenter and its nodes.
-                if self._has_other(
-                    self._instances(target), "" if target.get("Peer") else node, target
-                ):
+                own_node = "" if target.peer else node
+                if self._has_other(entries, own_node, only_passing=target.subset.only_passing):
                     return True
         return False
 
-    def _has_other(self, rows: Any, node: str, target: Any) -> bool:
-        only_passing = (target.get("Subset") or {}).get("OnlyPassing")
+    def _has_other(
+        self, entries: list[models.ServiceEntry], node: str, *, only_passing: bool = False
+    ) -> bool:
         usable = {PASSING} if only_passing else {PASSING, WARNING}
         return any(
-            {check["Status"] for check in row["Checks"]} <= usable
-            for row in rows
-            if not self._is_own(row, node) and self._can_replace(row["Service"])
+            {check.status for check in entry.checks} <= usable
+            for entry in entries
+            if not self._is_own(entry, node) and self._can_replace(entry.service)
         )
 
-    def _can_replace(self, other: Any) -> bool:
+    def _can_replace(self, other: models.NodeService) -> bool:
         """A gateway that exposes the servers needs another one that does."""
-        own = (self.proxy.get("Meta") or {}).get(META_WAN_FEDERATION)
-        return own != "1" or (other.get("Meta") or {}).get(META_WAN_FEDERATION) == own
+        own = self.proxy.meta.get(META_WAN_FEDERATION)
+        return own != "1" or other.meta.get(META_WAN_FEDERATION) == own
 
-    def _is_own(self, row: Any, node: str) -> bool:
-        if (here := self.proxy.get("Datacenter")) and row["Node"]["Datacenter"] != here:
+    def _is_own(self, entry: models.ServiceEntry, node: str) -> bool:
+        if (here := self.proxy.datacenter) and entry.node.datacenter != here:
             return False
-        return bool(row["Node"]["Node"] == node and row["Service"]["ID"] == self.proxy["ID"])
+        return entry.node.node == node and entry.service.id == self.proxy.id
 
 
 def _refuses(host: str, port: int) -> bool:
@@ -203,5 +206,5 @@ def _refuses(host: str, port: int) -> bool:
     return False
 
 
-def _failures(row: Any) -> list[str]:
-    return [check["CheckID"] for check in row["Checks"] if check["Status"] == CRITICAL]
+def _failures(entry: models.ServiceEntry) -> list[str]:
+    return [check.check_id for check in entry.checks if check.status == CRITICAL]

@@ -28,7 +28,7 @@ def drain(
     deadline = time.monotonic() + timeout_s
     envoy = _running_envoy(instance, address or USUAL_ADMIN)
     with error_prefix("Nothing was changed, since the other instances are unknown"):
-        is_unused = any(row["Status"] == CRITICAL for row in instance.checks().values())
+        is_unused = any(check.status == CRITICAL for check in instance.checks().values())
         needs_replacement = not (is_forced or is_unused)
         is_needed = needs_replacement and not instance.has_replacement()
     if is_needed:
@@ -37,7 +37,7 @@ def drain(
             " Nothing was changed: start another one first, or add -force"
         )
     with error_prefix(f"Error draining {name}"):
-        _set_maintenance(instance, enable="true", reason=f"{_REASON} at {address or USUAL_ADMIN}")
+        _set_maintenance(instance, enable=True, reason=f"{_REASON} at {address or USUAL_ADMIN}")
     try:
         waiting.wait_for_catalog(instance, instance.node(), deadline, is_healthy=False)
         is_needed = needs_replacement and not instance.has_replacement()
@@ -49,7 +49,7 @@ def drain(
             f"It stays out of use. Repeat the command to wait longer, or run {undo_command(instance)}"
         ) from None
     if is_needed:
-        _set_maintenance(instance, enable="false")
+        _set_maintenance(instance, enable=False)
         raise CommandError(
             f"The other instances were drained or failed meanwhile, so {name} takes calls again:"
             " drain one at a time"
@@ -74,7 +74,7 @@ def undrain(instance: Instance, address: str, timeout_s: float) -> None:
                 envoy.set_draining(False)
     with error_prefix(f"{instance.id} stays drained"):
         waiting.wait_for_fresh_checks(instance, deadline)
-        _set_maintenance(instance, enable="false")
+        _set_maintenance(instance, enable=False)
     with error_prefix(f"{instance.id} is no longer drained, but takes no calls yet"):
         waiting.wait_for_catalog(instance, node, deadline, is_healthy=True)
     time.sleep(waiting.QUIET_S)
@@ -84,12 +84,12 @@ def _running_envoy(instance: Instance, address: str) -> Envoy | None:
     """Returns None if the proxy is stopped. Raises `EnvoyError` if it runs elsewhere."""
     try:
         envoy = Envoy(address)
-        envoy.require_proxy(instance.proxy["ID"])
+        envoy.require_proxy(instance.proxy.id)
     except EnvoyError as error:
         checks = instance.checks().values()
-        own = [row for row in checks if row["ServiceID"] == instance.proxy["ID"]]
+        own = [check for check in checks if check.service_id == instance.proxy.id]
         # The port alone proves nothing, because the agent may be on another machine.
-        is_down = any(row["Type"] == "tcp" and row["Status"] == CRITICAL for row in own)
+        is_down = any(check.type == "tcp" and check.status == CRITICAL for check in own)
         if (is_down or address.startswith("unix://")) and not instance.listens():
             return None
         raise EnvoyError(f"{error}\nGive the proxy's -admin-bind as -admin-addr") from None
@@ -98,15 +98,15 @@ def _running_envoy(instance: Instance, address: str) -> Envoy | None:
 
 def _noted_address(instance: Instance) -> str:
     """Returns the admin address in the reason of the drain. Others can write that, so it must be local."""
-    notes = "\n".join(row["Notes"] for row in instance.checks().values())
+    notes = "\n".join(check.notes for check in instance.checks().values())
     found = re.search(rf"(?m)^{_REASON} at (unix://.+|(localhost|127[.\d]+|\[::1\]):\d+)$", notes)
     return found[1] if found else USUAL_ADMIN
 
 
-def _set_maintenance(instance: Instance, **query: str) -> None:
-    """The application counts for DNS. The proxy needs its own, since it may have no alias check."""
+def _set_maintenance(instance: Instance, *, enable: bool, reason: str | None = None) -> None:
+    """Changes both the application, which counts for DNS, and the proxy, which may have no alias check."""
     for service_id in instance.ids:
-        instance.agent.put(f"/v1/agent/service/maintenance/{service_id}", query=query)
+        instance.client.agent.service_maintenance(service_id, enable=enable, reason=reason)
 
 
 def _empty(instance: Instance, envoy: Envoy, deadline: float, report: Progress) -> None:
@@ -117,7 +117,7 @@ def _empty(instance: Instance, envoy: Envoy, deadline: float, report: Progress) 
             f"==> Idle connections are still open ({load.pooled}). Each closes after one more"
             " request, or without a loss when the proxy stops"
         )
-    elif instance.proxy["Kind"] != INGRESS_GATEWAY:  # its load balancer follows `/ready`
+    elif instance.proxy.kind != INGRESS_GATEWAY:  # its load balancer follows `/ready`
         envoy.set_draining(False)
     if load.of_servers:
         report(

@@ -161,7 +161,7 @@ def _wait_for_leader(machine: Installed) -> None:
     deadline = time.monotonic() + LEADER_S
     while time.monotonic() < deadline:
         with suppress(ApiError):
-            if machine.client("").get("/v1/status/leader"):
+            if machine.client("").status.leader():
                 return
         time.sleep(POLL_S)
     raise CommandError(f"There is still no leader: see `journalctl -u {texts.AGENT_UNIT}`")
@@ -173,6 +173,6 @@ def _wait_for_rejoin(machine: Installed, missing: Sequence[ServerReport]) -> Seq
     while missing and time.monotonic() < deadline:
         time.sleep(POLL_S)
         with suppress(ApiError):
-            peers = machine.client("").get("/v1/status/peers") or ()
+            peers = machine.client("").status.peers()
             missing = [row for row in missing if row.address not in peers]
     return missing

@@ -5,13 +5,11 @@ It gives root no new power, since a server's disk has all tokens. It leaves a tr
 
 from __future__ import annotations
 
-import json
 import os
 import syslog
-from typing import Any
 
 from proconsul.agent.tokens import AgentTokenKind
-from proconsul.client import ApiError, Client
+from proconsul.client import ApiError, Client, models
 from proconsul.domain.acl.types import POLICY_MANAGEMENT_ID
 from proconsul.host.installed import Installed
 from proconsul.host.progress import Progress
@@ -34,24 +32,24 @@ def recover_management_token(machine: Installed, report: Progress) -> str:
     path = machine.folder / MANAGEMENT_TOKEN_FILE
     syslog.syslog(
         syslog.LOG_AUTHPRIV | syslog.LOG_WARNING,
-        f"{actor} recovered the management token {token['AccessorID']}",
+        f"{actor} recovered the management token {token.accessor_id}",
     )
-    atomic_file.write(path, token["SecretID"] + "\n")
-    return token["AccessorID"]
+    atomic_file.write(path, token.secret_id + "\n")
+    return token.accessor_id
 
 
-def _token(client: Client, actor: str, report: Progress) -> Any:
-    body = {
-        "Description": f"Management token, recovered by {actor}",
-        "Policies": [{"ID": POLICY_MANAGEMENT_ID}],
-    }
+def _token(client: Client, actor: str, report: Progress) -> models.ACLToken:
+    """Creates a token. If that fails, returns this server's copy of the oldest permanent global one."""
     try:
-        return json.loads(client.put_json("/v1/acl/token", body))
+        return client.acl.create_token(
+            description=f"Management token, recovered by {actor}",
+            policies=[models.ACLLink(id=POLICY_MANAGEMENT_ID)],
+        )
     except ApiError as error:
-        listed = client.get("/v1/acl/tokens", {"policy": POLICY_MANAGEMENT_ID, "stale": ""})
-        lasting = [row for row in listed or () if not (row["Local"] or row.get("ExpirationTime"))]
-        if not lasting:
+        replica = client.using(stale=True)
+        listed = replica.acl.tokens(policy=POLICY_MANAGEMENT_ID)
+        permanent = [token for token in listed if not (token.local or token.expiration_time)]
+        if not permanent:
             raise
         report(f"==> Taking an existing token, because the primary has created none: {error}")
-        oldest = min(lasting, key=lambda row: row["CreateTime"])
-        return client.get(f"/v1/acl/token/{oldest['AccessorID']}", {"stale": ""})
+        return replica.acl.token(min(permanent, key=lambda token: token.create_time).accessor_id)

@@ -7,8 +7,8 @@ import re
 from collections.abc import Iterable
 from dataclasses import dataclass, field, replace
 from pathlib import Path
-from typing import Any
 
+from proconsul.client import models
 from proconsul.domain.enrolment.grants import MANAGED_BY
 from proconsul.host import system as host
 from proconsul.runtime.listeners import listeners
@@ -142,12 +142,11 @@ def exposure(service: Definition) -> str:
     )
 
 
-def ports_of(registrations: Iterable[Any]) -> set[int]:
-    """Returns the ports of services and their upstreams, given as in `/v1/agent/services`."""
+def ports_of(registrations: Iterable[models.AgentService]) -> set[int]:
+    """Returns the ports of services and of their upstreams."""
     ports = set()
-    for row in registrations:
-        upstreams = (row.get("Proxy") or {}).get("Upstreams") or ()
-        ports |= {row.get("Port", 0), *(upstream.get("LocalBindPort", 0) for upstream in upstreams)}
+    for service in registrations:
+        ports |= {service.port, *(upstream.local_bind_port for upstream in service.proxy.upstreams)}
     return ports
 
 

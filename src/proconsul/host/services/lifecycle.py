@@ -85,7 +85,7 @@ def remove(machine: Installed, service_id: str, report: Progress) -> None:
                 f"{service_id} was not added to this machine: see {machine.command('status')}"
             )
         # The agent must be running to deregister the service.
-        machine.agent(AgentTokenKind.AGENT_MASTER).get("/v1/agent/self")
+        machine.agent(AgentTokenKind.AGENT_MASTER).agent.info()
         if service:
             drain_for_removal(machine, service_id, report)
             path.unlink()
@@ -145,7 +145,7 @@ def _register(machine: Installed, service: Definition) -> None:
 
 
 def _reload(machine: Installed) -> None:
-    machine.agent(AgentTokenKind.AGENT_MASTER).put("/v1/agent/reload")
+    machine.agent(AgentTokenKind.AGENT_MASTER).agent.reload()
 
 
 def _until(condition: Callable[[], bool], timeout_s: float) -> bool:
@@ -181,13 +181,13 @@ def _check_ready(machine: Installed, service: Definition, report: Progress) -> N
     if machine.has_units and units.state(sidecar.unit_of(service.id)) == "activating":
         raise ServiceNotReadyError("its sidecar is still starting")
     ids = {service.id, service.id + SIDECAR_SUFFIX}
-    listed = machine.agent(AgentTokenKind.DNS).get(f"/v1/health/node/{machine.config.node_name}")
-    checks = [check for check in listed if check["ServiceID"] in ids]
-    if {check["ServiceID"] for check in checks} != ids:
+    listed = machine.agent(AgentTokenKind.DNS).health.node(machine.config.node_name)
+    checks = [check for check in listed if check.service_id in ids]
+    if {check.service_id for check in checks} != ids:
         raise ServiceNotReadyError("the catalog does not have it")
-    if any(check["Type"] == "maintenance" for check in checks):
+    if any(check.type == "maintenance" for check in checks):
         report(f"==> Warning: {service.id} is drained or in maintenance. See `proconsul status`")
         return
     for check in checks:
-        if check["Status"] != PASSING and is_listening(service):
-            raise ServiceNotReadyError(f"the check {check['CheckID']} is {check['Status']}")
+        if check.status != PASSING and is_listening(service):
+            raise ServiceNotReadyError(f"the check {check.check_id} is {check.status}")

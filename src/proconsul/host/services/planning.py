@@ -54,10 +54,10 @@ def plan(machine: Installed, request: InstanceRequest, report: Progress) -> Defi
         upstreams=request.upstreams,
     )
     _check_port(machine, wanted)
-    agent = machine.agent(AgentTokenKind.DNS)
+    client = machine.agent(AgentTokenKind.DNS)
     for upstream in wanted.upstreams:
-        _warn_of_unknown_place(agent, upstream, report)
-    others = agent.get("/v1/agent/services")
+        _warn_of_unknown_place(client, upstream, report)
+    others = client.agent.services()
     own = [others.pop(service_id + suffix, None) for suffix in ("", SIDECAR_SUFFIX)]
     if any(own) and not (old or sidecar.token_path(machine, service_id).exists()):
         raise CommandError(
@@ -113,15 +113,15 @@ def refuse_name_of_instances(machine: Installed, name: str) -> None:
         raise CommandError(f"No instance has the ID {name}. Give the ID of one of these: {ids}")
 
 
-def _warn_of_unknown_place(agent: Client, row: Upstream, report: Progress) -> None:
+def _warn_of_unknown_place(client: Client, row: Upstream, report: Progress) -> None:
     """A machine's tokens may read the imported services, but not the peerings."""
-    if row.datacenter and row.datacenter not in agent.get("/v1/catalog/datacenters"):
+    if row.datacenter and row.datacenter not in client.catalog.datacenters():
         report(
             f"==> Warning: there is no datacenter {row.datacenter} yet."
             f" For a peer, write {row.label}.peer"
         )
     with suppress(ApiError):  # older servers lack peering
-        if row.peer and not agent.get("/v1/catalog/services", {"peer": row.peer}):
+        if row.peer and not client.catalog.services(peer=row.peer):
             report(
                 f"==> Warning: there is no peering {row.peer} yet, or nothing is imported from it."
                 " Check the name with `proconsul peering list`"

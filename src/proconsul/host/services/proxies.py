@@ -37,7 +37,7 @@ def locate(machine: Installed, name: str, given_token: str = "") -> tuple[Instan
     else:
         token = _registration_token(machine, instance.id)
         address = ""
-    return instance._replace(agent=machine.client(given_token or token)), address
+    return instance._replace(client=machine.client(given_token or token)), address
 
 
 def drain_for_removal(machine: Installed, service_id: str, report: Progress) -> None:
@@ -48,7 +48,7 @@ def drain_for_removal(machine: Installed, service_id: str, report: Progress) -> 
         instance, address = locate(machine, service_id)
         if instance.listens():
             hooks.before_stop(
-                instance.agent,
+                instance.client,
                 service_id,
                 admin_address=address,
                 timeout_s=waiting.TIMEOUT_S,

@@ -2,10 +2,8 @@
 
 from __future__ import annotations
 
-from typing import Any
-
 from proconsul.agent.tokens import AgentTokenKind
-from proconsul.client import ApiError
+from proconsul.client import models
 from proconsul.domain.enrolment import namesakes
 from proconsul.domain.enrolment.grants import MANAGED_BY
 from proconsul.domain.enrolment.namesakes import SEPARATE, SHARED, UNDECIDED_KEY
@@ -31,7 +29,7 @@ def are_in_force(machine: Installed, settings: ServiceSettings) -> bool:
     if not settings.choice:
         return True
     entry = _failover(machine, settings.name) or _failover(machine, "*")
-    return bool(entry) and _choice(entry, machine.config.datacenter) == settings.choice
+    return entry is not None and _choice(entry, machine.config.datacenter) == settings.choice
 
 
 def summary(machine: Installed, settings: ServiceSettings) -> str:
@@ -41,36 +39,34 @@ def summary(machine: Installed, settings: ServiceSettings) -> str:
     if settings.choice == SEPARATE:
         return f"{name} of {here} is separate. Other datacenters reach it only as {name}.{here}"
     entry = _failover(machine, name) or _failover(machine, "*")
-    places = namesakes.listing(entry.get("Datacenters") or ["any datacenter"])
+    places = namesakes.listing((entry.datacenters if entry else []) or ["any datacenter"])
     return f"Calls to {name} fail over to its instances in {places}"
 
 
 def missing_choice(machine: Installed, name: str) -> str | None:
     """Returns a warning if this datacenter has yet to choose for a name. Raises `ApiError`."""
     entry = _failover(machine, name)
-    meta = entry.get("Meta") or {}
-    decided = (*(entry.get("Datacenters") or ()), *(entry.get("Separate") or ()))
+    if entry is None:
+        return None
+    meta = entry.meta
+    decided = (*entry.datacenters, *entry.separate)
     here = machine.config.datacenter
     if meta.keys() != {*MANAGED_BY, UNDECIDED_KEY} or here in decided:
         return None
     return namesakes.warning(meta[UNDECIDED_KEY], fails_over=_choice(entry, here) == SHARED)
 
 
-def _choice(entry: Any, here: str) -> str:
-    if entry["Mode"] != NEAREST or here in (entry.get("Separate") or ()):
+def _choice(entry: models.ServiceFailoverConfigEntry, here: str) -> str:
+    if entry.mode != NEAREST or here in entry.separate:
         return SEPARATE
-    return SHARED if here in (entry.get("Datacenters") or [here]) else ""
+    return SHARED if here in (entry.datacenters or [here]) else ""
 
 
 def _protocol(machine: Installed, name: str) -> str:
-    chain = machine.agent(AgentTokenKind.DNS).get(f"/v1/discovery-chain/{name}")["Chain"]
-    return str(chain["Protocol"])
+    chain = machine.agent(AgentTokenKind.DNS).mesh.discovery_chain(name).chain
+    return chain.protocol if chain else ""
 
 
-def _failover(machine: Installed, name: str) -> Any:
-    try:
-        return machine.agent(AgentTokenKind.DNS).get(f"/v1/config/service-failover/{name}")
-    except ApiError as error:
-        if error.status != 404:
-            raise
-        return {}
+def _failover(machine: Installed, name: str) -> models.ServiceFailoverConfigEntry | None:
+    entry = machine.agent(AgentTokenKind.DNS).config.get("service-failover", name)
+    return models.ServiceFailoverConfigEntry.from_raw(entry) if entry else None

@@ -7,11 +7,9 @@ from pathlib import Path
 import msgspec
 
 from proconsul.agent.tokens import AgentTokenKind
-from proconsul.client import ApiError
-from proconsul.domain.base import prepared
+from proconsul.client import ApiError, models
 from proconsul.domain.enrolment.grants import service_kind
 from proconsul.domain.enrolment.token_claims import (
-    ClaimResult,
     HeldToken,
     ServiceSettings,
     TokenClaim,
@@ -55,7 +53,7 @@ def obtain(
 def works(machine: Installed, secret: str) -> bool:
     """Returns True if this datacenter has the token. Raises `ApiError` if that is not known."""
     try:
-        machine.client(secret).get("/v1/acl/token/self", {"stale": ""})
+        machine.client(secret).using(stale=True).acl.own_token()
     except ApiError as error:
         if error.status != 403:
             raise
@@ -71,9 +69,7 @@ def retire(machine: Installed, secrets: set[str]) -> None:
 def _grant(machine: Installed, service: str) -> None:
     try:
         if token := machine.operator_token():
-            machine.client(token).put(
-                "/v1/operator/machines/services", query={"node": machine.name, "services": service}
-            )
+            machine.client(token).machine.grant_services(node=machine.name, services=service)
             return
     except ApiError as error:
         if error.status != 403:
@@ -85,18 +81,15 @@ def _grant(machine: Installed, service: str) -> None:
     )
 
 
-def _send(machine: Installed, claim: TokenClaim) -> ClaimResult:
+def _send(machine: Installed, claim: TokenClaim) -> models.ClaimResult:
     with host.as_owner(machine.directory):
         certificate, key = read_identity(Path(machine.config.data_dir))
-    body = msgspec.json.encode(sign_claim(claim, certificate, key))
+    body = msgspec.to_builtins(sign_claim(claim, certificate, key))
     try:
-        response = machine.agent(AgentTokenKind.AGENT_MASTER).put(
-            "/v1/internal/machine-tokens", body
-        )
+        return machine.agent(AgentTokenKind.AGENT_MASTER).machine.claim_tokens(body=body)
     except ClaimSignatureError:
         if claim.service and claim.service.has_options:
             raise CommandError(
                 "For -protocol, -shared and -separate, first upgrade this agent and all servers"
             ) from None
         raise
-    return msgspec.json.decode(response, type=prepared(ClaimResult))

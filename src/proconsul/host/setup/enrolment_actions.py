@@ -2,9 +2,10 @@
 
 from __future__ import annotations
 
-import json
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING
+
+from typing_extensions import override
 
 from proconsul.client import ApiError
 from proconsul.domain.enrolment.invitations import InvitationLine
@@ -27,9 +28,11 @@ if TYPE_CHECKING:
 class CreateFederation(Action):
     spec: MachineSpec
 
+    @override
     def describe(self) -> str:
         return f"Create the secrets of a new federation, with {self.spec.datacenter} as its primary"
 
+    @override
     def apply(self, executor: Executor) -> None:
         executor.credentials = enrolment.create(self.spec)
 
@@ -41,10 +44,12 @@ class Enrol(Action):
     gossip_port: int
     was_set_up: bool
 
+    @override
     def describe(self) -> str:
         key = self.spec.config / PENDING_KEY_FILE
         return f"Use the invitation to enrol {_name_and_roles(self.spec)}, with a new key in {key}"
 
+    @override
     def apply(self, executor: Executor) -> None:
         executor.credentials = enrolment.redeem(self.spec, self.invitation, self.gossip_port)
         datacenter = executor.credentials.datacenter
@@ -70,21 +75,25 @@ class InviteSelf(Action):
         """The roles to invite. Dropping a role needs only the invitation of a client."""
         return [role for role in self.spec.roles if role not in self.former_roles] or [CLIENT]
 
+    @override
     def describe(self) -> str:
         return f"Create an invitation for one {' and '.join(self.roles)} with your token"
 
+    @override
     def apply(self, executor: Executor) -> None:
         machine = Installed.load(self.spec.directory)
         token = self._operator_token(machine)
         try:
-            body = {"Datacenter": self.spec.datacenter, "Roles": self.roles, "Uses": 1, "TTL": "5m"}
-            created = machine.client(token).put_json("/v1/operator/federation/invitation", body)
+            created = machine.client(token).federation.invite(
+                self.spec.datacenter, roles=self.roles, uses=1, ttl="5m"
+            )
         except ApiError as error:
             raise CommandError(f"{error}\n{self._advice()}") from None
-        invitation = InvitationLine.parse(json.loads(created)["Line"])
+        invitation = InvitationLine.parse(created.line)
         require_valid("the invitation", {"domain": invitation.domain in self.domains})
         executor.own_invitation = invitation
 
+    @override
     def check(self, executor: Executor) -> None:
         self._operator_token(Installed.load(self.spec.directory))
 
@@ -108,9 +117,11 @@ class ChangeRoles(Action):
     spec: MachineSpec
     gossip_port: int
 
+    @override
     def describe(self) -> str:
         return f"Use the invitation to enrol {_name_and_roles(self.spec)}, with its present key"
 
+    @override
     def apply(self, executor: Executor) -> None:
         invitation = self.spec.invitation or executor.own_invitation
         executor.credentials = enrolment.change_roles(self.spec, invitation, self.gossip_port)
@@ -124,6 +135,7 @@ class RebuildFromSnapshot(Action):
     config: AgentConfig = field(repr=False)
     keeps_key: bool
 
+    @override
     def describe(self) -> str:
         signer = "the invitation" if self.spec.invitation else "its CA"
         key = "keep the present key" if self.keeps_key else f"use {signer} to enrol a new key"
@@ -132,9 +144,11 @@ class RebuildFromSnapshot(Action):
             f" {_name_and_roles(self.spec)}"
         )
 
+    @override
     def apply(self, executor: Executor) -> None:
         executor.credentials = self._read(executor).prepare()
 
+    @override
     def check(self, executor: Executor) -> None:
         rebuild = self._read(executor)
         if self.spec.invitation is None:

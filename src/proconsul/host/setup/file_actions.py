@@ -11,6 +11,8 @@ from dataclasses import dataclass
 from enum import Enum
 from pathlib import Path
 
+from typing_extensions import override
+
 from proconsul.agent.services.persisted import delete_service
 from proconsul.cluster import membership_file
 from proconsul.domain.enrolment.machines import GATEWAY, GATEWAY_SERVICE
@@ -34,9 +36,11 @@ class DeleteData(Action):
     pattern: str
     """A glob, relative to the data directory."""
 
+    @override
     def describe(self) -> str:
         return f"Delete {self.spec.data / self.pattern}"
 
+    @override
     def apply(self, executor: Executor) -> None:
         with host.as_owner(self.spec.directory):
             for path in self.spec.data.glob(self.pattern):
@@ -47,9 +51,11 @@ class DeleteData(Action):
 class DeleteGatewayRegistration(Action):
     spec: MachineSpec
 
+    @override
     def describe(self) -> str:
         return f"Delete the service {GATEWAY_SERVICE} and its check from {self.spec.data}"
 
+    @override
     def apply(self, executor: Executor) -> None:
         with host.as_owner(self.spec.directory):
             delete_service(self.spec.data, GATEWAY_SERVICE)
@@ -61,9 +67,11 @@ class SetRaftStateAside(Action):
 
     spec: MachineSpec
 
+    @override
     def describe(self) -> str:
         return f"Rename {self.spec.data / RAFT_DIRECTORY} to {RAFT_DIRECTORY}{disk.SET_ASIDE}TIME"
 
+    @override
     def apply(self, executor: Executor) -> None:
         with host.as_owner(self.spec.directory):
             disk.set_aside(self.spec.data / RAFT_DIRECTORY)
@@ -73,9 +81,11 @@ class SetRaftStateAside(Action):
 class WriteRaftState(Action):
     spec: MachineSpec
 
+    @override
     def describe(self) -> str:
         return f"Write the snapshot's state to {self.spec.data / RAFT_DIRECTORY}, as its only voter"
 
+    @override
     def apply(self, executor: Executor) -> None:
         assert executor.credentials.write_state, "RebuildFromSnapshot comes earlier in the plan"
         with host.as_owner(self.spec.directory):
@@ -88,9 +98,11 @@ class WriteIdentity(Action):
     keeps_key: bool
     """With the same key, the agent remembers its former tokens, so that it can have them revoked."""
 
+    @override
     def describe(self) -> str:
         return f"Write the machine's certificate, tokens and gossip keys into {self.spec.data}"
 
+    @override
     def apply(self, executor: Executor) -> None:
         obtained = executor.credentials
         data = self.spec.data
@@ -117,9 +129,11 @@ class WriteIdentity(Action):
 class CreateTokenDirectory(Action):
     config: Path
 
+    @override
     def describe(self) -> str:
         return f"Ensure that {self.config / 'tokens'} exists, with the mode of its parent"
 
+    @override
     def apply(self, executor: Executor) -> None:
         (self.config / "tokens").mkdir(exist_ok=True)
         (self.config / "tokens").chmod(self.config.stat().st_mode)
@@ -147,6 +161,7 @@ class WriteSecret(Action):
         is_for_root = self.file in (SecretFile.MANAGEMENT_TOKEN, SecretFile.RECOVERY_TOKEN)
         return 0o600 if is_for_root else self.spec.config_mode
 
+    @override
     def describe(self) -> str:
         step = f"Write {self.spec.config / self.file.value}"
         if self.file is SecretFile.MANAGEMENT_TOKEN and self.spec.snapshot:
@@ -154,6 +169,7 @@ class WriteSecret(Action):
             return f"{step}, if the snapshot has such a token{in_primary}"
         return step
 
+    @override
     def apply(self, executor: Executor) -> None:
         text = self._content(executor.credentials)
         if text.strip():
@@ -184,9 +200,11 @@ class WriteSettings(Action):
     datacenter: texts.Datacenter | None = None
     """None takes it from the new credentials."""
 
+    @override
     def describe(self) -> str:
         return f"Write {self.spec.config / texts.AGENT_FILE} for {self.spec.stamp.options}"
 
+    @override
     def apply(self, executor: Executor) -> None:
         spec = self.spec
         settings = spec.agent_config(self.datacenter or executor.credentials.datacenter)

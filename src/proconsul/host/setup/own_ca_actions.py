@@ -7,6 +7,8 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import NamedTuple
 
+from typing_extensions import override
+
 from proconsul.host import system as host
 from proconsul.host.changes.executor import Action, Executor
 from proconsul.host.texts import Machine
@@ -27,9 +29,11 @@ class PairPaths(NamedTuple):
 class CreateAuthority(Action):
     paths: PairPaths
 
+    @override
     def describe(self) -> str:
         return f"Create a CA in {self.paths.certificate} and {self.paths.key}"
 
+    @override
     def apply(self, executor: Executor) -> None:
         _save_pair(executor, self.paths, certs.create_ca())
 
@@ -41,12 +45,15 @@ class CreateCertificate(Action):
     machine: Machine
     datacenter: str
 
+    @override
     def describe(self) -> str:
         return f"Create a certificate in {self.paths.certificate} and {self.paths.key}"
 
+    @override
     def apply(self, executor: Executor) -> None:
         _save_pair(executor, self.paths, self._sign())
 
+    @override
     def check(self, executor: Executor) -> None:
         if self.ca.key.exists():
             self._sign()
@@ -67,9 +74,11 @@ class CreateSecret(Action):
     path: Path
     generate: Callable[[], str]
 
+    @override
     def describe(self) -> str:
         return f"Create a random secret in {self.path}"
 
+    @override
     def apply(self, executor: Executor) -> None:
         _save(executor, self.path, f"{self.generate()}\n".encode(), is_secret=True)
 
@@ -83,9 +92,11 @@ class RenderFile(Action):
     """Takes a function that reads a file, and returns the content."""
     is_secret: bool = False
 
+    @override
     def describe(self) -> str:
         return f"Write {self.path}"
 
+    @override
     def apply(self, executor: Executor) -> None:
         _save(executor, self.path, self.render(host.read).encode(), is_secret=self.is_secret)
 

@@ -5,6 +5,8 @@ from __future__ import annotations
 from collections.abc import Collection
 from dataclasses import dataclass
 
+from typing_extensions import override
+
 from proconsul.domain.enrolment.machines import GATEWAY, SERVER
 from proconsul.host import system as host
 from proconsul.host.changes.executor import Action, Executor
@@ -115,13 +117,16 @@ class CheckCanStart(Action):
     addresses: tuple[Address, ...]
     needs_envoy: bool
 
+    @override
     def describe(self) -> str:
         envoy = "Envoy is installed, and that " if self.needs_envoy else ""
         return f"Check that {envoy}nothing listens at {', '.join(map(host_port, self.addresses))}"
 
+    @override
     def apply(self, executor: Executor) -> None:
         self.check(executor)
 
+    @override
     def check(self, executor: Executor) -> None:
         if self.needs_envoy:
             find_envoy()

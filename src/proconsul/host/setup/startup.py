@@ -6,6 +6,8 @@ from collections.abc import Iterator
 from dataclasses import dataclass
 from pathlib import Path
 
+from typing_extensions import override
+
 from proconsul.config.load import load_config
 from proconsul.domain.enrolment.machines import GATEWAY
 from proconsul.host import sockets, texts
@@ -95,9 +97,11 @@ def gateway_command(spec: MachineSpec, program: str) -> list[str] | None:
 class LoadSettings(Action):
     config: Path
 
+    @override
     def describe(self) -> str:
         return f"Validate the settings in {self.config}"
 
+    @override
     def apply(self, executor: Executor) -> None:
         executor.config = load_config(["-config-dir", str(self.config)]).config
 
@@ -106,9 +110,11 @@ class LoadSettings(Action):
 class StartHostDns(Action):
     """Starts the unit that configures systemd-resolved. The agent works without it, so it may fail."""
 
+    @override
     def describe(self) -> str:
         return f"Enable and start {DNS_UNIT}, so that systemd-resolved asks the agent"
 
+    @override
     def apply(self, executor: Executor) -> None:
         config = executor.config
         try:
@@ -130,6 +136,7 @@ class WaitUntilReady(Action):
 
     spec: MachineSpec
 
+    @override
     def describe(self) -> str | None:
         if self.spec.wait_s <= 0:
             return None
@@ -138,6 +145,7 @@ class WaitUntilReady(Action):
             f" {self.spec.config / texts.FIRST_START_FILE}"
         )
 
+    @override
     def apply(self, executor: Executor) -> None:
         spec = self.spec
         config = executor.config

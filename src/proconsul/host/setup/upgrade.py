@@ -10,6 +10,8 @@ import re
 from collections.abc import Iterator
 from dataclasses import dataclass
 
+from typing_extensions import override
+
 from proconsul.domain.enrolment.machines import GATEWAY
 from proconsul.host import system as host
 from proconsul.host import texts, units
@@ -127,9 +129,11 @@ def _isolate_gateway(system: SystemState) -> Iterator[Action]:
 class ChangeGatewayGroup(Action):
     """Gives the gateway's user its own group. The gateway starts again even if that fails."""
 
+    @override
     def describe(self) -> str:
         return f"Move the user {GATEWAY_USER} out of the group {USER}, and restart the gateway if it runs"
 
+    @override
     def apply(self, executor: Executor) -> None:
         # A running process keeps its group.
         if is_running := units.state(GATEWAY_UNIT) in ("active", "activating"):

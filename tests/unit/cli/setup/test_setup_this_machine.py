@@ -299,7 +299,7 @@ def test_a_rejected_service_definition_is_rolled_back() -> None:
     machine = Mock(folder=CONFIG)
     web = definition.Definition("web", "web", 80, "", ())
     _register(machine, web)
-    machine.agent().put.side_effect = ApiError("invalid")
+    machine.agent().agent.reload.side_effect = ApiError("invalid")
     for name in ("web", "new"):
         with pytest.raises(ApiError):
             _register(machine, definition.Definition(name, name, 81, "", ()))

@@ -22,7 +22,7 @@ from proconsul.raft.core.types import HardState, RaftOutput
 from proconsul.raft.store import LmdbStore, LogStoreError
 from proconsul.util.command_errors import CommandError
 from tests.support.enrolment_support import Cluster, started_primary
-from tests.unit.cli.setup.test_untrusted_snapshots import save
+from tests.unit.host.setup.test_untrusted_snapshots import save
 
 HERE = ("-node=new", "-address=127.0.0.9")
 SECRET = re.compile(r"[0-9a-f]{8}(?:-[0-9a-f]{4}){3}-[0-9a-f]{12}|[\w+/-]{43}")

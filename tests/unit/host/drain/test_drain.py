@@ -11,6 +11,7 @@ from typing import Any
 import pytest
 
 from proconsul.cli.main import main
+from proconsul.client import models
 from proconsul.host.drain import hooks, maintenance, waiting
 from proconsul.host.drain.envoy import Load, parse_load
 from proconsul.host.drain.instance import Instance, find_proxy
@@ -50,6 +51,11 @@ def registered(service_id: str, name: str, port: int = 0) -> dict[str, Any]:
         "Proxy": {"DestinationServiceID": service_id, "DestinationServiceName": name},
     }
     return {service_id: {"ID": service_id, "Service": name}, str(proxy["ID"]): proxy}
+
+
+def proxy_id(services: dict[str, Any], name: str) -> str:
+    typed = {key: models.AgentService.from_raw(raw) for key, raw in services.items()}
+    return find_proxy(typed, name).id
 
 
 def listed(node: str, status: str = "passing") -> dict[str, Any]:
@@ -133,23 +139,23 @@ def test_a_timeout_says_whether_calls_stay_or_arrive(clock: Clock) -> None:
 
 
 def test_an_id_wins_over_a_name_and_an_ambiguous_name_is_refused() -> None:
-    assert find_proxy(registered("v2", "api") | registered("api", "api"), "api")["ID"] == PROXY
+    assert proxy_id(registered("v2", "api") | registered("api", "api"), "api") == PROXY
     with pytest.raises(CommandError, match="name one of v1, v2"):
-        find_proxy(registered("v1", "api") | registered("v2", "api"), "api")
+        proxy_id(registered("v1", "api") | registered("v2", "api"), "api")
 
 
 def test_a_proxy_cannot_pose_as_that_of_another_service() -> None:
     services = registered("api", "api") | {
         "evil": registered("api", "evil")[PROXY] | {"ID": "evil"}
     }
-    assert find_proxy(services, "api")["ID"] == PROXY
+    assert proxy_id(services, "api") == PROXY
     with pytest.raises(CommandError):
-        find_proxy(services, "evil")
+        proxy_id(services, "evil")
 
 
 def test_an_id_that_is_the_name_of_another_service_is_ambiguous() -> None:
     with pytest.raises(CommandError, match="several instances"):
-        find_proxy(registered("api", "evil") | registered("api-v2", "api"), "api")
+        proxy_id(registered("api", "evil") | registered("api-v2", "api"), "api")
 
 
 def test_the_only_instance_is_neither_drained_nor_delayed(agent: Agent, clock: Clock) -> None:

@@ -98,7 +98,6 @@ def test_the_command_fails_if_its_server_leads_at_first_and_then_yields(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     def responses() -> Iterator[object]:
-        yield "s1:8300"
         yield ["s1:8300"]
         (tmp_path / "raft.set-aside-1").mkdir()
         while True:
@@ -106,7 +105,7 @@ def test_the_command_fails_if_its_server_leads_at_first_and_then_yields(
 
     monkeypatch.setattr(host, "run", Mock())
     machine = Mock()
-    machine.client().get.side_effect = responses()
+    machine.client().status.peers.side_effect = responses()
     with pytest.raises(CommandError, match=r"has replaced this one.*raft\.set-aside-1"):
         restart(machine, tmp_path / "raft", [report("s2")])
     restart(machine, tmp_path / "raft", [report("s2")])  # An earlier directory does not count.
