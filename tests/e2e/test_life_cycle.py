@@ -108,6 +108,7 @@ def _upgrade(machine: Machine) -> None:
 def test_the_call_of_the_readme_works_after_each_change(machines: list[Machine]) -> None:
     first, second, third, fourth = machines
     assert second.tries("test -e /etc/proconsul/tokens/management")[1] == 1
+    _check_dry_run(first)
     _check_sidecars(first)
     _check_no_local_user_takes_over_an_envoy(first)
     reboot(first)
@@ -131,6 +132,17 @@ def test_the_call_of_the_readme_works_after_each_change(machines: list[Machine])
     _upgrade(first)
     _until_works(first, fourth)
     _check_systemd(first)
+
+
+def _check_dry_run(machine: Machine) -> None:
+    observe = (
+        "find /etc/proconsul /etc/systemd/system -printf '%p %C@\\n' | sort;"
+        " systemctl show -P MainPID proconsul proconsul-gateway; proconsul federation invitations | wc -l"
+    )
+    before = machine.types(observe)
+    assert "tokens/gateway" in before
+    assert "Stop and disable the unit proconsul-gateway" in machine.types(STEPS["dry_run"])
+    assert machine.types(observe) == before
 
 
 def _check_sidecars(machine: Machine) -> None:

@@ -81,8 +81,13 @@ def test_a_machine_cannot_give_itself_a_role(
 ) -> None:
     app = federation["app"]
     t1 = federation["t1"]
+    invitations = t1.get("/v1/operator/federation/invitations")
     line = federation.invite("dc2", "-role client")
     assert "federation invite -role server -uses 1 dc2" in app.change_roles(S).output
+    assert "needs an operator's consent" in app.as_root("setup -dry-run -role server").output
+    preview = app.as_root("setup -dry-run -role server", federation.token)
+    assert "Create an invitation for one server" in preview.output
+    assert len(t1.get("/v1/operator/federation/invitations")) == len(invitations) + 1
     assert "not for a server" in app.change_roles(S, f"-join {line}").output
     assert "the last server" in t1.change_roles(G, f"-join {line}").output
     assert "the last gateway" in t1.change_roles(S, f"-join {line}").output
