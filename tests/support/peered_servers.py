@@ -60,7 +60,7 @@ class Site:
 
     @property
     def status(self) -> StreamRecord:
-        return self.server.peer_streams.status(self.row.id if self.row else "")
+        return self.server.peering.tracker.status(self.row.id if self.row else "")
 
     @property
     def cause(self) -> StreamFault | None:

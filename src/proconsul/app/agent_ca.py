@@ -91,7 +91,7 @@ def enable_readmission(agent: Agent, renewer: CertificateRenewer) -> None:
     from proconsul.enrolment.agent_ca.readmission import ReadmissionClient
 
     server = cast("ServerCore", agent.core).server
-    exchange = server.membership_exchange
+    exchange = server.federation_parts.membership_exchange
     assert server.tls is not None
     client = ReadmissionClient(
         server.context, server.tls, exchange.dialer, renewer.replace_certificate
@@ -146,4 +146,4 @@ async def _try_exchange(server: Server, to: Destination) -> None:
     from proconsul.federation.membership.exchange import ExchangeError  # clients do not load it
 
     with suppress(ExchangeError):
-        await server.membership_exchange.exchange_with(to)
+        await server.federation_parts.membership_exchange.exchange_with(to)

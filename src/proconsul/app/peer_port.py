@@ -35,7 +35,7 @@ async def serve_peers(server: Server, leaves: LeafManager, shared: GrpcPorts) ->
         await load("proconsul.peering.port")
         from proconsul.peering.port import PeerPort
 
-        return PeerPort(await server.peer_acceptor(), certificate.tls)
+        return PeerPort(await server.peering.acceptor(), certificate.tls)
 
     async def serve(stream: PushStream) -> None:  # a refusal would tell the peer that it is unknown
         await (await asyncio.shield(port)).serve(stream)

@@ -1,13 +1,15 @@
 """Lists the subsystems of a server. They answer all its calls and run all leader routines.
 
-Only this module sees the whole server. Each subsystem gets the context, and the parts that only it needs.
+Each subsystem gets the context, and the parts that only it needs.
 """
 
 from __future__ import annotations
 
 from functools import partial
-from typing import TYPE_CHECKING
 
+from proconsul.app.server_parts.cluster import ClusterParts
+from proconsul.app.server_parts.consensus import ConsensusParts
+from proconsul.app.server_parts.features import FederationParts, PeeringParts, StateParts
 from proconsul.compat.capabilities import Capability
 from proconsul.enrolment.agent_ca.endpoints import agent_ca
 from proconsul.enrolment.endpoints import enrolment
@@ -43,72 +45,83 @@ from proconsul.server.sessions.endpoints import sessions
 from proconsul.server.streaming.endpoints import streaming
 from proconsul.server.subsystem import Subsystem, replicators_of
 
-if TYPE_CHECKING:
-    from proconsul.app.server import Server
 
-
-def subsystems(server: Server) -> list[Subsystem]:
+def subsystems(
+    consensus: ConsensusParts,
+    cluster: ClusterParts,
+    *,
+    federation: FederationParts,
+    peers: PeeringParts,
+    state: StateParts,
+) -> list[Subsystem]:
     """Returns all subsystems, in the order in which a new leader prepares them."""
-    context = server.context
-    network = server.network
-    wan = server.wan
+    context = consensus.context
+    network = cluster.network
+    wan = network.gossip.wan
     datacenters = partial(nearest_datacenters, network.router, wan)
-    locator = server.federation.locator if server.federation else None
+    locator = cluster.federation.locator if cluster.federation else None
     found = [
-        access_control(context, server.acl),
-        operator(context, server.raft, server.views, network, server.standing),
-        certificate_authority(context, server.tls),
-        agent_ca(context, server.raft, network, server.tls),
-        enrolment(context, network.gossip, network.router, server.tls),
+        access_control(context, cluster.acl),
+        operator(context, consensus.raft, cluster.views, network, cluster.standing),
+        certificate_authority(context, consensus.tls),
+        agent_ca(context, consensus.raft, network, consensus.tls),
+        enrolment(context, network.gossip, network.router, consensus.tls),
         virtual_ips(context),
         intention_migration(context, network.router),
         config_entries(context),
         datacenter_ranking(context, network.router, network.connections.ping),
         intentions(context),
         catalog(context, wan, datacenters),
-        peering(context, server.peer_sessions, server.raft),
+        peering(context, peers.streams, consensus.raft),
         key_value_store(context),
         sessions(context),
         streaming(
             context,
-            server.publisher,
+            state.publisher,
             lambda datacenter: network.router.server_set(datacenter).has(Capability.VIEWS),
-            server.routes,
+            cluster.routes,
         ),
-        prepared_queries(context, server.acl, datacenters),
-        federation_states(context, server.routes, server.gateway_publisher, locator),
+        prepared_queries(context, cluster.acl, datacenters),
+        federation_states(context, cluster.routes, federation.gateway_publisher, locator),
     ]
     replicators = replicators_of(found)
-    relay = ReportRelay(context, network.router, server.routes)
-    status = server.status_reporter
-    planner = Planner(context, network.gossip, server.routes, server.role_exchange, replicators)
-    promotions = Promotions(
-        context, server.raft, planner, partial(catch_up, replicators, server.leadership.reassert)
+    relay = ReportRelay(context, network.router, cluster.routes)
+    status = federation.status_reporter
+    planner = Planner(
+        context, network.gossip, cluster.routes, federation.role_exchange, replicators
     )
-    recorder = Recorder(context, network, server.routes)
-    peers = PeerRecorder(context, server.routes, server.peering_reporter)
-    names = ServiceNames(context, network.router, server.routes, server.role_exchange, recorder)
+    promotions = Promotions(
+        context,
+        consensus.raft,
+        planner,
+        partial(catch_up, replicators, cluster.leadership.reassert),
+    )
+    recorder = Recorder(context, network, cluster.routes)
+    peer_recorder = PeerRecorder(context, cluster.routes, peers.reporter)
+    names = ServiceNames(
+        context, network.router, cluster.routes, federation.role_exchange, recorder
+    )
     return [
-        promotion(context, promotions, planner, server.role_exchange),
+        promotion(context, promotions, planner, federation.role_exchange),
         *found,
-        removal(context, network.gossip, server.role_exchange),
+        removal(context, network.gossip, federation.role_exchange),
         relays(context, network.gossip),
-        machines(context, server.raft, network, server.acl, server.membership_exchange),
-        history(context, relay, server.acl, recorder, peers, names),
-        server.peering_reporter.subsystem(),
+        machines(context, consensus.raft, network, cluster.acl, federation.membership_exchange),
+        history(context, relay, cluster.acl, recorder, peer_recorder, names),
+        peers.reporter.subsystem(),
         replication(context, replicators),
-        gossip_keys(context, server.lan, server.routes),
-        server.recovery_gate.subsystem(),
-        generations(context, server.raft, server.standing, server.tls),
-        server.scheduled_snapshots.subsystem(),
-        server.comparison.subsystem(),
+        gossip_keys(context, network.gossip.lan, cluster.routes),
+        federation.recovery_gate.subsystem(),
+        generations(context, consensus.raft, cluster.standing, consensus.tls),
+        state.scheduled_snapshots.subsystem(),
+        state.comparison.subsystem(),
         reports(
             context,
             relay,
             status,
             replicators,
-            server.raft,
-            server.views,
-            server.scheduled_snapshots,
+            consensus.raft,
+            cluster.views,
+            state.scheduled_snapshots,
         ),
     ]

@@ -75,7 +75,9 @@ def _send(intruder: Machine, server: Machine, *rows: Row, **greeting: Any) -> No
 
 
 def _spread(server: Machine) -> dict[str, Refusal | None]:
-    return server.wait(server.agent.core.server.membership_exchange.spread(), unit="agent")
+    return server.wait(
+        server.agent.core.server.federation_parts.membership_exchange.spread(), unit="agent"
+    )
 
 
 @starts_from(settled_pair)

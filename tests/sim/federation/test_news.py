@@ -187,7 +187,7 @@ def test_a_client_cannot_exchange_the_record(federation: Federation) -> None:
     s1, c1 = federation.of("dc1")
     server = s1.agent.core.server
     rows = tuple(server.context.membership.current.members("dc1", "s1"))
-    hello = Hello("dc1", "s1", server.role_exchange.describe(), rows, "")
+    hello = Hello("dc1", "s1", server.federation_parts.role_exchange.describe(), rows, "")
 
     async def greet(machine: Machine) -> Hello:
         to = Destination("dc1", "s1", (s1.address, 8300))

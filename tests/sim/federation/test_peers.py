@@ -74,7 +74,7 @@ def test_the_status_is_not_green_if_the_peerings_of_a_secondary_were_not_checked
     blind = token_with(s1, "blind", 'operator = "read"\npeering = "deny"')
     local = token_with(s1, "local", 'operator = "read"', is_local=True)
     results = [s1.try_run("federation status", token=token) for token in (blind, local)]
-    reporter = t1.agent.core.server.peering_reporter
+    reporter = t1.agent.core.server.peering.reporter
     with mock.patch.object(reporter, "report", side_effect=ProconsulError("broken")):
         results.append(s1.status())
     for result in results:

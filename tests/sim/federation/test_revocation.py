@@ -87,7 +87,7 @@ def test_a_secondary_injects_no_root_no_signer_and_no_machine_of_another_datacen
         _membership(t1).learn(
             Membership.of(trust, *rows, replace(ghost, datacenter="dc2", incarnation=1))
         )
-        return await t1.agent.core.server.membership_exchange.spread()
+        return await t1.agent.core.server.federation_parts.membership_exchange.spread()
 
     assert t1.wait(inject(), unit="agent") == {"dc1": None}
     after = _membership(s1).current

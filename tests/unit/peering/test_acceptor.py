@@ -220,4 +220,4 @@ async def test_an_unknown_peering_leaves_no_record(site: Site, peer: RawPeer) ->
     with pytest.raises(GrpcError, match=protocol.UNKNOWN_PEERING):
         async with peer.stream("secret", peering_id=(unknown := str(uuid4()))):
             pass
-    assert site.server.peer_streams.status(unknown) == tracker.StreamRecord()
+    assert site.server.peering.tracker.status(unknown) == tracker.StreamRecord()

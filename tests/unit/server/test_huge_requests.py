@@ -143,7 +143,7 @@ async def test_no_large_field_of_an_anonymous_request_reaches_the_log(
         for name, method in METHODS.items():
             for path, body in requests(method, "", texts=TEXTS, counts=COUNTS):
                 with suppress(ProconsulError):
-                    await server._forwarder.dispatch(name, body, peer)
+                    await server.forwarder.dispatch(name, body, peer)
                 assert server.store.version == before, f"{name}{path} reached the log"
 
 
@@ -191,7 +191,7 @@ async def test_no_free_form_or_byte_field_lets_an_unreadable_value_into_the_log(
             for path, body in requests(method, "", texts=(_PLACE,), counts=()):
                 odd_body = body.replace(encode(_PLACE), odd)
                 with suppress(ProconsulError):
-                    await server._forwarder.dispatch(
+                    await server.forwarder.dispatch(
                         method.name, odd_body, PeerInfo(("10.0.0.2", 1))
                     )
                 if any(odd[-4:] in command for command in commands):

@@ -101,7 +101,7 @@ async def test_a_leader_hands_over_no_more_than_its_routines(tmp_path: Path) -> 
         assert leader_routines is not None
         task = leader.leadership._task
         assert task is not None
-        was = leader._leadership_changed
+        was = leader._events.leadership_changed
 
         def changed(is_leader: bool) -> None:
             was(is_leader)

@@ -38,5 +38,5 @@ async def test_a_former_leader_reports_no_stale_health() -> None:
     server = Server(server_config("s1"), Metrics())
     async with running(server):
         await until(lambda: "consul_autopilot_healthy" in server.metrics.prometheus())
-        server._leadership_changed(False)
+        server._events.leadership_changed(False)
         assert "consul_autopilot" not in server.metrics.prometheus()

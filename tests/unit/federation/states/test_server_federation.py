@@ -27,7 +27,7 @@ async def test_concurrent_callers_share_a_status_report_and_a_later_one_gets_its
     server = Server(server_config("s1"), Metrics())
     async with running(server):
         await until(lambda: server.ready_for_consistent_reads)
-        report = server.status_reporter.report
+        report = server.federation_parts.status_reporter.report
         first, *others = await asyncio.gather(*(report("") for _ in range(200)))
         assert all(other.datacenters is first.datacenters for other in others)
         assert (await report("")).datacenters is not first.datacenters

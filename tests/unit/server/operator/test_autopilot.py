@@ -358,7 +358,7 @@ async def test_a_cluster_begins_without_the_vote_of_a_later_consul(
         await until(lambda: len(first.raft.configuration()[0].servers) == 3)
         peer = first.raft.configuration()[0].servers[-1]
         assert (peer.id, peer.suffrage) == (later.config.identity.node_id, Suffrage.NONVOTER)
-        assert not first._may_elect(peer.address)
+        assert not first.raft._may_elect(peer.address)
     assert "later runs Consul 2.0.0 and gets no vote" in log.error.call_args.args[1]
 
 

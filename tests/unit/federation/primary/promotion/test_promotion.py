@@ -257,7 +257,9 @@ async def test_clients_and_new_datacenters_follow_but_other_primaries_do_not(
         await fed.agree_on("dc2", "dc1", "dc2")
         await fed.start("dc3")
         await fed.agree_on("dc2", "dc3")
-        await fed.servers["own"].role_exchange.fetch(fed.servers["own"].routes.servers("dc2")[0])
+        await fed.servers["own"].federation_parts.role_exchange.fetch(
+            fed.servers["own"].routes.servers("dc2")[0]
+        )
         assert fed.primary("own") == "own"
         agent = client("c1")
         async with running(agent):

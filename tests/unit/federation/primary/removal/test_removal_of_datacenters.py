@@ -76,7 +76,7 @@ async def test_a_promotion_while_removed_does_not_take_over_after_readmission(
         await running.promote("dc2", force=True)
         await running.rpc("dc1", FEDERATION_REMOVE, target="dc2", undo=True)
         running.partition()
-        await primary.role_exchange.fetch(destination)
+        await primary.federation_parts.role_exchange.fetch(destination)
         assert running.primary("dc1") == "dc1"
 
         await removed.wan.join([host_port(primary.wan.local().address)])

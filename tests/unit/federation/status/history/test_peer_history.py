@@ -40,7 +40,7 @@ async def invite(leader: Server) -> StreamRecord:
     row = p.Peering(str(uuid4()), "acme")
     secrets = p.SecretsRequest(row.id, generate=p.Secret(str(uuid4())))
     await leader.context.apply(MessageType.PEERING_WRITE, p.PeeringWriteRequest(row, secrets))
-    return leader.peer_streams.record(row.id)
+    return leader.peering.tracker.record(row.id)
 
 
 async def events(server: Server, token: str = MASTER) -> list[tuple[str, str, str]]:
@@ -78,8 +78,8 @@ async def test_a_follower_shows_the_life_of_a_peering_as_the_leader_sees_it(tmp_
         stream.refuse_attempt(PeerError(StreamFault.SECRET_REFUSED, "<what a stranger says>"))
         await shows_last(follower, "peer", "fails", "secret-refused")
         await until(lambda: follower.store.peerings.all().value)
-        assert (report := await follower.peering_reporter.report("", EVERYTHING)).peers
-        assert report == await leader.peering_reporter.report("", EVERYTHING)
+        assert (report := await follower.peering.reporter.report("", EVERYTHING)).peers
+        assert report == await leader.peering.reporter.report("", EVERYTHING)
 
         peering_id = leader.store.peerings.all().value[0].id
         await leader.context.apply(MessageType.PEERING_TERMINATE, p.TerminateRequest(peering_id))
@@ -95,7 +95,7 @@ async def test_without_the_leader_a_follower_does_not_call_a_stream_connected(
         (await invite(leader)).connect()
         await until(lambda: follower.store.peerings.all().value)
         await leader.aclose()
-        [row] = (await follower.peering_reporter.report("", EVERYTHING)).peers
+        [row] = (await follower.peering.reporter.report("", EVERYTHING)).peers
         assert (row.health, row.problems[0].cause) == ("unknown", "not-checked")
 
 

@@ -1,0 +1,122 @@
+"""The third stage of a server: the parts of each feature that are used outside of one subsystem.
+
+`app.subsystems` creates the others.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from functools import partial
+from typing import TYPE_CHECKING
+
+from proconsul.app.server_parts.cluster import ClusterParts
+from proconsul.app.server_parts.consensus import ConsensusParts
+from proconsul.app.server_parts.cycles import Cycles
+from proconsul.federation.membership.exchange import MembershipExchange
+from proconsul.federation.membership.recovery import RecoveryGate
+from proconsul.federation.membership.restore import amendment
+from proconsul.federation.primary.exchange import RoleExchange
+from proconsul.federation.states.anti_entropy import FederationStateAntiEntropy
+from proconsul.federation.status.reporter import StatusReporter
+from proconsul.peering.restore import peering_amendment
+from proconsul.peering.status.reporter import PeeringReporter
+from proconsul.peering.streams import PeeringStreams
+from proconsul.peering.tracker import StreamTracker
+from proconsul.runtime.workers import load
+from proconsul.server.context import ServerContext
+from proconsul.server.integrity.comparison import ReplicaComparison
+from proconsul.server.operator.snapshots import Snapshots
+from proconsul.server.scheduled_snapshots.schedule import ScheduledSnapshots
+from proconsul.server.streaming.publisher import EventPublisher
+from proconsul.server.subsystem import replicators_of
+from proconsul.state.amendment import Amendment
+
+if TYPE_CHECKING:
+    from proconsul.peering.acceptor import Acceptor
+    from proconsul.rpc.grpc.service import GrpcMethod
+
+
+class FederationParts:
+    """Exchanges gateways, roles and membership with other datacenters, and reports on that."""
+
+    def __init__(self, consensus: ConsensusParts, cluster: ClusterParts, cycles: Cycles) -> None:
+        context = consensus.context
+        gossip = cluster.network.gossip
+        tunnel = cluster.federation
+        self.gateway_publisher = FederationStateAntiEntropy(context)
+        self.role_exchange = RoleExchange(context, cluster.network, cluster.routes)
+        self.membership_exchange = MembershipExchange(
+            context,
+            consensus.router,
+            cluster.routes,
+            tunnel.dialer.for_probes() if tunnel else consensus.direct,
+            self.role_exchange,
+            gossip.wan.keyring if gossip.wan else None,
+        )
+        self.status_reporter = StatusReporter(
+            context,
+            cluster.network,
+            cluster.routes,
+            consensus.tls,
+            tunnel,
+            self.gateway_publisher,
+            self.membership_exchange.with_other_gossip_key,
+            lambda: replicators_of(cycles.subsystems.get()),
+            cluster.standing,
+        )
+        self.recovery_gate = RecoveryGate(context, gossip.lan, self.membership_exchange)
+
+
+class PeeringParts:
+    """Keeps the streams to peers, and reports on them."""
+
+    def __init__(self, consensus: ConsensusParts, cluster: ClusterParts) -> None:
+        context = consensus.context
+        self._routes = cluster.routes
+        self._direct = consensus.direct
+        self.tracker = StreamTracker()
+        self.streams = PeeringStreams(context, self.tracker)
+        self.reporter = PeeringReporter(context, self.tracker, cluster.routes, consensus.router)
+
+    async def acceptor(self) -> Acceptor:
+        """Returns the methods that peers call. It loads protobuf."""
+        await load("proconsul.peering.acceptor")
+        from proconsul.peering.acceptor import Acceptor
+
+        return Acceptor(self.streams, self._routes.leader, self._direct)
+
+    async def forwarded_methods(self) -> list[GrpcMethod]:
+        """Returns the methods that followers forward to the leader's server port."""
+        return [(await self.acceptor()).exchange_method()]
+
+
+class StateParts:
+    """Streams, saves, restores and compares the replicated state."""
+
+    def __init__(self, consensus: ConsensusParts, cluster: ClusterParts) -> None:
+        context = consensus.context
+        raft = consensus.raft
+        readiness = consensus.readiness
+        self.publisher = EventPublisher(context.store, cluster.acl, readiness.has_caught_up)
+        self.snapshots = Snapshots(
+            context,
+            raft,
+            cluster.routes,
+            cluster.leadership,
+            cluster.network.dialer,
+            partial(_amendments, context),
+        )
+        self.scheduled_snapshots = ScheduledSnapshots(context, raft, self.snapshots)
+        self.comparison = ReplicaComparison(
+            context, raft, readiness, cluster.network, cluster.standing
+        )
+
+
+def _amendments(context: ServerContext) -> Iterator[Amendment | None]:
+    # The order matters: the first two recognise our own snapshots by the rows that later ones replace.
+    yield peering_amendment(context.store, context.unix_ns())
+    if context.config.connect.enabled:
+        from proconsul.mesh.ca.restore import mesh_amendment  # it loads the X.509 library
+
+        yield mesh_amendment(context)
+    yield amendment(context)
