@@ -112,7 +112,6 @@ class Server:
         self.comparison = state.comparison
         self.try_call = self.forwarder.try_call
         self.still_holds = self.forwarder.still_holds
-        self.call_datacenter = self.forwarder.call_datacenter
         self.federation_parts = federation
         self.peering = peering
 

@@ -15,7 +15,15 @@ from proconsul.domain.enrolment.machines import Enrolment, Site, SiteRequest
 from proconsul.domain.errors import DomainError, EnrolmentRefusedError
 from proconsul.domain.mesh.ca.types import CASignRequest
 from proconsul.domain.options import DCSpecificRequest
-from proconsul.enrolment import failover, grants, invitations, provisioning, roles, tokens
+from proconsul.enrolment import (
+    failover,
+    grants,
+    invitation_rules,
+    invitations,
+    provisioning,
+    roles,
+    tokens,
+)
 from proconsul.enrolment.sites import Sites
 from proconsul.enrolment.token_recovery.claims import TokenClaims
 from proconsul.rpc import methods
@@ -138,13 +146,15 @@ class _Endpoints:
         datacenter = site.datacenter
         invitation = invitations.authorize(context, request)
         listed = await roles.proven_machine(context, request)
-        invitations.check_roles(invitation, applicant.roles, roles.held_roles(listed))
+        invitation_rules.check_roles(invitation, applicant.roles, roles.held_roles(listed))
         certificate, key_hash = provisioning.sign(context, datacenter, applicant)
         if listed and listed != context.membership.current.machine(
             datacenter, applicant.node, key_hash
         ):
             raise EnrolmentRefusedError("a machine can change only its own roles")
-        invitations.check_uses(context, invitation, applicant.node, key_hash)
+        invitation_rules.check_uses(
+            context.membership.refresh(), invitation, applicant.node, key_hash
+        )
         roster = provisioning.Roster(
             context.membership.current.members(datacenter),
             [use for row in invitations.invitations_to(context, datacenter) for use in row.uses],
@@ -159,7 +169,7 @@ class _Endpoints:
             now_ns=context.unix_ns(),
         )
         if listed and listed.roles != machine.roles:
-            invitations.check_reuse(context, invitation, listed)
+            invitation_rules.check_reuse(context.membership.refresh(), invitation, listed)
             await roles.release(context, listed, machine.roles)
         await invitations.count_use(context, request, machine)
         result = await provisioning.provision(

@@ -8,6 +8,7 @@ from collections.abc import Collection
 from proconsul.compat.capabilities import Capability
 from proconsul.domain.enrolment.agent_ca import UnmanagedError
 from proconsul.domain.enrolment.grants import (
+    Grant,
     GrantRequest,
     check_names,
     service_of,
@@ -15,7 +16,8 @@ from proconsul.domain.enrolment.grants import (
 from proconsul.domain.enrolment.invitations import Invitation
 from proconsul.domain.enrolment.machines import Machine
 from proconsul.domain.errors import DomainError, GrantRefusedError
-from proconsul.domain.federation.membership import ListedMachine, Revocation, Revoked
+from proconsul.domain.federation.membership import ListedMachine, Membership, Revocation, Revoked
+from proconsul.domain.federation.token_ledger import TokenLedger
 from proconsul.enrolment import tokens
 from proconsul.rpc.table import Call
 from proconsul.server.context import ServerContext
@@ -31,13 +33,8 @@ def check_servers(context: ServerContext) -> None:
         raise GrantRefusedError(problem.reason)
 
 
-async def change(context: ServerContext, request: GrantRequest, call: Call) -> list[str]:
-    """`Machines.Grant`. Returns the names that the machine has afterwards."""
-    call.authorizer.require("acl:write")
-    if not request.withdraw:
-        check_servers(context)
-    check_names(request.services)
-    record = context.membership.refresh()
+def select_machines(record: Membership, request: GrantRequest) -> list[ListedMachine]:
+    """Returns the active machines whose grants a request changes. Raises `GrantRefusedError`."""
     name = f"{request.target}/{request.node}"[:128]
     holders = (
         record.members(request.target, request.node) if request.target and request.node else []
@@ -49,6 +46,16 @@ async def change(context: ServerContext, request: GrantRequest, call: Call) -> l
             raise GrantRefusedError(
                 f"{service} was not granted to {name}: see `proconsul machines list`"
             )
+    return holders
+
+
+async def change(context: ServerContext, request: GrantRequest, call: Call) -> list[str]:
+    """`Machines.Grant`. Returns the names that the machine has afterwards."""
+    call.authorizer.require("acl:write")
+    if not request.withdraw:
+        check_servers(context)
+    check_names(request.services)
+    holders = select_machines(context.membership.refresh(), request)
     for machine in holders:
         await _commit(context, machine, request.services, is_active=not request.withdraw)
     await tokens.reconcile(context)
@@ -66,25 +73,41 @@ async def redeem(context: ServerContext, invitation: Invitation, machine: Machin
         await _commit(context, row, new, is_active=True)
 
 
-async def _commit(
-    context: ServerContext, machine: ListedMachine, services: Collection[str], *, is_active: bool
-) -> None:
-    """Grants or withdraws names, on the primary's leader. Raises `GrantRefusedError` for too many."""
-    record = context.membership.refresh()
+def grant_updates(
+    ledger: TokenLedger,
+    machine: ListedMachine,
+    services: Collection[str],
+    *,
+    is_active: bool,
+    now_s: int,
+) -> list[Grant | Revocation]:
+    """Returns the updates that grant or withdraw names. Raises `GrantRefusedError` for too many."""
+    record = ledger.record
     owner = machine.enrolment_id
     if is_active:
         try:
             check_names({*services, *record.granted().get(owner, ())})
         except DomainError as error:
             raise GrantRefusedError(str(error)) from None
-    rows = [record.grant(owner, name).switched(is_active=is_active) for name in services]
+    grants = [record.grant(owner, name).switched(is_active=is_active) for name in services]
     # A later grant must not make these secrets valid again.
     revocations = [
-        Revocation(Revoked.TOKEN, token.id, context.unix_ns() // 10**9, "withdrawn")
-        for token in context.membership.ledger.rows_of(machine)
+        Revocation(Revoked.TOKEN, token.id, now_s, "withdrawn")
+        for token in ledger.rows_of(machine)
         if service_of(token.kind) in services and not is_active
     ]
-    await context.membership.commit(*rows, *revocations)
+    return [*grants, *revocations]
+
+
+async def _commit(
+    context: ServerContext, machine: ListedMachine, services: Collection[str], *, is_active: bool
+) -> None:
+    """Grants or withdraws names, on the primary's leader. Raises `GrantRefusedError` for too many."""
+    membership = context.membership
+    membership.refresh()
+    now_s = context.unix_ns() // 10**9
+    updates = grant_updates(membership.ledger, machine, services, is_active=is_active, now_s=now_s)
+    await membership.commit(*updates)
     log.info(
         "%s service names: datacenter=%s node=%s services=%s",
         "granted" if is_active else "withdrew", machine.datacenter, machine.node, ",".join(services),

@@ -1,4 +1,4 @@
-"""Creates and stores invitations in the primary, and decides whether one admits a machine (ADR 20)."""
+"""Creates and stores invitations in the primary, and applies `invitation_rules` to them (ADR 20)."""
 
 from __future__ import annotations
 
@@ -6,7 +6,7 @@ import asyncio
 import hmac
 import logging
 import secrets
-from collections.abc import Collection
+from collections.abc import Iterator
 
 from msgspec.structs import replace
 
@@ -19,15 +19,15 @@ from proconsul.domain.enrolment.machines import (
     Site,
 )
 from proconsul.domain.errors import DomainError, EnrolmentRefusedError
-from proconsul.domain.federation.membership import ListedMachine, Revocation, Revoked
+from proconsul.domain.federation.membership import Revocation, Revoked
 from proconsul.domain.federation.recovery import RECOVERY
 from proconsul.domain.federation.topology import Topology
 from proconsul.domain.system_metadata import Record
+from proconsul.enrolment import invitation_rules as rules
 from proconsul.enrolment.provisioning import trusted_roots
 from proconsul.enrolment.sites import primary_gateways
 from proconsul.pki.pins import pin_of
 from proconsul.server.context import ServerContext
-from proconsul.wire.gotime import format_time
 
 log = logging.getLogger("proconsul.enrolment")
 
@@ -40,7 +40,6 @@ REAP_S = 600.0
 SECRET_BYTES = 32
 USUAL_SERVERS = 3
 USUAL_GATEWAYS = 2
-_REMEDY = "create a new one with `proconsul federation invite`"
 
 
 def invitations_to(context: ServerContext, datacenter: str) -> list[inv.Invitation]:
@@ -161,7 +160,7 @@ def _check_usable(
     exists = (
         site.has_started
         or context.membership.current.members(name)
-        or any(_validity(context, row)[0] != inv.REVOKED for row in invitations_to(context, name))
+        or any(_status(context, row) != inv.REVOKED for row in invitations_to(context, name))
     )
     if SERVER not in roles and (not exists or name in context.membership.roles.removed):
         raise DomainError(
@@ -180,8 +179,8 @@ def _check_usable(
 
 def summarize(context: ServerContext, invitation: inv.Invitation) -> inv.InvitationSummary:
     """Returns what operators may see of an invitation."""
-    status, _ = _validity(context, invitation)
-    users = _users(context, invitation)
+    status = _status(context, invitation)
+    users = rules.users_of(context.membership.refresh(), invitation)
     is_used = status == inv.OPEN and len(users) >= invitation.uses_max
     return inv.InvitationSummary(
         id=invitation.id,
@@ -190,49 +189,23 @@ def summarize(context: ServerContext, invitation: inv.Invitation) -> inv.Invitat
         uses=invitation.uses_max,
         servers=invitation.servers,
         nodes=tuple(node for node, _ in users),
-        expires=_expiry(invitation),
+        expires=rules.format_expiry(invitation),
         status=inv.USED if is_used else status,
         services=invitation.services,
     )
 
 
-def _users(context: ServerContext, invitation: inv.Invitation) -> list[tuple[str, str]]:
-    """Returns the names and keys of the machines that have used it, including revoked ones."""
+def _invalidity(context: ServerContext, invitation: inv.Invitation) -> rules.Invalidity | None:
+    def pins() -> Iterator[bytes]:
+        yield from map(pin_of, trusted_roots(context))
+
     record = context.membership.refresh()
-    planned = {row.accessor_id for row in invitation.uses}
-    listed = {
-        row.enrolment_id: (row.node, row.key_id)
-        for row in record.machines.values()
-        if row.enrolment_id not in planned
-        and (
-            row.invitation == invitation.id
-            or record.revocation(Revoked.INVITATION, f"{invitation.id}/{row.enrolment_id}")
-        )
-    }
-    return list(
-        dict.fromkeys([*((row.node, row.key_hash) for row in invitation.uses), *listed.values()])
-    )
+    return rules.find_invalidity(record, invitation, pins=pins(), now_ns=context.unix_ns())
 
 
-def _expiry(invitation: inv.Invitation) -> str:
-    return format_time(invitation.expires_ns - invitation.expires_ns % 10**9)
-
-
-def _validity(context: ServerContext, invitation: inv.Invitation) -> tuple[str, str]:
-    """Returns the status regardless of the uses, and the reason unless it is open."""
-    record = context.membership.refresh()
-    datacenter = invitation.datacenter
-    if not record.roles.admits(datacenter, invitation.incarnation):
-        return inv.REVOKED, f"was revoked, because {datacenter} was removed from the federation"
-    if invitation.is_revoked or record.revocation(Revoked.INVITATION, invitation.id):
-        return inv.REVOKED, "was revoked"
-    if context.unix_ns() >= invitation.expires_ns:
-        return inv.EXPIRED, f"expired at {_expiry(invitation)}"
-    if invitation.epoch != context.membership.roles.latest.epoch:
-        return inv.VOID, "was created before the primary changed"
-    if not any(pin_of(root) in invitation.pins for root in trusted_roots(context)):
-        return inv.VOID, "was created before the CA was rotated"
-    return inv.OPEN, ""
+def _status(context: ServerContext, invitation: inv.Invitation) -> str:
+    invalidity = _invalidity(context, invitation)
+    return invalidity.status if invalidity else inv.OPEN
 
 
 def authorize(context: ServerContext, request: inv.RedeemRequest) -> inv.Invitation:
@@ -242,33 +215,13 @@ def authorize(context: ServerContext, request: inv.RedeemRequest) -> inv.Invitat
     if invitation is None or not hmac.compare_digest(invitation.secret_hash, digest):
         raise EnrolmentRefusedError(
             f"the primary, {context.datacenter}, does not know this invitation. It has expired, or"
-            f" was created before the primary changed: {_REMEDY}"
+            f" was created before the primary changed: {rules.REMEDY}"
         )
-    if reason := _validity(context, invitation)[1]:
-        raise EnrolmentRefusedError(f"the invitation {invitation.id} {reason}: {_REMEDY}")
+    if invalidity := _invalidity(context, invitation):
+        raise EnrolmentRefusedError(
+            f"the invitation {invitation.id} {invalidity.reason}: {rules.REMEDY}"
+        )
     return invitation
-
-
-def check_roles(invitation: inv.Invitation, roles: Collection[str], held: Collection[str]) -> None:
-    """Raises `EnrolmentRefusedError` for a role that is neither permitted nor `held` already."""
-    for role in roles:
-        if role not in (*invitation.roles, *held):
-            raise EnrolmentRefusedError(
-                f"the invitation {invitation.id} is for a {' or '.join(invitation.roles)}, not for"
-                f" a {role}: change -role, or {_REMEDY}"
-            )
-
-
-def check_uses(context: ServerContext, invitation: inv.Invitation, node: str, key_id: str) -> None:
-    """Raises `EnrolmentRefusedError` if other machines have left no use for this one."""
-    if len(set(_users(context, invitation)) - {(node, key_id)}) >= invitation.uses_max:
-        raise EnrolmentRefusedError(f"the invitation {invitation.id} is used up: {_REMEDY}")
-
-
-def check_reuse(context: ServerContext, invitation: inv.Invitation, machine: ListedMachine) -> None:
-    """Raises `EnrolmentRefusedError` if a machine wants other roles from its spent invitation."""
-    if invitation.id in context.membership.current.invitations_of(machine):
-        check_uses(context, invitation, "", "")  # as for a new machine
 
 
 async def count_use(context: ServerContext, request: inv.RedeemRequest, machine: Machine) -> None:
@@ -278,7 +231,7 @@ async def count_use(context: ServerContext, request: inv.RedeemRequest, machine:
         invitation = authorize(context, request)
         if machine in invitation.uses:
             return invitation
-        check_uses(context, invitation, machine.node, machine.key_hash)
+        rules.check_uses(context.membership.refresh(), invitation, machine.node, machine.key_hash)
         own = machine.node, machine.key_hash
         others = (row for row in invitation.uses if (row.node, row.key_hash) != own)
         return replace(invitation, uses=(*others, machine))

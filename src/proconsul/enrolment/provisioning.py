@@ -25,7 +25,13 @@ from proconsul.domain.enrolment.machines import (
     Site,
 )
 from proconsul.domain.errors import DomainError, EnrolmentRefusedError
-from proconsul.domain.federation.membership import REPLACED, ListedMachine, Revocation, Revoked
+from proconsul.domain.federation.membership import (
+    REPLACED,
+    ListedMachine,
+    Membership,
+    Revocation,
+    Revoked,
+)
 from proconsul.enrolment import roles as role_changes
 from proconsul.enrolment.agent_ca import listing
 from proconsul.enrolment.agent_ca.signing import ca_state, issue
@@ -77,14 +83,18 @@ def sign(context: ServerContext, datacenter: str, applicant: Applicant) -> tuple
     except SigningRequestError as error:
         raise EnrolmentRefusedError(f"the certificate cannot be signed: {error}") from None
     key_id = key_id_of(load_certificate(chain))
-    record = context.membership.refresh()
-    earlier = (row for row in record.machines.values() if row.key_id == key_id)
-    if record.revocation(Revoked.KEY, key_id) or not all(map(record.is_active, earlier)):
+    if is_key_revoked(context.membership.refresh(), key_id):
         raise EnrolmentRefusedError(
             f"the key of {applicant.node} was revoked: delete join-key.pem in its configuration"
             " directory, and repeat this command"
         )
     return chain, key_id
+
+
+def is_key_revoked(record: Membership, key_id: str) -> bool:
+    """Returns True if a key must not be enrolled again, under any name."""
+    earlier = (row for row in record.machines.values() if row.key_id == key_id)
+    return bool(record.revocation(Revoked.KEY, key_id) or not all(map(record.is_active, earlier)))
 
 
 def plan(

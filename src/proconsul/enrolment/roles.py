@@ -12,7 +12,7 @@ from proconsul.domain.enrolment.invitations import RedeemRequest
 from proconsul.domain.enrolment.machines import CLIENT, GATEWAY, SERVER, Machine
 from proconsul.domain.errors import EnrolmentRefusedError
 from proconsul.domain.federation.machines import RevokeRequest
-from proconsul.domain.federation.membership import ListedMachine, Revocation, Revoked
+from proconsul.domain.federation.membership import ListedMachine, Membership, Revocation, Revoked
 from proconsul.enrolment.agent_ca import listing
 from proconsul.enrolment.token_recovery.claims import authenticate
 from proconsul.rpc import methods
@@ -42,13 +42,10 @@ def held_roles(machine: ListedMachine | None) -> tuple[str, ...]:
     return (*machine.roles, CLIENT) if machine else ()
 
 
-async def release(context: ServerContext, machine: ListedMachine, roles: tuple[str, ...]) -> None:
-    """Frees the vote of a server that stops being one.
-
-    Raises `EnrolmentRefusedError` if its datacenter needs a role that is not in `roles`.
-    """
+def check_dropped_roles(record: Membership, machine: ListedMachine, roles: tuple[str, ...]) -> None:
+    """Raises `EnrolmentRefusedError` if the datacenter needs a role of the machine that is not in `roles`."""
     name = machine.datacenter
-    members = context.membership.refresh().members()
+    members = record.members()
     others = [row for row in members if row.datacenter == name and row.node != machine.node]
     is_federated = any(row.datacenter != name for row in members)
     for role in (SERVER, GATEWAY) if is_federated else (SERVER,):
@@ -61,7 +58,16 @@ async def release(context: ServerContext, machine: ListedMachine, roles: tuple[s
                 f"{machine.node} is the last {role} of {name}: first add another with"
                 f" `proconsul federation invite -role {role} {name}`"
             )
+
+
+async def release(context: ServerContext, machine: ListedMachine, roles: tuple[str, ...]) -> None:
+    """Frees the vote of a server that stops being one.
+
+    Raises `EnrolmentRefusedError` if its datacenter needs a role that is not in `roles`.
+    """
+    check_dropped_roles(context.membership.refresh(), machine, roles)
     if machine.is_server and SERVER not in roles:
+        name = machine.datacenter
         token = context.config.replication_token()
         async with asyncio.timeout(WITHDRAW_S):
             objection = await context.call(
@@ -83,7 +89,7 @@ async def commit(
             context, datacenter, old.node, old.key_id, planned.roles,
             enrolment_id=old.enrolment_id, invitation=old.invitation, earliest_s=old.enrolled_s + 1,
         )  # fmt: skip
-        await membership.commit(row, *listing.token_revocations(context, old, row))
+        await membership.commit(row, *listing.token_revocations(membership.ledger, old, row))
         spent = f"{invitation}/{row.enrolment_id}"
         await membership.commit(
             Revocation(Revoked.INVITATION, spent, row.enrolled_s, "changed roles")

@@ -15,8 +15,10 @@ from proconsul.domain.errors import DomainError
 from proconsul.domain.federation.membership import KEY_PREFIXES, Membership, Row
 from proconsul.domain.federation.roles import Roles
 from proconsul.domain.federation.token_ledger import TokenLedger
+from proconsul.domain.federation.trust_policy import TrustPolicy
 from proconsul.rpc.blocking import next_change
 from proconsul.runtime.wakeup import Signal
+from proconsul.server.membership_validation import well_formed
 
 if TYPE_CHECKING:
     from proconsul.server.context import ServerContext
@@ -55,6 +57,16 @@ class MembershipTracker:
         return self.current.roles
 
     @property
+    def policy(self) -> TrustPolicy:
+        """The settings that go with `current`."""
+        return TrustPolicy(
+            datacenter=self._identity.datacenter,
+            primary_datacenter=self._identity.primary_datacenter,
+            domain=self._identity.domain.rstrip("."),
+            has_managed_ca=self._context.config.agent_ca.enabled,
+        )
+
+    @property
     def ledger(self) -> TokenLedger:
         """The tokens of machines in `current`."""
         if self._ledger.record is not self.current:
@@ -75,6 +87,11 @@ class MembershipTracker:
             self._stored_version = version
             self.learn(Membership.decode(dict(self._stored.items() - before.items())))
         return self.current
+
+    def learn_from(self, sender: str, updates: Membership) -> None:
+        """Merges the well-formed updates. The caller has checked that this datacenter may report them."""
+        now_ns = self._context.unix_ns()
+        self.learn(well_formed(self.current, self.policy, sender, updates, now_ns=now_ns))
 
     def learn(self, other: Membership) -> None:
         """Merges a copy, which must have been committed in some datacenter."""

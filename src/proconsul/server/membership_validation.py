@@ -27,7 +27,7 @@ from proconsul.domain.federation.membership import (
 from proconsul.domain.federation.mesh_trust import MeshTrust
 from proconsul.domain.federation.roles import Roles
 from proconsul.domain.federation.topology import RELAYS_MAX, Topology
-from proconsul.server.context import ServerContext
+from proconsul.domain.federation.trust_policy import TrustPolicy
 from proconsul.util.gocase import go_lower
 
 log = logging.getLogger("proconsul.federation")
@@ -44,11 +44,13 @@ UNIX_S_MAX = 253_402_300_799
 _DATACENTER = re.compile(r"[a-z0-9_-]{1,63}")
 
 
-def well_formed(context: ServerContext, sender: str, rows: Membership) -> Membership:
+def well_formed(
+    record: Membership, policy: TrustPolicy, sender: str, rows: Membership, *, now_ns: int
+) -> Membership:
     """Returns the well-formed rows that the datacenter `sender` has reported. Others cause a warning."""
-    primaries = context.config.identity.primary_datacenter, rows.roles.latest.primary
-    is_privileged = sender in (context.datacenter, *primaries)
-    valid = _Validator(context.membership.current, context.unix_ns(), is_privileged).filter(rows)
+    primaries = policy.primary_datacenter, rows.roles.latest.primary
+    is_privileged = sender in (policy.datacenter, *primaries)
+    valid = _Validator(record, now_ns, is_privileged).filter(rows)
     if valid != rows:
         log.warning(
             "ignoring malformed rows of the membership record, check the servers that sent them:"

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from functools import partial
-from typing import TYPE_CHECKING
 
 from proconsul.app.server_parts.consensus import ConsensusParts
 from proconsul.app.server_parts.cycles import Cycles
@@ -19,9 +18,6 @@ from proconsul.server.operator.status import RaftViews
 from proconsul.server.routes import ServerRoutes
 from proconsul.server.standing.keeper import Standing
 from proconsul.server.standing.poll import ServerPoll
-
-if TYPE_CHECKING:
-    pass
 
 
 class ClusterParts:

@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING
-
 from proconsul.app.server_parts.cluster import ClusterParts
 from proconsul.app.server_parts.consensus import ConsensusParts
 from proconsul.app.server_parts.features import FederationParts, PeeringParts, StateParts
@@ -14,9 +12,6 @@ from proconsul.rpc.table import EndpointTable
 from proconsul.server.context import ServerContext
 from proconsul.server.port import ServerPort
 from proconsul.server.subsystem import Subsystem
-
-if TYPE_CHECKING:
-    pass
 
 
 def create_forwarder(

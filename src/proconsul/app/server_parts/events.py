@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import logging
 from collections.abc import Callable
-from typing import TYPE_CHECKING
 
 from proconsul.app.server_parts.cluster import ClusterParts
 from proconsul.app.server_parts.consensus import ConsensusParts
@@ -15,10 +14,6 @@ from proconsul.gossip.pool import PoolEvent
 from proconsul.rpc.forward import Forwarder
 from proconsul.server.acl.source import store_source
 from proconsul.util.errors import ProconsulError
-
-if TYPE_CHECKING:
-    pass
-
 
 log = logging.getLogger("proconsul.server")
 

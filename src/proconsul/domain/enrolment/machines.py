@@ -131,7 +131,7 @@ def token_kinds(roles: Collection[str]) -> list[str]:
 
 
 class Machine(GoStruct, frozen=True, gc=False):
-    """How an admitted machine is to join. The membership record says whether it still belongs."""
+    """How an admitted machine is to join. The membership record says whether it is still active."""
 
     node: str
     roles: tuple[str, ...]

@@ -16,6 +16,7 @@ from proconsul.domain.federation.membership import (
     Revocation,
     Revoked,
 )
+from proconsul.domain.federation.token_ledger import TokenLedger
 from proconsul.enrolment.agent_ca import upgrade
 from proconsul.enrolment.agent_ca.signing import NoSignerError, ca_state, valid_signer
 from proconsul.pki.agent_listings import sign_listing, verify_signatures
@@ -74,7 +75,7 @@ async def authenticate(context: ServerContext, request: SignedRequest) -> Listed
 async def recognise(
     context: ServerContext, held: AgentCertificate, signer: KnownSigner | None, listing: str
 ) -> ListedMachine:
-    """Returns the row of a key whose possession is proved. Raises `DomainError` unless it belongs.
+    """Returns the row of a key whose possession is proved. Raises `DomainError` unless it is active.
 
     If the record lacks the row or has earlier roles, the leader commits the one in `listing`, provided a
     primary has signed it.
@@ -89,7 +90,10 @@ async def recognise(
     shown = rows.machine(*key)
     if known is None or (shown and known.merged(shown) != known):
         rows = verify_signatures(record, rows, record.roles.issuers(identity.primary_datacenter))
-        row = well_formed(context, name.datacenter, rows).machine(*key)
+        rows = well_formed(
+            record, membership.policy, name.datacenter, rows, now_ns=context.unix_ns()
+        )
+        row = rows.machine(*key)
         if (
             not listing
             and name.datacenter == context.datacenter
@@ -97,7 +101,9 @@ async def recognise(
         ):
             row = await upgrade.earlier_listing(context, held)
         if row is not None:
-            await membership.commit(row, *(token_revocations(context, known, row) if known else ()))
+            await membership.commit(
+                row, *(token_revocations(membership.ledger, known, row) if known else ())
+            )
             log.info(
                 "listed a machine that the record lacked: node=%s datacenter=%s",
                 row.node,
@@ -117,13 +123,13 @@ async def recognise(
 
 
 def token_revocations(
-    context: ServerContext, old: ListedMachine, new: ListedMachine
+    ledger: TokenLedger, old: ListedMachine, new: ListedMachine
 ) -> list[Revocation]:
     """Returns the rows that revoke the tokens of the roles that a machine has dropped."""
     revoked_kinds = set(token_kinds(old.roles)).difference(token_kinds(new.roles))
     return [
         Revocation(Revoked.TOKEN, token.id, new.enrolled_s, "its role was removed")
-        for token in context.membership.ledger.rows_of(old)
+        for token in ledger.rows_of(old)
         if token.kind in revoked_kinds
     ]
 

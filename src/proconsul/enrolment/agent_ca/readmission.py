@@ -15,12 +15,14 @@ from proconsul.domain.base import decode, encode
 from proconsul.domain.enrolment.agent_ca import AGENT_CA, Readmission, SignedRequest, Trust
 from proconsul.domain.errors import DomainError
 from proconsul.domain.federation.generations import attested
-from proconsul.domain.federation.membership import Membership
+from proconsul.domain.federation.membership import ListedMachine, Membership
+from proconsul.domain.federation.trust_policy import TrustPolicy
 from proconsul.enrolment.agent_ca.signing import issue
 from proconsul.net.tls_config import TlsConfig, TlsContexts
 from proconsul.pki import agent_ca
 from proconsul.pki.agent_listings import verify_signatures
 from proconsul.pki.agent_proofs import (
+    AgentCertificate,
     check_valid,
     claims_of,
     sign_request,
@@ -33,7 +35,6 @@ from proconsul.rpc.dialer import Destination, Dialer, Purpose
 from proconsul.rpc.table import Call
 from proconsul.runtime.workers import compute
 from proconsul.server.context import ServerContext
-from proconsul.server.membership_validation import well_formed
 from proconsul.util.errors import ProconsulError
 from proconsul.util.throttle import LogDeduplicator
 
@@ -47,21 +48,33 @@ _REFUSAL = (
 )
 
 
+def listed_server(record: Membership, held: AgentCertificate) -> ListedMachine:
+    """Returns the server that a certificate claims to be, even a revoked one. Raises `DomainError`."""
+    name = held.name
+    machine = record.machine(name.datacenter, name.node, held.key_id)
+    if not (machine and machine.is_server and name.is_server and record.is_strict):
+        raise DomainError(_REFUSAL)
+    return machine
+
+
+def check_readmission(record: Membership, policy: TrustPolicy, machine: ListedMachine) -> None:
+    """Raises `DomainError` unless a listed server may get a current certificate."""
+    # A rotation voids the enrolments of a datacenter that has never started.
+    started = {signer.datacenter for signer in record.trust.signers if not signer.revoked}
+    if not (record.is_active(machine, policy.datacenter) and machine.datacenter in started):
+        raise DomainError(_REFUSAL)
+
+
 async def readmit(context: ServerContext, request: SignedRequest, _call: Call) -> Readmission:
     """Responds on any server, and changes no state. Raises `ProconsulError` unless the key is listed."""
     record = context.membership.refresh()
     held = claims_of(request.certificate)
     name = held.name
-    row = record.machine(name.datacenter, name.node, held.key_id)
-    if not (row and row.is_server and name.is_server and record.is_strict):
-        raise DomainError(_REFUSAL)
+    machine = listed_server(record, held)
     await compute(verify_request, request, Trust())
     if revocation := record.notice_for(held.key_id):
         return Readmission(Membership.of(revocation).encode())
-    # A rotation voids the enrolments of a datacenter that has never started.
-    started = {signer.datacenter for signer in record.trust.signers if not signer.revoked}
-    if not (record.is_active(row, context.datacenter) and name.datacenter in started):
-        raise DomainError(_REFUSAL)
+    check_readmission(record, context.membership.policy, machine)
     rows = Membership.of(*record.latest_endorsements(), *attested(record, name.datacenter)).encode()
     state = context.store.metadata.get(AGENT_CA).value
     signer = state.signer(state.trust.signing_root) if state else None
@@ -123,7 +136,7 @@ class ReadmissionClient:
         # Revocations grant nothing, and `well_formed` checks the signatures of generations.
         accepted = Membership(revocations=rows.revocations, generations=rows.generations)
         accepted = accepted.merged(verify_signatures(record, rows, issuers))
-        context.membership.learn(well_formed(context, sender, accepted))
+        context.membership.learn_from(sender, accepted)
         if not response.certificate:
             raise DomainError("our key is revoked" if rows.revocations else "it has no signer")
         # The thief of a retired signer may have listed a key here, which the others would then trust.

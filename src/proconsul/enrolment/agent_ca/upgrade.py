@@ -37,6 +37,7 @@ from proconsul.domain.federation.membership import (
     Revoked,
     Row,
 )
+from proconsul.domain.federation.trust_policy import TrustPolicy
 from proconsul.domain.options import DCSpecificRequest
 from proconsul.domain.system_metadata import ONLY_LISTED_KEYS
 from proconsul.pki.agent_proofs import AgentCertificate
@@ -122,14 +123,28 @@ def _with_key(row: ListedMachine, key_id: str) -> ListedMachine:
 
 
 def is_earlier(context: ServerContext, held: AgentCertificate, signer: KnownSigner | None) -> bool:
+    """Applies `proves_earlier_enrolment` to this server's state."""
+    membership = context.membership
+    pin = context.store.metadata.get(AGENTS, held.name.node.lower()).value
+    return proves_earlier_enrolment(membership.current, membership.policy, held, signer, pin=pin)
+
+
+def proves_earlier_enrolment(
+    record: Membership,
+    policy: TrustPolicy,
+    held: AgentCertificate,
+    signer: KnownSigner | None,
+    *,
+    pin: AgentRecord | None,
+) -> bool:
     """Returns True if the certificate of an unlisted key stands for an enrolment by an older build.
 
-    After the upgrade, that needs a primary's signer, which could as well have signed a row.
+    After the upgrade, that needs a primary's signer, which could as well have signed a row. `pin` is what an
+    older build has stored under the name.
     """
-    record = context.membership.current
     datacenter = held.name.datacenter
     node = held.name.node.lower()
-    issuers = record.roles.issuers(context.config.identity.primary_datacenter)
+    issuers = record.roles.issuers(policy.primary_datacenter)
     if (end := record.revocations.get(UNLISTED_KEYS.id)) is None:
         issuers.add(datacenter)
     elif not 0 < held.issued_s <= end.at_s or record.roles.incarnation(datacenter):
@@ -141,9 +156,7 @@ def is_earlier(context: ServerContext, held: AgentCertificate, signer: KnownSign
     )
     revocations = (record.revocation(Revoked.MACHINE, row.enrolment_id) for row in namesakes)
     superseded_s = [row.at_s for row in revocations if row]
-    if (
-        pin := context.store.metadata.get(AGENTS, node).value
-    ) and pin.name.datacenter == datacenter:
+    if pin and pin.name.datacenter == datacenter:
         superseded_s.append(pin.since_s)
     return held.issued_s > max(superseded_s, default=0) and datacenter not in record.roles.removed
 

@@ -11,15 +11,21 @@ import uuid
 
 from msgspec.structs import replace
 
-from proconsul.domain.acl.types import RESERVED_PREFIX
+from proconsul.domain.acl.types import RESERVED_PREFIX, ACLToken
 from proconsul.domain.catalog.validate import is_uuid
 from proconsul.domain.enrolment import token_claims as c
 from proconsul.domain.enrolment.agent_ca import UnmanagedError
 from proconsul.domain.enrolment.grants import SERVICES_MAX, service_kind, service_of
 from proconsul.domain.enrolment.machines import REPLICATION, TOKEN_KINDS, token_kinds
 from proconsul.domain.errors import AclDisabledError, DomainError, PermissionDeniedError
-from proconsul.domain.federation.membership import ListedMachine, ListedToken, Revocation, Revoked
-from proconsul.domain.federation.token_ledger import token_row
+from proconsul.domain.federation.membership import (
+    ListedMachine,
+    ListedToken,
+    Membership,
+    Revocation,
+    Revoked,
+)
+from proconsul.domain.federation.token_ledger import TokenLedger, token_row
 from proconsul.enrolment import service_settings, tokens
 from proconsul.pki.token_claims import verify_claim
 from proconsul.rpc.table import Call
@@ -41,6 +47,42 @@ async def authenticate(context: ServerContext, request: c.TokenClaim) -> ListedM
             " `proconsul machines list`"
         )
     return machine
+
+
+def is_entitled(record: Membership, machine: ListedMachine, kind: str) -> bool:
+    """Returns True if a machine's roles or grants give it a token of this kind."""
+    grant = record.grant(machine.enrolment_id, service_of(kind))
+    return grant.is_active or kind in token_kinds(machine.roles)
+
+
+def claimable_token(
+    ledger: TokenLedger,
+    machine: ListedMachine,
+    held: c.HeldToken,
+    stored: ACLToken | None,
+    *,
+    is_usable: bool,
+) -> ListedToken | None:
+    """Returns the entry under which a secret is valid for this machine, or None if it must not be.
+
+    `stored` is the token that has this secret, and `is_usable` says whether a new token could have it.
+    Raises `DomainError` if the machine has had too many tokens.
+    """
+    token = ledger.row_of(stored) if stored else ledger.listed(held.secret)
+    if token is None:
+        if stored or not held.is_own or not is_usable:
+            return None
+        if len(ledger.rows_of(machine)) >= c.TOKENS_MAX:
+            raise DomainError(f"{machine.node} has had {c.TOKENS_MAX} tokens: enrol it again")
+        token = token_row(machine, held.kind, held.secret, str(uuid.uuid4()))
+    elif held.is_own and not token.enrolment_id and token.place == machine.place:
+        # A forced promotion may have kept the token, and lost its row.
+        token = token_row(machine, token.kind, held.secret, token.accessor_id)
+    return (
+        token
+        if token.is_of(machine) and token.kind == held.kind and ledger.is_valid(token)
+        else None
+    )
 
 
 class TokenClaims:
@@ -92,19 +134,24 @@ class TokenClaims:
         self._check_ready()
         machine = await authenticate(self._context, request)
         machine_name = f"{machine.datacenter}/{machine.node}"
+        membership = self._context.membership
         settings = request.service
         # A name that is granted while the claim waits for the lock has not been looked up.
         catalogs: service_settings.Catalogs = {machine.datacenter: None}
-        if settings and self._is_entitled(machine, service_kind(settings.name)):
+        if settings and is_entitled(membership.current, machine, service_kind(settings.name)):
             catalogs = await service_settings.find_instances(self._context, settings.name)
         async with self._lock:
-            machine = self._context.membership.current.machines[
-                machine.id
-            ]  # its roles may have changed
-            held = {row.kind: row for row in request.held if self._is_entitled(machine, row.kind)}
+            machine = membership.current.machines[machine.id]  # its roles may have changed
+            held = {
+                row.kind: row
+                for row in request.held
+                if is_entitled(membership.current, machine, row.kind)
+            }
             await self._retire(machine, request.retired)
             rows = {
-                token.secret: row for token in held.values() if (row := self._row(machine, token))
+                token.secret: row
+                for token in held.values()
+                if (row := self._claimable(machine, token))
             }
             if settings and any(row.kind == service_kind(settings.name) for row in rows.values()):
                 try:
@@ -123,10 +170,6 @@ class TokenClaims:
             ),
         )
 
-    def _is_entitled(self, machine: ListedMachine, kind: str) -> bool:
-        grant = self._context.membership.current.grant(machine.enrolment_id, service_of(kind))
-        return grant.is_active or kind in token_kinds(machine.roles)
-
     async def _retire(self, machine: ListedMachine, hashes: tuple[str, ...]) -> None:
         membership = self._context.membership
         now_s = self._context.unix_ns() // 10**9
@@ -136,22 +179,11 @@ class TokenClaims:
                 *(Revocation(Revoked.TOKEN, row.id, now_s, "replaced") for row in valid)
             )
 
-    def _row(self, machine: ListedMachine, held: c.HeldToken) -> ListedToken | None:
-        """Returns the row under which a secret is valid for this machine, or None if it must not be."""
+    def _claimable(self, machine: ListedMachine, held: c.HeldToken) -> ListedToken | None:
         ledger = self._context.membership.ledger
         stored = self._acl.token_by_secret(held.secret).value
-        row = ledger.row_of(stored) if stored else ledger.listed(held.secret)
-        if row is None:
-            if stored or not held.is_own or not self._is_usable(held.secret):
-                return None
-            if len(ledger.rows_of(machine)) >= c.TOKENS_MAX:
-                raise DomainError(f"{machine.node} has had {c.TOKENS_MAX} tokens: enrol it again")
-            row = token_row(machine, held.kind, held.secret, str(uuid.uuid4()))
-        elif held.is_own and not row.enrolment_id and row.place == machine.place:
-            # A forced promotion may have kept the token, and lost its row.
-            row = token_row(machine, row.kind, held.secret, row.accessor_id)
-        return (
-            row if row.is_of(machine) and row.kind == held.kind and ledger.is_valid(row) else None
+        return claimable_token(
+            ledger, machine, held, stored, is_usable=self._is_usable(held.secret)
         )
 
     def _needs_replacement(self, machine: ListedMachine, held: c.HeldToken) -> bool:

@@ -1,43 +1,34 @@
-"""Decides which servers may exchange the membership record, and which of their rows are accepted."""
+"""Decides which servers may exchange the membership record, and which of their rows are accepted.
+
+The rules take values and change nothing. `exchange` applies their results.
+"""
 
 from __future__ import annotations
 
 from msgspec.structs import replace
 
-from proconsul.cluster.peer_admission import PeerAdmission, datacenters_of
+from proconsul.cluster.peer_admission import datacenters_of
 from proconsul.domain.enrolment.agent_ca import Trust
 from proconsul.domain.errors import DomainError
 from proconsul.domain.federation.membership import Membership
 from proconsul.domain.federation.roles import Roles
 from proconsul.domain.federation.server_names import server_name
+from proconsul.domain.federation.trust_policy import TrustPolicy
 from proconsul.federation.membership.protocol import Hello
 from proconsul.net.stream import PeerInfo
-from proconsul.server.context import ServerContext
-from proconsul.server.membership_validation import well_formed
 
 
-def authenticate(context: ServerContext, peer: PeerInfo, hello: Hello) -> None:
-    """Raises `DomainError` unless the certificate is a server's of the datacenter that `hello` names.
-
-    With the managed CA, its key must be listed. The rows in `hello` are learned if they prove that.
-    """
-    domain = context.config.identity.domain.rstrip(".")
-    name = hello.datacenter
-    if server_name(name, domain) not in peer.dns_names or name not in datacenters_of(peer, domain):
-        raise DomainError(f"the certificate is not that of a server of {name[:64]!r}")
-    if not context.config.agent_ca.enabled:
-        return
-    membership = context.membership
-    identity = context.config.identity
-    known = membership.refresh().machine(name, hello.node, peer.key_id)
-    if known is None or not known.is_server:  # it may have become a server since
-        membership.learn(well_formed(context, name, _introduced(context, peer, hello)))
-    if reason := PeerAdmission(membership.current, identity).refusal(peer):
-        raise DomainError(f"it comes from {reason}")
+def check_server_name(policy: TrustPolicy, peer: PeerInfo, datacenter: str) -> None:
+    """Raises `DomainError` unless the verified certificate is that of a server of this datacenter."""
+    has_name = server_name(datacenter, policy.domain) in peer.dns_names
+    if not has_name or datacenter not in datacenters_of(peer, policy.domain):
+        raise DomainError(f"the certificate is not that of a server of {datacenter[:64]!r}")
 
 
-def _introduced(context: ServerContext, peer: PeerInfo, hello: Hello) -> Membership:
-    """Returns what an unknown server has proved.
+def proven_updates(
+    record: Membership, policy: TrustPolicy, peer: PeerInfo, hello: Hello
+) -> Membership:
+    """Returns the updates that an unknown server has proved with its hello.
 
     Its row may be from a primary whose promotion has not arrived here. It then counts only together with
     that promotion, so that no secondary's signer lists a machine unnoticed. Anybody can replay the rows of
@@ -45,8 +36,7 @@ def _introduced(context: ServerContext, peer: PeerInfo, hello: Hello) -> Members
     """
     from proconsul.pki.agent_listings import verify_signatures  # it loads the X.509 library
 
-    record = context.membership.current
-    primary = context.config.identity.primary_datacenter
+    primary = policy.primary_datacenter
     rows = Membership.of(*hello.machines, *hello.endorsements)
     claimed = hello.federation.roles
     issuers = record.roles.issuers(primary)
@@ -66,8 +56,10 @@ def _introduced(context: ServerContext, peer: PeerInfo, hello: Hello) -> Members
     return promoted.merged(Membership(roles)) if is_proved else found
 
 
-def authorized_updates(context: ServerContext, sender: Hello, rows: Membership) -> Membership:
-    """Returns the rows that an authenticated server may report.
+def authorized_updates(
+    record: Membership, policy: TrustPolicy, sender: str, updates: Membership
+) -> Membership:
+    """Returns the updates that an authenticated server of the datacenter `sender` may report.
 
     The servers of this datacenter and of primaries are trusted. That includes a former one, which may have
     acted during a split. Any other speaks for its own machines and signers, and needs a primary's signature
@@ -75,30 +67,30 @@ def authorized_updates(context: ServerContext, sender: Hello, rows: Membership) 
     service names and the mesh's roots, which every server could also change with its replication token.
     A generation needs the signature of its own datacenter from every sender, which `well_formed` checks.
     """
-    if not context.config.agent_ca.enabled:
-        return Membership(datacenters=rows.datacenters)
+    if not policy.has_managed_ca:
+        return Membership(datacenters=updates.datacenters)
     from proconsul.pki.agent_listings import verify_signatures  # it loads the X.509 library
 
-    record = context.membership.current
-    name = sender.datacenter
-    issuers = record.roles.issuers(context.config.identity.primary_datacenter)
-    if name in issuers or name == context.datacenter:
-        return rows
-    incarnation = record.roles.incarnation(name)
+    issuers = record.roles.issuers(policy.primary_datacenter)
+    if sender in issuers or sender == policy.datacenter:
+        return updates
+    incarnation = record.roles.incarnation(sender)
     own = replace(
-        rows,
-        trust=Trust(signers=tuple(row for row in rows.trust.signers if row.datacenter == name)),
+        updates,
+        trust=Trust(
+            signers=tuple(row for row in updates.trust.signers if row.datacenter == sender)
+        ),
         endorsements={},
-        tokens={row.id: row for row in rows.tokens.values() if row.id not in record.tokens},
+        tokens={row.id: row for row in updates.tokens.values() if row.id not in record.tokens},
         machines={
             row.id: row
-            for row in rows.machines.values()
-            if row.datacenter == name and row.incarnation <= incarnation
+            for row in updates.machines.values()
+            if row.datacenter == sender and row.incarnation <= incarnation
         },
     )
-    found = own.merged(verify_signatures(record.merged(own), rows, issuers))
+    found = own.merged(verify_signatures(record.merged(own), updates, issuers))
     # The row of a server that no primary has signed yet arrives with a later exchange.
     listed = record.machines.keys() | found.machines.keys()
     return replace(
-        found, generations={row.id: row for row in rows.generations.values() if row.id in listed}
+        found, generations={row.id: row for row in updates.generations.values() if row.id in listed}
     )

@@ -14,6 +14,7 @@ from functools import partial
 
 from msgspec.structs import replace
 
+from proconsul.cluster.peer_admission import PeerAdmission
 from proconsul.cluster.router import Router
 from proconsul.compat.capabilities import Capability
 from proconsul.domain.errors import DomainError
@@ -30,7 +31,6 @@ from proconsul.rpc.dialer import Destination, Dialer, Purpose
 from proconsul.runtime.backoff import Backoff
 from proconsul.runtime.scope import TaskScope, run_concurrently
 from proconsul.server.context import ServerContext
-from proconsul.server.membership_validation import well_formed
 from proconsul.server.routes import ServerRoutes
 from proconsul.util.errors import ProconsulError
 from proconsul.util.refusal import Refusal
@@ -233,7 +233,7 @@ class MembershipExchange:
     def _authenticate(self, peer: PeerInfo, hello: Hello) -> None:
         """Learns the roles too, because they decide whose rows are accepted."""
         try:
-            authority.authenticate(self._context, peer, hello)
+            self._check_certificate(peer, hello)
         except DomainError as error:
             if self._refusals.should_log("", asyncio.get_running_loop().time()):
                 log.warning("refusing to exchange the membership record: %s", error)
@@ -241,12 +241,31 @@ class MembershipExchange:
         if not self._roles.accept(hello.datacenter, hello.federation):
             raise DomainError(f"{hello.datacenter} was removed, or belongs to another federation")
 
+    def _check_certificate(self, peer: PeerInfo, hello: Hello) -> None:
+        """Raises `DomainError` unless the peer is a server of the datacenter that `hello` names.
+
+        With the managed CA, its key must be listed. The rows in `hello` are learned if they prove that.
+        """
+        membership = self._membership
+        authority.check_server_name(membership.policy, peer, hello.datacenter)
+        if not self._is_managed:
+            return
+        record = membership.refresh()
+        known = record.machine(hello.datacenter, hello.node, peer.key_id)
+        if known is None or not known.is_server:  # it may have become a server since
+            updates = authority.proven_updates(record, membership.policy, peer, hello)
+            membership.learn_from(hello.datacenter, updates)
+        admission = PeerAdmission(membership.current, self._context.config.identity)
+        if refusal := admission.refusal(peer):
+            raise DomainError(f"it comes from {refusal}")
+
     def _learn(self, peer: PeerInfo, sender: Hello, rows: Membership) -> None:
         self._authenticate(peer, sender)  # it may have been revoked since its hello
-        context = self._context
+        membership = self._membership
         now_ns = self._context.unix_ns()
         sound = {name: row for name, row in rows.datacenters.items() if is_plausible(row, now_ns)}
-        rows = authority.authorized_updates(
-            context, sender, replace(rows, roles=Roles(), datacenters=sound)
+        updates = replace(rows, roles=Roles(), datacenters=sound)
+        authorized = authority.authorized_updates(
+            membership.current, membership.policy, sender.datacenter, updates
         )
-        self._membership.learn(well_formed(context, sender.datacenter, rows))
+        membership.learn_from(sender.datacenter, authorized)

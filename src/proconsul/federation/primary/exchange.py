@@ -11,8 +11,6 @@ import hashlib
 import logging
 from contextlib import suppress
 
-from msgspec.structs import replace
-
 from proconsul.cluster.client_view import SERVERS_TAG, client_view, digest_of
 from proconsul.cluster.role_hints import FETCH_S, ROLES_TAG, RoleHints
 from proconsul.compat.capabilities import Capability
@@ -21,15 +19,15 @@ from proconsul.domain.errors import DomainError, NoLeaderError
 from proconsul.domain.federation.membership import Membership
 from proconsul.domain.federation.promotion import RECONCILED, RolesRequest, RolesResponse
 from proconsul.domain.federation.roles import ROLES, Roles
+from proconsul.federation.primary.authority import authorized_roles
 from proconsul.rpc import methods
 from proconsul.rpc.admission import decode_response
 from proconsul.rpc.dialer import Destination
 from proconsul.rpc.table import Call, Method, RequestT, ResponseT
 from proconsul.runtime.scope import run_concurrently
 from proconsul.server.context import ServerContext
-from proconsul.server.membership_validation import well_formed
 from proconsul.server.network import ServerNetwork
-from proconsul.server.replication.fingerprint import Fingerprint, federation_fingerprint
+from proconsul.server.replication.fingerprint import federation_fingerprint
 from proconsul.server.routes import ServerRoutes
 from proconsul.util.errors import ProconsulError
 
@@ -88,46 +86,17 @@ class RoleExchange:
         Raises `NoLeaderError` while this server cannot know which datacenters were removed.
         """
         record = self._membership.refresh()
-        roles = theirs.roles
-        ours = record.roles
-        if datacenter != self._identity.datacenter:
-            if not (record.machines or self._routes.heard_from_leader()):
-                raise NoLeaderError
-            if datacenter in ours.removed or not self._is_same_federation(theirs):
-                return False
-            if ours.is_void(roles.latest):
-                log.error(
-                    "ignoring a promotion of a removed datacenter whose name was admitted again; stop its"
-                    " old servers and erase their data: datacenter=%s", roles.latest.primary,
-                )  # fmt: skip
-                return False
-            if roles.latest > ours.latest and theirs.primary == roles.latest.primary:
-                # A promotion also deposes a primary that it did not know of, because files were edited.
-                roles = roles.merged(Roles(primaries=(self._identity.primary_datacenter,)))
-            roles = self._without_own_admission(datacenter, roles)
-        self._membership.learn(well_formed(self._context, datacenter, Membership(roles)))
-        return True
-
-    def _without_own_admission(self, sender: str, roles: Roles) -> Roles:
-        """A secondary could otherwise undo its removal through a datacenter that has not heard of it yet.
-
-        During an upgrade, it has no signed row by which to remind a restored primary of its admission.
-        """
-        is_upgrading = (
-            self._context.config.agent_ca.enabled and not self._membership.current.is_strict
+        is_remote = datacenter != self._identity.datacenter
+        if is_remote and not (record.machines or self._routes.heard_from_leader()):
+            raise NoLeaderError
+        fingerprint = federation_fingerprint(self._context.store)
+        roles = authorized_roles(
+            record, self._membership.policy, datacenter, theirs, fingerprint=fingerprint
         )
-        if is_upgrading or sender in (self._identity.primary_datacenter, *roles.removed):
-            return roles
-        others = {name: count for name, count in roles.removals.items() if name != sender}
-        return replace(roles, removals=others)
-
-    def _is_same_federation(self, theirs: RolesResponse) -> bool:
-        """Datacenters in one WAN pool may each be their own primary, and then share no data."""
-        primaries = {self._identity.primary_datacenter, *self._membership.roles.primaries}
-        if primaries & {theirs.primary, *theirs.roles.primaries}:
-            return True
-        other = Fingerprint(theirs.cluster_id, acls_created_ns=theirs.acls_created_ns)
-        return federation_fingerprint(self._context.store).is_same_federation(other)
+        if roles is None:
+            return False
+        self._membership.learn_from(datacenter, Membership(roles))
+        return True
 
     def _digest(self) -> str:
         text = f"{self._identity.primary_datacenter} {ROLES.encode(self._membership.roles)}"

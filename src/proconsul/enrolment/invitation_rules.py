@@ -1,0 +1,88 @@
+"""Decides whether an invitation admits a machine (ADR 20). The rules take values and change nothing."""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Iterable
+from typing import NamedTuple
+
+from proconsul.domain.enrolment import invitations as inv
+from proconsul.domain.errors import EnrolmentRefusedError
+from proconsul.domain.federation.membership import ListedMachine, Membership, Revoked
+from proconsul.wire.gotime import format_time
+
+REMEDY = "create a new one with `proconsul federation invite`"
+
+
+class Invalidity(NamedTuple):
+    """Why an invitation is not open."""
+
+    status: str
+    reason: str
+    """Completes a sentence that begins with "the invitation"."""
+
+
+def find_invalidity(
+    record: Membership, invitation: inv.Invitation, *, pins: Iterable[bytes], now_ns: int
+) -> Invalidity | None:
+    """Returns why an invitation admits nobody, or None. It does not count the uses.
+
+    `pins` are the hashes of the trusted roots. They are read last.
+    """
+    datacenter = invitation.datacenter
+    if not record.roles.admits(datacenter, invitation.incarnation):
+        return Invalidity(
+            inv.REVOKED, f"was revoked, because {datacenter} was removed from the federation"
+        )
+    if invitation.is_revoked or record.revocation(Revoked.INVITATION, invitation.id):
+        return Invalidity(inv.REVOKED, "was revoked")
+    if now_ns >= invitation.expires_ns:
+        return Invalidity(inv.EXPIRED, f"expired at {format_expiry(invitation)}")
+    if invitation.epoch != record.roles.latest.epoch:
+        return Invalidity(inv.VOID, "was created before the primary changed")
+    if not any(pin in invitation.pins for pin in pins):
+        return Invalidity(inv.VOID, "was created before the CA was rotated")
+    return None
+
+
+def format_expiry(invitation: inv.Invitation) -> str:
+    """Returns the time of expiry in RFC 3339, in whole seconds."""
+    return format_time(invitation.expires_ns - invitation.expires_ns % 10**9)
+
+
+def users_of(record: Membership, invitation: inv.Invitation) -> list[tuple[str, str]]:
+    """Returns the names and keys of the machines that have used it, including revoked ones."""
+    planned = {row.accessor_id for row in invitation.uses}
+    listed = {
+        row.enrolment_id: (row.node, row.key_id)
+        for row in record.machines.values()
+        if row.enrolment_id not in planned
+        and (
+            row.invitation == invitation.id
+            or record.revocation(Revoked.INVITATION, f"{invitation.id}/{row.enrolment_id}")
+        )
+    }
+    return list(
+        dict.fromkeys([*((row.node, row.key_hash) for row in invitation.uses), *listed.values()])
+    )
+
+
+def check_roles(invitation: inv.Invitation, roles: Collection[str], held: Collection[str]) -> None:
+    """Raises `EnrolmentRefusedError` for a role that is neither permitted nor `held` already."""
+    for role in roles:
+        if role not in (*invitation.roles, *held):
+            raise EnrolmentRefusedError(
+                f"the invitation {invitation.id} is for a {' or '.join(invitation.roles)}, not for"
+                f" a {role}: change -role, or {REMEDY}"
+            )
+
+
+def check_uses(record: Membership, invitation: inv.Invitation, node: str, key_id: str) -> None:
+    """Raises `EnrolmentRefusedError` if other machines have left no use for this one."""
+    if len(set(users_of(record, invitation)) - {(node, key_id)}) >= invitation.uses_max:
+        raise EnrolmentRefusedError(f"the invitation {invitation.id} is used up: {REMEDY}")
+
+
+def check_reuse(record: Membership, invitation: inv.Invitation, machine: ListedMachine) -> None:
+    """Raises `EnrolmentRefusedError` if a machine wants other roles from its spent invitation."""
+    if invitation.id in record.invitations_of(machine):
+        check_uses(record, invitation, "", "")  # as for a new machine

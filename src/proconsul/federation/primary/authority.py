@@ -1,0 +1,64 @@
+"""Decides which promotions and removals another datacenter may report (ADR 22).
+
+The rules take values and change nothing. `exchange` applies their results.
+"""
+
+from __future__ import annotations
+
+import logging
+
+from msgspec.structs import replace
+
+from proconsul.domain.federation.membership import Membership
+from proconsul.domain.federation.promotion import RolesResponse
+from proconsul.domain.federation.roles import Roles
+from proconsul.domain.federation.trust_policy import TrustPolicy
+from proconsul.server.replication.fingerprint import Fingerprint
+
+log = logging.getLogger("proconsul.federation")
+
+
+def authorized_roles(
+    record: Membership,
+    policy: TrustPolicy,
+    sender: str,
+    theirs: RolesResponse,
+    *,
+    fingerprint: Fingerprint,
+) -> Roles | None:
+    """Returns the roles to merge, or None if the datacenter `sender` is not a member of our federation.
+
+    `fingerprint` identifies our federation.
+    """
+    roles = theirs.roles
+    ours = record.roles
+    if sender == policy.datacenter:
+        return roles
+    if sender in ours.removed or not _is_same_federation(ours, policy, fingerprint, theirs):
+        return None
+    if ours.is_void(roles.latest):
+        log.error(
+            "ignoring a promotion of a removed datacenter whose name was admitted again; stop its"
+            " old servers and erase their data: datacenter=%s", roles.latest.primary,
+        )  # fmt: skip
+        return None
+    if roles.latest > ours.latest and theirs.primary == roles.latest.primary:
+        # A promotion also deposes a primary that it did not know of, because files were edited.
+        roles = roles.merged(Roles(primaries=(policy.primary_datacenter,)))
+    # During an upgrade, a secondary has no signed row by which to remind a restored primary of its admission.
+    is_upgrading = policy.has_managed_ca and not record.is_strict
+    if is_upgrading or sender in (policy.primary_datacenter, *roles.removed):
+        return roles
+    # A secondary could otherwise undo its removal through a datacenter that has not heard of it yet.
+    others = {name: count for name, count in roles.removals.items() if name != sender}
+    return replace(roles, removals=others)
+
+
+def _is_same_federation(
+    ours: Roles, policy: TrustPolicy, fingerprint: Fingerprint, theirs: RolesResponse
+) -> bool:
+    """Compares primaries and fingerprints. Datacenters in one WAN pool may each be their own primary."""
+    if {policy.primary_datacenter, *ours.primaries} & {theirs.primary, *theirs.roles.primaries}:
+        return True
+    other = Fingerprint(theirs.cluster_id, acls_created_ns=theirs.acls_created_ns)
+    return fingerprint.is_same_federation(other)

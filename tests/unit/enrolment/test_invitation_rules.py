@@ -1,0 +1,96 @@
+"""Which machines an invitation admits."""
+
+from __future__ import annotations
+
+from contextlib import nullcontext
+from typing import Any
+
+import pytest
+from msgspec.structs import replace
+
+from proconsul.domain.enrolment import invitations as inv
+from proconsul.domain.errors import EnrolmentRefusedError
+from proconsul.domain.federation.membership import (
+    ListedMachine,
+    Revocation,
+    Revoked,
+    Row,
+)
+from proconsul.enrolment import invitation_rules
+from tests.support.trust_values import (
+    NOW_NS,
+    PROMOTED,
+    READMITTED,
+    REMOVED,
+    machine,
+    record,
+    revocation,
+)
+
+INVITATION = inv.Invitation(
+    secret_hash=inv.hash_secret("secret"),
+    datacenter="dc3",
+    roles=("client",),
+    uses_max=1,
+    servers=0,
+    expires_ns=NOW_NS + 1,
+    pins=(b"old", b"root"),
+    epoch=0,
+)
+USER = machine("web", invitation=INVITATION.id)
+OTHER = machine("db")
+ROLE_CHANGE = Revocation(Revoked.INVITATION, f"{INVITATION.id}/{OTHER.enrolment_id}")
+
+
+@pytest.mark.parametrize(
+    ("known", "change", "status"),
+    [
+        ([], {}, inv.OPEN),
+        ([], {"expires_ns": NOW_NS}, inv.EXPIRED),
+        ([], {"is_revoked": True}, inv.REVOKED),
+        ([], {"pins": (b"old",)}, inv.VOID),
+        ([Revocation(Revoked.INVITATION, INVITATION.id)], {}, inv.REVOKED),
+        ([REMOVED], {}, inv.REVOKED),
+        ([READMITTED], {}, inv.REVOKED),
+        ([READMITTED], {"incarnation": 1}, inv.OPEN),
+        ([PROMOTED], {}, inv.VOID),
+        ([PROMOTED], {"epoch": 1}, inv.OPEN),
+    ],
+)
+def test_an_invitation_is_valid_only_in_the_federation_that_created_it(
+    known: list[Row], change: dict[str, Any], status: str
+) -> None:
+    invalidity = invitation_rules.find_invalidity(
+        record(*known), replace(INVITATION, **change), pins=[b"root", b"next"], now_ns=NOW_NS
+    )
+    assert (invalidity.status if invalidity else inv.OPEN) == status
+
+
+@pytest.mark.parametrize(
+    ("known", "applicant", "is_admitted"),
+    [
+        ([OTHER], USER, True),
+        ([USER], USER, True),
+        ([USER], OTHER, False),
+        ([USER], replace(USER, key_id="other"), False),
+        ([USER, revocation(USER)], OTHER, False),
+        ([OTHER, ROLE_CHANGE], USER, False),
+    ],
+)
+def test_each_name_and_key_spends_one_use(
+    known: list[Row], applicant: ListedMachine, is_admitted: bool
+) -> None:
+    with nullcontext() if is_admitted else pytest.raises(EnrolmentRefusedError, match="used up"):
+        invitation_rules.check_uses(record(*known), INVITATION, applicant.node, applicant.key_id)
+
+
+def test_a_spent_invitation_gives_its_user_no_other_roles() -> None:
+    invitation_rules.check_reuse(record(USER), replace(INVITATION, uses_max=2), USER)
+    with pytest.raises(EnrolmentRefusedError, match="used up"):
+        invitation_rules.check_reuse(record(USER), INVITATION, USER)
+
+
+def test_each_role_must_be_permitted_or_held() -> None:
+    invitation_rules.check_roles(INVITATION, ["client", "gateway"], held=["gateway"])
+    with pytest.raises(EnrolmentRefusedError, match="not for a server"):
+        invitation_rules.check_roles(INVITATION, ["gateway", "server"], held=["gateway"])

@@ -1,0 +1,223 @@
+"""Which keys, roles, service names and tokens a machine may have."""
+
+from __future__ import annotations
+
+from contextlib import nullcontext
+from typing import Any
+
+import pytest
+from msgspec.structs import replace
+
+from proconsul.domain.acl.types import ACLToken
+from proconsul.domain.enrolment.agent_ca import AgentName, AgentRecord, KnownSigner
+from proconsul.domain.enrolment.grants import SERVICES_MAX, Grant, GrantRequest, service_kind
+from proconsul.domain.enrolment.machines import AGENT, GATEWAY, REPLICATION
+from proconsul.domain.enrolment.token_claims import TOKENS_MAX, HeldToken
+from proconsul.domain.errors import DomainError, EnrolmentRefusedError, GrantRefusedError
+from proconsul.domain.federation.membership import (
+    UNLISTED_KEYS,
+    ListedMachine,
+    Membership,
+    Revocation,
+    Revoked,
+    Row,
+)
+from proconsul.domain.federation.token_ledger import TokenLedger, token_row
+from proconsul.enrolment import grants, provisioning, roles
+from proconsul.enrolment.agent_ca import listing, readmission, upgrade
+from proconsul.enrolment.token_recovery import claims
+from proconsul.pki.agent_proofs import AgentCertificate
+from tests.support.trust_values import (
+    POLICY,
+    PRIMARY_SIGNER,
+    READMITTED,
+    REMOVED,
+    SECONDARY_SIGNER,
+    TRUST,
+    machine,
+    record,
+    revocation,
+)
+
+SERVER = machine("s3")
+WEB = machine("web", role="client")
+EDGE = machine("edge", role="gateway")
+TOKEN = token_row(WEB, AGENT, "secret", "accessor")
+GRANT = Grant(WEB.enrolment_id, "api", 1)
+CERTIFICATE = AgentCertificate(
+    AgentName("dc3", "s3", True), SERVER.key_id, issued_s=100, ends_s=200
+)
+PRIMARY = PRIMARY_SIGNER.public("dc1")
+SECONDARY = SECONDARY_SIGNER.public("dc3")
+UPGRADED = replace(UNLISTED_KEYS, at_s=100)
+
+
+@pytest.mark.parametrize(
+    ("known", "is_revoked"),
+    [
+        ([], False),
+        ([WEB, SERVER, revocation(SERVER)], False),
+        ([Revocation(Revoked.KEY, WEB.key_id)], True),
+        ([WEB, revocation(WEB), machine("alias", key_id=WEB.key_id)], True),
+        ([WEB, READMITTED], True),
+    ],
+)
+def test_a_revoked_key_is_never_enrolled_again(known: list[Row], is_revoked: bool) -> None:
+    assert provisioning.is_key_revoked(record(*known), WEB.key_id) is is_revoked
+
+
+@pytest.mark.parametrize(
+    ("known", "is_readmitted"),
+    [
+        (record(SERVER), True),
+        (record(), False),
+        (record(replace(SERVER, roles=("client",))), False),
+        (record(SERVER, revocation(SERVER)), False),
+        (record(SERVER, REMOVED), False),
+        (record(SERVER, TRUST.revoking(frozenset({"dc3"}))), False),
+        (Membership.of(SERVER, TRUST), False),
+        (Membership.of(SERVER, UNLISTED_KEYS), False),
+    ],
+)
+def test_only_an_active_server_of_a_started_datacenter_is_readmitted(
+    known: Membership, is_readmitted: bool
+) -> None:
+    with nullcontext() if is_readmitted else pytest.raises(DomainError, match="no listed server"):
+        readmission.check_readmission(known, POLICY, readmission.listed_server(known, CERTIFICATE))
+    with pytest.raises(DomainError, match="no listed server"):
+        readmission.listed_server(known, replace(CERTIFICATE, name=AgentName("dc3", "s3", False)))
+
+
+@pytest.mark.parametrize(
+    ("known", "signer", "pinned_s", "is_proved"),
+    [
+        ([], PRIMARY, 0, True),
+        ([], SECONDARY, 99, True),
+        ([], SECONDARY, 100, False),
+        ([], None, 0, False),
+        ([Revocation(Revoked.SIGNER, PRIMARY.key_id)], PRIMARY, 0, False),
+        ([REMOVED], PRIMARY, 0, False),
+        ([SERVER, replace(revocation(SERVER), at_s=100)], PRIMARY, 0, False),
+        ([WEB, replace(revocation(WEB), at_s=100)], PRIMARY, 0, True),
+        ([UPGRADED], PRIMARY, 0, True),
+        ([UPGRADED], SECONDARY, 0, False),
+        ([UPGRADED, READMITTED], PRIMARY, 0, False),
+        ([replace(UPGRADED, at_s=99)], PRIMARY, 0, False),
+    ],
+)
+def test_an_unlisted_key_counts_only_with_a_certificate_from_before_the_upgrade(
+    known: list[Row], signer: KnownSigner | None, pinned_s: int, is_proved: bool
+) -> None:
+    pin = AgentRecord(CERTIFICATE.name, (), pinned_s) if pinned_s else None
+    copy = Membership.of(TRUST, *known)
+    assert upgrade.proves_earlier_enrolment(copy, POLICY, CERTIFICATE, signer, pin=pin) is is_proved
+
+
+@pytest.mark.parametrize(
+    ("leaving", "others", "is_allowed"),
+    [
+        (SERVER, [WEB], False),
+        (SERVER, [machine("s4")], True),
+        (SERVER, [machine("s4"), revocation(machine("s4"))], False),
+        (SERVER, [machine("s1", "dc1")], False),
+        (EDGE, [SERVER], True),
+        (EDGE, [SERVER, machine("s1", "dc1")], False),
+    ],
+)
+def test_the_last_server_or_needed_gateway_keeps_its_role(
+    leaving: ListedMachine, others: list[Row], is_allowed: bool
+) -> None:
+    known = record(leaving, *others)
+    roles.check_dropped_roles(known, leaving, leaving.roles)
+    with nullcontext() if is_allowed else pytest.raises(EnrolmentRefusedError, match="is the last"):
+        roles.check_dropped_roles(known, leaving, ("client",))
+
+
+def test_a_dropped_role_loses_only_its_own_token() -> None:
+    lost = token_row(SERVER, REPLICATION, "a", "")
+    kept = token_row(SERVER, AGENT, "b", ""), token_row(machine("s4"), REPLICATION, "c", "")
+    ledger = TokenLedger(record(lost, *kept))
+    revocations = listing.token_revocations(ledger, SERVER, replace(SERVER, roles=("client",)))
+    assert [revoked.id for revoked in revocations] == [f"token/{lost.id}"]
+
+
+@pytest.mark.parametrize(
+    "change", [{"target": ""}, {"node": ""}, {"target": "dc1"}, {"node": "s3"}, {"withdraw": True}]
+)
+def test_a_grant_names_exactly_one_active_machine(change: dict[str, Any]) -> None:
+    known = record(WEB, EDGE, SERVER, revocation(SERVER))
+    request = GrantRequest(target="dc3", node="web", services=("api",))
+    assert grants.select_machines(known, request) == [WEB]
+    with pytest.raises(GrantRefusedError):
+        grants.select_machines(known, replace(request, **change))
+
+
+def test_only_a_withdrawal_revokes_the_token_of_a_name() -> None:
+    token = token_row(WEB, service_kind("api"), "api", "")
+    ledger = TokenLedger(record(WEB, GRANT, TOKEN, token))
+    assert grants.grant_updates(ledger, WEB, ["api"], is_active=True, now_s=7) == [GRANT]
+    assert grants.grant_updates(ledger, WEB, ["api"], is_active=False, now_s=7) == [
+        replace(GRANT, changes=2),
+        Revocation(Revoked.TOKEN, token.id, 7, "withdrawn"),
+    ]
+
+
+def test_the_limit_of_names_includes_earlier_grants() -> None:
+    names = [f"s{number}" for number in range(SERVICES_MAX)]
+    assert grants.grant_updates(TokenLedger(record()), WEB, names, is_active=True, now_s=0)
+    with pytest.raises(GrantRefusedError):
+        grants.grant_updates(TokenLedger(record(GRANT)), WEB, names, is_active=True, now_s=0)
+
+
+@pytest.mark.parametrize(
+    ("kind", "entitled"),
+    [
+        (AGENT, [SERVER, WEB, EDGE]),
+        (REPLICATION, [SERVER]),
+        (GATEWAY, [EDGE]),
+        (service_kind("api"), [WEB]),
+        (service_kind("withdrawn"), []),
+        ("api", []),
+    ],
+)
+def test_tokens_follow_from_roles_and_grants(kind: str, entitled: list[ListedMachine]) -> None:
+    known = record(GRANT, Grant(WEB.enrolment_id, "withdrawn", 2))
+    for claimant in (SERVER, WEB, EDGE):
+        assert claims.is_entitled(known, claimant, kind) is (claimant in entitled)
+
+
+def claim(
+    *known: Row, stored: ACLToken | None = None, is_own: bool = True, is_usable: bool = True
+) -> bool:
+    held = HeldToken(AGENT, "secret", is_own)
+    ledger = TokenLedger(record(WEB, *known))
+    return claims.claimable_token(ledger, WEB, held, stored, is_usable=is_usable) is not None
+
+
+@pytest.mark.parametrize(
+    ("known", "facts", "is_granted"),
+    [
+        ([], {}, True),
+        ([], {"is_own": False}, False),
+        ([], {"is_usable": False}, False),
+        ([], {"stored": ACLToken(secret_id="secret")}, False),
+        ([TOKEN], {"is_own": False}, True),
+        ([TOKEN, Revocation(Revoked.TOKEN, TOKEN.id)], {}, False),
+        ([TOKEN, revocation(WEB)], {}, False),
+        ([replace(TOKEN, kind=REPLICATION)], {}, False),
+        ([replace(TOKEN, enrolment_id="predecessor")], {}, False),
+        ([replace(TOKEN, enrolment_id="")], {}, True),
+        ([replace(TOKEN, enrolment_id="", node="other")], {}, False),
+    ],
+)
+def test_a_machine_claims_only_its_own_valid_or_new_secrets(
+    known: list[Row], facts: dict[str, Any], is_granted: bool
+) -> None:
+    assert claim(*known, **facts) is is_granted
+
+
+def test_a_machine_cannot_fill_the_record_with_tokens() -> None:
+    tokens = [replace(TOKEN, id=str(number)) for number in range(TOKENS_MAX)]
+    assert claim(*tokens[1:])
+    with pytest.raises(DomainError, match="enrol it again"):
+        claim(*tokens)
