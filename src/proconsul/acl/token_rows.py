@@ -120,12 +120,16 @@ class TokenRows:
             return [] if embedded is None else [embedded]
         roles = await self.roles_of(token, until)
         ids = linked_policies(token, roles)
-        linked = await self._linked(self._source.policy, self._remote.policies, token, ids, until)
+        linked = await self._linked(
+            look=self._source.policy, cache=self._remote.policies, token=token, ids=ids, until=until
+        )
         return valid_policies(token, roles, linked, datacenter or self._env.datacenter)
 
     async def roles_of(self, token: ACLToken, until: Until) -> list[ACLRole]:
         ids = [link.id for link in token.roles or ()]
-        return await self._linked(self._source.role, self._remote.roles, token, ids, until)
+        return await self._linked(
+            look=self._source.role, cache=self._remote.roles, token=token, ids=ids, until=until
+        )
 
     async def _linked(
         self,

@@ -123,24 +123,24 @@ class Agent:
         )
         self.access = AgentAccess(node, core.acl, tokens, self.local)
         self.anti_entropy = AntiEntropy(
-            NodeIdentity.of(settings),
-            self.local,
-            core.call,
-            tokens,
-            self._rng,
-            settings.ae_interval_s,
-            core.lan.member_count,
+            node=NodeIdentity.of(settings),
+            state=self.local,
+            caller=core.call,
+            tokens=tokens,
+            rng=self._rng,
+            interval_s=settings.ae_interval_s,
+            cluster_size=core.lan.member_count,
         )
         self.registrations = Registrations(
-            settings,
-            self.local,
-            core.call,
-            tokens,
-            self.scope,
-            self._rng,
-            self._clock,
-            self.access.try_authorizer,
-            check_tls(settings, core.tls),
+            settings=settings,
+            state=self.local,
+            caller=core.call,
+            tokens=tokens,
+            scope=self.scope,
+            rng=self._rng,
+            clock=self._clock,
+            resolve=self.access.try_authorizer,
+            tls=check_tls(settings, core.tls),
         )
         self._resumption = Resumption(
             settings.data_path, self.local, self.registrations.exposed, self._clock
@@ -149,12 +149,12 @@ class Agent:
             self.registrations, self.local, lambda: self.tokens.registration
         )
         self.guarded = GuardedRegistrations(
-            settings.identity,
-            self.registrations,
-            self.local,
-            self.access,
-            self.anti_entropy.settled,
-            self.rpc,
+            identity=settings.identity,
+            registrations=self.registrations,
+            state=self.local,
+            access=self.access,
+            settled=self.anti_entropy.settled,
+            rpc=self.rpc,
             has_managed_ca=settings.agent_ca.enabled,
         )
 
@@ -163,32 +163,46 @@ class Agent:
         identity = self.settings.identity
         core = self.core
         self.cache = Cache(
-            core.rpc,
-            self.scope,
-            self._rng,
-            self.metrics,
-            self.settings.cache,
-            self.access.try_authorizer,
-            core.views,
+            rpc=core.rpc,
+            scope=self.scope,
+            rng=self._rng,
+            metrics=self.metrics,
+            options=self.settings.cache,
+            resolve=self.access.try_authorizer,
+            views=core.views,
         )
         leaves = LeafManager(
-            identity.datacenter, core.call, self.cache, self.scope, self._rng, self._clock.wall
+            datacenter=identity.datacenter,
+            caller=core.call,
+            cache=self.cache,
+            scope=self.scope,
+            rng=self._rng,
+            wall=self._clock.wall,
         )
         self.connect = AgentConnect(
-            identity,
-            self.cache,
-            leaves,
-            self.access.authorizer,
-            core.rpc,
-            core.acl.settings.default_intention_policy,
+            identity=identity,
+            cache=self.cache,
+            leaves=leaves,
+            authorizer=self.access.authorizer,
+            rpc=core.rpc,
+            default_intention_policy=core.acl.settings.default_intention_policy,
         )
         self.certificates = CertificateWatch(self.metrics)
         self.certificates.uses += core.certificates()
         self._self_checker = SelfChecker(
-            identity, core, self.tokens, self.local, leaves, self.scope
+            identity=identity,
+            core=core,
+            tokens=self.tokens,
+            local=self.local,
+            leaves=leaves,
+            scope=self.scope,
         )
         self._certificate_reporter = CertificateReporter(
-            identity.node_name, core, self.certificates.uses, leaves, self.scope
+            node=identity.node_name,
+            core=core,
+            uses=self.certificates.uses,
+            leaves=leaves,
+            scope=self.scope,
         )
 
     def reconfigure(self, config: AgentConfig) -> None:
@@ -224,7 +238,11 @@ class Agent:
         _ = supervise("certificates", self.certificates.run)
         if not self.settings.disable_coordinates:
             sender = CoordinateSender(
-                self.settings, self.core.lan, self.core.call, self._rng, self.tokens
+                settings=self.settings,
+                lan=self.core.lan,
+                caller=self.core.call,
+                rng=self._rng,
+                tokens=self.tokens,
             )
             _ = supervise("coordinates", sender.run)
 

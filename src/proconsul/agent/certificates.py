@@ -178,11 +178,11 @@ class CertificateWatch:
         now = _utc(self._clock())
         return tuple(
             CertificateRow(
-                use.name,
-                certificate.subject,
-                _text(certificate.not_after),
-                certificate.ends_soon(now),
-                _advice(use, certificate) if certificate.ends_soon(now) else "",
+                use=use.name,
+                subject=certificate.subject,
+                valid_until=_text(certificate.not_after),
+                ends_soon=certificate.ends_soon(now),
+                remedy=_advice(use, certificate) if certificate.ends_soon(now) else "",
             )
             for use in self.uses
             if (certificate := self._known.get(use.name)) is not None

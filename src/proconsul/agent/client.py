@@ -109,7 +109,13 @@ class ClientCore:
         self._scope = TaskScope("client")
         leader = LeaderRoute(identity.datacenter, self.router, self.pool, self.lan.member_count)
         self._calls = ServerCalls(
-            config, self.router, self.pool, metrics, limit, self._scope, leader
+            config=config,
+            router=self.router,
+            pool=self.pool,
+            metrics=metrics,
+            limit=limit,
+            scope=self._scope,
+            leader=leader,
         )
         self._call = self._calls.call
         self.reader: ConditionalReader = self._calls
@@ -122,7 +128,11 @@ class ClientCore:
 
             source = config.addresses.rpc_bind[0]
             self.server_keys = keys = ServerKeys(
-                identity, self.tls, self.pool, config.data_path, source
+                identity=identity,
+                tls=self.tls,
+                pool=self.pool,
+                data_dir=config.data_path,
+                source=source,
             )
             self._hints["server-keys"] = keys.hints
         self._promotion = Promotion()
@@ -133,17 +143,21 @@ class ClientCore:
             fetch = partial(self._ask_servers, methods.HEALTH_SERVICE_NODES)
             route = ViewRoute(identity.datacenter, self.router, self.pool, leader)
             self.views = HealthViews(
-                identity.datacenter, route.send, fetch, self._scope, config.blocking
+                datacenter=identity.datacenter,
+                send=route.send,
+                fetch=fetch,
+                scope=self._scope,
+                limits=config.blocking,
             )
 
     def _lan_pool(self, lan: GossipSettings) -> GossipPool:
         config = self.config
         return make_pool(
-            lan,
-            SocketTransport(*lan.bind),
-            client_tags(config.identity, config.advertise_reconnect_timeout_s),
-            lan_merge(config.identity),
-            self._event,
+            settings=lan,
+            transport=SocketTransport(*lan.bind),
+            tags=client_tags(config.identity, config.advertise_reconnect_timeout_s),
+            merge=lan_merge(config.identity),
+            on_event=self._event,
             log_name="serf.lan",
             snapshot=config.data_path / LAN_SNAPSHOT if config.data_path else None,
             rejoin_after_leave=config.rejoin_after_leave,
@@ -154,13 +168,13 @@ class ClientCore:
     def _token_resolver(self) -> TokenResolver:
         datacenter = self.config.identity.datacenter
         environment = Environment(
-            datacenter,
-            datacenter,  # its servers know the local tokens, too
-            self.call,
-            self._scope.spawn,
-            time.monotonic,
-            time.time_ns,
-            self.metrics,
+            datacenter=datacenter,
+            acl_datacenter=datacenter,  # its servers know the local tokens, too
+            call=self.call,
+            spawn=self._scope.spawn,
+            monotonic=time.monotonic,
+            unix_ns=time.time_ns,
+            metrics=self.metrics,
         )
         return TokenResolver(self.config.acl, NothingKnown(), environment, may_be_disabled=True)
 

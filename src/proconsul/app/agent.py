@@ -126,7 +126,13 @@ class _Process:
         self._tokens.load(build.agent_tokens(config), self._tokens.read())
         settings = build.runtime_config(config, self._tokens)
         core = self._core(settings)
-        agent = Agent(settings, self._metrics, core, self._tokens, self._reload)
+        agent = Agent(
+            settings=settings,
+            metrics=self._metrics,
+            core=core,
+            tokens=self._tokens,
+            reload=self._reload,
+        )
         self._agent = agent
         self._handle_signals()
         try:
@@ -179,7 +185,13 @@ class _Process:
         metrics = self._metrics
         limit = CallLimit(metrics, config.limits.rpc_rate, config.limits.rpc_max_burst)
         if not config.server:
-            return ClientCore(config, lan_settings(config), tls_config(config), metrics, limit)
+            return ClientCore(
+                config=config,
+                lan=lan_settings(config),
+                tls=tls_config(config),
+                metrics=metrics,
+                limit=limit,
+            )
         # Clients do not load this, since it is most of the program and there are many of them.
         from proconsul.app import last_seen
         from proconsul.app.server_core import ServerCore
@@ -282,7 +294,13 @@ class _Process:
             self._secure = SecurePorts(https, self._automatic, grpc)
             agent.certificates.uses.extend(self._secure.uses())
             _ = self._scope.spawn("certificates", agent.certificates.look())
-        self._http = HttpInterface(agent, agent.settings, self._secure, self._scope, self._audit)
+        self._http = HttpInterface(
+            agent=agent,
+            config=agent.settings,
+            secure=self._secure,
+            scope=self._scope,
+            audit=self._audit,
+        )
         ready = self._scope.spawn("readiness", self._join_until_ready(agent))
         await self._until_end(agent, ready)
         if self._ended.is_set():
@@ -290,7 +308,12 @@ class _Process:
         has_ports = config.addresses.grpc or config.addresses.grpc_tls or config.peering_port
         if has_ports or config.unix_sockets.directory:
             await GrpcInterface(
-                agent, config, self._secure, self._dns, self._audit, self._scope
+                agent=agent,
+                config=config,
+                secure=self._secure,
+                dns=self._dns,
+                audit=self._audit,
+                scope=self._scope,
             ).start()
         await self._http.start()
         self._http.watch(plans)

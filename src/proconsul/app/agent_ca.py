@@ -47,15 +47,15 @@ def create_renewer(
     identity = agent.settings.identity
     source = config.addresses.rpc_bind[0]
     return CertificateRenewer(
-        tls,
-        core.call,
-        core.router,
-        core.pool,
-        identity,
-        Path(config.data_dir),
-        source,
-        reload,
-        issue,
+        tls=tls,
+        call=core.call,
+        router=core.router,
+        pool=core.pool,
+        identity=identity,
+        data_dir=Path(config.data_dir),
+        source=source,
+        reload=reload,
+        issue=issue,
     )
 
 
@@ -82,7 +82,13 @@ def create_rejoiner(
 
     port = config.ports.server
     return GossipKeyFetcher(
-        config.datacenter, port, core.pool, core.lan, core.wan, keys_as_leader, introduce
+        datacenter=config.datacenter,
+        rpc_port=port,
+        connections=core.pool,
+        lan=core.lan,
+        wan=core.wan,
+        keys_as_leader=keys_as_leader,
+        introduce=introduce,
     )
 
 

@@ -39,4 +39,13 @@ def record_proxy(log: AuditLog, call: GrpcCall, denial: str) -> None:
     outcome = outcomes.of_message(denial, outcomes.DENIED) if denial else outcomes.SUCCESS
     principal = log.identify(call.token)
     proxy = {"proxy": call.subject}
-    log.record(AuditEvent("XDSEvent", time.time_ns(), request, principal, proxy, outcome))
+    log.record(
+        AuditEvent(
+            type="XDSEvent",
+            began_ns=time.time_ns(),
+            request=request,
+            principal=principal,
+            object=proxy,
+            outcome=outcome,
+        )
+    )

@@ -60,11 +60,11 @@ async def _request(config: AgentConfig, caller: InsecureCaller) -> ClientSetting
                 Path(auto.intro_token_file).read_text, "ascii"
             )
             request = AutoConfigRequest(
-                config.datacenter,
-                config.node_name,
-                config.node_id,
-                jwt,
-                received_token(config.data_dir),
+                datacenter=config.datacenter,
+                node=config.node_name,
+                node_id=config.node_id,
+                jwt=jwt,
+                earlier_token=received_token(config.data_dir),
             )
             server = Destination(config.datacenter, "", address)
             return await _call(caller, server, request, clock() + CALL_S)

@@ -57,7 +57,15 @@ async def start_dns(agent: Agent, config: AgentConfig, token: Callable[[], str])
     """Listen on all of `addresses.dns`. Raises `ConfigError`."""
     settings = await dns_settings(config)
     clock = asyncio.get_running_loop().time
-    server = DnsServer(agent, settings, exchange, token, random.Random(), clock, time.time)
+    server = DnsServer(
+        agent=agent,
+        settings=settings,
+        exchange=exchange,
+        token=token,
+        rng=random.Random(),
+        clock=clock,
+        unix_s=time.time,
+    )
     listener = DnsListener(server.handle)
     try:
         for address in config.addresses.dns:

@@ -69,7 +69,12 @@ def lan_settings(config: AgentConfig) -> GossipSettings:
     base = replace(base, log_name="memberlist.lan")
     keys = _keyring(config, keyring_file.LAN_FILE, "LAN")
     settings = _settings(
-        config, base, config.gossip_lan, config.join_lan, keys, addresses.serf_lan_bind
+        config=config,
+        base=base,
+        tuning=config.gossip_lan,
+        join=config.join_lan,
+        keys=keys,
+        bind=addresses.serf_lan_bind,
     )
     return replace(settings, separates_clusters=not config.agent_ca.enabled)
 
@@ -94,5 +99,10 @@ def wan_settings(config: AgentConfig) -> GossipSettings | None:
         )
     keys = _keyring(config, keyring_file.WAN_FILE, "WAN")
     return _settings(
-        config, base, config.gossip_wan, config.join_wan, keys, addresses.serf_wan_bind
+        config=config,
+        base=base,
+        tuning=config.gossip_wan,
+        join=config.join_wan,
+        keys=keys,
+        bind=addresses.serf_wan_bind,
     )

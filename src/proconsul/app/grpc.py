@@ -129,7 +129,13 @@ class GrpcInterface:
         from proconsul.app.xds import start_xds
 
         catalog = (self._server, self._balancer) if serves_dataplanes(self._config) else None
-        self._xds = start_xds(self._agent, self._config, self._audit, self._scope, catalog)
+        self._xds = start_xds(
+            agent=self._agent,
+            config=self._config,
+            audit=self._audit,
+            scope=self._scope,
+            catalog=catalog,
+        )
         self._xds_ready.set()
 
     @property
@@ -156,7 +162,11 @@ class GrpcInterface:
 
             server = self._server
             calls = PublicCalls(
-                server.context, server.routes, server.acl, self._agent.core.rpc, self._audit
+                server.context,
+                routes=server.routes,
+                tokens=server.acl,
+                rpc=self._agent.core.rpc,
+                audit=self._audit,
             )
             methods += PublicServices(calls, self._balancer, self._dns.resolve).methods()
         return PublicServer(methods, self._config.performance)

@@ -56,11 +56,11 @@ def enrol_once(config: AgentConfig) -> None:
         atomic_file.write(pending, agent_ca.new_key())
     key = pending.read_text(encoding="ascii")
     applicant = Applicant(
-        config.node_name,
-        (SERVER,),
-        config.addresses.serf_lan_advertise,
-        agent_ca.signing_request(key),
-        NEEDS_STATE,
+        node=config.node_name,
+        roles=(SERVER,),
+        address=config.addresses.serf_lan_advertise,
+        csr=agent_ca.signing_request(key),
+        start=NEEDS_STATE,
         cluster_token=config.acl.tokens.replication,
     )
     _save(data, key, _redeem(config, line, applicant))

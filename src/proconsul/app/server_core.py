@@ -130,11 +130,11 @@ class ServerCore:
         """Probes all datacenters for at most `STATUS_S`, and then fetches their reports on peerings."""
         report: FederationStatus
         report, peering = await gather_in_order(
-            self.server.status_reporter.report(token),
-            self.server.peering_reporter.report(token, authorizer),
+            self.server.federation_parts.status_reporter.report(token),
+            self.server.peering.reporter.report(token, authorizer),
         )
         others = [row.datacenter for row in report.datacenters if row.has_peers and not row.local]
-        fetch = self.server.peering_reporter.report_of
+        fetch = self.server.peering.reporter.report_of
         remote = await gather_in_order(*(fetch(name, token, authorizer) for name in others))
         namesakes = tuple(
             NamesakeRow(name, tuple(sorted(datacenters)), fails_over)

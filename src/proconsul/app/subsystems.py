@@ -62,7 +62,13 @@ def subsystems(
     locator = cluster.federation.locator if cluster.federation else None
     found = [
         access_control(context, cluster.acl),
-        operator(context, consensus.raft, cluster.views, network, cluster.standing),
+        operator(
+            context,
+            raft=consensus.raft,
+            views=cluster.views,
+            network=network,
+            standing=cluster.standing,
+        ),
         certificate_authority(context, consensus.tls),
         agent_ca(context, consensus.raft, network, consensus.tls),
         enrolment(context, network.gossip, network.router, consensus.tls),
@@ -88,7 +94,11 @@ def subsystems(
     relay = ReportRelay(context, network.router, cluster.routes)
     status = federation.status_reporter
     planner = Planner(
-        context, network.gossip, cluster.routes, federation.role_exchange, replicators
+        context,
+        gossip=network.gossip,
+        routes=cluster.routes,
+        exchange=federation.role_exchange,
+        replicators=replicators,
     )
     promotions = Promotions(
         context,
@@ -99,15 +109,32 @@ def subsystems(
     recorder = Recorder(context, network, cluster.routes)
     peer_recorder = PeerRecorder(context, cluster.routes, peers.reporter)
     names = ServiceNames(
-        context, network.router, cluster.routes, federation.role_exchange, recorder
+        context,
+        router=network.router,
+        routes=cluster.routes,
+        exchange=federation.role_exchange,
+        recorder=recorder,
     )
     return [
         promotion(context, promotions, planner, federation.role_exchange),
         *found,
         removal(context, network.gossip, federation.role_exchange),
         relays(context, network.gossip),
-        machines(context, consensus.raft, network, cluster.acl, federation.membership_exchange),
-        history(context, relay, cluster.acl, recorder, peer_recorder, names),
+        machines(
+            context,
+            raft=consensus.raft,
+            network=network,
+            resolver=cluster.acl,
+            exchange=federation.membership_exchange,
+        ),
+        history(
+            context,
+            relay=relay,
+            tokens=cluster.acl,
+            recorder=recorder,
+            peers=peer_recorder,
+            names=names,
+        ),
         peers.reporter.subsystem(),
         replication(context, replicators),
         gossip_keys(context, network.gossip.lan, cluster.routes),
@@ -117,11 +144,11 @@ def subsystems(
         state.comparison.subsystem(),
         reports(
             context,
-            relay,
-            status,
-            replicators,
-            consensus.raft,
-            cluster.views,
-            state.scheduled_snapshots,
+            relay=relay,
+            reporter=status,
+            replicators=replicators,
+            raft=consensus.raft,
+            views=cluster.views,
+            snapshots=state.scheduled_snapshots,
         ),
     ]

@@ -119,11 +119,11 @@ def _http_handler(config: Any) -> HttpHandler:
     if not isinstance(header, Mapping):
         raise WatchError(f"{problem}'header' is not a map")
     return HttpHandler(
-        str(config["path"]),
-        str(config.get("method") or "POST"),
-        timeout_s,
-        {k: [v] if isinstance(v, str) else list(map(str, v)) for k, v in header.items()},
-        bool(config.get("tls_skip_verify", False)),
+        path=str(config["path"]),
+        method=str(config.get("method") or "POST"),
+        timeout_s=timeout_s,
+        header={k: [v] if isinstance(v, str) else list(map(str, v)) for k, v in header.items()},
+        tls_skip_verify=bool(config.get("tls_skip_verify", False)),
     )
 
 

@@ -36,7 +36,11 @@ def start_xds(
     settings = XdsConfig(acls=config.acl.enabled)
     queries = ProxyQueries(environment.datacenter, agent.core.call, agent.connect.leaves, scope)
     local = ProxySource(
-        environment, queries, agent.local, lambda: agent.tokens.default, agent.access.authorizer
+        environment=environment,
+        queries=queries,
+        registry=agent.local,
+        default_token=lambda: agent.tokens.default,
+        authorizer=agent.access.authorizer,
     )
     remote = None
     if catalog is not None:
@@ -45,8 +49,20 @@ def start_xds(
 
         server, balancer = catalog
         common = common_reads(queries.datacenter, server.routes, server.forwarder)
-        shared = ProxyQueries(queries.datacenter, queries.caller, queries.leaves, scope, common)
-        remote = CatalogSource(environment, shared, server.store, server.acl, balancer)
+        shared = ProxyQueries(
+            datacenter=queries.datacenter,
+            caller=queries.caller,
+            leaves=queries.leaves,
+            scope=scope,
+            common=common,
+        )
+        remote = CatalogSource(
+            environment=environment,
+            queries=shared,
+            store=server.store,
+            tokens=server.acl,
+            balancer=balancer,
+        )
         settings = XdsConfig(acls=settings.acls, catalog_proxies=server.store.catalog.count_proxies)
 
     def watch(

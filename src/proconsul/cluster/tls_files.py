@@ -50,7 +50,9 @@ def create_first(
     root = agent_ca.create_root(1, datetime.now(UTC))
     record = Membership.of(Trust().with_root(name.datacenter, root), UNLISTED_KEYS)
     atomic_file.write(data_dir / FIRST_CA_FILE, msgspec.json.encode(root).decode())
-    enrol_offline(data_dir, name, roles, root, record, domain)
+    enrol_offline(
+        data_dir=data_dir, name=name, roles=roles, signer=root, record=record, domain=domain
+    )
     return root
 
 
@@ -66,14 +68,21 @@ def enrol_offline(
     now = datetime.now(UTC)
     key = agent_ca.new_key()
     request = agent_ca.signing_request(key)
-    chain = agent_ca.sign_agent(signer, name, domain, request, now, AgentCaSection().cert_ttl_s)
+    chain = agent_ca.sign_agent(
+        signer=signer,
+        name=name,
+        domain=domain,
+        request=request,
+        now=now,
+        ttl_s=AgentCaSection().cert_ttl_s,
+    )
     row = ListedMachine(
-        name.datacenter,
-        name.node.lower(),
-        agent_ca.key_id_of(load_certificate(chain)),
-        str(uuid.uuid4()),
-        tuple(sorted(roles)),
-        record.roles.incarnation(name.datacenter),
+        datacenter=name.datacenter,
+        node=name.node.lower(),
+        key_id=agent_ca.key_id_of(load_certificate(chain)),
+        enrolment_id=str(uuid.uuid4()),
+        roles=tuple(sorted(roles)),
+        incarnation=record.roles.incarnation(name.datacenter),
         enrolled_s=int(now.timestamp()),
     )
     row = sign_listing(signer, row)

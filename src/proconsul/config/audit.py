@@ -62,4 +62,11 @@ def _sink(merged: Merged, name: str, values: Mapping[str, Any]) -> AuditSink:
             raise error(key, f"must be at least {least}", "Correct or remove it")
     size = values.get("rotate_bytes", 0)
     age_s = values.get("rotate_duration") or (0.0 if size else FILE_AGE_S)
-    return AuditSink(name, path, int(mode, 8), size, age_s, values.get("rotate_max_files", 0))
+    return AuditSink(
+        name=name,
+        path=path,
+        mode=int(mode, 8),
+        rotate_bytes=size,
+        rotate_duration_s=age_s,
+        rotate_max_files=values.get("rotate_max_files", 0),
+    )

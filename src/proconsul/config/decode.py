@@ -22,7 +22,13 @@ def decode(raw: Mapping[str, Any], schema: Mapping[str, Spec], source: str) -> T
     found = list(_unknown_keys(raw, schema, ""))
     if found:
         (path, name, section), *others = found
-        raise _unknown(path, name, section, source, [path for path, _, _ in others])
+        raise _unknown(
+            path=path,
+            name=name,
+            schema=section,
+            source=source,
+            others=[path for path, _, _ in others],
+        )
     return _section(raw, schema, source, "")
 
 

@@ -83,14 +83,20 @@ class Merged:
             # A single definition is added to the list. Otherwise, a later one would replace an earlier one.
             if single in tree:
                 tree[plural] = [*tree.get(plural, ()), *tree.pop(single)]
-        self._merge(self._tree, tree, ROOT, source.name, "")
+        self._merge(into=self._tree, tree=tree, schema=ROOT, source=source.name, path="")
 
     def _merge(self, into: Tree, tree: Tree, schema: Any, source: str, path: str) -> None:
         for key, value in tree.items():
             spec = schema.get(key) if isinstance(schema, dict) else None
             old = into.get(key)
             if isinstance(spec, dict) and isinstance(value, dict):
-                self._merge(into.setdefault(key, {}), value, spec, source, f"{path}{key}.")
+                self._merge(
+                    into=into.setdefault(key, {}),
+                    tree=value,
+                    schema=spec,
+                    source=source,
+                    path=f"{path}{key}.",
+                )
                 continue
             if isinstance(value, list):
                 if value:

@@ -76,7 +76,13 @@ class _Endpoints:
             )
         datacenter = request.datacenter or self._context.datacenter
         signed = None
-        ours = AutoConfigRequest(datacenter, request.node, "", request.jwt, request.earlier_token)
+        ours = AutoConfigRequest(
+            datacenter=datacenter,
+            node=request.node,
+            node_id="",
+            jwt=request.jwt,
+            earlier_token=request.earlier_token,
+        )
         settings = await self.request_settings(ours, call)
         if request.csr:
             signing = CASignRequest(
@@ -173,7 +179,12 @@ class _Endpoints:
             await roles.release(context, listed, machine.roles)
         await invitations.count_use(context, request, machine)
         result = await provisioning.provision(
-            context, machine, site, roster, certificate, invitation.id
+            context,
+            machine=machine,
+            site=site,
+            roster=roster,
+            certificate=certificate,
+            invitation=invitation.id,
         )
         await grants.redeem(context, invitation, machine)
         if applicant.cluster_token:

@@ -59,11 +59,16 @@ async def _request_from(address: str, config: AgentConfig) -> InvitationLine:
     if not await call_json(f"{api}/status/leader", str, tls, server_name=name):
         raise NoLeaderError(f"{address} knows none")
     created = await call_json(
-        f"{api}/operator/federation/invitation",
-        prepared(CreatedInvitation),
-        tls,
-        {"X-Consul-Token": config.acl.tokens.replication},
-        {"Datacenter": config.datacenter, "Roles": [SERVER], "Uses": 1, "TTL": f"{LIFETIME_S}s"},
+        url=f"{api}/operator/federation/invitation",
+        result=prepared(CreatedInvitation),
+        tls=tls,
+        headers={"X-Consul-Token": config.acl.tokens.replication},
+        body={
+            "Datacenter": config.datacenter,
+            "Roles": [SERVER],
+            "Uses": 1,
+            "TTL": f"{LIFETIME_S}s",
+        },
         method="PUT",
         server_name=name,
     )

@@ -138,13 +138,13 @@ def plan(
         is_founder = True
         founders = 1
     return Machine(
-        node,
-        roles,
-        key_hash,
-        applicant.address,
-        own.enrolment_id if own else str(uuid.uuid4()),
-        founders if is_founder else 0,
-        tuple(row.node_id for row in site.holders),
+        node=node,
+        roles=roles,
+        key_hash=key_hash,
+        address=applicant.address,
+        accessor_id=own.enrolment_id if own else str(uuid.uuid4()),
+        bootstrap_expect=founders if is_founder else 0,
+        predecessors=tuple(row.node_id for row in site.holders),
     )
 
 
@@ -229,10 +229,10 @@ async def _add_to_record(
         (row for row in holders if row.key_id == machine.key_hash), None
     ) or listing.new_listing(
         context,
-        datacenter,
-        machine.node,
-        machine.key_hash,
-        machine.roles,
+        datacenter=datacenter,
+        node=machine.node,
+        key_id=machine.key_hash,
+        roles=machine.roles,
         enrolment_id=machine.accessor_id,
         invitation=invitation,
     )

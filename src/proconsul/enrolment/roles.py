@@ -86,9 +86,15 @@ async def commit(
         if old.enrolment_id != planned.accessor_id or old.roles == planned.roles:
             continue
         row = listing.new_listing(
-            context, datacenter, old.node, old.key_id, planned.roles,
-            enrolment_id=old.enrolment_id, invitation=old.invitation, earliest_s=old.enrolled_s + 1,
-        )  # fmt: skip
+            context,
+            datacenter=datacenter,
+            node=old.node,
+            key_id=old.key_id,
+            roles=planned.roles,
+            enrolment_id=old.enrolment_id,
+            invitation=old.invitation,
+            earliest_s=old.enrolled_s + 1,
+        )
         await membership.commit(row, *listing.token_revocations(membership.ledger, old, row))
         spent = f"{invitation}/{row.enrolment_id}"
         await membership.commit(

@@ -106,7 +106,9 @@ async def apply(
     own = MeshInstance(machine.datacenter, machine.node, settings.id)
     others = {f"{row.datacenter}/{row.node}" for row in tokens if not row.is_of(machine)}
     others |= {f"{row.datacenter}/{row.node}" for row in instances if row != own}
-    chosen = _failover_entry(context, settings, machine.datacenter, holders, by_hand)
+    chosen = _failover_entry(
+        context, settings=settings, here=machine.datacenter, holders=holders, by_hand=by_hand
+    )
     defaults = _defaults(context, settings, others, unread)
     entries: Iterable[kinds.ConfigEntry | None] = defaults, chosen
     requests = [failover.upsert(context, entry) for entry in entries if entry]
@@ -145,7 +147,14 @@ def _failover_entry(
         if not (settings.choice or holders):
             _refuse_namesake(name, here, holders, by_hand)
     if settings.choice:
-        choices = _choose(context, choices, settings.choice, here, holders, by_hand)
+        choices = _choose(
+            context,
+            choices=choices,
+            choice=settings.choice,
+            here=here,
+            holders=holders,
+            by_hand=by_hand,
+        )
     elif here not in choices.separate:
         # It may still be listed as shared because of a service that it has removed.
         _refuse_namesake(name, here, holders, by_hand)

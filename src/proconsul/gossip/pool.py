@@ -145,12 +145,12 @@ class GossipPool:
         )
         config = replace(self._config, memberlist=memberlist, snapshot=self._file is not None)
         self._pump = Pump(
-            Serf(config, self._rng, previous),
-            self._transport,
-            self._scope,
-            self._on_output,
-            self._metrics,
-            self._labels,
+            serf=Serf(config, self._rng, previous),
+            transport=self._transport,
+            scope=self._scope,
+            on_output=self._on_output,
+            metrics=self._metrics,
+            labels=self._labels,
         )
         self._pump.start()
 
@@ -333,7 +333,13 @@ class GossipPool:
 
         Raises `TimeoutError`, or a `ProconsulError` if there is no response.
         """
-        return await requests.request(self._config.memberlist, self._transport, to, data, deadline)
+        return await requests.request(
+            config=self._config.memberlist,
+            transport=self._transport,
+            to=to,
+            data=data,
+            deadline=deadline,
+        )
 
     async def force_leave(self, name: str, *, prune: bool = False) -> None:
         """Marks a failed member as left. `prune` also forgets it. Raises `SerfError`."""

@@ -54,7 +54,9 @@ class AdminPorts:
             (*others, host) if is_ip(host) or is_resolvable(host) else others
         ):
             try:
-                if found := await converse(each, port, None, "", _lists_admin_commands):
+                if found := await converse(
+                    host=each, port=port, tls=None, server_name="", exchange=_lists_admin_commands
+                ):
                     break
             except (OSError, ValueError):
                 continue

@@ -138,7 +138,8 @@ class Acceptor:
             raise GrpcError(Status.UNAVAILABLE, "too many streams were opened, try again later")
         record = self._streams.tracker.record(peering.id)
         await self._streams.serve(
-            peering, PeeringSession(self._context, peering, secret, call, record)
+            peering,
+            PeeringSession(self._context, peering=peering, secret=secret, link=call, record=record),
         )
 
     def _peering(self, peering_id: str) -> p.Peering | None:

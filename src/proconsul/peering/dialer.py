@@ -130,7 +130,14 @@ async def _stream(
         if first is None:
             raise StreamError("the peer has closed the stream")
         record = streams.tracker.record(peering.id)
-        session = PeeringSession(context, peering, secret, call, record, call.end_requests)
+        session = PeeringSession(
+            context,
+            peering=peering,
+            secret=secret,
+            link=call,
+            record=record,
+            half_close=call.end_requests,
+        )
         with suppress(ProconsulError, TimeoutError):  # `serve` has recorded it
             await streams.serve(peering, session, first)
 

@@ -207,7 +207,13 @@ def read_bundle(payload: bytes, peer: str) -> TrustBundle:
     sent = decode(peering_pb2.TrustBundle, payload, r.BUNDLE_BYTES_MAX)
     require(len(sent.root_pems) <= r.ROOTS_MAX, f"it has more than {r.ROOTS_MAX} roots")
     roots = list(dict.fromkeys(map(_canonical_root, sent.root_pems)))
-    return TrustBundle(sent.trust_domain, peer, "", roots, sent.exported_partition)
+    return TrustBundle(
+        trust_domain=sent.trust_domain,
+        peer_name=peer,
+        partition="",
+        root_pems=roots,
+        exported_partition=sent.exported_partition,
+    )
 
 
 def _canonical_root(pem: str) -> str:

@@ -151,7 +151,13 @@ class Importer:
             self._usage = measured
         usage, self._usage = self._usage, None
         async with _throttled():
-            plan = ImportPlan(self._log.catalog, self._name, name, usage, self._bytes_max)
+            plan = ImportPlan(
+                catalog=self._log.catalog,
+                peer=self._name,
+                name=name,
+                usage=usage,
+                bytes_max=self._bytes_max,
+            )
             await run_steps(plan.replace_instances(rows), internal=True)
         await self._log.commit(plan.changes)
         changed = map(go_lower, {name, *plan.displaced})

@@ -72,9 +72,17 @@ def create_root(generation: int, now: datetime, previous: Signer | None = None) 
     own_id = key_id(public).hex()
     number = x509.NameAttribute(NameOID.GENERATION_QUALIFIER, str(generation))
     subject = x509.Name([*common_name(f"{MANAGED_CA_NAME} {own_id[:16]}"), number])
-    builder = _builder(subject, subject, public, now, _end(now, previous), is_ca=True)
+    builder = _builder(
+        subject=subject, issuer=subject, public=public, now=now, end=_end(now, previous), is_ca=True
+    )
     certificate = _sign(builder, key)
-    signer = Signer(Root(own_id, generation, certificate), own_id, certificate, "", key)
+    signer = Signer(
+        root=Root(own_id, generation, certificate),
+        key_id=own_id,
+        certificate=certificate,
+        chain="",
+        key=key,
+    )
     if previous is None:
         return signer
     chain = x509.load_pem_x509_certificates(_sign_ca(previous, subject, public, now).encode())
@@ -104,7 +112,14 @@ def sign_agent(
     end = now + timedelta(seconds=ttl_s)
     usages = [ExtendedKeyUsageOID.SERVER_AUTH, ExtendedKeyUsageOID.CLIENT_AUTH]
     builder = (
-        _builder(subject, issuer, _requested_key(request), now, end, is_ca=False)
+        _builder(
+            subject=subject,
+            issuer=issuer,
+            public=_requested_key(request),
+            now=now,
+            end=end,
+            is_ca=False,
+        )
         .add_extension(x509.SubjectAlternativeName(names), critical=False)
         .add_extension(x509.ExtendedKeyUsage(usages), critical=False)
     )
@@ -146,7 +161,9 @@ def _requested_key(request: str) -> PublicKey:
 def _sign_ca(signer: Signer, subject: x509.Name, public: PublicKey, now: datetime) -> str:
     # There are no name constraints and no path length: any datacenter may become the primary.
     issuer = load_certificate(signer.certificate).subject
-    builder = _builder(subject, issuer, public, now, _end(now, signer), is_ca=True)
+    builder = _builder(
+        subject=subject, issuer=issuer, public=public, now=now, end=_end(now, signer), is_ca=True
+    )
     return _sign(builder, signer.key) + signer.chain
 
 
@@ -166,7 +183,14 @@ def _builder(
 ) -> x509.CertificateBuilder:
     begin = AUTHORITY_BEGINS if is_ca else now - BACKDATE
     return (
-        new_builder(subject, issuer, public, x509.random_serial_number(), begin, end)
+        new_builder(
+            subject=subject,
+            issuer=issuer,
+            public=public,
+            serial=x509.random_serial_number(),
+            not_before=begin,
+            not_after=end,
+        )
         .add_extension(key_usage(is_ca=is_ca), critical=True)
         .add_extension(x509.BasicConstraints(ca=is_ca, path_length=None), critical=True)
         .add_extension(x509.SubjectKeyIdentifier(key_id(public)), critical=False)

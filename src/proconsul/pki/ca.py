@@ -79,7 +79,14 @@ def create_root(
     own_id = key_id(public)
     subject = common_name(name)
     builder = (
-        new_builder(subject, subject, public, serial, now - BACKDATE, now + lifetime)
+        new_builder(
+            subject=subject,
+            issuer=subject,
+            public=public,
+            serial=serial,
+            not_before=now - BACKDATE,
+            not_after=now + lifetime,
+        )
         .add_extension(_uri_names([trust.uri]), critical=False)
         .add_extension(x509.BasicConstraints(ca=True, path_length=None), critical=True)
         .add_extension(key_usage(is_ca=True), critical=True)
@@ -105,7 +112,14 @@ def sign_intermediate(
     request, public = load_authority_request(request_pem, trust)
     issuer = load_certificate(authority.certificate_pem)
     builder = (
-        _builder_for_issuer(request.subject, public, issuer, serial, now, valid)
+        _builder_for_issuer(
+            subject=request.subject,
+            public=public,
+            issuer=issuer,
+            serial=serial,
+            now=now,
+            valid=valid,
+        )
         .add_extension(x509.BasicConstraints(ca=True, path_length=0), critical=True)
         .add_extension(key_usage(is_ca=True), critical=True)
     )
@@ -156,7 +170,9 @@ def sign_leaf(
     _, public = load_request(request_pem)
     issuer = load_certificate(authority.certificate_pem)
     builder = (
-        _builder_for_issuer(x509.Name([]), public, issuer, serial, now, valid)
+        _builder_for_issuer(
+            subject=x509.Name([]), public=public, issuer=issuer, serial=serial, now=now, valid=valid
+        )
         .add_extension(key_usage(is_ca=False, is_mesh_leaf=True), critical=True)
         .add_extension(
             x509.ExtendedKeyUsage(
@@ -181,7 +197,14 @@ def cross_sign(
     issuer = load_certificate(authority.certificate_pem)
     public = public_key_of(root)
     not_after = min(now + max(CROSS_SIGNED, valid), issuer.not_valid_after_utc)
-    builder = new_builder(root.subject, issuer.subject, public, serial, now - BACKDATE, not_after)
+    builder = new_builder(
+        subject=root.subject,
+        issuer=issuer.subject,
+        public=public,
+        serial=serial,
+        not_before=now - BACKDATE,
+        not_after=not_after,
+    )
     builder = builder.add_extension(authority_of(issuer), critical=False)
     for extension in root.extensions:
         if not isinstance(extension.value, x509.AuthorityKeyIdentifier):
@@ -260,7 +283,14 @@ def _builder_for_issuer(
     not_before = now - BACKDATE
     not_after = min(not_before + valid, issuer.not_valid_after_utc)
     return (
-        new_builder(subject, issuer.subject, public, serial, not_before, not_after)
+        new_builder(
+            subject=subject,
+            issuer=issuer.subject,
+            public=public,
+            serial=serial,
+            not_before=not_before,
+            not_after=not_after,
+        )
         .add_extension(x509.SubjectKeyIdentifier(key_id(public)), critical=False)
         .add_extension(authority_of(issuer), critical=False)
     )

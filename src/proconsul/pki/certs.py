@@ -100,7 +100,9 @@ def create_certificate(
     issuer, issuer_key = load_ca(ca)
     key = ec.generate_private_key(ec.SECP256R1())
     name = f"{role.value}.{datacenter}.{domain}"
-    sans = _alternative_names(role, name, node, dns_names, ip_addresses)
+    sans = _alternative_names(
+        role=role, name=name, node=node, dns_names=dns_names, ip_addresses=ip_addresses
+    )
     subject = common_name(name)
     builder = (
         new_builder(subject, issuer.subject, key.public_key(), _serial(), *_validity(days, now))

@@ -31,7 +31,13 @@ class ReplicaFreshness(NamedTuple):
         """Notes the leader's commit index, whether or not its entries could be stored."""
         if applied < self.awaited <= commit:
             return self._replace(heard_at=now)
-        return ReplicaFreshness(self.as_of(applied), commit, now, inf, now)
+        return ReplicaFreshness(
+            current_at=self.as_of(applied),
+            awaited=commit,
+            awaited_at=now,
+            doubted_at=inf,
+            heard_at=now,
+        )
 
     def as_of(self, applied: int) -> float:
         """Returns the last time at which the leader had committed nothing that the state lacks."""

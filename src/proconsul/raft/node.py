@@ -129,7 +129,13 @@ class RaftNode:
             config.server_id.encode(), config.address.encode(), lambda: self.configuration()[0]
         )
         self._engine = Engine(
-            TaskScope("raft"), transport, store, self._applier, hooks, self._metrics, main_loop
+            scope=TaskScope("raft"),
+            transport=transport,
+            store=store,
+            applier=self._applier,
+            hooks=hooks,
+            metrics=self._metrics,
+            main_loop=main_loop,
         )
         self._requests = Requests(self._engine, self._metrics)
         self._snapshotter = Snapshotter(self._engine, snapshots, self._rng)
@@ -160,7 +166,15 @@ class RaftNode:
         """The part of `start` that runs on Raft's loop."""
         self._applier.start(raft_log)
         me = self._config
-        core = Raft(me.raft, me.server_id, me.address, raft_log, hard, meta, self._rng)
+        core = Raft(
+            config=me.raft,
+            local_id=me.server_id,
+            local_address=me.address,
+            log=raft_log,
+            hard=hard,
+            snapshot=meta,
+            rng=self._rng,
+        )
         core.abstains = lambda: self.abstains or self.is_quarantined
         core.state.vote_floor = self._vote_floor
         if raft_log.contains(*(committed := self._store.committed())):

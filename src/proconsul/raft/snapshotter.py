@@ -196,14 +196,14 @@ class Snapshotter:
                 raise LeadershipLost  # a snapshot with a later term would belong to another leader
             meta = snapshot.meta
             request = InstallSnapshotRequest(
-                state.term,
-                state.candidate_name,
-                meta.index,
-                meta.term,
-                encode_configuration(meta.configuration),
-                meta.configuration_index,
-                snapshot.size,
-                encode_peers(meta.configuration),
+                term=state.term,
+                leader=state.candidate_name,
+                last_log_index=meta.index,
+                last_log_term=meta.term,
+                configuration=encode_configuration(meta.configuration),
+                configuration_index=meta.configuration_index,
+                size=snapshot.size,
+                peers=encode_peers(meta.configuration),
             )
             log.info("sending snapshot up to index %d to %s", meta.index, send.server_id)
             response = await engine.transport.send_snapshot(

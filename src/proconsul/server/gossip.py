@@ -75,11 +75,11 @@ class ServerGossip:
         self._lan_index = ServerIndex()
         self.wan_index = ServerIndex()
         self.lan = make_pool(
-            config.lan,
-            SocketTransport(*config.lan.bind),
-            server_tags(config, wan=False),
-            lan_merge(config.identity),
-            self._lan_event,
+            settings=config.lan,
+            transport=SocketTransport(*config.lan.bind),
+            tags=server_tags(config, wan=False),
+            merge=lan_merge(config.identity),
+            on_event=self._lan_event,
             log_name="serf.lan",
             snapshot=config.state_dir / LAN_SNAPSHOT if config.state_dir else None,
             rejoin_after_leave=config.rejoin_after_leave,
@@ -94,11 +94,11 @@ class ServerGossip:
         """None if this datacenter is the only one."""
         if config.wan is not None:
             self.wan = make_pool(
-                config.wan,
-                wan_transport(SocketTransport(*config.wan.bind)),
-                server_tags(config, wan=True),
-                wan_merge,
-                self._wan_event,
+                settings=config.wan,
+                transport=wan_transport(SocketTransport(*config.wan.bind)),
+                tags=server_tags(config, wan=True),
+                merge=wan_merge,
+                on_event=self._wan_event,
                 log_name="serf.wan",
                 snapshot=config.state_dir / WAN_SNAPSHOT if config.state_dir else None,
                 rejoin_after_leave=config.rejoin_after_leave,

@@ -57,7 +57,12 @@ async def begin_alone(
         marker = config.state_dir / BOOTSTRAP_ONCE_FILE
         content = (await asyncio.to_thread(marker.read_bytes)).strip()
         planned = int(content) if content.isdigit() else 0
-        _ = scope.spawn("begin-again", _begin_again(context, standing, servers, marker, planned))
+        _ = scope.spawn(
+            "begin-again",
+            _begin_again(
+                context, standing=standing, servers=servers, marker=marker, planned=planned
+            ),
+        )
 
 
 async def _begin_again(

@@ -192,7 +192,13 @@ class MemberReconciler:
         context = self._context
         meta = server_of(member)
         if meta is not None:
-            await admit(context, self._raft, self._subsystems, meta, self._raft_members.joined)
+            await admit(
+                context,
+                raft=self._raft,
+                subsystems=self._subsystems,
+                server=meta,
+                add=self._raft_members.joined,
+            )
             self._replacements.note(meta)
             if context.store.metadata.get(k8s.DEPARTED_PODS, member.name).value:
                 await context.put_record(k8s.DEPARTED_PODS, None, member.name)

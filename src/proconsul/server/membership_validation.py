@@ -91,16 +91,20 @@ class _Validator:
         roles = rows.roles if self._are_valid_roles(rows.roles) else Roles()
         merged = self.record.roles.merged(roles)
         return Membership(
-            roles,
-            rows.trust if self._is_valid_trust(rows.trust) else Trust(),
-            _where(rows.datacenters, lambda row: _has_existed(row.name, row.incarnation, merged)),
-            _where(rows.machines, lambda row: _is_valid_machine(row, merged)),
-            _where(rows.revocations, lambda row: _is_storable(row) and 0 <= row.at_s <= UNIX_S_MAX),
-            _where(rows.endorsements, self._is_valid_endorsement),
-            _where(rows.tokens, _is_storable),
-            _where(rows.grants, self._is_valid_grant),
-            rows.mesh if self._is_valid_mesh(rows.mesh) else MeshTrust(),
-            valid_generations(self.record, rows, self.now_ns),
+            roles=roles,
+            trust=rows.trust if self._is_valid_trust(rows.trust) else Trust(),
+            datacenters=_where(
+                rows.datacenters, lambda row: _has_existed(row.name, row.incarnation, merged)
+            ),
+            machines=_where(rows.machines, lambda row: _is_valid_machine(row, merged)),
+            revocations=_where(
+                rows.revocations, lambda row: _is_storable(row) and 0 <= row.at_s <= UNIX_S_MAX
+            ),
+            endorsements=_where(rows.endorsements, self._is_valid_endorsement),
+            tokens=_where(rows.tokens, _is_storable),
+            grants=_where(rows.grants, self._is_valid_grant),
+            mesh=rows.mesh if self._is_valid_mesh(rows.mesh) else MeshTrust(),
+            generations=valid_generations(self.record, rows, self.now_ns),
         )
 
     def _is_count(self, number: int) -> bool:

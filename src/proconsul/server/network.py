@@ -76,13 +76,13 @@ class ServerNetwork:
         )
         self.gossip = ServerGossip(
             context,
-            own,
-            router,
-            self.connections,
-            tunnel.wan_transport if tunnel else lambda plain: plain,
-            Verifier(context.config, tunnel.probe_dialer() if tunnel else direct),
-            on_member_event,
-            on_verified,
+            own=own,
+            router=router,
+            connections=self.connections,
+            wan_transport=tunnel.wan_transport if tunnel else lambda plain: plain,
+            verifier=Verifier(context.config, tunnel.probe_dialer() if tunnel else direct),
+            on_event=on_member_event,
+            on_verified=on_verified,
         )
         exchange = ClaimExchange(context.datacenter, direct, self.gossip.lan)
         self.witness = Witness(context, self.gossip.lan, self.gossip.verified_lan, exchange)

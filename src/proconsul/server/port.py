@@ -91,7 +91,13 @@ class ServerPort:
             if config.agent_ca.enabled
             else None,
         )
-        self._listener = RpcListener(listener_config, handlers, context.metrics, tls, EventLoop())
+        self._listener = RpcListener(
+            config=listener_config,
+            handlers=handlers,
+            metrics=context.metrics,
+            tls=tls,
+            home=EventLoop(),
+        )
         self._batches = BatchStreams(
             reads.dispatch, reads.confirm, context.metrics, self._listener.shared
         )
@@ -150,7 +156,11 @@ class ServerPort:
     async def _serve_insecure_rpc(self, stream: PushStream) -> None:
         dispatch = insecure.only_insecure(self._forwarder.dispatch)
         await RpcServerSession(
-            stream, dispatch, self._metrics, insecure.REQUEST_BYTES_MAX, self._listener.shared
+            stream=stream,
+            dispatch=dispatch,
+            metrics=self._metrics,
+            request_bytes_max=insecure.REQUEST_BYTES_MAX,
+            shared=self._listener.shared,
         ).serve()
 
 

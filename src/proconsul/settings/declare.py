@@ -124,13 +124,15 @@ def _declaration(group: type[SettingGroup], name: str, hint: Any) -> Declaration
     stem = name.removesuffix("_s")
     key = (block.key if options.key is None else options.key).format(stem)
     return Declaration(
-        group,
-        name,
-        options.written_as or type_,
-        tuple(filter(None, (key, options.alias, options.deprecated))),
-        (block.debug if options.debug is None else options.debug).format(go_name(stem)),
-        block.reloadable if options.reloadable is None else options.reloadable,
-        replace(options, rule=options.rule or block.rule, secret=options.secret or block.secret),
+        group=group,
+        name=name,
+        type=options.written_as or type_,
+        keys=tuple(filter(None, (key, options.alias, options.deprecated))),
+        debug=(block.debug if options.debug is None else options.debug).format(go_name(stem)),
+        reloadable=block.reloadable if options.reloadable is None else options.reloadable,
+        options=replace(
+            options, rule=options.rule or block.rule, secret=options.secret or block.secret
+        ),
     )
 
 

@@ -65,7 +65,13 @@ class ChunkAssembler:
                     op: [
                         None
                         if data is None
-                        else _Chunk(op, sequence, len(chunks), self._term, raw_bytes(data))
+                        else _Chunk(
+                            op_num=op,
+                            sequence_num=sequence,
+                            num_chunks=len(chunks),
+                            term=self._term,
+                            raw_data=raw_bytes(data),
+                        )
                         for sequence, data in enumerate(chunks)
                     ]
                     for op, chunks in self._ops.items()

@@ -87,7 +87,13 @@ class DerivedRows:
                 stale.setdefault((check.service_name, id(check.service_tags)), []).append(key)
         for keys in sorted(map(sorted, stale.values())):
             first = checks[keys[0]]
-            group = _StaleChecks(peer, node, keys, first.service_name, first.service_tags)
+            group = _StaleChecks(
+                peer=peer,
+                node=node,
+                check_ids=keys,
+                service_name=first.service_name,
+                service_tags=first.service_tags,
+            )
             self._found.append(_Derived(stale_checks=group))
 
     def records(self) -> Iterator[tuple[MessageType, bytes]]:

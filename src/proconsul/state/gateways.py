@@ -273,7 +273,13 @@ def _destination(entry: ConfigEntry | None) -> DestinationConfig | None:
 def _destination_written(tx: Transaction, name: str, index: int) -> None:
     if tx.t.rules.links_gateways_by_kind:
         kind = _service_kind(tx.t, name) or _DESTINATION
-        _link_wildcards(tx, name, kind, index, TERMINATING_GATEWAY if kind == _DESTINATION else "")
+        _link_wildcards(
+            tx,
+            name=name,
+            kind=kind,
+            index=index,
+            also=TERMINATING_GATEWAY if kind == _DESTINATION else "",
+        )
         _set_service_kind(tx, name, kind, index)
         return
     for gateway, _, port in sorted(tx.t.gateway_names.get(WILDCARD, ())):

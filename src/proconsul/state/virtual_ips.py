@@ -34,7 +34,13 @@ def allocate(tx: Transaction, service: str, peer: str = "") -> str:
     name = v.AddressOwner(ServiceName(service), peer)
     if (row := tx.t.virtual_ips.get(_key(name))) is None:
         require_key(service, "service virtual IP entry")
-        row = v.ServiceVirtualIP(name, _take_free(tx).raw_ip, None, tx.index, tx.index)
+        row = v.ServiceVirtualIP(
+            service=name,
+            raw_ip=_take_free(tx).raw_ip,
+            manual_ips=None,
+            create_index=tx.index,
+            modify_index=tx.index,
+        )
         _put(tx, row)
     return row.address
 

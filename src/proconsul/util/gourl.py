@@ -59,7 +59,14 @@ def parse_url(text: str) -> Url:
         path += f"?{quote(parts.query, safe=punctuation)}"
     credentials = unquote_to_bytes(userinfo if ":" in userinfo else f"{userinfo}:")
     basic = f"Basic {base64.b64encode(credentials).decode()}" if has_user else ""
-    return Url(parts.scheme, host, parts.port or _PORTS[parts.scheme], authority, path, basic)
+    return Url(
+        scheme=parts.scheme,
+        host=host,
+        port=parts.port or _PORTS[parts.scheme],
+        authority=authority,
+        target=path,
+        authorization=basic,
+    )
 
 
 def is_downgrade(source: Url, target: Url) -> bool:

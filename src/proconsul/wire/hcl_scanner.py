@@ -81,7 +81,7 @@ class HclScanner:
         self._counted = 0
         self._ends_read = 0
         """Go counts another column each time that it reads the end, for example after a word or a comment."""
-        self.token = Token(TokenKind.EOF, "", "", 0, "1:1")
+        self.token = Token(kind=TokenKind.EOF, text="", value="", start=0, at="1:1")
         self._again = False
 
     def unscan(self) -> None:

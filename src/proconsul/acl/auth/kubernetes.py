@@ -153,4 +153,6 @@ class KubernetesValidator:
         return _Account(namespace, name, status.user.uid)
 
     async def _call(self, path: str, result: type[T], body: object = None) -> T:
-        return await call_json(self._url + path, result, self._tls, self._headers, body)
+        return await call_json(
+            url=self._url + path, result=result, tls=self._tls, headers=self._headers, body=body
+        )

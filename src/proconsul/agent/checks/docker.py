@@ -64,7 +64,9 @@ async def run_in_container(
     path = f"/containers/{quote(container, safe='')}/exec"
     unknown = f"for unknown container {container}"
     created = await call("create", path, request, {404: unknown, 409: stopped})
-    exec_id = quote(_field(created, "Id", "", "create", container), safe="")
+    exec_id = quote(
+        _field(body=created, name="Id", default="", action="create", container=container), safe=""
+    )
     path = f"/exec/{exec_id}"
     unknown = f"for container {container}: invalid exec id {exec_id}"
     output = await call(
@@ -72,7 +74,8 @@ async def run_in_container(
     )
     state = await call("inspect", f"{path}/json", None, {404: unknown})
     return ScriptResult(
-        _field(state, "ExitCode", 0, "inspect", container), captured(output, output_max)
+        _field(body=state, name="ExitCode", default=0, action="inspect", container=container),
+        captured(output, output_max),
     )
 
 

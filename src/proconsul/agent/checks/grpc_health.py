@@ -45,7 +45,9 @@ async def probe(
     call = partial(_call, headers, request.SerializeToString())
     try:
         async with asyncio.timeout(timeout_s):
-            response = await converse(host, port, tls, server_name, call)
+            response = await converse(
+                host=host, port=port, tls=tls, server_name=server_name, exchange=call
+            )
         status = parse(health_pb2.CheckResponse, response).status
     except WireError as error:
         raise _error("Internal", str(error)) from error

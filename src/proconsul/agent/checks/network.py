@@ -51,7 +51,13 @@ async def tcp_probe(
     target = host_port((host, port))
     try:
         async with asyncio.timeout(timeout_s):
-            await converse(host, port, context, server_name, lambda *_: asyncio.sleep(0))
+            await converse(
+                host=host,
+                port=port,
+                tls=context,
+                server_name=server_name,
+                exchange=lambda *_: asyncio.sleep(0),
+            )
     except TimeoutError:
         raise ProbeError(f"dial tcp {target}: i/o timeout") from None
     except OSError as error:
@@ -78,7 +84,7 @@ async def proxy_probe(host: str, port: int, timeout_s: float) -> None:
 
     try:
         async with limit:
-            await converse(host, port, None, "", await_close)
+            await converse(host=host, port=port, tls=None, server_name="", exchange=await_close)
     except TimeoutError:
         raise ProbeError(problem) from None
     except OSError as error:
@@ -206,7 +212,7 @@ async def http2_ping(
     """
     try:
         async with asyncio.timeout(timeout_s):
-            await converse(host, port, tls, server_name, _ping)
+            await converse(host=host, port=port, tls=tls, server_name=server_name, exchange=_ping)
     except TimeoutError:
         raise ProbeError("HTTP2 ping failed: no response in time") from None
     except asyncio.IncompleteReadError:

@@ -164,4 +164,11 @@ def check_spec(
     deregister_after_s = how.deregister_critical_service_after_ns / _SECOND_NS
     if deregister_after_s:
         deregister_after_s = max(deregister_after_s, settings.checks.deregister_interval_min_s)
-    return CheckSpec(check_id, how, token, output_max, deregister_after_s, local)
+    return CheckSpec(
+        check_id=check_id,
+        how=how,
+        token=token,
+        output_max=output_max,
+        deregister_after_s=deregister_after_s,
+        is_configured=local,
+    )

@@ -89,21 +89,34 @@ class Registrations:
         is_protected = settings.acl.enabled and not settings.acl.allows_by_default
         self.admin_ports = AdminPorts(settings.addresses.advertise) if is_protected else None
         self._probes = Probes(
-            tls,
-            self.exposed.routed,
-            self.admin_ports,
-            self.exposed.is_switching,
-            partial(checks_proxy_port, state),
+            tls=tls,
+            routed=self.exposed.routed,
+            admin_ports=self.admin_ports,
+            is_switching=self.exposed.is_switching,
+            is_of_proxy=partial(checks_proxy_port, state),
         )
         datacenter = settings.identity.datacenter
-        aliases = AliasChecks(datacenter, state, caller, tokens, self._result, resolve)
-        self.runner = CheckRunner(self._result, scope, rng, self._probes, aliases.follow)
+        aliases = AliasChecks(
+            datacenter=datacenter,
+            state=state,
+            caller=caller,
+            tokens=tokens,
+            update=self._result,
+            authorizer_for=resolve,
+        )
+        self.runner = CheckRunner(
+            update=self._result,
+            scope=scope,
+            rng=rng,
+            probes=self._probes,
+            follow_alias=aliases.follow,
+        )
         self.central = CentralConfig(
-            datacenter,
-            caller,
-            scope,
-            tokens,
-            state.add_service,
+            datacenter=datacenter,
+            caller=caller,
+            scope=scope,
+            tokens=tokens,
+            changed=state.add_service,
             files=self._files,
             enabled=settings.enable_central_service_config,
         )

@@ -100,7 +100,13 @@ class Resumption:
         checks = self._state.checks().values()
         statuses = {row.check_id: row.status for row in checks if row.status != CRITICAL}
         self._has_file = bool(ports)
-        content = Resumed(self._boot_id, self._clock.wall(), statuses, ports, self._exposed.ports())
+        content = Resumed(
+            boot_id=self._boot_id,
+            written_s=self._clock.wall(),
+            statuses=statuses,
+            ports=ports,
+            exposed_ports=self._exposed.ports(),
+        )
         await asyncio.to_thread(_write, self._path, content)
 
 

@@ -76,7 +76,11 @@ def service_file(service: NodeService, token: str) -> Any:
     """The file of a service that was registered over HTTP."""
     return _to_json(
         StoredService(
-            service, token, REMOTE, service.locally_registered_as_sidecar, _guard(service)
+            service=service,
+            token=token,
+            source=REMOTE,
+            locally_registered_as_sidecar=service.locally_registered_as_sidecar,
+            guard=_guard(service),
         )
     )
 
@@ -84,7 +88,15 @@ def service_file(service: NodeService, token: str) -> Any:
 def check_file(check: HealthCheck, how: CheckType | None, token: str, source: str) -> Any:
     """The file of a check. `how` is None for maintenance, which nothing runs."""
     fields = {name: getattr(check, name) for name in StoredHealth.__struct_fields__}
-    return _to_json(StoredCheck(StoredHealth(**fields), how, token, source, _guard(how)))
+    return _to_json(
+        StoredCheck(
+            check=StoredHealth(**fields),
+            chk_type=how,
+            token=token,
+            source=source,
+            guard=_guard(how),
+        )
+    )
 
 
 def _guard(definition: object) -> tuple[str, ...] | msgspec.UnsetType:

@@ -57,13 +57,13 @@ class NodeIdentity(Struct, frozen=True):
         """The node of an agent with these settings."""
         identity = settings.identity
         return cls(
-            identity.datacenter,
-            identity.node_name,
-            identity.node_id,
-            settings.addresses.advertise,
-            dict(settings.addresses.tagged),
-            settings.catalog_meta,
-            Locality(**settings.locality) if any(settings.locality.values()) else None,
+            datacenter=identity.datacenter,
+            node=identity.node_name,
+            id=identity.node_id,
+            address=settings.addresses.advertise,
+            tagged_addresses=dict(settings.addresses.tagged),
+            meta=settings.catalog_meta,
+            locality=Locality(**settings.locality) if any(settings.locality.values()) else None,
         )
 
 

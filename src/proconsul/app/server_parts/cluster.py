@@ -40,12 +40,22 @@ class ClusterParts:
 
         self.poll = ServerPoll(config, self.network)
         self.standing = Standing(
-            context, raft, self.poll, consensus.disk.directory, consensus.fail, gossip.set_cluster
+            context,
+            raft=raft,
+            poll=self.poll,
+            directory=consensus.disk.directory,
+            stop=consensus.fail,
+            announce_cluster=gossip.set_cluster,
         )
         self.bootstrapper = _create_bootstrapper(consensus, self.network, self.standing)
         self.acl = resolver(context)
         self.routes = ServerRoutes(
-            context, raft, readiness, self.network, self.acl, consensus.scope
+            context,
+            raft=raft,
+            readiness=readiness,
+            network=self.network,
+            tokens=self.acl,
+            scope=consensus.scope,
         )
         self.guard = QuorumGuard(context, raft, gossip.servers_for)
         self.views = RaftViews(
@@ -61,12 +71,12 @@ def _create_network(
 ) -> ServerNetwork:
     return ServerNetwork(
         consensus.context,
-        consensus.protocols,
-        consensus.router,
-        consensus.direct,
-        federation,
-        lambda is_wan, event: cycles.events.get().member_event(is_wan, event),
-        lambda event: cycles.events.get().verified_event(event),
+        own=consensus.protocols,
+        router=consensus.router,
+        direct=consensus.direct,
+        tunnel=federation,
+        on_member_event=lambda is_wan, event: cycles.events.get().member_event(is_wan, event),
+        on_verified=lambda event: cycles.events.get().verified_event(event),
     )
 
 
@@ -75,15 +85,15 @@ def _create_bootstrapper(
 ) -> Bootstrapper:
     config = consensus.context.config
     return Bootstrapper(
-        config.identity,
-        config.bootstrap_expect,
-        consensus.raft,
-        standing.bootstrap,
-        network.connections,
-        network.gossip.lan_servers,
-        lambda: network.gossip.verified_lan.is_settled,
-        consensus.scope,
-        partial(lost_state.has_had_leader, consensus.context),
+        identity=config.identity,
+        expect=config.bootstrap_expect,
+        raft=consensus.raft,
+        bootstrap=standing.bootstrap,
+        pool=network.connections,
+        servers=network.gossip.lan_servers,
+        is_settled=lambda: network.gossip.verified_lan.is_settled,
+        scope=consensus.scope,
+        has_had_leader=partial(lost_state.has_had_leader, consensus.context),
     )
 
 
@@ -91,5 +101,9 @@ def _create_leader_routines(
     consensus: ConsensusParts, gossip: ServerGossip, cycles: Cycles
 ) -> LeaderRoutines:
     return LeaderRoutines(
-        consensus.context, consensus.raft, gossip, consensus.readiness, cycles.subsystems.get()
+        consensus.context,
+        raft=consensus.raft,
+        gossip=gossip,
+        readiness=consensus.readiness,
+        subsystems=cycles.subsystems.get(),
     )

@@ -66,23 +66,23 @@ class ConsensusParts:
         self.raft = self._raft_node(config, metrics, fsm, cycles)
         self.readiness = Readiness(self.raft, lambda: cycles.forwarder.get().leader_changed())
         replicas = ReplicaTracker(
-            identity,
-            self.raft,
-            fsm.store,
-            self.router,
-            lambda peers: cycles.gossip.get().servers_for(peers),
+            identity=identity,
+            raft=self.raft,
+            store=fsm.store,
+            router=self.router,
+            servers_for=lambda peers: cycles.gossip.get().servers_for(peers),
         )
         self.context = ServerContext(
-            config,
-            metrics,
-            fsm.store,
-            self.raft,
-            self.readiness,
-            self.scope,
-            cycles.call,
-            cycles.call_datacenter,
-            replicas,
-            WriteFence,
+            config=config,
+            metrics=metrics,
+            store=fsm.store,
+            raft=self.raft,
+            readiness=self.readiness,
+            scope=self.scope,
+            call=cycles.call,
+            call_datacenter=cycles.call_datacenter,
+            replicas=replicas,
+            fence=WriteFence,
         )
 
     def _raft_node(
@@ -91,16 +91,16 @@ class ConsensusParts:
         peers = _RaftPeers(config.identity.datacenter, self.router, self.direct)
         events = cycles.events
         return RaftNode(
-            NodeConfig(
+            config=NodeConfig(
                 config.identity.node_id,
                 host_port(config.addresses.rpc_advertise),
                 raft_config(config.raft),
                 peers.may_elect,
             ),
-            fsm,
-            RaftTransport(peers.open_stream),
-            self.disk.store,
-            self.disk.snapshots,
+            fsm=fsm,
+            transport=RaftTransport(peers.open_stream),
+            store=self.disk.store,
+            snapshots=self.disk.snapshots,
             on_leadership=lambda is_leader: events.get().leadership_changed(is_leader),
             on_leader=lambda server_id, address: events.get().leader_changed(server_id, address),
             on_failure=self.fail,

@@ -24,27 +24,27 @@ def create_forwarder(
     config = context.config
     identity = config.identity
     forwarder = Forwarder(
-        ForwardConfig(
-            identity.datacenter,
-            identity.primary_datacenter,
-            config.performance.rpc_hold_timeout_s,
-            config.acl.enabled,
-            config.limits.rpc_max_conns_per_client,
-            context.blocking_limits,
-            identity.domain.rstrip(".") if config.verifies_calling_servers else "",
+        config=ForwardConfig(
+            datacenter=identity.datacenter,
+            primary_datacenter=identity.primary_datacenter,
+            hold_s=config.performance.rpc_hold_timeout_s,
+            acls=config.acl.enabled,
+            conns_per_client=config.limits.rpc_max_conns_per_client,
+            blocking=context.blocking_limits,
+            server_domain=identity.domain.rstrip(".") if config.verifies_calling_servers else "",
         ),
-        cluster.routes,
-        EndpointTable(
+        server=cluster.routes,
+        table=EndpointTable(
             context.shared_writes.guard(endpoint)
             for subsystem in subsystems
             for endpoint in subsystem.endpoints
         ),
-        context.metrics,
-        context.rng,
-        cluster.acl.watches,
-        cluster.routes.check_write,
-        cluster.acl.accessor,
-        context.shield,
+        metrics=context.metrics,
+        rng=context.rng,
+        token_watches=cluster.acl.watches,
+        check_write=cluster.routes.check_write,
+        accessor=cluster.acl.accessor,
+        shield=context.shield,
     )
     forwarder.gate = recovery_gate.check if config.agent_ca.enabled else None
     return forwarder
@@ -62,24 +62,24 @@ def create_port(
     """Returns the server port, which is not bound yet, and its dispatcher for reads with entity tags."""
     context = consensus.context
     reads = ConditionalReads(
-        forwarder,
-        cluster.routes.request_limits,
-        context.consistent_read,
-        consensus.scope,
-        context.metrics,
+        forwarder=forwarder,
+        limits=cluster.routes.request_limits,
+        consistent_read=context.consistent_read,
+        scope=consensus.scope,
+        metrics=context.metrics,
     )
     port = ServerPort(
         context,
-        consensus.protocols,
-        consensus.tls,
-        forwarder,
-        reads,
-        consensus.raft,
-        state.snapshots,
-        cluster.federation,
-        cluster.routes,
-        state.publisher,
-        federation.membership_exchange.serve,
-        peering.forwarded_methods,
+        own=consensus.protocols,
+        tls=consensus.tls,
+        forwarder=forwarder,
+        reads=reads,
+        raft=consensus.raft,
+        snapshots=state.snapshots,
+        tunnel=cluster.federation,
+        routes=cluster.routes,
+        publisher=state.publisher,
+        on_membership=federation.membership_exchange.serve,
+        feature_methods=peering.forwarded_methods,
     )
     return port, reads

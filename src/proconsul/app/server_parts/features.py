@@ -47,22 +47,22 @@ class FederationParts:
         self.role_exchange = RoleExchange(context, cluster.network, cluster.routes)
         self.membership_exchange = MembershipExchange(
             context,
-            consensus.router,
-            cluster.routes,
-            tunnel.dialer.for_probes() if tunnel else consensus.direct,
-            self.role_exchange,
-            gossip.wan.keyring if gossip.wan else None,
+            router=consensus.router,
+            routes=cluster.routes,
+            dialer=tunnel.dialer.for_probes() if tunnel else consensus.direct,
+            roles=self.role_exchange,
+            keyring=gossip.wan.keyring if gossip.wan else None,
         )
         self.status_reporter = StatusReporter(
             context,
-            cluster.network,
-            cluster.routes,
-            consensus.tls,
-            tunnel,
-            self.gateway_publisher,
-            self.membership_exchange.with_other_gossip_key,
-            lambda: replicators_of(cycles.subsystems.get()),
-            cluster.standing,
+            network=cluster.network,
+            routes=cluster.routes,
+            tls=consensus.tls,
+            federation=tunnel,
+            publisher=self.gateway_publisher,
+            with_other_gossip_key=self.membership_exchange.with_other_gossip_key,
+            replicators=lambda: replicators_of(cycles.subsystems.get()),
+            standing=cluster.standing,
         )
         self.recovery_gate = RecoveryGate(context, gossip.lan, self.membership_exchange)
 
@@ -100,15 +100,19 @@ class StateParts:
         self.publisher = EventPublisher(context.store, cluster.acl, readiness.has_caught_up)
         self.snapshots = Snapshots(
             context,
-            raft,
-            cluster.routes,
-            cluster.leadership,
-            cluster.network.dialer,
-            partial(_amendments, context),
+            raft=raft,
+            routes=cluster.routes,
+            leadership=cluster.leadership,
+            dialer=cluster.network.dialer,
+            amendments=partial(_amendments, context),
         )
         self.scheduled_snapshots = ScheduledSnapshots(context, raft, self.snapshots)
         self.comparison = ReplicaComparison(
-            context, raft, readiness, cluster.network, cluster.standing
+            context,
+            raft=raft,
+            readiness=readiness,
+            network=cluster.network,
+            standing=cluster.standing,
         )
 
 

@@ -65,7 +65,15 @@ def _decoded(root: Items, syntax: Syntax) -> PolicyRules:
     operator = _text(fields["operator"], "operator", "root.operator")
     shown = tuple(dict.fromkeys(key[:_KEY_CHARS_MAX] for key in unknown[:_UNKNOWN_KEYS_MAX]))
     return PolicyRules(
-        acl, keyring, operator, exact, prefix, mesh, peering, shown, _repeated_key(root)
+        acl=acl,
+        keyring=keyring,
+        operator=operator,
+        exact=exact,
+        prefix=prefix,
+        mesh=mesh,
+        peering=peering,
+        unknown=shown,
+        repeated=_repeated_key(root),
     )
 
 

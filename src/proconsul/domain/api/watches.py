@@ -127,7 +127,16 @@ def parse_watch(params: Mapping[str, Any], excepted: tuple[str, ...] = ()) -> Wa
             rest[name] = given.params.pop(name)
     if given.params:
         raise WatchError(f"Invalid parameters: [{' '.join(sorted(given.params))}]")
-    return WatchPlan(kind, path, query, form, by_hash, datacenter, token, rest)
+    return WatchPlan(
+        type=kind,
+        path=path,
+        query=query,
+        form=form,
+        by_hash=by_hash,
+        datacenter=datacenter,
+        token=token,
+        rest=rest,
+    )
 
 
 class _Parameters:

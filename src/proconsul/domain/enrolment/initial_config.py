@@ -42,7 +42,11 @@ class InitialRequest(SelfMarshalled, frozen=True, gc=False):
         if message.segment or message.partition not in ("", "default"):
             raise WireError("Segments and partitions are a Consul Enterprise feature")
         return cls(
-            message.datacenter, message.node, message.jwt, message.earlier_token, message.csr
+            datacenter=message.datacenter,
+            node=message.node,
+            jwt=message.jwt,
+            earlier_token=message.earlier_token,
+            csr=message.csr,
         )
 
 

@@ -104,15 +104,21 @@ def summarize(
     key_revocation = record.revocation(Revoked.KEY, row.key_id)
     revocation = key_revocation or record.revocation(Revoked.MACHINE, row.enrolment_id)
     return MachineSummary(
-        row.datacenter,
-        row.node,
-        row.roles,
-        tuple(other.key_id for other in valid or rows),
-        row.invitation,
-        _time(row.enrolled_s),
-        ACTIVE if valid else REVOKED if key_revocation else REPLACED if revocation else REMOVED,
-        _time(revocation.at_s if revocation else 0),
-        tuple(services),
+        datacenter=row.datacenter,
+        node=row.node,
+        roles=row.roles,
+        keys=tuple(other.key_id for other in valid or rows),
+        invitation=row.invitation,
+        enrolled=_time(row.enrolled_s),
+        state=ACTIVE
+        if valid
+        else REVOKED
+        if key_revocation
+        else REPLACED
+        if revocation
+        else REMOVED,
+        revoked=_time(revocation.at_s if revocation else 0),
+        services=tuple(services),
     )
 
 

@@ -264,16 +264,16 @@ class Membership(Struct, frozen=True):
             elif isinstance(row, Trust):
                 trust = trust.merged(row)
         return cls(
-            roles,
-            trust,
-            _union({}, (row for row in rows if isinstance(row, Datacenter))),
-            _union({}, (row for row in rows if isinstance(row, ListedMachine))),
-            _union({}, (row for row in rows if isinstance(row, Revocation))),
-            _union({}, (row for row in rows if isinstance(row, Endorsement))),
-            _union({}, (row for row in rows if isinstance(row, ListedToken))),
-            _union({}, (row for row in rows if isinstance(row, Grant))),
-            max((row for row in rows if isinstance(row, MeshTrust)), default=MeshTrust()),
-            _union({}, (row for row in rows if isinstance(row, Generation))),
+            roles=roles,
+            trust=trust,
+            datacenters=_union({}, (row for row in rows if isinstance(row, Datacenter))),
+            machines=_union({}, (row for row in rows if isinstance(row, ListedMachine))),
+            revocations=_union({}, (row for row in rows if isinstance(row, Revocation))),
+            endorsements=_union({}, (row for row in rows if isinstance(row, Endorsement))),
+            tokens=_union({}, (row for row in rows if isinstance(row, ListedToken))),
+            grants=_union({}, (row for row in rows if isinstance(row, Grant))),
+            mesh=max((row for row in rows if isinstance(row, MeshTrust)), default=MeshTrust()),
+            generations=_union({}, (row for row in rows if isinstance(row, Generation))),
         )
 
     @classmethod
@@ -303,16 +303,16 @@ class Membership(Struct, frozen=True):
     def merged(self, other: Membership) -> Membership:
         """Returns the merge of both copies. It never undoes a removal, a revocation or an epoch."""
         return Membership(
-            self.roles.merged(other.roles),
-            self.trust.merged(other.trust),
-            _union(self.datacenters, other.datacenters.values()),
-            _union(self.machines, other.machines.values()),
-            _union(self.revocations, other.revocations.values()),
-            _union(self.endorsements, other.endorsements.values()),
-            _union(self.tokens, other.tokens.values()),
-            _union(self.grants, other.grants.values()),
-            max(self.mesh, other.mesh),
-            _union(self.generations, other.generations.values()),
+            roles=self.roles.merged(other.roles),
+            trust=self.trust.merged(other.trust),
+            datacenters=_union(self.datacenters, other.datacenters.values()),
+            machines=_union(self.machines, other.machines.values()),
+            revocations=_union(self.revocations, other.revocations.values()),
+            endorsements=_union(self.endorsements, other.endorsements.values()),
+            tokens=_union(self.tokens, other.tokens.values()),
+            grants=_union(self.grants, other.grants.values()),
+            mesh=max(self.mesh, other.mesh),
+            generations=_union(self.generations, other.generations.values()),
         )
 
     @property

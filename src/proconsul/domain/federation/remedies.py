@@ -182,7 +182,15 @@ def provided(condition: str, remedy: Remedy) -> Remedy:
 
 def run(datacenter: str, *arguments: str, machines: Machines = Machines.A_SERVER) -> Remedy:
     """Returns the remedy that runs `proconsul` with these arguments and a management token."""
-    return (Step(Action.RUN, datacenter, (), ("proconsul", *arguments), machines),)
+    return (
+        Step(
+            action=Action.RUN,
+            datacenter=datacenter,
+            nodes=(),
+            argv=("proconsul", *arguments),
+            machines=machines,
+        ),
+    )
 
 
 def investigate(note: str) -> Remedy:

@@ -58,7 +58,7 @@ def weak_decode(value: Any, type_: type[T]) -> tuple[T, list[str]]:
     Raises `WeakDecodeError` with the first errors.
     """
     out = Decoded()
-    result = _struct("", value, type_, out, 0)
+    result = _struct(path="", value=value, type_=type_, out=out, depth=0)
     if out.errors:
         points = "\n".join(sorted(f"* {error}" for error in out.errors))
         raise WeakDecodeError(f"{out.error_count} error(s) decoding:\n\n{points}")
@@ -98,7 +98,12 @@ def _struct(path: str, value: Any, type_: type, out: Decoded, depth: int) -> Any
             continue  # if a field has several spellings, the canonical name counts
         below = f"{path}.{shown}" if path else shown
         kwargs[name] = _value(
-            below, item, annotation, out, depth + 1, duration=name.endswith("_ns")
+            path=below,
+            value=item,
+            annotation=annotation,
+            out=out,
+            depth=depth + 1,
+            duration=name.endswith("_ns"),
         )
     return type_(**kwargs)
 
@@ -114,7 +119,9 @@ def _value(
     annotation = non_optional(annotation)
     origin = get_origin(annotation)
     if origin is list:
-        return _list(path, value, get_args(annotation)[0], out, depth)
+        return _list(
+            path=path, value=value, item_type=get_args(annotation)[0], out=out, depth=depth
+        )
     unsigned = origin is Annotated and annotation != Int64
     if origin is Annotated:
         annotation = int
@@ -126,12 +133,12 @@ def _value(
     if annotation is Any:
         return value
     if annotation is Raw:  # a time that only servers set
-        _scalar(path, value, str, out, "")
+        _scalar(path=path, value=value, annotation=str, out=out, go_type="")
         return NIL
     if origin is dict:
-        return _map(path, value, get_args(annotation)[1], out, depth)
+        return _map(path=path, value=value, item_type=get_args(annotation)[1], out=out, depth=depth)
     if isinstance(annotation, type) and issubclass(annotation, GoStruct):
-        return _struct(path, value, annotation, out, depth)
+        return _struct(path=path, value=value, type_=annotation, out=out, depth=depth)
     if duration and isinstance(value, str):
         try:
             return parse_duration_ns(value)
@@ -139,8 +146,16 @@ def _value(
             out.fail(f"error decoding '{path}': {error}")
             return 0
     if unsigned:
-        return _scalar(path, value, int, out, "uint32") & _UINT32_MAX
-    found = _scalar(path, value, annotation, out, "time.Duration" if duration else "")
+        return (
+            _scalar(path=path, value=value, annotation=int, out=out, go_type="uint32") & _UINT32_MAX
+        )
+    found = _scalar(
+        path=path,
+        value=value,
+        annotation=annotation,
+        out=out,
+        go_type="time.Duration" if duration else "",
+    )
     if annotation is int and not _INT64_MIN <= found <= _INT64_MAX:
         # Values that cannot be read again must not be stored, since they would make lists unreadable.
         out.fail(f"cannot parse '{path}' as int: value out of range")
@@ -152,20 +167,27 @@ def _list(path: str, value: Any, item_type: Any, out: Decoded, depth: int) -> li
     if value == {}:
         return []
     items = value if isinstance(value, list) else [value]
-    return [_value(f"{path}[{at}]", item, item_type, out, depth) for at, item in enumerate(items)]
+    return [
+        _value(path=f"{path}[{at}]", value=item, annotation=item_type, out=out, depth=depth)
+        for at, item in enumerate(items)
+    ]
 
 
 def _map(path: str, value: Any, item_type: Any, out: Decoded, depth: int) -> dict[str, Any]:
     found: dict[str, Any] = {}
     if isinstance(value, list):
         for at, item in enumerate(value):
-            found |= _map(f"{path}[{at}]", item, item_type, out, depth)
+            found |= _map(
+                path=f"{path}[{at}]", value=item, item_type=item_type, out=out, depth=depth
+            )
         return found
     if not isinstance(value, dict):
         out.fail(f"'{path}' expected a map, got '{kind_name(value)}'")
         return found
     for key, item in value.items():
-        found[key] = _value(f"{path}[{_shown(key)}]", item, item_type, out, depth)
+        found[key] = _value(
+            path=f"{path}[{_shown(key)}]", value=item, annotation=item_type, out=out, depth=depth
+        )
     return found
 
 

@@ -92,7 +92,13 @@ def state_of(health: OperatorHealthReply) -> AutopilotState:
     }
     leader = next((row.id for row in servers if row.leader), "")
     voters = [row.id for row in servers if row.voter]
-    return AutopilotState(health.healthy, health.failure_tolerance, states, leader, voters)
+    return AutopilotState(
+        healthy=health.healthy,
+        failure_tolerance=health.failure_tolerance,
+        servers=states,
+        leader=leader,
+        voters=voters,
+    )
 
 
 def is_healthy(

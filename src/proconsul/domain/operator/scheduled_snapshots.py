@@ -46,7 +46,9 @@ def parse_name(file: str) -> SnapshotName | None:
         taken = datetime.strptime(found[2], _TIME).replace(tzinfo=UTC)
     except ValueError:
         return None
-    name = SnapshotName(taken, int(found[3]), found[1], found[4], found[5])
+    name = SnapshotName(
+        taken=taken, raft_index=int(found[3]), datacenter=found[1], series=found[4], digest=found[5]
+    )
     return name if name.file == file else None
 
 

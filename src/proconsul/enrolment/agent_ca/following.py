@@ -154,7 +154,9 @@ class TrustFollower:
             return Refusal(f"{context.datacenter} has no signer: {error}")
         del self._keys[root]
         own = load_certificate(chain)
-        signer = Signer(root, agent_ca.key_id_of(own), pem_of(own), chain, key)
+        signer = Signer(
+            root=root, key_id=agent_ca.key_id_of(own), certificate=pem_of(own), chain=chain, key=key
+        )
         await update_state(context, lambda state: replace(state, signers=(*state.signers, signer)))
         await self._publish()
         return None

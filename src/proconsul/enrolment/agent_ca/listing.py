@@ -46,14 +46,14 @@ def new_listing(
     ) is None:
         raise NoSignerError(context.datacenter)
     row = ListedMachine(
-        datacenter,
-        node.lower(),
-        key_id,
-        enrolment_id,
-        tuple(sorted(roles)),
-        context.membership.roles.incarnation(datacenter),
-        invitation,
-        max(context.unix_ns() // 10**9, earliest_s),
+        datacenter=datacenter,
+        node=node.lower(),
+        key_id=key_id,
+        enrolment_id=enrolment_id,
+        roles=tuple(sorted(roles)),
+        incarnation=context.membership.roles.incarnation(datacenter),
+        invitation=invitation,
+        enrolled_s=max(context.unix_ns() // 10**9, earliest_s),
     )
     return sign_listing(signer, row)
 

@@ -113,4 +113,10 @@ class AgentRegistry:
                 waiting.append((node, str(status)))
             await checkpoint()
         has_signer = state.signer(trust.roots[-1]) is not None
-        return Progress(trust, has_signer, tuple(done), tuple(waiting), tuple(gone))
+        return Progress(
+            trust=trust,
+            has_signer=has_signer,
+            done=tuple(done),
+            waiting=tuple(waiting),
+            gone=tuple(gone),
+        )

@@ -180,9 +180,9 @@ def _evaluate(trust: Trust, reports: dict[str, Progress | Refusal]) -> RotationS
         elif report.trust.progress <= trust.progress:
             missing.append(Awaited(datacenter, "has not copied this phase; see its leader's log"))
     return RotationStatus(
-        trust.phase,
-        tuple(root.key_id for root in trust.roots),
-        confirmed,
-        tuple(row for row in missing if row.name not in trust.skipped),
-        tuple(row for row in missing if row.name in trust.skipped),
+        phase=trust.phase,
+        roots=tuple(root.key_id for root in trust.roots),
+        confirmed=confirmed,
+        waiting=tuple(row for row in missing if row.name not in trust.skipped),
+        skipped=tuple(row for row in missing if row.name in trust.skipped),
     )

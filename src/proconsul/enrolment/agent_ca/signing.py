@@ -95,5 +95,7 @@ def issue(
     domain = config.identity.domain
     now = utc(context.unix_ns())
     ttl_s = config.agent_ca.cert_ttl_s
-    chain = agent_ca.sign_agent(signer, name, domain, request, now, ttl_s)
+    chain = agent_ca.sign_agent(
+        signer=signer, name=name, domain=domain, request=request, now=now, ttl_s=ttl_s
+    )
     return Issued(chain, state.trust.bundle)

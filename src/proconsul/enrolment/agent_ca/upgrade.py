@@ -112,7 +112,14 @@ def _row(record: Membership, name: AgentName, tokens: Mapping[str, ACLToken]) ->
     incarnation = record.roles.incarnation(name.datacenter)
     roles = (GATEWAY,) * (GATEWAY in tokens) + (SERVER,) * name.is_server or (CLIENT,)
     by_name = uuid.uuid5(uuid.NAMESPACE_URL, f"{name.datacenter}/{incarnation}/{node}")
-    row = ListedMachine(name.datacenter, node, "", str(by_name), roles, incarnation)
+    row = ListedMachine(
+        datacenter=name.datacenter,
+        node=node,
+        key_id="",
+        enrolment_id=str(by_name),
+        roles=roles,
+        incarnation=incarnation,
+    )
     if (token := tokens.get(AGENT)) is None:
         return row
     return replace(row, enrolment_id=token.accessor_id, enrolled_s=_created_s(token))

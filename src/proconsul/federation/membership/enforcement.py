@@ -60,7 +60,13 @@ async def keep_out(
         if removed != applied[0]:
             log.info("datacenters that are removed from the federation: %s", sorted(removed))
         if (removed, revoked, no_servers) != applied:
-            await _exclude(network, context.datacenter, removed, revoked, no_servers)
+            await _exclude(
+                network=network,
+                own=context.datacenter,
+                removed=removed,
+                revoked=revoked,
+                no_servers=no_servers,
+            )
         network.connections.refuse(admission.refusal)
         for name in removed - applied[0]:
             network.connections.disconnect(name)

@@ -44,7 +44,10 @@ async def _publish(context: ServerContext, raft: RaftNode, tls: TlsContexts) -> 
         is_known = any(row.lineage == lineage for row in attested(record, name))
         if (lineage.cluster or lineage.history) and not is_known:
             row = sign_generation(
-                tls.key_pem, Generation(name, node, "", lineage, context.unix_ns())
+                tls.key_pem,
+                Generation(
+                    datacenter=name, node=node, key_id="", lineage=lineage, at_ns=context.unix_ns()
+                ),
             )
             earlier = record.generations.get(row.id)
             if row.id in record.machines and not (earlier and earlier.lineage == lineage):

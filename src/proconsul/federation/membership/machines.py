@@ -222,7 +222,7 @@ def machines(
     exchange: MembershipExchange,
 ) -> Subsystem:
     """Returns the subsystem."""
-    handlers = _Machines(context, raft, network, resolver, exchange)
+    handlers = _Machines(context, raft=raft, network=network, resolver=resolver, exchange=exchange)
     return Subsystem(
         [
             Endpoint(methods.MACHINES_LIST, Cost.ROWS, handlers.list_all),

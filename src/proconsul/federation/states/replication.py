@@ -161,4 +161,12 @@ class FederationStates:
         context = self._context
         prefix = "consul.federation.replication"
         source = ReplicationSource(context.config.replication_token, context.primary_appeared)
-        return Replicator("federation_state", self, source, context.metrics, wall, limits, prefix)
+        return Replicator(
+            name="federation_state",
+            replica=self,
+            source=source,
+            metrics=context.metrics,
+            wall=wall,
+            limits=limits,
+            metrics_prefix=prefix,
+        )

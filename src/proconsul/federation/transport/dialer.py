@@ -70,13 +70,13 @@ class FederationDialer:
     def for_probes(self) -> FederationDialer:
         """Returns a dialer with the same routes, which changes no metrics and no order of gateways."""
         return FederationDialer(
-            self._datacenter,
-            self._domain,
-            self._direct,
-            self._locator,
-            self._connect,
-            Metrics(),
-            self._routed,
+            datacenter=self._datacenter,
+            domain=self._domain,
+            direct=self._direct,
+            locator=self._locator,
+            connect=self._connect,
+            metrics=Metrics(),
+            routed=self._routed,
             reports=False,
         )
 

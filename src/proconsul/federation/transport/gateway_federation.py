@@ -69,13 +69,13 @@ class Federation:
         self.traffic = GatewayTraffic()
         self._sources = SourceAddresses(self.locator)
         self.dialer = FederationDialer(
-            identity.datacenter,
-            identity.domain,
-            direct,
-            self.locator,
-            GatewayConnect(tls, self.traffic, self._sources.connected),
-            context.metrics,
-            self.routed,
+            datacenter=identity.datacenter,
+            domain=identity.domain,
+            direct=direct,
+            locator=self.locator,
+            connect=GatewayConnect(tls, self.traffic, self._sources.connected),
+            metrics=context.metrics,
+            routed=self.routed,
         )
         self.transport: WanTransport | None = None
         self.refresher: PrimaryGatewayRefresher | None = None
@@ -95,12 +95,12 @@ class Federation:
         context = self._context
         home = EventLoop()
         self.transport = WanTransport(
-            plain,
-            context.datacenter,
-            self.dialer,
-            context.metrics,
-            lambda node: home.post(self._greet, node),
-            self.routed,
+            inner=plain,
+            datacenter=context.datacenter,
+            dialer=self.dialer,
+            metrics=context.metrics,
+            on_recovered=lambda node: home.post(self._greet, node),
+            routed=self.routed,
         )
         return self.transport
 
@@ -130,7 +130,11 @@ class Federation:
     ) -> None:
         """Keeps the addresses of `primary_gateways` up to date. Called once, in a secondary."""
         self.refresher = PrimaryGatewayRefresher(
-            entries, resolver, self.locator, interval_s, self._needs_help
+            entries=entries,
+            resolver=resolver,
+            locator=self.locator,
+            interval_s=interval_s,
+            needs_help=self._needs_help,
         )
         _ = scope.supervise("primary-gateways", self.refresher.run)
 

@@ -113,7 +113,16 @@ class RouteMonitor:
         ]
         domain = context.config.identity.domain
         deadline = asyncio.get_running_loop().time() + TIMEOUT_S
-        probes = (next_hop(gateway, name, domain, topology, deadline) for name, gateway in pairs)
+        probes = (
+            next_hop(
+                gateway=gateway,
+                datacenter=name,
+                domain=domain,
+                topology=topology,
+                deadline=deadline,
+            )
+            for name, gateway in pairs
+        )
         before, self._hops = (
             self._hops,
             dict(zip(pairs, await run_concurrently("routes", probes), strict=True)),

@@ -190,7 +190,9 @@ class CaProvider(Struct, frozen=True):
             return key_pem, config.root_cert
         name = authority_common_name(compact_id(), self.trust.cluster_id, primary=True)
         lifetime = timedelta(seconds=config.root_ttl_ns / 1e9)
-        return key_pem, create_root(self.trust, name, key, serial, now, lifetime)
+        return key_pem, create_root(
+            trust=self.trust, name=name, key=key, serial=serial, now=now, lifetime=lifetime
+        )
 
     async def new_intermediate(self, root_pem: str, sign: Sign) -> ca.CAConsulProviderState:
         """Creates a key and has it certified. The caller saves the state. Raises `ProconsulError`."""

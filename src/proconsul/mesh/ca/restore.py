@@ -38,13 +38,13 @@ def mesh_amendment(context: ServerContext) -> Amendment | None:
     if not (roots or recorded.roots):
         return None
     return _PresentCa(
-        config or ca.CAConfiguration(),
-        roots,
-        store.connect.signing_states(),
-        store.tables.max_index(CA_PROVIDER_SERIAL),
-        federation_fingerprint(store).acls_created_ns,
-        bool(context.config.connect.ca_config.get("ClusterID")),
-        recorded,
+        config=config or ca.CAConfiguration(),
+        roots=roots,
+        keys=store.connect.signing_states(),
+        serial=store.tables.max_index(CA_PROVIDER_SERIAL),
+        acls_created_ns=federation_fingerprint(store).acls_created_ns,
+        has_fixed_cluster_id=bool(context.config.connect.ca_config.get("ClusterID")),
+        recorded=recorded,
     ).amend
 
 

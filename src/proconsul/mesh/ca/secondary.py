@@ -41,7 +41,14 @@ class SecondaryCa:
         self._seen: ca.IndexedCARoots | None = None
         source = self._context.primary.source()
         metrics = self._context.metrics
-        self.replicator = Replicator("ca_root", self, source, metrics, time.time, RATE_LIMITS)
+        self.replicator = Replicator(
+            name="ca_root",
+            replica=self,
+            source=source,
+            metrics=metrics,
+            wall=time.time,
+            limits=RATE_LIMITS,
+        )
 
     @property
     def _primary(self) -> str:

@@ -144,11 +144,11 @@ class VaultClient:
         self._tls = self._tls or await asyncio.to_thread(_tls_context, access)
         try:
             return await call_json(
-                f"{access.address}/v1/{path}",
-                _Response,
-                self._tls,
-                {name: value for name, value in headers.items() if value},
-                body,
+                url=f"{access.address}/v1/{path}",
+                result=_Response,
+                tls=self._tls,
+                headers={name: value for name, value in headers.items() if value},
+                body=body,
                 method=method,
                 server_name=access.server_name,
                 trusts_redirects=True,  # a standby sends its clients to the active node

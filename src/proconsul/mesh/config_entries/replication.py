@@ -43,7 +43,11 @@ def replicator(context: ServerContext) -> Replicator:
     """Returns the loop for the leader of a secondary datacenter."""
     replica = ConfigEntryReplica(context)
     return Replicator(
-        "config_entry", replica, context.primary.source("service"), context.metrics, time.time
+        name="config_entry",
+        replica=replica,
+        source=context.primary.source("service"),
+        metrics=context.metrics,
+        wall=time.time,
     )
 
 

@@ -142,12 +142,12 @@ class CatalogSource:
         try:
             environment = self._environment_of(node, await registry.registration())
             source = ProxySource(
-                environment,
-                self._queries,
-                registry,
-                lambda: token,
-                registry.authorizer,
-                self._shared,
+                environment=environment,
+                queries=self._queries,
+                registry=registry,
+                default_token=lambda: token,
+                authorizer=registry.authorizer,
+                shared=self._shared,
             )
             async with aclosing(
                 source.watch(proxy_id, token, naming_domain, stands_by=False)

@@ -79,7 +79,9 @@ def add_exports(
             if name not in taken and is_valid_sni(name):
                 taken.add(name)
                 chains.setdefault(part, []).extend(
-                    _add_chain(assembly, name, service, peer, gateway)
+                    _add_chain(
+                        assembly=assembly, name=name, service=service, peer=peer, gateway=gateway
+                    )
                 )
     return assembly.fit(chains), sorted(taken)
 

@@ -144,7 +144,13 @@ def caller_leases(inbound: Inbound) -> CallerLeases:
     """Returns the leases for the callers that show their own certificates."""
     is_http = inbound.protocol in HTTP_PROTOCOLS
     access = inbound.access if is_http else inbound.access.without_permissions()
-    return CallerLeases(inbound.service, inbound.peer, access, inbound.disconnects, is_http)
+    return CallerLeases(
+        service=inbound.service,
+        peer=inbound.peer,
+        access=access,
+        disconnects=inbound.disconnects,
+        is_http=is_http,
+    )
 
 
 def connection_guard(access: ServiceAccess) -> Filter:

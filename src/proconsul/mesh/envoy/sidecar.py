@@ -93,13 +93,13 @@ def sidecar_resources(snapshot: SidecarSnapshot, assembly: Assembly) -> Resource
     settings = Settings(config)
     timeout_s = settings.seconds("local_request_timeout_ms")
     inbound = Inbound(
-        PUBLIC_LISTENER,
-        service,
-        protocol,
-        snapshot.access,
-        LOCAL_APP,
-        (),
-        timeout_s,
+        name=PUBLIC_LISTENER,
+        service=service,
+        protocol=protocol,
+        access=snapshot.access,
+        cluster=LOCAL_APP,
+        server_names=(),
+        request_timeout_s=timeout_s,
         idle_timeout_ms=settings.number("local_idle_timeout_ms"),
         disconnects=snapshot.disconnects,
         is_application_down=snapshot.is_application_down,
@@ -153,7 +153,14 @@ def _add_callers(assembly: Assembly, inbound: Inbound, snapshot: SidecarSnapshot
     """Envoy counts connections for each filter chain, so with a limit each cluster has only its first."""
     groups = [add_local(assembly, inbound, snapshot.peers, snapshot.datacenter)]
     groups += (
-        add_peer(assembly, inbound, peer, snapshot.trust.domains, "*") for peer in snapshot.peers
+        add_peer(
+            assembly=assembly,
+            inbound=inbound,
+            peer=peer,
+            domains=snapshot.trust.domains,
+            service="*",
+        )
+        for peer in snapshot.peers
     )
     count = 1 if Settings(snapshot.config).number("max_inbound_connections") else None
     return [chain for chains in groups for chain in chains[:count]]
@@ -230,7 +237,13 @@ def _application(
     if socket_path:
         resource = clusters.socket_cluster(LOCAL_APP, socket_path, timeout_s, protocol)
     else:
-        resource = clusters.local_cluster(LOCAL_APP, endpoint, timeout_s, protocol, has_ipv6)
+        resource = clusters.local_cluster(
+            name=LOCAL_APP,
+            endpoint=endpoint,
+            connect_timeout_s=timeout_s,
+            protocol=protocol,
+            has_ipv6=has_ipv6,
+        )
     yield clusters.with_capacity(resource, settings.number("max_inbound_connections") or 0)
 
 
@@ -305,7 +318,13 @@ def _exposed(
     name = re.sub("[^a-zA-Z0-9]", "", path.path)
     cluster = f"exposed_cluster_{path.local_path_port}" + ("" if protocol == "http" else "_http2")
     endpoint = ClusterEndpoint(application, path.local_path_port)
-    yield clusters.local_cluster(cluster, endpoint, timeout_s, protocol, has_ipv6)
+    yield clusters.local_cluster(
+        name=cluster,
+        endpoint=endpoint,
+        connect_timeout_s=timeout_s,
+        protocol=protocol,
+        has_ipv6=has_ipv6,
+    )
     bind = replace(public, name=f"exposed_path_{name}", port=path.listener_port)
     listener = new_listener(bind, "INBOUND")
     route = single_route(cluster, 0, path.path or "/")

@@ -116,7 +116,12 @@ def _add_inbounds(
         for peer in service.peers:
             is_valid = is_valid_sni(exported_sni(name, peer.name, domains[0]))
             if target and target.service == own and is_valid:
-                yield own, add_peer(assembly, target, peer, domains, name)
+                yield (
+                    own,
+                    add_peer(
+                        assembly=assembly, inbound=target, peer=peer, domains=domains, service=name
+                    ),
+                )
 
 
 def _fit(assembly: Assembly, groups: Iterable[tuple[str, list[bytes]]]) -> list[bytes]:

@@ -142,7 +142,14 @@ def add_clusters(assembly: Assembly, source: str, upstream: ResolvedUpstream) ->
         best = next((number for number, stage in enumerate(stages) if stage[0].is_healthy), 0)
         for number, name in enumerate(names):
             remaining = stages[number or best :]
-            _add_stage(assembly, name, source, upstream, node, remaining)
+            _add_stage(
+                assembly=assembly,
+                name=name,
+                source=source,
+                upstream=upstream,
+                node=node,
+                stages=remaining,
+            )
         if (entry := entry_cluster(chain, key)) != first:
             order = [first, *names[best + 1 :], *names[1 : best + 1]]
             assembly.add(entry, _aggregate, entry, order)

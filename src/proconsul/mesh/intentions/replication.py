@@ -78,12 +78,12 @@ def replicator(context: ServerContext) -> Replicator | None:
         return None
     replica = IntentionReplica(context)
     return Replicator(
-        "intention",
-        replica,
-        context.primary.source("intention"),
-        context.metrics,
-        time.time,
-        RATE_LIMITS,
+        name="intention",
+        replica=replica,
+        source=context.primary.source("intention"),
+        metrics=context.metrics,
+        wall=time.time,
+        limits=RATE_LIMITS,
     )
 
 

@@ -325,7 +325,14 @@ def _instances(
         for node in nodes
         if (settings := node.service.proxy.transparent_proxy) and settings.dialed_directly
     )
-    return Instances(service, datacenter, endpoints, terminating, virtual, direct)
+    return Instances(
+        service=service,
+        datacenter=datacenter,
+        endpoints=endpoints,
+        terminating=terminating,
+        virtual=virtual,
+        dialed_directly=direct,
+    )
 
 
 async def mesh_gateways(query: ProxyQuery, datacenter: str) -> tuple[ClusterEndpoint, ...]:
@@ -348,11 +355,11 @@ async def remote_datacenters(query: ProxyQuery) -> dict[str, RemoteDatacenter]:
             for_servers = endpoints_of(exposing, wan=True)
             hops = (response.next_hops or {}).get(name, ())
             found[name] = RemoteDatacenter(
-                name,
-                gateways,
-                for_servers,
-                hops,
-                bool(hops and response.is_relay),
+                name=name,
+                gateways=gateways,
+                server_gateways=for_servers,
+                next_hops=hops,
+                has_transit=bool(hops and response.is_relay),
                 is_checked=name in (response.checked or ()),
             )
     return found
@@ -365,11 +372,13 @@ async def servers(query: ProxyQuery) -> tuple[LocalServer, ...]:
     return tuple(
         sorted(
             LocalServer(
-                node.node.node,
-                endpoint_of(node, wan=False),
-                Settings(node.service.meta).number("grpc_tls_port") or 0,
-                tuple(filter(None, (node.service.meta or {}).get(SOURCES_TAG, "").split(","))),
-                (node.service.meta or {}).get(HOST_TAG, ""),
+                node=node.node.node,
+                endpoint=endpoint_of(node, wan=False),
+                grpc_tls_port=Settings(node.service.meta).number("grpc_tls_port") or 0,
+                source_ips=tuple(
+                    filter(None, (node.service.meta or {}).get(SOURCES_TAG, "").split(","))
+                ),
+                host_ip=(node.service.meta or {}).get(HOST_TAG, ""),
             )
             for node in nodes
         )

@@ -46,7 +46,14 @@ def ingress_gateway_snapshot(
     if leaf is None:
         return None
     addresses = tuple(sorted({bind.host for bind in binds_of(gateway)}))
-    return IngressGatewaySnapshot(trust, leaf, addresses, entry, tuple(served), upstreams)
+    return IngressGatewaySnapshot(
+        trust=trust,
+        leaf=leaf,
+        addresses=addresses,
+        entry=entry,
+        links=tuple(served),
+        upstreams=upstreams,
+    )
 
 
 def _leaf(

@@ -87,9 +87,17 @@ def mesh_gateway_snapshot(
     limits = inputs.get_section("the limits", fetch.upstream_limits, gateway.service)
     if trust is None or servers is None or datacenters is None:
         return None
-    exports = yield from collect_exports(inputs, gateway.service, agent.datacenter, trust, services)
+    exports = yield from collect_exports(
+        inputs=inputs,
+        gateway=gateway.service,
+        datacenter=agent.datacenter,
+        trust=trust,
+        local=services,
+    )
     with inputs.section("the routes to peers") as to_peers:
-        to_peers.value = yield from collect_peer_routes(gateway, agent, trust, permitted, inputs)
+        to_peers.value = yield from collect_peer_routes(
+            gateway=gateway, agent=agent, trust=trust, permitted=permitted, inputs=inputs
+        )
     sources = (yield from federation_sources(gateway, agent, inputs)) if datacenters else Sources()
     steps_ms = inputs.get_section("the round trips", round_trips_ms) if datacenters else None
     timeout_s = Settings(gateway.proxy.config).seconds("connect_timeout_ms")
@@ -116,13 +124,13 @@ def _remote(
     datacenter: RemoteDatacenter, permitted: DestinationFilter, steps_ms: Mapping[str, int]
 ) -> RemoteDatacenter:
     return RemoteDatacenter(
-        datacenter.name,
-        permitted(GATEWAYS, datacenter.gateways),
-        permitted(GATEWAYS, datacenter.server_gateways),
-        datacenter.next_hops,
-        datacenter.has_transit,
-        slowest_route_ms(steps_ms, datacenter.name, datacenter.next_hops),
-        datacenter.is_checked,
+        name=datacenter.name,
+        gateways=permitted(GATEWAYS, datacenter.gateways),
+        server_gateways=permitted(GATEWAYS, datacenter.server_gateways),
+        next_hops=datacenter.next_hops,
+        has_transit=datacenter.has_transit,
+        round_trip_ms=slowest_route_ms(steps_ms, datacenter.name, datacenter.next_hops),
+        is_checked=datacenter.is_checked,
     )
 
 
@@ -193,7 +201,14 @@ def _shard_services(
             own = yield from _subset(proxies.get(name, ()), subset)
             terminating = yield from _subset(gateways.get(name, ()), subset)
             endpoints = own + terminating
-            service = LocalService(name, endpoints, label, timeout_s, balancer, shard_of(name))
+            service = LocalService(
+                name=name,
+                endpoints=endpoints,
+                subset=label,
+                connect_timeout_s=timeout_s,
+                balancer=balancer,
+                shard=shard_of(name),
+            )
             if terminating and any(endpoint.healthy for endpoint in own):
                 drafts.append(_Draft(service, subset, own))
             elif guarded is None or all(is_plain(guarded, endpoint) for endpoint in endpoints):

@@ -129,13 +129,17 @@ def collect_peer_routes(
 
     def usable(peer: str, found: dict[str, Endpoints]) -> dict[str, Endpoints]:
         listed = {row for endpoints in found.values() for row in endpoints}
-        outside = imports.reachable(peer, listed, agent.address, inputs, is_ours)
+        outside = imports.reachable(
+            peer=peer, endpoints=listed, own_address=agent.address, inputs=inputs, is_ours=is_ours
+        )
         allowed = set(permitted(GATEWAYS, outside))
         return {name: tuple(filter(allowed.__contains__, rows)) for name, rows in found.items()}
 
     services: dict[str, dict[str, Endpoints]] = {}
     for peer in peers:
-        _add_imported(services, peer.name, peer.domain, usable, inputs)
+        _add_imported(
+            services=services, peer=peer.name, domain=peer.domain, usable=usable, inputs=inputs
+        )
         yield
     configured = own_addresses.configured_networks(gateway, PEERING_SOURCES, inputs)
     if configured is None:

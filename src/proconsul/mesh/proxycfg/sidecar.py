@@ -139,7 +139,13 @@ def _bind_of(upstream: Upstream, agent: ProxyEnvironment) -> Bind:
     peer = f"?peer={upstream.destination_peer}" if upstream.destination_peer else ""
     name = f"{kind}{upstream.destination_name}{peer or datacenter}"
     if path := upstream.local_bind_socket_path:
-        return Bind(name, "", 0, path, int(upstream.local_bind_socket_mode or "0", 8))
+        return Bind(
+            name=name,
+            host="",
+            port=0,
+            socket_path=path,
+            socket_mode=int(upstream.local_bind_socket_mode or "0", 8),
+        )
     if upstream.local_bind_address:
         return Bind(name, upstream.local_bind_address, upstream.local_bind_port)
     return Bind(name, LOOPBACK, upstream.local_bind_port, ipv6_host="::1" if agent.has_ipv6 else "")

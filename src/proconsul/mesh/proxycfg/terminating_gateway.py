@@ -50,7 +50,15 @@ def terminating_gateway_snapshot(
         link = settings.get(go_lower(name)) or settings.get(WILDCARD)
         resolver = resolvers.get(go_lower(name), NO_RESOLVER)
         if link and (
-            service := _service(name, link, resolver, timeout_s, agent, inputs, permitted)
+            service := _service(
+                name=name,
+                link=link,
+                resolver=resolver,
+                timeout_s=timeout_s,
+                agent=agent,
+                inputs=inputs,
+                permitted=permitted,
+            )
         ):
             if service.access.may_have_peers and (peers := calling_peers(inputs, trust, name)):
                 names = names_leading_to(inputs, name, agent.datacenter, resolvers)
@@ -58,7 +66,11 @@ def terminating_gateway_snapshot(
             services.append(service)
         yield
     return TerminatingGatewaySnapshot(
-        agent.datacenter, trust, binds_of(gateway), tuple(services), is_dns_logical(gateway)
+        datacenter=agent.datacenter,
+        trust=trust,
+        binds=binds_of(gateway),
+        services=tuple(services),
+        is_dns_logical=is_dns_logical(gateway),
     )
 
 
@@ -94,13 +106,13 @@ def _service(
         return None
     timeout_s = resolver.connect_timeout_ns / 1e9 or timeout_s
     return ExternalService(
-        link,
-        leaf,
-        protocol,
-        access,
-        {label: permitted(name, endpoints) for label, endpoints in subsets.items()},
-        timeout_s,
-        resolver.load_balancer or None,
+        link=link,
+        leaf=leaf,
+        protocol=protocol,
+        access=access,
+        subsets={label: permitted(name, endpoints) for label, endpoints in subsets.items()},
+        connect_timeout_s=timeout_s,
+        balancer=resolver.load_balancer or None,
         rewrites_host=not (destination or link.disable_auto_host_rewrite),
         disconnects=disconnects_of(mesh.meta, name),
     )

@@ -182,17 +182,19 @@ def collect_transparent(
     for peer in allowed.peers:  # they come last, so that a local service keeps its address
         with inputs.section(f"the services of the peer {peer}") as section:
             limit = IMPORTED_MAX // (len(allowed.peers) * len(ports))
-            section.value = yield from _peer_claims(proxy, peer, limit, collector, inputs)
+            section.value = yield from _peer_claims(
+                proxy=proxy, peer=peer, limit=limit, collector=collector, inputs=inputs
+            )
         claims += section.value or ()
     targets = {claim.dialed: claim.target for claim in _granted(claims, inputs)}
     denied = {claim.dialed for claim in claims} - targets.keys()
     settings = proxy.transparent_proxy or TransparentProxyConfig()
     outbound = OutboundTargets(
-        Bind(OUTBOUND_LISTENER, "127.0.0.1", settings.outbound_listener_port or OUTBOUND_PORT),
-        {key: to for key, to in targets.items() if isinstance(to, ResolvedUpstream)},
-        {key: to for key, to in targets.items() if isinstance(to, DirectTarget)},
-        allowed.mesh_destinations_only,
-        tuple(sorted(key for key in denied if not _is_reserved(key.host))),
+        bind=Bind(OUTBOUND_LISTENER, "127.0.0.1", settings.outbound_listener_port or OUTBOUND_PORT),
+        upstreams={key: to for key, to in targets.items() if isinstance(to, ResolvedUpstream)},
+        instances={key: to for key, to in targets.items() if isinstance(to, DirectTarget)},
+        mesh_destinations_only=allowed.mesh_destinations_only,
+        ambiguous=tuple(sorted(key for key in denied if not _is_reserved(key.host))),
     )
     is_permissive = allowed.mutual_tls_mode == PERMISSIVE
     return outbound, Interception(proxy.local_service_port, is_permissive, settings.dialed_directly)

@@ -245,11 +245,11 @@ class Upstreams:
         if not through:
             is_routed = target.external or bool(found and found.terminating)
             return UpstreamTarget(
-                datacenter,
-                target.sni,
-                identity,
-                self._permitted(target.service, found.endpoints) if found else None,
-                is_routed,
+                datacenter=datacenter,
+                sni=target.sni,
+                identity=identity,
+                endpoints=self._permitted(target.service, found.endpoints) if found else None,
+                is_routed_by_sni=is_routed,
                 aliases=aliases,
                 round_trip_ms=UNMEASURED_ROUND_TRIP_MS if is_remote else 0,
                 has_local_endpoints=not is_remote and not target.subset.filter,

@@ -91,7 +91,9 @@ def next_listener(wanted: bytes, previous: ListenerRecord | None, now: int) -> L
         if previous.digest == record.digest and (
             allows_earlier or previous.inspection == inspection
         ):
-            record = _carry_over(previous, record, renewed, now, warnings)
+            record = _carry_over(
+                previous=previous, wanted=record, renewed=renewed, now=now, warnings=warnings
+            )
         else:
             warnings.append("its connections are closed, as Envoy cannot make this change in place")
     if has_matcher := len(record.chains) > len(chains):

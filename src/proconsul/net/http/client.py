@@ -81,7 +81,13 @@ async def send_request(
         fields = _with_pseudo_headers(method, target, fields)
         parts = http2_client.exchange(reader, writer, fields, b"".join(body))
     else:
-        parts = _exchange(_Stream(reader, writer, response_bytes_max), method, target, fields, body)
+        parts = _exchange(
+            stream=_Stream(reader, writer, response_bytes_max),
+            method=method,
+            target=target,
+            fields=fields,
+            body=body,
+        )
     async with aclosing(parts):
         if not isinstance(first := await anext(parts, b""), dict):
             raise ValueError("the response has no headers")
@@ -93,7 +99,12 @@ async def send_request(
     location = head.get(b"location", "")
     content_type = head.get(b"content-type", "")
     return ClientResponse(
-        status, phrase[:_QUOTED_CHARS_MAX], location, tail, content_type, is_complete
+        status=status,
+        reason=phrase[:_QUOTED_CHARS_MAX],
+        location=location,
+        body=tail,
+        content_type=content_type,
+        is_complete=is_complete,
     )
 
 

@@ -65,7 +65,14 @@ async def fetch(
         response_bytes_max=response_bytes_max,
     )
     try:
-        return await converse(peer.host, peer.port, tls, server_name, exchange, tunnel)
+        return await converse(
+            host=peer.host,
+            port=peer.port,
+            tls=tls,
+            server_name=server_name,
+            exchange=exchange,
+            proxy=tunnel,
+        )
     except OSError as error:
         if proxy is None or isinstance(error, ssl.SSLError):
             raise

@@ -86,7 +86,15 @@ class Raft:
         snapshot: SnapshotMeta | None,
         rng: Rng,
     ) -> None:
-        self.state = RaftState(config, local_id, local_address, log, hard, snapshot, rng)
+        self.state = RaftState(
+            config=config,
+            local_id=local_id,
+            local_address=local_address,
+            log=log,
+            hard=hard,
+            snapshot=snapshot,
+            rng=rng,
+        )
         self._candidacy: _Candidacy | None = None
         self._leadership: Leadership | None = None
         self.abstains: Callable[[], bool] = bool
@@ -475,7 +483,11 @@ class Raft:
             state.set_term(term)
         state.set_role(Role.CANDIDATE)
         request = RequestVoteRequest(
-            term, state.candidate_name, state.log.last_index, state.log.last_term, transfer
+            term=term,
+            candidate=state.candidate_name,
+            last_log_index=state.log.last_index,
+            last_log_term=state.log.last_term,
+            leadership_transfer=transfer,
         )
         for server in voters(state.members.latest):
             if server.id != state.local_id:

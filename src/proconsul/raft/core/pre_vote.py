@@ -59,9 +59,12 @@ class PreVote:
         """Servers that answered, but do not know pre-votes."""
         self._refusing: set[str] = set()
         request = RequestPreVoteRequest(
-            self.term, state.candidate_name, state.local_id.encode(),
-            state.log.last_index, state.log.last_term,
-        )  # fmt: skip
+            term=self.term,
+            candidate=state.candidate_name,
+            candidate_id=state.local_id.encode(),
+            last_log_index=state.log.last_index,
+            last_log_term=state.log.last_term,
+        )
         for server in voters(state.members.latest):
             if server.id != state.local_id:
                 self._voters[state.send(server, request, SendMode.DIRECT)] = server.id

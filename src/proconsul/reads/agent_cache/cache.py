@@ -231,7 +231,13 @@ class Cache:
         """
         entry = self._entries.get(key)
         if entry is None:
-            entry = CacheEntry(key, kind, client.get(), self._limiter(), authorizer)
+            entry = CacheEntry(
+                key=key,
+                kind=kind,
+                client=client.get(),
+                limiter=self._limiter(),
+                authorizer=authorizer,
+            )
             entry.request_size = request_bytes(request)
             entry.expires_at = asyncio.get_running_loop().time() + kind.ttl_s
             if not self._entries.add(entry):

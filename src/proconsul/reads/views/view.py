@@ -68,8 +68,15 @@ class View:
         (service, connect, token, peer) = self.key
         digest = digest_of(encoded) if encoded else ""
         if peer:
-            return ViewRequest(self.id, "", connect, token, digest, (peer, service))
-        return ViewRequest(self.id, service, connect, token, digest)
+            return ViewRequest(
+                id=self.id,
+                service="",
+                connect=connect,
+                token=token,
+                digest=digest,
+                imported=(peer, service),
+            )
+        return ViewRequest(id=self.id, service=service, connect=connect, token=token, digest=digest)
 
     def apply(self, event: ViewEvent) -> Steps[None]:
         """Applies a snapshot or a delta. Readers see all of it or nothing. Raises `WireError`."""

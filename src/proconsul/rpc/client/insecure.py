@@ -54,7 +54,9 @@ class InsecureCaller:
         Raises `HopError`, `RemoteError`, `TransportError` or `TimeoutError`.
         """
         context = self._tls.client(verify=self._tls.config.has_ca)
-        return (await self.call_with(context, to, method, body, deadline))[0]
+        return (await self.call_with(context, to=to, method=method, body=body, deadline=deadline))[
+            0
+        ]
 
     async def call_with(
         self, context: ssl.SSLContext, to: Destination, method: str, body: bytes, deadline: float

@@ -168,13 +168,13 @@ class AclReplication:
             kinds.append(ReplicatedTokens(context))
         self.loops = {
             kind.noun: Replicator(
-                f"acl.{kind.noun}",
-                AclReplica(context, kind),
-                context.primary.source(),
-                context.metrics,
-                wall,
-                limits,
-                f"consul.leader.replication.acl.{kind.noun}",
+                name=f"acl.{kind.noun}",
+                replica=AclReplica(context, kind),
+                source=context.primary.source(),
+                metrics=context.metrics,
+                wall=wall,
+                limits=limits,
+                metrics_prefix=f"consul.leader.replication.acl.{kind.noun}",
             )
             for kind in kinds
         }

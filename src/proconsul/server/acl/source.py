@@ -129,13 +129,13 @@ def resolver(context: ServerContext) -> TokenResolver:
         settings,
         store_source(context),
         Environment(
-            identity.datacenter,
-            identity.primary_datacenter,
-            context.call,
-            context.spawn,
-            time.monotonic,
-            context.unix_ns,
-            context.metrics,
+            datacenter=identity.datacenter,
+            acl_datacenter=identity.primary_datacenter,
+            call=context.call,
+            spawn=context.spawn,
+            monotonic=time.monotonic,
+            unix_ns=context.unix_ns,
+            metrics=context.metrics,
         ),
     )
 

@@ -148,7 +148,9 @@ def operator(
 ) -> Subsystem:
     """All of `Operator` and `Status`, gossip keys and user events. Autopilot runs on the leader."""
     gossip = network.gossip
-    autopilot = Autopilot(context, raft, views, gossip, network.connections)
+    autopilot = Autopilot(
+        context, raft=raft, views=views, gossip=gossip, connections=network.connections
+    )
     operator = OperatorEndpoints(context, raft, views, autopilot)
     find_copies = partial(network.witness.respond, lambda: raft.configuration()[0])
     endpoints = [

@@ -90,7 +90,11 @@ def obey(
             record = disk.read(directory) or disk.DiskRecord()
             index = recover(RaftFsm(), store, snapshots, configuration)
             _begin_generation(
-                directory, record, store, snapshots.list()[0].meta, known or Lineage()
+                directory=directory,
+                record=record,
+                store=store,
+                meta=snapshots.list()[0].meta,
+                known=known or Lineage(),
             )
         except ProconsulError as error:
             raise ConfigError(f"recovery from {peers} failed: {error}") from error

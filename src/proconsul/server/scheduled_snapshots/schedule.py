@@ -107,14 +107,14 @@ class ScheduledSnapshots:
         schedule = self._schedule
         state = self._current()
         return SnapshotsReport(
-            schedule.location,
-            round(schedule.interval_s),
-            schedule.retain,
-            state.last,
-            self._age_s(state) if state.last else None,
-            state.failures,
-            state.reason,
-            state.remedy,
+            location=schedule.location,
+            interval_seconds=round(schedule.interval_s),
+            retain=schedule.retain,
+            last=state.last,
+            age_seconds=self._age_s(state) if state.last else None,
+            failures=state.failures,
+            reason=state.reason,
+            remedy=state.remedy,
         )
 
     def _now_s(self) -> float:
@@ -179,7 +179,13 @@ class ScheduledSnapshots:
         state = replace(self._state, failures=0, reason="", remedy="")
         if result.file:
             location = f"{schedule.location}/{result.file}"
-            last = SavedSnapshot(location, node, rfc3339(taken_s) or "", index, result.size)
+            last = SavedSnapshot(
+                location=location,
+                node=node,
+                time=rfc3339(taken_s) or "",
+                index=index,
+                size_bytes=result.size,
+            )
             state = replace(state, taken_s=taken_s, last=last, is_restored=False)
             log.info("saved and verified a scheduled snapshot: %s", location)
         if result.damaged:
@@ -205,7 +211,14 @@ class ScheduledSnapshots:
                 schedule.local_scratch_path, schedule.timeout_s
             )
             async with saving as (index, fd):
-                job = SnapshotJob(schedule, context.datacenter, series, taken_s, fd, data_dir)
+                job = SnapshotJob(
+                    schedule=schedule,
+                    datacenter=context.datacenter,
+                    series=series,
+                    taken_s=taken_s,
+                    archive_fd=fd,
+                    data_dir=data_dir,
+                )
                 return index, await run_job(job)
         except TimeoutError:
             finding = causes.ARCHIVE_SLOW.found("creating the archive took too long")

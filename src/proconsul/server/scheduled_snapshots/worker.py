@@ -47,7 +47,13 @@ def work(job: SnapshotJob, archive: BinaryIO) -> Iterator[JobResult]:
         sha256 = sha256_of(archive)
         size = archive.tell()
         taken = datetime.fromtimestamp(int(job.taken_s), UTC)
-        name = SnapshotName(taken, index, job.datacenter, job.series, sha256[:DIGEST_CHARS])
+        name = SnapshotName(
+            taken=taken,
+            raft_index=index,
+            datacenter=job.datacenter,
+            series=job.series,
+            digest=sha256[:DIGEST_CHARS],
+        )
         store = open_store(job.schedule, job.data_dir)
         store.save(name, archive, sha256)
         saved = JobResult(name.file, size)

@@ -188,7 +188,14 @@ class _Channel:
                 self._loop.call_later(ENCODING_S, event.encodings.pop, "rpc", None)
         deletes = [[row.node.node, row.service.id] for row in event.deletes]
         op = s.ViewOp.SNAPSHOT if event.is_snapshot else s.ViewOp.DELTA
-        return s.ViewEvent(view_id, op, event.index, upserts, deletes, subscription.is_filtered)
+        return s.ViewEvent(
+            id=view_id,
+            op=op,
+            index=event.index,
+            upserts=upserts,
+            deletes=deletes,
+            is_filtered=subscription.is_filtered,
+        )
 
 
 def _encode_rows(event: Event) -> Steps[list[Raw]]:

@@ -272,7 +272,9 @@ class EventPublisher:
         key = subject._replace(name=go_lower(subject.name), peer=go_lower(subject.peer))
         if (feed := self._feeds.get(key)) is None:
             feed = self._feeds[key] = _Feed(self._store, key)
-        subscription = Subscription(self, feed, subject, token, authorizer)
+        subscription = Subscription(
+            publisher=self, feed=feed, subject=subject, token=token, authorizer=authorizer
+        )
         feed.subscriptions[subscription] = None
         self._by_token.setdefault((token, authorizer), set()).add(subscription)
         self.count += 1

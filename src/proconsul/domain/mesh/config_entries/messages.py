@@ -139,7 +139,11 @@ class ConfigEntryRequest(SelfMarshalled, frozen=True, gc=False):
     @override
     def to_wire(self) -> bytes:
         body = _RequestBody(
-            self.op, self.datacenter, pack(self.entry), self.token, self.protects_exports
+            Op=self.op,
+            Datacenter=self.datacenter,
+            Entry=pack(self.entry),
+            Token=self.token,
+            ProtectsExports=self.protects_exports,
         )
         return _message(self.entry.KIND, body)
 
@@ -155,7 +159,13 @@ class ConfigEntryRequest(SelfMarshalled, frozen=True, gc=False):
             return cls(body.Op, body.Datacenter, entry, body.Token)
         entry, unknown = decode_whole(*_packed(kind, body.Entry))
         dropped = (path for path in lacking_fields(unknown) if not path.endswith("Partition"))
-        return cls(body.Op, body.Datacenter, entry, body.Token, tuple(dropped))
+        return cls(
+            op=body.Op,
+            datacenter=body.Datacenter,
+            entry=entry,
+            token=body.Token,
+            dropped=tuple(dropped),
+        )
 
 
 def is_local_write(request: object) -> bool:

@@ -78,7 +78,16 @@ def resolve(request: ServiceConfigRequest, find: Find) -> ServiceConfigResponse:
     settings = _overlaid(proxy, service)
     protocol = default_protocol(proxy)
     if request.upstream_service_names is not UNSET and not request.upstream_ids:
-        named = _named_configs(request, central, protocol, find, settings) or None
+        named = (
+            _named_configs(
+                request=request,
+                central=central,
+                global_protocol=protocol,
+                find=find,
+                settings=settings,
+            )
+            or None
+        )
         return replace(
             settings,
             upstream_configs=named,
@@ -86,7 +95,13 @@ def resolve(request: ServiceConfigRequest, find: Find) -> ServiceConfigResponse:
             meta=service.meta,
         )
     names = [row.id for row in request.upstream_ids or ()] or request.upstreams or ()
-    configs = _upstream_configs(request, [("", name) for name in names], central, protocol, find)
+    configs = _upstream_configs(
+        request=request,
+        names=[("", name) for name in names],
+        central=central,
+        global_protocol=protocol,
+        find=find,
+    )
     upstreams = {name: config for (_, name), config in configs.items()}
     if request.upstream_ids:
         by_id = [UpstreamConfig(ServiceId(name), config) for name, config in upstreams.items()]
@@ -148,8 +163,12 @@ def _named_configs(
     names = [(row.peer, row.service_name.name) for row in asked]
     others = ("", c.WILDCARD)
     names += ((override.peer or "", override.name) for override in central.overrides or ())
-    configs = _upstream_configs(request, names, central, global_protocol, find)
-    configs |= _upstream_configs(request, [others], central, None, find)
+    configs = _upstream_configs(
+        request=request, names=names, central=central, global_protocol=global_protocol, find=find
+    )
+    configs |= _upstream_configs(
+        request=request, names=[others], central=central, global_protocol=None, find=find
+    )
     mode = (request.mesh_gateway and request.mesh_gateway.mode) or settings.mesh_gateway.mode
     common = {"mesh_gateway": {"mode": mode}} if mode else {}
     if problem := too_long(

@@ -191,7 +191,12 @@ def _shown_node(
         )
     routes = [t.DiscoveryRoute(route, key) for route, key in node.routes]
     return t.DiscoveryGraphNode(
-        node.type, node.name, routes or None, splits or None, resolver, entry.load_balancer or UNSET
+        type=node.type,
+        name=node.name,
+        routes=routes or None,
+        splits=splits or None,
+        resolver=resolver,
+        load_balancer=entry.load_balancer or UNSET,
     )
 
 

@@ -300,7 +300,11 @@ class Graph:
 
     def _target(self, service: str, subset: str = "", namespace: str = "") -> Target:
         return Target(
-            service, subset, namespace or DEFAULT_NAMESPACE, self._datacenter, self._partition
+            service=service,
+            subset=subset,
+            namespace=namespace or DEFAULT_NAMESPACE,
+            datacenter=self._datacenter,
+            partition=self._partition,
         )
 
     def _resolve(self, target: Target, *, is_failover: bool = False) -> GraphNode:
@@ -385,12 +389,12 @@ class Graph:
         service = to.service or target.service
         keeps_subset = service == target.service and (self._loaded or not to.peer)
         found = Target(
-            service,
-            to.service_subset or (target.subset if keeps_subset else ""),
-            to.namespace or target.namespace,
-            to.datacenter or (self._datacenter if target.peer else target.datacenter),
-            target.partition,
-            to.peer or "",
+            service=service,
+            subset=to.service_subset or (target.subset if keeps_subset else ""),
+            namespace=to.namespace or target.namespace,
+            datacenter=to.datacenter or (self._datacenter if target.peer else target.datacenter),
+            partition=target.partition,
+            peer=to.peer or "",
         )
         # The ID of a peer's service has no subset, so Consul keeps the first one.
         return self._peer_targets.setdefault(found.id, found) if to.peer else found

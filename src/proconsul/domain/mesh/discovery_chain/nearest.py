@@ -79,7 +79,11 @@ def add_nearest(graph: Graph, request: CompileRequest, entries: ChainEntries) ->
                 :count_max
             ]:
                 target = Target(
-                    home.service, home.subset, home.namespace, neighbor.datacenter, home.partition
+                    service=home.service,
+                    subset=home.subset,
+                    namespace=home.namespace,
+                    datacenter=neighbor.datacenter,
+                    partition=home.partition,
                 )
                 target.neighbor = neighbor
                 graph.targets[target.id] = target

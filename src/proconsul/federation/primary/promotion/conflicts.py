@@ -106,7 +106,14 @@ async def _read_both(context: ServerContext, token: str) -> list[_Comparison]:
         if mine or kind.noun != "token":  # without token replication, no token is missing
             _, rows = await kind.listed(0, token)
             found.append(
-                _Comparison(f"acl-{kind.plural}", mine, rows, kind.key, kind.version, name)
+                _Comparison(
+                    kind=f"acl-{kind.plural}",
+                    ours=mine,
+                    theirs=rows,
+                    key=kind.key,
+                    version=kind.version,
+                    name=name,
+                )
             )
     return found
 
@@ -124,7 +131,14 @@ def _conflicts(rows: _Comparison, promotion: Promotion, datacenter: str) -> Step
             superseded = row.modify_index <= copied_index
             text = to_json(json_view(row)).decode()
             found.append(
-                Conflict(promotion.epoch, rows.kind, rows.name(row), difference, superseded, text)
+                Conflict(
+                    epoch=promotion.epoch,
+                    kind=rows.kind,
+                    name=rows.name(row),
+                    difference=difference,
+                    superseded=superseded,
+                    row=text,
+                )
             )
         yield
     # These may have been deleted here. A revoked token that comes back is as important as a lost one.

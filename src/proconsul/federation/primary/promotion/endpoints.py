@@ -27,11 +27,11 @@ def primary_status(context: ServerContext) -> p.PrimaryStatus:
     epoch = context.membership.refresh().roles.latest.epoch
     last = context.store.metadata.get(p.HANDOVER).value
     return p.PrimaryStatus(
-        context.config.identity.primary_datacenter,
-        epoch,
-        last if last and last.epoch > epoch else None,
-        len(conflicts.saved(context.store)),
-        context.membership.configured_primary,
+        primary=context.config.identity.primary_datacenter,
+        epoch=epoch,
+        handover=last if last and last.epoch > epoch else None,
+        conflicts=len(conflicts.saved(context.store)),
+        configured=context.membership.configured_primary,
     )
 
 

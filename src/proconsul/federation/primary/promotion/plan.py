@@ -73,14 +73,16 @@ class Planner:
             agents = list(filter(server_of, agents))
         fault = await _try_token(self._context, request.target) if will_copy else None
         return ServerFacts(
-            self._identity.primary_datacenter,
-            config.acl.enabled,
-            config.connect.enabled,
-            config.acl.enable_token_replication,
-            fault.reason if fault else "",
-            tuple(consul_agents(agents)[:NAMES_MAX]),
-            self.replicated(),
-            next((status.last_error for status in statuses if status.last_error), ""),
+            primary=self._identity.primary_datacenter,
+            acls=config.acl.enabled,
+            connect=config.connect.enabled,
+            token_replication=config.acl.enable_token_replication,
+            token_problem=fault.reason if fault else "",
+            consul_agents=tuple(consul_agents(agents)[:NAMES_MAX]),
+            replicated=self.replicated(),
+            replication_problem=next(
+                (status.last_error for status in statuses if status.last_error), ""
+            ),
             can_store=self._context.raft_servers().has(Capability.RECORDS),
             can_sign=bool(agent_ca and agent_ca.signers),
             is_token_untested=fault is not None and fault.is_untested,
@@ -114,12 +116,12 @@ class Planner:
             findings.clear()  # a mistyped name would otherwise be blamed on the replication tokens
         findings.update(self._availability(request, members, responses))
         return PromotionPlan(
-            primary,
-            request.target,
-            latest.epoch + 1,
-            tuple(text for text, refuses in findings.items() if refuses),
-            tuple(text for text, refuses in findings.items() if not refuses),
-            tuple(self._may_be_missing(responses))
+            primary=primary,
+            target=request.target,
+            epoch=latest.epoch + 1,
+            refusals=tuple(text for text, refuses in findings.items() if refuses),
+            warnings=tuple(text for text, refuses in findings.items() if not refuses),
+            may_be_missing=tuple(self._may_be_missing(responses))
             if request.force and primary != request.target
             else (),
         )

@@ -86,13 +86,36 @@ class Memberlist:
         self._left = False
         emit = self._emit
         timers = self._timers
-        self._membership = MemberTable(config, delegate, rng, timers, self.log)
+        self._membership = MemberTable(
+            config=config, delegate=delegate, rng=rng, timers=timers, log=self.log
+        )
         sealer = Sealer(config, rng)
-        self._packets = PacketSender(config, delegate, self._membership, sealer, emit, self.log)
+        self._packets = PacketSender(
+            config=config,
+            delegate=delegate,
+            membership=self._membership,
+            sealer=sealer,
+            emit=emit,
+            log=self.log,
+        )
         self._membership.on_left = self._inform_left_node
-        self._streams = Streams(config, delegate, self._membership, timers, sealer, emit, self.log)
+        self._streams = Streams(
+            config=config,
+            delegate=delegate,
+            membership=self._membership,
+            timers=timers,
+            sealer=sealer,
+            emit=emit,
+            log=self.log,
+        )
         self._prober = Prober(
-            config, delegate, self._membership, self._packets, timers, self._streams.ping, self.log
+            config=config,
+            delegate=delegate,
+            membership=self._membership,
+            packets=self._packets,
+            timers=timers,
+            stream_ping=self._streams.ping,
+            log=self.log,
         )
         self._prober.on_suspect_ack = self._fetch_refutation
 
