@@ -19,13 +19,15 @@ def client_view(record: Membership, datacenter: str) -> Membership:
 
     It includes former servers, so that their new rows replace those that a client has.
     """
-    served = {row.place for row in record.tokens.values() if row.kind == REPLICATION}
+    served = {token.place for token in record.tokens.values() if token.kind == REPLICATION}
     servers = [
-        row
-        for row in record.machines.values()
-        if row.datacenter == datacenter and (row.is_server or row.place in served)
+        machine
+        for machine in record.machines.values()
+        if machine.datacenter == datacenter and (machine.is_server or machine.place in served)
     ]
-    subjects = {UNLISTED_KEYS.subject}.union(*((row.key_id, row.enrolment_id) for row in servers))
+    subjects = {UNLISTED_KEYS.subject}.union(
+        *((machine.key_id, machine.enrolment_id) for machine in servers)
+    )
     revocations = (
         replace(row, reason="")
         for row in record.revocations.values()

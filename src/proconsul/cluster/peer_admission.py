@@ -74,13 +74,13 @@ class PeerAdmission:
     ) -> Refusal | None:
         """Returns why a key does not count under this name and role, such as "is revoked", or None."""
         record = self.record
-        if (row := record.machine(datacenter, node, key_id)) is None:
+        if (machine := record.machine(datacenter, node, key_id)) is None:
             if record.revocation(Revoked.KEY, key_id):
                 return Refusal("is revoked")
             return Refusal("is not listed") if record.is_strict else None
-        if not record.is_active(row, self.identity.datacenter):
+        if not record.is_active(machine, self.identity.datacenter):
             return Refusal("is revoked")
-        return None if row.is_server == is_server else Refusal("is not listed in this role")
+        return None if machine.is_server == is_server else Refusal("is not listed in this role")
 
     def revoked_nodes(self, *, as_servers: bool = False) -> set[tuple[str, str]]:
         """Returns (datacenter, node) for each name whose machines are all revoked or removed.
@@ -89,11 +89,11 @@ class PeerAdmission:
         """
         if not self.record.is_strict:
             return set()  # an older build may have enrolled a successor without listing it
-        rows = self.record.machines.values()
+        machines = self.record.machines.values()
         own = self.identity.datacenter
         held = {
-            (row.datacenter, row.node)
-            for row in rows
-            if self.record.is_active(row, own) and (row.is_server or not as_servers)
+            (machine.datacenter, machine.node)
+            for machine in machines
+            if self.record.is_active(machine, own) and (machine.is_server or not as_servers)
         }
-        return {(row.datacenter, row.node) for row in rows} - held
+        return {(machine.datacenter, machine.node) for machine in machines} - held

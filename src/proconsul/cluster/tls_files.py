@@ -101,7 +101,9 @@ def _install_identity(data_dir: Path, key: str, issued: Issued, record: Membersh
     held = claims_of(issued.certificate)
     rows = record.members(held.name.datacenter, held.name.node.lower())
     membership_file.write(data_dir, record)
-    write_listing(data_dir, next((row for row in rows if row.key_id == held.key_id), None))
+    write_listing(
+        data_dir, next((machine for machine in rows if machine.key_id == held.key_id), None)
+    )
     install(data_dir, key, issued)
 
 
@@ -110,12 +112,12 @@ def read_listing(data_dir: Path) -> ListedMachine | None:
     return _read(data_dir / LISTING_FILE, ListedMachine)
 
 
-def write_listing(data_dir: Path, row: ListedMachine | None) -> None:
+def write_listing(data_dir: Path, machine: ListedMachine | None) -> None:
     """Saves or deletes the machine's own row."""
-    if row is None:
+    if machine is None:
         (data_dir / LISTING_FILE).unlink(missing_ok=True)
     else:
-        atomic_file.write(data_dir / LISTING_FILE, msgspec.json.encode(row).decode())
+        atomic_file.write(data_dir / LISTING_FILE, msgspec.json.encode(machine).decode())
 
 
 def install(data_dir: Path, key: str, issued: Issued) -> None:

@@ -33,11 +33,11 @@ def service_tokens(context: ServerContext) -> dict[str, list[ListedToken]]:
     """Returns the valid tokens of added services in all datacenters, by service."""
     record = context.membership.refresh()
     found: dict[str, list[ListedToken]] = {}
-    for row in record.tokens.values():
-        name = service_of(row.kind)
-        is_granted = name and record.grant(row.enrolment_id, name).is_active
-        if is_granted and context.membership.ledger.is_valid(row):
-            found.setdefault(name, []).append(row)
+    for token in record.tokens.values():
+        name = service_of(token.kind)
+        is_granted = name and record.grant(token.enrolment_id, name).is_active
+        if is_granted and context.membership.ledger.is_valid(token):
+            found.setdefault(name, []).append(token)
     return found
 
 
@@ -85,7 +85,7 @@ def _changes(context: ServerContext) -> Iterator[ConfigEntryRequest]:
     default = stored_entry(context, WILDCARD)
     stored = {row.name for row in context.store.config_entries.all(SERVICE_FAILOVER).value}
     for name in sorted(stored | tokens.keys()):
-        holders = {row.datacenter for row in tokens.get(name, ())}
+        holders = {token.datacenter for token in tokens.get(name, ())}
         entry = stored_entry(context, name)
         choices = Choices.of(entry) if entry or default else first_choices(context, holders)
         if choices is None:
@@ -137,7 +137,7 @@ def undecided(context: ServerContext) -> Iterator[tuple[str, set[str], bool]]:
     local = store.metadata.get(LOCAL_NAMESAKES).value or ()
     for entry in store.config_entries.all(SERVICE_FAILOVER).value:
         if choices := Choices.of(entry):
-            holders = {row.datacenter for row in tokens.get(entry.name, ())}
+            holders = {token.datacenter for token in tokens.get(entry.name, ())}
             if entry.name in local or (
                 choices.shared is None and store.catalog.has_service(entry.name)
             ):

@@ -42,7 +42,7 @@ def select_machines(record: Membership, request: GrantRequest) -> list[ListedMac
     if not holders:
         raise GrantRefusedError(f"no machine {name!r} is active: see `proconsul machines list`")
     for service in request.services if request.withdraw else ():
-        if not any(record.grant(row.enrolment_id, service).changes for row in holders):
+        if not any(record.grant(machine.enrolment_id, service).changes for machine in holders):
             raise GrantRefusedError(
                 f"{service} was not granted to {name}: see `proconsul machines list`"
             )
@@ -65,12 +65,12 @@ async def change(context: ServerContext, request: GrantRequest, call: Call) -> l
 async def redeem(context: ServerContext, invitation: Invitation, machine: Machine) -> None:
     """Grants an invitation's names to its machine. Repeating a join undoes no withdrawal."""
     record = context.membership.refresh()
-    row = record.machine(invitation.datacenter, machine.node, machine.key_hash)
+    listed = record.machine(invitation.datacenter, machine.node, machine.key_hash)
     new = [
         name for name in invitation.services if not record.grant(machine.accessor_id, name).changes
     ]
-    if row and new:
-        await _commit(context, row, new, is_active=True)
+    if listed and new:
+        await _commit(context, listed, new, is_active=True)
 
 
 def grant_updates(

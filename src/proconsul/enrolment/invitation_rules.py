@@ -53,12 +53,12 @@ def users_of(record: Membership, invitation: inv.Invitation) -> list[tuple[str, 
     """Returns the names and keys of the machines that have used it, including revoked ones."""
     planned = {row.accessor_id for row in invitation.uses}
     listed = {
-        row.enrolment_id: (row.node, row.key_id)
-        for row in record.machines.values()
-        if row.enrolment_id not in planned
+        machine.enrolment_id: (machine.node, machine.key_id)
+        for machine in record.machines.values()
+        if machine.enrolment_id not in planned
         and (
-            row.invitation == invitation.id
-            or record.revocation(Revoked.INVITATION, f"{invitation.id}/{row.enrolment_id}")
+            machine.invitation == invitation.id
+            or record.revocation(Revoked.INVITATION, f"{invitation.id}/{machine.enrolment_id}")
         )
     }
     return list(

@@ -111,9 +111,10 @@ async def _revoke_planted(context: ServerContext, datacenter: str) -> None:
     if datacenter not in record.roles.removed:
         return
     if planted := [
-        Revocation(Revoked.KEY, row.key_id, now_s, "listed before its datacenter was admitted")
-        for row in record.machines.values()
-        if row.datacenter == datacenter and row.incarnation > record.roles.incarnation(datacenter)
+        Revocation(Revoked.KEY, machine.key_id, now_s, "listed before its datacenter was admitted")
+        for machine in record.machines.values()
+        if machine.datacenter == datacenter
+        and machine.incarnation > record.roles.incarnation(datacenter)
     ]:
         await context.membership.commit(*planted)
 
@@ -131,7 +132,7 @@ def _warnings(context: ServerContext, site: Site) -> tuple[str, ...]:
             f"{name} was removed, and its old machines can now connect again. Unless they are erased or"
             " the CA was rotated since, remove it again and run `proconsul tls ca rotate` first.",
         )
-    has_servers = any(row.is_server for row in context.membership.current.members(name))
+    has_servers = any(machine.is_server for machine in context.membership.current.members(name))
     if site.problem and (site.has_started or has_servers):
         return (
             f"{name} has servers but does not answer, and new servers will wait for them. If they are"

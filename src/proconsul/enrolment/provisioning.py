@@ -56,11 +56,11 @@ class Roster(Struct, frozen=True):
     """The recorded results of `plan`. Those of older machines are lost."""
 
     def holders(self, node: str) -> list[ListedMachine]:
-        return [row for row in self.members if row.node == node]
+        return [machine for machine in self.members if machine.node == node]
 
     def planned(self) -> dict[str, Machine]:
         """Returns the plans of the members, by name."""
-        enrolments = {row.enrolment_id for row in self.members}
+        enrolments = {machine.enrolment_id for machine in self.members}
         return {row.node: row for row in self.plans if row.accessor_id in enrolments}
 
 
@@ -93,7 +93,7 @@ def sign(context: ServerContext, datacenter: str, applicant: Applicant) -> tuple
 
 def is_key_revoked(record: Membership, key_id: str) -> bool:
     """Returns True if a key must not be enrolled again, under any name."""
-    earlier = (row for row in record.machines.values() if row.key_id == key_id)
+    earlier = (machine for machine in record.machines.values() if machine.key_id == key_id)
     return bool(record.revocation(Revoked.KEY, key_id) or not all(map(record.is_active, earlier)))
 
 
@@ -114,7 +114,7 @@ def plan(
     """
     node = applicant.node
     roles = tuple(sorted(applicant.roles))
-    own = next((row for row in roster.holders(node) if row.key_id == key_hash), None)
+    own = next((machine for machine in roster.holders(node) if machine.key_id == key_hash), None)
     if own is None:
         _check_former_roles(node, site, roster, permitted_roles)
         _check_name_is_free(applicant, site, roster, now_ns)
@@ -130,7 +130,7 @@ def plan(
         and applicant.proof is None  # a former founder must not found its datacenter again
     ):
         return replace(earlier, address=applicant.address)
-    servers = {row.node for row in roster.members if row.is_server} - {node}
+    servers = {machine.node for machine in roster.members if machine.is_server} - {node}
     if servers:  # the invitation of the first server has decided
         founders = max((row.bootstrap_expect for row in roster.planned().values()), default=0)
     is_founder = SERVER in roles and not site.has_started and len(servers) < founders
@@ -169,7 +169,7 @@ def _release(machine: ListedMachine) -> str:
 
 def _check_former_roles(node: str, site: Site, roster: Roster, permitted: Collection[str]) -> None:
     """Replacing a machine revokes its tokens, so a client must not replace even a dead server."""
-    roles = {role for row in roster.holders(node) for role in row.roles}
+    roles = {role for machine in roster.holders(node) for role in machine.roles}
     was_server = SERVER in roles or any(row.is_server for row in site.holders)
     for role, had_role in ((SERVER, was_server), (GATEWAY, GATEWAY in roles)):
         if had_role and role not in permitted:
@@ -225,8 +225,8 @@ async def _add_to_record(
     """Lists the machine unless it is listed, and revokes its predecessors."""
     await role_changes.commit(context, datacenter, machine, invitation)
     holders = context.membership.refresh().members(datacenter, machine.node)
-    row = next(
-        (row for row in holders if row.key_id == machine.key_hash), None
+    listed = next(
+        (listed for listed in holders if listed.key_id == machine.key_hash), None
     ) or listing.new_listing(
         context,
         datacenter=datacenter,
@@ -236,13 +236,13 @@ async def _add_to_record(
         enrolment_id=machine.accessor_id,
         invitation=invitation,
     )
-    replaced = {holder.enrolment_id for holder in holders} - {row.enrolment_id}
+    replaced = {holder.enrolment_id for holder in holders} - {listed.enrolment_id}
     await context.membership.commit(
-        row, *(Revocation(Revoked.MACHINE, old, row.enrolled_s, REPLACED) for old in replaced)
+        listed, *(Revocation(Revoked.MACHINE, old, listed.enrolled_s, REPLACED) for old in replaced)
     )
     if replaced:
         await reconcile(context)
-    return row
+    return listed
 
 
 async def provision(
@@ -254,10 +254,12 @@ async def provision(
     invitation: str,
 ) -> Enrolment:
     """Lists the machine and creates its tokens, unless an earlier attempt has done that."""
-    row = await _add_to_record(context, machine, site.datacenter, invitation)
-    secrets = await issue_tokens(context, row)
-    if not context.membership.current.is_active(row):
-        raise EnrolmentRefusedError(f"{row.node} was revoked, or {row.datacenter} was removed")
+    listed = await _add_to_record(context, machine, site.datacenter, invitation)
+    secrets = await issue_tokens(context, listed)
+    if not context.membership.current.is_active(listed):
+        raise EnrolmentRefusedError(
+            f"{listed.node} was revoked, or {listed.datacenter} was removed"
+        )
     return Enrolment(
         datacenter=site.datacenter,
         domain=context.config.identity.domain.rstrip("."),
@@ -269,7 +271,7 @@ async def provision(
         retry_join=_join_addresses(machine, site, roster),
         bootstrap_expect=machine.bootstrap_expect,
         tokens=secrets,
-        membership=listing.first_copy(context.membership.current, row),
+        membership=listing.first_copy(context.membership.current, listed),
     )
 
 

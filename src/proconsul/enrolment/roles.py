@@ -46,13 +46,15 @@ def check_dropped_roles(record: Membership, machine: ListedMachine, roles: tuple
     """Raises `EnrolmentRefusedError` if the datacenter needs a role of the machine that is not in `roles`."""
     name = machine.datacenter
     members = record.members()
-    others = [row for row in members if row.datacenter == name and row.node != machine.node]
-    is_federated = any(row.datacenter != name for row in members)
+    others = [
+        listed for listed in members if listed.datacenter == name and listed.node != machine.node
+    ]
+    is_federated = any(listed.datacenter != name for listed in members)
     for role in (SERVER, GATEWAY) if is_federated else (SERVER,):
         if (
             role in machine.roles
             and role not in roles
-            and not any(role in row.roles for row in others)
+            and not any(role in listed.roles for listed in others)
         ):
             raise EnrolmentRefusedError(
                 f"{machine.node} is the last {role} of {name}: first add another with"
@@ -85,7 +87,7 @@ async def commit(
     for old in membership.refresh().members(datacenter, planned.node):
         if old.enrolment_id != planned.accessor_id or old.roles == planned.roles:
             continue
-        row = listing.new_listing(
+        machine = listing.new_listing(
             context,
             datacenter=datacenter,
             node=old.node,
@@ -95,8 +97,10 @@ async def commit(
             invitation=old.invitation,
             earliest_s=old.enrolled_s + 1,
         )
-        await membership.commit(row, *listing.token_revocations(membership.ledger, old, row))
-        spent = f"{invitation}/{row.enrolment_id}"
         await membership.commit(
-            Revocation(Revoked.INVITATION, spent, row.enrolled_s, "changed roles")
+            machine, *listing.token_revocations(membership.ledger, old, machine)
+        )
+        spent = f"{invitation}/{machine.enrolment_id}"
+        await membership.commit(
+            Revocation(Revoked.INVITATION, spent, machine.enrolled_s, "changed roles")
         )

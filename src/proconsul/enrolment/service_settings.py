@@ -54,9 +54,9 @@ Catalogs = dict[str, list[MeshInstance] | None]
 def _reading_token(context: ServerContext) -> str:
     """Returns the oldest DNS token of any machine, or "". It reads all catalogs, and no claim chooses it."""
     tokens = (
-        context.store.acl.token_by_accessor(row.accessor_id).value
-        for row in context.membership.refresh().tokens.values()
-        if row.kind == DNS and context.membership.ledger.is_valid(row)
+        context.store.acl.token_by_accessor(listed.accessor_id).value
+        for listed in context.membership.refresh().tokens.values()
+        if listed.kind == DNS and context.membership.ledger.is_valid(listed)
     )
     oldest = min(filter(None, tokens), key=lambda token: token.create_index, default=None)
     return oldest.secret_id if oldest else ""

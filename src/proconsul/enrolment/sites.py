@@ -91,7 +91,7 @@ class Sites:
         """Returns True for a server that Raft does not list. A recovery leaves it healthy in the catalog."""
         context = self._context
         rows = context.membership.current.members(context.datacenter, node)
-        return any(row.is_server for row in rows) and not any(
+        return any(machine.is_server for machine in rows) and not any(
             server.is_assumed or server.name.lower() == node
             for server in context.raft_servers().replicas
         )
@@ -130,7 +130,10 @@ class Sites:
         """Evaluates a server as `members -wan` does, and a gateway by its datacenter's last report."""
         if member := self._wan and self._wan.member(f"{node}.{datacenter}"):
             return (NameHolder(member.tags.get("id", ""), member.status not in _GONE, True),)
-        if any(row.is_server for row in self._context.membership.current.members(datacenter, node)):
+        if any(
+            machine.is_server
+            for machine in self._context.membership.current.members(datacenter, node)
+        ):
             return ()
         state = self._context.store.federation.get(datacenter).value
         return tuple(

@@ -42,14 +42,14 @@ async def issue_tokens(context: ServerContext, machine: ListedMachine) -> dict[s
     ledger = context.membership.ledger
     secrets: dict[str, str] = {}
     earlier = ledger.rows_of(machine)
-    for row in earlier:
-        token = context.store.acl.token_by_accessor(row.accessor_id).value
+    for listed in earlier:
+        token = context.store.acl.token_by_accessor(listed.accessor_id).value
         if (
             token
-            and row.kind in token_kinds(machine.roles)
-            and ledger.restorable(token.secret_id) == row
+            and listed.kind in token_kinds(machine.roles)
+            and ledger.restorable(token.secret_id) == listed
         ):
-            secrets[row.kind] = token.secret_id
+            secrets[listed.kind] = token.secret_id
     new = {}
     for kind in token_kinds(machine.roles):
         if kind not in secrets:
@@ -70,11 +70,15 @@ async def create_cluster_token(context: ServerContext, datacenter: str, secret: 
     accessor = str(uuid.uuid4())
     ledger = context.membership.ledger
     place = (datacenter, record.roles.incarnation(datacenter), ANY_NODE)
-    row = ledger.listed(secret) or ListedToken(
+    token = ledger.listed(secret) or ListedToken(
         token_hash(secret), accessor, *place, REPLICATION, accessor
     )
-    if row.kind and ledger.is_valid(row) and not context.store.acl.token_by_secret(secret).value:
-        await create_tokens(context, {secret: row})
+    if (
+        token.kind
+        and ledger.is_valid(token)
+        and not context.store.acl.token_by_secret(secret).value
+    ):
+        await create_tokens(context, {secret: token})
 
 
 async def create_tokens(context: ServerContext, rows: Mapping[str, ListedToken]) -> None:
@@ -156,8 +160,8 @@ async def stored_rows(context: ServerContext) -> dict[str, ListedToken]:
     found: dict[str, ListedToken] = {}
 
     def collect(token: t.ACLToken) -> bool:
-        if row := ledger.row_of(token):
-            found[token.accessor_id] = row
+        if listed := ledger.row_of(token):
+            found[token.accessor_id] = listed
         return False
 
     await run_steps(context.store.acl.all(TOKENS, collect))

@@ -74,9 +74,9 @@ def verify_signatures(
 
     def keys(known: Membership) -> set[str]:
         return {
-            row.key_id
-            for row in known.valid_signers()
-            if row.key_id and (issuers is None or row.datacenter in issuers)
+            signer.key_id
+            for signer in known.valid_signers()
+            if signer.key_id and (issuers is None or signer.datacenter in issuers)
         }
 
     found = Membership()
@@ -84,8 +84,10 @@ def verify_signatures(
     while ready := pending.keys() & (valid := keys(record.merged(found))):
         for endorsement in map(pending.pop, ready):
             found = found.merged(Membership.of(endorsement, endorsement.trust))
-    new = (row for row in rows.machines.values() if record.machines.get(row.id) != row)
-    machines = [row for row in new if signer_of(row) in valid]
+    new = (
+        machine for machine in rows.machines.values() if record.machines.get(machine.id) != machine
+    )
+    machines = [machine for machine in new if signer_of(machine) in valid]
     # An enrolment also proves that its datacenter was admitted again.
     roles = (
         Roles(removals={row.datacenter: 2 * row.incarnation})

@@ -185,7 +185,7 @@ class ServerGossip:
             or datacenter == context.config.identity.primary_datacenter
             or self._router.has_datacenter(datacenter)
             or context.store.federation.get(datacenter).value is not None
-            or any(row.datacenter == datacenter for row in record.machines.values())
+            or any(machine.datacenter == datacenter for machine in record.machines.values())
         )
 
     def _verified(self) -> list[VerifiedMembers]:

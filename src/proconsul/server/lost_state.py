@@ -99,7 +99,7 @@ async def _servers_with_state(context: ServerContext, standing: Standing) -> lis
         reports = await standing.poll()
         members = context.membership.current.members(context.datacenter)
         responding = {own, *(row.name.lower() for row in reports)}
-        silent = {row.node for row in members if row.is_server} - responding
+        silent = {machine.node for machine in members if machine.is_server} - responding
         holders = sorted(row.name for row in reports if row.last_index)
         if holders or not silent or clock() > deadline:
             return holders

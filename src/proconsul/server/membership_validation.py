@@ -136,8 +136,8 @@ class _Validator:
             self._fits(Trust(), trust, TRUST_BYTES_MAX)
             and self._fits(ours, ours.merged(trust), TRUST_BYTES_MAX)
             and all(
-                _DATACENTER.fullmatch(row.datacenter) and _is_id(row.key_id)
-                for row in trust.signers
+                _DATACENTER.fullmatch(signer.datacenter) and _is_id(signer.key_id)
+                for signer in trust.signers
             )
             and all(self._is_count(root.generation) and _is_readable(root) for root in trust.roots)
         )
@@ -179,12 +179,23 @@ def _has_existed(datacenter: str, incarnation: int, roles: Roles) -> bool:
     return is_name and 0 <= incarnation <= roles.incarnation(datacenter)
 
 
-def _is_valid_machine(row: ListedMachine, roles: Roles) -> bool:
+def _is_valid_machine(machine: ListedMachine, roles: Roles) -> bool:
     return (
-        _is_storable(row)
-        and _has_existed(row.datacenter, row.incarnation, roles)
-        and all(map(_is_id, (row.node, row.key_id, row.enrolment_id, row.invitation, *row.roles)))
-        and 0 <= row.enrolled_s <= UNIX_S_MAX
+        _is_storable(machine)
+        and _has_existed(machine.datacenter, machine.incarnation, roles)
+        and all(
+            map(
+                _is_id,
+                (
+                    machine.node,
+                    machine.key_id,
+                    machine.enrolment_id,
+                    machine.invitation,
+                    *machine.roles,
+                ),
+            )
+        )
+        and 0 <= machine.enrolled_s <= UNIX_S_MAX
     )
 
 

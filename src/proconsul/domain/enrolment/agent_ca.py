@@ -129,7 +129,9 @@ class Trust(GoStruct, frozen=True):
     def pruned(self) -> Trust:
         """Returns the state without the signers of retired roots."""
         ids = {root.key_id for root in self.roots}
-        return replace(self, signers=tuple(row for row in self.signers if row.root_id in ids))
+        return replace(
+            self, signers=tuple(signer for signer in self.signers if signer.root_id in ids)
+        )
 
     def with_root(self, datacenter: str, root: Signer) -> Trust:
         """Returns the beginning of a rotation, or of the CA. A root that is not in use yet is dropped."""

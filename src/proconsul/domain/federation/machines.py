@@ -73,15 +73,15 @@ class RevocationReport(GoStruct, frozen=True):
 def enrolments(record: Membership) -> list[list[ListedMachine]]:
     """Returns the rows of each enrolment, sorted by name. The present holder of a name comes last."""
     groups = defaultdict[object, list[ListedMachine]](list)
-    for row in sorted(record.machines.values()):
-        groups[row.place, row.enrolment_id, row.is_server].append(row)
+    for machine in sorted(record.machines.values()):
+        groups[machine.place, machine.enrolment_id, machine.is_server].append(machine)
     return sorted(
         groups.values(),
-        key=lambda rows: (
-            rows[0].datacenter,
-            rows[0].node,
-            any(map(record.is_active, rows)),
-            rows[0].enrolled_s,
+        key=lambda machines: (
+            machines[0].datacenter,
+            machines[0].node,
+            any(map(record.is_active, machines)),
+            machines[0].enrolled_s,
         ),
     )
 
@@ -90,33 +90,28 @@ def summarize_all(record: Membership) -> tuple[MachineSummary, ...]:
     """Describes all enrolments, with their service names."""
     granted = record.granted()
     return tuple(
-        summarize(record, rows, granted.get(rows[0].enrolment_id, ()))
-        for rows in enrolments(record)
+        summarize(record, machines, granted.get(machines[0].enrolment_id, ()))
+        for machines in enrolments(record)
     )
 
 
 def summarize(
-    record: Membership, rows: list[ListedMachine], services: Sequence[str] = ()
+    record: Membership, machines: list[ListedMachine], services: Sequence[str] = ()
 ) -> MachineSummary:
     """Describes one result of `enrolments`."""
-    valid = list(filter(record.is_active, rows))
-    row = (valid or rows)[0]
-    key_revocation = record.revocation(Revoked.KEY, row.key_id)
-    revocation = key_revocation or record.revocation(Revoked.MACHINE, row.enrolment_id)
+    valid = list(filter(record.is_active, machines))
+    machine = (valid or machines)[0]
+    key_revocation = record.revocation(Revoked.KEY, machine.key_id)
+    revocation = key_revocation or record.revocation(Revoked.MACHINE, machine.enrolment_id)
+    inactive_state = REVOKED if key_revocation else REPLACED if revocation else REMOVED
     return MachineSummary(
-        datacenter=row.datacenter,
-        node=row.node,
-        roles=row.roles,
-        keys=tuple(other.key_id for other in valid or rows),
-        invitation=row.invitation,
-        enrolled=_time(row.enrolled_s),
-        state=ACTIVE
-        if valid
-        else REVOKED
-        if key_revocation
-        else REPLACED
-        if revocation
-        else REMOVED,
+        datacenter=machine.datacenter,
+        node=machine.node,
+        roles=machine.roles,
+        keys=tuple(other.key_id for other in valid or machines),
+        invitation=machine.invitation,
+        enrolled=_time(machine.enrolled_s),
+        state=ACTIVE if valid else inactive_state,
         revoked=_time(revocation.at_s if revocation else 0),
         services=tuple(services),
     )

@@ -324,9 +324,9 @@ class Membership(Struct, frozen=True):
         """Returns the signers that are neither retired nor revoked, and whose datacenter is a member."""
         signers = self.trust.revoking(self.roles.removed).pruned().signers
         return [
-            row
-            for row in signers
-            if not (row.revoked or self.revocation(Revoked.SIGNER, row.key_id))
+            signer
+            for signer in signers
+            if not (signer.revoked or self.revocation(Revoked.SIGNER, signer.key_id))
         ]
 
     def latest_endorsements(self) -> tuple[Endorsement, ...]:
@@ -356,8 +356,8 @@ class Membership(Struct, frozen=True):
 
     def replacement(self, datacenter: str, node: str, key_id: str) -> Revocation | None:
         """Returns the revocation of a machine if a successor has taken its name."""
-        row = self.machine(datacenter, node, key_id)
-        revocation = self.revocation(Revoked.MACHINE, row.enrolment_id) if row else None
+        machine = self.machine(datacenter, node, key_id)
+        revocation = self.revocation(Revoked.MACHINE, machine.enrolment_id) if machine else None
         return (
             revocation
             if revocation
@@ -367,9 +367,9 @@ class Membership(Struct, frozen=True):
 
     def notice_for(self, key_id: str) -> Revocation | None:
         """Returns the revocation to show to the holder of a key. It lacks the operator's private text."""
-        for row in (row for row in self.machines.values() if row.key_id == key_id):
-            if revocation := self.revocation(Revoked.MACHINE, row.enrolment_id):
-                is_replaced = self.replacement(row.datacenter, row.node, key_id)
+        for machine in (machine for machine in self.machines.values() if machine.key_id == key_id):
+            if revocation := self.revocation(Revoked.MACHINE, machine.enrolment_id):
+                is_replaced = self.replacement(machine.datacenter, machine.node, key_id)
                 return replace(revocation, reason=REPLACED if is_replaced else "revoked")
         return None
 
@@ -407,9 +407,11 @@ class Membership(Struct, frozen=True):
     def members(self, datacenter: str = "", node: str = "") -> list[ListedMachine]:
         """Returns the active machines, sorted. Empty arguments match all."""
         return sorted(
-            row
-            for row in self.machines.values()
-            if datacenter in ("", row.datacenter) and node in ("", row.node) and self.is_active(row)
+            machine
+            for machine in self.machines.values()
+            if datacenter in ("", machine.datacenter)
+            and node in ("", machine.node)
+            and self.is_active(machine)
         )
 
 

@@ -43,41 +43,41 @@ class TokenLedger:
     def row_of(self, token: ACLToken) -> ListedToken | None:
         """Returns the row that a token has or should get. It is None unless the token is a machine's."""
         secret_hash = token_hash(token.secret_id)
-        if (row := self.record.tokens.get(secret_hash)) or (owner := owner_of(token)) is None:
-            return row
+        if (listed := self.record.tokens.get(secret_hash)) or (owner := owner_of(token)) is None:
+            return listed
         place = owner.datacenter, self.record.roles.incarnation(owner.datacenter), owner.node
         return ListedToken(secret_hash, "", *place, owner.kind, token.accessor_id)
 
-    def is_valid(self, row: ListedToken) -> bool:
+    def is_valid(self, token: ListedToken) -> bool:
         """Returns False if the token was deleted, or revoked with its grant, machine or datacenter."""
         record = self.record
-        named = self._by_name.get((row.datacenter, row.node), ())
-        owners = [machine for machine in named if row.is_of(machine)]
+        named = self._by_name.get((token.datacenter, token.node), ())
+        owners = [machine for machine in named if token.is_of(machine)]
         if owners:
             has_owner = any(map(record.is_active, owners))
-        elif row.enrolment_id:  # the machine's row may arrive later
-            has_owner = not record.revocation(Revoked.MACHINE, row.enrolment_id)
+        elif token.enrolment_id:  # the machine's row may arrive later
+            has_owner = not record.revocation(Revoked.MACHINE, token.enrolment_id)
         else:
-            has_owner = not any(machine.incarnation == row.incarnation for machine in named)
+            has_owner = not any(machine.incarnation == token.incarnation for machine in named)
         return (
             has_owner
-            and record.roles.admits(row.datacenter, row.incarnation)
-            and not record.revocation(Revoked.TOKEN, row.id)
-            and not record.grant(row.enrolment_id, service_of(row.kind)).is_withdrawn
+            and record.roles.admits(token.datacenter, token.incarnation)
+            and not record.revocation(Revoked.TOKEN, token.id)
+            and not record.grant(token.enrolment_id, service_of(token.kind)).is_withdrawn
         )
 
     def is_revoked(self, token: ACLToken) -> bool:
         """Returns True if a stored token must not resolve."""
         if token.auth_method and cluster_of(token.auth_method) in self.record.roles.removed:
             return True
-        row = self.row_of(token)
-        return row is not None and not self.is_valid(row)
+        listed = self.row_of(token)
+        return listed is not None and not self.is_valid(listed)
 
     def restorable(self, secret: str) -> ListedToken | None:
         """Returns the row of a secret whose token must be created again if it is lost."""
-        row = self.listed(secret)
-        return row if row and row.kind and self.is_valid(row) else None
+        token = self.listed(secret)
+        return token if token and token.kind and self.is_valid(token) else None
 
     def rows_of(self, machine: ListedMachine) -> list[ListedToken]:
         """Returns the rows of all tokens that a machine has or had."""
-        return [row for row in self.record.tokens.values() if row.is_of(machine)]
+        return [token for token in self.record.tokens.values() if token.is_of(machine)]

@@ -82,8 +82,12 @@ class TrustFollower:
         """Returns False if this leader is itself revoked, or its datacenter removed."""
         identity = self._context.config.identity
         key_id = claims_of(self._tls.certificate_pem).key_id
-        row = record.machine(identity.datacenter, identity.node_name, key_id)
-        return record.is_active(row) if row else identity.datacenter not in record.roles.removed
+        machine = record.machine(identity.datacenter, identity.node_name, key_id)
+        return (
+            record.is_active(machine)
+            if machine
+            else identity.datacenter not in record.roles.removed
+        )
 
     async def _follow(self, record: Membership) -> None:
         await self._context.update_record(
@@ -105,7 +109,7 @@ class TrustFollower:
         context = self._context
         record = self._membership.refresh()
         trust = record.trust
-        known = {row.key_id for row in record.trust.signers}
+        known = {signer.key_id for signer in record.trust.signers}
         if context.config.identity.is_primary:
             trust = trust.revoking(record.roles.removed)
         new = (
@@ -123,13 +127,13 @@ class TrustFollower:
         The last row names the server's own key as a signer, and marks that this was done.
         """
         name = self._context.datacenter
-        for row in record.machines.values():
+        for machine in record.machines.values():
             cause = (
-                row.is_server
-                and row.datacenter == name
-                and record.revocation(Revoked.KEY, row.key_id)
+                machine.is_server
+                and machine.datacenter == name
+                and record.revocation(Revoked.KEY, machine.key_id)
             )
-            if cause and not record.revocation(Revoked.SIGNER, row.key_id):
+            if cause and not record.revocation(Revoked.SIGNER, machine.key_id):
                 held = [
                     own.key_id
                     for own in self._membership.current.valid_signers()
@@ -138,7 +142,7 @@ class TrustFollower:
                 await self._membership.commit(
                     *(
                         replace(cause, kind=Revoked.SIGNER, subject=key)
-                        for key in (*held, row.key_id)
+                        for key in (*held, machine.key_id)
                     )
                 )
 
@@ -168,7 +172,9 @@ class TrustFollower:
             return certify(context, root.key_id, context.datacenter, csr)
         record = self._membership.current
         primary = context.config.identity.primary_datacenter
-        holders = {row.datacenter for row in record.trust.signers if row.root_id == root.key_id}
+        holders = {
+            signer.datacenter for signer in record.trust.signers if signer.root_id == root.key_id
+        }
         holders -= {context.datacenter, *record.roles.removed}
         request = sign_request(
             SignedRequest(csr=csr, root_id=root.key_id),
@@ -221,7 +227,7 @@ def _followed(state: AgentCaState, record: Membership, datacenter: str) -> Agent
     trust = state.next_step(record.trust)
     valid = record.valid_signers()
     roots = {*trust.roots, *record.trust.roots}
-    ours = {row.key_id for row in record.trust.signers if row.datacenter == datacenter}
+    ours = {signer.key_id for signer in record.trust.signers if signer.datacenter == datacenter}
     kept = [own for own in state.signers if own.root in roots and own.key_id in ours]
     return AgentCaState(
         trust, tuple(sorted(kept, key=lambda own: own.public(datacenter) not in valid))

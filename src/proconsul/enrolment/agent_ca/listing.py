@@ -45,7 +45,7 @@ def new_listing(
         signer := valid_signer(context.membership.refresh(), state, state.trust.signing_root)
     ) is None:
         raise NoSignerError(context.datacenter)
-    row = ListedMachine(
+    machine = ListedMachine(
         datacenter=datacenter,
         node=node.lower(),
         key_id=key_id,
@@ -55,7 +55,7 @@ def new_listing(
         invitation=invitation,
         enrolled_s=max(context.unix_ns() // 10**9, earliest_s),
     )
-    return sign_listing(signer, row)
+    return sign_listing(signer, machine)
 
 
 def first_copy(record: Membership, machine: ListedMachine) -> dict[str, str]:
@@ -93,33 +93,33 @@ async def recognise(
         rows = well_formed(
             record, membership.policy, name.datacenter, rows, now_ns=context.unix_ns()
         )
-        row = rows.machine(*key)
+        machine = rows.machine(*key)
         if (
             not listing
             and name.datacenter == context.datacenter
             and upgrade.is_earlier(context, held, signer)
         ):
-            row = await upgrade.earlier_listing(context, held)
-        if row is not None:
+            machine = await upgrade.earlier_listing(context, held)
+        if machine is not None:
             await membership.commit(
-                row, *(token_revocations(membership.ledger, known, row) if known else ())
+                machine, *(token_revocations(membership.ledger, known, machine) if known else ())
             )
             log.info(
                 "listed a machine that the record lacked: node=%s datacenter=%s",
-                row.node,
-                row.datacenter,
+                machine.node,
+                machine.datacenter,
             )
     if membership.current.replacement(*key):
         raise ReplacedError(f"the key of {name.node!r} is revoked")
     problem = PeerAdmission(membership.current, identity).key_problem(
         *key, is_server=name.is_server
     )
-    if problem or (row := membership.current.machine(*key)) is None:
+    if problem or (machine := membership.current.machine(*key)) is None:
         raise DomainError(
             f"the key of {name.node[:255]!r} {problem or 'is not listed'}; enrol the machine again with"
             f" `proconsul federation invite {name.datacenter[:63]}` and `proconsul setup -join`"
         )
-    return row
+    return machine
 
 
 def token_revocations(
@@ -147,6 +147,8 @@ def revocations_of(
     # The mark that its signers were replaced is not enough, since the server itself could have written it.
     is_done = all(record.revocation(kind, machine.key_id) for kind in (Revoked.KEY, Revoked.SIGNER))
     if machine.is_server and not is_done:
-        held = (row for row in record.valid_signers() if row.datacenter == machine.datacenter)
-        subjects += ((Revoked.SIGNER, row.key_id) for row in held)
+        held = (
+            signer for signer in record.valid_signers() if signer.datacenter == machine.datacenter
+        )
+        subjects += ((Revoked.SIGNER, signer.key_id) for signer in held)
     return [Revocation(kind, subject, at_s, reason) for kind, subject in subjects]

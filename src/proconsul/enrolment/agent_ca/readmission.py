@@ -140,10 +140,10 @@ class ReadmissionClient:
         if not response.certificate:
             raise DomainError("our key is revoked" if rows.revocations else "it has no signer")
         # The thief of a retired signer may have listed a key here, which the others would then trust.
-        for row in context.membership.current.members():
-            if row.enrolled_s > (response.enrolled_s or {}).get(row.id, -1):
+        for machine in context.membership.current.members():
+            if machine.enrolled_s > (response.enrolled_s or {}).get(machine.id, -1):
                 raise DomainError(
-                    f"it does not know the enrolment of {row.datacenter}/{row.node}. Check `proconsul"
+                    f"it does not know the enrolment of {machine.datacenter}/{machine.node}. Check `proconsul"
                     " machines list` here, and follow docs/how-to/runbooks/lost-datacenter.md"
                 )
         self._check_chain(response.certificate)

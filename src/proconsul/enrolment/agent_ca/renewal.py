@@ -49,9 +49,9 @@ class AgentRegistry:
         held, signer = await compute(verify_request, request, trust)
         if held.name.datacenter != context.datacenter:
             raise DomainError(f"{context.datacenter} renews no certificates of other datacenters")
-        row = await listing.recognise(context, held, signer, request.listing)
+        machine = await listing.recognise(context, held, signer, request.listing)
         # A client could put a server's address into a certificate that no signer has issued.
-        name = held.name if signer or row.is_server else replace(held.name, addresses=())
+        name = held.name if signer or machine.is_server else replace(held.name, addresses=())
         # A readmitted server is ahead of its datacenter, and must not return to the retired root.
         recorded = context.membership.current.trust
         latest_root = recorded.signing_root if recorded.roots else trust.signing_root
@@ -65,10 +65,10 @@ class AgentRegistry:
         ):
             chain = issue(context, name, request.csr, state).certificate
             latest = claims_of(chain)
-            await upgrade.list_next_key(context, row, latest.key_id)
+            await upgrade.list_next_key(context, machine, latest.key_id)
         keys = tuple(dict.fromkeys((held.key_id, latest.key_id)))
         record = AgentRecord(name, keys, latest.issued_s, trust.step if has_confirmed else "")
-        await context.update_record(AGENTS, lambda _: record, row.node)
+        await context.update_record(AGENTS, lambda _: record, machine.node)
         return TrustResponse(index=index, trust=trust, certificate=chain)
 
     async def servers(self, _request: Empty, _call: Call) -> dict[str, str]:
@@ -98,9 +98,11 @@ class AgentRegistry:
         gone = []
         statuses = {member.name.lower(): member.status for member in self._lan.members()}
         peers = {server.name.lower() for server in context.raft_servers().replicas}
-        members = {row.node for row in record.members(context.datacenter)}
+        members = {machine.node for machine in record.members(context.datacenter)}
         known = {
-            row.node for row in record.machines.values() if row.datacenter == context.datacenter
+            machine.node
+            for machine in record.machines.values()
+            if machine.datacenter == context.datacenter
         }
         for node in sorted(known):
             status = statuses.get(node, MemberStatus.LEFT)

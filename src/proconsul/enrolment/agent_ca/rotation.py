@@ -144,7 +144,7 @@ class Rotation:
         record = self._context.membership.current
         known = {
             self._context.datacenter,
-            *(row.datacenter for row in trust.signers if not row.revoked),
+            *(signer.datacenter for signer in trust.signers if not signer.revoked),
         }
         known |= set(filter(record.datacenter, record.datacenters))
         names = sorted(known - record.roles.removed)

@@ -60,7 +60,7 @@ class ServerKeys:
 
     def _enforce(self) -> None:
         admission = PeerAdmission(self._record, self._identity)
-        known = {row.key_id for row in self._record.machines.values()}
+        known = {machine.key_id for machine in self._record.machines.values()}
 
         def check(peer: PeerInfo) -> Refusal | None:
             if (refusal := admission.refusal(peer)) and peer.key_id not in known:
@@ -81,7 +81,7 @@ class ServerKeys:
         other = Destination(datacenter, node, (claimant, server.address[1]))
         if not await self._has_listed_key(other):
             return False
-        keys = (row.key_id for row in self._record.machines.values())
+        keys = (machine.key_id for machine in self._record.machines.values())
         has_successor = any(self._record.replacement(datacenter, node, key) for key in keys)
         return has_successor and not await self._has_listed_key(server)
 
@@ -91,7 +91,7 @@ class ServerKeys:
         except (ProconsulError, TimeoutError):
             return False
         holders = self._record.members(server.datacenter, server.node.lower())
-        return any(row.key_id == peer.key_id for row in holders)
+        return any(machine.key_id == peer.key_id for machine in holders)
 
     async def _follow_hint(self, server: Destination, digest: str) -> None:
         if not digest:

@@ -59,7 +59,7 @@ class NoSignerError(DomainError):
 
 def valid_signer(record: Membership, state: AgentCaState, root: Root) -> Signer | None:
     """Returns this datacenter's signer under `root` that no revoked server has held, if there is one."""
-    valid = {row.key_id for row in record.valid_signers()}
+    valid = {signer.key_id for signer in record.valid_signers()}
     return next((own for own in state.signers if own.root == root and own.key_id in valid), None)
 
 

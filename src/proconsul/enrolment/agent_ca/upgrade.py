@@ -112,7 +112,7 @@ def _row(record: Membership, name: AgentName, tokens: Mapping[str, ACLToken]) ->
     incarnation = record.roles.incarnation(name.datacenter)
     roles = (GATEWAY,) * (GATEWAY in tokens) + (SERVER,) * name.is_server or (CLIENT,)
     by_name = uuid.uuid5(uuid.NAMESPACE_URL, f"{name.datacenter}/{incarnation}/{node}")
-    row = ListedMachine(
+    machine = ListedMachine(
         datacenter=name.datacenter,
         node=node,
         key_id="",
@@ -121,12 +121,12 @@ def _row(record: Membership, name: AgentName, tokens: Mapping[str, ACLToken]) ->
         incarnation=incarnation,
     )
     if (token := tokens.get(AGENT)) is None:
-        return row
-    return replace(row, enrolment_id=token.accessor_id, enrolled_s=_created_s(token))
+        return machine
+    return replace(machine, enrolment_id=token.accessor_id, enrolled_s=_created_s(token))
 
 
-def _with_key(row: ListedMachine, key_id: str) -> ListedMachine:
-    return replace(row, key_id=key_id, signer="", signature="")
+def _with_key(machine: ListedMachine, key_id: str) -> ListedMachine:
+    return replace(machine, key_id=key_id, signer="", signature="")
 
 
 def is_earlier(context: ServerContext, held: AgentCertificate, signer: KnownSigner | None) -> bool:
@@ -159,9 +159,13 @@ def proves_earlier_enrolment(
     if signer is None or signer not in record.valid_signers() or signer.datacenter not in issuers:
         return False
     namesakes = (
-        row for row in record.machines.values() if (row.datacenter, row.node) == (datacenter, node)
+        machine
+        for machine in record.machines.values()
+        if (machine.datacenter, machine.node) == (datacenter, node)
     )
-    revocations = (record.revocation(Revoked.MACHINE, row.enrolment_id) for row in namesakes)
+    revocations = (
+        record.revocation(Revoked.MACHINE, machine.enrolment_id) for machine in namesakes
+    )
     superseded_s = [row.at_s for row in revocations if row]
     if pin and pin.name.datacenter == datacenter:
         superseded_s.append(pin.since_s)
@@ -176,14 +180,14 @@ async def earlier_listing(context: ServerContext, held: AgentCertificate) -> Lis
     )
 
 
-async def list_next_key(context: ServerContext, row: ListedMachine, key_id: str) -> None:
+async def list_next_key(context: ServerContext, machine: ListedMachine, key_id: str) -> None:
     """Lists the key to which an agent of an older build changes. Raises `DomainError` beyond the limit."""
     record = context.membership.current
-    if record.machine(row.datacenter, row.node, key_id) is not None:
+    if record.machine(machine.datacenter, machine.node, key_id) is not None:
         return
-    if len(record.members(row.datacenter, row.node)) >= KEYS_MAX:
-        raise DomainError(f"{row.node} has changed its key too often; upgrade its agent")
-    await context.membership.commit(_with_key(row, key_id))
+    if len(record.members(machine.datacenter, machine.node)) >= KEYS_MAX:
+        raise DomainError(f"{machine.node} has changed its key too often; upgrade its agent")
+    await context.membership.commit(_with_key(machine, key_id))
 
 
 async def import_state(context: ServerContext) -> None:
@@ -238,7 +242,7 @@ async def _end(context: ServerContext) -> None:
     record = context.membership.current
     names = {
         context.datacenter,
-        *(row.datacenter for row in record.trust.signers if not row.revoked),
+        *(signer.datacenter for signer in record.trust.signers if not signer.revoked),
         # A datacenter of an older build works for a while before it asks for a signer.
         *(state.datacenter for state in context.store.federation.all().value),
     }

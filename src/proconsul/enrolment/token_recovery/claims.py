@@ -96,7 +96,7 @@ class TokenClaims:
     def to_tokens(self, request: c.TokenWatch) -> c.TokenWatch:
         """Sends a server's watch to the primary, since nothing is replicated once its token is lost there."""
         config = self._context.config
-        is_server = any(row.kind == REPLICATION for row in request.held)
+        is_server = any(token.kind == REPLICATION for token in request.held)
         if is_server or not config.acl.enable_token_replication:
             return replace(
                 request, datacenter=request.datacenter or config.identity.primary_datacenter
@@ -108,7 +108,7 @@ class TokenClaims:
         held = request.held[: len(TOKEN_KINDS) + SERVICES_MAX]
 
         def query() -> QueryResult[tuple[str, ...]]:
-            kinds = tuple(row.kind for row in held if self._is_missing(row))
+            kinds = tuple(token.kind for token in held if self._is_missing(token))
             return QueryResult(self._acl.last_change(), kinds, self._acl.changes())
 
         return await read(
@@ -122,8 +122,8 @@ class TokenClaims:
     def _is_missing(self, held: c.HeldToken) -> bool:
         """A service's revoked token does not count, because only `services add` can replace it."""
         ledger = self._context.membership.ledger
-        row = ledger.listed(held.secret) if service_of(held.kind) else None
-        return not self._exists(held.secret) and (row is None or ledger.is_valid(row))
+        token = ledger.listed(held.secret) if service_of(held.kind) else None
+        return not self._exists(held.secret) and (token is None or ledger.is_valid(token))
 
     def _exists(self, secret: str) -> bool:
         token = self._acl.token_by_secret(secret).value
@@ -143,15 +143,15 @@ class TokenClaims:
         async with self._lock:
             machine = membership.current.machines[machine.id]  # its roles may have changed
             held = {
-                row.kind: row
-                for row in request.held
-                if is_entitled(membership.current, machine, row.kind)
+                claimed.kind: claimed
+                for claimed in request.held
+                if is_entitled(membership.current, machine, claimed.kind)
             }
             await self._retire(machine, request.retired)
             rows = {
-                token.secret: row
+                token.secret: listed
                 for token in held.values()
-                if (row := self._claimable(machine, token))
+                if (listed := self._claimable(machine, token))
             }
             if settings and any(row.kind == service_kind(settings.name) for row in rows.values()):
                 try:
@@ -165,8 +165,8 @@ class TokenClaims:
             tuple(kind for kind, token in held.items() if self._needs_replacement(machine, token)),
             tuple(
                 name
-                for row in request.held
-                if (name := service_of(row.kind)) and row.kind not in held
+                for claimed in request.held
+                if (name := service_of(claimed.kind)) and claimed.kind not in held
             ),
         )
 
@@ -202,7 +202,9 @@ class TokenClaims:
             return False
         async with self._lock:
             ledger = self._context.membership.ledger
-            rows = {secret: row for secret in request.secrets if (row := ledger.restorable(secret))}
+            rows = {
+                secret: token for secret in request.secrets if (token := ledger.restorable(secret))
+            }
             await tokens.create_tokens(self._context, rows)
         return bool(rows)
 

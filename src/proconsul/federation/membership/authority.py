@@ -78,14 +78,16 @@ def authorized_updates(
     own = replace(
         updates,
         trust=Trust(
-            signers=tuple(row for row in updates.trust.signers if row.datacenter == sender)
+            signers=tuple(signer for signer in updates.trust.signers if signer.datacenter == sender)
         ),
         endorsements={},
-        tokens={row.id: row for row in updates.tokens.values() if row.id not in record.tokens},
+        tokens={
+            token.id: token for token in updates.tokens.values() if token.id not in record.tokens
+        },
         machines={
-            row.id: row
-            for row in updates.machines.values()
-            if row.datacenter == sender and row.incarnation <= incarnation
+            machine.id: machine
+            for machine in updates.machines.values()
+            if machine.datacenter == sender and machine.incarnation <= incarnation
         },
     )
     found = own.merged(verify_signatures(record.merged(own), updates, issuers))

@@ -133,7 +133,9 @@ class _Machines:
         name = machine.node
         datacenter = machine.datacenter
         servers = {
-            row.node for row in self._membership.current.members(datacenter) if row.is_server
+            listed.node
+            for listed in self._membership.current.members(datacenter)
+            if listed.is_server
         }
         if not request.force and servers == {name}:
             return Refusal(
@@ -160,7 +162,7 @@ class _Machines:
             for row in (state and state.mesh_gateways) or ()
             if all(check.status != CRITICAL for check in row.checks or ())
         }
-        return any(row.node in healthy - {machine.node} for row in record.members(datacenter))
+        return any(listed.node in healthy - {machine.node} for listed in record.members(datacenter))
 
     async def _free_vote(self, request: m.RevokeRequest, servers: int) -> Refusal | None:
         if request.target == self._context.datacenter:
@@ -183,15 +185,15 @@ class _Machines:
         record = self._membership.refresh()
         now_s = self._context.unix_ns() // 10**9
         pending = [
-            row
-            for row in rows
+            machine
+            for machine in rows
             if not (
-                record.revocation(Revoked.KEY, row.key_id)
-                and record.revocation(Revoked.MACHINE, row.enrolment_id)
+                record.revocation(Revoked.KEY, machine.key_id)
+                and record.revocation(Revoked.MACHINE, machine.enrolment_id)
             )
         ]
         revocations = [
-            new for row in pending for new in revocations_of(record, row, now_s, m.REVOKED)
+            new for machine in pending for new in revocations_of(record, machine, now_s, m.REVOKED)
         ]
         revocations += (Revocation(Revoked.INVITATION, used, now_s) for used in invitations)
         await self._membership.commit(*revocations)
@@ -206,7 +208,7 @@ class _Machines:
     async def _spread(self) -> dict[str, Refusal | None]:
         """Returns for each datacenter why it does not enforce the record yet, or None if it does."""
         errors = {self._context.datacenter: None, **await self._exchange.spread()}
-        listed = {row.datacenter for row in self._membership.current.members()}
+        listed = {machine.datacenter for machine in self._membership.current.members()}
         for name in listed.union(self._router.datacenters()):
             if not all(row.has(Capability.MEMBERSHIP) for row in self._router.servers(name)):
                 errors[name] = Refusal("some of its servers have to be upgraded")

@@ -124,19 +124,22 @@ class RecoveryGate:
             return False
         record = context.membership.current
         return record.is_strict and any(
-            row.is_server and row.datacenter != context.datacenter for row in record.members()
+            machine.is_server and machine.datacenter != context.datacenter
+            for machine in record.members()
         )
 
     def _require_listed(self, peer: PeerInfo) -> None:
         """During an upgrade, a connection needs only a certificate, which a revoked machine may have."""
-        if all(row.key_id != peer.key_id for row in self._context.membership.current.members()):
+        if all(
+            machine.key_id != peer.key_id for machine in self._context.membership.current.members()
+        ):
             raise PermissionDeniedError("only listed machines get the gossip keys")
 
     def _may_lead_outside(self, peer: PeerInfo) -> bool:
         """True for our servers and gateways, and for callers without a certificate, which may enrol one."""
         own = self._context.membership.current.members(self._context.datacenter)
         return not peer.key_id or any(
-            row.key_id == peer.key_id and row.roles != (CLIENT,) for row in own
+            machine.key_id == peer.key_id and machine.roles != (CLIENT,) for machine in own
         )
 
     async def _follow_record(self) -> None:
@@ -152,9 +155,13 @@ class RecoveryGate:
         own = identity.datacenter, identity.node_name.lower()
         while True:
             record = membership.current
-            rows = [row for row in record.machines.values() if (row.datacenter, row.node) == own]
+            rows = [
+                machine
+                for machine in record.machines.values()
+                if (machine.datacenter, machine.node) == own
+            ]
             self._is_revoked = bool(record.is_strict and rows) and all(
-                record.revocation(Revoked.MACHINE, row.enrolment_id) for row in rows
+                record.revocation(Revoked.MACHINE, machine.enrolment_id) for machine in rows
             )
             await membership.next_change(record)
 
@@ -186,7 +193,9 @@ class RecoveryGate:
         """A datacenter that was founded after the recovery knows no more than this one."""
         members = self._context.membership.current.members()
         earlier = {
-            row.datacenter for row in members if row.enrolled_s < recovery.started_ns // 10**9
+            machine.datacenter
+            for machine in members
+            if machine.enrolled_s < recovery.started_ns // 10**9
         }
         earlier.discard(self._context.datacenter)
         return bool(earlier) and earlier <= self._exchange.exchanged_at.keys()
@@ -204,7 +213,9 @@ class RecoveryGate:
         lan = self._lan
         backoff = Backoff(RETRY_S, SEARCH_PAUSE_S_MAX)
         while (recovery := context.store.metadata.get(RECOVERY).value) and recovery.missing:
-            listed = {row.node for row in context.membership.current.members(context.datacenter)}
+            listed = {
+                machine.node for machine in context.membership.current.members(context.datacenter)
+            }
             missing = {
                 node: host
                 for node, host in recovery.missing.items()

@@ -76,8 +76,10 @@ async def deregister_revoked(context: ServerContext) -> None:
     catalog = context.store.catalog
     if datacenter in record.roles.removed:
         return  # it may go on by itself
-    names = {row.node for row in record.machines.values() if row.datacenter == datacenter}
-    for name in sorted(names - {row.node for row in record.members(datacenter)}):
+    names = {
+        machine.node for machine in record.machines.values() if machine.datacenter == datacenter
+    }
+    for name in sorted(names - {machine.node for machine in record.members(datacenter)}):
         node = catalog.node_row(name)
         # An external node may use the name again.
         if node is not None and (node.id or catalog.check(name, SERF_CHECK_ID)):
@@ -95,8 +97,8 @@ def _revoked_instances(context: ServerContext) -> Iterator[tuple[str, str]]:
     record = context.membership.current
     instance = context.store.catalog.instance
     members = record.members(context.datacenter)
-    nodes = {row.enrolment_id: row.node for row in members}
-    for node in set(nodes.values()) - {row.node for row in members if row.is_server}:
+    nodes = {machine.enrolment_id: machine.node for machine in members}
+    for node in set(nodes.values()) - {machine.node for machine in members if machine.is_server}:
         if record.is_strict and instance(node, CONSUL_SERVICE):
             yield node, CONSUL_SERVICE
     for grant in record.grants.values():

@@ -55,7 +55,7 @@ def _check_names(
 ) -> Refusal | None:
     states = context.store.federation.all().value
     known = {row.datacenter for row in states} | {
-        row.datacenter for row in context.membership.current.members()
+        machine.datacenter for machine in context.membership.current.members()
     }
     if len(new.relays) > RELAYS_MAX:
         return Refusal(f"at most {RELAYS_MAX} datacenters can be relays: name fewer")

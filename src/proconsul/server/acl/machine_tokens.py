@@ -61,11 +61,15 @@ async def before_delete(context: ServerContext, token: ACLToken | None, accessor
     `accessor` finds the row of a token that is lost at the moment.
     """
     ledger = context.membership.ledger
-    lost = (row for row in ledger.record.tokens.values() if row.accessor_id == accessor.lower())
-    row = ledger.row_of(token) if token else next(lost, None)
-    if row is not None and context.config.agent_ca.enabled:
+    lost = (
+        listed for listed in ledger.record.tokens.values() if listed.accessor_id == accessor.lower()
+    )
+    listed = ledger.row_of(token) if token else next(lost, None)
+    if listed is not None and context.config.agent_ca.enabled:
         now_s = context.unix_ns() // 10**9
-        await context.membership.commit(row, Revocation(Revoked.TOKEN, row.id, now_s, "deleted"))
+        await context.membership.commit(
+            listed, Revocation(Revoked.TOKEN, listed.id, now_s, "deleted")
+        )
 
 
 async def return_lost(

@@ -266,7 +266,11 @@ class Autopilot:
         """If True, any other peer of Raft was revoked or replaced, and can never vote again."""
         record = self._context.membership.current
         known = {meta.node.lower() for _, meta in self._members().values()}
-        listed = {row.node for row in record.members(self._context.datacenter) if row.is_server}
+        listed = {
+            machine.node
+            for machine in record.members(self._context.datacenter)
+            if machine.is_server
+        }
         return record.is_strict and listed <= known
 
     def _failed(self, peers: tuple[RaftPeer, ...]) -> tuple[list[Member], list[Member]]:

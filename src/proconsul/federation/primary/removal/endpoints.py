@@ -194,8 +194,8 @@ class _Removals:
 def _named_in(record: Membership) -> set[str]:
     """Returns all names of datacenters, since an intruder may have invented one in any kind of row."""
     names = {*record.roles.removals, *record.roles.primaries, *record.datacenters}
-    names.update(row.datacenter for row in record.trust.signers)
-    return names.union(row.datacenter for row in record.machines.values())
+    names.update(signer.datacenter for signer in record.trust.signers)
+    return names.union(machine.datacenter for machine in record.machines.values())
 
 
 def _listed(names: Iterable[str]) -> str:

@@ -42,9 +42,17 @@ def listed_by(record: Membership, datacenter: str) -> list[Exposure]:
         return []
     from proconsul.pki.agent_listings import signer_of  # it loads the X.509 library
 
-    others = {row.key_id for row in record.trust.signers if row.datacenter != datacenter} - {""}
-    rows = (row for row in record.members() if row.datacenter != datacenter)
-    names = sorted({f"{row.datacenter}/{row.node}" for row in rows if signer_of(row) not in others})
+    others = {
+        signer.key_id for signer in record.trust.signers if signer.datacenter != datacenter
+    } - {""}
+    rows = (machine for machine in record.members() if machine.datacenter != datacenter)
+    names = sorted(
+        {
+            f"{machine.datacenter}/{machine.node}"
+            for machine in rows
+            if signer_of(machine) not in others
+        }
+    )
     shown = ", ".join(names[:MACHINES_NAMED_MAX]) or "none"
     if len(names) > MACHINES_NAMED_MAX:
         shown += f" and {len(names) - MACHINES_NAMED_MAX} more"
