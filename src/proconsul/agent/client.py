@@ -140,7 +140,7 @@ class ClientCore:
         self.acl = self._token_resolver()
         self.views: HealthViews | None = None
         if config.use_streaming_backend:
-            fetch = partial(self._ask_servers, methods.HEALTH_SERVICE_NODES)
+            fetch = partial(self._query_servers, methods.HEALTH_SERVICE_NODES)
             route = ViewRoute(identity.datacenter, self.router, self.pool, leader)
             self.views = HealthViews(
                 datacenter=identity.datacenter,
@@ -308,9 +308,9 @@ class ClientCore:
         """Returns the response from a view if the request allows that, or else from a server."""
         if self.views is not None and method is _HEALTH:
             return cast("Coroutine[Any, Any, ResponseT]", self.views.read(cast("Any", request)))
-        return self._ask_servers(method, request)
+        return self._query_servers(method, request)
 
-    async def _ask_servers(
+    async def _query_servers(
         self, method: Method[RequestT, ResponseT], request: RequestT
     ) -> ResponseT:
         """Returns the response of a server. Tries others for as long as `rpc_hold_timeout`.

@@ -75,8 +75,8 @@ class CopyGuard:
         core.lan.on_request = self._respond
 
     async def check(self) -> None:
-        """Returns within `ASK_S` unless an earlier copy responds. Then it raises `FencedError`."""
-        pending = set(self._ask(self._record.former))
+        """Returns within `QUERY_S` unless an earlier copy responds. Then it raises `FencedError`."""
+        pending = set(self._query(self._record.former))
         unasked = len(self._unasked)
         with suppress(TimeoutError):
             async with asyncio.timeout(None if self._record.is_moved else UNMOVED_S):
@@ -107,7 +107,7 @@ class CopyGuard:
                 self._unasked = list(self._record.servers)
             if (suspects or contest.running_s >= due_s) and self._is_staying():
                 due_s = contest.running_s + retry_s
-                _ = self._ask([*suspects, *self._record.former])
+                _ = self._query([*suspects, *self._record.former])
             await asyncio.sleep(TICK_S)
 
     async def announce_fence(self) -> None:
@@ -115,7 +115,7 @@ class CopyGuard:
         if (winner := self._contest.winner) is not None:
             self._unasked = list(self._record.servers)
             async with TaskScope("fence") as self._scope:
-                await asyncio.wait(self._ask([winner.address]))
+                await asyncio.wait(self._query([winner.address]))
 
     def _is_staying(self) -> bool:
         return not self.is_stopping and self._core.lan.local().status is MemberStatus.ALIVE
@@ -138,23 +138,23 @@ class CopyGuard:
             found.append(AgentAddress(*member.address, server.address[1] if server else 0))
         return found
 
-    def _ask(self, suspects: Iterable[AgentAddress]) -> list[asyncio.Task[None]]:
+    def _query(self, suspects: Iterable[AgentAddress]) -> list[asyncio.Task[None]]:
         """Starts to ask these agents, and the servers that have yet to respond."""
         agents = dict.fromkeys(suspects)
         servers = self._unasked
         if not self._config.server:  # thousands may start together after a power failure
             count = SERVERS_OF_MOVED_CLIENT if agents else 1
             servers = random.sample(servers, min(count, len(servers)))
-        calls = *map(self._ask_agent, agents), *map(self._ask_server, (*agents, *servers))
+        calls = *map(self._query_agent, agents), *map(self._query_server, (*agents, *servers))
         return [self._scope.spawn("copies", call) for call in calls]
 
-    async def _ask_agent(self, address: AgentAddress) -> None:
-        for claim in await self._exchange.ask_agent(address, self._contest.claim()) or ():
+    async def _query_agent(self, address: AgentAddress) -> None:
+        for claim in await self._exchange.query_agent(address, self._contest.claim()) or ():
             with suppress(WireError):
                 self._contest.receive(claim, is_from_server=False)
 
-    async def _ask_server(self, address: AgentAddress) -> None:
-        if (claims := await self._exchange.ask_server(address, self._contest.claim())) is None:
+    async def _query_server(self, address: AgentAddress) -> None:
+        if (claims := await self._exchange.query_server(address, self._contest.claim())) is None:
             return
         self._unasked = [row for row in self._unasked if row != address and self._config.server]
         tls = self._core.tls

@@ -105,7 +105,7 @@ class LeaderRoute:
             self._serves_calls = False
 
     async def _check(self) -> None:
-        named = await self._ask()
+        named = await self._query()
         used = self._used
         if named == self._leader and self._serves_calls:
             return
@@ -124,7 +124,7 @@ class LeaderRoute:
             self._router.failed(used)
             self._pool.abort(used.destination)
 
-    async def _ask(self) -> ServerMeta | None:
+    async def _query(self) -> ServerMeta | None:
         """Returns the leader that another server names, since a hung leader cannot name its successor."""
         servers = self._router.servers(self._datacenter)
         others = [server for server in servers if server != self._used]

@@ -23,6 +23,7 @@ from proconsul.domain.federation.membership import (
     Row,
 )
 from proconsul.domain.federation.token_ledger import TokenLedger, token_row
+from proconsul.domain.federation.trust_policy import TrustPolicy
 from proconsul.enrolment import grants, provisioning, roles
 from proconsul.enrolment.agent_ca import listing, readmission, upgrade
 from proconsul.enrolment.token_recovery import claims
@@ -34,6 +35,7 @@ from tests.support.trust_values import (
     REMOVED,
     SECONDARY_SIGNER,
     TRUST,
+    UNMANAGED,
     machine,
     record,
     revocation,
@@ -221,3 +223,19 @@ def test_a_machine_cannot_fill_the_record_with_tokens() -> None:
     assert claim(*tokens[1:])
     with pytest.raises(DomainError, match="enrol it again"):
         claim(*tokens)
+
+
+@pytest.mark.parametrize(
+    ("has_acls", "policy", "records_deletions", "message"),
+    [
+        (False, POLICY, True, "ACL support disabled"),
+        (True, UNMANAGED, True, "manage"),
+        (True, POLICY, False, "first upgrade all servers of dc2"),
+    ],
+)
+def test_no_token_is_recreated_unless_its_deletion_would_be_known(
+    has_acls: bool, policy: TrustPolicy, records_deletions: bool, message: str
+) -> None:
+    claims.check_ready(POLICY, has_acls=True, records_deletions=True)
+    with pytest.raises(DomainError, match=message):
+        claims.check_ready(policy, has_acls=has_acls, records_deletions=records_deletions)

@@ -18,9 +18,9 @@ from proconsul.rpc.methods.operator import RaftStats, RaftStatsRequest
 from proconsul.util.address import Address
 from proconsul.util.errors import ProconsulError
 
-ASK_S = 2.0
+QUERY_S = 2.0
 RELAY_S = 1.5
-"""A server that passes a claim on has to respond within the sender's `ASK_S`."""
+"""A server that passes a claim on has to respond within the sender's `QUERY_S`."""
 ANY_CLAIM = b""
 """The request of a third agent, which has no claim to present."""
 _PORTS = range(1, 1 << 16)
@@ -34,14 +34,14 @@ class ClaimExchange:
         self._dialer = dialer
         self._lan = lan
 
-    async def ask_server(
+    async def query_server(
         self, address: AgentAddress, claim: SignedClaim, *, is_relayed: bool = False
     ) -> tuple[SignedClaim, ...] | None:
         """Asks at the server port, where TLS proves that a server responds."""
         if address.rpc_port not in _PORTS:
             return None
         now = asyncio.get_running_loop().time()
-        deadline = now + (RELAY_S if is_relayed else ASK_S)
+        deadline = now + (RELAY_S if is_relayed else QUERY_S)
         to = Destination(self._datacenter, "", (address.host, address.rpc_port))
         body = encode(RaftStatsRequest(claim=claim, is_relayed=is_relayed))
         try:
@@ -56,13 +56,13 @@ class ClaimExchange:
         except (ProconsulError, TimeoutError, ValueError):
             return None
 
-    async def ask_agent(
+    async def query_agent(
         self, address: AgentAddress, claim: SignedClaim, *, is_relayed: bool = False
     ) -> tuple[SignedClaim, ...] | None:
         """Asks at the gossip port, which clients have too, and which needs no valid certificate."""
         if address.gossip_port not in _PORTS:
             return None
-        deadline = asyncio.get_running_loop().time() + (RELAY_S if is_relayed else ASK_S)
+        deadline = asyncio.get_running_loop().time() + (RELAY_S if is_relayed else QUERY_S)
         try:
             to = address.host, address.gossip_port
             return (decode(await self._lan.request(to, encode(claim), deadline), SignedClaim),)
@@ -72,7 +72,7 @@ class ClaimExchange:
 
 async def introduce(lan: GossipPool, first: Address, second: Address) -> None:
     """Carries claims between two gossip addresses, until each agent has one that names its run."""
-    deadline = asyncio.get_running_loop().time() + 2 * ASK_S
+    deadline = asyncio.get_running_loop().time() + 2 * QUERY_S
     data = ANY_CLAIM
     with suppress(ProconsulError, TimeoutError):  # one of them is gone, or they are not copies
         for address in (first, second, first, second):

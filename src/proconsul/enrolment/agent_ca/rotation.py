@@ -132,7 +132,7 @@ class Rotation:
     async def _progress(self, trust: Trust) -> dict[str, Progress | Refusal]:
         """Returns the report of each datacenter, or the reason why it gave none."""
 
-        async def ask(datacenter: str) -> Progress | Refusal:
+        async def query(datacenter: str) -> Progress | Refusal:
             try:
                 async with asyncio.timeout(PROGRESS_S):
                     request = DCSpecificRequest(datacenter=datacenter)
@@ -148,7 +148,7 @@ class Rotation:
         }
         known |= set(filter(record.datacenter, record.datacenters))
         names = sorted(known - record.roles.removed)
-        return dict(zip(names, await run_concurrently("progress", map(ask, names)), strict=True))
+        return dict(zip(names, await run_concurrently("progress", map(query, names)), strict=True))
 
 
 def _can_sign(trust: Trust, report: Progress | Refusal) -> bool:

@@ -26,6 +26,7 @@ from proconsul.domain.federation.membership import (
     Revoked,
 )
 from proconsul.domain.federation.token_ledger import TokenLedger, token_row
+from proconsul.domain.federation.trust_policy import TrustPolicy
 from proconsul.enrolment import service_settings, tokens
 from proconsul.pki.token_claims import verify_claim
 from proconsul.rpc.table import Call
@@ -47,6 +48,16 @@ async def authenticate(context: ServerContext, request: c.TokenClaim) -> ListedM
             " `proconsul machines list`"
         )
     return machine
+
+
+def check_ready(policy: TrustPolicy, *, has_acls: bool, records_deletions: bool) -> None:
+    """Raises `DomainError` unless this datacenter can tell a lost token from a deleted one."""
+    if not has_acls:
+        raise AclDisabledError
+    if not policy.has_managed_ca:
+        raise UnmanagedError(policy.datacenter)
+    if not records_deletions:
+        raise DomainError(f"first upgrade all servers of {policy.datacenter}")
 
 
 def is_entitled(record: Membership, machine: ListedMachine, kind: str) -> bool:
@@ -131,7 +142,11 @@ class TokenClaims:
 
     async def claim(self, request: c.TokenClaim, _call: Call) -> c.ClaimResult:
         """Creates the missing tokens of the machine that has signed the request."""
-        self._check_ready()
+        check_ready(
+            self._context.membership.policy,
+            has_acls=self._context.config.acl.enabled,
+            records_deletions=tokens.records_deletions(self._context),
+        )
         machine = await authenticate(self._context, request)
         machine_name = f"{machine.datacenter}/{machine.node}"
         membership = self._context.membership
@@ -207,12 +222,3 @@ class TokenClaims:
             }
             await tokens.create_tokens(self._context, rows)
         return bool(rows)
-
-    def _check_ready(self) -> None:
-        context = self._context
-        if not context.config.acl.enabled:
-            raise AclDisabledError
-        if not context.config.agent_ca.enabled:
-            raise UnmanagedError(context.datacenter)
-        if not tokens.records_deletions(context):
-            raise DomainError(f"first upgrade all servers of {context.datacenter}")

@@ -125,7 +125,7 @@ class AuthMethods:
         for token in (await run_steps(query)).value:
             if token.created_ns < self._context.membership.roles.latest.at_ns:
                 request = r.ACLTokenDeleteRequest(token=secret, token_id=token.accessor_id)
-                await self._system.ask_primary(methods.ACL_TOKEN_DELETE, request)
+                await self._system.call_primary(methods.ACL_TOKEN_DELETE, request)
         # Later tokens are from the new primary's method of the same name, and our copies must stay.
         await self._store(replace(method, token_locality="local"))
 

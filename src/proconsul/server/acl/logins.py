@@ -185,7 +185,7 @@ class Logins:
     async def logout(self, request: r.ACLLogoutRequest, _call: Call) -> bool:
         token = self._rows.token_by_secret(request.token).value
         if not self._system.is_primary and not (token and token.local):  # it may not be copied yet
-            return await self._system.ask_primary(methods.ACL_LOGOUT, request)
+            return await self._system.call_primary(methods.ACL_LOGOUT, request)
         if token is None:
             raise AclNotFoundError
         if not token.auth_method:

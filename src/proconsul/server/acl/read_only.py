@@ -49,7 +49,7 @@ async def store_if_linked(system: AclSystem, links: Iterable[t.ACLLink] | None) 
         token=system.context.config.replication_token(), policy=READ_ONLY
     )
     try:
-        await system.ask_primary(methods.ACL_POLICY_SET, request)
+        await system.call_primary(methods.ACL_POLICY_SET, request)
         async with asyncio.timeout(wait_s := system.context.config.performance.rpc_hold_timeout_s):
             while (copy := system.rows.by_id(POLICIES, READ_ONLY.id)).value is None:
                 await next_change((copy.watch,), wait_s)

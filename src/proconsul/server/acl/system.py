@@ -97,7 +97,7 @@ class AclSystem:
         """The same request for the primary."""
         return replace(request, **{"datacenter": self.primary_datacenter})
 
-    async def ask_primary(self, method: Method[Request, ResponseT], request: Request) -> ResponseT:
+    async def call_primary(self, method: Method[Request, ResponseT], request: Request) -> ResponseT:
         """The primary's response to a request that turned out to be its business."""
         return await self.context.call_datacenter(
             method, self.primary_datacenter, self.moved(request)

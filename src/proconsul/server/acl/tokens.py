@@ -166,7 +166,7 @@ class Tokens:
         if token is None or token.is_expired(self._context.unix_ns()):
             raise AclNotFoundError
         if not self._system.is_primary and not token.local:
-            return await self._system.ask_primary(methods.ACL_TOKEN_CLONE, request)
+            return await self._system.call_primary(methods.ACL_TOKEN_CLONE, request)
         if token.auth_method:
             raise RequestError("Cannot clone a token created from an auth method")
         if token.rules:
@@ -194,7 +194,7 @@ class Tokens:
         if token is not None and request.token == token.secret_id:
             raise RequestError("Deletion of the request's authorization token is not permitted")
         if not self._system.is_primary and (token is None or not token.local):
-            return await self._system.ask_primary(methods.ACL_TOKEN_DELETE, request)
+            return await self._system.call_primary(methods.ACL_TOKEN_DELETE, request)
         await machine_tokens.before_delete(self._context, token, accessor)
         if token is None:
             return ""

@@ -129,7 +129,7 @@ class Autopilot:
         # Read this first. Writes that come while the servers answer must not make them look late.
         last_index = raft.last_index
         last_term = views.log_position().last_term
-        stats = await self._ask(
+        stats = await self._query(
             [meta for member, meta in members.values() if member.status is not MemberStatus.FAILED]
         )
         now_ns = self._context.unix_ns()
@@ -151,12 +151,12 @@ class Autopilot:
         metrics.gauge("consul.autopilot.failure_tolerance", self.health.failure_tolerance)
         metrics.gauge("consul.autopilot.healthy", int(self.health.healthy))
 
-    async def _ask(self, servers: list[ServerMeta]) -> dict[str, RaftStats]:
+    async def _query(self, servers: list[ServerMeta]) -> dict[str, RaftStats]:
         """Returns the responses to `Status.RaftStats` that came in time, by server ID."""
         deadline = asyncio.get_running_loop().time() + HEALTH_S / 2
         found: dict[str, RaftStats] = {}
 
-        async def ask(meta: ServerMeta) -> None:
+        async def query(meta: ServerMeta) -> None:
             try:
                 found[meta.id] = await self._stats(meta, deadline)
             except (ProconsulError, TimeoutError) as error:
@@ -164,7 +164,7 @@ class Autopilot:
                 log.log(level, "error getting server health from %s: %s", meta.name, error)
 
         async with TaskScope("autopilot") as scope:
-            if tasks := [scope.spawn(meta.name, throttle(ask(meta))) for meta in servers]:
+            if tasks := [scope.spawn(meta.name, throttle(query(meta))) for meta in servers]:
                 await asyncio.wait(tasks)
         return found
 

@@ -33,7 +33,9 @@ class CertificateCensus:
 
     def __init__(self, lan: GossipPool, spawn: Spawn) -> None:
         self._lan = lan
-        self._agents = SingleFlight.of_task("certificate-census", self._ask_all, spawn, KEPT_S_MIN)
+        self._agents = SingleFlight.of_task(
+            "certificate-census", self._query_all, spawn, KEPT_S_MIN
+        )
 
     async def certificates(self, _request: DCSpecificRequest, call: Call) -> held.Census:
         """Returns the agents and leaves that the caller may see."""
@@ -41,7 +43,7 @@ class CertificateCensus:
             raise PermissionDeniedError('the token needs operator = "read"')
         return _visible(await self._agents, call.authorizer)
 
-    async def _ask_all(self) -> list[held.AgentCertificates]:
+    async def _query_all(self) -> list[held.AgentCertificates]:
         members = [each for each in self._lan.members() if each.status is not MemberStatus.LEFT]
         names = sorted(member.name for member in members)
         ours = [member for member in members if "proconsul" in member.tags]

@@ -79,9 +79,9 @@ class GossipOps:
     async def _remote(self, request: ops.KeyringRequest) -> list[ops.KeyringResponse]:
         """Asks the LAN pools of all other datacenters. Raises `RequestError` if one cannot be asked."""
         others = sorted(set(self._datacenters()) - {self._context.datacenter})
-        ask = partial(self._context.call_datacenter, methods.INTERNAL_KEYRING_OPERATION)
+        query = partial(self._context.call_datacenter, methods.INTERNAL_KEYRING_OPERATION)
         try:
-            results = await gather_in_order(*(ask(name, request) for name in others))
+            results = await gather_in_order(*(query(name, request) for name in others))
         except (ProconsulError, TimeoutError) as error:
             # A final error, so that the forwarder does not repeat the whole operation.
             raise RequestError(str(error) or type(error).__name__) from error

@@ -87,7 +87,7 @@ async def _evaluate(
     request: recovery.RecoveryRequest, standing: Standing, poll: ServerPoll
 ) -> recovery.RecoveryResponse:
     listed = (await standing.report()).servers
-    others = tuple(await poll.ask_all(row.address for row in listed))
+    others = tuple(await poll.query_all(row.address for row in listed))
     own = await standing.report()
     silent = tuple(map(poll.name_of, recovery.silent_voters(own, others)))
     try:

@@ -140,7 +140,7 @@ class Standing:
 
     async def poll(self) -> list[ServerReport]:
         """Returns new reports of all servers that gossip or Raft's connections have shown."""
-        return await self._poll.ask_all([*self._contacts, *(row.address for row in self.others)])
+        return await self._poll.query_all([*self._contacts, *(row.address for row in self.others)])
 
     def look_again(self, address: str = "") -> None:
         """Causes a poll soon, which includes the server at "ip:port"."""
@@ -154,7 +154,7 @@ class Standing:
             return
         address = host_port(server.address)
         # The first call may only find out that a pooled connection is dead.
-        other = await self._poll.ask(address) or await self._poll.ask(address)
+        other = await self._poll.query(address) or await self._poll.query(address)
         if other is None:
             raise ProconsulError(f"{server.name} is not added to Raft until {address} responds")
         own = await self.report()
@@ -221,7 +221,7 @@ class Standing:
         listed = (row.address for row in self._raft.configuration()[0].servers)
         addresses = [*self._contacts, *listed]
         self._contacts = set()
-        self.others = await self._poll.ask_all(addresses)
+        self.others = await self._poll.query_all(addresses)
         async with self._deciding:
             own = await self.report()
             if own.last_index or self._proof or self.disk == INTACT:

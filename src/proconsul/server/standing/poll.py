@@ -35,7 +35,7 @@ class ServerPoll:
         self._address = host_port(config.addresses.rpc_advertise)
         self._network = network
 
-    async def ask_all(self, addresses: Iterable[str]) -> list[ServerReport]:
+    async def query_all(self, addresses: Iterable[str]) -> list[ServerReport]:
         """Returns the reports from `addresses`, the live members, and the servers that all these list."""
         members = self._network.gossip.verified_lan.servers()
         wanted = {*addresses, *(host_port(row.meta.address) for row in members if row.is_alive)}
@@ -43,15 +43,15 @@ class ServerPoll:
         reports = dict[str, ServerReport]()
         while batch := sorted(wanted - asked)[: SERVERS_MAX - len(asked)]:
             asked.update(batch)
-            for report in filter(None, await run_concurrently("poll", map(self.ask, batch))):
+            for report in filter(None, await run_concurrently("poll", map(self.query, batch))):
                 reports[report.address] = report
                 wanted.update(row.address for row in report.servers)
         return [report for report in reports.values() if report.address != self._address]
 
-    async def ask(self, address: str) -> ServerReport | None:
+    async def query(self, address: str) -> ServerReport | None:
         """Returns the report of the server at "ip:port"; None if it does not respond in time."""
         with suppress(ProconsulError, TimeoutError, ValueError):
-            return await self._ask(address)
+            return await self._query(address)
         return None
 
     def name_of(self, server: ListedServer) -> str:
@@ -64,7 +64,7 @@ class ServerPoll:
         names = [name for name, address in former.items() if address.startswith(prefix)]
         return names[0] if len(names) == 1 else server.address
 
-    async def _ask(self, address: str) -> ServerReport:
+    async def _query(self, address: str) -> ServerReport:
         members = (row.meta for row in self._network.gossip.verified_lan.servers() if row.is_alive)
         member = next((row for row in members if host_port(row.address) == address), None)
         unnamed = Destination(self._datacenter, "", parse_host_port(address))

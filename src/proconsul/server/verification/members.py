@@ -155,10 +155,12 @@ class VerifiedMembers:
             return True
         claim = server_of(hint) if hint is not None and hint.status not in _GONE else None
         to = claim.destination if claim is not None and self._admits(claim.datacenter) else None
-        found = await self._ask_claimant(to, hint) if to is not None and hint is not None else None
+        found = (
+            await self._query_claimant(to, hint) if to is not None and hint is not None else None
+        )
         is_doubtful = found is None or not found.describes_itself
         if is_doubtful and known is not None and known.meta.destination != to:
-            found = await self._ask_known(known) or found
+            found = await self._query_known(known) or found
         if self._servers.get(name) is not known:
             return False  # `responds` has a later result
         if found is not None and found.is_alive:
@@ -169,7 +171,7 @@ class VerifiedMembers:
             return False
         return known is None or self._accept_absence(known, hint)
 
-    async def _ask_claimant(self, to: Destination, hint: Member) -> VerifiedServer | None:
+    async def _query_claimant(self, to: Destination, hint: Member) -> VerifiedServer | None:
         """Returns the server of that name if it responds where gossip says."""
         try:
             found = await self._verifier.verify(to, hint)
@@ -195,7 +197,7 @@ class VerifiedMembers:
             )  # fmt: skip
         return None
 
-    async def _ask_known(self, known: VerifiedServer) -> VerifiedServer | None:
+    async def _query_known(self, known: VerifiedServer) -> VerifiedServer | None:
         """Returns the same server if it still responds where it last did."""
         if known.is_alive and known.describes_itself:
             with suppress(ProconsulError):
@@ -216,7 +218,7 @@ class VerifiedMembers:
                 for known in self.servers():
                     is_same = (known.meta.id, known.meta.datacenter) == (meta.id, meta.datacenter)
                     if is_same and known.meta.address != meta.address:
-                        found = await self._ask_known(known)
+                        found = await self._query_known(known)
                         if found and found.is_alive and found.meta.address != meta.address:
                             return found
         return None

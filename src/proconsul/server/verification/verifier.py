@@ -76,7 +76,7 @@ class Verifier:
             # that is closed with unread bytes, which Consul logs as an error.
             connection = PooledConnection(stream, now, idle_streams_max=1)
             try:
-                member, describes_itself = await self._ask(connection, to, hint, deadline)
+                member, describes_itself = await self._query(connection, to, hint, deadline)
                 await connection.aclose()
             finally:
                 connection.session.abort()
@@ -87,7 +87,7 @@ class Verifier:
     def _is_remote(self, to: Destination) -> bool:
         return to.datacenter != self._identity.datacenter
 
-    async def _ask(
+    async def _query(
         self, connection: PooledConnection, to: Destination, hint: Member | None, deadline: float
     ) -> tuple[Member, bool]:
         """Returns the member, and whether the server has described it."""

@@ -80,11 +80,11 @@ class Witness:
         elif not is_relayed:
             # A server trusts what we return, so it gets only the responses of server ports.
             is_server = bool(claim.address.rpc_port)
-            ask = self._exchange.ask_server if is_server else self._exchange.ask_agent
+            query = self._exchange.query_server if is_server else self._exchange.query_agent
             known = self._of_server(claim, peers()) if is_server else self._of_client(claim)
             others = islice(dict.fromkeys(known), ADDRESSES_MAX)
             with self._slot(call.source[0] if call.source else ""):
-                calls = [ask(address, signed, is_relayed=True) for address in others]
+                calls = [query(address, signed, is_relayed=True) for address in others]
                 for claims in await run_concurrently("witness", calls):
                     found += claims or ()
         self._note(claim, found)

@@ -237,14 +237,14 @@ def leaf_dns_name(
             f'CSR asks for the DNS name "{name}": services and agents may not have names of servers,'
             " remove it from dns_san"
         )
-    if service and not is_ingress_host and not _belongs_to(service.lower(), own):
+    if service and not is_ingress_host and not _may_have_labels(service.lower(), own):
         raise LeafNameError(
             f'CSR of service "{service}" asks for the DNS name "{name}", which is not its own'
         )
     return plain
 
 
-def _belongs_to(service: str, labels: list[str]) -> bool:
+def _may_have_labels(service: str, labels: list[str]) -> bool:
     """Returns True if the service may have the labels before the domain: [tag,] name, kind[, datacenter]."""
     for at in (len(labels) - 1, len(labels) - 2):
         if at > 0 and labels[at] in _OF_SERVICES:

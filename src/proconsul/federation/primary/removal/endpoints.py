@@ -67,7 +67,7 @@ class _Removals:
         await reconcile(context)
         await purge(context, target)
         notification = RolesRequest(context.datacenter, context.config.identity.node_name)
-        responses = await self._ask_others(target, methods.FEDERATION_ROLES, notification)
+        responses = await self._query_others(target, methods.FEDERATION_ROLES, notification)
         confirmed = (
             name for name, got in responses.items() if (target in got.roles.removed) != request.undo
         )
@@ -98,7 +98,7 @@ class _Removals:
         inspection = PromoteRequest(token=request.token, target=context.datacenter)
         if (row := context.store.acl.token_by_secret(request.token).value) and row.local:
             return Removal("a local token is not valid in other datacenters: use a global one")
-        facts = await self._ask_others(target, methods.FEDERATION_INSPECT, inspection)
+        facts = await self._query_others(target, methods.FEDERATION_INSPECT, inspection)
         servers = self._servers()
         if consul := [name for name, server in servers.items() if self._prevents(server, target)]:
             return Removal(
@@ -167,13 +167,13 @@ class _Removals:
         unseen = self._datacenters() - {server.datacenter for server in servers.values()}
         return tuple(sorted((remaining | unseen) - {target, *confirmed}))
 
-    async def _ask_others(
+    async def _query_others(
         self, target: str, method: Method[RequestT, ResponseT], request: RequestT
     ) -> dict[str, ResponseT]:
         """Returns the responses of the servers outside of `target`, without those that failed."""
         responses: dict[str, ResponseT] = {}
 
-        async def ask(name: str, server: ServerMeta) -> None:
+        async def query(name: str, server: ServerMeta) -> None:
             try:
                 responses[name] = await self._exchange.call(server.destination, method, request)
             except (ProconsulError, TimeoutError) as error:
@@ -183,7 +183,7 @@ class _Removals:
         await run_concurrently(
             "removal",
             (
-                ask(name, s)
+                query(name, s)
                 for name, s in servers
                 if s.has(Capability.ROLE_EXCHANGE) and s.datacenter != target
             ),
