@@ -116,6 +116,7 @@ nav:
           - Config entries: reference/config-entries.md
           - ACL rules: reference/acl-rules.md
           - Metrics: reference/metrics.md
+          - Causes: reference/causes.md
           - Ports, files and limits: reference/ports-files-limits.md
       - HTTP API:
           - Conventions and all routes: reference/http-api.md

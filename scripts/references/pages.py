@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from pathlib import Path
 
-from scripts.references import commands, entries, metrics, routes, settings
+from scripts.references import causes, commands, entries, metrics, routes, settings
 from scripts.references.markdown import ROOT
 
 FOLDER = ROOT / "docs/reference"
@@ -19,6 +19,7 @@ def pages() -> dict[Path, str]:
         "services": entries.render_services(),
         "config-entries": entries.render_kinds(),
         "commands": commands.render(),
+        "causes": causes.render(),
         "metrics": metrics.render(),
         "http-api": routes.render_index(),
         **{f"http-{area.name}": routes.render_area(area) for area in routes.AREAS},

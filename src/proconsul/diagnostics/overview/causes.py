@@ -15,7 +15,8 @@ from msgspec import field
 from proconsul.diagnostics.overview import matrix_rows as rows
 from proconsul.diagnostics.overview.findings import Freshness, Problem, State, worst
 from proconsul.domain.base import ReportRecord
-from proconsul.domain.diagnosis.causes import replication, routes
+from proconsul.domain.diagnosis.catalog import cause_named
+from proconsul.domain.diagnosis.causes import maintenance, replication, routes
 from proconsul.domain.diagnosis.findings import Component, Finding
 from proconsul.domain.diagnosis.ordering import RankedFinding, root_causes_first
 from proconsul.federation.status import blame
@@ -82,6 +83,11 @@ def root_causes(
     symptoms += _of_mesh(datacenters, links)
     ranked = root_causes_first(reported)
     faults = _name_faults(ranked, reported)
+    # A gateway's row may have the problem of a health check, whose fault has only now been named.
+    checks = {
+        Problem.of(row): faults[found] for found, row in reported.items() if row.part == HEALTH
+    }
+    symptoms = [row._replace(fault=checks.get(row.problem, row.fault)) for row in symptoms]
     symptoms += (_of_finding(row, faults[row.finding], reported[row.finding]) for row in ranked)
     declared = _declared_consequences(ranked, faults)
     parents: dict[str, str] = {}
@@ -246,6 +252,8 @@ def _cause(fault: str, symptoms: Sequence[_Symptom]) -> RootCause:
         symptom.problem.cause == routes.DETOUR.code for symptom in own
     ):
         title = f"The link between {place} is broken"
+    elif cause_named(own[0].problem.cause) in maintenance.PLANNED:
+        title = "A gateway is in maintenance"
     elif len(members) > 1:
         title = f"{len(members)} {kind.removesuffix('s')}s of {place} fail"
     elif members:

@@ -133,7 +133,7 @@ def _checked(gateway: RegisteredGateway, probe: DatacenterProbe) -> Evaluation:
     if not gateway.failing_check:
         return WORKS
     for warning in probe.warnings:
-        finding = warning.finding()
+        finding = warning.finding(probe.datacenter)
         if finding.cause in maintenance.PLANNED and finding.node == gateway.node:
             return State.FAILS, Problem.of(warning)
     reason = f"A check of the gateway on {gateway.node} is critical. {gateway.failing_check}"

@@ -9,9 +9,9 @@ from collections.abc import Iterator, Sequence
 
 from msgspec.structs import replace
 
-from proconsul.domain.diagnosis.catalog import cause_named, received_remedy
-from proconsul.domain.diagnosis.causes import health, replication
-from proconsul.domain.diagnosis.findings import Finding, Severity
+from proconsul.domain.diagnosis.catalog import received_remedy
+from proconsul.domain.diagnosis.causes import health, maintenance, replication, routes
+from proconsul.domain.diagnosis.findings import Component, Finding, Severity
 from proconsul.domain.enrolment import namesakes
 from proconsul.federation.status.reports import HEALTH, DatacenterProbe, Probe, ProbeSummary
 from proconsul.federation.status.status_report import FederationStatus, NamesakeRow
@@ -34,39 +34,60 @@ def probed_findings(status: ProbeSummary, here: str) -> dict[Finding, Probe]:
 
     A finding's datacenter is the one that was probed, and its fault names the one with the failed component.
     """
+    stoppers = [probe for row in status.datacenters for probe in _stoppers(row)]
     found: dict[Finding, Probe] = {}
     for row in sorted(
         status.datacenters,
         key=lambda row: (row.datacenter != here, row.datacenter not in status.relays),
     ):
+        failures = list(_of_datacenter(row, stoppers))
+        if (
+            row.datacenter == here or not row.is_cut
+        ):  # Otherwise all its members fail for one reason.
+            failures += _of_members(row, stoppers, is_own=row.datacenter == here)
         shown: set[tuple[str, str]] = set()
-        for probe, severity in _failed_rows(row, is_own=row.datacenter == here):
-            finding = replace(probe.finding(row.datacenter), severity=severity)
-            if probe.part == HEALTH:
-                ends = here, row.datacenter, status.primary_datacenter
-                finding = replace(finding, depends_on=ends)
+        ends = here, row.datacenter, status.primary_datacenter
+        for finding, probe in failures:
             if (probe.cause, probe.reason) not in shown:
-                found[finding] = probe
+                found[replace(finding, depends_on=ends if probe.part == HEALTH else ())] = probe
             shown.add((probe.cause, probe.reason))
     return found
 
 
-def _failed_rows(row: DatacenterProbe, *, is_own: bool) -> Iterator[tuple[Probe, Severity]]:
-    """Yields the failures with their severities, which for routes depend on whether calls get around them."""
-    stoppers = [probe for probe in (row, *row.problems) if probe.cause]
-    yield from ((probe, Severity.CRITICAL) for probe in stoppers)
-    yield from ((probe, cause_named(probe.cause).severity) for probe in row.findings)
+def _stoppers(row: DatacenterProbe) -> list[Probe]:
+    """Returns the failures that stop calls from or to the datacenter."""
+    return [probe for probe in (row, *row.problems) if probe.cause]
+
+
+def _of_datacenter(
+    row: DatacenterProbe, stoppers: Sequence[Probe]
+) -> Iterator[tuple[Finding, Probe]]:
+    """Yields warnings, failed routes and health checks. `stoppers` are those of the whole report."""
+    name = row.datacenter
+    gateways = f"{Component.GATEWAY}/{name}"
+    has_no_gateway = (routes.NO_GATEWAY.code, gateways) in {(p.cause, p.fault) for p in stoppers}
     for probe in row.warnings:
-        declared = cause_named(probe.cause).severity
-        yield probe, Severity.WARNING if declared.is_fault else declared
-    if row.is_cut and not is_own:
-        return  # Its servers and gateways fail for the same reason.
+        finding = probe.finding(name)
+        if has_no_gateway and finding.cause in maintenance.PLANNED:  # It is the root of the outage.
+            finding = replace(finding, severity=Severity.CRITICAL, fault=gateways)
+        elif finding.severity.is_fault:
+            finding = replace(finding, severity=Severity.WARNING)
+        yield finding, probe
+    for probe in _stoppers(row):
+        yield replace(probe.finding(name), severity=Severity.CRITICAL), probe
+    yield from ((probe.finding(name), probe) for probe in row.findings)
+
+
+def _of_members(
+    row: DatacenterProbe, stoppers: Sequence[Probe], *, is_own: bool
+) -> Iterator[tuple[Finding, Probe]]:
+    """Yields the failed servers and gateways, as warnings if calls get around them."""
     gateways = row.local_gateways() if is_own or not row.is_direct else ()
     for member in (*row.servers, *gateways):
-        is_repeated = any(member.reason in probe.reason for probe in stoppers)
-        if member.cause and not is_repeated:
+        if member.cause and not any(member.reason in probe.reason for probe in _stoppers(row)):
             stops_calls = any(probe.fault == member.fault for probe in stoppers)
-            yield member, Severity.CRITICAL if stops_calls else Severity.WARNING
+            severity = Severity.CRITICAL if stops_calls else Severity.WARNING
+            yield replace(member.finding(row.datacenter), severity=severity), member
 
 
 def _of_replication(report: FederationStatus) -> Iterator[Finding]:

@@ -1,0 +1,86 @@
+"""`federation status` and the matrix show each cause that a server can report in the same way."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Iterator
+
+from msgspec.structs import replace
+
+from proconsul.cli.federation.status import render
+from proconsul.diagnostics.overview.findings import Freshness
+from proconsul.diagnostics.overview.matrix import Observation, compose
+from proconsul.domain.diagnosis.causes import handshakes, health, routes, storage
+from proconsul.domain.diagnosis.findings import Cause, Component, Severity, declared_in, sentence
+from proconsul.domain.federation.remedies import Step, investigate
+from proconsul.federation.status.reports import Probe, ProbeReport
+from proconsul.federation.status.status_report import (
+    DatacenterRow,
+    FederationStatus,
+    ProblemRow,
+    WarningRow,
+)
+from proconsul.federation.status.summary import findings_of
+
+HEALTHY = DatacenterRow(datacenter="dc2", reachable=True, round_trip_ms=1.0)
+FUTURE = Cause("solar-flare", Component.LINK, Severity.CRITICAL, "It is new.", investigate("hide"))
+
+
+def status_with(row: DatacenterRow) -> FederationStatus:
+    own = replace(HEALTHY, datacenter="dc1", local=True)
+    return FederationStatus(
+        node="s1",
+        primary_datacenter="dc1",
+        datacenters=(own, row),
+        datacenter="dc1",
+        leader=True,
+        healthy=False,
+        route="",
+    )
+
+
+def faulty_rows() -> Iterator[tuple[Cause, Severity, DatacenterRow]]:
+    """Yields each cause in each position of a report, with the severity that it has there."""
+    for cause in (*declared_in(vars(routes)), *handshakes.ALL, FUTURE):
+        fields = {
+            "cause": cause.code,
+            "reason": "it fails",
+            "remedy": cause.found().advice,
+            "steps": (Step("hide"),) if cause is FUTURE else cause.found().remedy,
+            "fault": f"{cause.component}/dc2",
+        }
+        yield cause, Severity.CRITICAL, replace(HEALTHY, reachable=False, **fields)
+        yield (
+            cause,
+            Severity.CRITICAL,
+            replace(HEALTHY, problems=(replace(ProblemRow(), **fields),)),
+        )
+        yield cause, Severity.WARNING, replace(HEALTHY, warnings=(replace(WarningRow(), **fields),))
+    for cause in (*declared_in(vars(health)), *declared_in(vars(storage)), FUTURE):
+        if cause.severity.is_fault:
+            row = replace(HEALTHY, findings=(Probe.of_health(cause.found()),))
+        else:
+            row = replace(HEALTHY, warnings=(WarningRow.of_health(cause.found()),))
+        yield cause, cause.severity, row
+
+
+def test_every_cause_has_the_same_severity_and_remedy_everywhere() -> None:
+    healthy = Observation(Freshness.LIVE, None, ProbeReport(status_with(HEALTHY), {}))
+    for cause, severity, row in faulty_rows():
+        status = status_with(row)
+        advice = cause.found().advice
+        (finding,) = findings_of(status)
+        assert (finding.cause.code, finding.severity, finding.advice) == (
+            cause.code,
+            severity,
+            advice,
+        )
+
+        printed = re.sub(r"\s+", " ", " ".join(render(status)))
+        assert f"{cause.code} {severity} dc2" in printed
+        assert f"what to do: {advice}" in printed
+
+        own = replace(healthy, probe_report=ProbeReport(status, {}))
+        (shown,) = compose("dc1", {"dc1": own, "dc2": healthy}, 0.0).causes
+        assert (shown.problem.cause, shown.state.severity) == (cause.code, severity)
+        assert shown.problem.remedy == sentence(advice)
