@@ -39,7 +39,7 @@ def lacks_token(client: Client) -> bool:
     """Returns True if no token was given, and ACLs restrict such requests."""
     try:
         if not client.settings.token:
-            client.get("/v1/agent/self")
+            client.agent.info()
     except ApiError as error:
         return error.status == 403
     return False

@@ -7,7 +7,7 @@ from unittest import mock
 import pytest
 
 from proconsul.cli.main import main
-from proconsul.client import ApiError
+from proconsul.client import ApiError, models
 from proconsul.domain.error_decoder import decode_error
 
 
@@ -23,8 +23,8 @@ def test_the_old_key_is_removed_only_after_all_use_the_new_one(
     monkeypatch: pytest.MonkeyPatch, errors: list[str], succeeds: bool
 ) -> None:
     client = mock.Mock()
-    client.get.return_value = [{"Keys": {"old": 5}}]
-    client.put.side_effect = [*(decode_error(text, ApiError) for text in errors), None]
+    client.keyring.list.return_value = [models.KeyringResponse(keys={"old": 5})]
+    client.keyring.use.side_effect = [*(decode_error(text, ApiError) for text in errors), None]
     monkeypatch.setattr("proconsul.cli.operator.keyring.connect", lambda _: client)
     assert (main(["keyring", "-rotate"]) == 0) is succeeds
-    assert client.delete.called is succeeds
+    assert client.keyring.remove.called is succeeds

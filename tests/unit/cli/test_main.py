@@ -35,7 +35,7 @@ def test_members(agent: Agent, capsys: Output) -> None:
         "Node  Address        Status  Type    Build  Protocol  DC   Partition  Segment\n"
         "s1    10.0.0.1:8301  alive   server  1.8.7  2         dc1  default    <all>\n"
     )
-    assert agent.requests == [("GET", "/v1/agent/members?segment=_all&wan=1", b"", "t")]
+    assert agent.requests == [("GET", "/v1/agent/members?segment=_all&wan=true", b"", "t")]
     assert main(["members", "-status", "^failed$"]) == 2
 
 

@@ -20,6 +20,7 @@ from typing import Any
 
 from proconsul.cli.command import CLIENT_FLAGS, command, connect, err, out
 from proconsul.client import Client, calls
+from proconsul.client.model import to_json
 from proconsul.config.goflags import Parsed, bool_flag, duration_flag, string_flag, strings_flag
 from proconsul.diagnostics.troubleshooting import check_ports
 from proconsul.util.command_errors import CommandError, error_prefix
@@ -63,15 +64,15 @@ class _Capture:
                 f"({format_duration(self._interval_s)})"
             )
         try:
-            about = self._client.get("/v1/agent/self")
+            about = self._client.agent.info()
         except CommandError as error:
             raise CommandError(
                 f"error querying target agent: {error}. verify connectivity and agent address"
             ) from None
-        enabled = about.get("DebugConfig", {}).get("EnableDebug")
+        enabled = about.debug_config.get("EnableDebug")
         if not isinstance(enabled, bool):
             raise CommandError("agent response did not contain debug key")
-        enabled = enabled or about["DebugConfig"].get("ACLsEnabled", False)
+        enabled = enabled or about.debug_config.get("ACLsEnabled", False)
         if self._since_s:
             self._targets = [target for target in self._targets if target != "pprof"]
             self._duration_s = self._interval_s = self._since_s
@@ -90,7 +91,7 @@ class _Capture:
             raise CommandError(f"output directory already exists: {self._directory}") from None
         except OSError as error:
             raise CommandError(f"could not create output directory: {error}") from None
-        return str(about["Config"]["Version"])
+        return about.config.version
 
     def run(self, version: str) -> int:
         """Collects and saves the data. Returns the exit status."""
@@ -136,14 +137,16 @@ class _Capture:
         if "host" in self._targets:
             findings = [message for _, message in check_ports("localhost")]
             self._guarded(lambda: self._save(self._directory / "ports.json", findings))
-        for target, path, query in (
-            ("host", "/v1/agent/host", {}),
-            ("agent", "/v1/agent/self", {}),
-            ("members", "/v1/agent/members", {"wan": "1"}),
-        ):
+        agent = self._client.agent
+        readers: dict[str, Callable[[], object]] = {
+            "host": agent.host,
+            "agent": agent.info,
+            "members": partial(agent.members, wan=True),
+        }
+        for target, read in readers.items():
             if target in self._targets:
                 try:
-                    response = self._client.get(path, query)
+                    response = to_json(read())
                     self._save(self._directory / f"{target}.json", response)
                 except (CommandError, OSError) as error:
                     err(f"Static capture failed: {error}")
@@ -152,7 +155,7 @@ class _Capture:
         """Saves the present metrics and the past log. Returns False if one of them is missing."""
         try:
             if "metrics" in self._targets:
-                self._save(self._directory / "metrics.json", self._client.get("/v1/agent/metrics"))
+                self._save(self._directory / "metrics.json", self._client.agent.metrics().raw)
             if "logs" in self._targets:
                 _save_journal(self._directory / "consul.log", self._since_s)
         except (CommandError, OSError) as error:
@@ -171,8 +174,8 @@ class _Capture:
                 ("profile.prof", self._duration_s),
                 ("trace.out", self._interval_s),
             ):
-                query = {"seconds": str(min(math.ceil(seconds), PROFILE_S_MAX))}
-                threads.append(self._start(self._profile, self._directory / file, query))
+                whole_s = min(math.ceil(seconds), PROFILE_S_MAX)
+                threads.append(self._start(self._profile, self._directory / file, whole_s))
         out(f"==> Beginning capture interval {_stamp(time.time())} (0)")
         try:
             for count in range(math.ceil(self._duration_s / self._interval_s)):
@@ -190,11 +193,11 @@ class _Capture:
     def _interval(self, directory: Path) -> None:
         if "metrics" in self._targets:
             with (self._directory / "metrics.json").open("a", encoding="utf-8") as file:
-                print(json.dumps(self._client.get("/v1/agent/metrics")), file=file)
+                print(json.dumps(self._client.agent.metrics().raw), file=file)
         if "pprof" in self._targets:
             directory.mkdir(exist_ok=True)
             for name in ("heap.prof", "goroutine.prof"):
-                self._profile(directory / name, {})
+                self._profile(directory / name)
 
     def _start(self, work: Callable[..., None], *args: object) -> threading.Thread:
         thread = threading.Thread(target=self._guarded, args=(partial(work, *args),), daemon=True)
@@ -216,9 +219,9 @@ class _Capture:
                 if time.monotonic() > deadline:
                     return
 
-    def _profile(self, file: Path, query: dict[str, str]) -> None:
+    def _profile(self, file: Path, seconds: int | None = None) -> None:
         with file.open("wb") as kept:
-            self._client.download(f"/debug/pprof/{file.stem}", kept, query)
+            self._client.send(calls.agent.profile(file.stem, seconds=seconds), into=kept)
 
 
 def _save_journal(file: Path, since_s: float) -> None:

@@ -2,9 +2,7 @@
 
 from __future__ import annotations
 
-import json
-
-from proconsul.cli.command import CLIENT_FLAGS, command, connect, out
+from proconsul.cli.command import CLIENT_FLAGS, command, connect, node_name, out
 from proconsul.config.goflags import Parsed, string_flag
 from proconsul.util.command_errors import CommandError, UsageError, error_prefix
 
@@ -43,12 +41,12 @@ def run(parsed: Parsed) -> None:
     """
     if not parsed["name"]:
         raise UsageError("Event name must be specified")
-    query = check_filters(parsed)
+    filters = check_filters(parsed)
     if len(parsed.args) > 1:
         raise UsageError("Too many command line arguments.")
     client = connect(parsed)
-    client.node_name()
+    node_name(client)
     payload = parsed.args[0].encode("utf-8", "surrogateescape") if parsed.args else b""
     with error_prefix("Error firing event"):
-        fired = client.put(f"/v1/event/fire/{parsed['name']}", payload, query)
-    out(f"Event ID: {json.loads(fired)['ID']}")
+        fired = client.event.fire(parsed["name"], payload, **filters)
+    out(f"Event ID: {fired.id}")

@@ -8,18 +8,19 @@ import queue
 import sys
 import threading
 import time
+from contextlib import suppress
 from typing import Any
 
 from proconsul.cli.agent.event import FILTER_FLAGS, check_filters
 from proconsul.cli.command import API_FLAGS, command, connect, err, out
-from proconsul.client import Client
+from proconsul.client import ApiCall, Client, calls, models
+from proconsul.client.recipes.lease import SessionLease
+from proconsul.client.recipes.sync import in_background, run_routine
 from proconsul.config.goflags import Parsed, bool_flag, duration_flag, string_flag
 from proconsul.util.command_errors import CommandError, UsageError, error_prefix
-from proconsul.util.goduration import format_duration
 
 PREFIX = "_rexec"
-TTL = "15s"
-RENEW_S = 5.0
+TTL_S = 15
 _NS = 1_000_000_000
 _FAILED = 2
 
@@ -35,7 +36,6 @@ class _Job:
         self._parsed = parsed
         self._spec = spec
         self._news: queue.Queue[News] = queue.Queue()
-        self._over = threading.Event()
         self._session = ""
 
     def say(self, text: str) -> None:
@@ -43,42 +43,37 @@ class _Job:
         if self._parsed["verbose"]:
             out(text)
 
-    def run(self, filters: dict[str, str], foreign: dict[str, Any] | None) -> int:
+    def run(self, filters: dict[str, str], foreign: models.AgentSelfConfig | None) -> int:
         """Runs the command and returns the exit status."""
         with error_prefix("Failed to create session"):
-            self._session = self._create_session(foreign)
-        threading.Thread(target=self._renew, daemon=True).start()
+            lease = SessionLease(self._new_session(foreign), TTL_S, time.monotonic)
+            run_routine(self._client, lease.ensure())
+        self._session = lease.id
         try:
-            self.say(f"Created remote execution session: {self._session}")
-            self._upload()
-            self.say("Uploaded remote execution spec")
-            time.sleep(self._parsed["wait-repl"])
-            self.say(f"Fired remote execution event: {self._fire(filters)}")
-            return self._await()
+            with in_background(self._client, [lease.keep_alive()]):
+                self.say(f"Created remote execution session: {self._session}")
+                self._upload()
+                self.say("Uploaded remote execution spec")
+                time.sleep(self._parsed["wait-repl"])
+                self.say(f"Fired remote execution event: {self._fire(filters)}")
+                return self._await()
         finally:
-            self._over.set()
-            self._clean()
+            # The session goes first, so that agents cannot write results afterwards.
+            run_routine(self._client, lease.destroy())
+            with suppress(CommandError):  # the end of the session also deletes its keys
+                self._client.kv.delete(self._directory, recurse=True)
 
-    def _create_session(self, foreign: dict[str, Any] | None) -> str:
-        body: dict[str, Any] = {"Name": "Remote Exec", "Behavior": "delete", "TTL": TTL}
+    def _new_session(self, foreign: models.AgentSelfConfig | None) -> ApiCall[models.WrittenID]:
+        session = models.Session(name="Remote Exec", behavior="delete", ttl=f"{TTL_S}s")
         if foreign is not None:
-            rows = self._client.get("/v1/health/service/consul", {"passing": "1"})
-            if not rows:
+            servers = self._client.health.service("consul", passing=True)
+            if not servers:
                 raise CommandError("Failed to find Consul server in remote datacenter")
-            node = rows[0]["Node"]["Node"]
-            own_agent = foreign["Config"]
-            self.say(f"Binding session to remote node {node}@{self._parsed['datacenter']}")
-            name = f"Remote Exec via {own_agent['NodeName']}@{own_agent['Datacenter']}"
-            body |= {"Name": name, "Node": node, "Checks": [], "NodeChecks": []}
-        return str(json.loads(self._client.put_json("/v1/session/create", body))["ID"])
-
-    def _renew(self) -> None:
-        while not self._over.wait(RENEW_S):
-            try:
-                self._client.put(f"/v1/session/renew/{self._session}")
-            except CommandError as error:
-                err(f"Session renew failed: {error}")
-                return
+            session.node = servers[0].node.node
+            session.name = f"Remote Exec via {foreign.node_name}@{foreign.datacenter}"
+            session.checks = session.node_checks = []
+            self.say(f"Binding session to remote node {session.node}@{self._parsed['datacenter']}")
+        return calls.session.create(body=session)
 
     @property
     def _directory(self) -> str:
@@ -87,25 +82,14 @@ class _Job:
     def _upload(self) -> None:
         key = f"{self._directory}/job"
         with error_prefix("Failed to create job file"):
-            response = self._client.put_json(
-                f"/v1/kv/{key}", self._spec, {"acquire": self._session}
-            )
-        if b"true" not in response:
+            is_ours = self._client.kv.put(key, json.dumps(self._spec), acquire=self._session)
+        if not is_ours:
             raise CommandError(f"Failed to create job file: failed to acquire key {key}")
 
     def _fire(self, filters: dict[str, str]) -> str:
         payload = {"Prefix": self._parsed["prefix"], "Session": self._session}
         with error_prefix("Failed to fire event"):
-            fired = self._client.put_json("/v1/event/fire/_rexec", payload, filters)
-        return str(json.loads(fired)["ID"])
-
-    def _clean(self) -> None:
-        """Destroys the session before the keys, so that agents cannot write results afterwards."""
-        try:
-            self._client.put(f"/v1/session/destroy/{self._session}")
-            self._client.delete(f"/v1/kv/{self._directory}", {"recurse": ""})
-        except CommandError:
-            return  # the session ends with its TTL, which deletes the keys
+            return self._client.event.fire("_rexec", json.dumps(payload), **filters).id
 
     # -- results -----------------------------------------------------------------------------
 
@@ -142,21 +126,19 @@ class _Job:
 
     def _read(self) -> None:
         """Reports each new key below our directory. It runs on a thread."""
-        index = 0
         seen: set[str] = set()
         directory = self._directory + "/"
-        wait = format_duration(self._parsed["wait"])
-        while not self._over.is_set():
-            query = {"keys": "", "wait": wait, **({"index": str(index)} if index else {})}
-            try:
-                keys, index = self._client.get_indexed(f"/v1/kv/{directory}", query)
-                for key in keys or ():
+        try:
+            for keys in self._client.watch(calls.kv.keys(directory), on_error=self._fail):
+                for key in keys:
                     if key not in seen:
                         seen.add(key)
                         self._look(key, key.removeprefix(directory))
-            except CommandError as error:
-                self._news.put(("failed", "", str(error).encode()))
-                return
+        except CommandError as error:
+            self._fail(error)
+
+    def _fail(self, error: CommandError) -> None:
+        self._news.put(("failed", "", str(error).encode()))
 
     def _look(self, key: str, name: str) -> None:
         if name == "job":
@@ -168,11 +150,11 @@ class _Job:
         if not divider and not name.endswith("/exit"):
             self._news.put(("error", "", f"Unknown key '{name}', ignoring.".encode()))
             return
-        rows = self._client.get_or_none(f"/v1/kv/{key}")
-        if not rows:
+        entry = self._client.kv.get(key)
+        if entry is None:
             self._news.put(("error", "", f"Failed to read key '{key}': <nil>".encode()))
             return
-        value = base64.b64decode(rows[0]["Value"] or "")
+        value = entry.value
         if not divider:
             self._news.put(("exit", name.removesuffix("/exit"), value))
         else:
@@ -229,9 +211,10 @@ def run(parsed: Parsed) -> int:
     filters = check_filters(parsed)
     client = connect(parsed)
     with error_prefix("Error querying Consul agent"):
-        about = client.get("/v1/agent/self")
+        about = client.agent.info().config
     job = _Job(client, parsed, spec)
-    foreign = parsed["datacenter"] not in ("", about["Config"]["Datacenter"])
+    foreign = parsed["datacenter"] not in ("", about.datacenter)
     if foreign:
         job.say("Remote exec in foreign datacenter, using Session TTL")
-    return job.run(filters, about if foreign else None)
+    with client:
+        return job.run(filters, about if foreign else None)

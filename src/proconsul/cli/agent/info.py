@@ -1,4 +1,4 @@
-"""`info`: the agent's statistics, from /v1/agent/self."""
+"""`info`: the agent's statistics."""
 
 from __future__ import annotations
 
@@ -14,8 +14,8 @@ def run(parsed: Parsed) -> None:
     $ proconsul info
     """
     with error_prefix("Error querying agent"):
-        stats = connect(parsed).get("/v1/agent/self").get("Stats")
-    if not isinstance(stats, dict):
+        stats = connect(parsed).agent.info().stats
+    if not stats:
         raise CommandError("Agent response did not contain 'Stats' key")
     for key, values in sorted(stats.items()):
         out(f"{key}:")

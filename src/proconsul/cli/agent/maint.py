@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from proconsul.cli.command import CLIENT_FLAGS, command, connect, out
+from proconsul.cli.command import CLIENT_FLAGS, command, connect, node_name, out
 from proconsul.client import Client
 from proconsul.config.goflags import Parsed, bool_flag, string_flag
 from proconsul.util.command_errors import CommandError, error_prefix
@@ -40,26 +40,25 @@ def run(parsed: Parsed) -> int:
     client = connect(parsed, as_root=False)
     if not enable and not disable:
         return _list(client)
-    path = f"/v1/agent/service/maintenance/{service}" if service else "/v1/agent/maintenance"
-    query = {"enable": "true" if enable else "false"}
-    if enable:
-        query["reason"] = parsed["reason"]
     what = "service" if service else "node"
     doing = "enabling" if enable else "disabling"
     with error_prefix(f"Error {doing} {what} maintenance"):
-        client.put(path, query=query)
+        if service:
+            client.agent.service_maintenance(service, enable=enable, reason=parsed["reason"])
+        else:
+            client.agent.maintenance(enable=enable, reason=parsed["reason"])
     suffix = f" for {go_quote(service)}" if service else ""
     out(f"{what.title()} maintenance is now {'enabled' if enable else 'disabled'}{suffix}")
     return 0
 
 
 def _list(client: Client) -> int:
-    node = client.node_name()
+    node = node_name(client)
     with error_prefix("Error getting checks"):
-        checks = client.get("/v1/agent/checks") or {}
+        checks = client.agent.checks()
     for check in checks.values():
-        if check["CheckID"] == "_node_maintenance":
-            out(f"Node:\n  Name:   {node}\n  Reason: {check['Notes']}\n")
-        elif check["CheckID"].startswith("_service_maintenance:"):
-            out(f"Service:\n  ID:     {check['ServiceID']}\n  Reason: {check['Notes']}\n")
+        if check.check_id == "_node_maintenance":
+            out(f"Node:\n  Name:   {node}\n  Reason: {check.notes}\n")
+        elif check.check_id.startswith("_service_maintenance:"):
+            out(f"Service:\n  ID:     {check.service_id}\n  Reason: {check.notes}\n")
     return 0

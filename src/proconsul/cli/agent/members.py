@@ -3,10 +3,10 @@
 from __future__ import annotations
 
 import re
-from typing import Any
 
 from proconsul.cli.command import CLIENT_FLAGS, columnize, command, connect, err, out
 from proconsul.cli.tokens import lacks_token
+from proconsul.client import models
 from proconsul.client.errors import TOKEN_MISSING
 from proconsul.config.goflags import Parsed, bool_flag, string_flag
 from proconsul.util.address import host_port
@@ -42,24 +42,21 @@ def run(parsed: Parsed) -> int:
     # The exit status is 2 if no member matches.
     with error_prefix("Failed to compile status regexp", re.error):
         pattern = re.compile(parsed["status"])
-    query: dict[str, str] = {"segment": parsed["segment"]}
-    if parsed["filter"]:
-        query["filter"] = parsed["filter"]
-    if parsed["wan"]:
-        query["wan"] = "1"
     with error_prefix("Error retrieving members"):
-        members = connect(parsed).get("/v1/agent/members", query) or []
+        members = connect(parsed).agent.members(
+            wan=parsed["wan"], segment=parsed["segment"], filter=parsed["filter"]
+        )
     if not members and lacks_token(connect(parsed)):
         err(TOKEN_MISSING)
     for member in members:
-        tags = member["Tags"]
+        tags = member.tags
         tags["segment"] = tags.get("segment") or "<default>"
         if parsed["segment"] == _ALL_SEGMENTS and tags.get("role") == "consul":
             tags["segment"] = "<all>"
     members = [m for m in members if pattern.search(_status(m))]
     if not members:
         return 2
-    members.sort(key=lambda m: (m["Tags"]["segment"], m["Name"]))
+    members.sort(key=lambda m: (m.tags["segment"], m.name))
     if parsed["detailed"]:
         rows = [["Node", "Address", "Status", "Tags"], *map(_detailed, members)]
     else:
@@ -79,18 +76,18 @@ def run(parsed: Parsed) -> int:
     return 0
 
 
-def _status(member: dict[str, Any]) -> str:
-    return _STATUS.get(member["Status"], "unknown")
+def _status(member: models.AgentMember) -> str:
+    return _STATUS.get(member.status, "unknown")
 
 
-def _address(member: dict[str, Any]) -> str:
-    return host_port((member["Addr"], member["Port"]))
+def _address(member: models.AgentMember) -> str:
+    return host_port((member.addr, member.port))
 
 
-def _standard(member: dict[str, Any]) -> list[str]:
-    tags = member["Tags"]
+def _standard(member: models.AgentMember) -> list[str]:
+    tags = member.tags
     kind = {"node": "client", "consul": "server"}.get(tags.get("role", ""))
-    first = [member["Name"], _address(member), _status(member)]
+    first = [member.name, _address(member), _status(member)]
     if kind is None:
         return [*first, "unknown", "", "", "", "", ""]
     build = tags.get("build", "").partition(":")[0] or "< 0.3"
@@ -105,6 +102,6 @@ def _standard(member: dict[str, Any]) -> list[str]:
     ]
 
 
-def _detailed(member: dict[str, Any]) -> list[str]:
-    tags = ",".join(f"{k}={v}" for k, v in sorted(member["Tags"].items()))
-    return [member["Name"], _address(member), _status(member), tags]
+def _detailed(member: models.AgentMember) -> list[str]:
+    tags = ",".join(f"{k}={v}" for k, v in sorted(member.tags.items()))
+    return [member.name, _address(member), _status(member), tags]

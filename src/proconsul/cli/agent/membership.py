@@ -24,7 +24,7 @@ def join(parsed: Parsed) -> None:
     joined = 0
     for address in parsed.args:
         try:
-            client.put(f"/v1/agent/join/{address}", query={"wan": "1"} if parsed["wan"] else {})
+            client.agent.join(address, wan=parsed["wan"])
             joined += 1
         except CommandError as error:
             err(f"Error joining address '{address}': {error}")
@@ -43,7 +43,7 @@ def leave(parsed: Parsed) -> None:
     if parsed.args:
         raise UsageError(f"Error found unexpected args: [{' '.join(parsed.args)}]")
     with error_prefix("Error leaving"):
-        connect(parsed).put("/v1/agent/leave")
+        connect(parsed).agent.leave()
     out("Graceful leave complete")
 
 
@@ -69,9 +69,8 @@ def force_leave(parsed: Parsed) -> None:
     """
     if len(parsed.args) != 1:
         raise UsageError("A single node name must be specified to force leave.")
-    query = {name: "1" for name in ("prune", "wan") if parsed[name]}
     with error_prefix("Error force leaving"):
-        connect(parsed).put(f"/v1/agent/force-leave/{parsed.args[0]}", query=query)
+        connect(parsed).agent.force_leave(parsed.args[0], prune=parsed["prune"], wan=parsed["wan"])
 
 
 @command(*CLIENT_FLAGS, usage="")
@@ -82,5 +81,5 @@ def reload(parsed: Parsed) -> None:
     $ proconsul reload
     """
     with error_prefix("Error reloading"):
-        connect(parsed).put("/v1/agent/reload")
+        connect(parsed).agent.reload()
     out("Configuration reload triggered")

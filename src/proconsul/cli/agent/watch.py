@@ -6,18 +6,23 @@ import signal
 import subprocess
 import sys
 import time
+from collections.abc import Iterator
 from typing import Any
 
 import msgspec
 
 from proconsul.cli.children import exit_text, signals_forwarded, start
-from proconsul.cli.command import API_FLAGS, command, connect, err, out_bytes
+from proconsul.cli.command import API_FLAGS, command, connect, err, node_name, out_bytes
 from proconsul.cli.startup_retry import WAIT_FLAG, StartupRetry
+from proconsul.client import ApiCall, Client
+from proconsul.client.recipes.routine import is_worth_logging
+from proconsul.client.recipes.sync import changes
+from proconsul.client.recipes.watch import Watcher
+from proconsul.client.settings import TIMEOUT_S
 from proconsul.config.goflags import Parsed, bool_flag, parse_bool, string_flag, strings_flag
 from proconsul.domain.api.watches import WatchError, WatchPlan, WatchProgress, parse_watch
 from proconsul.domain.golang.json import to_json
 from proconsul.util.command_errors import CommandError, UsageError
-from proconsul.util.defaults import QUERY_RETRY_S
 from proconsul.util.goduration import format_duration
 from proconsul.util.goquote import go_quote
 
@@ -83,18 +88,11 @@ def run(parsed: Parsed) -> None:
     watch = _watch(parsed)
     client = connect(parsed)
     startup = StartupRetry(parsed["wait"])
-    startup.call(client.node_name)
+    startup.call(lambda: node_name(client))
     signal.signal(signal.SIGTERM, signal.default_int_handler)
     progress = WatchProgress(watch)
     try:
-        while True:
-            try:
-                response, index = client.get_indexed(watch.path, progress.query())
-            except CommandError as error:
-                if progress.failed():
-                    _report(watch, error)
-                time.sleep(QUERY_RETRY_S)
-                continue
+        for response, index in _responses(client, watch):
             is_news, state = progress.news(response, index)
             if not is_news:
                 continue
@@ -106,8 +104,21 @@ def run(parsed: Parsed) -> None:
         return
 
 
-def _report(watch: WatchPlan, error: CommandError) -> None:
-    retry = format_duration(QUERY_RETRY_S)
+def _responses(client: Client, watch: WatchPlan) -> Iterator[tuple[Any, int]]:
+    """Yields the JSON and the index of each change. As in Consul, no error ends the watch."""
+
+    def report(error: CommandError) -> None:
+        if is_worth_logging(watcher.backoff):
+            _report(watch, error, watcher.backoff.delay_s())
+
+    read = ApiCall[Any]("GET", watch.path, watch.query, accepts=(404,), can_block=True)
+    call = read.returning(lambda response: (response.json(), response.index))
+    watcher = Watcher(call.with_timeout(TIMEOUT_S), time.monotonic, report)
+    return changes(client, watcher)
+
+
+def _report(watch: WatchPlan, error: CommandError, retry_s: float) -> None:
+    retry = format_duration(round(retry_s, 1))
     stamp = time.strftime("%Y-%m-%dT%H:%M:%S%z")
     err(
         f"{stamp} [ERROR] watch: Watch errored: type={watch.type} "

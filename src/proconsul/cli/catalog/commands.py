@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from typing import Any
+from collections.abc import Sequence
 
 from proconsul.cli.command import (
     API_FLAGS,
@@ -16,6 +16,7 @@ from proconsul.cli.command import (
     pairs,
 )
 from proconsul.cli.tokens import lacks_token
+from proconsul.client import models
 from proconsul.client.errors import TOKEN_MISSING
 from proconsul.config.goflags import Parsed, bool_flag, string_flag, strings_flag
 from proconsul.util.command_errors import CommandError, error_prefix
@@ -28,12 +29,8 @@ def _no_arguments(parsed: Parsed) -> None:
         raise CommandError(f"Too many arguments (expected 0, got {len(parsed.args)})")
 
 
-def _query(parsed: Parsed, *names: str) -> dict[str, Any]:
-    query: dict[str, Any] = {name: parsed[name] for name in names if parsed[name]}
-    if parsed["node-meta"]:
-        meta = pairs(parsed["node-meta"], "node-meta")
-        query["node-meta"] = [f"{key}:{value}" for key, value in meta.items()]
-    return query
+def _node_meta(parsed: Parsed) -> list[str]:
+    return [f"{key}:{value}" for key, value in pairs(parsed["node-meta"], "node-meta").items()]
 
 
 @command(*API_FLAGS)
@@ -44,7 +41,7 @@ def datacenters(parsed: Parsed) -> None:
     """
     _no_arguments(parsed)
     with error_prefix("Error listing datacenters"):
-        found = connect(parsed).get("/v1/catalog/datacenters")
+        found = connect(parsed).catalog.datacenters()
     for datacenter in found:
         out(datacenter)
 
@@ -64,36 +61,38 @@ def list_nodes(parsed: Parsed) -> None:
     $ proconsul catalog nodes -service=web -near=_agent
     """
     _no_arguments(parsed)
-    query = _query(parsed, "near")
-    if parsed["filter"]:
-        query["filter"] = load_data(parsed["filter"]).decode()
+    meta = _node_meta(parsed)
+    near = parsed["near"]
+    expression = load_data(parsed["filter"]).decode() if parsed["filter"] else ""
     service = parsed["service"]
-    path = f"/v1/catalog/service/{service}" if service else "/v1/catalog/nodes"
+    nodes: Sequence[models.Node | models.ServiceNode]
     what = "nodes for service" if service else "nodes"
     with error_prefix(f"Error listing {what}"):
-        nodes = connect(parsed).get(path, query) or []
+        catalog = connect(parsed).catalog
+        if service:
+            nodes = catalog.service(service, near=near, node_meta=meta, filter=expression)
+        else:
+            nodes = catalog.nodes(near=near, node_meta=meta, filter=expression)
     if not nodes:
         _explain_nothing(parsed, "nodes")
         return
     head = ["Node", "ID", "Address", "DC"]
     if parsed["detailed"]:
-        meta_key = "NodeMeta" if service else "Meta"
-        rows = [[*head, "TaggedAddresses", "Meta"]]
-        rows += [
-            [n["Node"], n["ID"], n["Address"], n["Datacenter"],
-             _key_values(n.get("TaggedAddresses")), _key_values(n.get(meta_key))]
-            for n in nodes
-        ]  # fmt: skip
+        rows = [[*head, "TaggedAddresses", "Meta"], *map(_detailed, nodes)]
     else:
         rows = [head]
-        rows += [
-            [n["Node"], n["ID"].partition("-")[0], n["Address"], n["Datacenter"]] for n in nodes
-        ]
+        rows += [[n.node, n.id.partition("-")[0], n.address, n.datacenter] for n in nodes]
     out(columnize(rows))
 
 
-def _key_values(values: dict[str, str] | None) -> str:
-    return ", ".join(f"{k}={v}" for k, v in sorted((values or {}).items()))
+def _detailed(node: models.Node | models.ServiceNode) -> list[str]:
+    meta = node.meta if isinstance(node, models.Node) else node.node_meta
+    maps = [_key_values(node.tagged_addresses), _key_values(meta)]
+    return [node.node, node.id, node.address, node.datacenter, *maps]
+
+
+def _key_values(values: dict[str, str]) -> str:
+    return ", ".join(f"{k}={v}" for k, v in sorted(values.items()))
 
 
 @command(
@@ -111,22 +110,22 @@ def list_services(parsed: Parsed) -> None:
     _no_arguments(parsed)
     client = connect(parsed)
     node = parsed["node"]
-    query = _query(parsed)
+    meta = _node_meta(parsed)
     services: dict[str, list[str]] = {}
     what = "services for node" if node else "services"
     with error_prefix(f"Error listing {what}"):
         if node:
-            response = client.get(f"/v1/catalog/node/{node}", query)
-            for service in ((response or {}).get("Services") or {}).values():
-                services.setdefault(service["Service"], []).extend(service["Tags"] or ())
+            found = client.catalog.node(node)
+            for service in found.services.values() if found else ():
+                services.setdefault(service.service, []).extend(service.tags)
         else:
-            services = client.get("/v1/catalog/services", query) or {}
+            services = client.catalog.services(node_meta=meta)
     if not services:
         _explain_nothing(parsed, "services")
         return
     width = max(map(len, services)) + 6
     lines = [
-        f"{name:<{width}}{','.join(sorted(tags or ()))}" if parsed["tags"] else name
+        f"{name:<{width}}{','.join(sorted(tags))}" if parsed["tags"] else name
         for name, tags in sorted(services.items())
     ]
     text = "\n".join(lines)

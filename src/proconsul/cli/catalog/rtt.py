@@ -3,16 +3,16 @@
 from __future__ import annotations
 
 from collections.abc import Iterable
-from typing import Any
 
 from proconsul.cli.command import CLIENT_FLAGS, command, connect, out
 from proconsul.client import Client
+from proconsul.client.models import Coordinate
 from proconsul.config.goflags import Parsed, bool_flag
 from proconsul.util.command_errors import CommandError, UsageError, error_prefix
 from proconsul.util.gocase import equal_fold
 from proconsul.util.goquote import go_quote
 
-Pair = tuple[dict[str, Any] | None, dict[str, Any] | None]
+Pair = tuple[Coordinate | None, Coordinate | None]
 
 
 @command(
@@ -37,9 +37,9 @@ def run(parsed: Parsed) -> None:
     wan = parsed["wan"]
     if len(nodes) == 1:
         with error_prefix("Unable to look up agent info"):
-            config = client.get("/v1/agent/self")["Config"]
-        own = config["NodeName"]
-        nodes.append(f"{own}.{config['Datacenter']}" if wan else own)
+            config = client.agent.info().config
+        own = config.node_name
+        nodes.append(f"{own}.{config.datacenter}" if wan else own)
     if wan and any(node.count(".") != 1 for node in nodes):
         raise CommandError("Node names must be specified as <node name>.<datacenter> with -wan")
     with error_prefix("Error getting coordinates"):
@@ -57,11 +57,11 @@ def run(parsed: Parsed) -> None:
 def _wan(client: Client, nodes: list[str]) -> Pair:
     """Returns the coordinates of both nodes in a common area. Those of different areas do not compare."""
     wanted = [tuple(node.split(".")) for node in nodes]
-    areas: dict[str, dict[tuple[str, str], dict[str, Any]]] = {}
-    for datacenter in client.get("/v1/coordinate/datacenters") or ():
-        area = areas.setdefault(datacenter["AreaID"], {})
-        for entry in datacenter["Coordinates"] or ():
-            area[entry["Node"].lower(), datacenter["Datacenter"]] = entry["Coord"]
+    areas: dict[str, dict[tuple[str, str], Coordinate | None]] = {}
+    for datacenter in client.coordinate.datacenters():
+        area = areas.setdefault(datacenter.area_id, {})
+        for entry in datacenter.coordinates:
+            area[entry.node.lower(), datacenter.datacenter] = entry.coord
     for area in areas.values():
         first, second = (area.get((node.lower(), dc)) for node, dc in wanted)
         if first is not None and second is not None:
@@ -71,11 +71,11 @@ def _wan(client: Client, nodes: list[str]) -> Pair:
 
 def _lan(client: Client, nodes: list[str]) -> Pair:
     """Returns the coordinates of both nodes in a common segment. A client agent is in only one."""
-    sets: list[dict[str, dict[str, Any]]] = [{}, {}]
-    for entry in client.get("/v1/coordinate/nodes") or ():
+    sets: list[dict[str, Coordinate | None]] = [{}, {}]
+    for entry in client.coordinate.nodes():
         for node, found in zip(nodes, sets, strict=True):
-            if equal_fold(entry["Node"], node):
-                found[entry["Segment"]] = entry["Coord"]
+            if equal_fold(entry.node, node):
+                found[entry.segment] = entry.coord
     first, second = sets
     segment = next(iter(first), "") if len(first) == 1 else ""
     if len(second) == 1:
@@ -83,11 +83,11 @@ def _lan(client: Client, nodes: list[str]) -> Pair:
     return first.get(segment), second.get(segment)
 
 
-def _distance_ms(views: Iterable[dict[str, Any]]) -> float:
+def _distance_ms(views: Iterable[Coordinate]) -> float:
     from proconsul.gossip.core.serf.coordinate import VivaldiCoordinate
 
     first, second = (
-        VivaldiCoordinate(tuple(view["Vec"]), view["Error"], view["Adjustment"], view["Height"])
+        VivaldiCoordinate(tuple(view.vec), view.error, view.adjustment, view.height)
         for view in views
     )
     return int(first.distance_to(second) * 1e9) / 1e6  # like Go, which has whole nanoseconds

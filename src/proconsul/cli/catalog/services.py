@@ -4,15 +4,15 @@ from __future__ import annotations
 
 import re
 from collections.abc import Sequence
-from typing import Any
 
 from proconsul.cli.command import NAMESPACED_FLAGS, command, connect, err, out, pairs
+from proconsul.client.models import ServiceAddress, ServiceDefinition
 from proconsul.config.goflags import Parsed, int_flag, string_flag, strings_flag
 from proconsul.util.address import is_ip
 from proconsul.util.command_errors import CommandError, error_prefix
 
 
-def _from_files(paths: Sequence[str]) -> list[dict[str, Any]]:
+def _from_files(paths: Sequence[str]) -> list[ServiceDefinition]:
     from proconsul.config.load import load_config
     from proconsul.util.errors import ConfigError
 
@@ -21,7 +21,7 @@ def _from_files(paths: Sequence[str]) -> list[dict[str, Any]]:
         loaded = load_config(["-dev", *flags])
     for warning in loaded.warnings:
         err(warning)
-    return [dict(body) for body in loaded.config.service_definitions]
+    return [ServiceDefinition.from_raw(dict(body)) for body in loaded.config.service_definitions]
 
 
 @command(
@@ -50,13 +50,14 @@ def register(parsed: Parsed) -> None:
         raise CommandError("Service registration requires arguments or -id, not both.")
     bodies = _from_files(parsed.args) if parsed.args else [_from_flags(parsed)]
     for body in bodies:
-        for holder in (body, *(body.get("TaggedAddresses") or {}).values()):
-            _check_address(holder.get("Address", ""))
+        _check_address(body.address)
+        for tagged in body.tagged_addresses.values():
+            _check_address(tagged.address)
     client = connect(parsed, as_root=False)
     for body in bodies:
-        with error_prefix(f'Error registering service "{body["Name"]}"'):
-            client.put_json("/v1/agent/service/register", body)
-        out(f"Registered service: {body['Name']}")
+        with error_prefix(f'Error registering service "{body.name}"'):
+            client.agent.register_service(body=body)
+        out(f"Registered service: {body.name}")
 
 
 def _check_address(address: str) -> None:
@@ -66,30 +67,30 @@ def _check_address(address: str) -> None:
         raise CommandError(f"Invalid service address {address}: give an IP address or a host name")
 
 
-def _from_flags(parsed: Parsed) -> dict[str, Any]:
-    body: dict[str, Any] = {
-        "Kind": parsed["kind"],
-        "ID": parsed["id"],
-        "Name": parsed["name"],
-        "Address": parsed["address"],
-        "Port": parsed["port"],
-        "SocketPath": parsed["socket"],
-        "Tags": parsed["tag"],
-        "Meta": pairs(parsed["meta"], "meta"),
-        "TaggedAddresses": {
-            name: _address(text)
-            for name, text in pairs(parsed["tagged-address"], "tagged-address").items()
-        },
-    }
-    return {key: value for key, value in body.items() if value}
+def _from_flags(parsed: Parsed) -> ServiceDefinition:
+    meta = pairs(parsed["meta"], "meta")
+    tagged = pairs(parsed["tagged-address"], "tagged-address")
+    service = ServiceDefinition(
+        kind=parsed["kind"],
+        id=parsed["id"],
+        name=parsed["name"],
+        address=parsed["address"],
+        port=parsed["port"],
+        socket_path=parsed["socket"],
+        tags=parsed["tag"],
+        meta=meta,
+        tagged_addresses={name: _address(text) for name, text in tagged.items()},
+    )
+    # Older agents refuse the fields that they do not know, even empty ones.
+    return ServiceDefinition.from_raw({key: value for key, value in service.raw.items() if value})
 
 
-def _address(text: str) -> dict[str, Any]:
+def _address(text: str) -> ServiceAddress:
     host, colon, port = text.rpartition(":")
     if not colon or is_ip(text):
-        return {"Address": text, "Port": 0}
+        return ServiceAddress(address=text, port=0)
     try:
-        return {"Address": host.strip("[]"), "Port": int(port)}
+        return ServiceAddress(address=host.strip("[]"), port=int(port))
     except ValueError:
         raise CommandError(f"Invalid Tagged Address: {text}") from None
 
@@ -105,10 +106,10 @@ def deregister(parsed: Parsed) -> None:
         raise CommandError("Service deregistration requires at least one argument or -id.")
     if parsed.args and parsed["id"]:
         raise CommandError("Service deregistration requires arguments or -id, not both.")
-    bodies = _from_files(parsed.args) if parsed.args else [{"ID": parsed["id"]}]
+    bodies = _from_files(parsed.args) if parsed.args else [ServiceDefinition(id=parsed["id"])]
     client = connect(parsed)
     for body in bodies:
-        name = body.get("ID") or body["Name"]
+        name = body.id or body.name
         with error_prefix(f'Error deregistering service "{name}"'):
-            client.put(f"/v1/agent/service/deregister/{name}")
+            client.agent.deregister_service(name)
         out(f"Deregistered service: {name}")

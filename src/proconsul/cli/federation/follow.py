@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-import json
-
 from proconsul.cli.command import CLIENT_FLAGS, command, connect, out
 from proconsul.config.goflags import Parsed
 from proconsul.util.command_errors import error_prefix
@@ -22,8 +20,8 @@ def follow(parsed: Parsed) -> None:
     $ proconsul federation follow-primary
     """
     with error_prefix("Error following the primary datacenter"):
-        result = connect(parsed).put("/v1/operator/federation/follow-primary")
-    if json.loads(result)["Changed"]:
+        result = connect(parsed).federation.follow_primary()
+    if result.changed:
         out(
             "This datacenter now follows the new primary. Check it with `proconsul federation status`"
             " and, if ACLs are enabled, a token of the new primary."

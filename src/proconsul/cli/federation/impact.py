@@ -3,17 +3,12 @@
 from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
-from typing import TYPE_CHECKING
 
 from proconsul.cli.command import connect
-from proconsul.cli.reports import decode_report
-from proconsul.client import ApiError
+from proconsul.client import ApiError, models
 from proconsul.config.goflags import Parsed
 from proconsul.util.command_errors import CommandError
 from proconsul.util.printable import printable
-
-if TYPE_CHECKING:
-    from proconsul.diagnostics.inventory.impact import Impact
 
 NAMES_MAX = 10
 FAULTS_MAX = 4
@@ -24,13 +19,9 @@ def affected(parsed: Parsed, links: Sequence[str]) -> list[str]:
     """Asks the agent what depends on the links (`from/to`). Returns indented lines, also for an error."""
     if not links:
         return []
-    from proconsul.diagnostics.inventory.impact import (
-        Impact,  # a healthy federation needs none of it
-    )
 
     try:
-        document = connect(parsed).get("/v1/internal/federation/impact", {"links": ",".join(links)})
-        report = decode_report(document, Impact)
+        report = connect(parsed).federation.impact(links=",".join(links))
     except CommandError as error:
         body = error.body if isinstance(error, ApiError) else ""
         reason = body.removeprefix("Bad request: ") or str(error)
@@ -38,7 +29,7 @@ def affected(parsed: Parsed, links: Sequence[str]) -> list[str]:
     return [f"  {printable(line)}" for line in _lines(report)]
 
 
-def _lines(report: Impact) -> Iterator[str]:
+def _lines(report: models.Impact) -> Iterator[str]:
     groups: dict[str, list[str]] = {}
     for row in report.services:
         others = "also" if row.remains_in else "not"

@@ -38,7 +38,7 @@ def matrix(parsed: Parsed) -> int:
     if parsed.args:
         raise UsageError("The matrix shows all datacenters, and takes no arguments")
     with error_prefix("Error querying the matrix"):
-        document = connect(parsed).get("/v1/internal/federation/matrix")
+        document = connect(parsed).federation.matrix().raw
         report = decode_report(document, MatrixReport)
     out(
         json.dumps(document, indent=4)
@@ -59,9 +59,8 @@ def test(parsed: Parsed) -> int:
     $ proconsul federation test service:web service:api@dc2
     """
     source, destination = two_ends(parsed, "ends")
-    query = {"from": source, "to": destination}
     with error_prefix("Error testing the path"):
-        document = connect(parsed).get("/v1/internal/federation/test", query)
+        document = connect(parsed).federation.test(from_=source, to=destination).raw
         report = decode_report(document, Report)
     lines = [f"From {source} to {destination}", *mesh_why.render_paths(report)]
     if report.problem and report.problem.cause == "unknown-datacenter":

@@ -7,16 +7,16 @@ import time
 from typing import TYPE_CHECKING
 
 from proconsul.cli.command import CLIENT_FLAGS, columnize, command, connect, out
-from proconsul.cli.reports import decode_report, only_argument
+from proconsul.cli.reports import only_argument
+from proconsul.client import models
+from proconsul.client.model import to_json
 from proconsul.config.goflags import Flag, Parsed, bool_flag
-from proconsul.domain.federation.promotion import ConflictSummary, PrimaryStatus, PromotionPlan
 from proconsul.util.command_errors import CommandError, UsageError, error_prefix
 from proconsul.util.printable import printable
 
 if TYPE_CHECKING:
     from proconsul.client import Client
 
-_PATH = "/v1/operator/federation"
 FOLLOW_S = 90.0
 POLL_S = 0.2
 
@@ -43,11 +43,9 @@ def promote(parsed: Parsed) -> int:
     target = only_argument(parsed, "datacenter")
     client = connect(parsed)
     force = parsed["force"]
-    path = f"{_PATH}/promote/{target}"
-    query = {"force": str(force).lower()}
     hint = "" if force else " (if the primary is lost, use -force)"
     with error_prefix(f"Error planning the promotion of {target}{hint}"):
-        plan = decode_report(client.get(path, query), PromotionPlan)
+        plan = client.federation.plan_promotion(target, force=force)
     if not plan.epoch and not plan.refusals:
         out(f"{target} is the primary already.")
         return 0
@@ -62,7 +60,7 @@ def promote(parsed: Parsed) -> int:
         out("Nothing was changed.")
         return 1 if plan.refusals else 0
     with error_prefix(f"Error promoting {target} (it is safe to repeat the command)"):
-        plan = decode_report(json.loads(client.put(path, query=query)), PromotionPlan)
+        plan = client.federation.promote(target, force=force)
     if not force:
         _wait(client, plan.primary, plan)
     out(f"{plan.target} is the primary (epoch {_wait(client, plan.target, plan)}).")
@@ -73,16 +71,14 @@ def promote(parsed: Parsed) -> int:
     return 0
 
 
-def _wait(client: Client, datacenter: str, plan: PromotionPlan) -> int:
+def _wait(client: Client, datacenter: str, plan: models.PromotionPlan) -> int:
     """Returns the epoch once `datacenter` has the target as its primary. It outlasts elections."""
     deadline = time.monotonic() + FOLLOW_S
     reason = "it is still in the previous epoch"
     while time.monotonic() < deadline:
         try:
             with error_prefix("the last request failed"):
-                status = decode_report(
-                    client.get(f"{_PATH}/primary", {"dc": datacenter}), PrimaryStatus
-                )
+                status = client.federation.primary(dc=datacenter)
         except CommandError as error:
             reason = str(error)
         else:
@@ -119,19 +115,19 @@ def conflicts(parsed: Parsed) -> None:
         raise UsageError("This command takes no arguments. Name a datacenter with -datacenter.")
     client = connect(parsed)
     with error_prefix("Error reading the conflicts"):
-        rows = client.get(f"{_PATH}/conflicts")
+        rows = client.federation.conflicts()
     if parsed["json"]:
-        out(json.dumps(rows, indent=4))
+        out(json.dumps(to_json(rows), indent=4))
     elif rows:
-        lines = map(_line, decode_report(rows, list[ConflictSummary]))
+        lines = map(_line, rows)
         out(columnize([["Epoch", "Kind", "Difference", "Name"], *lines]))
     else:
         out("This datacenter has saved no conflicts.")
     if parsed["discard"] and rows:
         with error_prefix("Error discarding the conflicts"):
-            client.delete(f"{_PATH}/conflicts")
+            client.federation.discard_conflicts()
 
 
-def _line(row: ConflictSummary) -> list[str]:
+def _line(row: models.SavedConflict) -> list[str]:
     difference = row.difference + (" (superseded)" if row.superseded else "")
     return [str(row.epoch), row.kind, difference, printable(row.name)]

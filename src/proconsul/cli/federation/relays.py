@@ -6,13 +6,9 @@ import json
 from collections.abc import Iterable
 
 from proconsul.cli.command import CLIENT_FLAGS, command, connect, err, out
-from proconsul.cli.reports import decode_report
 from proconsul.config.goflags import Parsed, bool_flag, strings_flag
-from proconsul.domain.federation.topology import RelaysResponse
 from proconsul.util.command_errors import UsageError, error_prefix
 from proconsul.util.printable import printable
-
-_PATH = "/v1/operator/federation/relays"
 
 
 @command(
@@ -43,16 +39,14 @@ def relays(parsed: Parsed) -> None:
         raise UsageError("Give the options before the datacenters")
     client = connect(parsed)
     with error_prefix("Error reading the relays"):
-        before = decode_report(document := client.get(_PATH), RelaysResponse)
+        found = before = client.federation.relays()
     if is_change := bool(names or added or removed or parsed["none"]):
-        body = {
-            "Relays": names if names or parsed["none"] else None,
-            "AddSpokes": added,
-            "RemoveSpokes": removed,
-        }
         with error_prefix("Error changing the relays"):
-            document = json.loads(client.put_json(_PATH, body))
-    found = decode_report(document, RelaysResponse)
+            found = client.federation.set_relays(
+                relays=names if names or parsed["none"] else None,
+                add_spokes=added,
+                remove_spokes=removed,
+            )
     if before.spokes and set(before.relays).isdisjoint(found.relays):
         spokes = printable(",".join(before.spokes))
         old = printable(" ".join(before.relays))
@@ -61,7 +55,7 @@ def relays(parsed: Parsed) -> None:
             f" new links. To go back, run `proconsul federation relays -spoke {spokes} {old}`"
         )
     if parsed["json"]:
-        out(json.dumps(document, indent=4))
+        out(json.dumps(found.raw, indent=4))
         return
     out(f"Relays: {printable(', '.join(found.relays)) or 'none'}")
     out(f"Spokes: {printable(', '.join(found.spokes)) or 'none'}")

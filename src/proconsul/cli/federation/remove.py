@@ -37,21 +37,16 @@ def remove(parsed: Parsed) -> None:
         raise UsageError("-undo has no dry run: give only one of them")
     if parsed["undo"] and parsed["force"]:
         raise UsageError("-undo cannot be forced: give only one of them")
-    client = connect(parsed)
-    path = f"/v1/operator/federation/remove/{target}"
+    federation = connect(parsed).federation
     if parsed["undo"]:
         with error_prefix(f"Error admitting {target}"):
-            document = json.loads(client.delete(path))
+            document = federation.undo_removal(target).raw
         report = decode_report(document, RemovalReport)
         sections = [f"{target} may join the federation again.", *_unconfirmed(report)]
     else:
-        query = {"force": "true"} if parsed["force"] else None
+        send = federation.plan_removal if parsed["dry-run"] else federation.remove
         with error_prefix(f"Error removing {target}"):
-            document = (
-                client.get(path, query)
-                if parsed["dry-run"]
-                else json.loads(client.put(path, query=query))
-            )
+            document = send(target, force=parsed["force"]).raw
         report = decode_report(document, RemovalReport)
         sections = [*_sections(target, report, is_done=not parsed["dry-run"])]
     out(json.dumps(document, indent=4) if parsed["json"] else "\n\n".join(sections))

@@ -42,7 +42,7 @@ def show(parsed: Parsed) -> int:
     $ proconsul federation status -json
     """
     with error_prefix("Error querying federation status"):
-        document = connect(parsed).get("/v1/internal/federation-status")
+        document = connect(parsed).federation.status().raw
         report = decode_report(document, FederationStatus)
     out(json.dumps(document, indent=4) if parsed["json"] else "\n".join(render(report)))
     if not parsed["json"]:

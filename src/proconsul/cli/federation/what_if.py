@@ -51,10 +51,10 @@ def predict(parsed: Parsed) -> int:
         "datacenter": datacenters,
         **{kind: parsed[kind] for kind in ("server", "gateway", "link")},
     }
-    if not (query := {kind: names for kind, names in loss.items() if names}):
+    if not any(loss.values()):
         raise UsageError("Name a datacenter, or use -server, -gateway or -link")
     with error_prefix("Error predicting the loss"):
-        document = connect(parsed).get("/v1/internal/federation/what-if", query)
+        document = connect(parsed).federation.what_if(**loss).raw
         report = decode_report(document, Prediction)
     out(json.dumps(document, indent=4) if parsed["json"] else "\n\n".join(_sections(report)))
     return _VERDICTS[report.verdict][0]

@@ -3,10 +3,9 @@
 from __future__ import annotations
 
 import base64
-from typing import Any
 
 from proconsul.cli.command import NAMESPACED_FLAGS, command, connect, load_data, out, out_bytes
-from proconsul.client import Client
+from proconsul.client import Client, models
 from proconsul.config.goflags import Parsed, bool_flag, string_flag, uint_flag
 from proconsul.util import gobase64
 from proconsul.util.command_errors import CommandError, error_prefix
@@ -62,47 +61,44 @@ def get(parsed: Parsed) -> None:
 
 def _query(client: Client, key: str, parsed: Parsed) -> bool:
     """Prints the result. Returns False if a single key was requested and does not exist."""
-    path = f"/v1/kv/{key}"
     if parsed["keys"] and not (parsed["recurse"] and parsed["detailed"]):
         separator = "" if parsed["recurse"] else parsed["separator"]
-        query = {"separator": separator} if separator else {}
-        for found in client.get_or_none(path, {"keys": "", **query}) or ():
+        for found in client.kv.keys(key, separator=separator):
             out_bytes(found.encode(errors="surrogateescape"))
         return True
     if parsed["recurse"]:
-        pairs = client.get_or_none(path, {"recurse": ""}) or []
+        pairs = client.kv.list(key)
         for i, pair in enumerate(pairs):
             if parsed["detailed"]:
                 out_bytes(_pretty(pair, parsed["base64"], with_value=not parsed["keys"]))
                 if i < len(pairs) - 1:
                     out()
             else:
-                out_bytes(pair["Key"].encode() + b":" + _value(pair, parsed["base64"]))
+                out_bytes(pair.key.encode() + b":" + _value(pair, parsed["base64"]))
         return True
-    pairs = client.get_or_none(path)
-    if not pairs:
+    entry = client.kv.get(key)
+    if entry is None:
         return False
     encoded = parsed["base64"]
-    out_bytes(_pretty(pairs[0], encoded) if parsed["detailed"] else _value(pairs[0], encoded))
+    out_bytes(_pretty(entry, encoded) if parsed["detailed"] else _value(entry, encoded))
     return True
 
 
-def _value(pair: dict[str, Any], encoded: bool) -> bytes:
-    text = pair["Value"] or ""
-    return text.encode() if encoded else base64.b64decode(text)
+def _value(pair: models.KVPair, encoded: bool) -> bytes:
+    return base64.b64encode(pair.value) if encoded else pair.value
 
 
-def _pretty(pair: dict[str, Any], encoded: bool, *, with_value: bool = True) -> bytes:
+def _pretty(pair: models.KVPair, encoded: bool, *, with_value: bool = True) -> bytes:
     fields = {
-        "CreateIndex": pair["CreateIndex"],
-        "Flags": pair["Flags"],
-        "Key": pair["Key"],
-        "LockIndex": pair["LockIndex"],
-        "ModifyIndex": pair["ModifyIndex"],
-        "Session": pair.get("Session") or "-",
+        "CreateIndex": pair.create_index,
+        "Flags": pair.flags,
+        "Key": pair.key,
+        "LockIndex": pair.lock_index,
+        "ModifyIndex": pair.modify_index,
+        "Session": pair.session or "-",
     }
-    if pair.get("Namespace"):
-        fields["Namespace"] = pair["Namespace"]
+    if namespace := pair.raw.get("Namespace"):  # only Consul Enterprise has it
+        fields["Namespace"] = namespace
     # "ModifyIndex" is the longest name, and six spaces follow it.
     lines = [f"{name:<17}{value}".encode() for name, value in fields.items()]
     return b"\n".join([*lines, b"%-17s" % b"Value" + _value(pair, encoded) if with_value else b""])
@@ -154,24 +150,26 @@ def put(parsed: Parsed) -> None:
             f"Error! Failed writing data: Invalid key. Key must not begin with a '/': {key}"
         )
     client = connect(parsed)
-    query = {"flags": str(parsed["flags"])} if parsed["flags"] else {}
+    cas = acquire = release = None
     done = f"Data written to: {key}"
     refused = ""
     if parsed["cas"]:
-        query["cas"] = str(parsed["modify-index"])
+        cas = parsed["modify-index"]
         refused = f"Error! Did not write to {key}: CAS failed"
     elif parsed["acquire"]:
-        query["acquire"] = parsed["session"]
+        acquire = parsed["session"]
         done = f"Lock acquired on: {key}"
         refused = "Error! Did not acquire lock"
     elif parsed["release"]:
-        query["release"] = parsed["session"]
+        release = parsed["session"]
         done = f"Lock released on: {key}"
         refused = "Error! Did not release lock"
     what = f"Did not write to {key}" if parsed["cas"] else "Failed writing data"
     with error_prefix(f"Error! {what}"):
-        response = client.put(f"/v1/kv/{key}", data, query)
-    if refused and b"true" not in response:
+        succeeded = client.kv.put(
+            key, data, flags=parsed["flags"], cas=cas, acquire=acquire, release=release
+        )
+    if refused and not succeeded:
         raise CommandError(refused)
     out(f"Success! {done}")
 
@@ -205,18 +203,15 @@ def delete(parsed: Parsed) -> None:
         raise CommandError("Cannot specify -modify-index without -cas!")
     if recurse and cas:
         raise CommandError("Cannot specify both -cas and -recurse!")
-    query: dict[str, str] = {}
     failed = f"Error deleting key {key}"
     done = f"Deleted key: {key}"
     if recurse:
-        query["recurse"] = ""
         failed = f"Error! Did not delete prefix {key}"
         done = f"Deleted keys with prefix: {key}"
     elif cas:
-        query["cas"] = str(index)
         failed = f"Error! Did not delete key {key}"
     with error_prefix(failed):
-        response = connect(parsed).delete(f"/v1/kv/{key}", query)
-    if cas and b"true" not in response:
+        succeeded = connect(parsed).kv.delete(key, recurse=recurse, cas=index if cas else None)
+    if cas and not succeeded:
         raise CommandError(f"{failed}: CAS failed")
     out(f"Success! {done}")

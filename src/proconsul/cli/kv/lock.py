@@ -5,12 +5,15 @@ from __future__ import annotations
 import signal
 import subprocess
 import threading
+from contextlib import ExitStack, suppress
 from types import FrameType
 
 from proconsul.cli.children import exit_text, start
-from proconsul.cli.command import API_FLAGS, command, connect, err, out
-from proconsul.cli.kv.locking import InUseError, Lock, Lockable, Semaphore
+from proconsul.cli.command import API_FLAGS, command, connect, err, node_name, out
 from proconsul.cli.startup_retry import WAIT_FLAG, StartupRetry
+from proconsul.client import Client, LockLostError, LockTimeoutError
+from proconsul.client.recipes.lock_layouts import delete_if_unused, layout_below
+from proconsul.client.recipes.sync import run_routine
 from proconsul.config.goflags import (
     Flag,
     Parsed,
@@ -24,6 +27,7 @@ from proconsul.util.goduration import parse_duration
 
 KILL_GRACE_S = 5.0
 RETRIES = 3
+REQUEST_S = 15.0
 CHILD_FAILED = 2
 
 
@@ -54,22 +58,33 @@ class _Runner:
         self._lost = True
         self._happened.set()
 
-    def run(self, lock: Lockable) -> int:
+    def run(self, client: Client, prefix: str, name: str) -> int:
         """Runs the child under the lock. Returns the exit status."""
+        parsed = self._parsed
+        lock = client.lock(
+            prefix,
+            limit=parsed["n"],
+            timeout_s=parsed["timeout"] or None,
+            session_name=name,
+            node_checks=["serfHealth"],
+            monitor_retries=parsed["monitor-retry"],
+            on_lost=self._lose,
+        )
         self.say("Attempting lock acquisition")
-        try:
-            with error_prefix("Lock acquisition failed"):
-                is_held = lock.acquire()
-        except KeyboardInterrupt:
-            is_held = False
-        if not is_held:
-            raise CommandError("Shutdown triggered or timeout during lock acquisition")
         status = 0
-        try:
-            lock.watch(self._lose)
+        with suppress(LockLostError), ExitStack() as held:
+            try:
+                held.enter_context(lock)
+            except (KeyboardInterrupt, LockTimeoutError):
+                raise CommandError(
+                    "Shutdown triggered or timeout during lock acquisition"
+                ) from None
+            except CommandError as error:
+                raise CommandError(f"Lock acquisition failed: {error}") from None
             status = self._child_status()
-        finally:
-            self._release(lock)
+        with error_prefix("Lock cleanup failed"):
+            is_unused = run_routine(client, delete_if_unused(layout_below(prefix, parsed["n"])))
+        self.say("Cleanup succeeded" if is_unused else "Cleanup aborted, lock in use")
         return status if self._parsed["child-exit-code"] else 0
 
     def _child_status(self) -> int:
@@ -114,17 +129,6 @@ class _Runner:
             self.say(f"Killing child pid {child.pid}")
             child.kill()
             child.wait()
-
-    def _release(self, lock: Lockable) -> None:
-        with error_prefix("Lock release failed"):
-            lock.release()
-        try:
-            lock.cleanup()
-            self.say("Cleanup succeeded")
-        except InUseError:
-            self.say("Cleanup aborted, lock in use")
-        except CommandError as error:
-            raise CommandError(f"Lock cleanup failed: {error}") from None
 
 
 @command(
@@ -176,17 +180,13 @@ def run(parsed: Parsed) -> int:
     name = parsed["name"] or f"Consul lock for '{what}' at '{prefix}'"
     client = connect(parsed)
     retry = StartupRetry(parsed["wait"])
-    retry.call(client.node_name)
-    retry.until(lambda: client.get("/v1/status/leader"), "the servers to elect a leader")
+    retry.call(lambda: node_name(client))
+    retry.until(client.status.leader, "the servers to elect a leader")
     runner = _Runner(parsed)
-    settings = (client, prefix, name, parsed["timeout"], parsed["monitor-retry"])
-    lock: Lockable
     if parsed["n"] == 1:
         runner.say(f"Setting up lock at path: {prefix.rstrip('/')}/.lock")
-        lock = Lock(*settings)
     else:
         runner.say(f"Setting up semaphore (limit {parsed['n']}) at prefix: {prefix}")
-        lock = Semaphore(*settings, parsed["n"])
     for number in (signal.SIGINT, signal.SIGTERM):
         signal.signal(number, runner.signalled)
-    return runner.run(lock)
+    return runner.run(client.using(timeout_s=REQUEST_S), prefix, name)

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import re
-from typing import Any
+from base64 import b64encode
 
 import msgspec
 
@@ -41,11 +41,13 @@ def export(parsed: Parsed) -> None:
     """
     prefix = key_argument(parsed)
     with error_prefix("Error querying Consul agent"):
-        found = connect(parsed).get_or_none(f"/v1/kv/{prefix}", {"recurse": ""}) or []
+        found = connect(parsed).kv.list(prefix)
     from proconsul.domain.golang.json import to_json
 
     entries = [
-        _Entry(entry["Key"], entry["Flags"], entry["Value"] or "", entry.get("Namespace", ""))
+        _Entry(
+            entry.key, entry.flags, b64encode(entry.value).decode(), entry.raw.get("Namespace", "")
+        )
         for entry in found
     ]
     # Consul indents with tabs, and msgspec cannot. Line breaks occur only between JSON tokens.
@@ -85,9 +87,7 @@ def import_keys(parsed: Parsed) -> None:
         key = f"{prefix}/{entry.key}" if prefix else entry.key
         with error_prefix(f"Error base 64 decoding value for key {entry.key}", ValueError):
             value = gobase64.decode(entry.value)
-        query: dict[str, Any] = {"flags": str(entry.flags)} if entry.flags else {}
-        if entry.namespace:
-            query["ns"] = entry.namespace
+        target = client.using(namespace=client.settings.namespace or entry.namespace)
         with error_prefix(f"Error! Failed writing data for key {key}"):
-            client.put(f"/v1/kv/{key}", value, query)
+            target.kv.put(key, value, flags=entry.flags)
         out(f"Imported: {key}")

@@ -3,17 +3,13 @@
 from __future__ import annotations
 
 import json
-from typing import Any
 
 from proconsul.cli.command import API_FLAGS, columnize, command, connect, out
-from proconsul.client import Client
+from proconsul.client import Client, models
 from proconsul.config.goflags import Flag, Parsed, bool_flag, string_flag, uint_flag
 from proconsul.util.command_errors import CommandError, error_prefix
 from proconsul.util.goduration import format_duration_ns, parse_duration_ns
 from proconsul.util.goquote import go_quote
-
-_RAFT = "/v1/operator/raft"
-_AUTOPILOT = "/v1/operator/autopilot/configuration"
 
 
 def _duration(text: str) -> str:
@@ -32,9 +28,8 @@ def list_peers(parsed: Parsed) -> None:
     """
     client = connect(parsed)
     with error_prefix("Error getting peers: Failed to retrieve raft configuration"):
-        found = client.get(f"{_RAFT}/configuration")
-    servers = found["Servers"] or ()
-    leader = next((server["ID"] for server in servers if server["Leader"]), "")
+        servers = client.operator.raft_configuration().servers
+    leader = next((server.id for server in servers if server.leader), "")
     indexes = _last_indexes(client) if leader else {}
     rows = [
         (
@@ -50,14 +45,14 @@ def list_peers(parsed: Parsed) -> None:
     ]
     rows += [
         (
-            server["Node"],
-            server["ID"],
-            server["Address"],
-            "leader" if server["Leader"] else "follower",
-            "true" if server["Voter"] else "false",
-            server.get("ProtocolVersion") or "<=1",
-            str(indexes.get(server["ID"]) or "-"),
-            "-" if server["Leader"] else _lag(indexes.get(server["ID"]), indexes.get(leader)),
+            server.node,
+            server.id,
+            server.address,
+            "leader" if server.leader else "follower",
+            "true" if server.voter else "false",
+            server.protocol_version or "<=1",
+            str(indexes.get(server.id) or "-"),
+            "-" if server.leader else _lag(indexes.get(server.id), indexes.get(leader)),
         )
         for server in servers
     ]
@@ -67,10 +62,10 @@ def list_peers(parsed: Parsed) -> None:
 def _last_indexes(client: Client) -> dict[str, int]:
     """Returns the end of each server's log. The list of peers is useful even if this fails."""
     try:
-        servers = client.get("/v1/operator/autopilot/state")["Servers"]
+        servers = client.operator.autopilot_state().servers
     except CommandError:
         return {}
-    return {server_id: server["LastIndex"] for server_id, server in servers.items()}
+    return {server_id: server.last_index for server_id, server in servers.items()}
 
 
 def _lag(index: int | None, leader_index: int | None) -> str:
@@ -103,7 +98,7 @@ def remove_peer(parsed: Parsed) -> None:
         raise CommandError("Error removing peer: cannot give both an address and id")
     what, value = ("address", address) if address else ("id", server_id)
     with error_prefix("Error removing peer"):
-        connect(parsed).delete(f"{_RAFT}/peer", {what: value})
+        connect(parsed).operator.remove_peer(id=server_id, address=address)
     out(f"Removed peer with {what} {go_quote(value)}")
 
 
@@ -115,17 +110,14 @@ def transfer_leader(parsed: Parsed) -> None:
     $ proconsul operator raft transfer-leader
     $ proconsul operator raft transfer-leader -id=8fd3c5a1-9a5e-44a5-8a3f-0c1de5a6d2b7
     """
-    server_id = parsed["id"]
-    query = {"id": server_id} if server_id else {}
     with error_prefix("Error transferring leadership"):
-        connect(parsed).post(f"{_RAFT}/transfer-leader", query=query)
+        connect(parsed).operator.transfer_leader(id=parsed["id"])
     out("Success")
 
 
-def _config(client: Client) -> dict[str, Any]:
+def _config(client: Client) -> models.AutopilotConfig:
     with error_prefix("Error querying Autopilot configuration"):
-        found: dict[str, Any] = client.get(_AUTOPILOT)
-    return found
+        return client.operator.autopilot_configuration()
 
 
 @command(*API_FLAGS)
@@ -135,24 +127,14 @@ def get_config(parsed: Parsed) -> None:
     $ proconsul operator autopilot get-config
     """
     config = _config(connect(parsed))
-    out(f"CleanupDeadServers = {json.dumps(config['CleanupDeadServers'])}")
-    for name in ("LastContactThreshold", "MaxTrailingLogs", "MinQuorum", "ServerStabilizationTime"):
-        out(f"{name} = {config[name]}")
-    out(f"RedundancyZoneTag = {go_quote(config['RedundancyZoneTag'])}")
-    out(f"DisableUpgradeMigration = {json.dumps(config['DisableUpgradeMigration'])}")
-    out(f"UpgradeVersionTag = {go_quote(config['UpgradeVersionTag'])}")
-
-
-_SETTINGS = {
-    "cleanup-dead-servers": "CleanupDeadServers",
-    "max-trailing-logs": "MaxTrailingLogs",
-    "min-quorum": "MinQuorum",
-    "last-contact-threshold": "LastContactThreshold",
-    "server-stabilization-time": "ServerStabilizationTime",
-    "redundancy-zone-tag": "RedundancyZoneTag",
-    "disable-upgrade-migration": "DisableUpgradeMigration",
-    "upgrade-version-tag": "UpgradeVersionTag",
-}
+    out(f"CleanupDeadServers = {json.dumps(config.cleanup_dead_servers)}")
+    out(f"LastContactThreshold = {config.last_contact_threshold}")
+    out(f"MaxTrailingLogs = {config.max_trailing_logs}")
+    out(f"MinQuorum = {config.min_quorum}")
+    out(f"ServerStabilizationTime = {config.server_stabilization_time}")
+    out(f"RedundancyZoneTag = {go_quote(config.redundancy_zone_tag)}")
+    out(f"DisableUpgradeMigration = {json.dumps(config.disable_upgrade_migration)}")
+    out(f"UpgradeVersionTag = {go_quote(config.upgrade_version_tag)}")
 
 
 @command(
@@ -185,11 +167,21 @@ def set_config(parsed: Parsed) -> int:
     """
     client = connect(parsed)
     config = _config(client)
-    config.update({_SETTINGS[f]: v for f, v in parsed.given.items() if f in _SETTINGS})
+    given = parsed.given.get
     with error_prefix("Error setting Autopilot configuration"):
-        cas = {"cas": str(config["ModifyIndex"])}
-        response = client.put_json(_AUTOPILOT, config, cas)
-    if b"true" in response:
+        is_updated = client.operator.set_autopilot_configuration(
+            body=config,
+            cas=config.modify_index,
+            cleanup_dead_servers=given("cleanup-dead-servers"),
+            max_trailing_logs=given("max-trailing-logs"),
+            min_quorum=given("min-quorum"),
+            last_contact_threshold=given("last-contact-threshold"),
+            server_stabilization_time=given("server-stabilization-time"),
+            redundancy_zone_tag=given("redundancy-zone-tag"),
+            disable_upgrade_migration=given("disable-upgrade-migration"),
+            upgrade_version_tag=given("upgrade-version-tag"),
+        )
+    if is_updated:
         out("Configuration updated!")
         return 0
     out("Configuration could not be atomically updated, please try again")

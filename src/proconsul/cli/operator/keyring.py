@@ -2,18 +2,19 @@
 
 from __future__ import annotations
 
-import json
 from collections.abc import Callable
 from contextlib import suppress
 from functools import partial
-from typing import Any
+from typing import TypeVar
 
 from proconsul.cli.command import CLIENT_FLAGS, command, connect, err, out
-from proconsul.client import Client
+from proconsul.client import Client, models
 from proconsul.config.goflags import Parsed, bool_flag, int_flag, string_flag
 from proconsul.domain.error_decoder import SilentMembersError
 from proconsul.pki.gossip_keys import new_gossip_key
 from proconsul.util.command_errors import CommandError, error_prefix
+
+T = TypeVar("T")
 
 RELAY_FACTOR_MAX = 5
 ATTEMPTS_MAX = 3
@@ -73,34 +74,32 @@ def run(parsed: Parsed) -> int:
             "Error validating local-only: local-only can only be set for list requests"
         )
     client = connect(parsed)
-    query = {"relay-factor": str(parsed["relay-factor"])} if parsed["relay-factor"] else {}
-    if parsed["local-only"]:
-        query["local-only"] = "true"
+    relay_factor = parsed["relay-factor"] or None
     with error_prefix("error"):
         if parsed["rotate"]:
-            _rotate(client, query)
+            _rotate(client, relay_factor)
         elif actions[0] in _CHANGES:
-            _change(client, actions[0], parsed[actions[0]], query)
+            _change(client, actions[0], parsed[actions[0]], relay_factor)
         else:
-            _list(client, actions[0], query)
+            _list(client, actions[0], relay_factor, local_only=parsed["local-only"])
     return 0
 
 
-def _rotate(client: Client, query: dict[str, str]) -> None:
+def _rotate(client: Client, relay_factor: int | None) -> None:
     """Each step begins only after all living members have saved the result of the previous one."""
-    pools = _reach_all(partial(client.get, "/v1/operator/keyring", query))
+    pools = _reach_all(partial(client.keyring.list, relay_factor=relay_factor))
     key = new_gossip_key()
-    _reach_all(partial(_change, client, "install", key, query))
-    _reach_all(partial(_change, client, "use", key, query))
-    for old in sorted({old for pool in pools for old in pool["Keys"] or ()}):
-        _reach_all(partial(_change, client, "remove", old, query))
+    _reach_all(partial(_change, client, "install", key, relay_factor))
+    _reach_all(partial(_change, client, "use", key, relay_factor))
+    for old in sorted({old for pool in pools for old in pool.keys}):
+        _reach_all(partial(_change, client, "remove", old, relay_factor))
     out(
         "==> Rotated the gossip key. Enrolled machines that are off fetch it when they return. With your own"
         "\n    CA, give new and absent agents the key from `proconsul keyring -list` as encrypt."
     )
 
 
-def _reach_all(request: Callable[[], Any]) -> Any:
+def _reach_all(request: Callable[[], T]) -> T:
     """Repeats an idempotent request if a member was silent, since gossip can miss one by chance."""
     for _ in range(ATTEMPTS_MAX - 1):
         with suppress(SilentMembersError):
@@ -108,25 +107,26 @@ def _reach_all(request: Callable[[], Any]) -> Any:
     return request()
 
 
-def _change(client: Client, action: str, key: str, query: dict[str, str]) -> None:
+def _change(client: Client, action: str, key: str, relay_factor: int | None) -> None:
     out(f"==> {_CHANGES[action]}")
-    send = client.post if action == "install" else client.put if action == "use" else client.delete
-    send("/v1/operator/keyring", body=json.dumps({"Key": key}).encode(), query=query)
+    keyring = client.keyring
+    send = {"install": keyring.install, "use": keyring.use, "remove": keyring.remove}[action]
+    send(key=key, relay_factor=relay_factor)
 
 
-def _list(client: Client, action: str, query: dict[str, str]) -> None:
+def _list(client: Client, action: str, relay_factor: int | None, *, local_only: bool) -> None:
     primary = action == "list-primary"
     out(f"==> Gathering installed {'primary ' if primary else ''}encryption keys...")
-    for row in client.get("/v1/operator/keyring", query) or ():
-        out(_shown(row, row["PrimaryKeys"] if primary else row["Keys"]))
+    for row in client.keyring.list(relay_factor=relay_factor, local_only=local_only):
+        out(_shown(row, row.primary_keys if primary else row.keys))
 
 
-def _shown(row: dict[str, Any], keys: dict[str, int] | None) -> str:
-    pool = "WAN" if row["WAN"] else f"{row['Datacenter']} (LAN)"
-    segment = f" [{row['Segment']}]" if row.get("Segment") else ""
+def _shown(row: models.KeyringResponse, keys: dict[str, int]) -> str:
+    pool = "WAN" if row.wan else f"{row.datacenter} (LAN)"
+    segment = f" [{row.segment}]" if row.segment else ""
     lines = ["", f"{pool}{segment}:"]
-    lines += [f"  ===> {node}: {message}" for node, message in (row.get("Messages") or {}).items()]
-    lines += [f"  {key} [{count}/{row['NumNodes']}]" for key, count in (keys or {}).items()]
+    lines += [f"  ===> {node}: {message}" for node, message in row.messages.items()]
+    lines += [f"  {key} [{count}/{row.num_nodes}]" for key, count in keys.items()]
     return "\n".join(lines)
 
 

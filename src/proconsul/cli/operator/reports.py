@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import json
-import re
 from typing import Any
 
 from proconsul.cli.command import (
@@ -15,14 +14,9 @@ from proconsul.cli.command import (
     out,
     wants_json,
 )
+from proconsul.client import models
 from proconsul.config.goflags import Parsed, bool_flag
 from proconsul.util.command_errors import CommandError, error_prefix
-
-_OF_CLUSTER = ("Healthy", "FailureTolerance", "OptimisticFailureTolerance", "Leader")
-_OF_SERVER = (
-    "Name", "Address", "Version", "Status", "NodeType", "NodeStatus", "Healthy", "LastContact", "LastTerm",
-    "LastIndex",
-)  # fmt: skip
 
 
 @command(FORMAT_FLAG, *API_FLAGS)
@@ -33,21 +27,41 @@ def show_state(parsed: Parsed) -> None:
     """
     as_json = wants_json(parsed)
     with error_prefix("Error querying Autopilot state"):
-        state = connect(parsed).get("/v1/operator/autopilot/state")
+        state = connect(parsed).operator.autopilot_state()
     if as_json:
-        out(json.dumps(state, indent=4))
+        out(json.dumps(state.raw, indent=4))
         return
-    lines = [_line(state, key, 30) for key in _OF_CLUSTER]
-    lines += ["Voters:", *(f"   {voter}" for voter in state["Voters"]), "Servers:"]
-    for server_id, server in sorted(state["Servers"].items()):
-        lines += [f"   {server_id}", *(f"      {_line(server, key, 17)}" for key in _OF_SERVER)]
+    cluster = {
+        "Healthy": state.healthy,
+        "Failure Tolerance": state.failure_tolerance,
+        "Optimistic Failure Tolerance": state.optimistic_failure_tolerance,
+        "Leader": state.leader,
+    }
+    lines = [_line(label, value, 30) for label, value in cluster.items()]
+    lines += ["Voters:", *(f"   {voter}" for voter in state.voters), "Servers:"]
+    for server_id, server in sorted(state.servers.items()):
+        lines += [f"   {server_id}", *_server_lines(server)]
     out("\n".join(lines))
 
 
-def _line(row: dict[str, Any], key: str, width: int) -> str:
-    label = re.sub(r"\B(?=[A-Z])", " ", key) + ":"
-    value = row[key]
-    return f"{label:{width}}{json.dumps(value) if isinstance(value, bool) else value}"
+def _server_lines(server: models.AutopilotServerState) -> list[str]:
+    values = {
+        "Name": server.name,
+        "Address": server.address,
+        "Version": server.version,
+        "Status": server.status,
+        "Node Type": server.node_type,
+        "Node Status": server.node_status,
+        "Healthy": server.healthy,
+        "Last Contact": server.last_contact,
+        "Last Term": server.last_term,
+        "Last Index": server.last_index,
+    }
+    return [f"      {_line(label, value, 17)}" for label, value in values.items()]
+
+
+def _line(label: str, value: object, width: int) -> str:
+    return f"{label + ':':{width}}{json.dumps(value) if isinstance(value, bool) else value}"
 
 
 @command(
@@ -64,22 +78,19 @@ def instances(parsed: Parsed) -> None:
     """
     if parsed["billable"] and parsed["connect"]:
         raise CommandError("Cannot specify both -billable and -connect flags")
-    query = {"global": "true"} if parsed["all-datacenters"] else {}
     with error_prefix("Error fetching usage information"):
-        usage = connect(parsed).get("/v1/operator/usage", query)["Usage"]
+        usage = connect(parsed).operator.usage(global_=parsed["all-datacenters"]).usage
     if not parsed["connect"]:
-        services = [
-            (dc, row["Services"], row["BillableServiceInstances"]) for dc, row in usage.items()
-        ]
+        services = [(dc, row.services, row.billable_service_instances) for dc, row in usage.items()]
         out(f"Billable Service Instances Total: {sum(row[-1] for row in services)}")
         out("".join(f"{dc} Billable Service Instances: {count}\n" for dc, _, count in services))
         _table("Billable Services", ("Services", "Service instances"), services)
-        _table("Nodes", ("Count",), [(dc, row["Nodes"]) for dc, row in usage.items()])
+        _table("Nodes", ("Count",), [(dc, row.nodes) for dc, row in usage.items()])
     if not parsed["billable"]:
         kinds = [
             (dc, *kind)
             for dc, row in usage.items()
-            for kind in row["ConnectServiceInstances"].items()
+            for kind in row.connect_service_instances.items()
         ]
         _table("Connect Services", ("Type", "Service instances"), kinds)
 

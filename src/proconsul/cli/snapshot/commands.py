@@ -8,22 +8,20 @@ from pathlib import Path
 
 from proconsul.cli.command import API_FLAGS, command, connect, out
 from proconsul.cli.snapshot.sources import STORE_FLAGS, file_argument, open_snapshot
-from proconsul.client import Client
+from proconsul.client import Client, calls
 from proconsul.config.goflags import Parsed, bool_flag, string_flag
 from proconsul.util.command_errors import CommandError, error_prefix, os_reason
-
-_PATH = "/v1/snapshot"
 
 
 def _with_details(path: Path, wanted: set[str], client: Client) -> Path:
     """Adds facts about the agent to the name of the file, before its extension."""
     with error_prefix("Error querying Consul agent"):
-        about = client.get("/v1/agent/self")
+        about = client.agent.info()
     details = {
-        "version": about["Config"]["Version"],
-        "dc": client.settings.datacenter or about["Config"]["Datacenter"],
-        "node": about["Config"]["NodeName"],
-        "status": "leader" if about["Stats"]["consul"].get("leader") == "true" else "follower",
+        "version": about.config.version,
+        "dc": client.settings.datacenter or about.config.datacenter,
+        "node": about.config.node_name,
+        "status": "leader" if about.stats["consul"].get("leader") == "true" else "follower",
     }
     if unknown := wanted - details.keys():
         raise CommandError(f'-append-filename has no "{min(unknown)}": use {",".join(details)}')
@@ -65,7 +63,7 @@ def save(parsed: Parsed) -> None:
         unverified = Path(name)
         with open(fd, "w+b") as file:
             with error_prefix("Error saving snapshot"):
-                headers = client.download(_PATH, file)
+                index = client.send(calls.snapshot.save(), into=file).index
             file.flush()
             os.fsync(file.fileno())
             file.seek(0)
@@ -81,7 +79,7 @@ def save(parsed: Parsed) -> None:
     finally:
         if unverified is not None:
             unverified.unlink(missing_ok=True)
-    out(f"Saved and verified snapshot to index {headers.get('x-consul-index', '0')}")
+    out(f"Saved and verified snapshot to index {index}")
 
 
 def _check_datacenter(path: Path, client: Client) -> None:
@@ -90,9 +88,7 @@ def _check_datacenter(path: Path, client: Client) -> None:
 
     if name := parse_name(path.name):
         with error_prefix("Error finding the agent's datacenter (-datacenter names it)"):
-            target = (
-                client.settings.datacenter or client.get("/v1/agent/self")["Config"]["Datacenter"]
-            )
+            target = client.settings.datacenter or client.agent.info().config.datacenter
         if target != name.datacenter:
             raise CommandError(
                 f"This snapshot is of {name.datacenter}, and would replace the data of {target}. "
@@ -122,5 +118,5 @@ def restore(parsed: Parsed) -> None:
     if not parsed["force"]:
         _check_datacenter(file_argument(parsed), client)
     with open_snapshot(parsed) as file, error_prefix("Error restoring snapshot"):
-        client.upload(_PATH, file, {"force": "true"} if parsed["force"] else None)
+        client.snapshot.restore(file, force=parsed["force"])
     out("Restored snapshot")

@@ -35,7 +35,7 @@ def status(parsed: Parsed) -> int:
     if parsed.args:
         raise UsageError(f"Too many arguments (expected 0, got {len(parsed.args)})")
     with error_prefix("Error querying the servers"):
-        overview = decode_report(connect(parsed).get("/v1/internal/federation/servers"), Overview)
+        overview = decode_report(connect(parsed).federation.servers().raw, Overview)
     advice = [(item.cause, f"{item.reason.rstrip('.')}. {item.remedy}") for item in overview.advice]
     if overview.view != "live":
         raise CommandError("\n".join(text for _, text in advice))

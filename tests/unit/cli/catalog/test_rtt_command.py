@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from proconsul.cli.main import main
-from proconsul.client import Client
+from tests.unit.cli.cli_support import fake_agent
 
 
 @pytest.mark.parametrize("arguments", ["wEB dB", "-wan wEB.dc1 dB.dc1"])
@@ -25,6 +25,7 @@ def test_node_names_match_in_any_case(
         "/v1/coordinate/nodes": rows,
         "/v1/coordinate/datacenters": [{"Datacenter": "dc1", "AreaID": "wan", "Coordinates": rows}],
     }
-    monkeypatch.setattr(Client, "get", lambda _, path: responses[path])
-    assert main(["rtt", *arguments.split()]) == 0
+    with fake_agent(monkeypatch) as agent:
+        agent.responses = {path: (200, body) for path, body in responses.items()}
+        assert main(["rtt", *arguments.split()]) == 0
     assert "rtt: 250.000 ms" in capsys.readouterr().out

@@ -40,6 +40,7 @@ from proconsul.runtime import regular_file
 from proconsul.util.command_errors import CommandError
 from proconsul.util.errors import ProconsulError
 from tests.support.enrolment_support import Cluster, applicant, started_primary
+from tests.unit.cli.cli_support import fake_agent
 
 ADDRESS = f"127.252.{os.getpid() // 250 % 250}.{os.getpid() % 250 + 1}"
 NOBODY = 65534
@@ -265,7 +266,7 @@ def test_a_pipe_gets_the_control_characters_of_a_key(
     command: str, capsys: Output, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     key = "a\x7f\x85"  # JSON escapes neither of them
-    numbers = dict.fromkeys(("Flags", "CreateIndex", "LockIndex", "ModifyIndex"), 0)
-    monkeypatch.setattr(Client, "get_or_none", lambda *_: [{"Key": key, "Value": "", **numbers}])
-    assert main(command.split()) == 0
+    with fake_agent(monkeypatch) as agent:
+        agent.responses["/v1/kv/"] = agent.responses["/v1/kv/a"] = (200, [{"Key": key}])
+        assert main(command.split()) == 0
     assert key in capsys.readouterr().out
