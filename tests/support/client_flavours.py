@@ -47,12 +47,14 @@ class Blocking(ApiGroups[Client]):
             yield item
 
 
-def open_client(flavour: str, address: str, **settings: Any) -> AbstractContextManager[Client]:
+def open_client(
+    flavour: str, address: str | None, **settings: Any
+) -> AbstractContextManager[Client]:
     return Client(address, **settings) if flavour == "sync" else _blocking(address, **settings)
 
 
 @contextmanager
-def _blocking(address: str, **settings: Any) -> Iterator[Any]:
+def _blocking(address: str | None, **settings: Any) -> Iterator[Any]:
     with start_blocking_portal() as portal:
         client = Blocking(AsyncClient(address, **settings), portal)
         try:

@@ -12,11 +12,12 @@ from pathlib import Path
 import pytest
 
 from proconsul.agent.checks.network import ProbeError, http_probe
-from proconsul.client import Client, ConnectionSettings
+from proconsul.client import ApiCall, ApiError, Client, ConnectionSettings
 from proconsul.net import trust
 from proconsul.util.gourl import parse_url, proxy_for
 from tests.support.blocking import run_blocking
 from tests.support.certs import CertificateFiles, TestAuthority
+from tests.support.client_flavours import open_client
 
 OK = b"HTTP/1.1 200 OK\r\n\r\n"
 
@@ -93,10 +94,17 @@ def check(scheme: str, files: CertificateFiles) -> int:
 
 
 def command(scheme: str, files: CertificateFiles) -> int:
-    return int(Client(ConnectionSettings("a.test", scheme, ca_file=files.ca)).get("/x"))
+    return int(
+        Client(ConnectionSettings("a.test", scheme, ca_file=files.ca)).execute(ApiCall("GET", "/x"))
+    )
 
 
-@pytest.mark.parametrize("send", [check, command])
+def async_client(scheme: str, files: CertificateFiles) -> int:
+    with open_client("async", f"{scheme}://a.test", ca_file=files.ca) as client:
+        return int(client.execute(ApiCall("GET", "/x")))
+
+
+@pytest.mark.parametrize("send", [check, command, async_client])
 @pytest.mark.parametrize(
     ("scheme", "first"), [("http", b"GET http://a.test/x "), ("https", b"CONNECT a.test:443 ")]
 )
@@ -120,3 +128,5 @@ def test_a_proxy_cannot_respond_for_its_target(
 ) -> None:
     with proxy(files, response), pytest.raises(ProbeError, match=f"NO_PROXY.*{problem}"):
         check("https", files)
+    with proxy(files, response), pytest.raises(ApiError, match=problem):
+        async_client("https", files)
