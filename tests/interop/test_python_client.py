@@ -10,6 +10,7 @@ import re
 import subprocess
 import sys
 import threading
+import time
 import uuid
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
@@ -29,6 +30,7 @@ from proconsul.client import (
     calls,
     models,
 )
+from proconsul.client.recipes.watch import PAUSE_S_MAX
 from proconsul.domain.errors import PermissionDeniedError
 from tests.interop.agent_support import (
     OURS,
@@ -279,4 +281,5 @@ def test_a_watch_follows_a_restore(client: Client, name: str) -> None:
     assert next(values) == "new"
     snapshot.seek(0)
     client.snapshot.restore(snapshot)
+    time.sleep(PAUSE_S_MAX)  # otherwise Consul responds only at the end of the wait
     assert next(values) == "old"

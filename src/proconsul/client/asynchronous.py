@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import AsyncGenerator
 from contextlib import AbstractAsyncContextManager, aclosing, suppress
+from time import monotonic  # for locks: the time of uvloop stands still while a task blocks it
 from typing import IO, Any, Self, TypeVar, Unpack
 
 from proconsul.client.api import ApiGroups
@@ -108,7 +109,7 @@ class AsyncClient(ApiGroups["AsyncClient"]):
 
         If the lock is lost, the block is cancelled and raises `LockLostError`.
         """
-        return holding(self, Contender(layout_below(prefix, limit, value), now, **options))
+        return holding(self, Contender(layout_below(prefix, limit, value), monotonic, **options))
 
     def leadership(
         self, key: str, candidate: str, **options: Unpack[LockOptions]
@@ -117,7 +118,7 @@ class AsyncClient(ApiGroups["AsyncClient"]):
 
         If the leadership is lost, the block is cancelled and raises `LockLostError`.
         """
-        return holding(self, Contender(MutexLayout(key, candidate), now, **options))
+        return holding(self, Contender(MutexLayout(key, candidate), monotonic, **options))
 
     def registration(
         self, name: str, **options: Unpack[RegistrationOptions]

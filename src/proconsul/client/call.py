@@ -21,7 +21,8 @@ U = TypeVar("U")
 P = ParamSpec("P")
 ClientT = TypeVar("ClientT")
 
-WAIT_S = 300.0
+WAIT_S = 50.0
+"""It bounds how long a dead connection goes unnoticed, and is below the timeout of common proxies."""
 
 
 class ApiCall(Generic[T]):

@@ -26,6 +26,11 @@ from proconsul.client.recipes.lock_layouts import LOCK_FLAG
 pytestmark = pytest.mark.virtual_time(deadline_s=3600)
 
 
+@pytest.fixture(autouse=True)
+def virtual_clock(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("proconsul.client.asynchronous.monotonic", now)
+
+
 class Scripted(AsyncClient):
     """Responds with pairs of index and key, or with errors. It is closed after the last one."""
 
@@ -55,6 +60,7 @@ class Scripted(AsyncClient):
         pytest.param(
             [(9, "a"), (3, "b"), (3, "b"), (4, "c")], [None, 9, None, 3], "abc", id="reset"
         ),
+        pytest.param([(9, "a"), (9, "a"), (3, "b")], [None, 9, None], "ab", id="restore"),
         pytest.param([(0, "a"), (0, "b"), (0, "b")], [None, 1, 1], "ab", id="zero"),
         pytest.param([("y", "a"), ("x", "b"), ("x", "b")], [None, "y", "x"], "ab", id="hash"),
         pytest.param([(9, "a"), ApiError("", 500), (2, "b")], [None, 9, None], "ab", id="outage"),

@@ -136,7 +136,8 @@ class _Runner:
     int_flag("n", "How many may hold the lock at the same time.", 1),
     int_flag(
         "monitor-retry",
-        "How often a failed check of the lock is repeated, once a second, before it counts as lost.",
+        "How often a failed check of the lock is repeated, once a second, before it counts as lost."
+        " It is also lost after 15 s without a renewal of its session.",
         RETRIES,
     ),
     string_flag("name", "Name of the session. Default: a name with the child's command."),

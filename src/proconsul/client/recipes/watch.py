@@ -22,6 +22,8 @@ ErrorHandler = Callable[[ApiError], object]
 INTERVAL_S = 0.1
 BURST = 3
 """A watch sends this many requests without delay, and then one in each interval."""
+PAUSE_S_MAX = 1.0
+"""If the caller takes longer for a result, the next request does not block."""
 
 
 class Watcher(Generic[T]):
@@ -36,6 +38,7 @@ class Watcher(Generic[T]):
         self.backoff = new_backoff()
         self._position: int | str = 0
         self._next_at = float("-inf")
+        self._received_at = float("-inf")
         self._last: ApiResponse[T] | None = None
 
     def next_change(self) -> Routine[T]:
@@ -60,14 +63,13 @@ class Watcher(Generic[T]):
         self._next_at = max(self._next_at + INTERVAL_S, now - (BURST - 1) * INTERVAL_S)
         if self._next_at > now:
             yield self._next_at - now
-        # After a failure the next read does not block, since the servers may have been restored.
-        previous, self._position = self._position, 0
+        # The index may have gone back during a failure or a pause, and the query would not notice.
+        previous = self._position if now - self._received_at < PAUSE_S_MAX else 0
+        self._position = 0
         response: ApiResponse[T] = yield self._call.after(previous, wait_s)
-        index = max(response.index, 1)  # 0 would never block
-        if not response.index and (digest := response.headers.get("x-consul-contenthash")):
-            self._position = digest
-        elif isinstance(previous, str) or index >= previous:
-            self._position = index
+        self._received_at = self._now()
+        is_early = self._received_at - now < wait_s / 2
+        self._position = _next_position(previous, response, is_early=is_early)
         return response
 
     def _report(self, error: ApiError) -> None:
@@ -77,3 +79,12 @@ class Watcher(Generic[T]):
             raise error
         elif is_worth_logging(self.backoff):
             warn(f"watch {self._call.path}, and will try again", error)
+
+
+def _next_position(previous: int | str, response: ApiResponse[T], *, is_early: bool) -> int | str:
+    """Returns the index or hash for the next query, or 0 to read without blocking."""
+    if not response.index:
+        return response.headers.get("x-consul-contenthash") or 1  # 0 would never block
+    has_gone_back = isinstance(previous, int) and response.index < previous
+    # A restore makes Consul end its blocking queries early, with their old result and index.
+    return 0 if has_gone_back or (response.index == previous and is_early) else response.index

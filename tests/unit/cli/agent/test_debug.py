@@ -11,28 +11,26 @@ from typing import Any
 import pytest
 
 from proconsul.cli.agent import debug
+from proconsul.client import ApiCall, ApiResponse, Client
 from proconsul.util.command_errors import CommandError
 
 
-class Agent:
+class Agent(Client):
     """Answers what `debug` asks."""
 
     def __init__(self, *, profiles: bool = False, acls: bool = False) -> None:
         self.profiles = profiles
         self.acls = acls
 
-    def get(self, path: str, query: dict[str, str] | None = None) -> Any:
-        if path == "/v1/agent/self":
-            config = {"EnableDebug": self.profiles, "ACLsEnabled": self.acls}
-            return {"Config": {"Version": "1.8.7"}, "DebugConfig": config}
-        return {"asked": path, **(query or {})}
+    def send(self, call: ApiCall[Any], *, into: Any = None) -> ApiResponse[Any]:
+        config = {"EnableDebug": self.profiles, "ACLsEnabled": self.acls}
+        about = {"Config": {"Version": "1.8.7"}, "DebugConfig": config}
+        body = json.dumps(about if call.path == "/v1/agent/self" else None)
+        return ApiResponse(call, 200, {}, body.encode())
 
-    def lines(self, path: str, query: dict[str, str]) -> Iterator[str]:
-        assert (path, query) == ("/v1/agent/monitor", {"loglevel": "TRACE"})
+    def lines(self, call: ApiCall[Any]) -> Iterator[str]:
+        assert (call.path, call.query) == ("/v1/agent/monitor", {"loglevel": "TRACE"})
         yield "a line of the log"
-
-    def download(self, path: str, out: Any, query: dict[str, str]) -> None:
-        out.write(f"{path} {query}".encode())
 
 
 def capture(agent: Agent, path: Path, **given: Any) -> debug._Capture:
