@@ -34,6 +34,7 @@ from proconsul.host import system as host
 from proconsul.host.credentials import Credentials, new_token
 from proconsul.host.progress import Progress
 from proconsul.host.setup import enrolment, server_identity
+from proconsul.host.setup.rebuild_rules import RebuildFacts, check_rebuild, invitation_advice
 from proconsul.host.setup.saved_state import SavedState
 from proconsul.host.setup.server_identity import ServerIdentity
 from proconsul.host.setup.spec import MachineSpec
@@ -84,7 +85,7 @@ class Rebuild:
         identity = identity.knowing(*(row.record for row in survivors if row.record))
         heard = {row.route.datacenter for row in survivors if row.record}
         try:
-            self._check(identity, survivors, is_enrolled=bool(enrolled))
+            check_rebuild(spec, self._facts(identity), survivors)
         except CommandError:
             if not (enrolled or self._has_key):
                 # The survivors have listed a key that is now discarded.
@@ -142,7 +143,9 @@ class Rebuild:
                 own = ServerIdentity.read(spec.data)
             return server_identity.continued(self._with_snapshot(own), spec, saved, self._domain)
         if (signer := saved.ca.signer(saved.record.trust.signing_root)) is None:
-            raise CommandError(f"The snapshot has no key of the agents' CA. {self._invite()}")
+            raise CommandError(
+                f"The snapshot has no key of the agents' CA. {invitation_advice(spec)}"
+            )
         return server_identity.enrolled_by(signer, spec, saved.record, self._domain)
 
     def _with_snapshot(self, identity: ServerIdentity) -> ServerIdentity:
@@ -196,65 +199,13 @@ class Rebuild:
         found = (at for name in names for at in self._saved.gateways(record, name, wan=True))
         return list(filter(syntax.is_address, found))
 
-    def _check(
-        self, identity: ServerIdentity, survivors: Sequence[Survivor], *, is_enrolled: bool
-    ) -> None:
-        """Raises `CommandError` if the server would supersede later data, or would be locked out."""
-        name = self._spec.datacenter
-        primary = self._saved.primary(identity.record)
-        for row in survivors:
-            if row.route.datacenter == name and row.has_state:
-                raise CommandError(
-                    f"A server of {row.route.describe()} still has state, which may be newer."
-                    " If it has no leader, follow docs/how-to/runbooks/lost-quorum.md. To return to the"
-                    " snapshot, then use `proconsul snapshot restore`"
-                )
-        accepting = {row.route.datacenter for row in survivors if row.record}
-        if is_enrolled or self._spec.is_forced or primary in accepting - {name}:
-            return
-        # One refusal outweighs the others, since a removed datacenter still accepts an old snapshot.
-        ignored = {name, *accepting, *identity.record.roles.removed}
-        if others := sorted({row.route.datacenter for row in survivors} - ignored):
-            raise CommandError(
-                f"This server is not accepted by {', '.join(others)}. A snapshot can enrol one only in the"
-                " primary, and only until the CA is rotated or one of its servers is revoked."
-                f" {self._enrol_by(others)}"
-            )
-        if accepting:
-            return
-        others = sorted(self._saved.datacenters(identity.record) - {name})
-        if others and (fault := identity.validity.fault(time.time())):
-            # It could neither renew the certificate, nor reach a datacenter that has a signer.
-            raise CommandError(
-                f"The certificate of this server {fault}, and the snapshot is from before a rotation of"
-                " the CA. Check the clock, or choose a later snapshot. Otherwise the server needs an"
-                f" invitation. {self._enrol_by(others)}"
-            )
-        if own := [row for row in survivors if row.route.datacenter == name]:
-            raise CommandError(
-                f"A server of {own[0].route.describe()} runs, and does not accept this one. Stop it,"
-                " and run this command there, since it still has its key"
-            )
-        if primary != name and not self._has_key:
-            raise CommandError(
-                f"The snapshot is of a secondary, and {primary} does not answer. {self._invite()}. If all"
-                f" other datacenters are lost for good, add -force instead, and then promote {name}"
-            )
-
-    def _enrol_by(self, others: Sequence[str]) -> str:
-        """The snapshot cannot know which of the others were removed since."""
-        choice = " or ".join(f"`proconsul federation promote -force {name}`" for name in others)
-        return (
-            f"If `proconsul federation status` in another datacenter names {self._spec.datacenter} as the"
-            f" primary, first run {choice} there. {self._invite()}. If you have removed"
-            f" {' and '.join(others)} from the federation, add -force instead"
-        )
-
-    def _invite(self) -> str:
-        roles = "".join(f"-role {role} " for role in self._spec.roles)
-        return (
-            f"Run `proconsul federation invite {roles}{self._spec.datacenter}` in the primary, and repeat"
-            " this command with -join"
+    def _facts(self, identity: ServerIdentity) -> RebuildFacts:
+        return RebuildFacts(
+            primary=self._saved.primary(identity.record),
+            datacenters=self._saved.datacenters(identity.record),
+            removed=identity.record.roles.removed,
+            keeps_key=self._has_key,
+            certificate_fault=identity.validity.fault(time.time()),
         )
 
     def _gossip_keys(

@@ -12,13 +12,11 @@ from collections.abc import Iterator
 from functools import partial
 from pathlib import Path
 from typing import Any
-from unittest.mock import Mock
 
 import pytest
 from msgspec.structs import replace
 
 from proconsul.cli.main import main
-from proconsul.client import ApiError
 from proconsul.config.load import load_config
 from proconsul.config.sockaddr import Interface
 from proconsul.config.sockaddr_functions import expand
@@ -27,8 +25,7 @@ from proconsul.domain.enrolment.invitations import InvitationLine
 from proconsul.domain.log.messages import MessageType
 from proconsul.enrolment.client import enrol
 from proconsul.host import system as host
-from proconsul.host.services import definition
-from proconsul.host.services.lifecycle import _register
+from proconsul.host.credentials import read_identity
 from proconsul.host.setup import enrolment
 from proconsul.runtime import atomic_file
 from proconsul.util.command_errors import CommandError
@@ -243,6 +240,21 @@ async def test_an_interrupted_join_is_finished_with_the_same_use(
     assert CONFIG / "join-key.pem" not in written()
 
 
+async def test_an_interrupted_change_of_roles_is_finished_with_the_same_use_and_key(
+    cluster: Cluster, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("proconsul.host.setup.preconditions.find_envoy", str)
+    assert await join(await cluster.invite("dc1", "client")) == 0
+    _, key = read_identity(DATA)
+    line = await cluster.invite("dc1", "gateway", uses=1)
+    for count in failing_writes(monkeypatch):
+        if await join(line) == 0:
+            assert count > 3
+            break
+    assert cluster.has_token((CONFIG / "tokens/gateway").read_text().strip())
+    assert read_identity(DATA)[1] == key
+
+
 async def test_a_refused_or_unreachable_join_leaves_nothing(
     cluster: Cluster, monkeypatch: pytest.MonkeyPatch, capsys: Output
 ) -> None:
@@ -293,14 +305,3 @@ def test_a_directory_that_others_can_write_gets_no_secrets(capsys: Output) -> No
     assert set_up() == 1
     assert "Another user can change" in capsys.readouterr().err
     assert not written()
-
-
-def test_a_rejected_service_definition_is_rolled_back() -> None:
-    machine = Mock(folder=CONFIG)
-    web = definition.Definition("web", "web", 80, "", ())
-    _register(machine, web)
-    machine.agent().agent.reload.side_effect = ApiError("invalid")
-    for name in ("web", "new"):
-        with pytest.raises(ApiError):
-            _register(machine, definition.Definition(name, name, 81, "", ()))
-    assert written() == {CONFIG / "service-web.json": web.encode().encode()}

@@ -2,8 +2,10 @@
 
 from __future__ import annotations
 
+import json
 import os
 from collections.abc import Iterator
+from contextlib import closing
 from pathlib import Path
 from typing import Any
 from unittest.mock import Mock
@@ -17,8 +19,12 @@ from proconsul.domain.operator.quorum_recovery import check_recovery
 from proconsul.domain.operator.standing import COPIED, EMPTY, ListedServer, ServerReport
 from proconsul.host import system as host
 from proconsul.host.recovery.quorum import restart
+from proconsul.raft.core.types import SnapshotMeta
+from proconsul.raft.recovery import seed
+from proconsul.raft.snapshots import FileSnapshotStore
 from proconsul.raft.store import LmdbStore
 from proconsul.util.command_errors import CommandError
+from proconsul.wire.raft import Configuration, RaftPeer, Suffrage
 
 VOTERS = tuple(ListedServer(name, f"{name}:8300") for name in ("s1", "s2", "s3"))
 
@@ -70,6 +76,19 @@ def test_a_stopped_server_needs_force_and_state(
     assert main(["operator", "raft", "recover", f"-data-dir={tmp_path}", *flags]) == 1
     assert refusal in capsys.readouterr().err
     assert not (tmp_path / "raft/peers.json").exists()
+
+
+def test_a_stopped_server_gives_the_others_up_only_without_dry_run(tmp_path: Path) -> None:
+    raft = tmp_path / "raft"
+    members = Configuration(tuple(RaftPeer(Suffrage.VOTER, name, f"{name}:8300") for name in "ab"))
+    with closing(LmdbStore(raft)) as log:
+        seed(log, FileSnapshotStore(raft), SnapshotMeta(1, 1, members, 1), [b""], 1)
+    (tmp_path / "node-id").write_text("b")
+    command = ["operator", "raft", "recover", f"-data-dir={tmp_path}", "-force"]
+    assert main([*command, "-dry-run"]) == 0
+    assert not (raft / "peers.json").exists()
+    assert main(command) == 0
+    assert [peer["id"] for peer in json.loads((raft / "peers.json").read_text())] == ["b"]
 
 
 def test_a_replica_that_differs_is_not_recovered() -> None:

@@ -13,7 +13,7 @@ from proconsul.raft.core.types import HardState, RaftOutput, SnapshotMeta
 from proconsul.raft.snapshots import FileSnapshotStore
 from proconsul.raft.store import LmdbStore
 from proconsul.wire.msgpack import pack
-from proconsul.wire.raft import Configuration, Entry, LogType, RaftPeer, Suffrage
+from proconsul.wire.raft import Configuration, Entry, LogType, RaftPeer, Suffrage, decode_entry
 
 NOBODY = 65534
 COMMAND = ["operator", "raft", "skip-entry"]
@@ -57,6 +57,15 @@ def test_the_log_is_left_alone_and_no_secret_is_shown(
     assert "s3cret" not in output
     with closing(LmdbStore(raft)) as store:
         assert [store.get(entry.index) for entry in ENTRIES] == ENTRIES
+
+
+def test_only_the_named_entry_is_replaced_and_a_private_copy_stays(raft: Path) -> None:
+    assert main([*COMMAND, f"-data-dir={raft.parent}", "-index=4", "-replace"]) == 0
+    with closing(LmdbStore(raft)) as store:
+        entries = [store.get(entry.index) for entry in ENTRIES]
+    assert entries == [*ENTRIES[:3], Entry(4, 1, LogType.NOOP), ENTRIES[4]]
+    copy = raft / "skipped-4-term-1.msgpack"
+    assert (decode_entry(copy.read_bytes()), copy.stat().st_mode & 0o077) == (ENTRIES[3], 0)
 
 
 def test_no_log_is_created_in_a_wrong_directory(

@@ -168,10 +168,13 @@ async def test_a_rebuild_is_previewed(system: FakeSystem, cluster: Cluster, tmp_
     assert main(["setup", "-dry-run", *options, "-datacenter=dc2"]) == 1
     assert "use its CA" in await asyncio.to_thread(system.compare, *options)
     secrets = (system.root / "config/secrets.hcl").read_text()
+    settings = system.root / "config/agent.hcl"
+    settings.write_text(settings.read_text().replace('domain = "consul"', 'domain = "corp"'))
     shutil.rmtree(system.root / "data/raft")
     (system.root / "data/raft").mkdir()
     assert "raft.set-aside-TIME" in await asyncio.to_thread(system.compare, *options)
     assert (system.root / "config/secrets.hcl").read_text() == secrets
+    assert 'domain = "corp"' in settings.read_text()
 
 
 def test_a_preview_sees_state_that_only_the_log_has(system: FakeSystem) -> None:

@@ -16,7 +16,12 @@ from proconsul.cluster.tls_files import FIRST_CA_FILE
 from proconsul.config.load import load_config
 from proconsul.domain.enrolment.invitations import InvitationLine
 from proconsul.host import texts
-from proconsul.host.changes.actions import DeleteFile, WriteFile
+from proconsul.host.changes.actions import (
+    CreateSocketDirectories,
+    CreateUsers,
+    DeleteFile,
+    WriteFile,
+)
 from proconsul.host.changes.executor import Action
 from proconsul.host.changes.unit_files import StartUnits, StopUnit, UnitFiles
 from proconsul.host.setup.agent_file import AgentFile
@@ -163,6 +168,7 @@ def test_a_change_of_roles_removes_only_the_files_of_other_roles(
     plan = plan_for(state, spec(after))
     has_gateway = "gateway" in after
     assert removed(plan) == expected
+    assert {CreateUsers(has_gateway), CreateSocketDirectories(has_gateway)} <= set(plan)
     assert [step.roles for step in of_type(InviteSelf, plan)] == [list(invited)]
     assert [port for step in of_type(CheckCanStart, plan) for _, port in step.addresses] == ports
     assert of_type(WriteIdentity, plan) == [WriteIdentity(spec(after), keeps_key=True)]

@@ -17,6 +17,7 @@ from proconsul.domain.federation.recovery import GOSSIP_KEYS, GossipKeys
 from proconsul.domain.federation.roles import Promotion, Roles
 from proconsul.federation.membership.restore import metadata_commands
 from proconsul.host import raft_log
+from proconsul.host.setup import saved_state
 from proconsul.host.setup.saved_state import SavedState
 from proconsul.host.setup.survivors import Route, Search, Survivor
 from proconsul.raft.snapshot_archive import ArchiveMeta, write_archive
@@ -83,7 +84,10 @@ async def test_no_hostile_primary_key_or_gateway_is_written(
 
 
 async def test_a_snapshot_replaces_leftovers_but_never_the_state_of_a_server(
-    cluster: Cluster, tmp_path: Path, capsys: pytest.CaptureFixture[str]
+    cluster: Cluster,
+    tmp_path: Path,
+    capsys: pytest.CaptureFixture[str],
+    monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     await cluster.invite()
     snapshot = tmp_path / "last.snap"
@@ -93,10 +97,13 @@ async def test_a_snapshot_replaces_leftovers_but_never_the_state_of_a_server(
     atomic_file.write(data.parent / "config/local.hcl", f'client_addr = "{ADDRESS}"')
     assert main(command) == 0
     shutil.rmtree(data)
+    synced: list[Path] = []
+    monkeypatch.setattr(saved_state, "sync_directory", lambda path: synced.extend(path.iterdir()))
     for name in ("raft", "raft.new", "services"):
         (data / name).mkdir(parents=True)
         (data / name / "old").touch()
     assert await asyncio.to_thread(main, [*command, f"-from-snapshot={snapshot}"]) == 0
+    assert data / "raft" in synced
     (aside,) = data.glob("raft.set-aside-*")
     assert sorted(data.rglob("old")) == [aside / "old", data / "services/old"]
     assert raft_log.has_state(data / "raft")

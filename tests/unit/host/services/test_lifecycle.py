@@ -1,0 +1,95 @@
+"""`services add` and `services remove` replace and delete only their own files and tokens."""
+
+from __future__ import annotations
+
+from dataclasses import replace
+from pathlib import Path
+from unittest.mock import Mock
+
+import pytest
+
+from proconsul.client import ApiError
+from proconsul.host.services import definition, lifecycle, service_tokens
+from proconsul.host.services.definition import Definition, Upstream
+from proconsul.host.services.planning import InstanceRequest
+from proconsul.util.command_errors import CommandError
+
+WEB = Definition(name="web", id="v1", port=80, check_path="", upstreams=(), token="shared")
+
+
+@pytest.fixture
+def machine(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Mock:
+    """It has the instances v1 and v2 of `web`."""
+    machine = Mock(
+        folder=tmp_path, directory=tmp_path, has_units=False, lacks_sockets=lambda: False
+    )
+    monkeypatch.setattr(lifecycle, "drain_for_removal", Mock())
+    monkeypatch.setattr(service_tokens, "retire", machine.retire)
+    (tmp_path / "tokens").mkdir()
+    for name in ("v1", "v2"):
+        definition.path_of(tmp_path, name).write_text(replace(WEB, id=name).encode())
+        (tmp_path / f"tokens/service-{name}").write_text("shared\n")
+    return machine
+
+
+def files(machine: Mock) -> dict[str, str]:
+    return {path.name: path.read_text() for path in machine.folder.rglob("service-*")}
+
+
+def test_the_last_instance_revokes_the_token_even_after_an_interruption(machine: Mock) -> None:
+    lifecycle.remove(machine, "v1", print)
+    assert files(machine).keys() == {"service-v2.json", "service-v2"}
+    assert not machine.retire.called
+    machine.retire.side_effect = [ApiError("no primary"), None]
+    with pytest.raises(ApiError):
+        lifecycle.remove(machine, "v2", print)
+    lifecycle.remove(machine, "v2", print)
+    assert "shared" in machine.retire.call_args.args[1]
+    assert not files(machine)
+
+
+@pytest.mark.parametrize(
+    ("name", "refusal"),
+    [("web", "one of these: v1, v2"), ("own", "was not added"), ("v1", "stopped")],
+)
+def test_a_refused_removal_deletes_nothing(machine: Mock, name: str, refusal: str) -> None:
+    (machine.folder / "service-own.json").write_text('{"service": {"name": "own"}}')
+    machine.agent().agent.info.side_effect = ApiError("stopped")
+    before = files(machine)
+    with pytest.raises(CommandError, match=refusal):
+        lifecycle.remove(machine, name, print)
+    assert files(machine) == before
+
+
+@pytest.mark.parametrize(
+    ("text", "refusal"),
+    [
+        ("{}", "by hand"),
+        (WEB.encode().replace("5s", "9s"), "by hand"),
+        (replace(WEB, name="api").encode(), "an instance of api"),
+    ],
+    ids=["written", "edited", "other service"],
+)
+def test_a_definition_of_other_origin_is_not_replaced(
+    machine: Mock, text: str, refusal: str
+) -> None:
+    definition.path_of(machine.folder, "v1").write_text(text)
+    with pytest.raises(CommandError, match=refusal):
+        lifecycle.add(machine, InstanceRequest(name="web", id="v1", port=81), print)
+    assert files(machine)["service-v1.json"] == text
+
+
+def test_a_rejected_service_definition_is_rolled_back(machine: Mock) -> None:
+    before = files(machine)
+    machine.agent().agent.reload.side_effect = ApiError("invalid")
+    for name in ("v1", "new"):
+        with pytest.raises(ApiError):
+            lifecycle._register(machine, replace(WEB, id=name, port=81))
+    assert files(machine) == before
+
+
+@pytest.mark.parametrize("text", ["", "a b", "api:", "api:1023", "api:65536", "api.a.b"])
+def test_a_malformed_upstream_is_refused(text: str) -> None:
+    assert [Upstream.parse(f"api:{port}").port for port in (1024, 65535)] == [1024, 65535]
+    with pytest.raises(CommandError, match="-upstream"):
+        Upstream.parse(text)
