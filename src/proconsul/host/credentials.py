@@ -8,7 +8,7 @@ from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass
 from pathlib import Path
 
-from proconsul.host.texts import Datacenter
+from proconsul.host.texts import DatacenterSettings
 from proconsul.pki.certificates import key_pem_of, load_key
 from proconsul.runtime import regular_file
 from proconsul.util import defaults
@@ -18,7 +18,7 @@ from proconsul.util import defaults
 class Credentials:
     """The result of an enrolment."""
 
-    datacenter: Datacenter
+    datacenter: DatacenterSettings
     is_first_server: bool
     """True if it starts its datacenter alone."""
     gossip_keys: Sequence[str]

@@ -37,7 +37,15 @@ class Stamp:
             return None
         datacenter, node, roles, address, wan, declined, origin = found.groups("")
         names = tuple(re.findall(r" -([\w-]+)=", declined))
-        return cls(datacenter, node, tuple(roles.split()[1::2]), address, wan, names, origin)
+        return cls(
+            datacenter=datacenter,
+            node=node,
+            roles=tuple(roles.split()[1::2]),
+            address=address,
+            wan_address=wan,
+            declined=names,
+            origin=origin,
+        )
 
     @property
     def options(self) -> str:

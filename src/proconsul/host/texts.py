@@ -93,7 +93,7 @@ WantedBy=multi-user.target
 
 
 @dataclass(frozen=True, slots=True)
-class Machine:
+class AgentHost:
     """A machine that runs an agent."""
 
     name: str
@@ -103,7 +103,7 @@ class Machine:
 
 
 @dataclass(frozen=True, slots=True)
-class Datacenter:
+class DatacenterSettings:
     """What one agent has to know about its datacenter."""
 
     name: str
@@ -121,13 +121,15 @@ def config_directory(directory: Path | None) -> Path:
     return directory / "config" if directory else CONFIG_DIRECTORY
 
 
-def agent_config(machine: Machine, datacenter: Datacenter, data: Path = DATA_DIRECTORY) -> str:
+def agent_config(
+    machine: AgentHost, datacenter: DatacenterSettings, data: Path = DATA_DIRECTORY
+) -> str:
     """Returns the agent's settings without its secrets."""
     server = _server_config(datacenter) if machine.is_server else ""
     return f"""\
 # The agent of {machine.name}. Put your own settings into local.hcl, which overrides this file. For example:
 #   recursors = ["192.0.2.53"]                        # DNS servers for all other names
-#   telemetry {{ prometheus_retention_time = "60s" }}   # /v1/agent/metrics?format=prometheus
+#   telemetry {{ prometheus_retention_time = "60s" }}   # {defaults.PROMETHEUS_PATH}
 datacenter = {_hcl(datacenter.name)}
 primary_datacenter = {_hcl(datacenter.primary)}
 domain = {_hcl(datacenter.domain)}
@@ -175,7 +177,7 @@ unix_sockets {{ directory = {_hcl(str(directory))} }}
 """
 
 
-def _server_config(datacenter: Datacenter) -> str:
+def _server_config(datacenter: DatacenterSettings) -> str:
     text = "\nserver = true\n"
     if datacenter.bootstrap_expect:
         text += f"bootstrap_expect = {datacenter.bootstrap_expect}\n"
@@ -189,7 +191,7 @@ config_entries {{
 """
 
 
-def _tls_config(machine: Machine, datacenter: Datacenter) -> str:
+def _tls_config(machine: AgentHost, datacenter: DatacenterSettings) -> str:
     if not datacenter.has_own_ca:
         return """\
 # Agents verify each other's certificates, which the servers issue and renew.

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+PROMETHEUS_PATH = "/v1/agent/metrics?format=prometheus"
 DATACENTER = "dc1"
 DOMAIN = "consul"
 

@@ -6,7 +6,7 @@ import pytest
 
 from proconsul.client import Client, ConnectionSettings
 from proconsul.domain.kv.types import KeyRequest
-from proconsul.host.drain.instance import Instance
+from proconsul.host.drain.instance import ProxiedInstance
 from proconsul.rpc import methods
 from tests.sim.federation.layouts import starts_from
 from tests.support.simulation.commands import run_blocking
@@ -16,7 +16,7 @@ STOPPING = {"ID": "_stopping:mesh-gateway", "Name": "stopping", "TTL": "45s"}
 
 
 async def find_replacement(client: Client) -> object:
-    return await run_blocking(lambda: Instance.find(client, "api").has_replacement())
+    return await run_blocking(lambda: ProxiedInstance.find(client, "api").has_replacement())
 
 
 def two_gateways_each(federation: Federation) -> None:

@@ -11,7 +11,7 @@ from proconsul.client import Client
 from proconsul.client.settings import DEFAULT_ADDRESS
 from proconsul.config.goflags import Parsed, bool_flag, duration_flag, string_flag
 from proconsul.host.drain import hooks, maintenance, waiting
-from proconsul.host.drain.instance import Instance
+from proconsul.host.drain.instance import ProxiedInstance
 from proconsul.util.command_errors import UsageError
 from proconsul.util.defaults import CONFIG_DIRECTORY
 
@@ -103,12 +103,12 @@ def _connect(parsed: Parsed) -> Client:
     return Client(connect(parsed, as_root=False).settings._replace(timeout_s=REQUEST_S))
 
 
-def _locate(parsed: Parsed, name: str) -> tuple[Instance, str]:
+def _locate(parsed: Parsed, name: str) -> tuple[ProxiedInstance, str]:
     """Returns the instance, and its admin address if that is known."""
     agent = _connect(parsed)
     is_own_agent = agent.settings.address == DEFAULT_ADDRESS and os.geteuid() == 0
     if not (parsed["dir"] or (is_own_agent and os.path.isdir(f"{CONFIG_DIRECTORY}/tokens"))):
-        return Instance.find(agent, name), parsed["admin-addr"]
+        return ProxiedInstance.find(agent, name), parsed["admin-addr"]
     # The hooks of units do not need these modules, which take long to load.
     from proconsul.host.installed import Installed
     from proconsul.host.services.proxies import locate

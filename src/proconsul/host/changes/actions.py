@@ -11,13 +11,13 @@ from typing_extensions import override
 
 from proconsul.host import sockets, texts
 from proconsul.host import system as host
-from proconsul.host.changes.executor import Action, Executor
+from proconsul.host.changes.executor import Executor, HostAction
 from proconsul.runtime import atomic_file
 from proconsul.util import socket_paths
 
 
 @dataclass(frozen=True)
-class Announce(Action):
+class Announce(HostAction):
     """Gives the operator a message."""
 
     message: str
@@ -40,7 +40,7 @@ class Announce(Action):
 
 
 @dataclass(frozen=True)
-class CheckPrivate(Action):
+class CheckPrivate(HostAction):
     paths: tuple[Path, ...]
 
     @override
@@ -58,7 +58,7 @@ class CheckPrivate(Action):
 
 
 @dataclass(frozen=True)
-class CreateDirectory(Action):
+class CreateDirectory(HostAction):
     """Creates a directory that only its owner can enter."""
 
     path: Path
@@ -73,7 +73,7 @@ class CreateDirectory(Action):
 
 
 @dataclass(frozen=True)
-class WriteFile(Action):
+class WriteFile(HostAction):
     """Replaces a file atomically."""
 
     path: Path
@@ -90,7 +90,7 @@ class WriteFile(Action):
 
 
 @dataclass(frozen=True)
-class RenameFile(Action):
+class RenameFile(HostAction):
     path: Path
     target: Path
 
@@ -104,7 +104,7 @@ class RenameFile(Action):
 
 
 @dataclass(frozen=True)
-class DeleteFile(Action):
+class DeleteFile(HostAction):
     path: Path
 
     @override
@@ -117,7 +117,7 @@ class DeleteFile(Action):
 
 
 @dataclass(frozen=True)
-class DeleteEmptyDirectory(Action):
+class DeleteEmptyDirectory(HostAction):
     path: Path
 
     @override
@@ -131,7 +131,7 @@ class DeleteEmptyDirectory(Action):
 
 
 @dataclass(frozen=True)
-class RunProgram(Action):
+class RunProgram(HostAction):
     command: tuple[str, ...]
 
     @override
@@ -144,7 +144,7 @@ class RunProgram(Action):
 
 
 @dataclass(frozen=True)
-class CreateUsers(Action):
+class CreateUsers(HostAction):
     has_gateway: bool
 
     @override
@@ -159,7 +159,7 @@ class CreateUsers(Action):
 
 
 @dataclass(frozen=True)
-class CreateSocketDirectories(Action):
+class CreateSocketDirectories(HostAction):
     has_gateway: bool
 
     @override
@@ -174,7 +174,7 @@ class CreateSocketDirectories(Action):
 
 
 @dataclass(frozen=True)
-class ShareGatewayToken(Action):
+class ShareGatewayToken(HostAction):
     @override
     def describe(self) -> str:
         return f"Let the group {texts.GATEWAY_USER} read the gateway's token"

@@ -16,7 +16,7 @@ from proconsul.host.progress import Progress
 from proconsul.settings.agent import AgentConfig
 
 
-class Action(ABC):
+class HostAction(ABC):
     """One step of a plan. Its methods may raise `CommandError`, `ProconsulError` and `OSError`."""
 
     @abstractmethod
@@ -45,7 +45,7 @@ class Executor:
     config: AgentConfig = field(init=False)
     """Set by `LoadSettings`."""
 
-    def run(self, plan: Sequence[Action]) -> None:
+    def run(self, plan: Sequence[HostAction]) -> None:
         """Applies the actions in order until one raises. A dry run checks and reports them instead."""
         if not self.is_dry_run:
             for action in plan:

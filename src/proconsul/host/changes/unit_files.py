@@ -17,12 +17,12 @@ from proconsul.host.changes.actions import (
     RenameFile,
     WriteFile,
 )
-from proconsul.host.changes.executor import Action, Executor
+from proconsul.host.changes.executor import Executor, HostAction
 from proconsul.util.command_errors import CommandError
 
 
 @dataclass(frozen=True)
-class StopUnit(Action):
+class StopUnit(HostAction):
     unit: str
 
     @override
@@ -35,7 +35,7 @@ class StopUnit(Action):
 
 
 @dataclass(frozen=True)
-class DisableUnit(Action):
+class DisableUnit(HostAction):
     unit: str
 
     @override
@@ -48,7 +48,7 @@ class DisableUnit(Action):
 
 
 @dataclass(frozen=True)
-class StartUnits(Action):
+class StartUnits(HostAction):
     names: tuple[str, ...]
 
     @override
@@ -94,21 +94,21 @@ class UnitFiles:
         """Returns the content of our drop-in, or None if the unit has none."""
         return self.contents.get(units.drop_in(unit))
 
-    def plan_install(self, drop_ins: Mapping[str, str]) -> list[Action]:
+    def plan_install(self, drop_ins: Mapping[str, str]) -> list[HostAction]:
         """Plans to install units, given as their drop-ins by name. One whose drop-in changes is stopped.
 
         Raises `CommandError` for a masked unit.
         """
         if not self.has_directory:
             return []
-        plan: list[Action] = []
+        plan: list[HostAction] = []
         for unit, text in drop_ins.items():
             plan += self._plan_unit_file(_own_file(unit))
             if self.drop_in(unit) != text:
                 plan += [StopUnit(unit), WriteFile(units.drop_in(unit), text)]
         return list(dict.fromkeys(plan))  # All sidecars share one unit file.
 
-    def _plan_unit_file(self, own: Path) -> list[Action]:
+    def _plan_unit_file(self, own: Path) -> list[HostAction]:
         name = own.stem
         if own in self.links:
             raise CommandError(
@@ -119,19 +119,19 @@ class UnitFiles:
         if self.contents.get(own) == text:
             # Our copy would hide the changes of later packages.
             return [DeleteFile(own)] if is_packaged else []
-        plan: list[Action] = []
+        plan: list[HostAction] = []
         if own in self.contents:
             saved = own.with_suffix(".service.previous")
             advice = f"If you had edited it, see {saved}, and use `systemctl edit`"
             plan += [RenameFile(own, saved), Announce(f"Replaced the unit {name}. {advice}")]
         return plan if is_packaged else [*plan, WriteFile(own, text)]
 
-    def plan_removal(self, unit: str) -> list[Action]:
+    def plan_removal(self, unit: str) -> list[HostAction]:
         """Plans to disable a unit that has our drop-in, and to delete that. An operator's drop-ins stay."""
         if self.drop_in(unit) is None:
             return []
         path = units.drop_in(unit)
-        plan: list[Action] = [DisableUnit(unit)] if self.runs_systemd else []
+        plan: list[HostAction] = [DisableUnit(unit)] if self.runs_systemd else []
         return [*plan, DeleteFile(path), DeleteEmptyDirectory(path.parent)]
 
 

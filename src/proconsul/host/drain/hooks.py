@@ -14,7 +14,7 @@ from proconsul.client import AgentAbsentError, ApiError, Client
 from proconsul.domain.catalog.types import CRITICAL, SIDECAR_SUFFIX, STOPPING_PREFIX
 from proconsul.host.drain import waiting
 from proconsul.host.drain.envoy import Envoy
-from proconsul.host.drain.instance import Instance, UnknownInstanceError
+from proconsul.host.drain.instance import ProxiedInstance, UnknownInstanceError
 from proconsul.host.progress import Progress
 from proconsul.util.command_errors import CommandError, error_prefix
 
@@ -60,9 +60,9 @@ def before_stop(
     report(f"==> {name} has no calls")
 
 
-def _find_by_id(client: Client, service_id: str) -> Instance:
+def _find_by_id(client: Client, service_id: str) -> ProxiedInstance:
     """After a removal, the ID may still be the name of another instance."""
-    instance = Instance.find(client, service_id)
+    instance = ProxiedInstance.find(client, service_id)
     if service_id not in instance.ids:
         raise UnknownInstanceError(f"No instance has the ID {service_id}")
     return instance
@@ -75,7 +75,7 @@ def _refuse_calls(envoy: Envoy, deadline: float) -> None:
     waiting.wait_while(lambda: (load := envoy.load()).calls or load.pooled, deadline)
 
 
-def _announce_stop(instance: Instance, timeout_s: float) -> bool:
+def _announce_stop(instance: ProxiedInstance, timeout_s: float) -> bool:
     """Takes the proxy out of use, for somewhat longer than a drain of this length. Raises `ApiError`.
 
     Undoes that and returns False if the other instances have stopped concurrently.
@@ -113,7 +113,7 @@ def after_start(client: Client, name: str, timeout_s: float, report: Progress) -
     report(f"==> {name} takes calls")
 
 
-def _wait_until_listening(client: Client, name: str, deadline: float) -> Instance:
+def _wait_until_listening(client: Client, name: str, deadline: float) -> ProxiedInstance:
     """Gives up early if the agent is stopped, or if the process that systemd names has ended."""
     problem = "no proxy for this ID listens"
     while time.monotonic() < deadline and os.path.exists(f"/proc/{os.environ.get('MAINPID', '')}"):

@@ -69,7 +69,7 @@ def _service_name(proxy: models.AgentService) -> str:
     return proxy.proxy.destination_service_name or proxy.service
 
 
-class Instance(NamedTuple):
+class ProxiedInstance(NamedTuple):
     """The methods that ask the agent raise `ApiError`."""
 
     client: Client
@@ -78,7 +78,7 @@ class Instance(NamedTuple):
     """The application, if it is registered, and then the proxy."""
 
     @classmethod
-    def find(cls, client: Client, name: str) -> Instance:
+    def find(cls, client: Client, name: str) -> ProxiedInstance:
         """Takes an ID or a name. Raises `CommandError`."""
         services = client.agent.services()
         proxy = find_proxy(services, name)

@@ -9,7 +9,7 @@ from contextlib import suppress
 from proconsul.domain.catalog.types import CRITICAL, INGRESS_GATEWAY
 from proconsul.host.drain import waiting
 from proconsul.host.drain.envoy import Envoy, EnvoyError
-from proconsul.host.drain.instance import Instance
+from proconsul.host.drain.instance import ProxiedInstance
 from proconsul.host.progress import Progress
 from proconsul.util.command_errors import CommandError, error_prefix
 
@@ -18,7 +18,7 @@ _REASON = "Drained by `proconsul services drain`"
 
 
 def drain(
-    instance: Instance, address: str, *, timeout_s: float, is_forced: bool, report: Progress
+    instance: ProxiedInstance, address: str, *, timeout_s: float, is_forced: bool, report: Progress
 ) -> None:
     """Returns once the instance has no calls. `address` is that of Envoy's admin interface, or "".
 
@@ -56,12 +56,12 @@ def drain(
         )
 
 
-def undo_command(instance: Instance) -> str:
+def undo_command(instance: ProxiedInstance) -> str:
     """Returns the command that ends the drain, as messages quote it."""
     return f"`proconsul services undrain {instance.id}`"
 
 
-def undrain(instance: Instance, address: str, timeout_s: float) -> None:
+def undrain(instance: ProxiedInstance, address: str, timeout_s: float) -> None:
     """Returns once callers can choose the instance again. Raises `CommandError`."""
     deadline = time.monotonic() + timeout_s
     node = instance.node()
@@ -80,7 +80,7 @@ def undrain(instance: Instance, address: str, timeout_s: float) -> None:
     time.sleep(waiting.QUIET_S)
 
 
-def _running_envoy(instance: Instance, address: str) -> Envoy | None:
+def _running_envoy(instance: ProxiedInstance, address: str) -> Envoy | None:
     """Returns None if the proxy is stopped. Raises `EnvoyError` if it runs elsewhere."""
     try:
         envoy = Envoy(address)
@@ -96,20 +96,20 @@ def _running_envoy(instance: Instance, address: str) -> Envoy | None:
     return envoy
 
 
-def _noted_address(instance: Instance) -> str:
+def _noted_address(instance: ProxiedInstance) -> str:
     """Returns the admin address in the reason of the drain. Others can write that, so it must be local."""
     notes = "\n".join(check.notes for check in instance.checks().values())
     found = re.search(rf"(?m)^{_REASON} at (unix://.+|(localhost|127[.\d]+|\[::1\]):\d+)$", notes)
     return found[1] if found else USUAL_ADMIN
 
 
-def _set_maintenance(instance: Instance, *, enable: bool, reason: str | None = None) -> None:
+def _set_maintenance(instance: ProxiedInstance, *, enable: bool, reason: str | None = None) -> None:
     """Changes both the application, which counts for DNS, and the proxy, which may have no alias check."""
     for service_id in instance.ids:
         instance.client.agent.service_maintenance(service_id, enable=enable, reason=reason)
 
 
-def _empty(instance: Instance, envoy: Envoy, deadline: float, report: Progress) -> None:
+def _empty(instance: ProxiedInstance, envoy: Envoy, deadline: float, report: Progress) -> None:
     envoy.set_draining(True)
     load = waiting.wait_until_idle(envoy.load, deadline)
     if load.pooled:

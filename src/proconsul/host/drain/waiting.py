@@ -10,7 +10,7 @@ from collections.abc import Callable
 
 from proconsul.client import ApiError
 from proconsul.host.drain.envoy import Load
-from proconsul.host.drain.instance import Instance
+from proconsul.host.drain.instance import ProxiedInstance
 from proconsul.util.command_errors import CommandError
 
 TIMEOUT_S = 30.0
@@ -65,7 +65,7 @@ def wait_while(condition: Callable[[], object], deadline: float) -> None:
         time.sleep(POLL_S)
 
 
-def wait_for_fresh_checks(instance: Instance, deadline: float) -> None:
+def wait_for_fresh_checks(instance: ProxiedInstance, deadline: float) -> None:
     """Waits for a process that has just restarted, since its check may still show the earlier result."""
     listening_by = min(deadline, time.monotonic() + CHECK_S)
     wait_while(lambda: not (instance.listens() and instance.application_listens()), listening_by)
@@ -74,7 +74,9 @@ def wait_for_fresh_checks(instance: Instance, deadline: float) -> None:
     wait_while(instance.passing_interval_s, min(deadline, checked_by))
 
 
-def wait_for_catalog(instance: Instance, node: str, deadline: float, *, is_healthy: bool) -> None:
+def wait_for_catalog(
+    instance: ProxiedInstance, node: str, deadline: float, *, is_healthy: bool
+) -> None:
     """Returns when the leader lists the proxy in this state. Raises `ApiError` at the deadline."""
     while True:
         try:

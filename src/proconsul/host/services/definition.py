@@ -171,13 +171,13 @@ def read(path: Path) -> Definition | None:
         )
         check_path = re.sub(r"^\w+://[^/]*", "", service.get("check", {}).get("http", ""))
         found = Definition(
-            service["name"],
-            service.get("id", service["name"]),
-            service["port"],
-            check_path,
-            tuple(upstreams),
-            sidecar["port"],
-            service["token"],
+            name=service["name"],
+            id=service.get("id", service["name"]),
+            port=service["port"],
+            check_path=check_path,
+            upstreams=tuple(upstreams),
+            sidecar_port=sidecar["port"],
+            token=service["token"],
         )
         return found if MANAGED_BY.items() <= service["meta"].items() else None
     except (ValueError, LookupError, TypeError, AttributeError):

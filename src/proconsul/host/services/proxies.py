@@ -12,20 +12,20 @@ from proconsul.domain.enrolment.machines import GATEWAY_SERVICE
 from proconsul.host import sockets, texts
 from proconsul.host import system as host
 from proconsul.host.drain import hooks, waiting
-from proconsul.host.drain.instance import Instance
+from proconsul.host.drain.instance import ProxiedInstance
 from proconsul.host.installed import Installed
 from proconsul.host.progress import Progress
 from proconsul.host.services import sidecar
 from proconsul.util.command_errors import CommandError
 
 
-def locate(machine: Installed, name: str, given_token: str = "") -> tuple[Instance, str]:
+def locate(machine: Installed, name: str, given_token: str = "") -> tuple[ProxiedInstance, str]:
     """Returns the instance, and its admin address or "". Raises `CommandError`, `OSError`.
 
     By default it acts with its own token, because the agent stores the token of a maintenance.
     """
     reader = machine.client(given_token) if given_token else machine.agent(AgentTokenKind.DNS)
-    instance = Instance.find(reader, name)
+    instance = ProxiedInstance.find(reader, name)
     files = {
         path.name.partition("-")[2]: path
         for path in machine.folder.glob(f"{texts.SERVICE_TOKEN_PREFIX}*")

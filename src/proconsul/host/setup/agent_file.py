@@ -13,7 +13,7 @@ from proconsul.domain.enrolment.machines import SERVER
 from proconsul.host import system as host
 from proconsul.host.setup.spec import MachineSpec
 from proconsul.host.stamp import Stamp
-from proconsul.host.texts import AGENT_FILE, Datacenter
+from proconsul.host.texts import AGENT_FILE, DatacenterSettings
 from proconsul.util import defaults
 
 
@@ -36,10 +36,10 @@ class AgentFile:
         """Returns the settings in this file alone."""
         return merge([self._parse(self.text)])
 
-    def datacenter(self) -> Datacenter:
+    def datacenter(self) -> DatacenterSettings:
         """Returns the settings that came from the enrolment, which a later run takes over."""
         written = self.settings()
-        return Datacenter(
+        return DatacenterSettings(
             name=self.stamp.datacenter,
             primary=written.get("primary_datacenter", self.stamp.datacenter),
             retry_join=tuple(written.get("retry_join", ())),

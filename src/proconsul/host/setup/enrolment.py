@@ -25,7 +25,7 @@ from proconsul.enrolment.client import NoServerReachedError, enrol
 from proconsul.host import system as host
 from proconsul.host.credentials import Credentials, new_token, read_identity
 from proconsul.host.setup.spec import MachineSpec
-from proconsul.host.texts import PENDING_KEY_FILE, Datacenter
+from proconsul.host.texts import PENDING_KEY_FILE, DatacenterSettings
 from proconsul.pki import agent_ca
 from proconsul.pki.certificates import facts_of
 from proconsul.pki.gossip_keys import new_gossip_key
@@ -38,7 +38,7 @@ def create(spec: MachineSpec) -> Credentials:
     """Returns new credentials for the first server of a federation."""
     name = AgentName(spec.datacenter, spec.machine.name, True, (spec.machine.address,))
     return Credentials(
-        datacenter=Datacenter(spec.datacenter, spec.datacenter),
+        datacenter=DatacenterSettings(spec.datacenter, spec.datacenter),
         is_first_server=True,
         gossip_keys=[new_gossip_key()],
         tokens={kind: new_token() for kind in token_kinds(spec.roles)},
@@ -103,7 +103,7 @@ def _enrolled(spec: MachineSpec, key: str, enrolment: Enrolment) -> Credentials:
     }
     require_valid("the enrolment", fields)
     is_first = enrolment.bootstrap_expect == 1
-    datacenter = Datacenter(
+    datacenter = DatacenterSettings(
         name=enrolment.datacenter,
         primary=enrolment.primary_datacenter,
         retry_join=enrolment.retry_join,

@@ -11,7 +11,7 @@ from proconsul.client import ApiError
 from proconsul.domain.enrolment.invitations import InvitationLine
 from proconsul.domain.enrolment.machines import CLIENT
 from proconsul.domain.enrolment.syntax import require_valid
-from proconsul.host.changes.executor import Action, Executor
+from proconsul.host.changes.executor import Executor, HostAction
 from proconsul.host.installed import Installed
 from proconsul.host.setup import enrolment
 from proconsul.host.setup.spec import MachineSpec
@@ -25,7 +25,7 @@ if TYPE_CHECKING:
 
 
 @dataclass(frozen=True)
-class CreateFederation(Action):
+class CreateFederation(HostAction):
     spec: MachineSpec
 
     @override
@@ -38,7 +38,7 @@ class CreateFederation(Action):
 
 
 @dataclass(frozen=True)
-class Enrol(Action):
+class Enrol(HostAction):
     spec: MachineSpec
     invitation: InvitationLine = field(repr=False)
     gossip_port: int
@@ -62,7 +62,7 @@ class Enrol(Action):
 
 
 @dataclass(frozen=True)
-class InviteSelf(Action):
+class InviteSelf(HostAction):
     """Obtains the consent to a change of roles with the operator's token."""
 
     spec: MachineSpec
@@ -113,7 +113,7 @@ class InviteSelf(Action):
 
 
 @dataclass(frozen=True)
-class ChangeRoles(Action):
+class ChangeRoles(HostAction):
     spec: MachineSpec
     gossip_port: int
 
@@ -128,7 +128,7 @@ class ChangeRoles(Action):
 
 
 @dataclass(frozen=True)
-class RebuildFromSnapshot(Action):
+class RebuildFromSnapshot(HostAction):
     """Merges the snapshot with what the survivors know. They list a new key when it contacts them."""
 
     spec: MachineSpec

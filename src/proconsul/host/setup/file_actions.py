@@ -21,7 +21,7 @@ from proconsul.domain.federation.token_ledger import token_hash
 from proconsul.enrolment.token_recovery import token_file
 from proconsul.host import system as host
 from proconsul.host import texts
-from proconsul.host.changes.executor import Action, Executor
+from proconsul.host.changes.executor import Executor, HostAction
 from proconsul.host.credentials import Credentials, new_token
 from proconsul.host.setup.observation import RAFT_DIRECTORY
 from proconsul.host.setup.spec import MachineSpec
@@ -31,7 +31,7 @@ from proconsul.util import defaults
 
 
 @dataclass(frozen=True)
-class DeleteData(Action):
+class DeleteData(HostAction):
     spec: MachineSpec
     pattern: str
     """A glob, relative to the data directory."""
@@ -48,7 +48,7 @@ class DeleteData(Action):
 
 
 @dataclass(frozen=True)
-class DeleteGatewayRegistration(Action):
+class DeleteGatewayRegistration(HostAction):
     spec: MachineSpec
 
     @override
@@ -62,7 +62,7 @@ class DeleteGatewayRegistration(Action):
 
 
 @dataclass(frozen=True)
-class SetRaftStateAside(Action):
+class SetRaftStateAside(HostAction):
     """Takes Raft's directory out of use. Only an operator deletes it (ADR 54)."""
 
     spec: MachineSpec
@@ -78,7 +78,7 @@ class SetRaftStateAside(Action):
 
 
 @dataclass(frozen=True)
-class WriteRaftState(Action):
+class WriteRaftState(HostAction):
     spec: MachineSpec
 
     @override
@@ -93,7 +93,7 @@ class WriteRaftState(Action):
 
 
 @dataclass(frozen=True)
-class WriteIdentity(Action):
+class WriteIdentity(HostAction):
     spec: MachineSpec
     keeps_key: bool
     """With the same key, the agent remembers its former tokens, so that it can have them revoked."""
@@ -126,7 +126,7 @@ class WriteIdentity(Action):
 
 
 @dataclass(frozen=True)
-class CreateTokenDirectory(Action):
+class CreateTokenDirectory(HostAction):
     config: Path
 
     @override
@@ -150,7 +150,7 @@ class SecretFile(Enum):
 
 
 @dataclass(frozen=True)
-class WriteSecret(Action):
+class WriteSecret(HostAction):
     """Writes a file whose content is known only once the machine has its credentials."""
 
     spec: MachineSpec
@@ -193,11 +193,11 @@ class WriteSecret(Action):
 
 
 @dataclass(frozen=True)
-class WriteSettings(Action):
+class WriteSettings(HostAction):
     """Writes `agent.hcl`, whose stamp marks the enrolment as done."""
 
     spec: MachineSpec
-    datacenter: texts.Datacenter | None = None
+    datacenter: texts.DatacenterSettings | None = None
     """None takes it from the new credentials."""
 
     @override

@@ -38,8 +38,8 @@ from proconsul.host.setup.rebuild_rules import RebuildFacts, check_rebuild, invi
 from proconsul.host.setup.saved_state import SavedState
 from proconsul.host.setup.server_identity import ServerIdentity
 from proconsul.host.setup.spec import MachineSpec
-from proconsul.host.setup.survivors import Route, Search, Survivor, trusted_survivors
-from proconsul.host.texts import GATEWAY_TOKEN_FILE, SECRETS_FILE, Datacenter
+from proconsul.host.setup.survivors import Search, Survivor, SurvivorRoute, trusted_survivors
+from proconsul.host.texts import GATEWAY_TOKEN_FILE, SECRETS_FILE, DatacenterSettings
 from proconsul.mesh.ca.restore import recorded_commands
 from proconsul.pki.gossip_keys import new_gossip_key
 from proconsul.server.replication.fingerprint import federation_fingerprint
@@ -117,7 +117,9 @@ class Rebuild:
         }
         syntax.require_valid("the state from the snapshot and the surviving servers", fields)
         gateways = tuple(map(host_port, self._gateways_to(primary, identity.record)))
-        datacenter = Datacenter(name, primary, primary_gateways=gateways, domain=self._domain)
+        datacenter = DatacenterSettings(
+            name, primary, primary_gateways=gateways, domain=self._domain
+        )
         if enrolled:
             datacenter = replace(enrolled.datacenter, retry_join=(), bootstrap_expect=0)
         return Credentials(
@@ -165,7 +167,12 @@ class Rebuild:
         )
         rows = (identity.row,) if identity.row else ()
         hello = Hello(
-            spec.datacenter, spec.machine.name, federation, rows, "", record.latest_endorsements()
+            datacenter=spec.datacenter,
+            node=spec.machine.name,
+            federation=federation,
+            machines=rows,
+            digest="",
+            endorsements=record.latest_endorsements(),
         )
         return Search(identity.tls(), hello, self._domain)
 
@@ -180,16 +187,16 @@ class Rebuild:
                 self._report(f"==> Did not reach {route.describe()}: {reason}")
         return trusted_survivors(found, record)
 
-    def _routes(self, record: Membership) -> set[Route]:
+    def _routes(self, record: Membership) -> set[SurvivorRoute]:
         """A gateway that has kept running still routes, although its datacenter has no servers."""
         spec = self._spec
         saved = self._saved
         servers = (*saved.servers(), *(spec.invitation.servers if spec.invitation else ()))
-        routes = {Route(spec.datacenter, address) for address in servers}
+        routes = {SurvivorRoute(spec.datacenter, address) for address in servers}
         nearby = (*saved.gateways(record, spec.datacenter, wan=False), *spec.via)
         for name in saved.datacenters(record).union(spec.via_datacenters):
             gateways = (*nearby, *self._gateways_to(name, record))
-            routes.update(Route(name, address) for address in gateways)
+            routes.update(SurvivorRoute(name, address) for address in gateways)
         return routes
 
     def _gateways_to(self, datacenter: str, record: Membership) -> list[Address]:

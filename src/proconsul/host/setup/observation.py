@@ -139,7 +139,7 @@ def _future_domain(spec: MachineSpec, earlier: AgentFile | None) -> str:
 
 def _preview_config(spec: MachineSpec, domain: str) -> AgentConfig:
     primary = spec.invitation.primary_datacenter if spec.invitation else spec.datacenter
-    datacenter = texts.Datacenter(spec.datacenter, primary, domain=domain)
+    datacenter = texts.DatacenterSettings(spec.datacenter, primary, domain=domain)
     existing = spec.config.iterdir() if os.path.lexists(spec.config) else ()
     with tempfile.TemporaryDirectory() as directory:
         draft = Path(directory, AGENT_FILE)

@@ -13,7 +13,7 @@ from pathlib import Path
 from proconsul.host import system as host
 from proconsul.host import texts
 from proconsul.host.changes.actions import Announce, CheckPrivate, CreateDirectory, DeleteFile
-from proconsul.host.changes.executor import Action, Executor
+from proconsul.host.changes.executor import Executor, HostAction
 from proconsul.host.credentials import new_token
 from proconsul.host.setup.own_ca_actions import (
     CreateAuthority,
@@ -22,7 +22,7 @@ from proconsul.host.setup.own_ca_actions import (
     PairPaths,
     RenderFile,
 )
-from proconsul.host.texts import Datacenter, Machine
+from proconsul.host.texts import AgentHost, DatacenterSettings
 from proconsul.pki.gossip_keys import new_gossip_key
 from proconsul.util.command_errors import CommandError
 
@@ -34,7 +34,7 @@ class OwnCaSpec:
     """The machines whose files are wanted in `directory`."""
 
     datacenter: str
-    machines: Sequence[Machine]
+    machines: Sequence[AgentHost]
     directory: Path
     replaces_edits: bool = False
 
@@ -42,7 +42,7 @@ class OwnCaSpec:
     def ca(self) -> PairPaths:
         return PairPaths.named(self.directory / "ca")
 
-    def pair_of(self, machine: Machine) -> PairPaths:
+    def pair_of(self, machine: AgentHost) -> PairPaths:
         kind = "server" if machine.is_server else "client"
         return PairPaths.named(self.directory / machine.name / "tls" / kind)
 
@@ -82,12 +82,12 @@ def _observe(desired: OwnCaSpec) -> OutputState:
     return OutputState(frozenset((*filter(Path.exists, listed), *contents)), contents, program)
 
 
-def plan_files(installed: OutputState, desired: OwnCaSpec) -> list[Action]:
+def plan_files(installed: OutputState, desired: OwnCaSpec) -> list[HostAction]:
     """Returns the actions, in order. It does no I/O, and never replaces a key, a token or a certificate.
 
     Raises `CommandError` if a secret is empty, or if a needed key or certificate is lost.
     """
-    plan: list[Action] = []
+    plan: list[HostAction] = []
     if (count := sum(machine.is_server for machine in desired.machines)) % 2 == 0:
         advice = f"{count} servers survive no more failures than {count - 1}; use 3 or 5"
         plan.append(Announce(advice, is_warning=True, in_dry_run=True))
@@ -100,7 +100,7 @@ def plan_files(installed: OutputState, desired: OwnCaSpec) -> list[Action]:
     return list(dict.fromkeys(plan))  # The machines share the gossip key and the token for DNS.
 
 
-def _plan_authority(installed: OutputState, desired: OwnCaSpec) -> list[Action]:
+def _plan_authority(installed: OutputState, desired: OwnCaSpec) -> list[HostAction]:
     """Plans the CA. Its key is needed only while certificates are missing."""
     ca = desired.ca
     if ca.certificate not in installed.paths or ca.key in installed.paths:
@@ -125,7 +125,9 @@ def _has_pair(installed: OutputState, pair: PairPaths) -> bool:
     return pair.key in installed.paths
 
 
-def _plan_machine(installed: OutputState, desired: OwnCaSpec, machine: Machine) -> Iterator[Action]:
+def _plan_machine(
+    installed: OutputState, desired: OwnCaSpec, machine: AgentHost
+) -> Iterator[HostAction]:
     for path in _directories(desired, machine):
         if path not in installed.paths:
             yield CreateDirectory(path)
@@ -146,7 +148,7 @@ def _plan_machine(installed: OutputState, desired: OwnCaSpec, machine: Machine) 
 
 def _plan_derived_file(
     installed: OutputState, desired: OwnCaSpec, file: RenderFile
-) -> list[Action]:
+) -> list[HostAction]:
     if file.path not in installed.paths:
         return [file]
     # A missing source will get a new random value, so the file differs then.
@@ -159,12 +161,12 @@ def _plan_derived_file(
     return [Announce(message, in_dry_run=True)]
 
 
-def _directories(desired: OwnCaSpec, machine: Machine) -> list[Path]:
+def _directories(desired: OwnCaSpec, machine: AgentHost) -> list[Path]:
     own = desired.directory / machine.name
     return [own, own / "tls", own / "systemd"]
 
 
-def _token_files(desired: OwnCaSpec, machine: Machine) -> dict[str, Path]:
+def _token_files(desired: OwnCaSpec, machine: AgentHost) -> dict[str, Path]:
     """Returns the files by the keys of `acl.tokens`. They cannot collide, since names have no dots."""
     stems = {
         "agent": machine.name,
@@ -174,11 +176,11 @@ def _token_files(desired: OwnCaSpec, machine: Machine) -> dict[str, Path]:
     return {kind: desired.directory / f"{stem}.token" for kind, stem in stems.items()}
 
 
-def _derived_files(desired: OwnCaSpec, machine: Machine, program: str) -> list[RenderFile]:
+def _derived_files(desired: OwnCaSpec, machine: AgentHost, program: str) -> list[RenderFile]:
     """Returns the files that follow from the options and the secrets. The copy of the CA is the first."""
     own = desired.directory / machine.name
     servers = [other for other in desired.machines if other.is_server]
-    datacenter = Datacenter(
+    datacenter = DatacenterSettings(
         name=desired.datacenter,
         primary=desired.datacenter,
         retry_join=[server.address for server in servers if server != machine],

@@ -10,8 +10,8 @@ from typing import NamedTuple
 from typing_extensions import override
 
 from proconsul.host import system as host
-from proconsul.host.changes.executor import Action, Executor
-from proconsul.host.texts import Machine
+from proconsul.host.changes.executor import Executor, HostAction
+from proconsul.host.texts import AgentHost
 from proconsul.pki import certs
 from proconsul.util.command_errors import CommandError
 
@@ -26,7 +26,7 @@ class PairPaths(NamedTuple):
 
 
 @dataclass(frozen=True)
-class CreateAuthority(Action):
+class CreateAuthority(HostAction):
     paths: PairPaths
 
     @override
@@ -39,10 +39,10 @@ class CreateAuthority(Action):
 
 
 @dataclass(frozen=True)
-class CreateCertificate(Action):
+class CreateCertificate(HostAction):
     paths: PairPaths
     ca: PairPaths
-    machine: Machine
+    machine: AgentHost
     datacenter: str
 
     @override
@@ -70,7 +70,7 @@ class CreateCertificate(Action):
 
 
 @dataclass(frozen=True)
-class CreateSecret(Action):
+class CreateSecret(HostAction):
     path: Path
     generate: Callable[[], str]
 
@@ -84,7 +84,7 @@ class CreateSecret(Action):
 
 
 @dataclass(frozen=True)
-class RenderFile(Action):
+class RenderFile(HostAction):
     """Creates a file that may contain others, which earlier actions create."""
 
     path: Path

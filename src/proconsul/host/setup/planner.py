@@ -21,7 +21,7 @@ from proconsul.host.changes.actions import (
     DeleteFile,
     ShareGatewayToken,
 )
-from proconsul.host.changes.executor import Action
+from proconsul.host.changes.executor import HostAction
 from proconsul.host.changes.unit_files import StopUnit
 from proconsul.host.setup import preconditions, startup
 from proconsul.host.setup.agent_file import AgentFile
@@ -52,7 +52,7 @@ from proconsul.util.address import host_port
 from proconsul.util.command_errors import CommandError
 
 
-def plan_changes(installed: MachineState, desired: MachineSpec) -> list[Action]:
+def plan_changes(installed: MachineState, desired: MachineSpec) -> list[HostAction]:
     """Returns the actions of `setup`, in order.
 
     Raises `CommandError` if it would lose data or edits, and `ConfigError` for an invalid `agent.hcl`.
@@ -79,7 +79,7 @@ def plan_changes(installed: MachineState, desired: MachineSpec) -> list[Action]:
     return [*plan, *startup.plan_startup(installed, desired, config)]
 
 
-def _install(installed: MachineState, desired: MachineSpec) -> Iterator[Action]:
+def _install(installed: MachineState, desired: MachineSpec) -> Iterator[HostAction]:
     """Plans a first server, a join or a rebuild."""
     preconditions.check_former_agent(installed, desired)
     preconditions.check_overrides(installed.preview, desired)
@@ -114,7 +114,7 @@ def _install(installed: MachineState, desired: MachineSpec) -> Iterator[Action]:
 
 def _obtain_credentials(
     installed: MachineState, desired: MachineSpec, *, keeps_key: bool
-) -> Action:
+) -> HostAction:
     if desired.snapshot:
         return RebuildFromSnapshot(desired, installed.preview, keeps_key)
     if desired.invitation:
@@ -127,7 +127,7 @@ def _obtain_credentials(
 
 def _converge(
     installed: MachineState, desired: MachineSpec, earlier: AgentFile
-) -> Iterator[Action]:
+) -> Iterator[HostAction]:
     """Plans other addresses, roles or options for an enrolled machine. Yields nothing if it has them."""
     preconditions.check_overrides(installed.preview, desired)
     saved = earlier.stamp
@@ -159,8 +159,8 @@ def _converge(
 
 
 def _with_servers_of_via(
-    datacenter: texts.Datacenter, desired: MachineSpec, gossip_port: int
-) -> texts.Datacenter:
+    datacenter: texts.DatacenterSettings, desired: MachineSpec, gossip_port: int
+) -> texts.DatacenterSettings:
     if not desired.via or desired.invitation or desired.snapshot:
         return datacenter
     servers = (host_port((address, gossip_port)) for address, _ in desired.via)
@@ -169,7 +169,7 @@ def _with_servers_of_via(
 
 def _change_roles(
     installed: MachineState, desired: MachineSpec, earlier: AgentFile
-) -> Iterator[Action]:
+) -> Iterator[HostAction]:
     """Plans a change of roles. Nothing is stopped or deleted before the primary has agreed."""
     former_roles = earlier.stamp.roles
     dropped = set(former_roles).difference(desired.roles)
@@ -200,7 +200,7 @@ def _change_roles(
 
 def _write_identity(
     installed: MachineState, desired: MachineSpec, *, keeps_key: bool
-) -> Iterator[Action]:
+) -> Iterator[HostAction]:
     """Plans the data directory. Files of an earlier enrolment would override the new credentials."""
     stale = [defaults.BOOTSTRAP_ONCE_FILE]
     if not keeps_key:
@@ -215,7 +215,7 @@ def _write_identity(
 
 def _write_secrets(
     installed: MachineState, desired: MachineSpec, *, keeps_key: bool, is_founder: bool
-) -> Iterator[Action]:
+) -> Iterator[HostAction]:
     """Plans the tokens and the gossip key in the configuration directory."""
     if is_founder:
         yield WriteSecret(desired, SecretFile.FIRST_START)

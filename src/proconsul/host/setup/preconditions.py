@@ -9,7 +9,7 @@ from typing_extensions import override
 
 from proconsul.domain.enrolment.machines import GATEWAY, SERVER
 from proconsul.host import system as host
-from proconsul.host.changes.executor import Action, Executor
+from proconsul.host.changes.executor import Executor, HostAction
 from proconsul.host.setup.observation import NODE_ID_FILE, RAFT_DIRECTORY, MachineState
 from proconsul.host.setup.spec import GATEWAY_PORT, MachineSpec
 from proconsul.host.stamp import Stamp
@@ -90,7 +90,7 @@ def check_overrides(preview: AgentConfig, desired: MachineSpec) -> None:
 
 def plan_checks(
     preview: AgentConfig, desired: MachineSpec, running: Collection[str]
-) -> list[Action]:
+) -> list[HostAction]:
     """Plans to look for the usual reasons of a failed start. Raises `CommandError`.
 
     The ports of the `running` roles may be in use.
@@ -113,7 +113,7 @@ def plan_checks(
 
 
 @dataclass(frozen=True)
-class CheckCanStart(Action):
+class CheckCanStart(HostAction):
     addresses: tuple[Address, ...]
     needs_envoy: bool
 

@@ -62,8 +62,8 @@ def check_rebuild(spec: MachineSpec, facts: RebuildFacts, survivors: Sequence[Su
         )
     if primary != name and not facts.keeps_key:
         raise CommandError(
-            f"The snapshot is of a secondary, and {primary} does not answer. {invitation_advice(spec)}. If all"
-            f" other datacenters are lost for good, add -force instead, and then promote {name}"
+            f"The snapshot is of a secondary, and {primary} does not answer. {invitation_advice(spec)}."
+            f" If all other datacenters are lost for good, add -force instead, and then promote {name}"
         )
 
 

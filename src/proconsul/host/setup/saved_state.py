@@ -119,7 +119,9 @@ class SavedState:
         lineage = parent.successor(str(uuid.uuid4()), meta.term, time.time_ns() // 1_000_000)
         with closing(LmdbStore(staged)) as log:
             state = self._fsm.snapshot()
-            recovery.seed(log, FileSnapshotStore(staged), meta, state, lineage.first_term)
+            recovery.seed(
+                log, FileSnapshotStore(staged), meta=meta, state=state, term=lineage.first_term
+            )
         disk.write(staged, disk.DiskRecord(lineage, disk.log_inode(staged)))
         staged.rename(final)
         sync_directory(data_dir)

@@ -126,7 +126,9 @@ def continued(
         return own
     request = agent_ca.signing_request(own.key)
     ttl_s = AgentCaSection().cert_ttl_s
-    chain = agent_ca.sign_agent(signer, _name(spec), domain, request, datetime.now(UTC), ttl_s)
+    chain = agent_ca.sign_agent(
+        signer, _name(spec), domain=domain, request=request, now=datetime.now(UTC), ttl_s=ttl_s
+    )
     return replace(own, issued=Issued(chain, trust.bundle))
 
 
@@ -135,7 +137,9 @@ def enrolled_by(
 ) -> ServerIdentity:
     """Enrols a new key with the snapshot's signer. Survivors accept that only from a primary."""
     return ServerIdentity.written_by(
-        lambda path: tls_files.enrol_offline(path, _name(spec), spec.roles, signer, record, domain)
+        lambda path: tls_files.enrol_offline(
+            path, _name(spec), roles=spec.roles, signer=signer, record=record, domain=domain
+        )
     )
 
 

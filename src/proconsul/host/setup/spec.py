@@ -21,7 +21,7 @@ FIRST_SERVER = "first server"
 class MachineSpec:
     """What this machine is to become. Its methods are pure."""
 
-    machine: texts.Machine
+    machine: texts.AgentHost
     datacenter: str
     roles: tuple[str, ...]
     address_template: str
@@ -71,7 +71,7 @@ class MachineSpec:
             origin=self.origin,
         )
 
-    def agent_config(self, datacenter: texts.Datacenter) -> str:
+    def agent_config(self, datacenter: texts.DatacenterSettings) -> str:
         """Returns `agent.hcl` without its stamp."""
         text = texts.agent_config(
             replace(self.machine, address=self.address_template), datacenter, self.data

@@ -13,7 +13,7 @@ from proconsul.domain.enrolment.machines import GATEWAY
 from proconsul.host import sockets, texts
 from proconsul.host import system as host
 from proconsul.host.changes.actions import Announce, CreateSocketDirectories, WriteFile
-from proconsul.host.changes.executor import Action, Executor
+from proconsul.host.changes.executor import Executor, HostAction
 from proconsul.host.changes.unit_files import StartUnits, StopUnit
 from proconsul.host.setup.observation import MachineState, SystemState
 from proconsul.host.setup.readiness import wait_until_ready
@@ -26,7 +26,7 @@ from proconsul.util.command_errors import CommandError
 
 def plan_startup(
     installed: MachineState, desired: MachineSpec, config: AgentConfig
-) -> Iterator[Action]:
+) -> Iterator[HostAction]:
     """Yields the last actions of `setup`. `config` has the agent's future ports and domain."""
     yield from _plan_sockets(installed, desired)
     yield LoadSettings(desired.config)
@@ -52,7 +52,7 @@ def plan_startup(
     yield WaitUntilReady(desired)
 
 
-def _plan_sockets(installed: MachineState, desired: MachineSpec) -> Iterator[Action]:
+def _plan_sockets(installed: MachineState, desired: MachineSpec) -> Iterator[HostAction]:
     if installed.system:
         yield CreateSocketDirectories(has_gateway=GATEWAY in desired.roles)
     text = texts.sockets_config(sockets.agent_directory(desired.directory))
@@ -70,7 +70,7 @@ def _plan_sockets(installed: MachineState, desired: MachineSpec) -> Iterator[Act
         )
 
 
-def _plan_units(system: SystemState, desired: MachineSpec) -> list[Action]:
+def _plan_units(system: SystemState, desired: MachineSpec) -> list[HostAction]:
     files = system.unit_files
     drop_ins = {AGENT_UNIT: texts.AGENT_DROP_IN}
     drop_ins |= {texts.SIDECAR_UNIT + name: texts.sidecar_drop_in(name) for name in system.services}
@@ -94,7 +94,7 @@ def gateway_command(spec: MachineSpec, program: str) -> list[str] | None:
 
 
 @dataclass(frozen=True)
-class LoadSettings(Action):
+class LoadSettings(HostAction):
     config: Path
 
     @override
@@ -107,7 +107,7 @@ class LoadSettings(Action):
 
 
 @dataclass(frozen=True)
-class StartHostDns(Action):
+class StartHostDns(HostAction):
     """Starts the unit that configures systemd-resolved. The agent works without it, so it may fail."""
 
     @override
@@ -131,7 +131,7 @@ class StartHostDns(Action):
 
 
 @dataclass(frozen=True)
-class WaitUntilReady(Action):
+class WaitUntilReady(HostAction):
     """Waits for the agent. The secrets of its first start are needed until it has created those tokens."""
 
     spec: MachineSpec

@@ -38,7 +38,7 @@ TRANSFER_S = 30.0
 RESPONSE_BYTES_MAX = 64 << 10
 
 
-class Route(NamedTuple):
+class SurvivorRoute(NamedTuple):
     """A server of `datacenter`, or a gateway that may lead to one."""
 
     datacenter: str
@@ -52,7 +52,7 @@ class Route(NamedTuple):
 class Survivor:
     """A server that has answered."""
 
-    route: Route
+    route: SurvivorRoute
     key_id: str
     """Empty if its certificate is from an unknown root."""
     record: Membership | None = None
@@ -84,15 +84,15 @@ class Search:
         self._connect = GatewayConnect(tls, GatewayTraffic())
         self._hello = hello
         self._domain = domain
-        self.failures: dict[Route, str] = {}
+        self.failures: dict[SurvivorRoute, str] = {}
         """Why no server was reached on a route."""
 
-    async def ask(self, routes: Iterable[Route], sent: Membership) -> list[Survivor]:
+    async def ask(self, routes: Iterable[SurvivorRoute], sent: Membership) -> list[Survivor]:
         """Tries all routes concurrently. The servers learn `sent`, and the rows in the hello."""
         attempts = (self._ask(route, sent) for route in routes)
         return list(filter(None, await run_concurrently("survivors", attempts)))
 
-    async def _ask(self, route: Route, sent: Membership) -> Survivor | None:
+    async def _ask(self, route: SurvivorRoute, sent: Membership) -> Survivor | None:
         try:
             async with asyncio.timeout(TRANSFER_S):
                 survivor = await self._exchange(route, sent)
@@ -107,7 +107,7 @@ class Search:
             survivor.keys = await self._call(route, methods.ENROLMENT_GOSSIP_KEYS)
         return survivor
 
-    async def _exchange(self, route: Route, sent: Membership) -> Survivor:
+    async def _exchange(self, route: SurvivorRoute, sent: Membership) -> Survivor:
         async with aclosing(await self._dial(route, Purpose.MEMBERSHIP)) as stream:
             session = Session(stream, is_caller=True)
             copies: list[Membership] = []
@@ -116,7 +116,7 @@ class Search:
                 await session.reconcile(Summary(sent), copies.append)
             return Survivor(route, stream.peer.key_id, _verified(copies[0]) if copies else None)
 
-    async def _call(self, route: Route, method: Method[Any, ResponseT]) -> ResponseT:
+    async def _call(self, route: SurvivorRoute, method: Method[Any, ResponseT]) -> ResponseT:
         async with (
             aclosing(await self._dial(route, Purpose.RPC_SINGLE)) as stream,
             asyncio.timeout(CONNECT_S),
@@ -126,7 +126,7 @@ class Search:
             )
         return await decode_response(method, body)
 
-    async def _dial(self, route: Route, purpose: Purpose) -> PushStream:
+    async def _dial(self, route: SurvivorRoute, purpose: Purpose) -> PushStream:
         name = server_name(route.datacenter, self._domain)
         now = asyncio.get_running_loop().time()
         return await self._connect(route.address, name, purpose.alpn, now + CONNECT_S)

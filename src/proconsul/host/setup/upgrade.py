@@ -23,7 +23,7 @@ from proconsul.host.changes.actions import (
     ShareGatewayToken,
     WriteFile,
 )
-from proconsul.host.changes.executor import Action, Executor
+from proconsul.host.changes.executor import Executor, HostAction
 from proconsul.host.setup.observation import SystemState, observe_system
 from proconsul.host.stamp import Stamp
 from proconsul.host.texts import GATEWAY_UNIT, GATEWAY_USER, USER
@@ -43,7 +43,7 @@ def upgrade(executor: Executor) -> None:
 
 def plan_upgrade(
     system: SystemState, outdated: Stamp | None, agent_command: str
-) -> Iterator[Action]:
+) -> Iterator[HostAction]:
     """Yields the corrections. It does no I/O.
 
     `outdated` is the stamp of a machine without `sockets.hcl`. `agent_command` is the agent's
@@ -66,7 +66,7 @@ def plan_upgrade(
         )
 
 
-def _move_to_sockets(system: SystemState, *, has_gateway: bool) -> Iterator[Action]:
+def _move_to_sockets(system: SystemState, *, has_gateway: bool) -> Iterator[HostAction]:
     """Plans the sockets. Envoys keep their connections, and use the sockets from their next start on."""
     yield CreateSocketDirectories(has_gateway)
     envoys = {texts.SIDECAR_UNIT + name: texts.sidecar_drop_in(name) for name in system.services}
@@ -97,7 +97,7 @@ def _with_sockets(drop_in: str) -> str:
     return drop_in.replace("[Service]\n", f"[Service]\n{settings}", 1)
 
 
-def plan_separate_users(system: SystemState) -> Iterator[Action]:
+def plan_separate_users(system: SystemState) -> Iterator[HostAction]:
     """Yields the actions that take the gateway's user out of the agent's group."""
     if system.gateway_shares_group:
         yield from _isolate_gateway(system)
@@ -110,7 +110,7 @@ def plan_separate_users(system: SystemState) -> Iterator[Action]:
         )
 
 
-def _isolate_gateway(system: SystemState) -> Iterator[Action]:
+def _isolate_gateway(system: SystemState) -> Iterator[HostAction]:
     yield RunProgram(("groupadd", "--system", "--force", GATEWAY_USER))
     if system.has_gateway_token:
         yield ShareGatewayToken()
@@ -126,7 +126,7 @@ def _isolate_gateway(system: SystemState) -> Iterator[Action]:
 
 
 @dataclass(frozen=True)
-class ChangeGatewayGroup(Action):
+class ChangeGatewayGroup(HostAction):
     """Gives the gateway's user its own group. The gateway starts again even if that fails."""
 
     @override

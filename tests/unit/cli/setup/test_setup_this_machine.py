@@ -240,6 +240,7 @@ async def test_an_interrupted_join_is_finished_with_the_same_use(
     assert CONFIG / "join-key.pem" not in written()
 
 
+@pytest.mark.slow
 async def test_an_interrupted_change_of_roles_is_finished_with_the_same_use_and_key(
     cluster: Cluster, monkeypatch: pytest.MonkeyPatch
 ) -> None:

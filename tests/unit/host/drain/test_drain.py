@@ -14,7 +14,7 @@ from proconsul.cli.main import main
 from proconsul.client import models
 from proconsul.host.drain import hooks, maintenance, waiting
 from proconsul.host.drain.envoy import Load, parse_load
-from proconsul.host.drain.instance import Instance, find_proxy
+from proconsul.host.drain.instance import ProxiedInstance, find_proxy
 from proconsul.mesh.envoy.clusters import POOLED_S_MAX
 from proconsul.mesh.envoy_process import admin
 from proconsul.util import socket_paths
@@ -179,7 +179,7 @@ def test_the_envoy_of_another_proxy_is_left_alone(agent: Agent, options: list[st
 def test_a_drain_gives_up_if_the_other_instance_is_drained_concurrently(
     agent: Agent, monkeypatch: pytest.MonkeyPatch, options: list[str], status: int, undo: str
 ) -> None:
-    monkeypatch.setattr(Instance, "has_replacement", lambda _: not changes(agent))
+    monkeypatch.setattr(ProxiedInstance, "has_replacement", lambda _: not changes(agent))
     assert main(["services", "drain", *options, "api"]) == status
     assert undo in [path for method, path, _, _ in agent.requests if method != "GET"][-1]
 

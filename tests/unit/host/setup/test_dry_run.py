@@ -16,7 +16,7 @@ import pytest
 from proconsul.cli.main import main
 from proconsul.host import raft_log, sockets, texts, units
 from proconsul.host import system as host
-from proconsul.host.changes.executor import Action, Executor
+from proconsul.host.changes.executor import Executor, HostAction
 from proconsul.host.setup import observation, preconditions, startup
 from proconsul.raft.core.types import HardState, RaftOutput
 from proconsul.raft.store import LmdbStore, LogStoreError
@@ -40,7 +40,7 @@ class FakeSystem:
         self.root = root
         self.effects = Mock()
         self._capsys = capsys
-        self._plan: Sequence[Action] = ()
+        self._plan: Sequence[HostAction] = ()
         (root / "units").mkdir(parents=True)
         patch.setattr(texts, "CONFIG_DIRECTORY", root / "config")
         patch.setattr(texts, "DATA_DIRECTORY", root / "data")
@@ -61,7 +61,7 @@ class FakeSystem:
         patch.setattr(units, "show", lambda _, name: self.properties.get(name, ""))
         run = Executor.run
 
-        def record(executor: Executor, plan: Sequence[Action]) -> None:
+        def record(executor: Executor, plan: Sequence[HostAction]) -> None:
             self._plan = plan
             run(executor, plan)
 

@@ -22,7 +22,7 @@ from proconsul.host.changes.actions import (
     DeleteFile,
     WriteFile,
 )
-from proconsul.host.changes.executor import Action
+from proconsul.host.changes.executor import HostAction
 from proconsul.host.changes.unit_files import StartUnits, StopUnit, UnitFiles
 from proconsul.host.setup.agent_file import AgentFile
 from proconsul.host.setup.enrolment_actions import InviteSelf
@@ -51,7 +51,7 @@ SERVER = ("server",)
 GATEWAY = ("gateway",)
 BOTH = ("server", "gateway")
 ADDRESS = "10.0.0.1"
-DC1 = texts.Datacenter("dc1", "dc1", retry_join=("10.0.0.2:8301",))
+DC1 = texts.DatacenterSettings("dc1", "dc1", retry_join=("10.0.0.2:8301",))
 LINE = InvitationLine("secret", (), "dc1", "consul", BOTH, "dc1", (), ())
 JOIN = {"invitation": LINE, "origin": "a new invitation"}
 REBUILD = {"snapshot": "last.snap", "origin": "a snapshot"}
@@ -60,7 +60,7 @@ CERTIFICATE = DATA / AGENT_CERT_FILE
 
 def spec(roles: Roles, **changes: Any) -> MachineSpec:
     usual = MachineSpec(
-        machine=texts.Machine("m1", ADDRESS, "server" in roles),
+        machine=texts.AgentHost("m1", ADDRESS, "server" in roles),
         datacenter="dc1",
         roles=roles,
         address_template=ADDRESS,
@@ -72,7 +72,7 @@ def spec(roles: Roles, **changes: Any) -> MachineSpec:
 
 
 @cache
-def preview(machine: texts.Machine, local: str = "") -> AgentConfig:
+def preview(machine: texts.AgentHost, local: str = "") -> AgentConfig:
     flags = ["-hcl", texts.agent_config(machine, DC1), "-hcl", local]
     return load_config(flags, to_run_here=False).config
 
@@ -103,7 +103,7 @@ def installed(roles: Roles, **system: Any) -> MachineState:
     )
 
 
-def plan_for(state: MachineState, desired: MachineSpec, **observed: Any) -> list[Action]:
+def plan_for(state: MachineState, desired: MachineSpec, **observed: Any) -> list[HostAction]:
     """Plans without access to files, sockets and programs."""
     state = replace(state, **{"preview": preview(desired.machine)} | observed)
     with pytest.MonkeyPatch.context() as patch:
@@ -112,15 +112,15 @@ def plan_for(state: MachineState, desired: MachineSpec, **observed: Any) -> list
         return plan_changes(state, desired)
 
 
-def of_type(kind: type[Action], plan: list[Action]) -> list[Any]:
+def of_type(kind: type[HostAction], plan: list[HostAction]) -> list[Any]:
     return [action for action in plan if isinstance(action, kind)]
 
 
-def kinds(plan: list[Action]) -> str:
+def kinds(plan: list[HostAction]) -> str:
     return " ".join(type(action).__name__ for action in plan if action.describe())
 
 
-def removed(plan: list[Action]) -> set[str]:
+def removed(plan: list[HostAction]) -> set[str]:
     """Returns everything that a plan deletes or takes out of use."""
     return {
         *(step.pattern for step in of_type(DeleteData, plan)),
@@ -130,7 +130,7 @@ def removed(plan: list[Action]) -> set[str]:
     }
 
 
-def secrets(plan: list[Action]) -> dict[str, int]:
+def secrets(plan: list[HostAction]) -> dict[str, int]:
     return {step.file.value: step.mode for step in of_type(WriteSecret, plan)}
 
 

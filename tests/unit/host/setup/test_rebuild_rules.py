@@ -9,7 +9,7 @@ import pytest
 
 from proconsul.domain.federation.membership import Membership
 from proconsul.host.setup.rebuild_rules import RebuildFacts, check_rebuild
-from proconsul.host.setup.survivors import Route, Survivor
+from proconsul.host.setup.survivors import Survivor, SurvivorRoute
 from proconsul.util.command_errors import CommandError
 from proconsul.util.refusal import Refusal
 from tests.unit.host.setup.test_planner import JOIN, SERVER, spec
@@ -20,11 +20,13 @@ EXPIRED = {"certificate_fault": Refusal("has expired")}
 
 
 def accepts(datacenter: str, *, has_state: bool = True) -> Survivor:
-    return Survivor(Route(datacenter, ("10.0.0.2", 8300)), "key", Membership(), has_state=has_state)
+    return Survivor(
+        SurvivorRoute(datacenter, ("10.0.0.2", 8300)), "key", Membership(), has_state=has_state
+    )
 
 
 def refuses(datacenter: str) -> Survivor:
-    return Survivor(Route(datacenter, ("10.0.0.2", 8300)), "key")
+    return Survivor(SurvivorRoute(datacenter, ("10.0.0.2", 8300)), "key")
 
 
 @pytest.mark.parametrize(

@@ -19,7 +19,7 @@ from proconsul.federation.membership.restore import metadata_commands
 from proconsul.host import raft_log
 from proconsul.host.setup import saved_state
 from proconsul.host.setup.saved_state import SavedState
-from proconsul.host.setup.survivors import Route, Search, Survivor
+from proconsul.host.setup.survivors import Search, Survivor, SurvivorRoute
 from proconsul.raft.snapshot_archive import ArchiveMeta, write_archive
 from proconsul.runtime import atomic_file
 from proconsul.state.chunking import ChunkAssembler
@@ -69,7 +69,7 @@ async def test_no_hostile_primary_key_or_gateway_is_written(
         keys = GossipKeys((GOSSIP_KEY, key))
         rows = record.encode() | {GOSSIP_KEYS.key(): GOSSIP_KEYS.encode(keys)}
         save(cluster, snapshot, rows if source == "snapshot" else {})
-        survivor = Survivor(Route("dc2", gateways[1]), "key", record, keys)
+        survivor = Survivor(SurvivorRoute("dc2", gateways[1]), "key", record, keys)
         ask = AsyncMock(return_value=[survivor] if source == "survivor" else [])
         monkeypatch.setattr(Search, "ask", ask)
         flags = [f"-dir={config.parent}", f"-from-snapshot={snapshot}", f"-address={ADDRESS}"]
