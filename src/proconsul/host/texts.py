@@ -93,7 +93,7 @@ WantedBy=multi-user.target
 
 
 @dataclass(frozen=True, slots=True)
-class AgentHost:
+class AgentMachine:
     """A machine that runs an agent."""
 
     name: str
@@ -122,7 +122,7 @@ def config_directory(directory: Path | None) -> Path:
 
 
 def agent_config(
-    machine: AgentHost, datacenter: DatacenterSettings, data: Path = DATA_DIRECTORY
+    machine: AgentMachine, datacenter: DatacenterSettings, data: Path = DATA_DIRECTORY
 ) -> str:
     """Returns the agent's settings without its secrets."""
     server = _server_config(datacenter) if machine.is_server else ""
@@ -191,7 +191,7 @@ config_entries {{
 """
 
 
-def _tls_config(machine: AgentHost, datacenter: DatacenterSettings) -> str:
+def _tls_config(machine: AgentMachine, datacenter: DatacenterSettings) -> str:
     if not datacenter.has_own_ca:
         return """\
 # Agents verify each other's certificates, which the servers issue and renew.

@@ -13,7 +13,7 @@ from proconsul.host import system as host
 from proconsul.host import texts
 from proconsul.host.changes.executor import Executor
 from proconsul.host.setup.own_ca import OwnCaSpec, write_files
-from proconsul.host.texts import AgentHost
+from proconsul.host.texts import AgentMachine
 from proconsul.util.command_errors import CommandError
 
 _LABEL = re.compile(r"[A-Za-z0-9]([A-Za-z0-9-]{0,61}[A-Za-z0-9])?")
@@ -33,11 +33,11 @@ def run(parsed: Parsed, executor: Executor) -> None:
         )
 
 
-def _machines(servers: Sequence[str], clients: Sequence[str]) -> list[AgentHost]:
+def _machines(servers: Sequence[str], clients: Sequence[str]) -> list[AgentMachine]:
     if not servers:
         if clients:
             raise CommandError("-client needs the servers, too: give -server NAME=ADDRESS for each")
-        return [AgentHost(host.default_name(), _THIS_MACHINE, is_server=True)]
+        return [AgentMachine(host.default_name(), _THIS_MACHINE, is_server=True)]
     machines = [_machine(text, is_server=True) for text in servers]
     machines += [_machine(text, is_server=False) for text in clients]
     for what in ("name", "address"):
@@ -48,7 +48,7 @@ def _machines(servers: Sequence[str], clients: Sequence[str]) -> list[AgentHost]
     return machines
 
 
-def _machine(text: str, *, is_server: bool) -> AgentHost:
+def _machine(text: str, *, is_server: bool) -> AgentMachine:
     name, _, address = text.partition("=")
     flag = "-server" if is_server else "-client"
     if not _LABEL.fullmatch(name):
@@ -56,6 +56,6 @@ def _machine(text: str, *, is_server: bool) -> AgentHost:
             f'{flag} "{text}": the name may have letters, digits and - only, as in s1=10.0.0.1'
         )
     try:
-        return AgentHost(name, str(ipaddress.ip_address(address)), is_server)
+        return AgentMachine(name, str(ipaddress.ip_address(address)), is_server)
     except ValueError:
         raise CommandError(f'{flag} "{text}" lacks an IP address, as in s1=10.0.0.1') from None

@@ -66,7 +66,7 @@ def resolve_spec(options: SetupOptions, earlier: AgentFile | None) -> MachineSpe
         "-wan-address", options.wan_address or _public_address(saved, options.directory) or address
     )
     return MachineSpec(
-        machine=texts.AgentHost(name, address, SERVER in roles),
+        machine=texts.AgentMachine(name, address, SERVER in roles),
         datacenter=datacenter,
         roles=roles,
         address_template=host.following_template(address, sockaddr.interfaces()),

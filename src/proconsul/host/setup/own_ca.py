@@ -22,7 +22,7 @@ from proconsul.host.setup.own_ca_actions import (
     PairPaths,
     RenderFile,
 )
-from proconsul.host.texts import AgentHost, DatacenterSettings
+from proconsul.host.texts import AgentMachine, DatacenterSettings
 from proconsul.pki.gossip_keys import new_gossip_key
 from proconsul.util.command_errors import CommandError
 
@@ -34,7 +34,7 @@ class OwnCaSpec:
     """The machines whose files are wanted in `directory`."""
 
     datacenter: str
-    machines: Sequence[AgentHost]
+    machines: Sequence[AgentMachine]
     directory: Path
     replaces_edits: bool = False
 
@@ -42,7 +42,7 @@ class OwnCaSpec:
     def ca(self) -> PairPaths:
         return PairPaths.named(self.directory / "ca")
 
-    def pair_of(self, machine: AgentHost) -> PairPaths:
+    def pair_of(self, machine: AgentMachine) -> PairPaths:
         kind = "server" if machine.is_server else "client"
         return PairPaths.named(self.directory / machine.name / "tls" / kind)
 
@@ -126,7 +126,7 @@ def _has_pair(installed: OutputState, pair: PairPaths) -> bool:
 
 
 def _plan_machine(
-    installed: OutputState, desired: OwnCaSpec, machine: AgentHost
+    installed: OutputState, desired: OwnCaSpec, machine: AgentMachine
 ) -> Iterator[HostAction]:
     for path in _directories(desired, machine):
         if path not in installed.paths:
@@ -161,12 +161,12 @@ def _plan_derived_file(
     return [Announce(message, in_dry_run=True)]
 
 
-def _directories(desired: OwnCaSpec, machine: AgentHost) -> list[Path]:
+def _directories(desired: OwnCaSpec, machine: AgentMachine) -> list[Path]:
     own = desired.directory / machine.name
     return [own, own / "tls", own / "systemd"]
 
 
-def _token_files(desired: OwnCaSpec, machine: AgentHost) -> dict[str, Path]:
+def _token_files(desired: OwnCaSpec, machine: AgentMachine) -> dict[str, Path]:
     """Returns the files by the keys of `acl.tokens`. They cannot collide, since names have no dots."""
     stems = {
         "agent": machine.name,
@@ -176,7 +176,7 @@ def _token_files(desired: OwnCaSpec, machine: AgentHost) -> dict[str, Path]:
     return {kind: desired.directory / f"{stem}.token" for kind, stem in stems.items()}
 
 
-def _derived_files(desired: OwnCaSpec, machine: AgentHost, program: str) -> list[RenderFile]:
+def _derived_files(desired: OwnCaSpec, machine: AgentMachine, program: str) -> list[RenderFile]:
     """Returns the files that follow from the options and the secrets. The copy of the CA is the first."""
     own = desired.directory / machine.name
     servers = [other for other in desired.machines if other.is_server]

@@ -11,7 +11,7 @@ from typing_extensions import override
 
 from proconsul.host import system as host
 from proconsul.host.changes.executor import Executor, HostAction
-from proconsul.host.texts import AgentHost
+from proconsul.host.texts import AgentMachine
 from proconsul.pki import certs
 from proconsul.util.command_errors import CommandError
 
@@ -42,7 +42,7 @@ class CreateAuthority(HostAction):
 class CreateCertificate(HostAction):
     paths: PairPaths
     ca: PairPaths
-    machine: AgentHost
+    machine: AgentMachine
     datacenter: str
 
     @override

@@ -21,7 +21,7 @@ FIRST_SERVER = "first server"
 class MachineSpec:
     """What this machine is to become. Its methods are pure."""
 
-    machine: texts.AgentHost
+    machine: texts.AgentMachine
     datacenter: str
     roles: tuple[str, ...]
     address_template: str

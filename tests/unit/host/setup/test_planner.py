@@ -60,7 +60,7 @@ CERTIFICATE = DATA / AGENT_CERT_FILE
 
 def spec(roles: Roles, **changes: Any) -> MachineSpec:
     usual = MachineSpec(
-        machine=texts.AgentHost("m1", ADDRESS, "server" in roles),
+        machine=texts.AgentMachine("m1", ADDRESS, "server" in roles),
         datacenter="dc1",
         roles=roles,
         address_template=ADDRESS,
@@ -72,7 +72,7 @@ def spec(roles: Roles, **changes: Any) -> MachineSpec:
 
 
 @cache
-def preview(machine: texts.AgentHost, local: str = "") -> AgentConfig:
+def preview(machine: texts.AgentMachine, local: str = "") -> AgentConfig:
     flags = ["-hcl", texts.agent_config(machine, DC1), "-hcl", local]
     return load_config(flags, to_run_here=False).config
 
