@@ -149,7 +149,7 @@ fuzz: setup
 # The generated tests of whole subsystems, which `make test-all` runs with fixed seeds. Each runs for SECONDS
 explore: setup peers
 	FUZZ_SECONDS=$(SECONDS) $(PEERS_PYTEST) -p no:xdist tests/interop/test_command_fuzzer.py \
-	  tests/interop/test_tls_shapes.py tests/interop/test_http_fuzzer.py \
+	  tests/interop/test_tls_shapes.py tests/interop/test_http_fuzzer.py tests/interop/test_openapi_fuzzer.py \
 	  tests/property/test_fuzz_wake_ups.py tests/property/test_replication_histories.py \
 	  tests/property/test_fuzz_hostile_peer.py tests/e2e/test_mesh_pairwise.py $(ARGS)
 

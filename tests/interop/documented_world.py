@@ -82,7 +82,7 @@ def rule_of(permission: str) -> str:
 
 
 class DocumentedWorld:
-    def __init__(self, agents: Agents) -> None:
+    def __init__(self, agents: Agents, command: tuple[str, ...] = OURS) -> None:
         self._issuer = Issuer()
         self._tokens: dict[tuple[str, ...], str] = {}
         self._gossip_key = new_gossip_key()
@@ -98,9 +98,9 @@ class DocumentedWorld:
             },
         }
         self.server = agents.make(
-            OURS, "server1", server=True, bootstrap=True, performance=STEADY, **config
+            command, "server1", server=True, bootstrap=True, performance=STEADY, **config
         )
-        self.client = agents.make(OURS, "app1", retry_join=[self.server.address], **config)
+        self.client = agents.make(command, "app1", retry_join=[self.server.address], **config)
         # Any HTTP server will do as the backend for metrics: this one responds with an empty list.
         backend = {"base_url": f"http://{self.server.address}:8500/v1/health/node"}
         self.client.config["ui_config"] = {"enabled": True, "metrics_proxy": backend}

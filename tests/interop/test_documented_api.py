@@ -23,7 +23,8 @@ from scripts.references.entries import KINDS_FILE
 from scripts.references.metrics import as_glob, metrics
 from tests.interop.acl_support import MASTER, acl_ready, call
 from tests.interop.agent_support import ROOT, Agents, until
-from tests.interop.documented_world import OPERATIONS, SUBJECTS, DocumentedWorld, Reply
+from tests.interop.documented_world import OPERATIONS, STREAMS, SUBJECTS, DocumentedWorld, Reply
+from tests.support.openapi import described, violations
 
 REFUSED_FOR_ANOTHER_REASON = {
     "PUT /v1/acl/bootstrap": "bootstrap no longer allowed",
@@ -67,6 +68,18 @@ def is_denied(reply: Reply, path: str = "") -> bool:
     return reply.status == 403 and b"ACL not found" not in reply.body
 
 
+def check_schema(name: str, reply: Reply) -> None:
+    """Checks a successful response against the OpenAPI description."""
+    content = described(OPERATIONS[name])["responses"]["200"].get("content")
+    if content is None or OPERATIONS[name].path in STREAMS:
+        assert reply.body == b""
+        return
+    media_type = reply.headers.get_content_type()
+    assert media_type in content
+    if media_type == "application/json":
+        assert not (found := violations(content[media_type]["schema"], json.loads(reply.body))), found
+
+
 def check_permissions(world: DocumentedWorld, name: str) -> None:
     operation = OPERATIONS[name]
     needs = operation.needs
@@ -80,16 +93,18 @@ def check_permissions(world: DocumentedWorld, name: str) -> None:
         assert is_denied(send(token), operation.path), permissions
     subject = f'"{SUBJECTS[filtered[0].partition(" on ")[2]]}"'.encode() if filtered else b""
 
-    def succeeds() -> bool:
+    def succeeds() -> Reply:
         reply = send(exact)
         if name in REFUSED_FOR_ANOTHER_REASON:
             assert re.search(REFUSED_FOR_ANOTHER_REASON[name], reply.body.decode()), reply
         else:
             assert (reply.status, subject in reply.body) == (200, True), reply
-        return True
+        return reply
 
     # Coordinates, events, federation states and the health of servers arrive in the background.
-    assert until(succeeds, 30) if name in READS else succeeds()
+    reply = until(succeeds, 30) if name in READS else succeeds()
+    if reply.status == 200:
+        check_schema(name, reply)
     for fewer in weakened(filtered):
         reply = send(world.token(needs + fewer))
         assert reply.status in (200, 404), (fewer, reply)
@@ -127,6 +142,19 @@ def test_a_read_supports_its_documented_parameters(world: DocumentedWorld, name:
         until(blocks, 30)
 
 
+def test_parameters_that_change_a_response_have_its_schema(world: DocumentedWorld) -> None:
+    for name, operation in OPERATIONS.items():
+        for parameter in described(operation)["parameters"]:
+            if "x-returns" in parameter:
+                target, body = world.prepare(operation)
+                value = parameter["schema"].get("enum", [1])[0]
+                target = f"{target.partition('?')[0]}?{parameter['name']}={value}"
+                reply = world.send(operation.method, target, body, MASTER)
+                assert reply.status == 200, target
+                assert reply.headers.get_content_type() in parameter["x-returns"], target
+                check_schema(name, reply)
+
+
 def test_the_examples_of_filters_are_accepted(world: DocumentedWorld) -> None:
     page = (ROOT / "docs/reference/http-api.md").read_text(encoding="utf-8")
     table = page.partition("| Expression |")[2].partition("\n\n")[0]
@@ -148,6 +176,7 @@ def test_each_kind_of_entry_needs_exactly_its_documented_permissions(
             for fewer in weakened(permissions):
                 assert is_denied(send(world.token(fewer))), (name, fewer)
             assert send(world.token(permissions)).status == 200, name
+        check_schema("GET /v1/config/:kind/:name", read(MASTER))
 
 
 def test_reported_metrics_have_their_documented_names_types_and_labels(

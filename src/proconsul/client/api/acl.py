@@ -287,6 +287,8 @@ class AclOperations(ApiGroup[ClientT]):
     ) -> ApiCall[models.ACLToken]:
         """Creates a token with the permissions of another, and returns it.
 
+        Only the `Description` of the body is used.
+
         Permissions: acl:write.
         """
         return ApiCall(

@@ -34,7 +34,7 @@ from proconsul.interfaces.http.errors import (
 )
 from proconsul.interfaces.http.json_body import Rows, lists_as_rows
 from proconsul.interfaces.http.query import ApiRequest
-from proconsul.interfaces.http.responses import JSON_HEAD, filtered_head
+from proconsul.interfaces.http.responses import filtered_head
 from proconsul.net.http import Response
 from proconsul.rpc.filters import load_filter
 from proconsul.runtime.scheduler import run_steps
@@ -182,7 +182,7 @@ def fail_check(api: HttpApi, req: ApiRequest) -> HandlerResult:
 
 
 class CheckUpdate(GoStruct, frozen=True, gc=False):
-    """The body of `/v1/agent/check/update/`."""
+    """The new status and output of a TTL check."""
 
     status: str = ""
     output: str = ""
@@ -210,7 +210,7 @@ async def health_by_id(api: HttpApi, req: ApiRequest) -> Response:
     if found is None:
         reason = f"ServiceId {req.rest} not found"
         if _wants_text(req):
-            return Response(404, b"", _reason_head(reason) + JSON_HEAD)
+            return _status_text(404, reason)
         missing = {"AggregatedStatus": CRITICAL, "Service": None, "Checks": None}
         return api.json(req, missing, _reason_head(reason), 404)
     health = _health(api, found, await _node_checks(api, req))
@@ -299,4 +299,5 @@ def _reason_head(reason: str) -> bytes:
 
 
 def _status_text(code: int, status: str) -> Response:
-    return Response(code, status.encode(), _reason_head(status) + b"Content-Type: text/plain\r\n")
+    body = status.encode("utf-8", "surrogateescape")  # it may quote a name from the path
+    return Response(code, body, _reason_head(status) + b"Content-Type: text/plain\r\n")

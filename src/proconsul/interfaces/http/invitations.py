@@ -19,6 +19,8 @@ BODY_BYTES_MAX = 8192
 
 
 class InvitationOptions(GoStruct, frozen=True, gc=False, forbid_unknown_fields=True):
+    """The body that creates an invitation."""
+
     datacenter: str
     roles: tuple[str, ...] = ()
     uses: int | None = None

@@ -21,6 +21,8 @@ BODY_BYTES_MAX = 8192
 
 
 class RelaysChange(GoStruct, frozen=True, gc=False, forbid_unknown_fields=True):
+    """The body that changes relays and spokes. Without `relays`, they stay as they are."""
+
     relays: tuple[str, ...] | None = None
     add_spokes: tuple[str, ...] = ()
     remove_spokes: tuple[str, ...] = ()

@@ -43,6 +43,10 @@ _ERRORS = {
     503: ("Overloaded", "The agent or its servers are overloaded. The request may be repeated."),
 }
 """The name and the meaning of each error that operations have without declaring it."""
+_INTRO = (
+    "The API is that of HashiCorp Consul, with further routes. An error has a message in plain text, or no "
+    "body and no media type. OpenAPI cannot express this choice, so errors declare no content."
+)
 _INDEX_HEADER = {
     "description": "The value for `index` in the next blocking query.",
     "required": True,
@@ -61,7 +65,7 @@ def describe() -> dict[str, Any]:
     return {
         "openapi": "3.1.0",
         # This is the version of the API. That of the agent needs a permission.
-        "info": {"title": "proconsul HTTP API", "version": "1"},
+        "info": {"title": "proconsul HTTP API", "version": "1", "description": _INTRO},
         "tags": [{"name": area.title, "description": _without_links(area.intro)} for area in AREAS],
         "security": [{"token": []}, {"bearer": []}, {}],
         "paths": dict(paths),
@@ -70,10 +74,7 @@ def describe() -> dict[str, Any]:
 
 
 def _components(builder: SchemaBuilder) -> dict[str, Any]:
-    errors = {
-        name: {"description": meaning, "content": _content(builder, [TEXT])}
-        for name, meaning in _ERRORS.values()
-    }
+    errors = {name: {"description": meaning} for name, meaning in _ERRORS.values()}
     redirect = {"description": "The path has `//`, `.` or `..`. `Location` has its clean form."}
     return {
         "parameters": {
@@ -165,11 +166,9 @@ def _responses(builder: SchemaBuilder, operation: ApiOperation) -> dict[str, Any
     if Supports.BLOCKING in operation.supports:
         responses[200]["headers"] = {"X-Consul-Index": _INDEX_HEADER}
     for status in operation.statuses:
-        bodies = [*results, TEXT] if status.has_result else [TEXT]
-        responses[status.code] = {
-            "description": status.meaning,
-            "content": _content(builder, bodies),
-        }
+        responses[status.code] = {"description": status.meaning}
+        if status.has_result:
+            responses[status.code]["content"] = _content(builder, [*results, TEXT])
         if status == ABSENT:
             responses[status.code]["x-means-absent"] = True
     return {str(code): responses[code] for code in sorted(responses)}

@@ -116,7 +116,10 @@ OPERATIONS = (
         route="PUT /v1/acl/token/:accessor_id/clone",
         handler=tokens.clone_token,
         cost=Cost.WRITE,
-        description="Creates a token with the permissions of another, and returns it.",
+        description=(
+            "Creates a token with the permissions of another, and returns it. Only the "
+            "`Description` of the body is used."
+        ),
         needs=["acl:write"],
         traits=Trait.NEEDS_ACLS,
         body=ACLToken,
