@@ -10,10 +10,8 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable, Sequence
 from typing import Any, NamedTuple
 
+from proconsul.util import gobool
 from proconsul.util.errors import ConfigError
-
-_TRUE = frozenset({"1", "t", "T", "true", "TRUE", "True"})
-_FALSE = frozenset({"0", "f", "F", "false", "FALSE", "False"})
 
 
 class FlagError(ConfigError):
@@ -22,11 +20,9 @@ class FlagError(ConfigError):
 
 def parse_bool(text: str) -> bool:
     """Parses a boolean like strconv.ParseBool. Raises ValueError."""
-    if text in _TRUE:
-        return True
-    if text in _FALSE:
-        return False
-    raise ValueError("parse error")
+    if (value := gobool.parse_bool(text)) is None:
+        raise ValueError("parse error")
+    return value
 
 
 def parse_int(text: str) -> int:

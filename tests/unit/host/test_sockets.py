@@ -33,7 +33,7 @@ def test_no_token_goes_to_another_users_socket_even_at_a_long_path(tmp_path: Pat
         listener.bind(prepare_socket(str(path.parent), path.name))
         listener.listen()
         with pytest.raises(AgentAbsentError, match="no token was sent"):
-            Client(settings).get("/")
+            Client(settings).agent.info()
         with listener.accept()[0] as connection:
             assert connection.recv(1) == b""
 

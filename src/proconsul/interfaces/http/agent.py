@@ -22,7 +22,7 @@ from proconsul.interfaces.http.errors import (
     refused,
 )
 from proconsul.interfaces.http.json_body import Rows
-from proconsul.interfaces.http.query import LIST_CHARS_MAX, ApiRequest, parse_bool
+from proconsul.interfaces.http.query import LIST_CHARS_MAX, ApiRequest
 from proconsul.interfaces.http.responses import JSON_HEAD, filtered_head
 from proconsul.net.http import Response
 from proconsul.net.http.message import text_response
@@ -31,6 +31,7 @@ from proconsul.runtime.scheduler import run_steps
 from proconsul.telemetry.logs import Monitor, is_level
 from proconsul.telemetry.metrics import INTERVAL_S, PROMETHEUS_CONTENT_TYPE
 from proconsul.util.errors import ProconsulError
+from proconsul.util.gobool import parse_bool
 from proconsul.util.goquote import go_quote
 
 ALL_SEGMENTS = "_all"

@@ -22,11 +22,12 @@ from proconsul.interfaces.http.errors import (
 )
 from proconsul.interfaces.http.json_body import Rows
 from proconsul.interfaces.http.options import query_options
-from proconsul.interfaces.http.query import ApiRequest, parse_bool
+from proconsul.interfaces.http.query import ApiRequest
 from proconsul.interfaces.http.shapes.mesh import PublicCARoot
 from proconsul.net.http import Response
 from proconsul.reads.agent_cache.types import CA_ROOTS
 from proconsul.rpc import methods
+from proconsul.util.gobool import parse_bool
 
 
 def _require_coordinates(api: HttpApi) -> None:

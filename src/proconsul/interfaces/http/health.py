@@ -13,12 +13,13 @@ from proconsul.interfaces.http.catalog import node_request, service_request
 from proconsul.interfaces.http.errors import bad_request
 from proconsul.interfaces.http.json_body import Rows
 from proconsul.interfaces.http.options import meta_filters, query_options, query_peer, query_source
-from proconsul.interfaces.http.query import ApiRequest, parse_bool
+from proconsul.interfaces.http.query import ApiRequest
 from proconsul.interfaces.http.wan_view import view_for
 from proconsul.net.http import Response
 from proconsul.reads.agent_cache.types import HEALTH_SERVICES
 from proconsul.rpc import methods
 from proconsul.rpc.table import Method, QueryT
+from proconsul.util.gobool import parse_bool
 
 
 def node(api: HttpApi, req: ApiRequest) -> HandlerResult:

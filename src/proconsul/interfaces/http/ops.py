@@ -24,11 +24,12 @@ from proconsul.interfaces.http.errors import (
 )
 from proconsul.interfaces.http.json_body import Rows
 from proconsul.interfaces.http.options import wait_options
-from proconsul.interfaces.http.query import ApiRequest, parse_bool
+from proconsul.interfaces.http.query import ApiRequest
 from proconsul.interfaces.http.responses import filtered_head
 from proconsul.net.http import Response
 from proconsul.rpc import methods
 from proconsul.runtime.time_limit import wait_for_event
+from proconsul.util.gobool import parse_bool
 from proconsul.util.goquote import go_quote
 
 RELAY_FACTOR_MAX = 5

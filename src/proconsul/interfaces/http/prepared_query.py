@@ -16,7 +16,7 @@ from proconsul.interfaces.http.catalog import decode_body
 from proconsul.interfaces.http.errors import HttpError
 from proconsul.interfaces.http.json_body import Rows
 from proconsul.interfaces.http.options import consistency_of, query_options, query_source
-from proconsul.interfaces.http.query import ApiRequest, parse_bool
+from proconsul.interfaces.http.query import ApiRequest
 from proconsul.interfaces.http.responses import meta_view
 from proconsul.interfaces.http.shapes.common import WrittenID
 from proconsul.interfaces.http.wan_view import view_for
@@ -24,6 +24,7 @@ from proconsul.net.http import Response
 from proconsul.reads.agent_cache.types import PREPARED_QUERY
 from proconsul.rpc import methods
 from proconsul.rpc.table import Method, QueryT, ResultT
+from proconsul.util.gobool import parse_bool
 from proconsul.util.goquote import go_quote
 
 _INTEGER = re.compile(r"[+-]?\d{1,18}")

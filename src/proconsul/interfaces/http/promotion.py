@@ -17,9 +17,10 @@ from proconsul.domain.options import DCSpecificRequest
 from proconsul.interfaces.http.api import HttpApi
 from proconsul.interfaces.http.errors import HttpError, bad_request
 from proconsul.interfaces.http.json_body import Rows
-from proconsul.interfaces.http.query import ApiRequest, parse_bool
+from proconsul.interfaces.http.query import ApiRequest
 from proconsul.net.http import Response
 from proconsul.rpc import methods
+from proconsul.util.gobool import parse_bool
 
 
 async def plan_promotion(api: HttpApi, req: ApiRequest) -> Response:

@@ -108,15 +108,6 @@ def parse_uint64(text: str) -> int | None:
     return value if value <= _UINT64_MAX else None
 
 
-def parse_bool(text: str) -> bool | None:
-    """Returns the result of Go's ParseBool, or None for its errors."""
-    if text in {"1", "t", "T", "TRUE", "true", "True"}:
-        return True
-    if text in {"0", "f", "F", "FALSE", "false", "False"}:
-        return False
-    return None
-
-
 def split_target(target: bytes) -> tuple[bytes, bytes]:
     """Returns the path and the raw query of a request target, which may be in absolute form."""
     if target[:1] != b"/":

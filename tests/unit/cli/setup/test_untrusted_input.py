@@ -169,7 +169,7 @@ def test_no_control_character_reaches_a_terminal(
 
 def test_a_token_from_a_file_adds_no_header() -> None:
     with pytest.raises(ApiError, match="HTTP does not allow"):
-        Client(ConnectionSettings(token="a\r\n b")).get("/")
+        Client(ConnectionSettings(token="a\r\n b")).agent.info()
 
 
 def test_no_file_of_the_agent_makes_a_command_wait(tmp_path: Path) -> None:
