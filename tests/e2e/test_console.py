@@ -20,6 +20,7 @@ from playwright.sync_api import Browser, expect
 
 from proconsul.dev.mesh import Mesh, upstream
 from proconsul.domain.diagnosis.causes.peering import IMPORT_REFUSED
+from proconsul.dev.waiting import until
 from proconsul.domain.federation.machines import MachineList, MachineSummary
 from proconsul.domain.peering.remedies import ask_peer
 from proconsul.peering.status.report import PeeringReport, PeerProblem, PeerRow, quoted
@@ -508,6 +509,48 @@ def test_a_pod_is_shown_with_its_namespace_and_its_own_address(console: Console,
         expect(console.page.get_by_role("main")).not_to_contain_text("127.0.0.1")
 
 
+def _enrol(console: Console, *names: str) -> None:
+    """Lists the machines as active. This world has its own CA, so its servers list none."""
+    fields = (("client",), ("9f" * 32,), "", "2030-01-01T00:00:00Z", "active", "")
+    rows = tuple(MachineSummary(*name.split("/"), *fields) for name in names)
+    listed = msgspec.to_builtins(MachineList(rows, managed=True))
+    console.page.route("**/v1/operator/machines*", lambda route: route.fulfill(json=listed))
+
+
+def test_neither_an_unreachable_machine_nor_its_instance_is_green(
+    console: Console, world: World
+) -> None:
+    host = world.add_gateway("virginia", start=False)
+    world.start_agent(host)
+    agent = world.api(host, 60.0)
+    check = {"Name": "courier answers", "TTL": "1h", "Status": "passing"}
+    service = {"Name": "courier", "Check": check}
+    until(lambda: agent.put("/v1/agent/service/register", service), "it registers", 120, 0.5)
+    _enrol(console, f"virginia/{host.name}")
+    screens = {
+        "machines": console.row(host.name),
+        "nodes?dc=virginia": console.row(host.name),
+        f"nodes?dc=virginia&node={host.name}": console.page.locator(".rows", has_text="courier"),
+        "services?q=courier": console.row("courier"),
+        "services?service=courier": console.row(host.name),
+    }
+
+    def all_show(tone: str, *, but_not: str) -> None:
+        for address, part in screens.items():
+            console.visit(address)
+            expect(part.locator(tone).first).to_be_visible()
+            expect(part.locator(but_not)).to_have_count(0)
+
+    all_show(".good", but_not=".bad")
+    for enable, summary in (("true", "Maintenance"), ("false", "2 passing")):
+        agent.put("/v1/agent/service/maintenance/courier", enable=enable)
+        expect(console.row(host.name)).to_contain_text(summary)
+    world.retire(host)
+    all_show(".bad", but_not=".good")
+    expect(console.row(host.name)).to_contain_text("Unreachable")
+    world.api(world.servers("virginia")[0]).put(f"/v1/agent/force-leave/{host.name}")
+
+
 @pytest.mark.extended
 def test_enrolled_machines_are_filtered_by_their_state(console: Console) -> None:
     at = "2026-01-05T10:00:00Z"
@@ -636,6 +679,9 @@ def test_a_killed_gateway_turns_red_and_old_responses_show_their_age(
     console.shows("You see the answer from")
     console.shows("Test the path to singapore")
     console.shows("singapore-app1")
+    _enrol(console, "singapore/singapore-s1")
+    console.visit("machines")
+    expect(console.row("singapore-s1")).to_contain_text("unreachable")
 
 
 @pytest.mark.extended

@@ -5,6 +5,8 @@ export interface Check {
   CheckID: string;
   Name: string;
   Status: string;
+  Type: string;
+  Notes: string;
   Output: string;
   ServiceID: string;
 }

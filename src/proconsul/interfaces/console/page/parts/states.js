@@ -100,14 +100,21 @@ function ageNotice(feed) {
   if (error) {
     const reason = error.isAgentGone ? "This page keeps trying." : `The agent says: ${error.message}`;
     const text = `You see the answer from ${relative(feed.answeredAtMs)}. ${reason}`;
-    return html`<div class="outdated">${notice("bad", failure(feed, error), [text, diagnosis(feed, error)])}</div>`;
+    return outdated("bad", failure(feed, error), [text, diagnosis(feed, error)]);
   }
   if (feed.answeredAtMs < feed.startedAtMs && Date.now() - feed.startedAtMs > PATIENCE_MS) {
-    return notice("unknown", "Waiting for a new answer", `You see the one from ${relative(feed.answeredAtMs)}.`);
+    return outdated("unknown", "Waiting for a new answer", `You see the one from ${relative(feed.answeredAtMs)}.`);
   }
-  return (
-    !feed.hasLeader && notice("warn", "The servers have no leader", "This may be out of date, and changes will fail.")
-  );
+  if (feed.hasLeader) return "";
+  return outdated("warn", "The servers have no leader", "This may be out of date, and changes will fail.");
+}
+
+/**
+ * Returns a notice that takes the colours from everything after it.
+ * @param {Parameters<typeof notice>} content
+ */
+function outdated(...content) {
+  return html`<div class="outdated">${notice(...content)}</div>`;
 }
 
 /** @param {Feed<unknown>} feed @param {ApiError} error */

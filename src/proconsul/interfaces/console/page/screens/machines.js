@@ -5,18 +5,19 @@ import { html } from "../lib/html.js";
 import { poll } from "../lib/live.js";
 import { parameter } from "../lib/route.js";
 import { picker, searchBox, searched } from "../parts/controls.js";
+import { AGENT_CHECK } from "../parts/health.js";
 import { status } from "../parts/icons.js";
 import { heading, notice } from "../parts/layout.js";
-import { OPERATOR_READ } from "../parts/reads.js";
+import { matrixFeed, OPERATOR_READ } from "../parts/reads.js";
 import { answered, statePage } from "../parts/states.js";
 import { table } from "../parts/table.js";
 
+/** @import {Check} from "../../types/consul.js" */
 /** @import {Machine, MachineList} from "../../types/federation.js" */
-/** @import {Tone} from "../parts/icons.js" */
+/** @import {Feed} from "../lib/live.js" */
 
 const KEY_CHARS = 16;
-/** @type {Record<string, Tone>} */
-const TONES = { active: "good", revoked: "bad", replaced: "unknown", removed: "unknown" };
+const STATES = ["active", "revoked", "replaced", "removed"];
 
 export function machines() {
   return [
@@ -31,7 +32,7 @@ function overview({ Machines, Managed, Complete }) {
     return statePage("shield", "No machines are enrolled", "The servers do not manage the agents' certificates.");
   const state = parameter("state");
   /** @type {[string, string][]} */
-  const states = Object.keys(TONES).map((name) => [name, title(name)]);
+  const states = STATES.map((name) => [name, title(name)]);
   const matching = searched(Machines, (row) => [nameOf(row), row.Invitation, ...row.Roles, ...row.Keys].join(" "));
   return html`
     ${!Complete && notice("warn", "Machines may be missing", "Upgrade the servers of all datacenters.")}
@@ -45,7 +46,7 @@ function overview({ Machines, Managed, Complete }) {
         matching.filter((row) => !state || row.State === state),
         [
           { name: "Machine", cell: (row) => html`<div class="clipped" title=${nameOf(row)}>${nameOf(row)}</div>` },
-          { name: "State", width: "120px", cell: (row) => status(TONES[row.State], title(row.State)) },
+          { name: "State", width: "190px", cell: stateOf },
           { name: "Roles", kind: "wide", cell: (row) => row.Roles.join(", ") },
           { name: "Key", kind: "wide", width: "170px", cell: key },
           { name: "Invitation", kind: "wide", cell: (row) => html`<span class="mono">${row.Invitation}</span>` },
@@ -54,6 +55,27 @@ function overview({ Machines, Managed, Complete }) {
         ],
       )}
     </section>`;
+}
+
+/**
+ * An active machine is only allowed to connect, so it is green only if its leader now lists it as alive.
+ * @param {Machine} machine
+ */
+function stateOf({ Datacenter, Node, State }) {
+  if (State !== "active") return status(State === "revoked" ? "bad" : "unknown", title(State));
+  const unchecked = status("unknown", "Active, not checked");
+  const unreachable = status("bad", "Active, unreachable");
+  const site = matrixFeed().value?.Datacenters.find(({ Name }) => Name === Datacenter);
+  if (site?.View === "unreachable") return unreachable;
+  if (site?.Servers.some((server) => server.Node === Node && server.State === "fails")) return unreachable;
+  if (!site || site.View === "pending") return unchecked;
+  const query = { dc: Datacenter, stale: 1, filter: `CheckID == ${AGENT_CHECK}` };
+  /** @type {Feed<Check[]>} */
+  const feed = poll("health/state/any", query, { everyMs: 5000 });
+  if (!feed.value || feed.error || !feed.hasLeader || feed.answeredAtMs < feed.startedAtMs) return unchecked;
+  const check = feed.value.find((each) => each.Node.toLowerCase() === Node);
+  if (!check) return status("unknown", "Active, not seen");
+  return check.Status === "passing" ? status("good", "Active") : unreachable;
 }
 
 /** @param {Machine} machine */

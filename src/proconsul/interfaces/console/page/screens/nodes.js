@@ -6,7 +6,8 @@ import { html } from "../lib/html.js";
 import { watch } from "../lib/live.js";
 import { link, parameter } from "../lib/route.js";
 import { chosenDatacenter, datacenterPicker, searchBox, searched, switcher } from "../parts/controls.js";
-import { marked, status, toneOf } from "../parts/icons.js";
+import { checkSummary, currentChecks } from "../parts/health.js";
+import { marked } from "../parts/icons.js";
 import { anchor, card, chips, facts, heading, note } from "../parts/layout.js";
 import { answered, empty } from "../parts/states.js";
 import { table } from "../parts/table.js";
@@ -15,7 +16,6 @@ import { table } from "../parts/table.js";
 /** @import {Feed} from "../lib/live.js" */
 
 const RIGHTS = "`node:read`";
-const WORST_FIRST = ["critical", "warning", "passing"];
 const CHECKS_MAX = 100;
 
 export function nodes() {
@@ -30,17 +30,6 @@ export function nodes() {
       return ours.length ? nodeList(ours, dc) : empty("nodes", "No agent has joined.", RIGHTS);
     }),
   ];
-}
-
-/**
- * Returns the state of the worst checks, and their number.
- * @param {Check[]} checks
- */
-export function checkSummary(checks) {
-  const state = WORST_FIRST.find((worst) => checks.some(({ Status }) => Status === worst));
-  if (!state) return status("unknown", "No checks");
-  const amount = checks.filter(({ Status }) => Status === state).length;
-  return status(toneOf(state), state === "passing" ? `${amount} passing` : `${amount} of ${checks.length} ${state}`);
 }
 
 /**
@@ -136,7 +125,7 @@ function node(name, dc) {
 
 /** @param {Check[]} checks */
 function checkList(checks) {
-  const sorted = checks.toSorted((a, b) => WORST_FIRST.indexOf(a.Status) - WORST_FIRST.indexOf(b.Status));
+  const sorted = currentChecks(checks);
   return html`
     <ul class="rows">
       ${sorted.slice(0, CHECKS_MAX).map(
@@ -145,6 +134,7 @@ function checkList(checks) {
           <div class="spread">
             <strong>${marked(check.Status, check.Name)}</strong><span class="muted">${check.ServiceID}</span>
           </div>
+          ${check.Type === "maintenance" && html`<pre class="output">${check.Notes}</pre>`}
           ${check.Output && html`<pre class="output">${check.Output}</pre>`}
         </li>`,
       )}

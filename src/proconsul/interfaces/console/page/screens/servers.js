@@ -89,7 +89,7 @@ function serverCard(server, dc, isLive) {
     facts([
       ["Address", server.Address],
       ["Version", server.Version],
-      ["Autopilot", Health && (Health.Healthy ? status("good", "Healthy") : status("bad", "Unhealthy"))],
+      ["Autopilot", isLive && Health && (Health.Healthy ? status("good", "Healthy") : status("bad", "Unhealthy"))],
       ["Raft", Raft && `Term ${Raft.Term}, ${number(Raft.AppliedIndex)} of ${number(Raft.CommitIndex)} applied`],
       ["Cluster", Raft?.Cluster && `${Raft.Cluster.slice(0, 8)}, generation ${Raft.Generation}`],
       ["Raft snapshot", Raft && (Raft.SnapshotIndex ? `At index ${number(Raft.SnapshotIndex)}` : "None yet")],

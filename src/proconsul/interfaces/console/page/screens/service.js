@@ -5,13 +5,14 @@ import { html } from "../lib/html.js";
 import { poll, watch } from "../lib/live.js";
 import { link } from "../lib/route.js";
 import { button, chosenDatacenter, switcher } from "../parts/controls.js";
+import { checkSummary, currentChecks } from "../parts/health.js";
 import { icon, status, toneOf } from "../parts/icons.js";
 import { anchor, card, chips, heading, note } from "../parts/layout.js";
 import { CATALOG_READ, intentionsFeed, servicesFeed } from "../parts/reads.js";
 import { answered, empty, gapNotices } from "../parts/states.js";
 import { table } from "../parts/table.js";
 import { editIntention, intentionTable } from "./intentions.js";
-import { checkSummary, podColumns } from "./nodes.js";
+import { podColumns } from "./nodes.js";
 
 /** @import {Check, Instance} from "../../types/consul.js" */
 /** @import {Call, Remark} from "../../types/inventory.js" */
@@ -137,7 +138,7 @@ function checksOf({ Node, Service, Checks }, sidecars) {
 
 /** @param {Check[]} checks */
 function failingOutput(checks) {
-  const failing = checks.find(({ Status }) => Status !== "passing");
+  const failing = currentChecks(checks).find(({ Status }) => Status !== "passing");
   return failing && html`<div class="mono clipped" title=${failing.Output}>${failing.Output || failing.Name}</div>`;
 }
 

@@ -4,6 +4,7 @@ import { count, number, relative, title } from "../lib/format.js";
 import { html } from "../lib/html.js";
 import { link, parameter } from "../lib/route.js";
 import { picker, searchBox, searched, switcher } from "../parts/controls.js";
+import { WORST_FIRST } from "../parts/health.js";
 import { marked, status, toneOf } from "../parts/icons.js";
 import { anchor, chips, heading, notice } from "../parts/layout.js";
 import { CATALOG_READ, servicesFeed } from "../parts/reads.js";
@@ -14,7 +15,6 @@ import { service } from "./service.js";
 /** @import {ServiceList, ServiceRow} from "../../types/inventory.js" */
 
 const PLACES_MAX = 3;
-const STATES = ["critical", "warning", "unknown", "passing"];
 
 /** @type {ReturnType<typeof select> | undefined} It is kept so that scrolling does not search again. */
 let selection;
@@ -68,7 +68,7 @@ function serviceList({ Datacenters, Services }) {
   const [place, health] = [parameter("in"), parameter("health")];
   const rows = health ? (byHealth.get(health) ?? []) : matching;
   const isPartial = Datacenters.some(({ Name, Status }) => Status !== "ok" && (!place || place === Name));
-  const offered = STATES.filter((state) => state !== "unknown" || isPartial || health === state);
+  const offered = WORST_FIRST.filter((state) => state !== "unknown" || isPartial || health === state);
   /** @type {[string, string][]} */
   const states = offered.map((state) => {
     const amount = byHealth.get(state)?.length ?? 0;
@@ -152,7 +152,7 @@ function places({ Instances, Unknown }) {
   const all = Object.entries(Instances).map(([name, counts]) => [name, healthOf(counts)]);
   all.push(...Unknown.map((name) => [name, "unknown"]));
   // The worst stay in sight.
-  if (all.length > PLACES_MAX) all.sort(([, a], [, b]) => STATES.indexOf(a) - STATES.indexOf(b));
+  if (all.length > PLACES_MAX) all.sort(([, a], [, b]) => WORST_FIRST.indexOf(a) - WORST_FIRST.indexOf(b));
   return html`
     <span class="places">
       ${all.slice(0, PLACES_MAX).map(([name, state]) => marked(state, name))}
