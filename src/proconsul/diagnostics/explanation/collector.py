@@ -10,11 +10,13 @@ from typing import Any, TypeVar
 
 from msgspec.structs import replace
 
-from proconsul.diagnostics.explanation.diagnosis import diagnose
+from proconsul.diagnostics.explanation.diagnosis import diagnose, place_of
 from proconsul.diagnostics.explanation.facts import Fact, Facts
 from proconsul.diagnostics.explanation.handshake import shake_hands
-from proconsul.diagnostics.explanation.report import Report
+from proconsul.diagnostics.explanation.names import resolve_names
+from proconsul.diagnostics.explanation.report import Hop, Report
 from proconsul.diagnostics.overview.client import PROBE_REPORT_TIMEOUT_S
+from proconsul.domain.diagnosis.causes import callers
 from proconsul.rpc import methods
 from proconsul.rpc.caller import RpcCaller
 from proconsul.rpc.table import Method
@@ -29,8 +31,39 @@ ROUNDS_MAX = 7
 """Each round needs the one before: source, listeners, chain, datacenters, targets, details, permissions."""
 
 
-async def explain(facts: Facts, token: str, rpc: RpcCaller) -> Report:
-    """Completes the facts and returns the report."""
+async def explain(
+    facts: Facts, token: str, rpc: RpcCaller, *, by_any_upstream: bool = False
+) -> Report:
+    """Resolves the names in `facts.call`, completes the facts and returns the report.
+
+    If no upstream names the destination's datacenter or peer, a redirect or a failover may still lead
+    there. Those count with `by_any_upstream`, and if the place is a part of the destination's name.
+    """
+    given = facts.call
+    call = await collect(resolve_names, facts, token, rpc)
+    if call is None:
+        hop = Hop("source", given.datacenter).unknown(callers.CONTRADICTION.found())
+        return Report(
+            given.source,
+            given.destination,
+            given.datacenter,
+            verdict=hop.verdict,
+            problem=hop,
+            paths=(),
+        )
+    facts.call = call
+    report = await _diagnose_and_measure(facts, token, rpc)
+    may_be_indirect = by_any_upstream or call.destination != given.destination
+    if not (may_be_indirect and report.problem and report.problem.has_cause(callers.NO_UPSTREAM)):
+        return report
+    facts.call = call._replace(upstream_datacenter="", upstream_peer="")
+    indirect = await _diagnose_and_measure(facts, token, rpc)
+    facts.call = call
+    place = place_of(call.upstream_datacenter, call.upstream_peer)
+    return indirect if any(path.target.endswith(place) for path in indirect.paths) else report
+
+
+async def _diagnose_and_measure(facts: Facts, token: str, rpc: RpcCaller) -> Report:
     facts.can_measure = False
     report = await collect(diagnose, facts, token, rpc)
     facts.can_measure = bool(facts.home)
@@ -41,7 +74,11 @@ async def collect(decide: Callable[[Facts], T], facts: Facts, token: str, rpc: R
     """Repeats `decide` until it lacks no facts. The requests of one round are sent together."""
 
     async def call(key: str, method: Method | None, request: Any) -> None:
-        is_probe = method in (None, methods.INTERNAL_FEDERATION_SURVEY)
+        is_probe = method in (
+            None,
+            methods.INTERNAL_FEDERATION_SURVEY,
+            methods.INTERNAL_FEDERATION_LINKS,
+        )
         timeout_s = PROBE_REPORT_TIMEOUT_S if is_probe else RESPONSE_TIMEOUT_S
         try:
             async with asyncio.timeout(timeout_s):

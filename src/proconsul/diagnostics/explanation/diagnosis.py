@@ -23,6 +23,7 @@ from proconsul.diagnostics.explanation.report import Hop, Path, Report, Verdict,
 from proconsul.diagnostics.explanation.source import Entrance, entrances
 from proconsul.diagnostics.explanation.trust import certificates_hop, datacenter_hop
 from proconsul.domain.catalog.types import MeshGatewayConfig
+from proconsul.domain.diagnosis.causes import callers, calls, maintenance
 from proconsul.domain.error_decoder import is_error
 from proconsul.domain.errors import QueryNotFoundError
 from proconsul.domain.mesh.config_entries.kinds import ServiceRouteHTTPMatch
@@ -60,6 +61,10 @@ class _Leg(NamedTuple):
     serving: list[Hop]
     is_last_resort: bool = False
 
+    @property
+    def lacks_service(self) -> bool:
+        return any(hop.has_cause(calls.NOT_REGISTERED) for hop in self.connecting)
+
 
 def diagnose(facts: Facts) -> Report:
     """Returns the report. It is final if no request was added to `facts.missing`."""
@@ -88,10 +93,9 @@ def _limited(facts: Facts, found: Sequence[Entrance]) -> Iterator[_Branch]:
             count += len(branch.targets) or 1
             if count > PATHS_MAX:
                 reason = f"There are more than {PATHS_MAX} paths, and the others were not followed."
-                remedy = (
-                    "Select one upstream with -upstream-datacenter, or read /v1/discovery-chain."
+                hop = Hop("chain", facts.call.datacenter).unknown(
+                    callers.TOO_MANY_PATHS.found(reason)
                 )
-                hop = Hop("chain", facts.call.datacenter).unknown("too-many-paths", reason, remedy)
                 yield _Branch((hop,))
                 return
             yield branch
@@ -150,12 +154,12 @@ def _shares(chain: chains.CompiledDiscoveryChain) -> Iterator[tuple[str, chains.
     for number, route in enumerate(routes):
         match = route.definition.match.http if route.definition and route.definition.match else None
         is_last = (match and replace(match, case_insensitive=UNSET)) in _EVERY_REQUEST
-        calls = f"requests with {conditions(match)}"
+        share = f"requests with {conditions(match)}"
         if is_last:
-            calls = "all other requests" if number else f"all {chain.protocol} calls"
+            share = "all other requests" if number else f"all {chain.protocol} calls"
         for split in nodes[route.next_node].splits or [chains.DiscoverySplit(100, route.next_node)]:
             if split.weight and (resolver := nodes[split.next_node].resolver):
-                yield (calls if split.weight == 100 else f"{split.weight:g}% of {calls}"), resolver
+                yield (share if split.weight == 100 else f"{split.weight:g}% of {share}"), resolver
         if is_last:
             return
 
@@ -169,7 +173,7 @@ def _of_query(facts: Facts, source: Hop, overrides: DiscoveryChainRequest) -> _B
     found = facts.get(methods.PREPARED_QUERY_EXECUTE, request)
     if is_error(found.error, QueryNotFoundError):
         reason = f"There is no prepared query {name}."
-        return _Branch((source, hop.fails("no-query", reason, "Create it with POST /v1/query.")))
+        return _Branch((source, hop.fails(callers.NO_QUERY.found(reason))))
     if found.error:
         return _Branch((source, found.unknown_hop(hop)))
     result = found.response
@@ -214,7 +218,9 @@ def _follow(facts: Facts, branch: _Branch) -> tuple[Verdict, list[Path]]:
         hops = (*branch.hops, *connecting, *serving)
         paths.append(Path(_name(target), _all(hops), hops, role))
     if not outcomes:
-        paths[0] = replace(paths[0], role="used")
+        # With failover, a service need not run in every target, so its absence is the last explanation.
+        first = next((at for at, leg in enumerate(legs) if not leg.lacks_service), 0)
+        paths[first] = replace(paths[first], role="used")
     if not is_taken:
         outcomes.add(Verdict.FAILS)
     outcome = outcomes.pop() if len(outcomes) == 1 else Verdict.UNKNOWN
@@ -245,7 +251,7 @@ def _target_hops(facts: Facts, target: chains.DiscoveryTarget, query_result: Fac
     if not any(map(is_terminating, healthy)):
         return _Leg(connecting, serving)
     behind = external_hop(facts, target)
-    is_failing = behind.cause in ("not-registered", "unhealthy")
+    is_failing = behind.has_cause(calls.NO_EXTERNAL_INSTANCE, calls.UNHEALTHY, *maintenance.PLANNED)
     if is_failing and not all(map(is_terminating, healthy)):  # the other proxies get all calls
         return _Leg(connecting, serving)
     return _Leg(connecting, [*serving, behind], is_failing)
@@ -256,7 +262,10 @@ def _all(hops: Sequence[Hop]) -> Verdict:
 
 
 def _name(target: chains.DiscoveryTarget) -> str:
-    if target.peer:
-        return f"{target.service} of the peer {target.peer}"
     subset = f" (subset {target.service_subset})" if target.service_subset else ""
-    return f"{target.service}{subset} in {target.datacenter}"
+    return f"{target.service}{subset}{place_of(target.datacenter, target.peer or '')}"
+
+
+def place_of(datacenter: str, peer: str) -> str:
+    """Returns the end of `Path.target` for a target in this peer, or else in this datacenter."""
+    return f" of the peer {peer}" if peer else f" in {datacenter}"

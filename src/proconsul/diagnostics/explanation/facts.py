@@ -17,6 +17,8 @@ from proconsul.diagnostics.explanation.handshake import Handshake
 from proconsul.diagnostics.explanation.report import Hop, shortened
 from proconsul.domain.acl.authorizer import Authorizer
 from proconsul.domain.acl.enforce import ACLAuthorizationRequest, RemoteACLAuthorizationRequest
+from proconsul.domain.diagnosis.causes import calls
+from proconsul.domain.diagnosis.findings import Finding
 from proconsul.domain.error_decoder import is_error
 from proconsul.domain.errors import AccessDeniedError
 from proconsul.domain.options import DCSpecificRequest, ServiceSpecificRequest
@@ -38,6 +40,8 @@ class MeshCall(NamedTuple):
     """If it is set, only upstreams for this peer count."""
     source_peer: str = ""
     """If it is set, the source runs in this peer, and `datacenter` is that of the destination."""
+    upstream_port: str = ""
+    """If it is set, only upstreams with this local port count."""
 
 
 class Fact(NamedTuple):
@@ -55,11 +59,8 @@ class Fact(NamedTuple):
             return _denied(
                 hop, f"The servers refuse the token: {shortened(self.error)}", permissions
             )
-        return hop.unknown(
-            "no-answer",
-            f"The request to {hop.datacenter} failed: {shortened(self.error)}",
-            "`proconsul federation status` lists the datacenters, and explains connections that fail.",
-        )
+        reason = f"The request to {hop.datacenter} failed: {shortened(self.error)}"
+        return hop.unknown(calls.UNANSWERED.found(reason))
 
 
 @dataclass(slots=True)
@@ -118,20 +119,22 @@ class Facts:
         )
         return self.get(methods.HEALTH_SERVICE_NODES, request)
 
-    def absent(self, hop: Hop, cause: str, reason: str, remedy: str) -> Hop:
+    def absent(self, hop: Hop, finding: Finding) -> Hop:
         """Returns a hop that fails for lack of something in the catalog, unless ACLs may be hiding it."""
         if self.authorizer.is_unrestricted():
-            return hop.fails(cause, reason, remedy)
+            return hop.fails(finding)
         if self.authorizer.reads_whole_catalog():  # but policies may be limited to datacenters
             wanted = [ACLAuthorizationRequest(kind, "", "read") for kind in ("service", "node")]
             request = RemoteACLAuthorizationRequest(datacenter=hop.datacenter, requests=wanted)
             permissions = self.get(methods.ACL_AUTHORIZE, request).response
             # If that datacenter is silent, the rows have come from another one.
             if all(permission.allow for permission in permissions or ()):
-                return hop.fails(cause, reason, remedy)
-        return _denied(hop, f"The token sees only a part of the catalog. In that part: {reason}")
+                return hop.fails(finding)
+        return _denied(
+            hop, f"The token sees only a part of the catalog. In that part: {finding.reason}"
+        )
 
 
 def _denied(hop: Hop, reason: str, permissions: str = CATALOG_PERMISSIONS) -> Hop:
-    remedy = f"Ask again with a token that has {permissions} in {hop.datacenter}."
-    return hop.unknown("missing-rights", reason, remedy)
+    values = {"permissions": permissions}
+    return hop.unknown(calls.HIDDEN.found(reason, datacenter=hop.datacenter, values=values))

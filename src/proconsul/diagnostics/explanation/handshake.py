@@ -54,43 +54,48 @@ class Reach(Enum):
     VERIFIED = auto()
 
 
-async def shake_hands(request: Handshake) -> tuple[Reach, str]:
-    """Returns the outcome and the error's text. Raises OSError or ValueError for unusable roots or names."""
+class HandshakeResult(NamedTuple):
+    reach: Reach
+    detail: str = ""
+    """What the network or TLS has reported."""
+
+
+async def shake_hands(request: Handshake) -> HandshakeResult:
+    """Makes the handshake. Raises OSError or ValueError for unusable roots or names."""
     context = await compute(_context, request.roots)
     deadline = asyncio.get_running_loop().time() + HANDSHAKE_S
     reach, error = await _attempt(request, context, deadline)
     may_be_refused = reach is Reach.CLOSED and request.leaves_datacenter
     if may_be_refused and await is_refused(request.address, GatewayAdmission.PROXIES, deadline):
-        return Reach.REFUSED, error
-    return reach, error
+        return HandshakeResult(Reach.REFUSED, error)
+    return HandshakeResult(reach, error)
 
 
-async def _attempt(
-    request: Handshake, context: ssl.SSLContext, deadline: float
-) -> tuple[Reach, str]:
+async def _attempt(request: Handshake, context: ssl.SSLContext, deadline: float) -> HandshakeResult:
     try:
         raw = await connect(request.address, deadline)
     except ConnectError as error:
-        return Reach.NOT_CONNECTED, str(error)
+        return HandshakeResult(Reach.NOT_CONNECTED, str(error))
     try:
         await client_handshake(
             raw, context, deadline=deadline, server_name=request.server_name or None
         )
     except TlsEofError as error:
-        return Reach.CLOSED, str(error)
+        return HandshakeResult(Reach.CLOSED, str(error))
     except TlsTimeoutError as error:
-        return Reach.NOT_ANSWERED, str(error)
+        return HandshakeResult(Reach.NOT_ANSWERED, str(error))
     except (TlsClientCertificateError, TlsHandshakeAlertError):
         pass  # in TLS 1.2, the proxy ends the handshake for lack of our certificate, after showing its own
     except TlsProtocolError as error:
-        return Reach.CLOSED, str(error)
+        return HandshakeResult(Reach.CLOSED, str(error))
     except TlsError as error:
-        return Reach.BAD_CERTIFICATE, str(error).partition(" (")[0]  # the rest is advice for agents
+        # The rest of the message is advice for agents.
+        return HandshakeResult(Reach.BAD_CERTIFICATE, str(error).partition(" (")[0])
     except StreamError as error:
-        return Reach.CLOSED, str(error)
+        return HandshakeResult(Reach.CLOSED, str(error))
     finally:
         raw.abort()
-    return Reach.VERIFIED, ""
+    return HandshakeResult(Reach.VERIFIED)
 
 
 def _context(roots: str) -> ssl.SSLContext:

@@ -6,12 +6,17 @@ from __future__ import annotations
 import shlex
 from collections.abc import Mapping, Sequence
 
+from msgspec.structs import replace
+
 from proconsul.diagnostics.explanation.facts import Fact, Facts
 from proconsul.diagnostics.explanation.relays import next_hops, no_relay
 from proconsul.diagnostics.explanation.report import DETAILS_MAX, Hop, Verdict, shortened
 from proconsul.domain.catalog import types as catalog
 from proconsul.domain.catalog.kubernetes import kubectl, namespace_of
-from proconsul.domain.federation.remedies import remedy_text, restart_agent
+from proconsul.domain.diagnosis.causes import calls
+from proconsul.domain.diagnosis.findings import Finding, sentence
+from proconsul.domain.diagnosis.maintenance import maintenance_of
+from proconsul.domain.federation.remedies import Remedy, investigate, remedy_text, restart_agent
 from proconsul.domain.mesh.discovery_chain.types import DiscoveryTarget
 from proconsul.domain.mesh.rules import first_gateways, health_of
 from proconsul.domain.options import DCSpecificRequest, ServiceDumpRequest
@@ -20,14 +25,10 @@ from proconsul.util.address import host_port
 
 InstanceRows = Sequence[catalog.CheckServiceNode]
 
-_REPAIR = "Repair what the checks report, or start another instance."
 
-
-def sidecar_remedy(rows: InstanceRows, on_machines: str) -> str:
-    """Returns the remedy for instances without a proxy. Catalog sync registers those of Kubernetes."""
-    if any((row.service.meta or {}).get("external-source") == "kubernetes" for row in rows):
-        return 'Annotate its pods with consul.hashicorp.com/connect-inject: "true".'
-    return on_machines
+def are_pods(rows: InstanceRows) -> bool:
+    """Returns True if the catalog sync of Kubernetes has registered one of the instances."""
+    return any((row.service.meta or {}).get("external-source") == "kubernetes" for row in rows)
 
 
 def first_lines(rows: InstanceRows, *, wan: bool = False) -> list[str]:
@@ -39,11 +40,15 @@ def _describe(row: catalog.CheckServiceNode, *, wan: bool) -> str:
     """Returns one line about an instance, with the checks that do not pass."""
     failing = [check for check in row.checks or () if check.status != catalog.PASSING]
     checks = "; ".join(
-        f'"{check.name or check.check_id}" is {check.status} ({shortened(check.output) or "no output"})'
+        f'"{check.name or check.check_id}" is {check.status} ({_output(check)})'
         for check in failing[:DETAILS_MAX]
     )
     address = host_port(row.best_address(wan=wan))
     return f"{row.service.id} on {row.node.node} at {address}: {checks or 'passing'}"
+
+
+def _output(check: catalog.HealthCheck) -> str:
+    return shortened(check.notes if check.type == "maintenance" else check.output) or "no output"
 
 
 def restart_sidecars(rows: InstanceRows) -> str:
@@ -59,18 +64,26 @@ def restart_sidecars(rows: InstanceRows) -> str:
     return "; ".join(steps) or "restart it"
 
 
-def _repair(rows: InstanceRows) -> str:
-    """Returns the remedy for unhealthy proxies, with a command if their checks show what is down."""
+def _none_healthy(hop: Hop, rows: InstanceRows, remedy: Remedy | None = None) -> Finding:
+    """Returns why none of the instances takes calls. Maintenance is the cause only if it covers all."""
+    planned = [maintenance_of(row, hop.datacenter) for row in rows]
+    if planned[0] and all(planned):
+        return replace(planned[0], reason=f"{hop.reason} {sentence(planned[0].reason)}")
+    return calls.UNHEALTHY.found(hop.reason, remedy=remedy)
+
+
+def _repair(rows: InstanceRows) -> Remedy | None:
+    """Returns the remedy for unhealthy proxies if their checks show what is down."""
     for row in rows[:DETAILS_MAX]:
         failing = [check for check in row.checks or () if check.status == catalog.CRITICAL]
         if failing and namespace_of(row.service):
-            return f"Its pod is not ready: see `{kubectl('describe', row.service)}`."
+            return investigate(f"its pod is not ready: see `{kubectl('describe', row.service)}`")
         if any(check.check_id == catalog.SERF_CHECK_ID for check in failing):
             restart = restart_agent(row.node.datacenter, [row.node.node])
-            return f"Its agent is down: {remedy_text(restart)}."
+            return investigate(f"its agent is down: {remedy_text(restart)}")
         if row.service.kind and any(check.type == "tcp" and check.service_id for check in failing):
-            return f"Its Envoy does not listen: {restart_sidecars([row])}."
-    return _REPAIR
+            return investigate(f"its Envoy does not listen: {restart_sidecars([row])}")
+    return None
 
 
 def gateway_hops(facts: Facts, target: DiscoveryTarget) -> list[Hop]:
@@ -115,11 +128,7 @@ def _direct(facts: Facts, target: DiscoveryTarget, gateways: InstanceRows) -> Ho
     )
     if not gateways and facts.authorizer.reads_whole_catalog():
         return hop.works(reason)
-    return hop.unknown(
-        "gateways-unused",
-        f"{reason} There may be no route to them.",
-        'Unless the networks are routed, set MeshGateway.Mode = "local" in proxy-defaults.',
-    )
+    return hop.unknown(calls.GATEWAYS_UNUSED.found(f"{reason} There may be no route to them."))
 
 
 def catalog_gateways(facts: Facts, datacenter: str) -> Fact:
@@ -146,21 +155,16 @@ def _gateways(
     facts: Facts, hop: Hop, rows: InstanceRows, *, is_behind_gateway: bool = False
 ) -> Hop:
     if not rows:
-        remedy = (
-            "Start one there with `proconsul connect envoy -gateway=mesh -register`, or on Kubernetes with"
-            " the Helm value meshGateway.enabled."
-        )
-        return facts.absent(
-            hop, "no-gateway", f"No mesh gateway of {hop.datacenter} is known.", remedy
-        )
+        reason = f"No mesh gateway of {hop.datacenter} is known."
+        return facts.absent(hop, calls.NO_GATEWAY.found(reason))
     wan = hop.datacenter != facts.call.datacenter
     hop, healthy = count_healthy(hop, rows, "mesh gateways", wan=wan)
     if healthy:
         return hop
     return (
-        _tried_anyway(hop)
+        _tried_anyway(hop, rows)
         if is_behind_gateway
-        else facts.absent(hop, "unhealthy", hop.reason, _REPAIR)
+        else facts.absent(hop, _none_healthy(hop, rows))
     )
 
 
@@ -185,7 +189,7 @@ def destination_hop(
         wan=target.datacenter != here and not first_gateways(target, here),
         only_passing=target.subset.only_passing,
     )
-    return (hop if healthy else facts.absent(hop, "unhealthy", hop.reason, _repair(rows))), healthy
+    return (hop if healthy else facts.absent(hop, _none_healthy(hop, rows, _repair(rows)))), healthy
 
 
 def _without_proxies(facts: Facts, hop: Hop, target: DiscoveryTarget) -> Hop:
@@ -196,18 +200,13 @@ def _without_proxies(facts: Facts, hop: Hop, target: DiscoveryTarget) -> Hop:
         return (proxies if proxies.error else plain).unknown_hop(hop)
     if proxies.response.nodes:
         selector = shortened(target.subset.filter) or "the prepared query"
-        remedy = "Correct the selection or the registrations. The tags, meta and checks of the proxy count."
-        return facts.absent(hop, "empty-subset", f"No proxy of {name} matches {selector}.", remedy)
+        reason = f"No proxy of {name} matches {selector}."
+        return facts.absent(hop, calls.EMPTY_SUBSET.found(reason))
     if plain.response.nodes:
-        remedy = sidecar_remedy(
-            plain.response.nodes,
-            "Register it with connect.sidecar_service, or run a terminating gateway that names it.",
-        )
-        return facts.absent(hop, "no-sidecar", f"{name} is registered, but has no proxy.", remedy)
-    remedy = "Register it, or name its datacenter in the upstream or in a service-resolver."
-    return facts.absent(
-        hop, "not-registered", f"{name} is not registered in {hop.datacenter}.", remedy
-    )
+        cause = calls.NOT_INJECTED if are_pods(plain.response.nodes) else calls.NO_SIDECAR
+        return facts.absent(hop, cause.found(f"{name} is registered, but has no proxy."))
+    reason = f"{name} is not registered in {hop.datacenter}."
+    return facts.absent(hop, calls.NOT_REGISTERED.found(reason, service=name))
 
 
 def external_hop(facts: Facts, target: DiscoveryTarget) -> Hop:
@@ -220,11 +219,9 @@ def external_hop(facts: Facts, target: DiscoveryTarget) -> Hop:
     if not (rows := found.response.nodes):
         matching = subset.filter and f" with {shortened(subset.filter)}"
         reason = f"The terminating gateway has no instance of {target.service}{matching} to call."
-        return facts.absent(
-            hop, "not-registered", reason, "Register one with PUT /v1/catalog/register."
-        )
+        return facts.absent(hop, calls.NO_EXTERNAL_INSTANCE.found(reason))
     hop, healthy = count_healthy(hop, rows, "instances", only_passing=subset.only_passing)
-    return hop if healthy else _tried_anyway(hop)
+    return hop if healthy else _tried_anyway(hop, rows)
 
 
 def instances_hop(facts: Facts, service: str, datacenter: str) -> Hop:
@@ -235,18 +232,16 @@ def instances_hop(facts: Facts, service: str, datacenter: str) -> Hop:
         return found.unknown_hop(hop)
     if not (rows := found.response.nodes):
         reason = f"{service} is not registered in {datacenter}."
-        return facts.absent(hop, "not-registered", reason, "Register it, or name its datacenter.")
+        return facts.absent(hop, calls.NOT_REGISTERED.found(reason, service=service))
     hop, healthy = count_healthy(hop, rows, f"instances of {service}")
-    return hop if healthy else facts.absent(hop, "unhealthy", hop.reason, _REPAIR)
+    return hop if healthy else facts.absent(hop, _none_healthy(hop, rows))
 
 
-def _tried_anyway(hop: Hop) -> Hop:
+def _tried_anyway(hop: Hop, rows: InstanceRows) -> Hop:
     """Unlike sidecars, gateways use unhealthy endpoints if they have no others (Envoy's panic mode)."""
-    return hop.unknown(
-        "unhealthy",
-        f"{hop.reason} The gateway before them still tries them if calls reach it.",
-        _REPAIR,
-    )
+    finding = _none_healthy(hop, rows)
+    reason = f"{finding.reason} The gateway before them still tries them if calls reach it."
+    return hop.unknown(replace(finding, reason=reason))
 
 
 def count_healthy(

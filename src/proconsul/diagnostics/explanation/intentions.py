@@ -11,7 +11,8 @@ from proconsul.diagnostics.explanation.facts import Facts
 from proconsul.diagnostics.explanation.instances import InstanceRows
 from proconsul.diagnostics.explanation.report import DETAILS_MAX, Hop, Verdict, mixed
 from proconsul.domain.catalog.types import CONNECT_PROXY, TERMINATING_GATEWAY, NodeService
-from proconsul.domain.federation.remedies import remedy_text
+from proconsul.domain.diagnosis.causes import intentions
+from proconsul.domain.federation.remedies import Remedy
 from proconsul.domain.mesh import requests as mesh_requests
 from proconsul.domain.mesh.config_entries.intention_permissions import (
     IntentionHTTPPermission,
@@ -47,9 +48,9 @@ def intention_hop(facts: Facts, service: str, datacenter: str, proxies: Instance
         return found.unknown_hop(hop, f'intentions:read on the service "{service}"')
     matching = by_cluster(found.response.matches[0] or ()).get(go_lower(peer), ())
     deciding = ixn.BySource(matching).deciding(source)
-    remedy = f"Allow it with `proconsul intention create -replace -allow {source} {service}`."
+    remedy = intentions.DENIED.remedy_for(source=source, service=service)
     if peer:
-        remedy = f"Allow it: {remedy_text(remedies.allow(datacenter, source, peer, service))}."
+        remedy = remedies.allow(datacenter, source, peer, service)
     if deciding is None:
         return _by_default(facts, hop, service, remedy)
     name = (
@@ -57,24 +58,24 @@ def intention_hop(facts: Facts, service: str, datacenter: str, proxies: Instance
     )
     if deciding.source_name not in (source, ixn.WILDCARD):
         reason = f"{name} denies the call, because it restricts another spelling of {source}."
-        return hop.fails("denied", reason, "Spell the service and the intention's source alike.")
+        return hop.fails(intentions.OTHER_SPELLING.found(reason))
     if condition := deciding.unsupported_condition:
         reason = f"{name} denies the call, because proconsul cannot evaluate its {condition}."
-        return hop.fails("denied", reason, f"Remove {condition} from the service-intentions entry.")
+        return hop.fails(intentions.UNSUPPORTED.found(reason, values={"condition": condition}))
     providers = {provider.name for provider in found.response.jwt_providers or ()}
     if (needed := provider_names(deciding.jwt)) and needed.isdisjoint(providers):
         reason = f"{name} denies the call, because its jwt-provider is missing in {datacenter}."
-        return hop.fails("denied", reason, f"Write the jwt-provider {min(needed)}.")
+        return hop.fails(intentions.NO_JWT_PROVIDER.found(reason, values={"provider": min(needed)}))
     grant = grant_of(deciding, default_allows=facts.default_allows, providers=providers)
     if grant is True:
         return hop.works(f"{name} allows the call.")
     if grant is False:
-        return hop.fails("denied", f"{name} denies the call.", remedy)
+        return hop.fails(intentions.DENIED.found(f"{name} denies the call.", remedy=remedy))
     hop = _by_permissions(hop, name, grant)
     return hop if hop.verdict is Verdict.FAILS else _if_http(facts, hop, service, proxies)
 
 
-def _by_default(facts: Facts, hop: Hop, service: str, remedy: str) -> Hop:
+def _by_default(facts: Facts, hop: Hop, service: str, remedy: Remedy) -> Hop:
     """The policy of the destination's agent decides. It cannot be asked, so two others have to agree."""
     check = mesh_requests.IntentionQueryCheck(
         ixn.DEFAULT_NAMESPACE, facts.call.source, ixn.DEFAULT_NAMESPACE, service, ixn.SOURCE_CONSUL
@@ -87,18 +88,10 @@ def _by_default(facts: Facts, hop: Hop, service: str, remedy: str) -> Hop:
         return found.unknown_hop(hop, f'service:read on "{service}"')
     # The servers answer for our own service of that name, whose intentions are not a peer's.
     if found.response.allowed != facts.default_allows and not facts.call.source_peer:
-        reason = (
-            "No intention matches, and this agent and the servers have different default policies."
-        )
-        return hop.unknown(
-            "default-differs",
-            reason,
-            "Set the same default_intention_policy and acl.default_policy on all agents.",
-        )
+        return hop.unknown(intentions.DEFAULT_DIFFERS.found())
     if facts.default_allows:
         return hop.works("No intention matches, and the default policy allows the call.")
-    reason = "No intention matches, and the default policy denies the call."
-    return hop.fails("denied-by-default", reason, remedy)
+    return hop.fails(intentions.DENIED_BY_DEFAULT.found(remedy=remedy))
 
 
 def _by_permissions(hop: Hop, name: str, grant: Sequence[IntentionPermission]) -> Hop:
@@ -109,16 +102,14 @@ def _by_permissions(hop: Hop, name: str, grant: Sequence[IntentionPermission]) -
             break
     lines = [_describe(rule) for rule in effective[:DETAILS_MAX]]
     hop = hop.with_details(lines, len(effective))
-    remedy = "If a request gets 403 and should not, change the Permissions in the service-intentions entry."
     match mixed(Verdict.WORKS if rule.action == ixn.ALLOW else Verdict.FAILS for rule in effective):
         case Verdict.WORKS:
             return hop.works(f"{name} and the default policy together deny no request.")
         case Verdict.FAILS:
-            return hop.fails("denied", f"{name} allows no request.", remedy)
+            return hop.fails(intentions.NO_REQUEST_ALLOWED.found(f"{name} allows no request."))
         case _:
-            return hop.depends(
-                "permissions", f"{name} evaluates a request by the first rule that matches.", remedy
-            )
+            reason = f"{name} evaluates a request by the first rule that matches."
+            return hop.depends(intentions.PERMISSIONS.found(reason))
 
 
 def _describe(rule: IntentionPermission) -> str:
@@ -139,11 +130,8 @@ def _if_http(facts: Facts, hop: Hop, service: str, proxies: InstanceRows) -> Hop
     if protocols.issubset(HTTP_PROTOCOLS):
         return hop
     conclude = hop.fails if protocols.isdisjoint(HTTP_PROTOCOLS) else hop.depends
-    return conclude(
-        "permissions-need-http",
-        f"The intention has permissions or a JWT, which deny all calls where {service} is served as tcp.",
-        'Set Protocol = "http" in its service-defaults, and no other protocol in its sidecars.',
-    )
+    reason = f"The intention has permissions or a JWT, which deny all calls where {service} is served as tcp."
+    return conclude(intentions.NEEDS_HTTP.found(reason))
 
 
 def _protocol(proxy: NodeService, central: str) -> str:

@@ -22,15 +22,20 @@ from proconsul.diagnostics.explanation.instances import (
 )
 from proconsul.diagnostics.explanation.intentions import intention_hop
 from proconsul.diagnostics.explanation.relays import next_hops, no_relay, with_route
-from proconsul.diagnostics.explanation.report import Hop, Verdict, shortened, worst
+from proconsul.diagnostics.explanation.report import Hop, Verdict, as_sentence, shortened, worst
 from proconsul.diagnostics.overview.findings import Problem
 from proconsul.domain.base import prepared
 from proconsul.domain.catalog.kubernetes import namespace_of
 from proconsul.domain.catalog.types import CONNECT_PROXY
-from proconsul.domain.diagnosis.causes import routes
+from proconsul.domain.diagnosis.causes import callers, calls, intentions, routes
+from proconsul.domain.diagnosis.findings import Finding
 from proconsul.domain.error_decoder import is_error
 from proconsul.domain.errors import AccessDeniedError
-from proconsul.domain.federation.remedies import look_there, remedy_text, restart_agent
+from proconsul.domain.federation.remedies import (
+    investigate,
+    remedy_text,
+    restart_agent,
+)
 from proconsul.domain.federation.states import ServerReportRequest
 from proconsul.domain.mesh.discovery_chain.types import DiscoveryTarget
 from proconsul.domain.mesh.rules import first_gateways
@@ -38,7 +43,6 @@ from proconsul.domain.options import DCSpecificRequest
 from proconsul.federation.status.faults import clock_skew
 from proconsul.federation.status.reports import ProbeReport
 from proconsul.mesh.envoy.names import service_sni
-from proconsul.mesh.proxycfg.address_rules import FEDERATION_SOURCES
 from proconsul.rpc import methods
 from proconsul.util.address import Address, host_port
 
@@ -71,9 +75,7 @@ def measure(
             causes += _federation(facts, facts.home, there)
     elif here != there and facts.misses == misses and first_gateways(target, here):
         # A handshake may fit into small packets.
-        causes += (
-            hop for hop in _federation(facts, here, there) if hop.cause == routes.PATH_MTU.code
-        )
+        causes += (hop for hop in _federation(facts, here, there) if hop.has_cause(routes.PATH_MTU))
     # A cause comes before its symptoms, and is as certain as they are.
     verdict = worst((Verdict.UNKNOWN, _verdict(hops)))
     found = [replace(hop, verdict=verdict) for hop in causes if hop.hop != "probes"]
@@ -83,7 +85,7 @@ def measure(
 def explain_silence(facts: Facts, hops: Sequence[Hop]) -> tuple[Hop, ...]:
     """Puts the cause first if the source's datacenter does not answer this agent."""
     here = facts.call.datacenter
-    if facts.can_measure and here != facts.home and hops[-1].cause == "no-answer":
+    if facts.can_measure and here != facts.home and hops[-1].has_cause(calls.UNANSWERED):
         return (
             *(hop for hop in _federation(facts, facts.home, here) if hop.hop != "probes"),
             *hops,
@@ -106,9 +108,7 @@ def explain_denial(facts: Facts, hop: Hop, service: str) -> Hop:
         else ""
     ):
         reason = f"{hop.reason} {here} allows it, but {there} cannot replicate: {shortened(error)}"
-        return hop.fails(
-            "replication", reason, f"For the remedy: {remedy_text(look_there(there))}."
-        )
+        return hop.fails(intentions.OUTDATED.found(reason, datacenter=there))
     return hop
 
 
@@ -117,9 +117,12 @@ def _verdict(hops: Sequence[Hop]) -> Verdict:
 
 
 def _probe_report(facts: Facts, datacenter: str) -> Fact:
-    found = facts.get(
-        methods.INTERNAL_FEDERATION_SURVEY, ServerReportRequest(datacenter=datacenter)
-    )
+    """Returns the servers' probes, or without `operator:read` their part about links."""
+    request = ServerReportRequest(datacenter=datacenter)
+    found = facts.get(methods.INTERNAL_FEDERATION_SURVEY, request)
+    if is_error(found.error, AccessDeniedError):
+        links = facts.get(methods.INTERNAL_FEDERATION_LINKS, request)
+        found = found if links.error else links
     try:
         return (
             found
@@ -159,7 +162,7 @@ def _federation(facts: Facts, here: str, there: str) -> Iterator[Hop]:
     if fault := next((fault for row in rows for fault in row.outbound_faults()), None):
         problem = Problem.of(fault)
         hop = Hop("federation", there, suspects=problem.suspects)
-        yield hop.unknown(problem.cause, problem.reason, problem.remedy)
+        yield hop.unknown(problem.finding())
 
 
 def _clocks(facts: Facts, datacenters: Sequence[str]) -> Iterator[Hop]:
@@ -171,10 +174,8 @@ def _clocks(facts: Facts, datacenters: Sequence[str]) -> Iterator[Hop]:
             ahead_s.append(((name, found.response.node), found.response.unix_s - found.received_at))
     for (ours, our_s), (theirs, their_s) in combinations([*ahead_s, (("", facts.node), 0.0)], 2):
         if skew := clock_skew(ours, theirs, their_s - our_s):
-            problem = Problem.from_text(skew.cause.code, skew.reason, remedy_text(skew.remedy))
-            yield Hop("clocks", datacenters[-1]).unknown(
-                problem.cause, problem.reason, problem.remedy
-            )
+            finding = skew.cause.found(skew.reason, remedy=skew.remedy)
+            yield Hop("clocks", datacenters[-1]).unknown(as_sentence(finding))
             return
 
 
@@ -194,10 +195,10 @@ def _to_destination(facts: Facts, target: DiscoveryTarget, proxies: InstanceRows
         addresses = [row.best_address(wan=there != facts.home) for row in proxies[:DIALS_MAX]]
     name = _server_name(facts, target.service, there, target.service_subset)
     hop = _dial(facts, Hop("handshake", there), addresses, name, proxies)
-    if hop and hop.cause == "not-connected" and first not in ("", facts.home):
+    if hop and hop.has_cause(calls.NOT_CONNECTED) and first not in ("", facts.home):
         mode = 'If only gateways may cross the firewall, set MeshGateway.Mode = "local".'
         hop = replace(hop, remedy=f"{mode} {hop.remedy}")
-    if hop and hop.cause in ("proxy-silent", "connection-closed") and first:
+    if hop and hop.has_cause(calls.PROXY_SILENT, calls.CONNECTION_CLOSED) and first:
         other = (
             f"Otherwise allow TCP from the gateways of {there} to the proxy, and give their token "
             f"service:read on {shlex.quote(target.service)}."
@@ -228,11 +229,12 @@ def _to_source(facts: Facts, target: DiscoveryTarget) -> Iterator[Hop]:
             if not (
                 authorizer and authorizer.service_read(target.service) and authorizer.node_read("")
             ):
-                yield Hop("source", call.datacenter).unknown(
-                    "proxy-token",
+                reason = (
                     f"The token of {row.service.id} is unknown, or may not read {target.service} and all "
-                    "nodes, so the sidecar's endpoints may be old or missing.",
-                    new_token_remedy(facts, call.source),
+                    "nodes, so the sidecar's endpoints may be old or missing."
+                )
+                yield Hop("source", call.datacenter).unknown(
+                    token_finding(facts, call.source, reason)
                 )
     addresses = [row.best_address(wan=False) for row in rows[:DIALS_MAX]]
     if facts.home != call.datacenter:
@@ -242,16 +244,14 @@ def _to_source(facts: Facts, target: DiscoveryTarget) -> Iterator[Hop]:
     name = _server_name(facts, call.source, call.datacenter)
     hop = _dial(facts, Hop("source", call.datacenter), addresses, name, rows)
     # The call does not need this port, and an application that only calls does not listen behind it.
-    if hop and hop.cause not in ("", "not-connected", "connection-closed", "caller-refused"):
+    harmless = (calls.NOT_CONNECTED, calls.CONNECTION_CLOSED, calls.CALLER_REFUSED)
+    if hop and hop.cause and not hop.has_cause(*harmless):
         yield hop
 
 
-def new_token_remedy(facts: Facts, service: str) -> str:
-    """Returns the remedy for a sidecar on this agent's machine whose token lacks permissions."""
-    return (
-        f"Run `proconsul acl token create -service-identity {shlex.quote(service)}`, and "
-        f"use that token on {facts.node} to register the service and to start its Envoy."
-    )
+def token_finding(facts: Facts, service: str, reason: str) -> Finding:
+    """Returns the finding for a sidecar on this agent's machine whose token lacks permissions."""
+    return callers.PROXY_TOKEN.found(reason, node=facts.node, service=shlex.quote(service))
 
 
 def _gateways(facts: Facts, datacenter: str) -> list[Address]:
@@ -279,47 +279,39 @@ def _dial(
     ]
     if failed := next((found for found, _ in results if found.error), None):
         return failed.unknown_hop(hop)
-    best, address = max(results, key=lambda result: result[0].response[0].value)
+    best, address = max(results, key=lambda result: result[0].response.reach.value)
     reach, error = best.response
     conclude = hop.fails if len(proxies) <= 1 else hop.unknown  # other proxies may work
-    cause = "connection-closed" if reach is Reach.CLOSED else "proxy-silent"
+    cause = calls.CONNECTION_CLOSED if reach is Reach.CLOSED else calls.PROXY_SILENT
     if reach in (Reach.NOT_ANSWERED, Reach.CLOSED) and facts.home not in (
         facts.call.datacenter,
         hop.datacenter,
     ):
         reason = f"No proxy answers from {facts.home}, but the call takes another route: {error}"
-        return hop.unknown(cause, reason, f"Ask an agent of {facts.call.datacenter}.")
+        remedy = investigate(f"ask an agent of {facts.call.datacenter}")
+        return hop.unknown(cause.found(reason, remedy=remedy))
     match reach:
         case Reach.VERIFIED:
             return hop.works(
                 f"A proxy answers {facts.node} through {address} with a valid certificate."
             )
         case Reach.NOT_CONNECTED:
-            remedy = (
-                f"Start the proxy at {address}, allow TCP to it, or ask the caller's own agent."
-            )
-            return hop.unknown("not-connected", f"{facts.node} cannot connect: {error}", remedy)
+            reason = f"{facts.node} cannot connect: {error}"
+            return hop.unknown(calls.NOT_CONNECTED.found(reason, values={"address": address}))
         case Reach.REFUSED:
             reason = (
                 f"The gateway {address} leads only proxies and servers to other datacenters, and does"
                 f" not know the address from which {facts.node} connects."
             )
-            remedy = (
-                "Ask the caller's own agent, or a server. If the caller connects through NAT or a second"
-                f" interface, list its network in {FEDERATION_SOURCES} in the gateway's proxy configuration."
-            )
-            return hop.unknown("caller-refused", reason, remedy)
+            return hop.unknown(calls.CALLER_REFUSED.found(reason))
         case Reach.NOT_ANSWERED | Reach.CLOSED:
             reason = f"No proxy answers a TLS handshake through {address}: {error}"
-            remedy = f"If the proxy is down or hangs: {restart_sidecars(proxies)}."
-            if reach is Reach.CLOSED:
-                remedy = f"If the application behind the proxy does not listen: start it. {remedy}"
-            return conclude(cause, reason, remedy)
+            return conclude(cause.found(reason, values={"restart": restart_sidecars(proxies)}))
         case _:
             nodes = [row.node.node for row in proxies[:DIALS_MAX]] or ["its node"]
             reason = f"The proxy behind {address} has no valid certificate: {error}"
             are_pods = proxies and namespace_of(proxies[0].service)
-            remedy = (
+            restart = (
                 restart_sidecars(proxies) if are_pods else remedy_text(restart_agent("", nodes))
             )
-            return conclude("leaf-invalid", reason, f"For a new certificate: {remedy}.")
+            return conclude(calls.LEAF_INVALID.found(reason, values={"restart": restart}))

@@ -19,18 +19,17 @@ from proconsul.diagnostics.explanation.instances import (
     count_healthy,
     own_gateways_hop,
 )
-from proconsul.diagnostics.explanation.measured import DIALS_MAX, new_token_remedy
-from proconsul.diagnostics.explanation.report import Hop, Verdict
-from proconsul.diagnostics.overview.findings import Problem
+from proconsul.diagnostics.explanation.measured import DIALS_MAX, token_finding
+from proconsul.diagnostics.explanation.report import Hop, Verdict, as_sentence
 from proconsul.domain.base import prepared
-from proconsul.domain.diagnosis.causes import peering as causes
-from proconsul.domain.diagnosis.findings import Component, Finding
+from proconsul.domain.diagnosis.causes import calls, intentions
+from proconsul.domain.diagnosis.causes import peering as peering_causes
+from proconsul.domain.diagnosis.findings import Cause, Component, Finding
 from proconsul.domain.federation.remedies import (
     NO_HELP,
     Remedy,
     investigate,
     provided,
-    remedy_text,
 )
 from proconsul.domain.mesh.discovery_chain.types import DiscoveryTarget
 from proconsul.domain.options import DCSpecificRequest
@@ -40,23 +39,18 @@ from proconsul.domain.peering.requests import PeeringQuery
 from proconsul.net.local_addresses import is_routable
 from proconsul.peering.status import diagnosis
 from proconsul.peering.status.facts import names_of
-from proconsul.peering.status.report import (
-    PeeringReport,
-    PeerProblem,
-    PeerRow,
-    quoted,
-)
+from proconsul.peering.status.report import PeeringReport, PeerRow, quoted
 from proconsul.rpc import methods
 from proconsul.util.address import host_port, is_ip
 from proconsul.util.gocase import go_lower
 
 _STOP_CALLS = {
-    causes.DELETING.code,
-    causes.TERMINATED.code,
-    causes.UNKNOWN_STATE.code,
-    causes.BUNDLE_MISSING.code,
-    causes.BUNDLE_EXPIRED.code,
-    causes.BUNDLE_REFUSED.code,
+    peering_causes.DELETING,
+    peering_causes.TERMINATED,
+    peering_causes.UNKNOWN_STATE,
+    peering_causes.BUNDLE_MISSING,
+    peering_causes.BUNDLE_EXPIRED,
+    peering_causes.BUNDLE_REFUSED,
 }
 
 
@@ -79,12 +73,10 @@ def hops_to_peer(facts: Facts, target: DiscoveryTarget, peer: str) -> list[Hop]:
 
 def peer_intention_hop(facts: Facts, service: str, peer: str) -> Hop:
     """Returns the hop of the peer's intentions, which are never known."""
-    allow = remedies.allow_at_peer(peer, facts.call.source, service)
-    return Hop("intention", peer_label(peer)).unknown(
-        "peer-decides",
-        f"The intentions of {peer} decide, and a peer does not show them.",
-        f"{remedy_text(provided('calls are closed or get 403', allow))}.",
-    )
+    reason = f"The intentions of {peer} decide, and a peer does not show them."
+    values = {"source": facts.call.source}
+    finding = intentions.PEER_DECIDES.found(reason, peer=peer, service=service, values=values)
+    return Hop("intention", peer_label(peer)).unknown(finding)
 
 
 def hops_from_peer(facts: Facts, peer: str) -> list[Hop]:
@@ -102,12 +94,11 @@ def _token_hops(facts: Facts, name: str, service: str, needed: str) -> Iterator[
     """Only the token of a service may read trust bundles. This agent knows those of its own sidecars."""
     for proxy, authorizer in facts.sidecars.items() if facts.home == facts.call.datacenter else ():
         if not (authorizer and authorizer.service_write(service)):
-            yield Hop(name, facts.home).unknown(
-                "proxy-token",
+            reason = (
                 f"The token of {proxy} is unknown, or lacks service:write on {service}, so the "
-                f"sidecar's copy of the {needed} may be old or missing.",
-                new_token_remedy(facts, service),
+                f"sidecar's copy of the {needed} may be old or missing."
             )
+            yield Hop(name, facts.home).unknown(token_finding(facts, service, reason))
 
 
 def _peering_hop(facts: Facts, peer: str) -> tuple[Hop, PeerRow | None]:
@@ -125,17 +116,17 @@ def _peering_hop(facts: Facts, peer: str) -> tuple[Hop, PeerRow | None]:
         create = remedies.new_token(hop.datacenter, peer, is_dialer=False)
         remedy = investigate("correct the name") + provided("the peering is yet to be made", create)
         reason = f"there is no peer {peer} in {hop.datacenter}"
-        return _stopped(hop, causes.UNKNOWN_PEER.found(reason, remedy=remedy)), None
-    if problem := next((problem for problem in row.problems if problem.cause in _STOP_CALLS), None):
-        return _stopped(hop, problem.finding()), row
-    if problem := next(
-        (problem for problem in row.problems if problem.part == Component.STREAM), None
+        return _stopped(hop, peering_causes.UNKNOWN_PEER.found(reason, remedy=remedy)), None
+    findings = [as_sentence(problem.finding()) for problem in row.problems]
+    if fatal := next((each for each in findings if each.cause in _STOP_CALLS), None):
+        return hop.fails(fatal), row
+    if broken := next(
+        (each for each in findings if each.cause.component is Component.STREAM), None
     ):
-        hop = _stopped(hop, problem.finding())
-        if row.trust_domain:
-            reason = f"{hop.reason} Calls go on with the last known instances and roots."
-            hop = hop.unknown(hop.cause, reason, hop.remedy)
-        return hop, row
+        if not row.trust_domain:
+            return hop.fails(broken), row
+        reason = f"{broken.reason} Calls go on with the last known instances and roots."
+        return hop.unknown(replace(broken, reason=reason)), row
     return hop.works(f"The stream of {peer} is up, and its trust bundle is valid."), row
 
 
@@ -153,11 +144,26 @@ def _imported_hop(
     if not healthy:
         is_listed = row is not None and go_lower(service) in map(go_lower, row.imported)
         if rows or plain.response.nodes or is_listed:
-            hop = _stopped(hop, diagnosis.no_peer_gateway(peer, [service]))
+            finding = diagnosis.no_peer_gateway(peer, [service])
         else:
-            hop = _stopped(replace(hop, hop="export"), diagnosis.not_imported(peer, [service]))
-        hop = facts.absent(hop, hop.cause, hop.reason, hop.remedy)
+            hop = replace(hop, hop="export")
+            finding = diagnosis.not_imported(peer, [service])
+        hop = facts.absent(hop, as_sentence(finding))
     return replace(hop, datacenter=peer_label(peer)), healthy
+
+
+def imported_instances_hop(facts: Facts, service: str, peer: str) -> Hop:
+    """Evaluates what a lookup of a peer's service finds, whether or not it is in the mesh."""
+    hop = Hop("instances", facts.call.datacenter)
+    found = facts.instances(service, hop.datacenter, connect=False, peer=peer)
+    if found.error:
+        return found.unknown_hop(hop)
+    if not (rows := found.response.nodes):
+        return facts.absent(hop, as_sentence(diagnosis.not_imported(peer, [service])))
+    hop, healthy = count_healthy(hop, rows, f"instances of {service} at {peer}")
+    if healthy:
+        return hop
+    return hop.fails(calls.UNHEALTHY_AT_PEER.found(hop.reason, peer=peer, service=service))
 
 
 def _unhealthy_hop(facts: Facts, service: str, peer: str) -> Iterator[Hop]:
@@ -167,7 +173,7 @@ def _unhealthy_hop(facts: Facts, service: str, peer: str) -> Iterator[Hop]:
     hop, healthy = count_healthy(Hop("destination", peer_label(peer)), rows, "instances")
     if rows and not healthy:
         reason = f"{peer} reports no healthy instance of {service}."
-        yield hop.unknown("unhealthy", reason, f"Ask the operator of {peer} to repair {service}.")
+        yield hop.unknown(calls.UNHEALTHY_AT_PEER.found(reason, peer=peer, service=service))
 
 
 def _export_hop(facts: Facts, row: PeerRow) -> Hop:
@@ -176,7 +182,7 @@ def _export_hop(facts: Facts, row: PeerRow) -> Hop:
     if go_lower(name) not in map(go_lower, row.exported):
         remedy = remedies.export(hop.datacenter, name, row.name)
         reason = f"the service {name} is not exported to {row.name}"
-        return _stopped(hop, causes.NOT_EXPORTED.found(reason, remedy=remedy))
+        return _stopped(hop, peering_causes.NOT_EXPORTED.found(reason, remedy=remedy))
     if bad := {key: why for key, why in row.bad_chains.items() if go_lower(key) == go_lower(name)}:
         return _stopped(hop, diagnosis.bad_chain(hop.datacenter, bad))
     return hop.works(f"{hop.datacenter} exports {name} to {row.name}.")
@@ -210,24 +216,22 @@ def _handshake_hop(
         yield hop.works(f"{peer} answers {facts.node} through {address} with a valid certificate.")
         return
     cause, remedy = _of_handshake(reach, here, peer, address, is_local=is_local)
-    text = Problem.from_text(
-        cause, f"The handshake through {address} fails: {quoted(error)}", remedy_text(remedy)
-    )
+    reason = f"The handshake through {address} fails: {quoted(error)}."
     conclude = hop.fails if reach is Reach.BAD_CERTIFICATE else hop.unknown
-    yield conclude(text.cause, text.reason, text.remedy)
+    yield conclude(cause.found(reason, remedy=remedy))
 
 
 def _of_handshake(
     reach: Reach, here: str, peer: str, address: str, *, is_local: bool
-) -> tuple[str, Remedy]:
+) -> tuple[Cause, Remedy]:
     ask = remedies.ask_peer(peer)
     if reach is Reach.BAD_CERTIFICATE:
-        return "leaf-invalid", ask
+        return calls.LEAF_INVALID, ask
     if reach is Reach.NOT_CONNECTED:
         mode = investigate('set MeshGateway.Mode = "local" in proxy-defaults')
         remedy = investigate(f"start the gateway at {address}, or allow TCP to it")
         only_gateways = () if is_local else provided("only gateways may cross the firewall", mode)
-        return "not-connected", remedy + only_gateways
+        return calls.NOT_CONNECTED, remedy + only_gateways
     route = investigate(f"allow TCP from the gateways of {here} to those of {peer}")
     route += provided(
         "this agent is a client without a proxy, which our gateways refuse",
@@ -237,11 +241,9 @@ def _of_handshake(
         "the caller connects from an address that is not in its registration",
         investigate("set peering_source_cidrs in the proxy configuration of our gateways"),
     )
-    cause = "connection-closed" if reach is Reach.CLOSED else "proxy-silent"
+    cause = calls.CONNECTION_CLOSED if reach is Reach.CLOSED else calls.PROXY_SILENT
     return cause, (route + provided(NO_HELP, ask)) if is_local else ask
 
 
 def _stopped(hop: Hop, finding: Finding) -> Hop:
-    problem = PeerProblem.of(finding)
-    text = Problem.from_text(problem.cause, problem.reason, problem.remedy)
-    return hop.fails(text.cause, text.reason, text.remedy)
+    return hop.fails(as_sentence(finding))

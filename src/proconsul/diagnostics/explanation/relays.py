@@ -8,6 +8,7 @@ from proconsul.diagnostics.explanation.facts import Facts
 from proconsul.diagnostics.explanation.report import Hop
 from proconsul.diagnostics.overview.findings import Problem
 from proconsul.diagnostics.overview.matrix_rows import round_trip_ms
+from proconsul.domain.diagnosis.causes import calls
 from proconsul.domain.options import DCSpecificRequest
 from proconsul.federation.status.reports import DatacenterProbe
 from proconsul.rpc import methods
@@ -22,11 +23,8 @@ def next_hops(facts: Facts, there: str) -> tuple[str, ...]:
 
 def no_relay(here: str, obstacle: str) -> Hop:
     """Returns the hop of a sidecar that dials remote gateways itself. Its firewall may still allow that."""
-    return Hop("relay", here).unknown(
-        "no-relay",
-        f"{obstacle}, and a call in the gateway mode remote gets no relay.",
-        'Set MeshGateway.Mode = "local" in proxy-defaults, or wherever the mode of this call is set.',
-    )
+    reason = f"{obstacle}, and a call in the gateway mode remote gets no relay."
+    return Hop("relay", here).unknown(calls.NO_RELAY.found(reason))
 
 
 def relay_hop(probe: DatacenterProbe) -> Hop:

@@ -9,6 +9,8 @@ from typing import Self
 from msgspec import Struct
 from msgspec.structs import replace
 
+from proconsul.domain.diagnosis.findings import Cause, Finding, sentence
+
 DETAILS_MAX = 10
 TEXT_CHARS_MAX = 400
 
@@ -24,7 +26,7 @@ class Verdict(StrEnum):
 
 
 class Hop(Struct, frozen=True, rename="pascal"):
-    """One step of a call. `cause` and `remedy` are empty exactly if it works."""
+    """One step of a call. Unless it works, `cause`, `reason` and `remedy` are the view of a finding."""
 
     hop: str
     datacenter: str
@@ -39,14 +41,27 @@ class Hop(Struct, frozen=True, rename="pascal"):
     def works(self, reason: str) -> Self:
         return replace(self, reason=reason)
 
-    def depends(self, cause: str, reason: str, remedy: str) -> Self:
-        return replace(self, verdict=Verdict.DEPENDS, cause=cause, reason=reason, remedy=remedy)
+    def depends(self, finding: Finding) -> Self:
+        return self._with(Verdict.DEPENDS, finding)
 
-    def unknown(self, cause: str, reason: str, remedy: str) -> Self:
-        return replace(self, verdict=Verdict.UNKNOWN, cause=cause, reason=reason, remedy=remedy)
+    def unknown(self, finding: Finding) -> Self:
+        return self._with(Verdict.UNKNOWN, finding)
 
-    def fails(self, cause: str, reason: str, remedy: str) -> Self:
-        return replace(self, verdict=Verdict.FAILS, cause=cause, reason=reason, remedy=remedy)
+    def fails(self, finding: Finding) -> Self:
+        return self._with(Verdict.FAILS, finding)
+
+    def _with(self, verdict: Verdict, finding: Finding) -> Self:
+        return replace(
+            self,
+            verdict=verdict,
+            cause=finding.cause.code,
+            reason=finding.reason,
+            remedy=sentence(finding.advice),
+        )
+
+    def has_cause(self, *causes: Cause) -> bool:
+        """Returns True if the hop reports the code of one of these causes."""
+        return any(self.cause == cause.code for cause in causes)
 
     def with_details(self, first: Sequence[str], total: int) -> Self:
         """Adds the first few of `total` lines."""
@@ -86,6 +101,11 @@ def mixed(verdicts: Iterable[Verdict]) -> Verdict:
     if len(found) == 1:
         return found.pop()
     return Verdict.UNKNOWN if Verdict.UNKNOWN in found else Verdict.DEPENDS
+
+
+def as_sentence(finding: Finding) -> Finding:
+    """Returns a finding of another report, whose reason is a clause, with a reason that suits a hop."""
+    return replace(finding, reason=sentence(finding.reason))
 
 
 def shortened(text: str) -> str:

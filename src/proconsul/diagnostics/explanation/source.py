@@ -5,18 +5,22 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import NamedTuple
 
+from msgspec.structs import replace
+
 from proconsul.diagnostics.explanation.facts import Facts, MeshCall
 from proconsul.diagnostics.explanation.instances import (
     InstanceRows,
+    are_pods,
     first_lines,
     restart_sidecars,
-    sidecar_remedy,
 )
 from proconsul.diagnostics.explanation.intentions import intention_hop
 from proconsul.diagnostics.explanation.peers import hops_from_peer
 from proconsul.diagnostics.explanation.report import DETAILS_MAX, Hop, Verdict, shortened
 from proconsul.domain.catalog import types as catalog
 from proconsul.domain.catalog.kubernetes import namespace_of
+from proconsul.domain.diagnosis.causes import callers, calls, intentions
+from proconsul.domain.diagnosis.findings import Finding
 from proconsul.domain.mesh.requests import DiscoveryChainRequest
 from proconsul.domain.mesh.virtual_ips import ImplicitUpstreamsRequest
 from proconsul.domain.options import ServiceSpecificRequest
@@ -25,8 +29,6 @@ from proconsul.mesh.envoy.settings import Settings
 from proconsul.mesh.proxycfg.overrides import PREPARED_QUERY, overrides_of
 from proconsul.rpc import methods
 from proconsul.util.gocase import go_lower
-
-_BY_RESOLVER = "If a service-resolver leads to the peer, ask for the local name without -peer."
 
 
 class Entrance(NamedTuple):
@@ -64,19 +66,12 @@ def entrances(facts: Facts) -> list[Entrance]:
         return _of_sidecars(facts, hop, _with_defaults(facts, sidecars))
     if any(row.service.connect.native for row in rows):
         reason = f"{name} speaks the mesh's TLS itself, so its own code chooses the route."
-        return [Entrance(hop.unknown("native", reason, "Use `proconsul intention check`."))]
+        return [Entrance(hop.unknown(callers.NATIVE.found(reason)))]
     if rows:
-        remedy = "Register it with connect.sidecar_service, and run `proconsul connect envoy -sidecar-for`."
-        return [
-            Entrance(
-                facts.absent(
-                    hop, "no-sidecar", f"{name} has no sidecar.", sidecar_remedy(rows, remedy)
-                )
-            )
-        ]
+        cause = calls.NOT_INJECTED if are_pods(rows) else callers.NO_SIDECAR
+        return [Entrance(facts.absent(hop, cause.found(f"{name} has no sidecar.")))]
     reason = f"{name} is not registered in {hop.datacenter}."
-    remedy = "Register it, or name the datacenter of the source with -datacenter."
-    return [Entrance(facts.absent(hop, "not-registered", reason, remedy))]
+    return [Entrance(facts.absent(hop, callers.NOT_REGISTERED.found(reason)))]
 
 
 def _with_defaults(facts: Facts, sidecars: InstanceRows) -> InstanceRows:
@@ -105,7 +100,7 @@ def _of_sidecars(facts: Facts, hop: Hop, sidecars: InstanceRows) -> list[Entranc
         upstreams = [up for up in row.service.proxy.upstreams or () if _is_for(call, up)]
         for upstream in upstreams:
             groups.setdefault(_of_upstream(hop, row.service.proxy, upstream), []).append(row)
-        is_local = call.upstream_datacenter in {"", call.datacenter}
+        is_local = call.upstream_datacenter in {"", call.datacenter} and not call.upstream_port
         is_named = any(call.upstream_peer or not up.destination_peer for up in upstreams)
         if not is_named and is_local and row.service.proxy.mode == catalog.TRANSPARENT:
             groups.setdefault(_of_transparent(facts, hop, row.service.proxy), []).append(row)
@@ -116,20 +111,22 @@ def _of_sidecars(facts: Facts, hop: Hop, sidecars: InstanceRows) -> list[Entranc
         for entrance, rows in groups.items()
     ]
     if lacking:
-        name = imported_name(call.destination, call.upstream_peer)
-        wanted = " in ".join(filter(None, (name, call.upstream_datacenter)))
-        reason = f"{len(lacking)} of {len(sidecars)} sidecars have no upstream for {wanted}."
-        remedy = "Add it to proxy.upstreams of the sidecar, with a local_bind_port."
-        if call.upstream_peer:
-            remedy = f'{remedy[:-1]} and destination_peer = "{call.upstream_peer}". {_BY_RESOLVER}'
-        elif namespace_of(lacking[0].service):
-            value = f"{call.destination}:PORT:{call.upstream_datacenter}".removesuffix(":")
-            remedy = (
-                f"Add {value} to the annotation consul.hashicorp.com/connect-service-upstreams."
-            )
-        hop = _listed(hop, lacking)
-        found.append(Entrance(hop.fails("no-upstream", reason, remedy)))
+        finding = _no_upstream(call, lacking, len(sidecars))
+        found.append(Entrance(_listed(hop, lacking).fails(finding)))
     return found
+
+
+def _no_upstream(call: MeshCall, lacking: InstanceRows, total: int) -> Finding:
+    wanted = imported_name(call.destination, call.upstream_peer)
+    wanted += call.upstream_datacenter and f" in {call.upstream_datacenter}"
+    wanted += call.upstream_port and f" on port {call.upstream_port}"
+    reason = f"{len(lacking)} of {total} sidecars have no upstream for {wanted}."
+    if call.upstream_peer:
+        return callers.NO_PEER_UPSTREAM.found(reason, peer=call.upstream_peer)
+    if namespace_of(lacking[0].service):
+        upstream = f"{call.destination}:PORT:{call.upstream_datacenter}".removesuffix(":")
+        return callers.NO_POD_UPSTREAM.found(reason, values={"upstream": upstream})
+    return callers.NO_UPSTREAM.found(reason)
 
 
 def _is_for(call: MeshCall, upstream: catalog.Upstream) -> bool:
@@ -139,6 +136,7 @@ def _is_for(call: MeshCall, upstream: catalog.Upstream) -> bool:
         go_lower(upstream.destination_name) == go_lower(call.destination)
         and call.upstream_datacenter in {"", datacenter}
         and go_lower(call.upstream_peer) in {"", go_lower(peer)}
+        and call.upstream_port in {"", str(upstream.local_bind_port)}
     )
 
 
@@ -151,7 +149,7 @@ def _of_upstream(
     for setting in ("envoy_listener_json", "envoy_cluster_json"):
         if Settings(upstream.config).text(setting):
             reason = f"The upstream sets {setting}, which may send the call anywhere."
-            return Entrance(hop.unknown("escape-hatch", reason, "Look at Envoy's /config_dump."))
+            return Entrance(hop.unknown(callers.ESCAPE_HATCH.found(reason)))
     is_query = upstream.destination_type == PREPARED_QUERY
     return Entrance(hop, overrides, is_query, upstream.destination_peer or "")
 
@@ -173,15 +171,17 @@ def _of_transparent(facts: Facts, hop: Hop, proxy: catalog.ConnectProxyConfig) -
         return Entrance(found.unknown_hop(hop, f'service:read and intentions:read on "{source}"'))
     allowed = {go_lower(row.settings.destination_name): row for row in found.response.upstreams}
     if (upstream := allowed.get(go_lower(name))) is None:
-        if (intention := intention_hop(facts, name, hop.datacenter, ())).cause == "denied":
-            return Entrance(hop.fails(intention.cause, intention.reason, intention.remedy))
+        intention = intention_hop(facts, name, hop.datacenter, ())
+        if intention.has_cause(intentions.DENIED):
+            return Entrance(replace(intention, hop=hop.hop, details=()))
         reason = f"The sidecar is transparent, and no intention makes {name} one of its upstreams."
-        remedy = f"Allow the call: `proconsul intention create {source} {name}`."
-        return Entrance(facts.absent(hop, "no-upstream", reason, remedy))
+        finding = callers.NO_IMPLICIT_UPSTREAM.found(
+            reason, service=name, values={"source": source}
+        )
+        return Entrance(facts.absent(hop, finding))
     if upstream.destination:
         reason = f"The call is allowed, but {name} is a Destination, which has no health checks."
-        remedy = "Look at /clusters of the Envoy of its terminating gateway."
-        return Entrance(hop.unknown("external", reason, remedy))
+        return Entrance(hop.unknown(callers.EXTERNAL.found(reason)))
     hop = hop.works(f"The sidecar accepts redirected calls for {upstream.addresses[0]}.")
     return Entrance(hop, overrides_of(upstream.settings, hop.datacenter, ""))
 
@@ -189,9 +189,9 @@ def _of_transparent(facts: Facts, hop: Hop, proxy: catalog.ConnectProxyConfig) -
 def _of_ingress(facts: Facts, hop: Hop, gateways: InstanceRows) -> Entrance:
     name = facts.call.source
     destination = facts.call.destination
-    if facts.call.upstream_peer:
+    if peer := facts.call.upstream_peer:
         reason = "A listener of an ingress gateway cannot name a peer."
-        return Entrance(hop.fails("no-upstream", reason, _BY_RESOLVER))
+        return Entrance(hop.fails(callers.NO_PEER_UPSTREAM.found(reason, peer=peer)))
     request = ServiceSpecificRequest(datacenter=hop.datacenter, service_name=name)
     found = facts.get(methods.CATALOG_GATEWAY_SERVICES, request)
     if found.error:
@@ -200,11 +200,11 @@ def _of_ingress(facts: Facts, hop: Hop, gateways: InstanceRows) -> Entrance:
         link
         for link in found.response.services or ()
         if go_lower(link.service.name) == go_lower(destination)
+        and facts.call.upstream_port in {"", str(link.port)}
     ]
     if not links:
         reason = f"No listener of the ingress gateway leads to {destination}."
-        remedy = "Name it in the ingress-gateway entry. `*` covers only services of the listener's protocol."
-        return Entrance(facts.absent(hop, "no-upstream", reason, remedy))
+        return Entrance(facts.absent(hop, callers.NO_LISTENER.found(reason)))
     ports = ", ".join(
         f"port {link.port}"
         + (
@@ -226,14 +226,16 @@ def _running(facts: Facts, hop: Hop, rows: InstanceRows) -> Hop:
     if down:
         hop = _listed(hop, down)
         conclude = hop.fails if len(down) == len(rows) else hop.depends
-        remedy = f"Start Envoy: {restart_sidecars(down)}. If it runs, the agent's log says what it waits for."
-        return conclude("proxy-down", f"{len(down)} {of_all} do not listen.", remedy)
+        reason = f"{len(down)} {of_all} do not listen."
+        return conclude(
+            callers.PROXY_DOWN.found(reason, values={"restart": restart_sidecars(down)})
+        )
     if alone := _failing(rows, lambda check: check.check_id == catalog.SERF_CHECK_ID):
         reason = (
             f"{len(alone)} {of_all} have lost their agent. If they run, their settings are old."
         )
         hop = _listed(hop, alone)
-        return hop.unknown("agent-down", reason, "Start the agent.")
+        return hop.unknown(callers.AGENT_DOWN.found(reason))
     return _listed(hop, rows)
 
 

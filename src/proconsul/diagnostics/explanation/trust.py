@@ -10,6 +10,7 @@ from typing import NamedTuple
 
 from proconsul.diagnostics.explanation.facts import Facts
 from proconsul.diagnostics.explanation.report import Hop, shortened
+from proconsul.domain.diagnosis.causes import calls
 from proconsul.domain.error_decoder import is_error
 from proconsul.domain.errors import NoPathToDatacenterError
 from proconsul.domain.mesh.ca.types import CARoot, IndexedCARoots
@@ -18,8 +19,6 @@ from proconsul.mesh.ca.leaf import SPREAD_S
 from proconsul.pki.ca import BACKDATE
 from proconsul.pki.certificates import CertificateFacts, facts_of
 from proconsul.rpc import methods
-
-_SECONDARY = "Check primary_datacenter and the replication token of the secondary, and read its leader's log."
 
 
 class _Authority(NamedTuple):
@@ -37,7 +36,7 @@ def datacenter_hop(facts: Facts, datacenter: str) -> Hop:
     error = shortened(facts.roots(datacenter).error)
     if not error:
         return hop.works("Its servers answer.")
-    remedy = f"Run `proconsul federation status` on a server of {facts.call.datacenter}."
+    values = {"home": facts.call.datacenter}
     request = DCSpecificRequest(datacenter=facts.call.datacenter)
     states = facts.get(methods.FEDERATION_STATE_LIST_MESH_GATEWAYS, request).response
     if (
@@ -46,12 +45,12 @@ def datacenter_hop(facts: Facts, datacenter: str) -> Hop:
         and datacenter not in (states.datacenter_nodes or {})
     ):
         reason = f"No datacenter {datacenter} is known."
-        return facts.absent(hop, "unknown-datacenter", reason, f"Check the name. {remedy}")
+        return facts.absent(hop, calls.UNKNOWN_DATACENTER.found(reason, values=values))
     reason = (
         f"Its servers do not answer ({error}), so the health of its gateways may be out of date."
         " Calls fail unless its gateways and services still run."
     )
-    return hop.unknown("datacenter-silent", reason, remedy)
+    return hop.unknown(calls.DATACENTER_SILENT.found(reason, values=values))
 
 
 def certificates_hop(facts: Facts, datacenter: str) -> Hop:
@@ -65,14 +64,14 @@ def certificates_hop(facts: Facts, datacenter: str) -> Hop:
             return found.unknown_hop(hop)
         active = next((root for root in found.response.roots or () if root.active), None)
         if active is None:
-            return hop.fails("no-roots", f"{name} has no certificate authority yet.", _SECONDARY)
+            return hop.fails(calls.NO_ROOTS.found(f"{name} has no certificate authority yet."))
         if (side := _authority(name, found.response, active)) is None:
             reason = f"{name} signs with a key that belongs to none of its roots."
-            return hop.fails("roots-differ", reason, _SECONDARY)
+            return hop.fails(calls.ROOTS_DIFFER.found(reason))
         end = min(side.signer.not_after, facts_of(side.root.root_cert).not_after)
         if end <= facts.now:
-            remedy = f"Replace an expired root with `proconsul connect ca set-config`. {_SECONDARY}"
-            return hop.fails("expired", f"The authority of {name} expired on {end:%F}.", remedy)
+            reason = f"The authority of {name} expired on {end:%F}."
+            return hop.fails(calls.AUTHORITY_EXPIRED.found(reason))
         sides.append(side)
         lines.append(f"{name}: root {side.root.id[:23]}, authority valid until {end:%F}")
     return _compare(
@@ -95,7 +94,7 @@ def _compare(hop: Hop, ours: _Authority, theirs: _Authority, now: datetime) -> H
     domain = ours.trusted.trust_domain
     if domain != theirs.trusted.trust_domain:
         reason = f"The trust domains differ: {domain} and {theirs.trusted.trust_domain}."
-        return hop.fails("trust-domains-differ", reason, _SECONDARY)
+        return hop.fails(calls.TRUST_DOMAINS_DIFFER.found(reason))
     verdict = hop.works(f"Both sides trust the same root of {domain}.")
     for side, peer in ((ours, theirs), (theirs, ours)):
         accepted = {root.id: root.root_cert for root in peer.trusted.roots or ()}
@@ -105,14 +104,15 @@ def _compare(hop: Hop, ours: _Authority, theirs: _Authority, now: datetime) -> H
                 reason = (
                     f"{side.datacenter} signs under a root that {peer.datacenter} does not trust."
                 )
-                return hop.fails("roots-differ", reason, _SECONDARY)
+                return hop.fails(calls.ROOTS_DIFFER.found(reason))
             reason = (
                 "A new root has reached only one datacenter. Calls work while it is cross-signed."
             )
-            verdict = hop.unknown("roots-differ", reason, _SECONDARY)
+            verdict = hop.unknown(calls.ROOTS_DIFFER.found(reason))
         elif now < side.signer.not_before + BACKDATE + timedelta(seconds=SPREAD_S) and any(
             not root.active and root.id not in accepted for root in side.trusted.roots or ()
         ):
             reason = f"Proxies in {side.datacenter} may still have leaves that {peer.datacenter} refuses."
-            verdict = hop.unknown("roots-differ", reason, f"Ask again in {SPREAD_S:.0f} seconds.")
+            values = {"seconds": f"{SPREAD_S:.0f}"}
+            verdict = hop.unknown(calls.LEAVES_OUTDATED.found(reason, values=values))
     return verdict

@@ -7,11 +7,15 @@ from functools import lru_cache
 from types import ModuleType
 
 from proconsul.domain.diagnosis.causes import (
+    callers,
+    calls,
     certificates,
     handshakes,
     health,
+    intentions,
     losses,
     maintenance,
+    machine,
     peering,
     replication,
     requests,
@@ -35,6 +39,10 @@ AREAS = (
     snapshots,
     maintenance,
     peering,
+    machine,
+    callers,
+    calls,
+    intentions,
     requests,
     losses,
 )

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from proconsul.domain.diagnosis.findings import NODE, Cause, Component, Severity
+from proconsul.domain.diagnosis.findings import DATACENTER, NODE, Cause, Component, Severity
 from proconsul.domain.federation.remedies import (
     NO_HELP,
     Action,
@@ -15,7 +15,7 @@ from proconsul.domain.federation.remedies import (
 
 
 def _end_with(*arguments: str) -> Remedy:
-    step = Step(Action.RUN, nodes=(NODE,), argv=("proconsul", *arguments))
+    step = Step(Action.RUN, DATACENTER, (NODE,), ("proconsul", *arguments))
     return provided("it should take calls again", (step,))
 
 

@@ -1,0 +1,66 @@
+"""Reads the places in names such as `api.dc2`, `ledger.bank.peer` and `db:5432`. There is no I/O here.
+
+Consul allows dots and colons in the name of a service. So a name stays whole if the catalog has such a
+service, or if the source has such an upstream.
+"""
+
+from __future__ import annotations
+
+from proconsul.diagnostics.explanation.facts import Facts, MeshCall
+from proconsul.diagnostics.explanation.instances import InstanceRows
+from proconsul.domain.mesh.upstream_names import UpstreamName
+from proconsul.domain.peering.report_names import split_imported_name
+from proconsul.util.gocase import go_lower
+
+
+def resolve_names(facts: Facts) -> MeshCall | None:
+    """Returns `facts.call` with the places in their own fields, or None if two places contradict."""
+    given = facts.call
+    source = resolve_name(facts, given.source, given.datacenter)
+    datacenter = source.datacenter or given.datacenter
+    target = resolve_name(facts, given.destination, datacenter, caller=source.service)
+    call = MeshCall(
+        source=source.service,
+        destination=target.service,
+        datacenter=datacenter,
+        upstream_datacenter=target.datacenter or given.upstream_datacenter,
+        upstream_peer=target.peer or given.upstream_peer,
+        source_peer=source.peer or given.source_peer,
+        upstream_port="" if target.port is None else str(target.port),
+    )
+    is_consistent = (
+        given.datacenter in (facts.home, datacenter)
+        and given.upstream_datacenter in ("", call.upstream_datacenter)
+        and given.upstream_peer in ("", call.upstream_peer)
+        and given.source_peer in ("", call.source_peer)
+        and not (call.upstream_peer and (call.upstream_datacenter or call.source_peer))
+        and not (call.source_peer and call.upstream_datacenter not in ("", datacenter))
+        and source.port is None
+    )
+    return call if is_consistent else None
+
+
+def resolve_name(facts: Facts, text: str, datacenter: str, caller: str = "") -> UpstreamName:
+    """Returns the service and the place that `text` means in a datacenter, or to a `caller` there."""
+    whole = UpstreamName(text)
+    if (name := split_name(text)) == whole:
+        return whole
+    registered = [
+        *_instances(facts, text, datacenter, connect=False),
+        *_instances(facts, text, datacenter, connect=True),
+    ]
+    sidecars = _instances(facts, caller, datacenter, connect=True) if caller else ()
+    upstreams = (each for sidecar in sidecars for each in sidecar.service.proxy.upstreams or ())
+    is_upstream = any(go_lower(each.destination_name) == go_lower(text) for each in upstreams)
+    return whole if registered or is_upstream else name
+
+
+def split_name(text: str) -> UpstreamName:
+    """Splits a name as `services add` takes it, or as reports print it, without asking the catalog."""
+    service, peer = split_imported_name(text)
+    return UpstreamName.parse(text) or UpstreamName(service, peer=peer)
+
+
+def _instances(facts: Facts, service: str, datacenter: str, *, connect: bool) -> InstanceRows:
+    response = facts.instances(service, datacenter, connect=connect).response
+    return (response and response.nodes) or ()

@@ -1,0 +1,190 @@
+"""This machine.
+
+`status` finds these in the files, the units and the agent of the machine on which it runs.
+"""
+
+from __future__ import annotations
+
+from proconsul.domain.diagnosis.causes import routes, storage
+from proconsul.domain.diagnosis.findings import (
+    DATACENTER,
+    NODE,
+    SERVICE,
+    Cause,
+    Component,
+    Severity,
+)
+from proconsul.domain.federation.remedies import (
+    NO_HELP,
+    Action,
+    Remedy,
+    Step,
+    investigate,
+    provided,
+)
+from proconsul.domain.operator import incidents
+
+
+def _run(*argv: str) -> Remedy:
+    return (Step(Action.RUN, DATACENTER, (NODE,), argv),)
+
+
+def _add_service(*options: str) -> Remedy:
+    return _run("proconsul", "services", "add", SERVICE, *options, "-id", "{instance}")
+
+
+_SETUP = _run("proconsul", "setup")
+_READ_LOG = _run("journalctl", "-u", "{unit}")
+_RESTART = _run("systemctl", "restart", "{unit}") + provided(NO_HELP, _READ_LOG)
+
+CONFIGURATION_INVALID = Cause(
+    "configuration-invalid",
+    Component.CONFIGURATION,
+    Severity.CRITICAL,
+    "The configuration files are not valid.",
+    investigate("correct it, or the agent will not start: {error}"),
+)
+ADDRESS_CHANGED = Cause(
+    "address-changed",
+    Component.MACHINE,
+    Severity.CRITICAL,
+    "The machine no longer has the address that its agent uses.",
+    _SETUP,
+)
+WITHOUT_SOCKETS = Cause(
+    "envoys-without-sockets",
+    Component.PROXY,
+    Severity.WARNING,
+    "The Envoys use TCP ports, where local users can take them over.",
+    _SETUP,
+)
+PORT_TAKEN = Cause(
+    "port-taken",
+    Component.MACHINE,
+    Severity.CRITICAL,
+    "Another user listens at a port of the agent.",
+    investigate(
+        "stop that program, which `ss -ltnp` shows, and replace tokens that were sent there"
+    ),
+)
+INCIDENT = Cause(
+    "data-incident",
+    Component.SERVERS,
+    Severity.CRITICAL,
+    "The server has left a report about damaged or differing data.",
+    investigate(f"follow {incidents.RUNBOOK}, and then delete {{path}}"),
+)
+FENCED = Cause(
+    "agent-fenced",
+    Component.AGENT,
+    Severity.CRITICAL,
+    "The agent refuses to run, because this machine is a copy of another one.",
+    investigate("follow docs/how-to/runbooks/copied-machine.md"),
+)
+AGENT_STOPPED = Cause(
+    "agent-stopped",
+    Component.AGENT,
+    Severity.CRITICAL,
+    "The agent does not respond.",
+    _RESTART,
+    follows_from=(ADDRESS_CHANGED,),
+)
+CERTIFICATE_INVALID = Cause(
+    "own-certificate-invalid",
+    Component.CERTIFICATE,
+    Severity.CRITICAL,
+    "The agent's certificate cannot be read, has expired, or is not yet valid.",
+    investigate("check the clock, and follow docs/how-to/runbooks/expired-certificates.md"),
+)
+NO_SERVER = Cause(
+    "no-server-responds",
+    Component.SERVERS,
+    Severity.CRITICAL,
+    "The agent reaches none of its servers.",
+    investigate(
+        "check that the servers run, and that `proconsul machines list` shows this machine as active"
+    )
+    + provided("all have new addresses", _run("proconsul", "setup", "-via", "ADDRESS")),
+    follows_from=(CERTIFICATE_INVALID,),
+)
+NOT_CHECKED = Cause(
+    "machine-not-checked",
+    Component.AGENT,
+    Severity.UNKNOWN,
+    "A request to the agent has failed, so a part of the machine was not checked.",
+    investigate("{error}") + _READ_LOG,
+    follows_from=(FENCED, AGENT_STOPPED, NO_SERVER, routes.NO_LEADER, storage.SERVER_AWAITED),
+)
+UNIT_STOPPED = Cause(
+    "unit-stopped",
+    Component.PROXY,
+    Severity.CRITICAL,
+    "The unit of a sidecar, of the gateway or of the host's DNS is not active.",
+    _RESTART,
+)
+ENVOY_UNPROTECTED = Cause(
+    "envoy-unprotected",
+    Component.PROXY,
+    Severity.WARNING,
+    "An Envoy does not confirm that it uses its Unix sockets.",
+    _RESTART,
+    follows_from=NOT_CHECKED.follows_from,
+)
+PROXY_FAILS = Cause(
+    "local-proxy-fails",
+    Component.PROXY,
+    Severity.CRITICAL,
+    "A sidecar or the gateway fails its check, or the gateway is not registered.",
+    _RESTART,
+)
+SERVICE_MISSING = Cause(
+    "added-service-missing",
+    Component.SERVICES,
+    Severity.CRITICAL,
+    "An added service is not registered with the agent.",
+    _add_service(),
+)
+SERVICE_TOKEN = Cause(
+    "added-service-token",
+    Component.ACL,
+    Severity.CRITICAL,
+    "The token of an added service is not valid, so its sidecar gets no updates.",
+    _add_service() + provided("it should not run", investigate("remove the service")),
+)
+APPLICATION_FAILS = Cause(
+    "application-fails",
+    Component.SERVICES,
+    Severity.CRITICAL,
+    "The check of an added service does not pass.",
+    investigate("start or repair the application at {address}, or correct -check"),
+)
+CHECK_FAILS = Cause(
+    "local-check-fails",
+    Component.SERVICES,
+    Severity.CRITICAL,
+    "A check that was registered by hand does not pass.",
+    investigate("repair or deregister it"),
+)
+APPLICATION_EXPOSED = Cause(
+    "application-exposed",
+    Component.SERVICES,
+    Severity.WARNING,
+    "An application also listens outside the mesh, where calls bypass the intentions.",
+    investigate("let it listen only at {address}"),
+)
+NAME_UNDECIDED = Cause(
+    "name-undecided",
+    Component.SERVICES,
+    Severity.WARNING,
+    "An added service is in several datacenters, and this one has not chosen whether calls "
+    "fail over.",
+    provided("it is one service with failover", _add_service("-shared"))
+    + provided("they are separate services", _add_service("-separate")),
+)
+NO_SNAPSHOT = Cause(
+    "no-snapshot-yet",
+    Component.SNAPSHOTS,
+    Severity.WARNING,
+    "Snapshots are scheduled, but none has been saved yet.",
+    _run("proconsul", "snapshot", "status"),
+)
