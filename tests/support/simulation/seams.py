@@ -221,7 +221,7 @@ def _sockets(patch: pytest.MonkeyPatch) -> None:
     # A simulated machine has neither Unix sockets nor other users, so its commands use the ports.
     patch.setattr("proconsul.host.setup.startup._plan_sockets", lambda *_: ())
     patch.setattr("proconsul.host.installed.Installed.lacks_sockets", _nothing)
-    patch.setattr("proconsul.host.status.inspection.users_at", lambda _: set())
+    patch.setattr("proconsul.host.status.system.users_at", lambda _: set())
     patch.setattr("proconsul.net.dns_server._Datagrams", lambda *_: SimpleNamespace(close=_nothing))
 
 

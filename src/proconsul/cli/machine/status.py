@@ -11,7 +11,11 @@ from proconsul.cli.machine.support import DIR_FLAG, directory_of, machine_errors
 from proconsul.cli.reports import LINE_CHARS
 from proconsul.config.goflags import Parsed
 from proconsul.host.installed import Installed
-from proconsul.host.status.inspection import Finding, Inspection
+from proconsul.domain.diagnosis.causes.machine import CONFIGURATION_INVALID
+from proconsul.host.status.advice import advise, federation_details
+from proconsul.host.status.diagnosis import diagnose
+from proconsul.host.status.observer import observe
+from proconsul.host.status.rows import StatusRow
 from proconsul.host.texts import AGENT_FILE, SECRETS_FILE, SOCKETS_FILE
 from proconsul.util.command_errors import UsageError, error_prefix
 from proconsul.util.errors import ConfigError
@@ -31,7 +35,7 @@ def show(parsed: Parsed) -> int:
         raise UsageError("This command takes no arguments")
     as_json = wants_json(parsed)
     directory = directory_of(parsed)
-    findings = []
+    rows = []
     with machine_errors("Error reading this machine"):
         try:
             machine = Installed.load(directory)
@@ -40,38 +44,38 @@ def show(parsed: Parsed) -> int:
                 "The agent cannot start. If its address is gone, run `proconsul setup`", ConfigError
             ):
                 machine = Installed.load(directory, AGENT_FILE, SECRETS_FILE, SOCKETS_FILE)
-            findings.append(
-                Finding(
-                    "Configuration", "invalid", f"correct it, or the agent will not start: {error}"
-                )
-            )
-        findings += Inspection(machine).findings()
+            finding = CONFIGURATION_INVALID.found("invalid", values={"error": str(error)})
+            rows.append(StatusRow.of("Configuration", finding))
+        observed = observe(machine)
+    rows += diagnose(observed)
+    advice = advise(observed.machine, rows)
     if as_json:
-        out(
-            json.dumps(
-                [{key.title(): value for key, value in asdict(row).items()} for row in findings],
-                indent=4,
-            )
-        )
+        out(json.dumps([_json_row(row, advice) for row in rows], indent=4))
     else:
-        _print(findings)
-    return int(any(row.remedy for row in findings))
+        out(columnize([[_mark(row), printable(row.subject), printable(row.state)] for row in rows]))
+        _print_advice(advice)
+        if machine.config.server and any(row.finding and row.finding.fault for row in rows):
+            out(f"For details, run `{federation_details(observed.machine)}`")
+    return int(any(row.is_problem for row in rows))
 
 
-def _print(findings: list[Finding]) -> None:
-    out(
-        columnize(
-            [
-                ["!" if row.remedy else " ", printable(row.subject), printable(row.state)]
-                for row in findings
-            ]
-        )
-    )
+def _json_row(row: StatusRow, advice: dict[StatusRow, str]) -> dict[str, str]:
+    remedy = advice[row] if row.is_problem else ""
+    return {"Subject": row.subject, "State": row.state, "Remedy": remedy}
+
+
+def _mark(row: StatusRow) -> str:
+    return "!" if row.is_problem else "~" if row.finding else " "
+
+
+def _print_advice(advice: dict[StatusRow, str]) -> None:
     subjects: dict[str, list[str]] = {}
-    for row in findings:
-        if row.remedy:
-            subjects.setdefault(row.remedy, []).append(row.subject)
-    out("\nWhat to do:" if subjects else "\nEverything works.")
+    for row, remedy in advice.items():
+        subjects.setdefault(remedy, []).append(row.subject)
+    if any(row.is_problem for row in advice):
+        out("\nWhat to do:")
+    else:
+        out("\nEverything works, with warnings:" if advice else "\nEverything works.")
     for number, (remedy, names) in enumerate(subjects.items(), 1):
         text = printable(f"{number}. {', '.join(names)}: {' '.join(remedy.split())}")
         out(

@@ -189,7 +189,21 @@ def destination_hop(
         wan=target.datacenter != here and not first_gateways(target, here),
         only_passing=target.subset.only_passing,
     )
-    return (hop if healthy else facts.absent(hop, _none_healthy(hop, rows, _repair(rows)))), healthy
+    if not healthy:
+        finding = _none_healthy(hop, _with_applications(facts, target, rows), _repair(rows))
+        hop = facts.absent(hop, finding)
+    return hop, healthy
+
+
+def _with_applications(facts: Facts, target: DiscoveryTarget, proxies: InstanceRows) -> InstanceRows:
+    """Adds the checks of their applications, since a sidecar's alias check does not say why it fails."""
+    found = facts.instances(target.service, target.datacenter, connect=False).response
+    checks = {(row.node.node, row.service.id): row.checks for row in (found and found.nodes) or ()}
+    merged = []
+    for proxy in proxies:
+        behind = checks.get((proxy.node.node, proxy.service.proxy.destination_service_id))
+        merged.append(replace(proxy, checks=[*(proxy.checks or ()), *(behind or ())]))
+    return merged
 
 
 def _without_proxies(facts: Facts, hop: Hop, target: DiscoveryTarget) -> Hop:

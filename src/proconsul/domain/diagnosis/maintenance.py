@@ -34,11 +34,17 @@ def maintenance_of(instance: catalog.CheckServiceNode, datacenter: str) -> Findi
     check_ids = [check.check_id for check in instance.checks or ()]
     if not (cause := maintenance_cause(check_ids, has_proxy=bool(service.kind))):
         return None
-    name = service.proxy.destination_service_id or service.id
-    return cause.found(
-        f"the instance {name} on {instance.node.node} is {STATES[cause]}",
+    return maintenance_finding(
+        cause,
+        service.proxy.destination_service_id or service.id,
         datacenter=datacenter,
         node=instance.node.node,
         service=service.proxy.destination_service_name or service.service,
-        values={"instance": name},
     )
+
+
+def maintenance_finding(cause: Cause, instance: str, *, datacenter: str, node: str, service: str) -> Finding:
+    """Returns the finding for the instance with this ID, given the result of `maintenance_cause`."""
+    reason = f"the instance {instance} on {node} is {STATES[cause]}"
+    values = {"instance": instance}
+    return cause.found(reason, datacenter=datacenter, node=node, service=service, values=values)

@@ -1,54 +1,109 @@
-"""Waits until a machine that `setup` has started works."""
+"""Waits until a machine that `setup` has started works, and says what was verified."""
 
 from __future__ import annotations
 
 import time
 
-from proconsul.client import ApiError, Client, ConnectionSettings
+from proconsul.client import ApiError, Client
 from proconsul.domain.catalog.types import PASSING, SERF_CHECK_ID
+from proconsul.domain.diagnosis.causes import machine as causes
+from proconsul.domain.diagnosis.findings import Finding
+from proconsul.domain.diagnosis.maintenance import maintenance_cause, maintenance_finding
 from proconsul.domain.enrolment.machines import GATEWAY_SERVICE
-from proconsul.host import sockets, texts, units
+from proconsul.federation.status.reports import ProbeReport
+from proconsul.host import texts, units
+from proconsul.host.installed import Installed
 from proconsul.host.progress import Progress
+from proconsul.host.setup.reachability import choose_witness, is_unreachable, witness_finding
 from proconsul.host.setup.spec import MachineSpec
+from proconsul.host.status.advice import remedy_on
+from proconsul.host.status.observations import LocalMachine
+from proconsul.host.status.observer import to_report
+from proconsul.host.status.system import describe_machine
 from proconsul.settings.agent import AgentConfig
+from proconsul.util.address import host_port
 from proconsul.util.command_errors import CommandError
 
 POLL_S = 0.2
+PROBE_S = 1.0
+INCONCLUSIVE_S = 30.0
+"""How long a gateway waits for other datacenters that may be down for their own reasons."""
 
 
-def wait_until_ready(
-    spec: MachineSpec, config: AgentConfig, wait_s: float, report: Progress
-) -> bool:
-    """Returns True once the servers know the machine's tokens. Raises `CommandError` after `wait_s`."""
-    names = [texts.AGENT_UNIT, *([texts.GATEWAY_UNIT] if spec.wan_address else [])]
+def wait_until_ready(spec: MachineSpec, config: AgentConfig, wait_s: float, report: Progress) -> bool:
+    """Returns True once the servers know the machine's tokens.
+
+    Raises `CommandError` if they do not after `wait_s`, or if other datacenters cannot reach its gateway.
+    """
+    installed = Installed(spec.directory, config, spec.stamp)
+    machine = describe_machine(installed)
+    client = installed.client(config.acl.tokens.dns)
     deadline = time.monotonic() + wait_s
-    while problem := _problem(spec, config):
+    while finding := _check_start(machine, client, has_gateway=bool(spec.wan_address)):
         if time.monotonic() >= deadline:
-            raise CommandError(
-                f"{config.node_name} is set up and keeps trying, but is not ready after {wait_s:g} s:"
-                f" {problem}\nSee `journalctl -u {' -u '.join(names)}`, and check that the ports 8300 to"
-                " 8302 are open within the datacenter. Repeat this command to check again"
-            )
+            raise _not_ready(machine, finding, wait_s)
         time.sleep(POLL_S)
-    report(f"==> {config.node_name} is ready")
+    if not spec.wan_address:
+        report(f"==> {machine.node} is ready")
+        return True
+    address = host_port(spec.wan_address)
+    report(f"==> {machine.node} works in {machine.datacenter}. Checking that others reach it at {address}")
+    outcome = _wait_for_witness(machine, client, address, deadline)
+    if not isinstance(outcome, Finding):
+        report(f"==> {machine.node} is ready: {outcome} reaches its gateway at {address}")
+    elif is_unreachable(machine, outcome):
+        raise _not_ready(machine, outcome, wait_s)
+    else:
+        report(f"==> Not verified: {outcome.reason}\n    What to do: {remedy_on(machine, outcome.remedy)}")
     return True
 
 
-def _problem(spec: MachineSpec, config: AgentConfig) -> str:
-    """Returns "" if the leader accepts the machine's token, and lists it and its gateway as healthy."""
-    scheme, _, address = sockets.http_url(config).partition("://")
-    agent = Client(
-        ConnectionSettings(address, scheme, config.acl.tokens.dns, listening_user=texts.USER)
+def _not_ready(machine: LocalMachine, finding: Finding, wait_s: float) -> CommandError:
+    return CommandError(
+        f"{machine.node} is set up and keeps trying, but is not ready after {wait_s:g} s: {finding.reason}\n"
+        f"What to do: {remedy_on(machine, finding.remedy)}. Repeat this command to check again"
     )
+
+
+def _check_start(machine: LocalMachine, client: Client, *, has_gateway: bool) -> Finding | None:
+    """Returns None if the leader accepts the machine's token, and lists it and its gateway as healthy."""
     try:
-        checks = agent.get(f"/v1/health/node/{config.node_name}")
+        checks = client.health.node(machine.node)
     except ApiError as error:
-        return str(error)
-    passing = {check["CheckID"] for check in checks if check["Status"] == PASSING}
+        return machine.found(causes.NOT_JOINED, str(error), unit=texts.AGENT_UNIT)
+    passing = {check.check_id for check in checks if check.status == PASSING}
     if SERF_CHECK_ID not in passing:
-        return "the servers do not list it as alive, or do not know its tokens yet"
-    if spec.wan_address and f"service:{GATEWAY_SERVICE}" not in passing:
-        return "its gateway does not listen"
-    if spec.wan_address and units.state(texts.GATEWAY_UNIT) == "activating":
-        return "its gateway is still starting"
-    return ""
+        reason = "the servers do not list it as alive, or do not know its tokens yet"
+        return machine.found(causes.NOT_JOINED, reason, unit=texts.AGENT_UNIT)
+    unit = texts.GATEWAY_UNIT
+    if has_gateway and f"service:{GATEWAY_SERVICE}" not in passing:
+        return machine.found(causes.PROXY_FAILS, "its gateway does not listen", unit=unit)
+    if has_gateway and machine.has_units and units.state(unit) == "activating":
+        return machine.found(causes.UNIT_STOPPED, "its gateway is still starting", unit=unit)
+    return None
+
+
+def _wait_for_witness(machine: LocalMachine, client: Client, address: str, deadline: float) -> str | Finding:
+    """Returns a datacenter that reaches the gateway, or the last finding."""
+    inconclusive_at = min(deadline, time.monotonic() + INCONCLUSIVE_S)
+    while isinstance(outcome := _find_witness(machine, client, address), Finding):
+        limit = deadline if is_unreachable(machine, outcome) else inconclusive_at
+        if outcome.cause is causes.GATEWAY_UNVERIFIED or time.monotonic() >= limit:
+            break
+        time.sleep(PROBE_S)
+    return outcome
+
+
+def _find_witness(machine: LocalMachine, client: Client, address: str) -> str | Finding:
+    try:
+        checks = client.health.node(machine.node)
+        own = [check.check_id for check in checks if check.service_id in ("", GATEWAY_SERVICE)]
+        if cause := maintenance_cause(own, has_proxy=True):
+            return maintenance_finding(cause, GATEWAY_SERVICE, datacenter=machine.datacenter, node=machine.node, service=GATEWAY_SERVICE)
+        witness = choose_witness(machine, to_report(client.federation.links(), ProbeReport))
+        if isinstance(witness, Finding):
+            return witness
+        theirs = to_report(client.federation.links(dc=witness), ProbeReport)
+    except ApiError as error:
+        return machine.found(causes.LINKS_UNKNOWN, f"the servers did not report: {error.body or error}")
+    return witness_finding(machine, address, witness, theirs) or witness

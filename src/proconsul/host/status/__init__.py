@@ -1,1 +1,1 @@
-"""Inspects this machine: its files, its units and its agent."""
+"""`status` in three steps: `observer` reads values, `diagnosis` finds causes, and `advice` words the remedies."""

@@ -1,0 +1,54 @@
+"""Decides whether other datacenters reach a new gateway. There is no I/O here.
+
+Its own machine cannot tell: a check only dials the local address, and a NAT need not lead back inside.
+"""
+
+from __future__ import annotations
+
+from proconsul.domain.diagnosis.causes import machine as causes
+from proconsul.domain.diagnosis.causes import routes
+from proconsul.domain.diagnosis.findings import Finding
+from proconsul.federation.status.reports import ProbeReport
+from proconsul.host.status.observations import LocalMachine
+
+
+def choose_witness(machine: LocalMachine, own: ProbeReport) -> str | Finding:
+    """Returns a datacenter that dials ours directly and gets through, or why there is none.
+
+    `own` has the probes of this machine's servers, for which the others have dialled back.
+    """
+    others = [row for row in own.status.datacenters if row.datacenter != machine.datacenter]
+    if not others:
+        return machine.found(causes.GATEWAY_UNVERIFIED, "there is no other datacenter yet")
+    if working := [row for row in others if row.reachable and not (row.problems or row.via)]:
+        return working[0].datacenter
+    faults = [
+        probe.finding(row.datacenter)
+        for row in others
+        for probe in (row, *row.problems, *row.warnings)
+        if probe.cause
+    ]
+    only_relayed = machine.found(causes.GATEWAY_UNVERIFIED, "no datacenter has a direct link")
+    return min(faults, key=lambda fault: not is_unreachable(machine, fault), default=only_relayed)
+
+
+def witness_finding(machine: LocalMachine, wan_address: str, witness: str, theirs: ProbeReport) -> Finding | None:
+    """Returns None if the probes of `witness` prove that it reaches this gateway at this address.
+
+    That it reaches our servers is not enough, since it may use another gateway or an earlier address.
+    """
+    here = machine.datacenter
+    known = {(row.node, row.wan_address) for row in theirs.gateways.get(here, ()) if not row.failing_check}
+    link = theirs.status.towards(here)
+    if link is None or (machine.node, wan_address) not in known:
+        return machine.found(causes.GATEWAY_UNPUBLISHED, f"{witness} does not know the gateway at this address yet")
+    ours = (row for row in link.warnings if any(machine.node in step.nodes for step in row.steps))
+    failures = [*link.outbound_faults(), *ours, *filter(None, [link.detour])]
+    return failures[0].finding(here) if failures else None
+
+
+def is_unreachable(machine: LocalMachine, finding: Finding) -> bool:
+    """Returns True if another datacenter has tried our gateway in vain. Other findings leave that open."""
+    return finding.cause is routes.UNREACHABLE_FROM_OUTSIDE or (
+        finding.cause is routes.REMOTE_GATEWAY_UNREACHABLE and finding.datacenter == machine.datacenter
+    )

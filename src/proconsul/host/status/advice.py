@@ -1,0 +1,94 @@
+"""Orders the remedies of `status`, and words them for root on this machine. There is no I/O here.
+
+Declared remedies assume systemd and a management token. Most machines have no such token, so each command
+either gets the options with which it works here, or a sentence says where to run it.
+"""
+
+from __future__ import annotations
+
+import re
+import shlex
+from collections.abc import Sequence
+
+from msgspec.structs import replace
+
+from proconsul.domain.diagnosis.ordering import root_causes_first
+from proconsul.domain.federation.remedies import Action, Remedy, Step, remedy_text
+from proconsul.host import texts
+from proconsul.host.services.definition import Definition, Upstream
+from proconsul.host.status.observations import LocalMachine
+from proconsul.host.status.rows import StatusRow
+from proconsul.util.defaults import MANAGEMENT_TOKEN_FILE
+
+_ROOT_COMMAND = re.compile(
+    r"proconsul (status|setup|services (add|remove|undrain)|maint -disable|(acl|operator raft) recover)\b"
+)
+"""These commands take `-dir`, and find their tokens in the machine's files."""
+_UNPRIVILEGED = ("proconsul tls cert", "proconsul connect envoy")
+_WITHOUT_UNITS = {"systemctl": "start it", "journalctl": "read its log"}
+
+
+def advise(machine: LocalMachine, rows: Sequence[StatusRow]) -> dict[StatusRow, str]:
+    """Returns the advice for each row with a finding, in the order in which to follow it.
+
+    A consequence gets the advice of its root cause.
+    """
+    ranked = root_causes_first(row.finding for row in rows if row.finding)
+    return {
+        row: remedy_on(machine, (root or finding).remedy)
+        for finding, root in ranked
+        for row in rows
+        if row.finding == finding
+    }
+
+
+def remedy_on(machine: LocalMachine, remedy: Remedy) -> str:
+    """Returns the text of a remedy for an operator who has only the tokens of this machine."""
+    text = remedy_text(tuple(_adapt(machine, step) for step in remedy))
+    privileged = [command for command in re.findall("`(proconsul [^`]*)`", text) if _needs_token(command)]
+    if not privileged or (machine.has_management_token and not machine.directory):
+        return text
+    name = " ".join(privileged[0].split()[1:3])
+    if machine.has_management_token:
+        options = " ".join(_connection(machine, MANAGEMENT_TOKEN_FILE))
+        return f"{text}. On this machine, `{name}` needs {options}"
+    return f"{text}. `{name}` needs the management token, which this machine does not have"
+
+
+def explain_call(machine: LocalMachine, caller: Definition, upstream: Upstream) -> Remedy:
+    """Returns the remedy that runs `mesh why` here. The caller's own token may read all that it needs."""
+    options = _connection(machine, texts.SERVICE_TOKEN_PREFIX + caller.id)
+    argv = ("proconsul", "mesh", "why", *options, caller.name, upstream.label)
+    return (Step(Action.RUN, machine.datacenter, (machine.node,), argv),)
+
+
+def federation_details(machine: LocalMachine) -> str:
+    """Returns the command that shows the whole report on a server, even while no token can be checked."""
+    return shlex.join(("proconsul", "federation", "status", *_connection(machine, texts.RECOVERY_TOKEN_FILE)))
+
+
+def _connection(machine: LocalMachine, token_file: str) -> tuple[str, ...]:
+    address = ("-http-addr", machine.http_url) if machine.directory else ()
+    return (*address, "-token-file", str(machine.folder / token_file))
+
+
+def _needs_token(command: str) -> bool:
+    return not (_ROOT_COMMAND.match(command) or command.startswith(_UNPRIVILEGED) or " -token-file " in command)
+
+
+def _adapt(machine: LocalMachine, step: Step) -> Step:
+    if step.peer or step.namespace:
+        return step
+    if step.action == Action.DIAGNOSE:  # It shows the same findings, and needs no token.
+        return replace(step, action=Action.RUN, argv=("proconsul", "status"))
+    argv = step.argv
+    if not argv or step.nodes != (machine.node,) or step.datacenter != machine.datacenter:
+        return step
+    if argv[0] in _WITHOUT_UNITS and not machine.has_units:
+        return replace(step, action=Action.INVESTIGATE, note=_WITHOUT_UNITS[argv[0]])
+    match argv:
+        case ("proconsul", "services", "add", name, *_, "-id", instance) if instance == name:
+            argv = argv[:-2]
+    if machine.directory and _ROOT_COMMAND.match(" ".join(argv)):
+        argv = (*argv, "-dir", str(machine.directory))
+    return replace(step, argv=argv)

@@ -1,0 +1,114 @@
+"""Diagnoses the instances that are registered with this machine's agent. There is no I/O here."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+
+from proconsul.domain.catalog.types import NODE_MAINTENANCE, PASSING, SIDECAR_SUFFIX
+from proconsul.domain.diagnosis.causes import machine as causes
+from proconsul.domain.diagnosis.causes import maintenance
+from proconsul.domain.diagnosis.findings import Finding
+from proconsul.domain.diagnosis.maintenance import STATES, maintenance_cause
+from proconsul.domain.enrolment.machines import GATEWAY, GATEWAY_SERVICE
+from proconsul.client.models import AgentCheck
+from proconsul.host import texts
+from proconsul.host.services import sidecar
+from proconsul.host.services.definition import LOOPBACK, exposure
+from proconsul.host.status.observations import LocalMachine, Observations, ObservedRegistrations, ObservedService, Unobserved
+from proconsul.host.status.rows import StatusRow
+
+OUTPUT_CHARS_MAX = 80
+
+
+def instance_rows(observed: Observations) -> Iterator[StatusRow]:
+    """Yields rows for the node's failing checks, for the added services, and for all others."""
+    machine = observed.machine
+    registered = observed.registrations
+    if isinstance(registered, Unobserved):
+        subjects = [f"Service {service.definition.id}" for service in observed.services]
+        yield from (StatusRow.unchecked(name, machine, registered) for name in subjects or ["Services"])
+        return
+    yield from _node_rows(machine, registered)
+    others = set(registered.services)
+    for service in observed.services:
+        added = service.definition
+        others -= {added.id, added.id + SIDECAR_SUFFIX}
+        yield _added_row(machine, registered, service)
+        if warning := service.namesake_warning:
+            finding = machine.found(causes.NAME_UNDECIDED, warning, added.name, instance=added.id)
+            yield StatusRow.of(f"Name {added.name}", finding)
+    if GATEWAY in machine.roles and GATEWAY_SERVICE not in others:
+        finding = machine.found(causes.PROXY_FAILS, "not registered", unit=texts.GATEWAY_UNIT)
+        yield StatusRow.of("Gateway", finding)
+    yield from (_other_row(machine, registered, instance) for instance in sorted(others))
+
+
+def _node_rows(machine: LocalMachine, registered: ObservedRegistrations) -> Iterator[StatusRow]:
+    for check in _failing(registered, ""):
+        if check.check_id == NODE_MAINTENANCE:
+            state = f"in maintenance: {check.notes[:OUTPUT_CHARS_MAX]}"
+            yield StatusRow.of("Node", machine.found(maintenance.NODE_MAINTENANCE, state))
+        else:
+            yield StatusRow.of(f"Check {check.check_id}", machine.found(causes.CHECK_FAILS, _describe(check)))
+
+
+def _added_row(machine: LocalMachine, registered: ObservedRegistrations, service: ObservedService) -> StatusRow:
+    subject = f"Service {service.definition.id}"
+    if isinstance(service.has_valid_token, Unobserved):
+        return StatusRow.unchecked(subject, machine, service.has_valid_token)
+    if finding := _added_finding(machine, registered, service):
+        return StatusRow.of(subject, finding)
+    state = f"healthy at {LOOPBACK}:{service.definition.port}"
+    if finding := exposure(service.definition, service.outside_addresses):
+        return StatusRow(subject, f"{state}, but {finding.reason}", finding)
+    return StatusRow(subject, state)
+
+
+def _added_finding(machine: LocalMachine, registered: ObservedRegistrations, service: ObservedService) -> Finding | None:
+    added = service.definition
+    if added.id not in registered.services:
+        return machine.found(causes.SERVICE_MISSING, "not registered", added.name, instance=added.id)
+    if not service.has_valid_token:
+        state = "its token is not valid, so its sidecar gets no updates"
+        return machine.found(causes.SERVICE_TOKEN, state, added.name, instance=added.id)
+    if planned := _maintenance(machine, registered, added.id):
+        return planned
+    if checks := _failing(registered, added.id + SIDECAR_SUFFIX):
+        state = f"its sidecar is {_describe(checks[0])}"
+        return machine.found(causes.PROXY_FAILS, state, unit=sidecar.unit_of(added.id))
+    if checks := _failing(registered, added.id):
+        return machine.found(causes.APPLICATION_FAILS, _describe(checks[0]), address=f"{LOOPBACK}:{added.port}")
+    return None
+
+
+def _other_row(machine: LocalMachine, registered: ObservedRegistrations, instance: str) -> StatusRow:
+    subject = f"Service {instance}"
+    application = registered.services[instance].proxy.destination_service_id
+    if planned := _maintenance(machine, registered, application or instance):
+        return StatusRow.of(subject, planned)
+    if not (checks := _failing(registered, instance)):
+        return StatusRow(subject, "healthy")
+    cause = causes.PROXY_FAILS if instance == GATEWAY_SERVICE else causes.CHECK_FAILS
+    return StatusRow.of(subject, machine.found(cause, _describe(checks[0]), unit=texts.GATEWAY_UNIT))
+
+
+def _maintenance(machine: LocalMachine, registered: ObservedRegistrations, instance: str) -> Finding | None:
+    proxies = {
+        service.id
+        for service in registered.services.values()
+        if service.kind and instance in (service.id, service.proxy.destination_service_id)
+    }
+    owners = {"", instance, *proxies}
+    check_ids = [check.check_id for check in registered.checks if check.service_id in owners]
+    cause = maintenance_cause(check_ids, has_proxy=bool(proxies))
+    return machine.found(cause, STATES[cause], instance=instance) if cause else None
+
+
+def _failing(registered: ObservedRegistrations, instance: str) -> list[AgentCheck]:
+    """Returns the checks that do not pass. An alias only repeats the result of another check."""
+    own = (check for check in registered.checks if check.service_id == instance)
+    return [check for check in own if check.status != PASSING and check.type != "alias"]
+
+
+def _describe(check: AgentCheck) -> str:
+    return f"{check.status}: {check.output[:OUTPUT_CHARS_MAX] or 'no result yet'}"

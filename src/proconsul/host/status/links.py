@@ -1,0 +1,92 @@
+"""Shows the findings of `federation status` as rows of `status`. There is no I/O here."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Sequence
+
+from proconsul.domain.diagnosis.causes import calls, health, routes
+from proconsul.domain.diagnosis.findings import Finding
+from proconsul.domain.diagnosis.ordering import root_causes_first
+from proconsul.federation.status.reports import DatacenterProbe, ProbeSummary
+from proconsul.federation.status.status_report import FederationStatus
+from proconsul.federation.status.summary import findings_of, probed_findings
+from proconsul.host.status.observations import LocalMachine, ObservedLinks, Unobserved
+from proconsul.host.status.rows import StatusRow
+from proconsul.peering.status.report import PeerRow
+
+
+def link_rows(machine: LocalMachine, links: ObservedLinks | Unobserved) -> Iterator[StatusRow]:
+    """Yields a row for each other datacenter, for each peer, and for each further root cause."""
+    if isinstance(links, Unobserved):
+        yield StatusRow.unchecked("Links", machine, links)
+        return
+    here = machine.datacenter
+    for name, has_leader in links.has_leader.items():
+        silence = calls.DATACENTER_SILENT.found("its leader does not respond", datacenter=name, values={"home": here})
+        subject = f"Link to {name}"
+        yield StatusRow(subject, "works") if has_leader else StatusRow.of(subject, silence)
+    report = links.probes
+    if isinstance(report, FederationStatus):
+        own = (row.lineage for row in report.datacenters if row.local and row.lineage)
+        yield from (StatusRow("Raft", lineage.describe()) for lineage in own)
+        # Peers and this machine's own names have their rows.
+        findings = [each for each in findings_of(report) if not each.peer and each.cause is not health.NAMESAKES]
+        yield from _datacenter_rows(here, report, findings, is_healthy=report.healthy)
+        yield from map(peer_row, report.peering.peers if report.peering else ())
+    elif report:
+        findings = list(probed_findings(report, here))
+        is_healthy = not any(finding.severity.is_fault for finding in findings)
+        yield from _datacenter_rows(here, report, findings, is_healthy=is_healthy)
+
+
+def _datacenter_rows(here: str, report: ProbeSummary, findings: Sequence[Finding], *, is_healthy: bool) -> Iterator[StatusRow]:
+    links = [
+        _link_row(probe, findings) for probe in report.datacenters if probe.datacenter != here
+    ]
+    shown = {link.finding for link in links}
+    for finding, root in root_causes_first(findings):
+        if root is None and finding not in shown:
+            subject = "Warning" if is_healthy else f"Datacenter {finding.datacenter or here}"
+            yield StatusRow(subject, finding.reason, finding, is_tolerated=is_healthy)
+    yield from links
+
+
+def _link_row(probe: DatacenterProbe, findings: Sequence[Finding]) -> StatusRow:
+    subject = f"Link to {probe.datacenter}"
+    own = [finding for finding in findings if finding.datacenter == probe.datacenter]
+    if own and (probe.cause or probe.problems):
+        return StatusRow.of(subject, own[0])
+    state = f"works, {probe.round_trip_ms or 0:.0f} ms" + (probe.via and f" via {probe.via}")
+    if detour := next((finding for finding in own if finding.cause is routes.DETOUR), None):
+        return StatusRow(subject, f"{state}, but {detour.reason}", detour, is_tolerated=True)
+    return StatusRow(subject, state)
+
+
+def peer_row(peer: PeerRow) -> StatusRow:
+    """Returns the row of a peering with its first fault, or else with its first warning."""
+    findings = [problem.finding(peer.datacenter, peer.name) for problem in peer.problems]
+    if fault := next((finding for finding in findings if finding.severity.is_fault), None):
+        return StatusRow.of(peer.title, fault)
+    states = ["works"] if peer.connected else []
+    states += (finding.reason for finding in findings[:1])
+    return StatusRow(peer.title, ", but ".join(states), next(iter(findings), None), is_tolerated=True)
+
+
+def cut_datacenters(links: ObservedLinks | Unobserved, here: str) -> set[str]:
+    """Returns the other datacenters to which the route fails. Calls of services need no leader."""
+    if isinstance(links, Unobserved):
+        return set()
+    cut = {name for name, has_leader in links.has_leader.items() if not has_leader}
+    for probe in links.probes.datacenters if links.probes else ():
+        causes = {fault.finding().cause for fault in probe.outbound_faults()} - {routes.NO_LEADER}
+        if probe.datacenter != here and not causes.isdisjoint(routes.CUTS):
+            cut.add(probe.datacenter)
+    return cut
+
+
+def awaited_server(links: ObservedLinks | Unobserved, here: str) -> Finding | None:
+    """Returns the finding that the election waits for a server with the latest writes, if it does."""
+    if isinstance(links, Unobserved) or not links.probes:
+        return None
+    own = links.probes.towards(here)
+    return own.awaited.finding(here) if own and own.awaited else None

@@ -1,0 +1,133 @@
+"""The values that `status` observes on one machine. They contain no verdicts."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping, Sequence
+from dataclasses import dataclass, field
+from pathlib import Path
+
+from proconsul.client.models import AgentCheck, AgentMember, AgentService, ServiceEntry
+from proconsul.diagnostics.overview.server_rows import Overview
+from proconsul.domain.diagnosis.findings import Cause, Finding
+from proconsul.federation.status.reports import ProbeSummary
+from proconsul.host.services.definition import Definition, Upstream
+from proconsul.pki.certificates import Validity
+
+
+@dataclass(frozen=True, slots=True)
+class Unobserved:
+    """Takes the place of a value whose request has failed."""
+
+    error: str
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class LocalMachine:
+    """The identity of the machine, and what a command needs in order to work on it."""
+
+    datacenter: str
+    node: str
+    address: str
+    roles: tuple[str, ...]
+    folder: Path
+    """The directory of the configuration and the tokens."""
+    directory: Path | None = None
+    """The value of `-dir`, or None for the service of the system."""
+    http_url: str = ""
+    has_units: bool = True
+    has_management_token: bool = False
+
+    def found(self, cause: Cause, reason: str, service: str = "", **values: str) -> Finding:
+        """Returns a finding on this machine. The values fill the declared remedy."""
+        return cause.found(
+            reason, datacenter=self.datacenter, node=self.node, service=service, values=values
+        )
+
+
+@dataclass(frozen=True, slots=True)
+class ObservedUnit:
+    subject: str
+    name: str
+    state: str
+    is_protected: bool | None = True
+    """False if its Envoy does not use Unix sockets, and None if its admin interface does not respond."""
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class ObservedSystem:
+    """What the files, the kernel and systemd show. It needs no agent."""
+
+    now_s: float
+    data_dir: Path
+    certificate: Validity | Unobserved
+    lost_address: str = ""
+    """The agent's address, if the machine no longer has it."""
+    has_envoys_on_tcp: bool = False
+    foreign_listeners: Mapping[int, int] = field(default_factory=dict)
+    """The IDs of other users, by the port of the agent that they hold."""
+    incidents: Mapping[Path, str] = field(default_factory=dict)
+    fence: str | None = None
+    agent_unit_state: str = ""
+    units: Sequence[ObservedUnit] = ()
+
+
+@dataclass(frozen=True, slots=True)
+class ObservedTarget:
+    """One target of an upstream's discovery chain."""
+
+    service: str
+    datacenter: str
+    proxies: Sequence[ServiceEntry] | Unobserved
+    """For a peer's service, these are the peer's gateways."""
+    instances: Sequence[ServiceEntry] = ()
+    peer: str = ""
+    has_subset: bool = False
+
+
+@dataclass(frozen=True, slots=True)
+class ObservedUpstream:
+    targets: Sequence[ObservedTarget]
+    is_allowed: bool = True
+    protocol: str = "tcp"
+
+
+@dataclass(frozen=True, slots=True)
+class ObservedService:
+    """A service that `services add` manages."""
+
+    definition: Definition
+    has_valid_token: bool | Unobserved = True
+    outside_addresses: Sequence[str] = ()
+    namesake_warning: str | None = None
+    upstreams: Mapping[Upstream, ObservedUpstream | Unobserved] = field(default_factory=dict)
+
+
+@dataclass(frozen=True, slots=True)
+class ObservedRegistrations:
+    """The agent's services by ID, and its checks."""
+
+    services: Mapping[str, AgentService]
+    checks: Sequence[AgentCheck]
+
+
+@dataclass(frozen=True, slots=True)
+class ObservedLinks:
+    """A server has its whole `FederationStatus`, and a client the servers' probes of the links."""
+
+    probes: ProbeSummary | None = None
+    has_leader: Mapping[str, bool] = field(default_factory=dict)
+    """By datacenter. It is observed only if the servers are too old to share their probes."""
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Observations:
+    machine: LocalMachine
+    system: ObservedSystem
+    agent: AgentMember | Unobserved | None
+    """None if it runs, but has no recovery token."""
+    leader: str | Unobserved
+    registrations: ObservedRegistrations | Unobserved
+    links: ObservedLinks | Unobserved
+    services: Sequence[ObservedService] = ()
+    snapshots: Overview | list[Path] | Unobserved | None = None
+    """None without a schedule. While the servers cannot report, it has the local files, the newest last."""

@@ -1,0 +1,176 @@
+"""Asks this machine's agent, with the machine's own tokens. A request that fails becomes a value, too."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from functools import partial
+from pathlib import Path
+from typing import TypeVar
+
+import msgspec
+
+from proconsul.agent.tokens import AgentTokenKind
+from proconsul.client import ApiError, Client, models
+from proconsul.client.model import Model
+from proconsul.diagnostics.overview.server_rows import Overview
+from proconsul.domain.base import prepared
+from proconsul.domain.mesh.config_entries.service_resolver import ServiceResolverSubset
+from proconsul.domain.mesh.rules import proxy_filter
+from proconsul.domain.operator.scheduled_snapshots import parse_name
+from proconsul.federation.status.reports import ProbeReport
+from proconsul.federation.status.status_report import FederationStatus
+from proconsul.host.installed import Installed
+from proconsul.host.services import definition, service_options, service_tokens
+from proconsul.host.services.definition import Definition, Upstream
+from proconsul.host.status.links import cut_datacenters
+from proconsul.host.status.observations import (Observations, ObservedLinks, ObservedRegistrations, ObservedService, ObservedTarget, ObservedUpstream, Unobserved)
+from proconsul.host.status.system import describe_machine, observe_system
+
+T = TypeVar("T")
+
+QUICK_S = 3.0
+REPORT_S = 20.0
+
+
+def observe(machine: Installed) -> Observations:
+    """Returns everything that `status` evaluates. Raises `OSError` or `ProconsulError` for unreadable files."""
+    local = describe_machine(machine)
+    added = definition.read_all(machine.folder)
+    system = observe_system(machine, local.roles, added)
+    observer = _AgentObserver(machine)
+    agent = observer.member() if system.fence is None else Unobserved("the agent is fenced")
+    leader = agent if isinstance(agent, Unobserved) else _attempt(observer.leader)
+    known = partial(Observations, machine=local, system=system, agent=agent, leader=leader)
+    if isinstance(leader, Unobserved) or not leader:  # Other requests would only time out.
+        skipped = Unobserved("the agent has no leader")
+        can_explain = leader == "" and machine.config.server
+        return known(
+            registrations=skipped,
+            links=_attempt(observer.links) if can_explain else skipped,
+            services=[ObservedService(service, skipped) for service in added],
+            snapshots=_snapshot_files(machine, skipped),
+        )
+    links = _attempt(observer.links)
+    cut = cut_datacenters(links, local.datacenter)
+    return known(
+        registrations=_attempt(observer.registrations),
+        links=links,
+        services=[observer.service(service, cut) for service in added],
+        snapshots=_attempt(observer.servers) if machine.config.snapshot_agent.enabled else None,
+    )
+
+
+def to_report(response: Model, kind: type[T]) -> T:
+    """Returns a response as the struct from which the agent made it. Raises `ApiError`."""
+    try:
+        return msgspec.convert(response.raw, prepared(kind))
+    except msgspec.ValidationError as error:
+        raise ApiError(f"the agent's report cannot be read by this version: {error}") from None
+
+
+def _attempt(request: Callable[[], T]) -> T | Unobserved:
+    try:
+        return request()
+    except ApiError as error:
+        return Unobserved(error.body or str(error))
+
+
+def _snapshot_files(machine: Installed, otherwise: Unobserved) -> list[Path] | Unobserved | None:
+    schedule = machine.config.snapshot_agent
+    if not schedule.enabled:
+        return None
+    if not schedule.path:
+        return otherwise
+    names = filter(None, (parse_name(path.name) for path in Path(schedule.path).glob("*")))
+    return [Path(schedule.path, name.file) for name in sorted(names)]
+
+
+class _AgentObserver:
+    """The methods raise `ApiError` unless their result can be `Unobserved`."""
+
+    def __init__(self, machine: Installed) -> None:
+        self._machine = machine
+
+    def _reader(self, timeout_s: float = QUICK_S) -> Client:
+        return self._machine.agent(AgentTokenKind.DNS, timeout_s)
+
+    def member(self) -> models.AgentMember | Unobserved | None:
+        try:
+            return self._machine.agent(AgentTokenKind.AGENT_MASTER, QUICK_S).agent.info().member
+        except ApiError as error:
+            return None if error.status else Unobserved(str(error))
+
+    def leader(self, datacenter: str | None = None) -> str:
+        return self._reader().status.leader(dc=datacenter)
+
+    def registrations(self) -> ObservedRegistrations:
+        agent = self._reader().agent
+        return ObservedRegistrations(agent.services(), list(agent.checks().values()))
+
+    def servers(self) -> Overview:
+        client = self._machine.agent(AgentTokenKind.REPLICATION, REPORT_S)
+        return to_report(client.federation.servers(), Overview)
+
+    def links(self) -> ObservedLinks:
+        if self._machine.config.server:
+            client = self._machine.agent(AgentTokenKind.AGENT_MASTER, REPORT_S)
+            return ObservedLinks(to_report(client.federation.status(), FederationStatus))
+        try:
+            return ObservedLinks(to_report(self._reader(REPORT_S).federation.links(), ProbeReport).status)
+        except ApiError:
+            names = set(self._reader().catalog.datacenters()) - {self._machine.config.datacenter}
+            return ObservedLinks(has_leader={name: self._has_leader(name) for name in sorted(names)})
+
+    def _has_leader(self, datacenter: str) -> bool:
+        try:
+            return bool(self.leader(datacenter))
+        except ApiError:
+            return False
+
+    def service(self, service: Definition, cut: set[str]) -> ObservedService:
+        """Observes an added service. The datacenters in `cut` are not asked."""
+        try:
+            return ObservedService(
+                service,
+                has_valid_token=service_tokens.works(self._machine, service.token),
+                outside_addresses=definition.outside_addresses(service),
+                namesake_warning=service_options.missing_choice(self._machine, service.name),
+                upstreams={
+                    upstream: _attempt(partial(self._upstream, service.name, upstream, cut))
+                    for upstream in service.upstreams
+                },
+            )
+        except ApiError as error:
+            return ObservedService(service, Unobserved(str(error)))
+
+    def _upstream(self, source: str, upstream: Upstream, cut: set[str]) -> ObservedUpstream:
+        name = upstream.name
+        if upstream.peer:  # Neither our config entries nor our intentions apply.
+            target = models.DiscoveryTarget(service=name, peer=upstream.peer)
+            return ObservedUpstream([self._target(target, cut)])
+        client = self._reader()
+        chain = client.mesh.discovery_chain(name, compile_dc=upstream.datacenter or None).chain
+        assert chain is not None
+        return ObservedUpstream(
+            [self._target(target, cut) for target in chain.targets.values()],
+            is_allowed=client.intention.check(source=source, destination=name).allowed,
+            protocol=chain.protocol,
+        )
+
+    def _target(self, target: models.DiscoveryTarget, cut: set[str]) -> ObservedTarget:
+        name = target.service
+        peer = target.peer or None
+        datacenter = self._machine.config.datacenter if peer else target.datacenter
+        observed = partial(ObservedTarget, name, datacenter, peer=peer or "")
+        if datacenter in cut:
+            return observed(Unobserved(f"the link to {datacenter} fails"))
+        health = self._reader().health
+        subset = proxy_filter(ServiceResolverSubset(filter=target.subset.filter)) or None
+        try:  # Proxies accept stale responses, too.
+            return observed(
+                health.connect(name, dc=datacenter, peer=peer, stale=True, filter=subset),
+                health.service(name, dc=datacenter, peer=peer, stale=True),
+                has_subset=bool(subset),
+            )
+        except ApiError as error:
+            return observed(Unobserved(f"the request to {datacenter} fails: {error.body or error}"))
