@@ -44,8 +44,10 @@ def advise(machine: LocalMachine, rows: Sequence[StatusRow]) -> dict[StatusRow, 
 
 def remedy_on(machine: LocalMachine, remedy: Remedy) -> str:
     """Returns the text of a remedy for an operator who has only the tokens of this machine."""
-    text = remedy_text(tuple(_adapt(machine, step) for step in remedy))
-    privileged = [command for command in re.findall("`(proconsul [^`]*)`", text) if _needs_token(command)]
+    steps = tuple(_adapt(machine, step) for step in remedy)
+    text = remedy_text(steps)
+    ours = " ".join(step.text for step in steps if not step.peer)
+    privileged = [command for command in re.findall("`(proconsul [^`]*)`", ours) if _needs_token(command)]
     if not privileged or (machine.has_management_token and not machine.directory):
         return text
     name = " ".join(privileged[0].split()[1:3])

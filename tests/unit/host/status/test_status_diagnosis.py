@@ -1,0 +1,158 @@
+"""The rows and the advice of `status`, from observations that the tests write down."""
+
+from __future__ import annotations
+
+import re
+from dataclasses import replace
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+from proconsul.client.models import AgentCheck, AgentMember, AgentService, ServiceEntry
+from proconsul.domain.diagnosis.catalog import CAUSES
+from proconsul.domain.diagnosis.causes import calls, intentions, machine, maintenance, peering, routes
+from proconsul.domain.diagnosis.findings import Cause
+from proconsul.federation.status.reports import DatacenterProbe, ProbeSummary
+from proconsul.host.services.definition import Definition, Upstream
+from proconsul.host.status.advice import advise, remedy_on
+from proconsul.host.status.diagnosis import diagnose
+from proconsul.host.status.observations import (LocalMachine, Observations, ObservedLinks, ObservedRegistrations, ObservedService, ObservedSystem, ObservedTarget, ObservedUnit, ObservedUpstream, Unobserved)
+from proconsul.pki.certificates import Validity
+
+Changes = dict[str, Any]
+
+APP = LocalMachine(datacenter="dc2", node="app", address="10.0.0.1", roles=("client",), folder=Path("/etc/proconsul"))
+API = Upstream("api", "", 20000)
+WEB = Definition("web", "web", port=80, check_path="", upstreams=(API,))
+SIDECAR = {"ID": "web-sidecar-proxy", "Kind": "connect-proxy", "Proxy": {"DestinationServiceID": "web"}}
+SERVICES = {row["ID"]: AgentService.from_raw(row) for row in ({"ID": "web"}, SIDECAR, {"ID": "cron"})}
+HEALTHY = Observations(
+    machine=APP,
+    system=ObservedSystem(now_s=50, data_dir=Path("/data"), certificate=Validity(0, 100)),
+    agent=AgentMember(addr=APP.address),
+    leader="10.0.0.2:8300",
+    registrations=ObservedRegistrations(SERVICES, []),
+    links=ObservedLinks(),
+    services=[ObservedService(WEB)],
+)
+GAP = Unobserved("timeout")
+BLOCKED = {"leader": GAP, "registrations": GAP, "links": GAP}
+
+
+def system(**fields: Any) -> Changes:
+    return {"system": replace(HEALTHY.system, **fields)}
+
+
+def critical(*checks: tuple[str, str]) -> Changes:
+    rows = [AgentCheck(check_id=name, service_id=owner, status="critical") for name, owner in checks]
+    return {"registrations": ObservedRegistrations(SERVICES, rows)}
+
+
+def proxy(check_id: str = "up", status: str = "critical") -> ServiceEntry:
+    checks = [{"CheckID": check_id, "Status": status}]
+    return ServiceEntry.from_raw({"Node": {"Node": "n"}, "Service": SIDECAR, "Checks": checks})
+
+
+def upstream(proxies: Any, *, is_allowed: bool = True, **fields: Any) -> Changes:
+    """`api` is absent in our datacenter, and fails over to these proxies."""
+    targets = [ObservedTarget("api", "dc2", []), ObservedTarget("api", "dc1", proxies, **fields)]
+    return {"services": [ObservedService(WEB, upstreams={API: ObservedUpstream(targets, is_allowed)})]}
+
+
+def broken_link(cause: Cause) -> Changes:
+    probe = DatacenterProbe(datacenter="dc1", cause=cause.code, reason="it fails", remedy="repair it")
+    return {"links": ObservedLinks(ProbeSummary("t1", "dc1", (probe,)))}
+
+
+def advised_causes(changes: Changes) -> list[Cause]:
+    """Returns the first cause of each numbered piece of advice."""
+    first: dict[str, Cause] = {}
+    for row, text in advise(APP, diagnose(replace(HEALTHY, **changes))).items():
+        assert not re.search(r"<\w+>", text), "a placeholder was not filled"
+        first.setdefault(text, row.finding.cause)
+    return list(first.values())
+
+
+UP = proxy(status="passing")
+DRAINED = proxy("_service_maintenance:api")
+ONE_FAULT = [
+    (machine.AGENT_STOPPED, BLOCKED | {"agent": GAP}),
+    (machine.ADDRESS_CHANGED, BLOCKED | {"agent": GAP} | system(lost_address="10.0.0.1")),
+    (machine.ADDRESS_CHANGED, {"agent": AgentMember(addr="10.0.0.9")}),
+    (machine.FENCED, BLOCKED | {"agent": GAP} | system(fence="a copy")),
+    (machine.NO_SERVER, BLOCKED),
+    (machine.CERTIFICATE_INVALID, BLOCKED | system(now_s=200)),
+    (routes.NO_LEADER, BLOCKED | {"leader": ""}),
+    (machine.NOT_CHECKED, {"links": GAP}),
+    (machine.PORT_TAKEN, system(foreign_listeners={8500: 1000})),
+    (machine.WITHOUT_SOCKETS, system(has_envoys_on_tcp=True)),
+    (machine.INCIDENT, system(incidents={Path("/data/report"): "differs"})),
+    (machine.UNIT_STOPPED, system(units=[ObservedUnit("Sidecar", "proconsul-sidecar@web", "failed")]) | critical(("port", "web-sidecar-proxy"))),
+    (machine.ENVOY_UNPROTECTED, system(units=[ObservedUnit("Gateway", "unit", "active", None)])),
+    (machine.SERVICE_MISSING, {"registrations": ObservedRegistrations({}, [])}),
+    (machine.SERVICE_TOKEN, {"services": [ObservedService(WEB, has_valid_token=False)]}),
+    (machine.APPLICATION_EXPOSED, {"services": [ObservedService(WEB, outside_addresses=["::"])]}),
+    (machine.NAME_UNDECIDED, {"services": [ObservedService(WEB, namesake_warning="twice")]}),
+    (machine.APPLICATION_FAILS, critical(("up", "web"))),
+    (machine.CHECK_FAILS, critical(("up", "cron"))),
+    (machine.CHECK_FAILS, critical(("disk", ""))),
+    (maintenance.NODE_MAINTENANCE, critical(("_node_maintenance", ""))),
+    (maintenance.DRAINED, critical(("up", "web"), ("_service_maintenance:web", "web"))),
+    (maintenance.DRAINED, critical(("_service_maintenance:web", "web")) | {"services": []}),
+    (maintenance.SERVICE_MAINTENANCE, critical(("_service_maintenance:cron", "cron"))),
+    (maintenance.STOPPING, critical(("_stopping:web-sidecar-proxy", "web-sidecar-proxy"))),
+    (maintenance.DRAINED, upstream([DRAINED])),
+    (calls.UNHEALTHY, upstream([DRAINED, proxy()])),
+    (calls.NOT_REGISTERED, upstream([])),
+    (calls.NO_SIDECAR, upstream([], instances=[UP])),
+    (calls.CUT_OFF, upstream(GAP)),
+    (calls.DATACENTER_SILENT, upstream(GAP) | {"links": ObservedLinks(has_leader={"dc1": False})}),
+    (intentions.DENIED, upstream([UP], is_allowed=False)),
+    (peering.NOT_IMPORTED, upstream([], peer="bank")),
+    (peering.NO_PEER_GATEWAY, upstream([], instances=[UP], peer="bank")),
+    (calls.UNHEALTHY_AT_PEER, upstream([UP], instances=[proxy()], peer="bank")),
+]
+
+
+@pytest.mark.parametrize(("cause", "changes"), ONE_FAULT, ids=[cause.id for cause, _ in ONE_FAULT])
+def test_one_fault_gets_one_piece_of_advice(cause: Cause, changes: Changes) -> None:
+    assert advised_causes(changes) == [cause]
+
+
+@pytest.mark.parametrize(
+    "changes",
+    [{}, upstream([DRAINED, UP]), upstream([proxy(status="warning")]), upstream([UP], is_allowed=False, peer="bank")],
+)
+def test_there_is_no_advice_while_calls_can_work(changes: Changes) -> None:
+    assert advised_causes(changes) == []
+
+
+def test_every_cause_that_cuts_a_link_explains_a_missing_upstream() -> None:
+    for cause in set(routes.CUTS) - {routes.NO_LEADER}:
+        for seen in (GAP, []):
+            assert advised_causes(broken_link(cause) | upstream(seen)) == [cause]
+
+
+def test_a_broken_link_does_not_hide_a_local_fault() -> None:
+    changes = broken_link(routes.BEYOND_GATEWAY) | critical(("up", "web"))
+    assert advised_causes(changes) == [machine.APPLICATION_FAILS, routes.BEYOND_GATEWAY]
+
+
+def test_no_declared_remedy_silently_needs_a_token_that_the_machine_lacks() -> None:
+    privileged = r"`proconsul (mesh|federation|intention|machines|peering|config|members|acl token)"
+    seen = 0
+    for cause in CAUSES:
+        remedy = tuple(step for step in cause.remedy_for() if not step.peer)
+        if re.search(privileged, text := remedy_on(APP, remedy)):
+            seen += 1
+            assert text.endswith("which this machine does not have"), cause
+            assert "machine does not have" not in remedy_on(replace(APP, has_management_token=True), remedy)
+    assert seen
+
+
+def test_commands_suit_a_machine_with_a_directory_and_without_systemd() -> None:
+    local = replace(APP, directory=Path("/srv/a b"), has_units=False)
+    missing = local.found(machine.SERVICE_MISSING, "", "web", instance="web")
+    assert remedy_on(local, missing.remedy) == "on app, run `proconsul services add web -dir '/srv/a b'`"
+    assert "systemctl" not in remedy_on(local, local.found(machine.AGENT_STOPPED, "").remedy)
