@@ -61,7 +61,8 @@ class Guide:
     def join(self, name: str, step: str, invitation: str) -> str:
         (command,) = self.steps[step].splitlines()
         output = self.machines[name].types(f"{command} <<< {invitation}", SLOW_S)
-        assert f"{name} is ready" in output
+        verdict = "there is no other datacenter yet" if name == "gw1" else f"{name} is ready"
+        assert verdict in output, output
         self.printed += output
         return output
 

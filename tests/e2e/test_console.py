@@ -19,8 +19,8 @@ from msgspec.structs import replace
 from playwright.sync_api import Browser, expect
 
 from proconsul.dev.mesh import Mesh, upstream
-from proconsul.domain.diagnosis.causes.peering import IMPORT_REFUSED
 from proconsul.dev.waiting import until
+from proconsul.domain.diagnosis.causes.peering import IMPORT_REFUSED
 from proconsul.domain.federation.machines import MachineList, MachineSummary
 from proconsul.domain.peering.remedies import ask_peer
 from proconsul.peering.status.report import PeeringReport, PeerProblem, PeerRow, quoted

@@ -26,6 +26,7 @@ VECTORS = [
 ]
 MAP_HEADS = {bytes((head,)) for head in (*range(0x80, 0x90), 0xDE, 0xDF)}
 ELSEWHERE = {
+    "Internal.FederationLinks",
     "Internal.FederationSurvey",
     "Federation.History",
     "Federation.LastKnown",

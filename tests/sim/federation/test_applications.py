@@ -204,7 +204,7 @@ def test_the_status_needs_no_token_and_no_agent(federation: Federation) -> None:
 
     s1.as_root("services add shop -port 80 -upstream apii,api")
     shown = s1.as_root("status").output
-    assert "add or repair apii" in shown
+    assert "apii is not registered" in shown
     assert "its calls are denied" in shown
 
     s1.stop("gateway")

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import re
 
 import pytest
 
@@ -55,7 +56,7 @@ def test_status_names_the_awaited_server_and_the_command_gives_it_up(
         console = server.http("GET", "/v1/internal/federation/servers").body.decode()
         for output in text(server.as_root("status")), text(server.status()), console:
             assert "dc1 waits for s1" in output, output
-            assert f"on s3, run `proconsul {RECOVER}`" in output, output
+            assert re.search(rf"on s3, run `proconsul {RECOVER}( -dir \S+)?`", output), output
     assert gauge(s2, "raft.waiting") == 1
     assert "no state" in text(s2.as_root(f"{RECOVER} -force"))
     assert "Such writes may be on s1" in text(s3.as_root(f"{RECOVER} -dry-run"))
@@ -85,7 +86,7 @@ def test_another_datacenter_names_the_awaited_server(federation: Federation) -> 
     console = s1.http("GET", "/v1/internal/federation/servers?dc=dc2").body.decode()
     for output in text(s1.status()), text(t2.status()), text(t3.as_root("status")), console:
         assert "dc2 waits for t1" in output, output
-        assert f"on t3, run `proconsul {RECOVER}`" in output, output
+        assert re.search(rf"on t3, run `proconsul {RECOVER}( -dir \S+)?`", output), output
     federation["gw"].power_off()
     federation["gw"].power_on()
     federation.sleep(20)

@@ -36,7 +36,9 @@ def web_calls_api_in_the_primary(federation: Federation) -> None:
 
 
 def rows_of(machine: Machine) -> dict[str, dict[str, str]]:
-    return {row["Subject"]: row for row in json.loads(machine.as_root("status -format json").output)}
+    return {
+        row["Subject"]: row for row in json.loads(machine.as_root("status -format json").output)
+    }
 
 
 def advice_of(machine: Machine) -> list[str]:
@@ -69,7 +71,9 @@ def verdict_of_setup(machine: Machine, wan_host: str) -> str:
 
     def wait() -> None:
         installed = Installed.load(machine.directory)
-        spec: Any = SimpleNamespace(directory=machine.directory, stamp=installed.stamp, wan_address=(wan_host, 8443))
+        spec: Any = SimpleNamespace(
+            directory=machine.directory, stamp=installed.stamp, wan_address=(wan_host, 8443)
+        )
         try:
             wait_until_ready(spec, installed.config, 25, lines.append)
         except CommandError as error:
@@ -80,7 +84,9 @@ def verdict_of_setup(machine: Machine, wan_host: str) -> str:
 
 
 @starts_from(web_calls_api_in_the_primary)
-def test_maintenance_is_named_at_both_ends_and_its_remedy_needs_no_token(federation: Federation) -> None:
+def test_maintenance_is_named_at_both_ends_and_its_remedy_needs_no_token(
+    federation: Federation,
+) -> None:
     t1 = federation["t1"]
     c2 = federation["c2"]
     AddedService(c2, "db")
@@ -146,7 +152,9 @@ def test_with_the_wan_down_every_command_begins_with_the_link(federation: Federa
 
 
 @starts_from(web_calls_api_in_the_primary)
-def test_the_recommended_mesh_why_works_on_a_client_and_finds_the_remote_fault(federation: Federation) -> None:
+def test_the_recommended_mesh_why_works_on_a_client_and_finds_the_remote_fault(
+    federation: Federation,
+) -> None:
     c2 = federation["c2"]
     federation["s1"].stop("api")
     federation.sleep(15)
@@ -182,7 +190,9 @@ def test_a_detour_is_a_warning_on_servers_and_clients(federation: Federation) ->
     ("others", "roles"),
     [("", "server,gateway"), ("server", "gateway"), ("server,gateway", "gateway")],
 )
-def test_a_gateway_is_ready_only_once_another_datacenter_reaches_it(federation: Federation, others: str, roles: str) -> None:
+def test_a_gateway_is_ready_only_once_another_datacenter_reaches_it(
+    federation: Federation, others: str, roles: str
+) -> None:
     first = verdict_of_setup(federation["s1"], federation["s1"].public_address)
     assert "Not verified: there is no other datacenter yet" in first
     assert "ready" not in first

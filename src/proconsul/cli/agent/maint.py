@@ -3,6 +3,12 @@
 from __future__ import annotations
 
 from proconsul.cli.command import CLIENT_FLAGS, command, connect, node_name, out
+from proconsul.cli.machine.support import (
+    DIR_FLAG,
+    addresses_own_machine,
+    directory_of,
+    machine_errors,
+)
 from proconsul.client import Client
 from proconsul.config.goflags import Parsed, bool_flag, string_flag
 from proconsul.util.command_errors import CommandError, error_prefix
@@ -14,11 +20,13 @@ from proconsul.util.goquote import go_quote
     bool_flag("disable", "End."),
     string_flag("reason", "Why, for others to read."),
     string_flag("service", "ID of one service. Without it, the whole node is meant."),
+    DIR_FLAG,
     *CLIENT_FLAGS,
 )
 def run(parsed: Parsed) -> int:
     """Takes the agent's node, or one of its services, out of service: DNS and health
     queries leave it out until maintenance ends, even if the agent is restarted.
+    After "proconsul setup", root needs no token to end it.
 
     $ proconsul maint -enable -reason "new disk"
     $ proconsul maint -disable
@@ -37,7 +45,7 @@ def run(parsed: Parsed) -> int:
         raise CommandError("Reason may only be provided with -enable")
     if not enable and not disable and service:
         raise CommandError("Service requires either -enable or -disable")
-    client = connect(parsed, as_root=False)
+    client = _connect(parsed)
     if not enable and not disable:
         return _list(client)
     what = "service" if service else "node"
@@ -50,6 +58,22 @@ def run(parsed: Parsed) -> int:
     suffix = f" for {go_quote(service)}" if service else ""
     out(f"{what.title()} maintenance is now {'enabled' if enable else 'disabled'}{suffix}")
     return 0
+
+
+def _connect(parsed: Parsed) -> Client:
+    client = connect(parsed, as_root=False)
+    if parsed["dir"] and not (
+        parsed["disable"] and parsed.given.keys() <= {"dir", "disable", "service"}
+    ):
+        raise CommandError("-dir needs -disable, and supplies the agent's address and the token")
+    has_token = client.settings.token and not parsed["dir"]
+    if has_token or not (parsed["disable"] and addresses_own_machine(parsed, client.settings)):
+        return client
+    from proconsul.host.installed import Installed  # These take long to load.
+    from proconsul.host.services.proxies import maintenance_client
+
+    with machine_errors("Error reading this machine"):
+        return maintenance_client(Installed.load(directory_of(parsed)), parsed["service"])
 
 
 def _list(client: Client) -> int:

@@ -2,18 +2,19 @@
 
 from __future__ import annotations
 
-import os
-
 from proconsul.cli.command import CLIENT_FLAGS, command, connect, out
-from proconsul.cli.machine.support import DIR_FLAG, directory_of, machine_errors
+from proconsul.cli.machine.support import (
+    DIR_FLAG,
+    addresses_own_machine,
+    directory_of,
+    machine_errors,
+)
 from proconsul.cli.reports import only_argument
 from proconsul.client import Client
-from proconsul.client.settings import DEFAULT_ADDRESS
 from proconsul.config.goflags import Parsed, bool_flag, duration_flag, string_flag
 from proconsul.host.drain import hooks, maintenance, waiting
 from proconsul.host.drain.instance import ProxiedInstance
 from proconsul.util.command_errors import UsageError
-from proconsul.util.defaults import CONFIG_DIRECTORY
 
 REQUEST_S = 10.0
 _FLAGS = (
@@ -106,8 +107,7 @@ def _connect(parsed: Parsed) -> Client:
 def _locate(parsed: Parsed, name: str) -> tuple[ProxiedInstance, str]:
     """Returns the instance, and its admin address if that is known."""
     agent = _connect(parsed)
-    is_own_agent = agent.settings.address == DEFAULT_ADDRESS and os.geteuid() == 0
-    if not (parsed["dir"] or (is_own_agent and os.path.isdir(f"{CONFIG_DIRECTORY}/tokens"))):
+    if not addresses_own_machine(parsed, agent.settings):
         return ProxiedInstance.find(agent, name), parsed["admin-addr"]
     # The hooks of units do not need these modules, which take long to load.
     from proconsul.host.installed import Installed

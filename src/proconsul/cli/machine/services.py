@@ -167,5 +167,5 @@ def _describe(service: Definition) -> None:
         out(
             f"==> Warning: nothing listens at {address} yet. {service.id} gets calls once you start it there"
         )
-    if warning := definition.exposure(service):
-        out(f"==> Warning: {warning}")
+    if warning := definition.exposure(service, definition.outside_addresses(service)):
+        out(f"==> Warning: {warning.reason}: {warning.advice}")

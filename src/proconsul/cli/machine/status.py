@@ -4,14 +4,13 @@ from __future__ import annotations
 
 import json
 import textwrap
-from dataclasses import asdict
 
 from proconsul.cli.command import FORMAT_FLAG, columnize, command, out, wants_json
 from proconsul.cli.machine.support import DIR_FLAG, directory_of, machine_errors
 from proconsul.cli.reports import LINE_CHARS
 from proconsul.config.goflags import Parsed
-from proconsul.host.installed import Installed
 from proconsul.domain.diagnosis.causes.machine import CONFIGURATION_INVALID
+from proconsul.host.installed import Installed
 from proconsul.host.status.advice import advise, federation_details
 from proconsul.host.status.diagnosis import diagnose
 from proconsul.host.status.observer import observe

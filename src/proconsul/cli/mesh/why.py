@@ -41,21 +41,27 @@ def explain(parsed: Parsed) -> int:
     """Shows hop by hop how a call from a service or an ingress gateway would travel, where
     it would fail, and what to do about it. It makes TLS handshakes, but no call. The exit
     status is 0 if calls work, 1 if they fail, 2 if that is not known, and 3 if it
-    depends on the call.
+    depends on the call. The destination is written like an upstream of "services add".
 
     $ proconsul mesh why web api
+    $ proconsul mesh why web ledger.bank.peer
     $ proconsul mesh why -datacenter dc2 -json web api
     $ proconsul mesh why -source-peer acme web api
     """
     source, destination = two_ends(parsed, "services")
     if parsed["format"] not in {"pretty", "json"}:
         raise UsageError(f'Unknown format "{parsed["format"]}": use pretty or json')
-    query = {"source": source, "destination": destination}
-    places = {"upstream-datacenter": "upstream-dc", "peer": "peer", "source-peer": "source-peer"}
-    if len(given := {key: parsed[flag] for flag, key in places.items() if parsed[flag]}) > 1:
+    if sum(bool(parsed[flag]) for flag in ("upstream-datacenter", "peer", "source-peer")) > 1:
         raise UsageError("Give only one of -upstream-datacenter, -peer and -source-peer")
     with error_prefix("Error explaining the call"):
-        document = connect(parsed).get("/v1/internal/mesh/why", query | given)
+        client = connect(parsed)
+        document = client.mesh.why(
+            source=source,
+            destination=destination,
+            upstream_dc=parsed["upstream-datacenter"] or None,
+            peer=parsed["peer"] or None,
+            source_peer=parsed["source-peer"] or None,
+        ).raw
         report = decode_report(document, Report)
     if parsed["json"] or parsed["format"] == "json":
         out(json.dumps(document, indent=4))

@@ -195,7 +195,9 @@ def destination_hop(
     return hop, healthy
 
 
-def _with_applications(facts: Facts, target: DiscoveryTarget, proxies: InstanceRows) -> InstanceRows:
+def _with_applications(
+    facts: Facts, target: DiscoveryTarget, proxies: InstanceRows
+) -> InstanceRows:
     """Adds the checks of their applications, since a sidecar's alias check does not say why it fails."""
     found = facts.instances(target.service, target.datacenter, connect=False).response
     checks = {(row.node.node, row.service.id): row.checks for row in (found and found.nodes) or ()}

@@ -152,9 +152,9 @@ def _imported_hop(
     return replace(hop, datacenter=peer_label(peer)), healthy
 
 
-def imported_instances_hop(facts: Facts, service: str, peer: str) -> Hop:
+def imported_instances_hop(facts: Facts, service: str, peer: str, datacenter: str) -> Hop:
     """Evaluates what a lookup of a peer's service finds, whether or not it is in the mesh."""
-    hop = Hop("instances", facts.call.datacenter)
+    hop = Hop("instances", datacenter)
     found = facts.instances(service, hop.datacenter, connect=False, peer=peer)
     if found.error:
         return found.unknown_hop(hop)

@@ -60,11 +60,6 @@ class Problem(ReportRecord, frozen=True):
     fault: str = ""
 
     @classmethod
-    def from_text(cls, cause: str, reason: str, remedy: str) -> Self:
-        """Returns a problem in whole sentences."""
-        return cls(cause, sentence(reason), sentence(remedy))
-
-    @classmethod
     def from_finding(cls, finding: Finding) -> Self:
         """Returns the view. The reason keeps its case, because it may begin with a name."""
         return cls(finding.cause.code, finding.reason, sentence(finding.advice))

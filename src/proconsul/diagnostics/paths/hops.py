@@ -39,9 +39,7 @@ _BEFORE_ANY_ANSWER = {
 
 def failed(hop: Hop, problem: Problem) -> Hop:
     """Returns the hop with this problem as its failure."""
-    return replace(hop, suspects=problem.suspects).fails(
-        problem.cause, problem.reason, problem.remedy
-    )
+    return replace(hop, suspects=problem.suspects).fails(problem.finding())
 
 
 def connection_hops(probe: Probe, gateway: str, here: str, there: str) -> list[Hop]:

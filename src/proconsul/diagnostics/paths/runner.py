@@ -10,6 +10,8 @@ from msgspec.structs import replace
 from proconsul.diagnostics.explanation.collector import collect, explain
 from proconsul.diagnostics.explanation.facts import Facts, MeshCall
 from proconsul.diagnostics.explanation.instances import instances_hop
+from proconsul.diagnostics.explanation.names import resolve_name
+from proconsul.diagnostics.explanation.peers import imported_instances_hop
 from proconsul.diagnostics.explanation.relays import relay_hop
 from proconsul.diagnostics.explanation.report import Hop, Path, Report, Verdict, mixed, worst
 from proconsul.diagnostics.overview.client import ProbeClient
@@ -17,10 +19,11 @@ from proconsul.diagnostics.overview.findings import Problem
 from proconsul.diagnostics.overview.matrix import not_known
 from proconsul.diagnostics.paths.ends import End
 from proconsul.diagnostics.paths.hops import connection_hops, failed
-from proconsul.domain.diagnosis.causes import requests, routes
+from proconsul.domain.diagnosis.causes import callers, requests, routes
 from proconsul.domain.error_decoder import is_error
 from proconsul.domain.errors import AclNotFoundError
-from proconsul.domain.peering.report_names import peer_label, split_imported_name
+from proconsul.domain.federation.remedies import investigate
+from proconsul.domain.peering.report_names import peer_label
 from proconsul.federation.status.reports import DatacenterProbe, Probe, ServerProbe
 
 
@@ -38,9 +41,7 @@ class PathTest:
         self._to = to
         self._client = client
         self._here = source.datacenter or client.home
-        caller, source_peer = split_imported_name(source.service)
-        callee, peer = split_imported_name(to.service)
-        self._facts = facts(MeshCall(caller, callee, self._here, to.datacenter, peer, source_peer))
+        self._facts = facts(MeshCall(source.service, to.service, self._here, to.datacenter))
 
     async def run(self) -> Report:
         """Returns the report. Errors of servers are a part of it."""
@@ -48,10 +49,11 @@ class PathTest:
         to = self._to
         if source.service and to.service:
             return replace(await self._between_services(), source=source.text, destination=to.text)
-        there = to.datacenter or self._client.home
-        first = [await self._instances(source.service, self._here)] if source.service else []
+        first = await self._instances(source)
+        last = await self._instances(to)
+        self._here = first[0].datacenter if first else self._here
+        there = last[0].datacenter if last else to.datacenter or self._client.home
         paths = await self._between_servers(there)
-        last = [await self._instances(to.service, there)] if to.service else []
         used = [_path(p.target, [*first, *p.hops, *last]) for p in paths if p.role == "used"]
         verdict = mixed(path.verdict for path in used)
         problems = [hop for path in used for hop in path.hops if hop.cause]
@@ -61,15 +63,12 @@ class PathTest:
 
     async def _between_services(self) -> Report:
         facts = self._facts
-        wanted = self._to.datacenter
-        asking = (self._client.token, self._client.rpc)
-        report = await explain(facts, *asking)
-        if wanted and report.problem and report.problem.cause == "no-upstream":
-            # No upstream names that datacenter, but a redirect or a failover may lead there.
-            facts.call = facts.call._replace(upstream_datacenter="")
-            other = await explain(facts, *asking)
-            if any(path.target.endswith(f" in {wanted}") for path in other.paths):
-                report = other
+        client = self._client
+        report = await explain(
+            facts, client.token, client.rpc, by_any_upstream=bool(self._to.datacenter)
+        )
+        self._here = facts.call.datacenter
+        wanted = facts.call.upstream_datacenter
         passed = (hop.datacenter for path in report.paths for hop in path.hops)
         passed = (name for name in passed if not name.endswith(peer_label("")))
         there = wanted or next((name for name in passed if name != self._here), self._here)
@@ -78,12 +77,21 @@ class PathTest:
         extra = [replace(path, role="extra") for path in await self._between_servers(there)]
         return replace(report, paths=(*report.paths, *extra))
 
-    async def _instances(self, service: str, datacenter: str) -> Hop:
-        return await collect(
-            lambda facts: instances_hop(facts, service, datacenter),
-            self._facts,
-            self._client.token,
-            self._client.rpc,
+    async def _instances(self, end: End) -> list[Hop]:
+        """Returns the hop of the end's instances, or none if it is not a service."""
+        client = self._client
+        datacenter = end.datacenter or client.home
+
+        def evaluate(facts: Facts) -> Hop:
+            name = resolve_name(facts, end.service, datacenter)
+            if name.peer:
+                return imported_instances_hop(facts, name.service, name.peer, datacenter)
+            if end.datacenter and name.datacenter not in ("", end.datacenter):
+                return Hop("instances", datacenter).unknown(callers.CONTRADICTION.found())
+            return instances_hop(facts, name.service, name.datacenter or datacenter)
+
+        return (
+            [await collect(evaluate, self._facts, client.token, client.rpc)] if end.service else []
         )
 
     async def _between_servers(self, there: str) -> list[Path]:
@@ -116,9 +124,8 @@ class PathTest:
         node = self._to.server
         servers = [server for server in probe.servers if node in {"", server.node}]
         if not servers:
-            reason = f"{here} knows no such server in {there}."
-            remedy = "`proconsul members -wan` lists the servers."
-            problem = Problem(requests.NO_SUCH_SERVER.code, reason, remedy)
+            reason = f"the servers of {here} know no such server in {there}"
+            problem = Problem.from_finding(requests.NO_SUCH_SERVER.found(reason))
             if not probe.servers and not probe.reachable:
                 problem = Problem.of(probe)
             return [_path(there, [source, failed(Hop("route", here), problem)])]
@@ -152,9 +159,9 @@ class PathTest:
         if problem is None:
             return hop.works(f"{there} accepts the token of this request.")
         if problem.cause != requests.DENIED.code:
-            return hop.unknown(problem.cause, problem.reason, problem.remedy)
+            return hop.unknown(problem.finding())
         conclude = hop.fails if is_error(problem.reason, AclNotFoundError) else hop.depends
-        return conclude(problem.cause, problem.reason, problem.remedy)
+        return conclude(problem.finding())
 
 
 def _gateway(server: ServerProbe, probe: DatacenterProbe) -> str:
@@ -170,10 +177,11 @@ def _gateway(server: ServerProbe, probe: DatacenterProbe) -> str:
 def _unknown_hop(hop: Hop, problem: Problem) -> Hop:
     if problem.cause in {requests.NO_SUCH_SERVER.code, requests.NO_SUCH_DATACENTER.code}:
         return failed(hop, problem)
-    remedy = problem.remedy
-    if problem.cause == requests.SILENT.code:
-        remedy = f"Test the opposite direction, or run this test on a server of {hop.datacenter}."
-    return hop.unknown(problem.cause, problem.reason, remedy)
+    finding = problem.finding()
+    if finding.cause is requests.SILENT:
+        note = f"test the opposite direction, or run this test on a server of {hop.datacenter}"
+        finding = replace(finding, remedy=investigate(note))
+    return hop.unknown(finding)
 
 
 def _path(target: str, hops: Sequence[Hop], role: str = "used") -> Path:

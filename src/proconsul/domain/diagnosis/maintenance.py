@@ -43,7 +43,9 @@ def maintenance_of(instance: catalog.CheckServiceNode, datacenter: str) -> Findi
     )
 
 
-def maintenance_finding(cause: Cause, instance: str, *, datacenter: str, node: str, service: str) -> Finding:
+def maintenance_finding(
+    cause: Cause, instance: str, *, datacenter: str, node: str, service: str
+) -> Finding:
     """Returns the finding for the instance with this ID, given the result of `maintenance_cause`."""
     reason = f"the instance {instance} on {node} is {STATES[cause]}"
     values = {"instance": instance}

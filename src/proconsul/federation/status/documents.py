@@ -1,4 +1,4 @@
-"""Makes this server's two reports. They do not depend on the caller, so that all callers can share them."""
+"""Makes this server's reports. They do not depend on the caller, so that all callers can share them."""
 
 from __future__ import annotations
 
@@ -9,6 +9,7 @@ from contextlib import suppress
 from pathlib import Path
 
 import msgspec
+from msgspec.structs import replace
 
 from proconsul import VERSION
 from proconsul.domain.base import ReportRecord, prepared
@@ -56,6 +57,32 @@ def probe_report(
     gateways[context.datacenter] = _gateways(context.store.catalog.mesh_gateways().value)
     replicas = tuple(_progress(kind, replicators[kind].status) for kind in sorted(replicators))
     return reports.ProbeReport(status, gateways, replicas)
+
+
+def only_links(whole: ServerReport) -> ServerReport:
+    """Returns the part of a probe report that a token without `operator:read` may see.
+
+    It has the verdict on each route and the healthy gateways, but nothing about the health of
+    machines, replication or peers.
+    """
+    report = msgspec.json.decode(whole.document, type=prepared(reports.ProbeReport))
+    links = tuple(
+        replace(
+            row,
+            servers=(),
+            gateways=(),
+            remote_gateways=(),
+            findings=(),
+            warnings=tuple(each for each in row.warnings if each.part != reports.HEALTH),
+            has_peers=False,
+        )
+        for row in report.status.datacenters
+    )
+    gateways = {
+        datacenter: [row for row in rows if not row.failing_check]
+        for datacenter, rows in report.gateways.items()
+    }
+    return encoded(reports.ProbeReport(replace(report.status, datacenters=links), gateways))
 
 
 def _gateways(rows: Sequence[CheckServiceNode]) -> list[reports.RegisteredGateway]:

@@ -27,6 +27,7 @@ from proconsul.rpc.dialer import Destination, HopError
 from proconsul.rpc.routing.cross_dc import CROSS_DC_SERVERS_MAX
 from proconsul.rpc.table import Call, Cost, Endpoint, Method
 from proconsul.runtime.single_flight import SingleFlight
+from proconsul.runtime.workers import compute
 from proconsul.server.context import ServerContext
 from proconsul.server.operator.status import RaftViews
 from proconsul.server.replication.replicator import Replicator
@@ -57,7 +58,12 @@ class ReportRelay:
     ) -> ServerReport:
         here = self._identity.datacenter
         node = self._identity.node_name
-        if not call.authorizer.operator_read():
+        if method is methods.INTERNAL_FEDERATION_LINKS:
+            if not call.authorizer.reads_whole_catalog():
+                raise PermissionDeniedError(
+                    f"the token needs node:read and service:read on all names in {here}"
+                )
+        elif not call.authorizer.operator_read():
             raise PermissionDeniedError(f'the token needs operator = "read" in {here}')
         if request.datacenter == here and request.node in {"", node}:
             return await own
@@ -122,6 +128,11 @@ def reports(
         probe_report.fresh_s = max(FRESH_S, probes / PROBES_PER_S_MAX)
         return documents.encoded(found)
 
+    async def make_links() -> ServerReport:
+        from proconsul.federation.status import documents
+
+        return await compute(documents.only_links, await probe_report)
+
     async def make_details() -> ServerReport:
         from proconsul.federation.status import documents
 
@@ -133,7 +144,9 @@ def reports(
 
     probe_report = SingleFlight.of_task("probe-report", make_probe_report, context.spawn, FRESH_S)
     details = SingleFlight.of_task("server-details", make_details, context.spawn, FRESH_S)
+    links = SingleFlight.of_task("links", make_links, context.spawn, FRESH_S)
     shared = {
+        methods.INTERNAL_FEDERATION_LINKS: links,
         methods.INTERNAL_FEDERATION_SURVEY: probe_report,
         methods.INTERNAL_SERVER_DETAILS: details,
     }

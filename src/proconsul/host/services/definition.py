@@ -4,12 +4,15 @@ from __future__ import annotations
 
 import json
 import re
-from collections.abc import Iterable
+from collections.abc import Iterable, Sequence
 from dataclasses import dataclass, field, replace
 from pathlib import Path
 
 from proconsul.client import models
+from proconsul.domain.diagnosis.causes.machine import APPLICATION_EXPOSED
+from proconsul.domain.diagnosis.findings import Finding
 from proconsul.domain.enrolment.grants import MANAGED_BY
+from proconsul.domain.mesh.upstream_names import UpstreamName
 from proconsul.host import system as host
 from proconsul.runtime.listeners import listeners
 from proconsul.util.command_errors import CommandError
@@ -17,7 +20,6 @@ from proconsul.util.command_errors import CommandError
 LOOPBACK = "127.0.0.1"
 UPSTREAM_PORTS = range(20000, 21000)
 CHECK_INTERVAL = "5s"
-_UPSTREAM = re.compile(r"([\w-]+)(?:\.([a-z0-9_-]+)(\.peer)?)?(?::(\d{1,5}))?", re.ASCII)
 
 
 @dataclass(frozen=True, slots=True)
@@ -32,14 +34,13 @@ class Upstream:
     @classmethod
     def parse(cls, text: str) -> Upstream:
         """Parses NAME[.DATACENTER|.PEER.peer][:PORT]. Raises `CommandError`."""
-        found = _UPSTREAM.fullmatch(text)
-        if not found or (found[4] and not 1024 <= int(found[4]) < 1 << 16):
+        name = UpstreamName.parse(text)
+        if name is None or not (name.port is None or 1024 <= name.port < 1 << 16):
             raise CommandError(
                 f'-upstream "{text}" must look like api, api.dc2, api.acme.peer or api:5000,'
                 " with a port from 1024"
             )
-        name, place, is_peer, port = found.groups("")
-        return cls(name, "" if is_peer else place, int(port or 0), place if is_peer else "")
+        return cls(name.service, name.datacenter, name.port or 0, name.peer)
 
     @property
     def label(self) -> str:
@@ -127,19 +128,21 @@ def _take(ports: range, taken: set[int]) -> int:
     raise CommandError(f"No port from {ports.start} to {ports.stop - 1} is free: remove a service")
 
 
-def exposure(service: Definition) -> str:
-    """Returns a warning if the application also listens outside the mesh, or ""."""
-    hosts = sorted(
+def outside_addresses(service: Definition) -> list[str]:
+    """Returns the addresses other than the loopback at which the application listens."""
+    return sorted(
         {str(row.address) for row in listeners(service.port) if not row.address.is_loopback}
     )
-    return (
-        (
-            f"{service.id} also listens on {' and '.join(hosts)}, where calls bypass the intentions."
-            f" Let it listen only at {LOOPBACK}:{service.port}"
-        )
-        if hosts
-        else ""
+
+
+def exposure(service: Definition, outside: Sequence[str]) -> Finding | None:
+    """Returns the warning about an application with these `outside_addresses`, or None without any."""
+    if not outside:
+        return None
+    reason = (
+        f"{service.id} also listens on {' and '.join(outside)}, where calls bypass the intentions"
     )
+    return APPLICATION_EXPOSED.found(reason, values={"address": f"{LOOPBACK}:{service.port}"})
 
 
 def ports_of(registrations: Iterable[models.AgentService]) -> set[int]:

@@ -7,12 +7,13 @@ from pathlib import Path
 
 from proconsul.agent.services.persisted import stored_token
 from proconsul.agent.tokens import AgentTokenKind
+from proconsul.client import Client
 from proconsul.domain.api.json_decode import decode_service_definition
 from proconsul.domain.enrolment.machines import GATEWAY_SERVICE
 from proconsul.host import sockets, texts
 from proconsul.host import system as host
 from proconsul.host.drain import hooks, waiting
-from proconsul.host.drain.instance import ProxiedInstance
+from proconsul.host.drain.instance import ProxiedInstance, UnknownInstanceError
 from proconsul.host.installed import Installed
 from proconsul.host.progress import Progress
 from proconsul.host.services import sidecar
@@ -38,6 +39,16 @@ def locate(machine: Installed, name: str, given_token: str = "") -> tuple[Proxie
         token = _registration_token(machine, instance.id)
         address = ""
     return instance._replace(client=machine.client(given_token or token)), address
+
+
+def maintenance_client(machine: Installed, service_id: str) -> Client:
+    """Returns a client that may end the maintenance of an instance, or without an ID that of the node."""
+    if not service_id:
+        return machine.agent(AgentTokenKind.AGENT)
+    try:
+        return locate(machine, service_id)[0].agent
+    except UnknownInstanceError:  # It has no proxy.
+        return machine.client(_registration_token(machine, service_id))
 
 
 def drain_for_removal(machine: Installed, service_id: str, report: Progress) -> None:

@@ -32,16 +32,20 @@ def choose_witness(machine: LocalMachine, own: ProbeReport) -> str | Finding:
     return min(faults, key=lambda fault: not is_unreachable(machine, fault), default=only_relayed)
 
 
-def witness_finding(machine: LocalMachine, wan_address: str, witness: str, theirs: ProbeReport) -> Finding | None:
+def witness_finding(
+    machine: LocalMachine, wan_address: str, witness: str, theirs: ProbeReport
+) -> Finding | None:
     """Returns None if the probes of `witness` prove that it reaches this gateway at this address.
 
     That it reaches our servers is not enough, since it may use another gateway or an earlier address.
     """
     here = machine.datacenter
-    known = {(row.node, row.wan_address) for row in theirs.gateways.get(here, ()) if not row.failing_check}
+    known = {(row.node, row.wan_address) for row in theirs.gateways.get(here, ())}
     link = theirs.status.towards(here)
     if link is None or (machine.node, wan_address) not in known:
-        return machine.found(causes.GATEWAY_UNPUBLISHED, f"{witness} does not know the gateway at this address yet")
+        return machine.found(
+            causes.GATEWAY_UNPUBLISHED, f"{witness} does not know the gateway at this address yet"
+        )
     ours = (row for row in link.warnings if any(machine.node in step.nodes for step in row.steps))
     failures = [*link.outbound_faults(), *ours, *filter(None, [link.detour])]
     return failures[0].finding(here) if failures else None
@@ -50,5 +54,6 @@ def witness_finding(machine: LocalMachine, wan_address: str, witness: str, their
 def is_unreachable(machine: LocalMachine, finding: Finding) -> bool:
     """Returns True if another datacenter has tried our gateway in vain. Other findings leave that open."""
     return finding.cause is routes.UNREACHABLE_FROM_OUTSIDE or (
-        finding.cause is routes.REMOTE_GATEWAY_UNREACHABLE and finding.datacenter == machine.datacenter
+        finding.cause is routes.REMOTE_GATEWAY_UNREACHABLE
+        and finding.datacenter == machine.datacenter
     )

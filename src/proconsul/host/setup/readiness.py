@@ -30,7 +30,9 @@ INCONCLUSIVE_S = 30.0
 """How long a gateway waits for other datacenters that may be down for their own reasons."""
 
 
-def wait_until_ready(spec: MachineSpec, config: AgentConfig, wait_s: float, report: Progress) -> bool:
+def wait_until_ready(
+    spec: MachineSpec, config: AgentConfig, wait_s: float, report: Progress
+) -> bool:
     """Returns True once the servers know the machine's tokens.
 
     Raises `CommandError` if they do not after `wait_s`, or if other datacenters cannot reach its gateway.
@@ -47,14 +49,18 @@ def wait_until_ready(spec: MachineSpec, config: AgentConfig, wait_s: float, repo
         report(f"==> {machine.node} is ready")
         return True
     address = host_port(spec.wan_address)
-    report(f"==> {machine.node} works in {machine.datacenter}. Checking that others reach it at {address}")
+    report(
+        f"==> {machine.node} works in {machine.datacenter}. Checking that others reach it at {address}"
+    )
     outcome = _wait_for_witness(machine, client, address, deadline)
     if not isinstance(outcome, Finding):
         report(f"==> {machine.node} is ready: {outcome} reaches its gateway at {address}")
     elif is_unreachable(machine, outcome):
         raise _not_ready(machine, outcome, wait_s)
     else:
-        report(f"==> Not verified: {outcome.reason}\n    What to do: {remedy_on(machine, outcome.remedy)}")
+        report(
+            f"==> Not verified: {outcome.reason}\n    What to do: {remedy_on(machine, outcome.remedy)}"
+        )
     return True
 
 
@@ -83,7 +89,9 @@ def _check_start(machine: LocalMachine, client: Client, *, has_gateway: bool) ->
     return None
 
 
-def _wait_for_witness(machine: LocalMachine, client: Client, address: str, deadline: float) -> str | Finding:
+def _wait_for_witness(
+    machine: LocalMachine, client: Client, address: str, deadline: float
+) -> str | Finding:
     """Returns a datacenter that reaches the gateway, or the last finding."""
     inconclusive_at = min(deadline, time.monotonic() + INCONCLUSIVE_S)
     while isinstance(outcome := _find_witness(machine, client, address), Finding):
@@ -99,11 +107,19 @@ def _find_witness(machine: LocalMachine, client: Client, address: str) -> str | 
         checks = client.health.node(machine.node)
         own = [check.check_id for check in checks if check.service_id in ("", GATEWAY_SERVICE)]
         if cause := maintenance_cause(own, has_proxy=True):
-            return maintenance_finding(cause, GATEWAY_SERVICE, datacenter=machine.datacenter, node=machine.node, service=GATEWAY_SERVICE)
+            return maintenance_finding(
+                cause,
+                GATEWAY_SERVICE,
+                datacenter=machine.datacenter,
+                node=machine.node,
+                service=GATEWAY_SERVICE,
+            )
         witness = choose_witness(machine, to_report(client.federation.links(), ProbeReport))
         if isinstance(witness, Finding):
             return witness
         theirs = to_report(client.federation.links(dc=witness), ProbeReport)
     except ApiError as error:
-        return machine.found(causes.LINKS_UNKNOWN, f"the servers did not report: {error.body or error}")
+        return machine.found(
+            causes.LINKS_UNKNOWN, f"the servers did not report: {error.body or error}"
+        )
     return witness_finding(machine, address, witness, theirs) or witness

@@ -47,7 +47,9 @@ def remedy_on(machine: LocalMachine, remedy: Remedy) -> str:
     steps = tuple(_adapt(machine, step) for step in remedy)
     text = remedy_text(steps)
     ours = " ".join(step.text for step in steps if not step.peer)
-    privileged = [command for command in re.findall("`(proconsul [^`]*)`", ours) if _needs_token(command)]
+    privileged = [
+        command for command in re.findall("`(proconsul [^`]*)`", ours) if _needs_token(command)
+    ]
     if not privileged or (machine.has_management_token and not machine.directory):
         return text
     name = " ".join(privileged[0].split()[1:3])
@@ -66,7 +68,9 @@ def explain_call(machine: LocalMachine, caller: Definition, upstream: Upstream) 
 
 def federation_details(machine: LocalMachine) -> str:
     """Returns the command that shows the whole report on a server, even while no token can be checked."""
-    return shlex.join(("proconsul", "federation", "status", *_connection(machine, texts.RECOVERY_TOKEN_FILE)))
+    return shlex.join(
+        ("proconsul", "federation", "status", *_connection(machine, texts.RECOVERY_TOKEN_FILE))
+    )
 
 
 def _connection(machine: LocalMachine, token_file: str) -> tuple[str, ...]:
@@ -75,7 +79,11 @@ def _connection(machine: LocalMachine, token_file: str) -> tuple[str, ...]:
 
 
 def _needs_token(command: str) -> bool:
-    return not (_ROOT_COMMAND.match(command) or command.startswith(_UNPRIVILEGED) or " -token-file " in command)
+    return not (
+        _ROOT_COMMAND.match(command)
+        or command.startswith(_UNPRIVILEGED)
+        or " -token-file " in command
+    )
 
 
 def _adapt(machine: LocalMachine, step: Step) -> Step:

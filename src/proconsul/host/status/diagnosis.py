@@ -17,7 +17,13 @@ from proconsul.domain.federation.remedies import NO_HELP, investigate, provided
 from proconsul.host import texts
 from proconsul.host.status.instances import instance_rows
 from proconsul.host.status.links import awaited_server, link_rows
-from proconsul.host.status.observations import LocalMachine, Observations, ObservedSystem, ObservedUnit, Unobserved
+from proconsul.host.status.observations import (
+    LocalMachine,
+    Observations,
+    ObservedSystem,
+    ObservedUnit,
+    Unobserved,
+)
 from proconsul.host.status.rows import StatusRow
 from proconsul.host.status.upstreams import upstream_rows
 from proconsul.util.goduration import format_duration
@@ -64,11 +70,15 @@ def _agent_row(observed: Observations) -> StatusRow:
     agent = observed.agent
     if system.fence is not None:
         remedy = investigate(copies.remedy(system.data_dir))
-        return StatusRow.of("Agent", causes.FENCED.found(f"is fenced: {system.fence!r}", remedy=remedy))
+        return StatusRow.of(
+            "Agent", causes.FENCED.found(f"is fenced: {system.fence!r}", remedy=remedy)
+        )
     if isinstance(agent, Unobserved):
         state = "does not respond"
         state += system.agent_unit_state and f", and its unit is {system.agent_unit_state}"
-        return StatusRow.of("Agent", machine.found(causes.AGENT_STOPPED, state, unit=texts.AGENT_UNIT))
+        return StatusRow.of(
+            "Agent", machine.found(causes.AGENT_STOPPED, state, unit=texts.AGENT_UNIT)
+        )
     if agent is None:
         return StatusRow("Agent", "running")
     if agent.addr != machine.address:
@@ -83,7 +93,9 @@ def _leader_row(observed: Observations) -> StatusRow:
     if isinstance(observed.agent, Unobserved):
         return StatusRow.unchecked("Leader", machine, observed.agent)
     if isinstance(leader, Unobserved):
-        return StatusRow.of("Leader", machine.found(causes.NO_SERVER, f"no server responds: {leader.error}"))
+        return StatusRow.of(
+            "Leader", machine.found(causes.NO_SERVER, f"no server responds: {leader.error}")
+        )
     if leader:
         return StatusRow("Leader", leader)
     awaited = awaited_server(observed.links, machine.datacenter)
@@ -95,10 +107,14 @@ def _leader_row(observed: Observations) -> StatusRow:
 def _certificate_row(machine: LocalMachine, system: ObservedSystem) -> StatusRow:
     validity = system.certificate
     if isinstance(validity, Unobserved):
-        return StatusRow.of("Certificate", machine.found(causes.CERTIFICATE_INVALID, validity.error))
+        return StatusRow.of(
+            "Certificate", machine.found(causes.CERTIFICATE_INVALID, validity.error)
+        )
     if fault := validity.fault(system.now_s):
         return StatusRow.of("Certificate", machine.found(causes.CERTIFICATE_INVALID, fault.reason))
-    return StatusRow("Certificate", time.strftime("valid until %F %R UTC", time.gmtime(validity.ends_s)))
+    return StatusRow(
+        "Certificate", time.strftime("valid until %F %R UTC", time.gmtime(validity.ends_s))
+    )
 
 
 def _unit_row(machine: LocalMachine, unit: ObservedUnit) -> StatusRow:
@@ -111,14 +127,18 @@ def _unit_row(machine: LocalMachine, unit: ObservedUnit) -> StatusRow:
         state += ", but its admin interface does not respond"
     else:
         state += ", but does not use its Unix sockets yet"
-    return StatusRow.of(unit.subject, machine.found(causes.ENVOY_UNPROTECTED, state, unit=unit.name))
+    return StatusRow.of(
+        unit.subject, machine.found(causes.ENVOY_UNPROTECTED, state, unit=unit.name)
+    )
 
 
 def _snapshot_row(observed: Observations) -> StatusRow:
     machine = observed.machine
     match observed.snapshots:
         case None:
-            return StatusRow("Snapshot", "none is scheduled" if SERVER in machine.roles else "see a server")
+            return StatusRow(
+                "Snapshot", "none is scheduled" if SERVER in machine.roles else "see a server"
+            )
         case Unobserved() as gap:
             return StatusRow.unchecked("Snapshot", machine, gap)
         case Overview() as overview:
@@ -132,6 +152,12 @@ def _last_snapshot(machine: LocalMachine, overview: Overview) -> StatusRow:
     finding = next((each for each in findings if each.cause.component is Component.SNAPSHOTS), None)
     reason = f". {finding.reason}" if finding else ""
     if not ((report := overview.snapshots) and report.last):
-        return StatusRow("Snapshot", f"none yet{reason}", finding or machine.found(causes.NO_SNAPSHOT, "none yet"))
+        return StatusRow(
+            "Snapshot",
+            f"none yet{reason}",
+            finding or machine.found(causes.NO_SNAPSHOT, "none yet"),
+        )
     age = format_duration(report.age_seconds or 0)
-    return StatusRow("Snapshot", f"{age} ago, in {report.location} on {report.last.node}{reason}", finding)
+    return StatusRow(
+        "Snapshot", f"{age} ago, in {report.location} on {report.last.node}{reason}", finding
+    )

@@ -4,17 +4,23 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 
+from proconsul.client.models import AgentCheck
 from proconsul.domain.catalog.types import NODE_MAINTENANCE, PASSING, SIDECAR_SUFFIX
 from proconsul.domain.diagnosis.causes import machine as causes
 from proconsul.domain.diagnosis.causes import maintenance
 from proconsul.domain.diagnosis.findings import Finding
 from proconsul.domain.diagnosis.maintenance import STATES, maintenance_cause
 from proconsul.domain.enrolment.machines import GATEWAY, GATEWAY_SERVICE
-from proconsul.client.models import AgentCheck
 from proconsul.host import texts
 from proconsul.host.services import sidecar
 from proconsul.host.services.definition import LOOPBACK, exposure
-from proconsul.host.status.observations import LocalMachine, Observations, ObservedRegistrations, ObservedService, Unobserved
+from proconsul.host.status.observations import (
+    LocalMachine,
+    Observations,
+    ObservedRegistrations,
+    ObservedService,
+    Unobserved,
+)
 from proconsul.host.status.rows import StatusRow
 
 OUTPUT_CHARS_MAX = 80
@@ -26,7 +32,9 @@ def instance_rows(observed: Observations) -> Iterator[StatusRow]:
     registered = observed.registrations
     if isinstance(registered, Unobserved):
         subjects = [f"Service {service.definition.id}" for service in observed.services]
-        yield from (StatusRow.unchecked(name, machine, registered) for name in subjects or ["Services"])
+        yield from (
+            StatusRow.unchecked(name, machine, registered) for name in subjects or ["Services"]
+        )
         return
     yield from _node_rows(machine, registered)
     others = set(registered.services)
@@ -49,10 +57,14 @@ def _node_rows(machine: LocalMachine, registered: ObservedRegistrations) -> Iter
             state = f"in maintenance: {check.notes[:OUTPUT_CHARS_MAX]}"
             yield StatusRow.of("Node", machine.found(maintenance.NODE_MAINTENANCE, state))
         else:
-            yield StatusRow.of(f"Check {check.check_id}", machine.found(causes.CHECK_FAILS, _describe(check)))
+            yield StatusRow.of(
+                f"Check {check.check_id}", machine.found(causes.CHECK_FAILS, _describe(check))
+            )
 
 
-def _added_row(machine: LocalMachine, registered: ObservedRegistrations, service: ObservedService) -> StatusRow:
+def _added_row(
+    machine: LocalMachine, registered: ObservedRegistrations, service: ObservedService
+) -> StatusRow:
     subject = f"Service {service.definition.id}"
     if isinstance(service.has_valid_token, Unobserved):
         return StatusRow.unchecked(subject, machine, service.has_valid_token)
@@ -64,10 +76,14 @@ def _added_row(machine: LocalMachine, registered: ObservedRegistrations, service
     return StatusRow(subject, state)
 
 
-def _added_finding(machine: LocalMachine, registered: ObservedRegistrations, service: ObservedService) -> Finding | None:
+def _added_finding(
+    machine: LocalMachine, registered: ObservedRegistrations, service: ObservedService
+) -> Finding | None:
     added = service.definition
     if added.id not in registered.services:
-        return machine.found(causes.SERVICE_MISSING, "not registered", added.name, instance=added.id)
+        return machine.found(
+            causes.SERVICE_MISSING, "not registered", added.name, instance=added.id
+        )
     if not service.has_valid_token:
         state = "its token is not valid, so its sidecar gets no updates"
         return machine.found(causes.SERVICE_TOKEN, state, added.name, instance=added.id)
@@ -77,11 +93,15 @@ def _added_finding(machine: LocalMachine, registered: ObservedRegistrations, ser
         state = f"its sidecar is {_describe(checks[0])}"
         return machine.found(causes.PROXY_FAILS, state, unit=sidecar.unit_of(added.id))
     if checks := _failing(registered, added.id):
-        return machine.found(causes.APPLICATION_FAILS, _describe(checks[0]), address=f"{LOOPBACK}:{added.port}")
+        return machine.found(
+            causes.APPLICATION_FAILS, _describe(checks[0]), address=f"{LOOPBACK}:{added.port}"
+        )
     return None
 
 
-def _other_row(machine: LocalMachine, registered: ObservedRegistrations, instance: str) -> StatusRow:
+def _other_row(
+    machine: LocalMachine, registered: ObservedRegistrations, instance: str
+) -> StatusRow:
     subject = f"Service {instance}"
     application = registered.services[instance].proxy.destination_service_id
     if planned := _maintenance(machine, registered, application or instance):
@@ -89,10 +109,14 @@ def _other_row(machine: LocalMachine, registered: ObservedRegistrations, instanc
     if not (checks := _failing(registered, instance)):
         return StatusRow(subject, "healthy")
     cause = causes.PROXY_FAILS if instance == GATEWAY_SERVICE else causes.CHECK_FAILS
-    return StatusRow.of(subject, machine.found(cause, _describe(checks[0]), unit=texts.GATEWAY_UNIT))
+    return StatusRow.of(
+        subject, machine.found(cause, _describe(checks[0]), unit=texts.GATEWAY_UNIT)
+    )
 
 
-def _maintenance(machine: LocalMachine, registered: ObservedRegistrations, instance: str) -> Finding | None:
+def _maintenance(
+    machine: LocalMachine, registered: ObservedRegistrations, instance: str
+) -> Finding | None:
     proxies = {
         service.id
         for service in registered.services.values()

@@ -22,7 +22,9 @@ def link_rows(machine: LocalMachine, links: ObservedLinks | Unobserved) -> Itera
         return
     here = machine.datacenter
     for name, has_leader in links.has_leader.items():
-        silence = calls.DATACENTER_SILENT.found("its leader does not respond", datacenter=name, values={"home": here})
+        silence = calls.DATACENTER_SILENT.found(
+            "its leader does not respond", datacenter=name, values={"home": here}
+        )
         subject = f"Link to {name}"
         yield StatusRow(subject, "works") if has_leader else StatusRow.of(subject, silence)
     report = links.probes
@@ -30,7 +32,11 @@ def link_rows(machine: LocalMachine, links: ObservedLinks | Unobserved) -> Itera
         own = (row.lineage for row in report.datacenters if row.local and row.lineage)
         yield from (StatusRow("Raft", lineage.describe()) for lineage in own)
         # Peers and this machine's own names have their rows.
-        findings = [each for each in findings_of(report) if not each.peer and each.cause is not health.NAMESAKES]
+        findings = [
+            each
+            for each in findings_of(report)
+            if not each.peer and each.cause is not health.NAMESAKES
+        ]
         yield from _datacenter_rows(here, report, findings, is_healthy=report.healthy)
         yield from map(peer_row, report.peering.peers if report.peering else ())
     elif report:
@@ -39,10 +45,10 @@ def link_rows(machine: LocalMachine, links: ObservedLinks | Unobserved) -> Itera
         yield from _datacenter_rows(here, report, findings, is_healthy=is_healthy)
 
 
-def _datacenter_rows(here: str, report: ProbeSummary, findings: Sequence[Finding], *, is_healthy: bool) -> Iterator[StatusRow]:
-    links = [
-        _link_row(probe, findings) for probe in report.datacenters if probe.datacenter != here
-    ]
+def _datacenter_rows(
+    here: str, report: ProbeSummary, findings: Sequence[Finding], *, is_healthy: bool
+) -> Iterator[StatusRow]:
+    links = [_link_row(probe, findings) for probe in report.datacenters if probe.datacenter != here]
     shown = {link.finding for link in links}
     for finding, root in root_causes_first(findings):
         if root is None and finding not in shown:
@@ -69,7 +75,9 @@ def peer_row(peer: PeerRow) -> StatusRow:
         return StatusRow.of(peer.title, fault)
     states = ["works"] if peer.connected else []
     states += (finding.reason for finding in findings[:1])
-    return StatusRow(peer.title, ", but ".join(states), next(iter(findings), None), is_tolerated=True)
+    return StatusRow(
+        peer.title, ", but ".join(states), next(iter(findings), None), is_tolerated=True
+    )
 
 
 def cut_datacenters(links: ObservedLinks | Unobserved, here: str) -> set[str]:

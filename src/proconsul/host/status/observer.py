@@ -23,7 +23,15 @@ from proconsul.host.installed import Installed
 from proconsul.host.services import definition, service_options, service_tokens
 from proconsul.host.services.definition import Definition, Upstream
 from proconsul.host.status.links import cut_datacenters
-from proconsul.host.status.observations import (Observations, ObservedLinks, ObservedRegistrations, ObservedService, ObservedTarget, ObservedUpstream, Unobserved)
+from proconsul.host.status.observations import (
+    Observations,
+    ObservedLinks,
+    ObservedRegistrations,
+    ObservedService,
+    ObservedTarget,
+    ObservedUpstream,
+    Unobserved,
+)
 from proconsul.host.status.system import describe_machine, observe_system
 
 T = TypeVar("T")
@@ -116,10 +124,14 @@ class _AgentObserver:
             client = self._machine.agent(AgentTokenKind.AGENT_MASTER, REPORT_S)
             return ObservedLinks(to_report(client.federation.status(), FederationStatus))
         try:
-            return ObservedLinks(to_report(self._reader(REPORT_S).federation.links(), ProbeReport).status)
+            return ObservedLinks(
+                to_report(self._reader(REPORT_S).federation.links(), ProbeReport).status
+            )
         except ApiError:
             names = set(self._reader().catalog.datacenters()) - {self._machine.config.datacenter}
-            return ObservedLinks(has_leader={name: self._has_leader(name) for name in sorted(names)})
+            return ObservedLinks(
+                has_leader={name: self._has_leader(name) for name in sorted(names)}
+            )
 
     def _has_leader(self, datacenter: str) -> bool:
         try:

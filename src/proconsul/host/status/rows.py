@@ -27,7 +27,9 @@ class StatusRow:
     @classmethod
     def unchecked(cls, subject: str, machine: LocalMachine, gap: Unobserved) -> Self:
         """Returns the row of a part that could not be observed, which counts as a problem."""
-        finding = machine.found(causes.NOT_CHECKED, "not checked", error=gap.error, unit=texts.AGENT_UNIT)
+        finding = machine.found(
+            causes.NOT_CHECKED, "not checked", error=gap.error, unit=texts.AGENT_UNIT
+        )
         return cls.of(subject, finding)
 
     @property

@@ -18,7 +18,12 @@ from proconsul.host import system as host
 from proconsul.host.installed import Installed
 from proconsul.host.services import sidecar
 from proconsul.host.services.definition import Definition
-from proconsul.host.status.observations import LocalMachine, ObservedSystem, ObservedUnit, Unobserved
+from proconsul.host.status.observations import (
+    LocalMachine,
+    ObservedSystem,
+    ObservedUnit,
+    Unobserved,
+)
 from proconsul.mesh.envoy_process.gateway_addresses import can_bind
 from proconsul.pki.certificates import Validity, facts_of
 from proconsul.runtime import regular_file
@@ -44,7 +49,9 @@ def describe_machine(machine: Installed) -> LocalMachine:
     )
 
 
-def observe_system(machine: Installed, roles: Sequence[str], services: Sequence[Definition]) -> ObservedSystem:
+def observe_system(
+    machine: Installed, roles: Sequence[str], services: Sequence[Definition]
+) -> ObservedSystem:
     """Returns what is known without the agent. `services` are those that were added."""
     address = machine.config.addresses.bind
     return ObservedSystem(

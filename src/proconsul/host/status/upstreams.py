@@ -14,7 +14,12 @@ from proconsul.domain.diagnosis.maintenance import maintenance_cause, maintenanc
 from proconsul.host.services.definition import LOOPBACK, Definition, Upstream
 from proconsul.host.status.advice import explain_call
 from proconsul.host.status.links import cut_datacenters
-from proconsul.host.status.observations import Observations, ObservedTarget, ObservedUpstream, Unobserved
+from proconsul.host.status.observations import (
+    Observations,
+    ObservedTarget,
+    ObservedUpstream,
+    Unobserved,
+)
 from proconsul.host.status.rows import StatusRow
 
 
@@ -34,7 +39,9 @@ def upstream_rows(observed: Observations) -> Iterator[StatusRow]:
                 yield StatusRow(subject, address + _reservation(route))
 
 
-def _finding(observed: Observations, caller: Definition, upstream: Upstream, route: ObservedUpstream) -> Finding | None:
+def _finding(
+    observed: Observations, caller: Definition, upstream: Upstream, route: ObservedUpstream
+) -> Finding | None:
     """Returns why no call can work, or None if some can."""
     if usable := list(filter(_takes_calls, route.targets)):
         if route.is_allowed or route.protocol != "tcp" or all(target.peer for target in usable):
@@ -50,7 +57,9 @@ def _finding(observed: Observations, caller: Definition, upstream: Upstream, rou
         reason = f"{finding.reason}, and {' and '.join(cut)} cannot be asked"
         return _cut_off(reason, here, cut)  # The failover to it may not have been replicated.
     if finding.cause is calls.UNHEALTHY:
-        return replace(finding, remedy=explain_call(observed.machine, caller, upstream) + finding.remedy)
+        return replace(
+            finding, remedy=explain_call(observed.machine, caller, upstream) + finding.remedy
+        )
     return finding
 
 
@@ -96,14 +105,20 @@ def _without_instance(target: ObservedTarget, here: str) -> Finding:
 
 
 def _cut_off(reason: str, here: str, cut: Sequence[str]) -> Finding:
-    return calls.CUT_OFF.found(reason, datacenter=cut[0], depends_on=tuple(cut), values={"home": here})
+    return calls.CUT_OFF.found(
+        reason, datacenter=cut[0], depends_on=tuple(cut), values={"home": here}
+    )
 
 
 def _maintenance(proxy: ServiceEntry, target: ObservedTarget) -> Finding | None:
     node = proxy.node.node
     instance = proxy.service.proxy.destination_service_id or proxy.service.id
-    behind = [each for each in target.instances if (each.node.node, each.service.id) == (node, instance)]
+    behind = [
+        each for each in target.instances if (each.node.node, each.service.id) == (node, instance)
+    ]
     check_ids = [check.check_id for each in (proxy, *behind) for check in each.checks]
     if not (cause := maintenance_cause(check_ids, has_proxy=bool(proxy.service.kind))):
         return None
-    return maintenance_finding(cause, instance, datacenter=target.datacenter, node=node, service=target.service)
+    return maintenance_finding(
+        cause, instance, datacenter=target.datacenter, node=node, service=target.service
+    )

@@ -25,6 +25,8 @@ FEDERATION_STATE_LIST_MESH_GATEWAYS = Method("FederationState.ListMeshGateways",
 # The server that receives these passes them on to the one that the request names.
 INTERNAL_FEDERATION_SURVEY = Method("Internal.FederationSurvey",
     f.ServerReportRequest, f.ServerReport, Routing.HERE)
+INTERNAL_FEDERATION_LINKS = Method("Internal.FederationLinks",
+    f.ServerReportRequest, f.ServerReport, Routing.HERE)
 FEDERATION_HISTORY = Method("Federation.History", f.ServerReportRequest, f.ServerReport, Routing.HERE)
 FEDERATION_LAST_KNOWN = Method("Federation.LastKnown", h.LastKnownRequest, h.LastKnown, Routing.HERE)
 FEDERATION_SERVICE_NAMES = Method("Federation.ServiceNames", h.NameExchange, h.NameUpdates, Routing.HERE)

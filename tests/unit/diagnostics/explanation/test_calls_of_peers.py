@@ -9,7 +9,7 @@ import pytest
 from msgspec.structs import replace
 
 from proconsul.diagnostics.explanation import collector, facts
-from proconsul.diagnostics.explanation.handshake import Handshake, Reach
+from proconsul.diagnostics.explanation.handshake import Handshake, HandshakeResult, Reach
 from proconsul.diagnostics.explanation.report import Report
 from proconsul.domain.acl.authorizer import Authorizer
 from proconsul.domain.catalog import types as catalog
@@ -17,6 +17,7 @@ from proconsul.domain.errors import UnknownMethodError
 from proconsul.domain.log.messages import MessageType
 from proconsul.domain.peering.requests import IndexedPeering
 from proconsul.domain.peering.types import TerminateRequest
+from proconsul.host.services.definition import Upstream
 from proconsul.mesh.envoy.rbac import access_of
 from proconsul.peering.tracker import StreamFault
 from proconsul.rpc import methods
@@ -40,8 +41,8 @@ class Mesh(Peered):
         self.server.sidecar("web", to_api(destination_peer="acme"))
         self.server.sidecar("api")
 
-    def why(self, **peers: str) -> Report:
-        call = facts.MeshCall("web", "api", "dc1", **peers)
+    def why(self, source: str = "web", destination: str = "api", **peers: str) -> Report:
+        call = facts.MeshCall(source, destination, "dc1", **peers)
         known = facts.Facts(
             call,
             self.server.authorizer,
@@ -88,7 +89,9 @@ def test_a_call_to_a_peer_needs_its_export_its_gateway_and_its_intention(mesh: M
 def test_a_sidecar_reads_the_roots_of_a_peer_only_with_the_token_of_its_service(
     mesh: Mesh, peers: dict[str, str], hop: str, service: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(collector, "shake_hands", AsyncMock(return_value=(Reach.VERIFIED, "")))
+    monkeypatch.setattr(
+        collector, "shake_hands", AsyncMock(return_value=HandshakeResult(Reach.VERIFIED))
+    )
     mesh.imports("api")
     mesh.gateway()
     mesh.export("api")
@@ -229,3 +232,40 @@ def test_a_peer_cannot_make_the_agent_dial_its_own_machine(
     mesh.imports("api", address=address)
     assert mesh.outcome() == ("fails at handshake: leaf-invalid" if dialed else AT_BEST)
     assert handshakes == [(address, PEER_ROOT)] * dialed
+
+
+@pytest.mark.parametrize("place", ["", ".dc1", ".dc2", ".acme.peer"])
+@pytest.mark.parametrize("port", ["", ":9000"])
+def test_an_upstream_is_found_by_the_spelling_that_added_it(
+    mesh: Mesh, place: str, port: str
+) -> None:
+    spelling = f"api{place}{port}"
+    added = Upstream.parse(spelling)
+    mesh.imports("api")
+    mesh.server.sidecar("web", to_api(added.datacenter, destination_peer=added.peer))
+    assert mesh.why(destination=spelling).paths == mesh.why().paths
+    for other in (f"api{place}:9001", f"api.dc3{port}", f"api.bank.peer{port}"):
+        assert mesh.outcome(destination=other) == "fails at source: no-upstream"
+
+
+def test_the_names_that_a_report_prints_can_be_asked_for(mesh: Mesh) -> None:
+    for report in (mesh.why(source_peer="acme"), mesh.why(upstream_peer="acme")):
+        assert mesh.why(report.source, report.destination) == report
+
+
+def test_a_peer_in_the_name_may_be_reached_by_a_redirect(mesh: Mesh) -> None:
+    mesh.imports("api")
+    mesh.server.sidecar("web", to_api())
+    mesh.server.configure("service-resolver", "api", Redirect={"Service": "api", "Peer": "acme"})
+    assert mesh.outcome(destination="api.acme.peer") == AT_BEST
+
+
+def test_a_service_may_have_a_dot_in_its_name(mesh: Mesh) -> None:
+    mesh.server.sidecar("web.v1", catalog.Upstream(destination_name="api.v2", local_bind_port=9000))
+    assert [path.target for path in mesh.why("web.v1", "api.v2").paths] == ["api.v2 in dc1"]
+
+
+@pytest.mark.parametrize("option", ["upstream_peer", "upstream_datacenter", "source_peer"])
+def test_an_option_that_contradicts_the_name_is_not_ignored(mesh: Mesh, option: str) -> None:
+    outcome = mesh.outcome(destination="api.acme.peer", **{option: "other"})
+    assert outcome == "unknown at source: contradictory-places"

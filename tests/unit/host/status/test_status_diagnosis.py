@@ -11,22 +11,52 @@ import pytest
 
 from proconsul.client.models import AgentCheck, AgentMember, AgentService, ServiceEntry
 from proconsul.domain.diagnosis.catalog import CAUSES
-from proconsul.domain.diagnosis.causes import calls, intentions, machine, maintenance, peering, routes
+from proconsul.domain.diagnosis.causes import (
+    calls,
+    intentions,
+    machine,
+    maintenance,
+    peering,
+    routes,
+)
 from proconsul.domain.diagnosis.findings import Cause
 from proconsul.federation.status.reports import DatacenterProbe, ProbeSummary
 from proconsul.host.services.definition import Definition, Upstream
 from proconsul.host.status.advice import advise, remedy_on
 from proconsul.host.status.diagnosis import diagnose
-from proconsul.host.status.observations import (LocalMachine, Observations, ObservedLinks, ObservedRegistrations, ObservedService, ObservedSystem, ObservedTarget, ObservedUnit, ObservedUpstream, Unobserved)
+from proconsul.host.status.observations import (
+    LocalMachine,
+    Observations,
+    ObservedLinks,
+    ObservedRegistrations,
+    ObservedService,
+    ObservedSystem,
+    ObservedTarget,
+    ObservedUnit,
+    ObservedUpstream,
+    Unobserved,
+)
 from proconsul.pki.certificates import Validity
 
 Changes = dict[str, Any]
 
-APP = LocalMachine(datacenter="dc2", node="app", address="10.0.0.1", roles=("client",), folder=Path("/etc/proconsul"))
+APP = LocalMachine(
+    datacenter="dc2",
+    node="app",
+    address="10.0.0.1",
+    roles=("client",),
+    folder=Path("/etc/proconsul"),
+)
 API = Upstream("api", "", 20000)
 WEB = Definition("web", "web", port=80, check_path="", upstreams=(API,))
-SIDECAR = {"ID": "web-sidecar-proxy", "Kind": "connect-proxy", "Proxy": {"DestinationServiceID": "web"}}
-SERVICES = {row["ID"]: AgentService.from_raw(row) for row in ({"ID": "web"}, SIDECAR, {"ID": "cron"})}
+SIDECAR = {
+    "ID": "web-sidecar-proxy",
+    "Kind": "connect-proxy",
+    "Proxy": {"DestinationServiceID": "web"},
+}
+SERVICES = {
+    row["ID"]: AgentService.from_raw(row) for row in ({"ID": "web"}, SIDECAR, {"ID": "cron"})
+}
 HEALTHY = Observations(
     machine=APP,
     system=ObservedSystem(now_s=50, data_dir=Path("/data"), certificate=Validity(0, 100)),
@@ -45,7 +75,9 @@ def system(**fields: Any) -> Changes:
 
 
 def critical(*checks: tuple[str, str]) -> Changes:
-    rows = [AgentCheck(check_id=name, service_id=owner, status="critical") for name, owner in checks]
+    rows = [
+        AgentCheck(check_id=name, service_id=owner, status="critical") for name, owner in checks
+    ]
     return {"registrations": ObservedRegistrations(SERVICES, rows)}
 
 
@@ -57,11 +89,15 @@ def proxy(check_id: str = "up", status: str = "critical") -> ServiceEntry:
 def upstream(proxies: Any, *, is_allowed: bool = True, **fields: Any) -> Changes:
     """`api` is absent in our datacenter, and fails over to these proxies."""
     targets = [ObservedTarget("api", "dc2", []), ObservedTarget("api", "dc1", proxies, **fields)]
-    return {"services": [ObservedService(WEB, upstreams={API: ObservedUpstream(targets, is_allowed)})]}
+    return {
+        "services": [ObservedService(WEB, upstreams={API: ObservedUpstream(targets, is_allowed)})]
+    }
 
 
 def broken_link(cause: Cause) -> Changes:
-    probe = DatacenterProbe(datacenter="dc1", cause=cause.code, reason="it fails", remedy="repair it")
+    probe = DatacenterProbe(
+        datacenter="dc1", cause=cause.code, reason="it fails", remedy="repair it"
+    )
     return {"links": ObservedLinks(ProbeSummary("t1", "dc1", (probe,)))}
 
 
@@ -88,7 +124,11 @@ ONE_FAULT = [
     (machine.PORT_TAKEN, system(foreign_listeners={8500: 1000})),
     (machine.WITHOUT_SOCKETS, system(has_envoys_on_tcp=True)),
     (machine.INCIDENT, system(incidents={Path("/data/report"): "differs"})),
-    (machine.UNIT_STOPPED, system(units=[ObservedUnit("Sidecar", "proconsul-sidecar@web", "failed")]) | critical(("port", "web-sidecar-proxy"))),
+    (
+        machine.UNIT_STOPPED,
+        system(units=[ObservedUnit("Sidecar", "proconsul-sidecar@web", "failed")])
+        | critical(("port", "web-sidecar-proxy")),
+    ),
     (machine.ENVOY_UNPROTECTED, system(units=[ObservedUnit("Gateway", "unit", "active", None)])),
     (machine.SERVICE_MISSING, {"registrations": ObservedRegistrations({}, [])}),
     (machine.SERVICE_TOKEN, {"services": [ObservedService(WEB, has_valid_token=False)]}),
@@ -122,7 +162,12 @@ def test_one_fault_gets_one_piece_of_advice(cause: Cause, changes: Changes) -> N
 
 @pytest.mark.parametrize(
     "changes",
-    [{}, upstream([DRAINED, UP]), upstream([proxy(status="warning")]), upstream([UP], is_allowed=False, peer="bank")],
+    [
+        {},
+        upstream([DRAINED, UP]),
+        upstream([proxy(status="warning")]),
+        upstream([UP], is_allowed=False, peer="bank"),
+    ],
 )
 def test_there_is_no_advice_while_calls_can_work(changes: Changes) -> None:
     assert advised_causes(changes) == []
@@ -147,12 +192,17 @@ def test_no_declared_remedy_silently_needs_a_token_that_the_machine_lacks() -> N
         if re.search(privileged, text := remedy_on(APP, remedy)):
             seen += 1
             assert text.endswith("which this machine does not have"), cause
-            assert "machine does not have" not in remedy_on(replace(APP, has_management_token=True), remedy)
+            assert "machine does not have" not in remedy_on(
+                replace(APP, has_management_token=True), remedy
+            )
     assert seen
 
 
 def test_commands_suit_a_machine_with_a_directory_and_without_systemd() -> None:
     local = replace(APP, directory=Path("/srv/a b"), has_units=False)
     missing = local.found(machine.SERVICE_MISSING, "", "web", instance="web")
-    assert remedy_on(local, missing.remedy) == "on app, run `proconsul services add web -dir '/srv/a b'`"
+    assert (
+        remedy_on(local, missing.remedy)
+        == "on app, run `proconsul services add web -dir '/srv/a b'`"
+    )
     assert "systemctl" not in remedy_on(local, local.found(machine.AGENT_STOPPED, "").remedy)

@@ -16,7 +16,7 @@ from proconsul.domain.mesh.config_entries.messages import ConfigEntryRequest
 from proconsul.domain.options import DCSpecificRequest
 from proconsul.domain.peering import types as p
 from proconsul.federation.status.status_report import FederationStatus, public_json
-from proconsul.host.status.inspection import peer_finding
+from proconsul.host.status.links import peer_row
 from proconsul.migration.findings import Findings
 from proconsul.migration.peerings import check_peerings
 from proconsul.peering.status import facts
@@ -289,10 +289,10 @@ def test_one_certificate_that_does_not_verify_is_no_reason_for_a_new_token() -> 
 def test_the_status_of_a_machine_has_a_remedy_for_faults_but_not_for_warnings() -> None:
     dialer = Peered()
     dialer.imports("db", gateway="")
-    row = peer_finding(dialer.report().peers[0])
-    assert (row.state[:10], row.remedy) == ("works, but", "")
+    row = peer_row(dialer.report().peers[0])
+    assert (row.state[:10], row.is_problem) == ("works, but", False)
     dialer.fail(StreamFault.SECRET_REFUSED)
-    assert peer_finding(dialer.report().peers[0]).remedy == AS_DIALER
+    assert peer_row(dialer.report().peers[0]).finding.advice == AS_DIALER
 
 
 def test_a_status_without_peers_does_not_mention_them() -> None:

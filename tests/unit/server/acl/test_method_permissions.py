@@ -29,14 +29,14 @@ NEEDS = {
     "event:write": "Internal.EventFire",
     "key:read": "KVS.Get",
     "key:write": "KVS.Apply",
-    "node:read": "Coordinate.Node",
+    "node:read": "Internal.FederationLinks Coordinate.Node",
     "node:write": "Catalog.Register Catalog.Deregister Coordinate.Update",
     "query:write": "PreparedQuery.Apply",
     "session:write": "Session.Apply",
     "service:read": """
         Catalog.GatewayServices Internal.GatewayServiceDump Internal.ServiceGateways
         Internal.ServiceTopology Internal.GatewayIntentions DiscoveryChain.Get ConfigEntry.Get
-        ConfigEntry.ResolveServiceConfig Intention.Check""",
+        ConfigEntry.ResolveServiceConfig Intention.Check Internal.FederationLinks""",
     "service:write": "ConfigEntry.Apply ConfigEntry.Delete",
     "intention:read": """
         Intention.Match Internal.ImplicitUpstreams Internal.IntentionUpstreams

@@ -189,7 +189,31 @@ NO_SNAPSHOT = Cause(
     "Snapshots are scheduled, but none has been saved yet.",
     _run("proconsul", "snapshot", "status"),
 )
-NOT_JOINED = Cause("not-joined", Component.AGENT, Severity.CRITICAL, "The servers do not list a machine that was just set up as alive.", _READ_LOG + investigate("check that the ports 8300 to 8302 are open within the datacenter"),)
-GATEWAY_UNVERIFIED = Cause("gateway-unverified", Component.GATEWAY, Severity.UNKNOWN, "No other datacenter exists that could try the WAN address of a new gateway.", provided("another datacenter has joined", _run("proconsul", "status")),)
-GATEWAY_UNPUBLISHED = Cause("gateway-unpublished", Component.GATEWAY, Severity.UNKNOWN, "Another datacenter has not received the address of a new gateway.", _run("proconsul", "status"),)
-LINKS_UNKNOWN = Cause("links-unknown", Component.SERVERS, Severity.UNKNOWN, "The servers did not report on their links, perhaps because they run an older release.", look_there(DATACENTER),)
+NOT_JOINED = Cause(
+    "not-joined",
+    Component.AGENT,
+    Severity.CRITICAL,
+    "The servers do not list a machine that was just set up as alive.",
+    _READ_LOG + investigate("check that the ports 8300 to 8302 are open within the datacenter"),
+)
+GATEWAY_UNVERIFIED = Cause(
+    "gateway-unverified",
+    Component.GATEWAY,
+    Severity.UNKNOWN,
+    "No other datacenter exists that could try the WAN address of a new gateway.",
+    provided("another datacenter has joined", _run("proconsul", "status")),
+)
+GATEWAY_UNPUBLISHED = Cause(
+    "gateway-unpublished",
+    Component.GATEWAY,
+    Severity.UNKNOWN,
+    "Another datacenter has not received the address of a new gateway.",
+    _run("proconsul", "status"),
+)
+LINKS_UNKNOWN = Cause(
+    "links-unknown",
+    Component.SERVERS,
+    Severity.UNKNOWN,
+    "The servers did not report on their links, perhaps because they run an older release.",
+    look_there(DATACENTER),
+)

@@ -35,17 +35,20 @@ async def why(api: HttpApi, req: ApiRequest) -> Response:
     if max(map(len, call)) > NAME_CHARS_MAX:
         raise refused(f"a name has more than {NAME_CHARS_MAX} characters")
     token = api.token(req)
-    facts = await facts_of(api, token, call.destination if call.source_peer else call.source)
+    facts = await facts_of(api, token, call)
     return api.json(req, await explain(facts(call), token, api.agent.rpc))
 
 
-async def facts_of(api: HttpApi, token: str, service: str) -> Callable[[MeshCall], Facts]:
+async def facts_of(api: HttpApi, token: str, call: MeshCall) -> Callable[[MeshCall], Facts]:
     """Returns a function that makes the first facts about a call: permissions, default policy and time.
 
-    `service` is our end of the call, whose sidecars' tokens are checked.
+    They include the permissions of this agent's sidecars at our end of `call`.
     """
     from proconsul.diagnostics.explanation.facts import Facts
+    from proconsul.diagnostics.explanation.names import split_name
 
+    ours = call.destination if call.source_peer or split_name(call.source).peer else call.source
+    names = {ours, split_name(ours).service} - {""}
     await api.agent.require_verifiable(token)
     authorizer = await api.agent.access.authorizer(token)
     default_allows = api.agent.core.acl.settings.allows_calls_by_default
@@ -55,10 +58,10 @@ async def facts_of(api: HttpApi, token: str, service: str) -> Callable[[MeshCall
             agent.local.service_token(key) or agent.tokens.default
         )
         for key, row in agent.local.services().items()
-        if service and row.proxy.destination_service_name == service
+        if row.proxy.destination_service_name in names
     }
     home = api.config.datacenter
     node = api.agent.settings.identity.node_name
-    return lambda call: Facts(
-        call, authorizer, default_allows, datetime.now(UTC), home, node, sidecars
+    return lambda asked: Facts(
+        asked, authorizer, default_allows, datetime.now(UTC), home, node, sidecars
     )

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from msgspec import UNSET, json
 
+from proconsul.domain.federation.states import ServerReportRequest
 from proconsul.domain.options import DCSpecificRequest
 from proconsul.interfaces.http.api import HttpApi
 from proconsul.interfaces.http.diagnostics.mesh_why import NAME_CHARS_MAX, facts_of
@@ -50,6 +51,13 @@ async def history(api: HttpApi, req: ApiRequest) -> Response:
     return api.json(req, tree)
 
 
+async def links(api: HttpApi, req: ApiRequest) -> Response:
+    """Reports whether the servers of a datacenter reach the others, and whether those reach them."""
+    request = ServerReportRequest(datacenter=api.datacenter(req), token=api.token(req))
+    report = await api.agent.rpc(methods.INTERNAL_FEDERATION_LINKS, request)
+    return api.json(req, json.decode(report.document))
+
+
 async def peering_status(api: HttpApi, req: ApiRequest) -> Response:
     """Diagnoses the cluster peerings of a datacenter."""
     request = DCSpecificRequest(datacenter=api.datacenter(req), token=api.token(req))
@@ -60,6 +68,7 @@ async def peering_status(api: HttpApi, req: ApiRequest) -> Response:
 async def path(api: HttpApi, req: ApiRequest) -> Response:
     """Tests one path, hop by hop."""
     await load("proconsul.diagnostics.paths.runner")
+    from proconsul.diagnostics.explanation.facts import MeshCall
     from proconsul.diagnostics.overview.client import ProbeClient
     from proconsul.diagnostics.paths.ends import End
     from proconsul.diagnostics.paths.runner import PathTest
@@ -71,7 +80,8 @@ async def path(api: HttpApi, req: ApiRequest) -> Response:
         raise refused(f"name two ends with ?from= and ?to=; {error}") from None
     token = api.token(req) if source.service and to.service else await _operator_token(api, req)
     client = ProbeClient(api.agent.rpc, token, api.config.datacenter)
-    test = PathTest(source, to, client, await facts_of(api, token, source.service))
+    facts = await facts_of(api, token, MeshCall(source.service, to.service, source.datacenter))
+    test = PathTest(source, to, client, facts)
     return api.json(req, await test.run())
 
 

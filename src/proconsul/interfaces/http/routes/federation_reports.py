@@ -68,6 +68,20 @@ OPERATIONS = (
         example_query="from=dc1&to=dc2",
     ),
     ApiOperation(
+        id="federation.links",
+        route="GET /v1/internal/federation/links",
+        handler=probes.links,
+        cost=Cost.EVERYBODY,
+        description=(
+            "Reports on the links of a datacenter. [The links](federation-api.md#the-links) "
+            "describes the response."
+        ),
+        needs=["node:read", "service:read"],
+        acl_note="Both must cover all names.",
+        supports=Supports.DC,
+        returns=Deferred("proconsul.federation.status.reports", "ProbeReport"),
+    ),
+    ApiOperation(
         id="federation.servers",
         route="GET /v1/internal/federation/servers",
         handler=probes.servers,
