@@ -207,3 +207,12 @@ def test_a_gateway_is_ready_only_once_another_datacenter_reaches_it(
 
     assert gateway.converge(f"-wan-address {gateway.public_address}")
     assert "gw is ready: dc1 reaches" in verdict_of_setup(gateway, gateway.public_address)
+
+
+@starts_from(web_calls_api_in_the_primary)
+@pytest.mark.parametrize("name", ["s1", "t1"])
+def test_the_earlier_address_of_a_gateway_does_not_make_it_ready(
+    federation: Federation, name: str
+) -> None:
+    assert federation[name].converge(f"-wan-address {NOWHERE}")
+    assert "is not ready" in verdict_of_setup(federation[name], NOWHERE)

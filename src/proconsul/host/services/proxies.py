@@ -46,7 +46,7 @@ def maintenance_client(machine: Installed, service_id: str) -> Client:
     if not service_id:
         return machine.agent(AgentTokenKind.AGENT)
     try:
-        return locate(machine, service_id)[0].agent
+        return locate(machine, service_id)[0].client
     except UnknownInstanceError:  # It has no proxy.
         return machine.client(_registration_token(machine, service_id))
 

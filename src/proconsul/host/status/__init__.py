@@ -1,1 +1,1 @@
-"""`status` in three steps: `observer` reads values, `diagnosis` finds causes, and `advice` words the remedies."""
+"""`status`: `observer` reads values, `diagnosis` finds their causes, and `advice` words the remedies."""

@@ -41,7 +41,7 @@ REPORT_S = 20.0
 
 
 def observe(machine: Installed) -> Observations:
-    """Returns everything that `status` evaluates. Raises `OSError` or `ProconsulError` for unreadable files."""
+    """Returns what `status` evaluates. Raises `OSError` or `ProconsulError` for unreadable files."""
     local = describe_machine(machine)
     added = definition.read_all(machine.folder)
     system = observe_system(machine, local.roles, added)
