@@ -305,6 +305,18 @@ class FederationOperations(ApiGroup[ClientT]):
         )
 
     @operation
+    def links(self, *, dc: str | None = None) -> ApiCall[models.ProbeReport]:
+        """Reports on the links of a datacenter.
+
+        The links describes the response.
+
+        Permissions: node:read, service:read.
+        """
+        return ApiCall(
+            "GET", "/v1/internal/federation/links", query={"dc": dc or None}, returns="ProbeReport"
+        )
+
+    @operation
     def servers(self, *, dc: str | None = None) -> ApiCall[models.ServersReport]:
         """Reports on the servers of a datacenter.
 

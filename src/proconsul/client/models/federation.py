@@ -173,6 +173,36 @@ class DatacenterFinding(Model):
     remedy: str = json_field("Remedy")
 
 
+class DatacenterProbe(Model):
+    """An object of `federation.links`."""
+
+    reachable: bool = json_field("Reachable")
+    round_trip_ms: float | None = json_field("RoundTripMS")
+    peer: models.Peer | None = json_field("Peer")
+    address: str = json_field("Address")
+    gateway: str = json_field("Gateway")
+    hop: str = json_field("Hop")
+    part: str = json_field("Part")
+    cause: str = json_field("Cause")
+    reason: str = json_field("Reason")
+    remedy: str = json_field("Remedy")
+    steps: list[models.Step] = json_field("Steps")
+    needed_name: str = json_field("NeededName")
+    offered_names: list[str] = json_field("OfferedNames")
+    suspects: list[str] = json_field("Suspects")
+    fault: str = json_field("Fault")
+    inbound: bool = json_field("Inbound")
+    datacenter: str = json_field("Datacenter")
+    servers: list[models.ServerProbe] = json_field("Servers")
+    gateways: list[models.GatewayProbe] = json_field("Gateways")
+    remote_gateways: list[models.Probe] = json_field("RemoteGateways")
+    problems: list[models.Probe] = json_field("Problems")
+    findings: list[models.Probe] = json_field("Findings")
+    warnings: list[models.Probe] = json_field("Warnings")
+    via: str = json_field("Via")
+    has_peers: bool = json_field("HasPeers")
+
+
 class DatacenterRow(Model):
     """An object of `federation.status`."""
 
@@ -307,6 +337,28 @@ class FollowPrimaryResult(Model):
     """An object of `federation.follow_primary`."""
 
     changed: bool = json_field("Changed")
+
+
+class GatewayProbe(Model):
+    """An object of `federation.links`."""
+
+    reachable: bool = json_field("Reachable")
+    round_trip_ms: float | None = json_field("RoundTripMS")
+    peer: models.Peer | None = json_field("Peer")
+    address: str = json_field("Address")
+    gateway: str = json_field("Gateway")
+    hop: str = json_field("Hop")
+    part: str = json_field("Part")
+    cause: str = json_field("Cause")
+    reason: str = json_field("Reason")
+    remedy: str = json_field("Remedy")
+    steps: list[models.Step] = json_field("Steps")
+    needed_name: str = json_field("NeededName")
+    offered_names: list[str] = json_field("OfferedNames")
+    suspects: list[str] = json_field("Suspects")
+    fault: str = json_field("Fault")
+    inbound: bool = json_field("Inbound")
+    source: str = json_field("Source")
 
 
 class GatewayRow(Model):
@@ -546,7 +598,7 @@ class NamesakeRow(Model):
 
 
 class Peer(Model):
-    """An object of `federation.status`."""
+    """An object of `federation.status` and other operations."""
 
     address: str = json_field("Address")
     server_name: str = json_field("ServerName")
@@ -622,7 +674,7 @@ class PrimaryStatus(Model):
 
 
 class Probe(Model):
-    """An object of `federation.status`."""
+    """An object of `federation.status` and other operations."""
 
     reachable: bool = json_field("Reachable")
     round_trip_ms: float | None = json_field("RoundTripMS")
@@ -640,6 +692,24 @@ class Probe(Model):
     suspects: list[str] = json_field("Suspects")
     fault: str = json_field("Fault")
     inbound: bool = json_field("Inbound")
+
+
+class ProbeReport(Model):
+    """An object of `federation.links`."""
+
+    status: models.ProbeSummary = json_field("Status")
+    gateways: dict[str, list[models.RegisteredGateway]] = json_field("Gateways")
+    replicas: list[models.ReplicaProgress] = json_field("Replicas")
+
+
+class ProbeSummary(Model):
+    """An object of `federation.links`."""
+
+    node: str = json_field("Node")
+    primary_datacenter: str = json_field("PrimaryDatacenter")
+    datacenters: list[models.DatacenterProbe] = json_field("Datacenters")
+    relays: list[str] = json_field("Relays")
+    spokes: list[str] = json_field("Spokes")
 
 
 class Problem(Model):
@@ -721,6 +791,16 @@ class Reference(Model):
     datacenter: str = json_field("Datacenter")
 
 
+class RegisteredGateway(Model):
+    """An object of `federation.links`."""
+
+    node: str = json_field("Node")
+    service_id: str = json_field("ServiceId")
+    address: str = json_field("Address")
+    wan_address: str = json_field("WanAddress")
+    failing_check: str = json_field("FailingCheck")
+
+
 class RelayTopology(Model):
     """An object of `federation.relays` and other operations."""
 
@@ -749,6 +829,18 @@ class RemovalReport(Model):
     cut_off: list[str] = json_field("CutOff")
     references: list[models.Reference] = json_field("References")
     gaps: list[models.DatacenterFinding] = json_field("Gaps")
+
+
+class ReplicaProgress(Model):
+    """An object of `federation.links`."""
+
+    kind: str = json_field("Kind")
+    running: bool = json_field("Running")
+    index: int = json_field("Index")
+    lag_rows: int = json_field("LagRows")
+    lag_indexes: int = json_field("LagIndexes")
+    last_success: str | None = json_field("LastSuccess")
+    last_error: str = json_field("LastError")
 
 
 class ReplicationProblem(Model):
@@ -816,6 +908,28 @@ class SavedSnapshot(Model):
     time: str = json_field("Time")
     index: int = json_field("Index")
     size_bytes: int = json_field("SizeBytes")
+
+
+class ServerProbe(Model):
+    """An object of `federation.links`."""
+
+    reachable: bool = json_field("Reachable")
+    round_trip_ms: float | None = json_field("RoundTripMS")
+    peer: models.Peer | None = json_field("Peer")
+    address: str = json_field("Address")
+    gateway: str = json_field("Gateway")
+    hop: str = json_field("Hop")
+    part: str = json_field("Part")
+    cause: str = json_field("Cause")
+    reason: str = json_field("Reason")
+    remedy: str = json_field("Remedy")
+    steps: list[models.Step] = json_field("Steps")
+    needed_name: str = json_field("NeededName")
+    offered_names: list[str] = json_field("OfferedNames")
+    suspects: list[str] = json_field("Suspects")
+    fault: str = json_field("Fault")
+    inbound: bool = json_field("Inbound")
+    node: str = json_field("Node")
 
 
 class ServerRow(Model):
