@@ -90,7 +90,8 @@ def test_maintenance_is_named_at_both_ends_and_its_remedy_needs_no_token(
     t1 = federation["t1"]
     c2 = federation["c2"]
     AddedService(c2, "db")
-    AddedService(t1, "web", ["db"])
+    for machine in (t1, c2):
+        AddedService(machine, "web", ["db"])
     t1.run("intention create web db")
     c2.put("/v1/agent/service/register", {"Name": "cron"})
     federation.until(lambda: t1.as_root("status"))

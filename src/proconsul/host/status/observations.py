@@ -11,7 +11,7 @@ from proconsul.diagnostics.overview.server_rows import Overview
 from proconsul.domain.diagnosis.findings import Cause, Finding
 from proconsul.federation.status.reports import ProbeSummary
 from proconsul.host.services.definition import Definition, Upstream
-from proconsul.pki.certificates import Validity
+from proconsul.util.validity import Validity
 
 
 @dataclass(frozen=True, slots=True)

@@ -25,11 +25,12 @@ from proconsul.host.status.observations import (
     Unobserved,
 )
 from proconsul.mesh.envoy_process.gateway_addresses import can_bind
-from proconsul.pki.certificates import Validity, facts_of
+from proconsul.pki.certificates import facts_of
 from proconsul.runtime import regular_file
 from proconsul.runtime.listeners import users_at
 from proconsul.util.defaults import MANAGEMENT_TOKEN_FILE
 from proconsul.util.errors import ProconsulError
+from proconsul.util.validity import Validity
 
 
 def describe_machine(machine: Installed) -> LocalMachine:

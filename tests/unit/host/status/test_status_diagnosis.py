@@ -36,7 +36,7 @@ from proconsul.host.status.observations import (
     ObservedUpstream,
     Unobserved,
 )
-from proconsul.pki.certificates import Validity
+from proconsul.util.validity import Validity
 
 Changes = dict[str, Any]
 
