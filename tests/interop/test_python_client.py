@@ -133,6 +133,8 @@ def test_errors_have_their_class_and_status(client: Client) -> None:
     with pytest.raises(PermissionDeniedError) as denial:
         client.using(token="").kv.put("a")
     assert denial.value.status == 403
+    with pytest.raises(ApiError, match="413"):
+        client.kv.put("large", bytes(600_000))
     with pytest.raises(ApiError):
         next(client.watch(calls.catalog.nodes(filter="no such ==")))
 

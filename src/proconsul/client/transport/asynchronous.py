@@ -104,7 +104,7 @@ class _Connection(httpcore.AsyncNetworkStream):
     interrupt = close
 
 
-async def _chunks(request: PreparedCall) -> AsyncIterator[bytes]:
+async def _chunks(request: PreparedCall) -> AsyncIterator[bytes]:  # noqa: ASYNC124 - for httpcore
     for chunk in request.chunks():
         yield chunk
 
