@@ -29,8 +29,14 @@ STANDARD_TERMS = {
     "vetting": "ACL filtering",
 }
 _WORD = re.compile(r"[A-Z]?[a-z]+|[A-Z]+(?![a-z])")
-_FAILURE_NAME = re.compile(r"(^|_)(why_\w+|(refusal|objection|complaint|obstacle|problem)(_of)?)$")
-_FAILURE_DOCSTRING = re.compile(r"(Returns |Says )?([Ww]hy|[Tt]he reason|[Ww]hat is wrong)\b")
+_FAILURE_NAME = re.compile(
+    r"^_?(check|validate|verify|excess)(_|$)"
+    r"|(^|_)(why_\w+|(refusal|objection|complaint|obstacle|problem|fault|mismatch)(_of)?)$"
+)
+_FAILURE_DOCSTRING = re.compile(
+    r"^(Says )?([Ww]hy|The reason|What is wrong)\b"
+    r"|[Rr]eturns (why|(the|a) reason|what is wrong|an error|the error if)\b"
+)
 
 Function = ast.FunctionDef | ast.AsyncFunctionDef
 
@@ -102,7 +108,7 @@ def _returns_failure_as_string(function: Function) -> bool:
     if function.returns is None:
         return False
     docstring = ast.get_docstring(function, clean=False) or ""
-    if not (_FAILURE_NAME.search(function.name) or _FAILURE_DOCSTRING.match(docstring)):
+    if not (_FAILURE_NAME.search(function.name) or _FAILURE_DOCSTRING.search(docstring)):
         return False
     annotation = ast.unparse(function.returns)
     results = [node.value for node in _statements(function) if isinstance(node, ast.Return)]

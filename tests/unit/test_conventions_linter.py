@@ -21,6 +21,8 @@ def messages(*texts: str, folder: str = "src/proconsul/cli") -> list[str]:
         ("def why_not() -> str: return '' if root() else 'not root'", "Refusal | None"),
         ("def _refusal() -> str | None: ...", "Refusal | None"),
         ("async def call() -> str:\n  'Returns why it failed.'\n  return ''", "Refusal | None"),
+        ("def check_weights() -> str | None: ...", "Refusal | None"),
+        ("def call() -> str:\n  'Calls. Returns the reason.'\n  return ''", "Refusal | None"),
         ("def is_credible(): ...", '"authorized"'),
         ("PATIENCE_S = 3", '"timeout"'),
         ("client.get(f'/v1/kv/{key}')", "proconsul.client"),

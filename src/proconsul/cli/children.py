@@ -13,6 +13,7 @@ from contextlib import contextmanager
 from types import FrameType
 
 from proconsul.util.command_errors import CommandError
+from proconsul.util.refusal import Refusal
 
 _FORWARDED = (signal.SIGINT, signal.SIGTERM)
 
@@ -41,12 +42,12 @@ def start(
         ) from None
 
 
-def exit_text(child: subprocess.Popen[bytes]) -> str:
-    """Returns how a finished child failed, in Go's words, or "" if it did not."""
+def exit_text(child: subprocess.Popen[bytes]) -> Refusal | None:
+    """Returns how a finished child failed, in Go's words, or None if it did not."""
     status = child.returncode
     if status < 0:
-        return f"signal: {signal.strsignal(-status) or -status}".lower()
-    return f"exit status {status}" if status else ""
+        return Refusal(f"signal: {signal.strsignal(-status) or -status}".lower())
+    return Refusal(f"exit status {status}") if status else None
 
 
 @contextmanager

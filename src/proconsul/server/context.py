@@ -116,10 +116,6 @@ class ServerContext:
         self.blocking_limits = config.blocking
         self.primary_appeared = Signal()
         """Fires when the primary datacenter can be reached again. Retry immediately then."""
-        self.membership = MembershipTracker(self)
-        self.shared_writes = fence(self)
-        self.primary = Primary(self)
-        """The source of replication in a secondary datacenter."""
         self.call = call
         """`call(method, request)` returns the response of the responsible server, which may be this one."""
         self.call_datacenter = call_datacenter
@@ -139,6 +135,11 @@ class ServerContext:
         self.writers = Writers(self._in_flight)
         self._freed = FreedAddresses(store, lambda data: raft.apply(data, self._clock() + APPLY_S))
         self.audit: RpcAudit | None = None
+        # These keep the context, so they get it once it has everything else.
+        self.membership = MembershipTracker(self)
+        self.shared_writes = fence(self)
+        self.primary = Primary(self)
+        """The source of replication in a secondary datacenter."""
 
     @property
     def is_leader(self) -> bool:

@@ -43,6 +43,7 @@ from proconsul.state.table import METADATA, TABLES
 from proconsul.state.tables import GUARDED_COMMANDS, Tables
 from proconsul.util import unsupported
 from proconsul.util.errors import ProconsulError
+from proconsul.util.refusal import Refusal
 from proconsul.util.steps import Steps, run_to_completion
 
 UNKNOWN = "proconsul does not know these kinds or fields, which a later version of Consul wrote"
@@ -176,34 +177,34 @@ def _rows(t: Tables) -> Iterator[tuple[str, Any, Any]]:
                 yield f"{noun}/{row_id} on {node}", row, None
 
 
-def unshareable(t: Tables, release: Release) -> Steps[str]:
-    """Returns one thing in a state that rules out a quorum with servers of this release, or ""."""
+def unshareable(t: Tables, release: Release) -> Steps[Refusal | None]:
+    """Returns one thing in a state that rules out a quorum with servers of this release, or None."""
     if found := _unshareable_table(t, release):
         return found
     for name, row, _ in chain(_rows(t), _other_rows(t)):
         for path, needs in requirements(row):
             if not release.has(needs):
-                return f"{path} of {name}"
+                return Refusal(f"{path} of {name}")
         binds_policy = isinstance(row, ACLBindingRule) and row.bind_type not in _PLAIN_BIND_TYPES
         if binds_policy and not release.has(Capability.TEMPLATED_POLICIES):
-            return f"BindType {row.bind_type} of {name}"
+            return Refusal(f"BindType {row.bind_type} of {name}")
         yield
-    return ""
+    return None
 
 
-def _unshareable_table(t: Tables, release: Release) -> str:
+def _unshareable_table(t: Tables, release: Release) -> Refusal | None:
     is_opaque = release.has(Capability.OPAQUE_ENTRIES)
     if not release.has(Capability.PEERING) and (names := peerings.active(t)):
-        return f"the peering {names[0]}"
+        return Refusal(f"the peering {names[0]}")
     for kind, name in chain(t.config_entries, t.kept.get(MessageType.CONFIG_ENTRY, ())):
         if not release.has(ENTRY_TYPES.get(kind, OpaqueEntry(kind)).NEEDS):
-            return f"the config entry {kind}/{name}"
+            return Refusal(f"the config entry {kind}/{name}")
     for record in () if is_opaque else t.kept:
         if not release.has(Capability.SCHEMA_1_16) or record == MessageType.CENSUS:
-            return f"records of type {record}"
+            return Refusal(f"records of type {record}")
     if not release.has(Capability.SYSTEM_METADATA) and (rows := METADATA.rows(t)):
-        return f"system metadata ({min(rows).partition(':')[0]})"
-    return ""
+        return Refusal(f"system metadata ({min(rows).partition(':')[0]})")
+    return None
 
 
 def _other_rows(t: Tables) -> Iterator[tuple[str, Any, None]]:

@@ -95,7 +95,7 @@ def test_everything_without_effect_is_listed() -> None:
 
 def test_a_quorum_is_shared_only_if_the_state_allows_it() -> None:
     def obstacle(fsm: Fsm, release: Release = CONSUL_1_16) -> str:
-        return run_to_completion(unshareable(fsm.store.tables, release))
+        return str(run_to_completion(unshareable(fsm.store.tables, release)) or "")
 
     assert obstacle(restored(PEERED)) == ""
     for release in (CONSUL_1_8, CONSUL_1_9, UNANNOUNCED):

@@ -60,7 +60,7 @@ def save(data_dir: Path, record: LastRun) -> None:
 
 
 def read_fence(data_dir: Path) -> str | None:
-    """Returns why this machine was fenced, or None if it is not. Raises `OSError`."""
+    """Returns the text of the fence file, or None if this machine is not fenced. Raises `OSError`."""
     try:
         return regular_file.read(data_dir / FENCE_FILE).decode("utf-8", "replace").strip()
     except FileNotFoundError:

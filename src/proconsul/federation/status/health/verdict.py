@@ -34,6 +34,7 @@ from proconsul.rpc import methods
 from proconsul.rpc.dialer import Destination
 from proconsul.runtime.scope import run_concurrently
 from proconsul.util.errors import ProconsulError
+from proconsul.util.refusal import Refusal
 
 ProbeT = TypeVar("ProbeT", bound=Probe)
 
@@ -44,7 +45,7 @@ async def inspect_all(
     datacenter: str,
     reached: Sequence[WanServer],
     gateway: Gateway | None,
-) -> list[Inspection | str]:
+) -> list[Inspection | Refusal]:
     """Returns the inspection of each server, or why it gave none. Older builds are left out.
 
     If no known server was `reached`, as when gossip fails, any server behind a working `gateway` is asked.
@@ -61,26 +62,32 @@ async def inspect_all(
     if gateway and not reached:
         calls["a server"] = partial(prober.call_through, gateway, datacenter, "", *request)
 
-    async def inspect(name: str, call: Callable[[], Awaitable[bytes]]) -> Inspection | str:
+    async def inspect(
+        name: str, call: Callable[[], Awaitable[bytes]]
+    ) -> Inspection | Refusal | None:
         try:
             async with asyncio.timeout_at(deadline):
                 document = decode(await call(), ServerReport).document
             return msgspec.json.decode(document, type=prepared(Inspection))
         except UnknownMethodError:
-            return ""
+            return None
         except (ProconsulError, TimeoutError, msgspec.DecodeError) as error:
-            return f"{name} did not report on its health: {str(error) or 'timeout'}"
+            return Refusal(f"{name} did not report on its health: {str(error) or 'timeout'}")
 
     results = await run_concurrently("inspect", [inspect(*pair) for pair in calls.items()])
     return [result for result in results if result]
 
 
 def with_findings(
-    row: DatacenterRow, ours: Beliefs, results: Sequence[Inspection | str], *, expects_leader: bool
+    row: DatacenterRow,
+    ours: Beliefs,
+    results: Sequence[Inspection | Refusal],
+    *,
+    expects_leader: bool,
 ) -> DatacenterRow:
     """`expects_leader` is True if all servers of the datacenter can be inspected."""
     inspections = [result for result in results if isinstance(result, Inspection)]
-    errors = [result for result in results if isinstance(result, str)]
+    errors = [result.reason for result in results if isinstance(result, Refusal)]
     if expects_leader and not (
         errors or row.problems or any(found.is_leader for found in inspections)
     ):

@@ -79,7 +79,6 @@ class SerfNode:
         self.event_broadcasts = BroadcastQueue(self.roster.__len__, mult, capacity, depth)
         self.query_broadcasts = BroadcastQueue(self.roster.__len__, mult, capacity, depth)
         self.joins_ignoring_old: set[int] = set()
-        self.queries = Queries(self)
         self.snapshot = previous
         self.namesakes: dict[str, tuple[str, int]] = {}
         """By the name of a member, which may be this node: another address that has claimed it."""
@@ -88,6 +87,8 @@ class SerfNode:
         self._outputs: list[SerfOutput | LeaveDone] = []
         self._lines: list[str] = []
         self._durable = False
+        # These parts call back into this node, so they get it once all its state exists.
+        self.queries = Queries(self)
         self._restore_clocks(previous)
         self.memberlist = Memberlist(
             replace(
