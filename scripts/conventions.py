@@ -30,12 +30,12 @@ STANDARD_TERMS = {
 }
 _WORD = re.compile(r"[A-Z]?[a-z]+|[A-Z]+(?![a-z])")
 _FAILURE_NAME = re.compile(
-    r"^_?(check|validate|verify|excess)(_|$)"
+    r"^(check|validate|verify|excess)(_|$)"
     r"|(^|_)(why_\w+|(refusal|objection|complaint|obstacle|problem|fault|mismatch)(_of)?)$"
 )
 _FAILURE_DOCSTRING = re.compile(
     r"^(Says )?([Ww]hy|The reason|What is wrong)\b"
-    r"|[Rr]eturns (why|(the|a) reason|what is wrong|an error|the error if)\b"
+    r"|[Rr]eturns (why|the reason|a reason to|what is wrong|an error|the error if)\b"
 )
 
 Function = ast.FunctionDef | ast.AsyncFunctionDef

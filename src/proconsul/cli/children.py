@@ -42,7 +42,7 @@ def start(
         ) from None
 
 
-def exit_text(child: subprocess.Popen[bytes]) -> Refusal | None:
+def exit_problem(child: subprocess.Popen[bytes]) -> Refusal | None:
     """Returns how a finished child failed, in Go's words, or None if it did not."""
     status = child.returncode
     if status < 0:

@@ -11,7 +11,7 @@ from typing import Any
 
 import msgspec
 
-from proconsul.cli.children import exit_text, signals_forwarded, start
+from proconsul.cli.children import exit_problem, signals_forwarded, start
 from proconsul.cli.command import API_FLAGS, command, connect, err, node_name, out_bytes
 from proconsul.cli.startup_retry import WAIT_FLAG, StartupRetry
 from proconsul.client import ApiCall, Client
@@ -137,5 +137,5 @@ def _handle(parsed: Parsed, state: Any, index: int) -> None:
     )
     with signals_forwarded(child):
         child.communicate(to_json(state) + b"\n")
-    if problem := exit_text(child):
+    if problem := exit_problem(child):
         raise CommandError(f"Error executing handler: {problem}")

@@ -8,7 +8,7 @@ import threading
 from contextlib import ExitStack, suppress
 from types import FrameType
 
-from proconsul.cli.children import exit_text, start
+from proconsul.cli.children import exit_problem, start
 from proconsul.cli.command import API_FLAGS, command, connect, err, node_name, out
 from proconsul.cli.startup_retry import WAIT_FLAG, StartupRetry
 from proconsul.client import Client, LockLostError, LockTimeoutError
@@ -109,7 +109,7 @@ class _Runner:
             self.say(f"{'Shutdown triggered' if self._shut_down else 'Lock lost'}, killing child")
             self._kill(child)
             return 0
-        if problem := exit_text(child):
+        if problem := exit_problem(child):
             err(f"Error running handler: {problem}")
         self.say("Child terminated, releasing lock")
         return CHILD_FAILED if child.returncode else 0
