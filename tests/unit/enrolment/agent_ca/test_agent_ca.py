@@ -32,6 +32,7 @@ from proconsul.domain.enrolment.agent_ca import (
     Trust,
 )
 from proconsul.domain.federation.membership import Datacenter, Endorsement, Membership
+from proconsul.domain.federation.remedies import remedy_text
 from proconsul.domain.federation.roles import ROLES, Promotion, Roles
 from proconsul.domain.options import DCSpecificRequest
 from proconsul.enrolment.agent_ca import client as renewal
@@ -368,7 +369,7 @@ async def test_the_status_leads_a_primary_under_a_retired_root_to_a_new_signer(
     lost = agent_ca.create_root(2, datetime.now(UTC), agents.root)
     await context.membership.commit(Trust().with_root("dc2", lost), Datacenter("dc2"))
     (finding,) = await signer_faults(context)
-    assert finding.remedy.endswith("`proconsul tls ca rotate -detach`")
+    assert remedy_text(finding.remedy).endswith("`proconsul tls ca rotate -detach`")
     await agents.cores["dc1"].call(methods.AGENT_CA_ROTATE, RotateRequest(replaces=lost.key_id))
     (finding,) = await signer_faults(context)
     assert "-skip=dc2" in finding.steps[-1].argv
