@@ -239,3 +239,16 @@ def test_no_token_is_recreated_unless_its_deletion_would_be_known(
     claims.check_ready(POLICY, has_acls=True, records_deletions=True)
     with pytest.raises(DomainError, match=message):
         claims.check_ready(policy, has_acls=has_acls, records_deletions=records_deletions)
+
+
+def test_a_name_can_be_withdrawn_although_merged_grants_exceed_the_limit() -> None:
+    others = (replace(GRANT, service=f"s{number}") for number in range(SERVICES_MAX))
+    ledger = TokenLedger(record(GRANT, *others))
+    updates = grants.grant_updates(ledger, WEB, ["api"], is_active=False, now_s=0)
+    assert updates == [replace(GRANT, changes=2)]
+
+
+@pytest.mark.parametrize("name", ["consul", "mesh-gateway", "api-sidecar-proxy", "*", ""])
+def test_a_reserved_or_malformed_name_is_never_granted(name: str) -> None:
+    with pytest.raises(GrantRefusedError, match="the service name"):
+        grants.grant_updates(TokenLedger(record()), WEB, [name], is_active=True, now_s=0)

@@ -372,7 +372,7 @@ async def test_the_status_leads_a_primary_under_a_retired_root_to_a_new_signer(
     assert remedy_text(finding.remedy).endswith("`proconsul tls ca rotate -detach`")
     await agents.cores["dc1"].call(methods.AGENT_CA_ROTATE, RotateRequest(replaces=lost.key_id))
     (finding,) = await signer_faults(context)
-    assert "-skip=dc2" in finding.steps[-1].argv
+    assert "-skip=dc2" in finding.remedy[-1].argv
     await agents.rotate("dc2")
     await agents.rotated()
     assert not await signer_faults(context)
