@@ -151,6 +151,7 @@ class ServerInMemory:
         return 1_600_000_000_000_000_000
 
     put_record = ServerContext.put_record
+    update_record = ServerContext.update_record
     set_flags = ServerContext.set_flags
     set_metadata = ServerContext.set_metadata
 

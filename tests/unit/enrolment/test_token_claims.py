@@ -80,6 +80,18 @@ async def test_a_machine_gets_no_token_of_another_role_and_touches_none_of_other
     assert (after.tokens, after.revocations) == (before.tokens, before.revocations)
 
 
+async def test_a_machine_is_told_to_replace_only_its_own_unusable_secrets(cluster: Cluster) -> None:
+    own = await client(cluster)
+    for held, refused in (
+        (HeldToken("dns", SECRET, is_own=False), ()),
+        (HeldToken("dns", ROOT, is_own=True), ()),
+        (HeldToken("dns", SECRET, is_own=True), ()),
+        (HeldToken("dns", "weak", is_own=True), ("dns",)),
+    ):
+        claim = sign_claim(TokenClaim(held=(held,)), *own)
+        assert (await cluster.first.call(methods.MACHINES_CLAIM_TOKENS, claim)).refused == refused
+
+
 async def test_a_machine_cannot_fill_the_record(
     cluster: Cluster, monkeypatch: pytest.MonkeyPatch
 ) -> None:

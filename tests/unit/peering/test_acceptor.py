@@ -216,6 +216,12 @@ async def test_the_peers_refusal_is_shown_until_it_accepts_the_resource(
         await until(lambda: not site.status.refused_exports)
 
 
+async def test_a_stream_must_begin_with_its_secret(peer: RawPeer) -> None:
+    subscription = pb.ReplicationMessage(request=pb.Request(resource_url=r.SERVICE_URL))
+    with pytest.raises(GrpcError, match="must be: Open"):
+        await peer.unary(protocol.STREAM_RESOURCES, subscription.SerializeToString())
+
+
 async def test_an_unknown_peering_leaves_no_record(site: Site, peer: RawPeer) -> None:
     with pytest.raises(GrpcError, match=protocol.UNKNOWN_PEERING):
         async with peer.stream("secret", peering_id=(unknown := str(uuid4()))):

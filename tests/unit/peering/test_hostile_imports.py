@@ -51,6 +51,10 @@ def _named(sni: str, *identities: str) -> Resource:
     return service(sidecar("web", connect=c.ServiceConnect(peer_meta=meta)))
 
 
+def _tagged(address: c.ServiceAddress) -> Resource:
+    return service(instance("web", tagged_addresses={"lan": address}))
+
+
 _SNI = f"web.default.default.us.external.{EAST}"
 _ID = f"spiffe://{EAST}/ns/default/dc/dc1/svc/web"
 _LOCAL_HOSTS = (
@@ -67,6 +71,11 @@ REFUSED: dict[str, tuple[Resource, str]] = {
     "NUL": (service(instance("web", "n\0")), "control characters"),
     "escape": (service(instance("web", tags=["\x1b[2J"])), r"\\x1b\[2J"),
     "reserved metadata": (service(instance("web", meta={"consul-a": "b"})), "metadata"),
+    "port": (service(instance("web", port=65536)), "out of range"),
+    "tagged port": (_tagged(c.ServiceAddress("198.51.100.2", 65536)), "out of range"),
+    "tagged escape": (_tagged(c.ServiceAddress("\x1b[2J", 80)), "control characters"),
+    "IPv6 zone": (service(sidecar("web", address="2001:db8::1%eth0")), "cannot connect"),
+    "SNI of another service": (_named(_SNI.replace("web", "db"), _ID), "malformed"),
     "gateway": (service(instance("web", kind=c.MESH_GATEWAY)), "kind"),
     "sidecar by another name": (service(sidecar("db", service="web")), "kind"),
     "sidecar of another": (service(sidecar("web", proxy=c.ConnectProxyConfig("db"))), "another"),
@@ -133,6 +142,13 @@ async def test_another_service_cannot_move_a_gateway_to_our_loopback(leader: Lea
     await east.apply(*service(sidecar("web")))
     await east.apply(*service(instance("db", c.Node(node="gateway", address="127.0.0.1"))))
     assert leader.instances("web-sidecar-proxy")[0].best_address(wan=True) == ("198.51.100.1", 80)
+
+
+async def test_pinning_a_gateways_address_keeps_its_other_addresses(leader: Leader) -> None:
+    lan = {"lan": c.ServiceAddress("10.1.0.1", 80)}
+    await (await leader.importer()).apply(*service(sidecar("web", tagged_addresses=lan)))
+    stored = leader.instances("web-sidecar-proxy")[0].service.tagged_addresses or {}
+    assert lan.items() <= stored.items()
 
 
 async def test_a_dialer_cannot_make_the_acceptor_dial(leader: Leader) -> None:

@@ -1,0 +1,142 @@
+"""Which tokens of machines a leader creates, lists and deletes."""
+
+from __future__ import annotations
+
+import asyncio
+from typing import Any
+
+import pytest
+from msgspec.structs import replace
+
+from proconsul.cluster.identity import Identity
+from proconsul.domain.acl.authorizer import AllowAll
+from proconsul.domain.acl.requests import ACLTokenBatchSetRequest
+from proconsul.domain.acl.types import ACLToken
+from proconsul.domain.enrolment.agent_ca import AGENT_CA, AgentCaState
+from proconsul.domain.enrolment.grants import GrantRequest
+from proconsul.domain.enrolment.machines import DNS, Machine
+from proconsul.domain.enrolment.token_claims import LostTokens
+from proconsul.domain.errors import DomainError, PermissionDeniedError
+from proconsul.domain.federation.membership import Revocation, Revoked, Row
+from proconsul.domain.federation.token_ledger import token_row
+from proconsul.domain.log.messages import MessageType
+from proconsul.enrolment import grants, roles, tokens
+from proconsul.enrolment.token_recovery.claims import TokenClaims
+from proconsul.rpc.table import Call
+from tests.support.endpoint_support import authorizer_for
+from tests.support.listed_machines import leader_with
+from tests.support.trust_values import PRIMARY_SIGNER, REMOVED, TRUST, machine, revocation
+
+WEB = machine("web", role="client")
+TOKEN = token_row(WEB, DNS, "secret", "accessor")
+OLDER_BUILD = "dns token of enrolled node web in dc3"
+OPERATOR = Call(AllowAll(), None)
+
+
+async def store_token(leader: Any, secret: str, description: str = "") -> None:
+    token = ACLToken(accessor_id="accessor", secret_id=secret, description=description)
+    await leader.apply(MessageType.ACL_TOKEN_SET, ACLTokenBatchSetRequest([token]))
+
+
+def stored(leader: Any, secret: str = "secret") -> Any:
+    return leader.store.acl.token_by_secret(secret).value
+
+
+@pytest.mark.parametrize(
+    ("primary", "known", "description", "is_kept", "is_listed"),
+    [
+        ("dc1", [TOKEN], "", True, True),
+        ("dc1", [TOKEN, revocation(WEB)], "", False, True),
+        ("dc2", [TOKEN, revocation(WEB)], "", False, True),
+        ("dc1", [revocation(WEB)], "an operator's token", True, False),
+        ("dc1", [], OLDER_BUILD, True, True),
+        ("dc2", [], OLDER_BUILD, True, False),
+        ("dc1", [revocation(WEB)], OLDER_BUILD, False, False),
+        ("dc2", [revocation(WEB)], OLDER_BUILD, True, False),
+    ],
+)
+async def test_every_leader_deletes_revoked_tokens_but_only_the_primary_trusts_descriptions(
+    primary: str, known: list[Row], description: str, is_kept: bool, is_listed: bool
+) -> None:
+    leader = await leader_with(WEB, *known, identity=Identity("s1", "i", "dc1", primary))
+    await store_token(leader, "secret", description)
+    await tokens.reconcile(leader)
+    assert bool(stored(leader)) is is_kept
+    assert bool(leader.membership.ledger.listed("secret")) is is_listed
+
+
+async def test_no_token_is_listed_or_restored_beside_a_server_that_records_no_deletions() -> None:
+    leader = await leader_with(WEB, TOKEN)
+    leader.has_consul_servers = lambda: True
+    await store_token(leader, "older", OLDER_BUILD)
+    await tokens.reconcile(leader)
+    await TokenClaims(leader, asyncio.Lock()).restore(LostTokens(secrets=("secret",)), OPERATOR)
+    assert not leader.membership.ledger.listed("older")
+    assert not stored(leader)
+
+
+@pytest.mark.parametrize("is_taken", [False, True])
+async def test_a_restored_token_keeps_its_accessor_unless_another_has_it(is_taken: bool) -> None:
+    leader = await leader_with(WEB, TOKEN)
+    if is_taken:
+        await store_token(leader, "other")
+    await TokenClaims(leader, asyncio.Lock()).restore(LostTokens(secrets=("secret",)), OPERATOR)
+    assert stored(leader)
+    assert stored(leader, "other" if is_taken else "secret").accessor_id == "accessor"
+
+
+@pytest.mark.parametrize(
+    ("known", "policies"),
+    [
+        ([], 2),
+        ([WEB, TOKEN], 1),
+        ([WEB, TOKEN, revocation(WEB)], 0),
+        ([WEB, replace(TOKEN, kind="")], 0),
+        ([Revocation(Revoked.TOKEN, TOKEN.id)], 0),
+        ([REMOVED], 0),
+    ],
+)
+async def test_a_known_secret_does_not_gain_the_policies_of_a_kubernetes_cluster(
+    known: list[Row], policies: int
+) -> None:
+    leader = await leader_with(*known)
+    await tokens.create_cluster_token(leader, "dc3", "secret")
+    token = stored(leader)
+    assert (len(token.policies) if token else 0) == policies
+
+
+async def test_granting_names_and_restoring_tokens_need_acl_write() -> None:
+    leader = await leader_with(WEB, TOKEN)
+    call = Call(authorizer_for('acl = "read"\noperator = "write"'), None)
+    with pytest.raises(PermissionDeniedError):
+        await grants.change(leader, GrantRequest(target="dc3", node="web", services=("a",)), call)
+    with pytest.raises(PermissionDeniedError):
+        await TokenClaims(leader, asyncio.Lock()).restore(LostTokens(secrets=("secret",)), call)
+
+
+@pytest.mark.parametrize("name", ["consul", "mesh-gateway", "db-sidecar-proxy", "*", "", "DB"])
+async def test_a_reserved_or_malformed_name_is_not_granted(name: str) -> None:
+    request = GrantRequest(target="dc3", node="web", services=(name,))
+    with pytest.raises(DomainError, match="the service name"):
+        await grants.change(await leader_with(WEB), request, OPERATOR)
+
+
+async def test_new_roles_reach_only_the_enrolment_that_has_spent_the_invitation() -> None:
+    namesake = replace(WEB, key_id="other", enrolment_id="other")
+    leader = await leader_with(TRUST, WEB, namesake)
+    await leader.put_record(AGENT_CA, AgentCaState(TRUST, (PRIMARY_SIGNER,)))
+    planned = Machine(
+        node="web",
+        roles=("server",),
+        key_hash=WEB.key_id,
+        address=("10.0.0.1", 8301),
+        accessor_id=WEB.enrolment_id,
+        bootstrap_expect=0,
+        predecessors=(),
+    )
+    for invitation in ("spent", "needless"):
+        await roles.commit(leader, "dc3", planned, invitation)
+    record = leader.membership.current
+    assert record.machines[WEB.id].is_server
+    assert record.machines[namesake.id] == namesake
+    assert record.invitations_of(WEB) == {"spent"}

@@ -1,0 +1,101 @@
+"""Which calls a server withholds while its state may be superseded."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import AsyncIterator
+from contextlib import asynccontextmanager
+from typing import Any
+from unittest import mock
+
+import pytest
+
+from proconsul.domain.errors import NoLeaderError, PermissionDeniedError
+from proconsul.domain.federation.membership import UNLISTED_KEYS, Row
+from proconsul.domain.federation.recovery import RECOVERY, Recovery
+from proconsul.federation.membership.recovery import CONFIRM_S, RecoveryGate
+from proconsul.net.stream import PeerInfo
+from proconsul.rpc import methods
+from proconsul.rpc.table import Method
+from proconsul.runtime.scope import TaskScope
+from tests.support.listed_machines import leader_with
+from tests.support.trust_values import machine, revocation
+
+pytestmark = pytest.mark.virtual_time
+
+OWN = machine("s1", "dc1")
+REMOTE = machine("s3")
+WEB = machine("web", "dc1", "client")
+
+
+@asynccontextmanager
+async def running_gate(server: Any, *heard: str) -> AsyncIterator[RecoveryGate]:
+    """Yields the gate of a server that has exchanged the record with the datacenters `heard`."""
+    gate = RecoveryGate(server, mock.Mock(), mock.AsyncMock(exchanged_at=dict.fromkeys(heard, 0)))
+    subsystem = gate.subsystem()
+    async with TaskScope("gate") as scope:
+        for name, run in {**subsystem.loops, **subsystem.leader_routines}.items():
+            _ = scope.spawn(name, run())
+        await asyncio.sleep(1)
+        yield gate
+
+
+def serves(gate: RecoveryGate, method: Method, node: str = "") -> bool:
+    try:
+        gate.check(method, PeerInfo(("10.0.0.1", 1), key_id=f"key-{node}") if node else None)
+    except (NoLeaderError, PermissionDeniedError):
+        return False
+    return True
+
+
+@pytest.mark.parametrize(
+    ("known", "is_leader", "heard", "at_first", "later"),
+    [
+        ([], True, [], True, True),
+        ([REMOTE], True, [], False, True),
+        ([REMOTE], True, ["dc1"], False, True),
+        ([REMOTE], True, ["dc3"], True, True),
+        ([REMOTE], False, [], True, True),
+        ([REMOTE, revocation(OWN)], True, ["dc3"], False, False),
+    ],
+)
+async def test_a_leader_that_may_be_replaced_accepts_no_write_that_would_be_lost(
+    known: list[Row], is_leader: bool, heard: list[str], at_first: bool, later: bool
+) -> None:
+    server = await leader_with(UNLISTED_KEYS, OWN, *known)
+    server.is_leader = is_leader
+    async with running_gate(server, *heard) as gate:
+        assert serves(gate, methods.CATALOG_REGISTER)
+        assert serves(gate, methods.KVS_APPLY) is at_first
+        await asyncio.sleep(CONFIRM_S)
+        assert serves(gate, methods.KVS_APPLY) is later
+
+
+async def test_only_active_machines_get_the_gossip_keys() -> None:
+    async with running_gate(await leader_with(OWN, WEB, revocation(WEB))) as gate:
+        for node in ("s1", "web", "unlisted"):
+            assert serves(gate, methods.ENROLMENT_GOSSIP_KEYS, node) is (node == "s1")
+
+
+async def test_a_snapshot_serves_no_client_and_no_intention_while_copies_are_awaited() -> None:
+    server = await leader_with(OWN, WEB)
+    await server.put_record(RECOVERY, Recovery(("dc3",), {}, 1))
+    async with running_gate(server) as gate:
+        assert serves(gate, methods.CATALOG_REGISTER, "s1")
+        assert serves(gate, methods.INVITATION_REDEEM)
+        assert not serves(gate, methods.CATALOG_REGISTER, "web")
+        assert not serves(gate, methods.INTENTION_MATCH, "s1")
+        assert not serves(gate, methods.CONFIG_ENTRY_APPLY, "s1")
+
+
+@pytest.mark.parametrize(
+    ("enrolled_s", "heard", "is_confirmed"),
+    [(99, ["dc3"], True), (99, [], False), (100, ["dc3"], False)],
+)
+async def test_only_a_datacenter_from_before_a_recovery_confirms_it(
+    enrolled_s: int, heard: list[str], is_confirmed: bool
+) -> None:
+    server = await leader_with(OWN, machine("s3", enrolled_s=enrolled_s))
+    await server.put_record(RECOVERY, Recovery((), {}, 100 * 10**9))
+    async with running_gate(server, *heard):
+        assert (server.store.metadata.get(RECOVERY).value is None) is is_confirmed

@@ -1,0 +1,185 @@
+"""When a machine may be revoked, and what is deleted with it."""
+
+from __future__ import annotations
+
+from collections.abc import Collection
+from types import SimpleNamespace
+from typing import Any
+from unittest import mock
+
+import pytest
+from msgspec.structs import replace
+
+from proconsul.domain.acl.authorizer import AllowAll
+from proconsul.domain.catalog import types as c
+from proconsul.domain.enrolment.grants import MANAGED_BY, Grant
+from proconsul.domain.errors import PermissionDeniedError
+from proconsul.domain.federation import states
+from proconsul.domain.federation.machines import RevokeRequest
+from proconsul.domain.federation.membership import Datacenter, Revocation, Revoked, Row
+from proconsul.domain.federation.roles import Roles
+from proconsul.domain.log.messages import MessageType
+from proconsul.federation.membership import machines, withdrawal
+from proconsul.rpc import methods
+from proconsul.rpc.table import Call, EndpointTable
+from proconsul.wire.raft import Configuration, RaftPeer, Suffrage
+from tests.support.endpoint_support import authorizer_for, registration
+from tests.support.listed_machines import leader_with
+from tests.support.trust_values import (
+    READMITTED,
+    REMOVED,
+    SECONDARY_SIGNER,
+    machine,
+    record,
+    revocation,
+)
+
+WEB = machine("web", "dc1", "client")
+NODE_ID = "aaaaaaaa-0000-4000-8000-000000000001"
+
+
+class Revoker:
+    """The endpoint `Machines.Revoke`. Only the servers in `responding` answer a ping."""
+
+    def __init__(
+        self, leader: Any, voters: Collection[str] = (), responding: Collection[str] = ()
+    ) -> None:
+        names = sorted({*voters, *responding})
+        peers = tuple(
+            RaftPeer(Suffrage.VOTER if name in voters else Suffrage.NONVOTER, name, name)
+            for name in names
+        )
+        leader.raft.configuration = lambda: (Configuration(peers), 1)
+        network = mock.MagicMock()
+        network.router.servers.return_value = [
+            SimpleNamespace(id=name, node=name, destination=name, has=bool) for name in names
+        ]
+        network.connections.ping = mock.AsyncMock(side_effect=lambda name, _: name in responding)
+        self.resolver = mock.AsyncMock()
+        self.exchange = mock.AsyncMock(**{"spread.return_value": {}})
+        subsystem = machines.machines(
+            leader, raft=leader.raft, network=network, resolver=self.resolver, exchange=self.exchange
+        )
+        self._handler: Any = EndpointTable(subsystem.endpoints)[methods.MACHINES_REVOKE].handler
+
+    async def revoke(self, node: str, rules: str = "", **fields: Any) -> Any:
+        call = Call(authorizer_for(rules) if rules else AllowAll(), None)
+        return await self._handler(RevokeRequest(node=node, **fields), call)
+
+
+@pytest.fixture(autouse=True)
+def _no_exposures(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(machines, "machine_exposures", lambda *_: ())
+
+
+@pytest.mark.parametrize("rules", ['operator = "write"', 'acl = "write"'])
+async def test_a_revocation_needs_both_permissions_in_both_datacenters(rules: str) -> None:
+    leader = await leader_with(WEB, machine("db", "dc3", "client"))
+    revoker = Revoker(leader)
+    revoker.resolver.resolve_in.return_value = authorizer_for(rules)
+    with pytest.raises(PermissionDeniedError):
+        await revoker.revoke("web", rules)
+    with pytest.raises(PermissionDeniedError):
+        await revoker.revoke("db", target="dc3")
+    assert not leader.membership.current.revocations
+
+
+@pytest.mark.parametrize(
+    ("voters", "responding", "options", "is_revoked", "leaves_raft"),
+    [
+        ("abc", "bc", {}, True, True),
+        ("abc", "bc", {"dry_run": True}, False, False),
+        ("abc", "ab", {}, False, False),
+        ("abc", "abd", {}, False, False),
+        ("abc", "ab", {"force": True}, True, False),
+        ("a", "a", {}, False, False),
+    ],
+)
+async def test_a_server_is_revoked_only_if_the_other_voters_keep_a_quorum(
+    voters: str, responding: str, options: dict[str, Any], is_revoked: bool, leaves_raft: bool
+) -> None:
+    leader = await leader_with(*(machine(name, "dc1") for name in voters))
+    await Revoker(leader, voters, responding).revoke("a", **options)
+    assert leader.membership.current.is_active(machine("a", "dc1")) is not is_revoked
+    assert leader.raft.removed == (["a"] if leaves_raft else [])
+
+
+@pytest.mark.parametrize(
+    ("other", "status", "is_revoked"),
+    [("g2", c.PASSING, True), ("g2", c.CRITICAL, False), ("unlisted", c.PASSING, False)],
+)
+async def test_the_last_working_gateway_is_not_revoked(
+    other: str, status: str, is_revoked: bool
+) -> None:
+    gateway = machine("g1", "dc1", "gateway")
+    leader = await leader_with(gateway, machine("g2", "dc1", "gateway"))
+    instances = [
+        c.CheckServiceNode(c.Node(node=node), c.NodeService(), [c.HealthCheck(status=health)])
+        for node, health in (("g1", c.PASSING), (other, status))
+    ]
+    state = states.FederationState("dc1", mesh_gateways=instances)
+    request = states.FederationStateRequest(op=states.FEDERATION_UPSERT, state=state)
+    await leader.apply(MessageType.FEDERATION_STATE, request)
+    await Revoker(leader).revoke("g1")
+    assert leader.membership.current.is_active(gateway) is not is_revoked
+
+
+async def test_a_datacenter_that_was_not_reached_has_not_confirmed() -> None:
+    report = await Revoker(await leader_with(WEB, machine("s3"))).revoke("web")
+    assert report.confirmed == ("dc1",)
+    assert list(report.unconfirmed) == ["dc3"]
+
+
+@pytest.mark.parametrize(
+    ("known", "node_id", "is_kept"),
+    [
+        ([], NODE_ID, True),
+        ([WEB], NODE_ID, True),
+        ([WEB, revocation(WEB)], NODE_ID, False),
+        ([WEB, revocation(WEB)], "", True),
+        ([WEB, revocation(WEB), replace(WEB, key_id="new", enrolment_id="new")], NODE_ID, True),
+        ([replace(WEB, datacenter="dc3"), revocation(WEB)], NODE_ID, True),
+        ([WEB, Roles(removals={"dc1": 1})], NODE_ID, True),
+    ],
+    ids=["unlisted", "active", "revoked", "external", "successor", "namesake", "removed"],
+)
+async def test_only_the_node_of_a_revoked_machine_is_deregistered(
+    known: list[Row], node_id: str, is_kept: bool
+) -> None:
+    leader = await leader_with(*known)
+    await leader.apply(MessageType.REGISTER, registration(node="web", id=node_id))
+    await withdrawal.deregister_revoked(leader)
+    assert (leader.store.catalog.node_row("web") is not None) is is_kept
+
+
+@pytest.mark.parametrize(
+    ("name", "meta", "is_kept"),
+    [
+        ("api", MANAGED_BY, False),
+        ("api-sidecar-proxy", MANAGED_BY, False),
+        ("api", {}, True),
+        ("db", MANAGED_BY, True),
+    ],
+)
+async def test_only_the_added_instances_of_a_withdrawn_name_are_deregistered(
+    name: str, meta: dict[str, str], is_kept: bool
+) -> None:
+    owner = WEB.enrolment_id
+    leader = await leader_with(WEB, Grant(owner, "api", 2), Grant(owner, "db", 1))
+    service = c.NodeService(id=name, service=name, meta=meta)
+    await leader.apply(MessageType.REGISTER, registration(node="web", service=service))
+    await withdrawal.deregister_revoked(leader)
+    assert bool(leader.store.catalog.instance("web", name)) is is_kept
+
+
+@pytest.mark.parametrize("roles", [REMOVED, READMITTED])
+def test_the_gateways_of_a_removed_datacenter_are_not_used_again(roles: Roles) -> None:
+    assert record(Datacenter("dc3")).datacenter("dc3")
+    assert record(Datacenter("dc3"), roles).datacenter("dc3") is None
+
+
+def test_a_signer_is_invalid_once_it_is_revoked_or_its_datacenter_is_removed() -> None:
+    signer = SECONDARY_SIGNER.public("dc3")
+    assert signer in record().valid_signers()
+    for update in (Revocation(Revoked.SIGNER, signer.key_id), REMOVED):
+        assert [valid.datacenter for valid in record(update).valid_signers()] == ["dc1"]
