@@ -30,6 +30,7 @@ from proconsul.enrolment import failover
 from proconsul.mesh.config_entries.intentions import commit_entry
 from proconsul.rpc import methods
 from proconsul.runtime.scope import run_concurrently
+from proconsul.server.acl.machine_tokens import token_of
 from proconsul.server.context import ServerContext
 from proconsul.util.errors import ProconsulError
 
@@ -54,7 +55,7 @@ Catalogs = dict[str, list[MeshInstance] | None]
 def _reading_token(context: ServerContext) -> str:
     """Returns the oldest DNS token of any machine, or "". It reads all catalogs, and no claim chooses it."""
     tokens = (
-        context.store.acl.token_by_accessor(listed.accessor_id).value
+        token_of(context, listed)
         for listed in context.membership.refresh().tokens.values()
         if listed.kind == DNS and context.membership.ledger.is_valid(listed)
     )

@@ -17,6 +17,7 @@ from proconsul.domain.acl import requests as r
 from proconsul.domain.acl import types as t
 from proconsul.domain.base import raw_time
 from proconsul.domain.catalog.kubernetes import ANY_NODE, CLUSTER
+from proconsul.domain.catalog.validate import is_uuid
 from proconsul.domain.enrolment.grants import service_of
 from proconsul.domain.enrolment.machines import AGENT, POLICY_RULES, REPLICATION, token_kinds
 from proconsul.domain.enrolment.token_owners import TokenOwner
@@ -25,6 +26,7 @@ from proconsul.domain.federation.token_ledger import token_hash, token_row
 from proconsul.domain.log.messages import MessageType
 from proconsul.domain.system_metadata import Record
 from proconsul.runtime.scheduler import run_steps
+from proconsul.server.acl.machine_tokens import token_of
 from proconsul.server.context import ServerContext
 from proconsul.server.membership import RECHECK_S
 from proconsul.state.table import POLICIES, TOKENS
@@ -43,7 +45,7 @@ async def issue_tokens(context: ServerContext, machine: ListedMachine) -> dict[s
     secrets: dict[str, str] = {}
     earlier = ledger.rows_of(machine)
     for listed in earlier:
-        token = context.store.acl.token_by_accessor(listed.accessor_id).value
+        token = token_of(context, listed)
         if (
             token
             and listed.kind in token_kinds(machine.roles)
@@ -92,10 +94,10 @@ async def create_tokens(context: ServerContext, rows: Mapping[str, ListedToken])
         if acl.token_by_secret(secret).value is not None:
             continue
         is_agent = row.kind == AGENT
-        is_taken = acl.token_by_accessor(row.accessor_id).value
+        is_free = is_uuid(row.accessor_id) and not acl.token_by_accessor(row.accessor_id).value
         service = service_of(row.kind)
         token = t.ACLToken(
-            accessor_id=str(uuid.uuid4()) if is_taken else row.accessor_id,
+            accessor_id=row.accessor_id if is_free else str(uuid.uuid4()),
             secret_id=secret,
             description=TokenOwner(row.kind, row.node, row.datacenter).description,
             policies=None if is_agent or service else [await _ensure_policy(context, row.kind)],

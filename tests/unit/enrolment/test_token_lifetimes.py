@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 from typing import Any
+from unittest import mock
 
 import pytest
 from msgspec.structs import replace
@@ -20,21 +21,23 @@ from proconsul.domain.errors import DomainError, PermissionDeniedError
 from proconsul.domain.federation.membership import Revocation, Revoked, Row
 from proconsul.domain.federation.token_ledger import token_row
 from proconsul.domain.log.messages import MessageType
-from proconsul.enrolment import grants, roles, tokens
+from proconsul.enrolment import grants, roles, service_settings, tokens
 from proconsul.enrolment.token_recovery.claims import TokenClaims
 from proconsul.rpc.table import Call
+from proconsul.server.acl.machine_tokens import return_lost
 from tests.support.endpoint_support import authorizer_for
 from tests.support.listed_machines import leader_with
 from tests.support.trust_values import PRIMARY_SIGNER, REMOVED, TRUST, machine, revocation
 
 WEB = machine("web", role="client")
-TOKEN = token_row(WEB, DNS, "secret", "accessor")
+ACCESSOR = "aaaaaaaa-0000-4000-8000-000000000001"
+TOKEN = token_row(WEB, DNS, "secret", ACCESSOR)
 OLDER_BUILD = "dns token of enrolled node web in dc3"
 OPERATOR = Call(AllowAll(), None)
 
 
 async def store_token(leader: Any, secret: str, description: str = "") -> None:
-    token = ACLToken(accessor_id="accessor", secret_id=secret, description=description)
+    token = ACLToken(accessor_id=ACCESSOR, secret_id=secret, description=description)
     await leader.apply(MessageType.ACL_TOKEN_SET, ACLTokenBatchSetRequest([token]))
 
 
@@ -82,7 +85,7 @@ async def test_a_restored_token_keeps_its_accessor_unless_another_has_it(is_take
         await store_token(leader, "other")
     await TokenClaims(leader, asyncio.Lock()).restore(LostTokens(secrets=("secret",)), OPERATOR)
     assert stored(leader)
-    assert stored(leader, "other" if is_taken else "secret").accessor_id == "accessor"
+    assert stored(leader, "other" if is_taken else "secret").accessor_id == ACCESSOR
 
 
 @pytest.mark.parametrize(
@@ -140,3 +143,20 @@ async def test_new_roles_reach_only_the_enrolment_that_has_spent_the_invitation(
     assert record.machines[WEB.id].is_server
     assert record.machines[namesake.id] == namesake
     assert record.invitations_of(WEB) == {"spent"}
+
+
+@pytest.mark.parametrize("accessor", ["", "malformed", ACCESSOR])
+async def test_a_forged_accessor_in_the_record_stops_nothing_and_selects_no_other_token(
+    accessor: str,
+) -> None:
+    """Any server may list a token, and the entry outlasts the revocation of that server."""
+    forged = replace(TOKEN, accessor_id=accessor)
+    leader = await leader_with(WEB, forged)
+    leader.call = mock.AsyncMock(side_effect=TimeoutError)
+    await store_token(leader, "management")
+    assert not await return_lost(leader, [], "")
+    await service_settings.find_instances(leader, "api")
+    assert leader.call.call_args.args[1].token == ""
+    assert (await tokens.issue_tokens(leader, WEB))[DNS] != "management"
+    await tokens.create_tokens(leader, {"secret": forged})
+    assert stored(leader).accessor_id != accessor

@@ -8,6 +8,7 @@ from msgspec.structs import replace
 
 from proconsul.acl.resolver import TokenResolver
 from proconsul.domain.acl.types import ACLToken, ACLTokenListStub
+from proconsul.domain.catalog.validate import is_uuid
 from proconsul.domain.enrolment.token_claims import LostTokens
 from proconsul.domain.errors import UnknownMethodError
 from proconsul.domain.federation.membership import ListedToken, Revocation, Revoked
@@ -72,6 +73,17 @@ async def before_delete(context: ServerContext, token: ACLToken | None, accessor
         )
 
 
+def token_of(context: ServerContext, listed: ListedToken) -> ACLToken | None:
+    """Returns the stored token that has both the accessor and the secret of an entry in the record.
+
+    Any server may add an entry, so its accessor may be malformed, or that of another token.
+    """
+    if not is_uuid(listed.accessor_id):
+        return None
+    token = context.store.acl.token_by_accessor(listed.accessor_id).value
+    return token if token and token_hash(token.secret_id) == listed.id else None
+
+
 async def return_lost(
     context: ServerContext, listed: Iterable[ACLTokenListStub], token: str
 ) -> bool:
@@ -82,9 +94,9 @@ async def return_lost(
     ledger = context.membership.ledger
     if not ledger.record.tokens:
         return False
-    accessors = {row.accessor_id for row in ledger.record.tokens.values()}
-    accessors -= {row.accessor_id for row in listed}
-    stored = (context.store.acl.token_by_accessor(accessor).value for accessor in accessors)
+    in_primary = {stub.accessor_id for stub in listed}
+    lost = (entry for entry in ledger.record.tokens.values() if entry.accessor_id not in in_primary)
+    stored = (token_of(context, entry) for entry in lost)
     secrets = [row.secret_id for row in stored if row and ledger.restorable(row.secret_id)]
     requests = [LostTokens(token, secrets=tuple(some)) for some in batched(secrets, RETURNED_MAX)]
     try:

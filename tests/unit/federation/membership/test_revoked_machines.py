@@ -58,7 +58,11 @@ class Revoker:
         self.resolver = mock.AsyncMock()
         self.exchange = mock.AsyncMock(**{"spread.return_value": {}})
         subsystem = machines.machines(
-            leader, raft=leader.raft, network=network, resolver=self.resolver, exchange=self.exchange
+            leader,
+            raft=leader.raft,
+            network=network,
+            resolver=self.resolver,
+            exchange=self.exchange,
         )
         self._handler: Any = EndpointTable(subsystem.endpoints)[methods.MACHINES_REVOKE].handler
 
