@@ -251,7 +251,7 @@ def _details(row: DatacenterRow, elsewhere: dict[str, str], order: list[str]) ->
     lines: list[str] = []
     for failure in failures:
         if failure in row.warnings:
-            lines.append(f"  WARNING ({failure.cause}): {failure.reason}")
+            lines.append(f"  WARNING ({failure.cause}): {printable(failure.reason)}")
             lines += () if failure.fault in elsewhere else _remedy(failure, "  ")
         elif other := elsewhere.get(failure.fault):
             lines.append(f"  {failing_part(failure)} fails ({failure.cause}): see {other}")
@@ -312,7 +312,8 @@ def _failure(row: Probe, indent: str) -> Iterator[str]:
 
 
 def _remedy(row: Probe, indent: str) -> Iterator[str]:
-    yield f"{indent}what to do: {row.finding().advice}".replace(". If ", f".\n{indent}  If ")
+    advice = printable(row.finding().advice)
+    yield f"{indent}what to do: {advice}".replace(". If ", f".\n{indent}  If ")
 
 
 def _milliseconds(value: float | None) -> str:

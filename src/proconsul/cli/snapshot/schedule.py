@@ -17,6 +17,8 @@ from proconsul.cli.command import (
 from proconsul.cli.reports import decode_report
 from proconsul.cli.snapshot.sources import STORE_FLAGS, store_options
 from proconsul.config.goflags import Parsed
+from proconsul.domain.diagnosis.catalog import cause_named
+from proconsul.domain.diagnosis.findings import Component
 from proconsul.server.scheduled_snapshots.locations import locate
 from proconsul.util.command_errors import CommandError, UsageError, error_prefix
 from proconsul.util.goduration import format_duration
@@ -54,7 +56,9 @@ def status(parsed: Parsed) -> int:
         age = format_duration(report.age_seconds or 0)
         rows.append(("Taken", f"{last.time} ({age} ago) by {last.node}"))
     out(columnize(rows))
-    problems = [text for cause, text in advice if cause.startswith("snapshots-")]
+    problems = [
+        text for cause, text in advice if cause_named(cause).component is Component.SNAPSHOTS
+    ]
     for text in problems:
         err(text)
     return 1 if problems or not last else 0

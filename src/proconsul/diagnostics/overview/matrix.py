@@ -22,7 +22,7 @@ from proconsul.diagnostics.overview.findings import (
 )
 from proconsul.domain.base import ReportRecord
 from proconsul.domain.diagnosis.causes import requests
-from proconsul.domain.diagnosis.route_cause import Reach
+from proconsul.domain.diagnosis.route_cause import ProbeReach
 from proconsul.domain.federation.remedies import investigate
 from proconsul.domain.operator.types import RaftServer
 from proconsul.federation.status.reports import DatacenterProbe, ProbeReport, ProbeSummary
@@ -205,7 +205,7 @@ def _evaluate(
 ) -> rows.Evaluation:
     """`outside` is our datacenter's probe, which has also compared the beliefs of both."""
     if probe and not probe.reachable:
-        is_near = probe.reach is Reach.FIRST_GATEWAY
+        is_near = probe.reach is ProbeReach.FIRST_GATEWAY
         return State.UNKNOWN if is_near else State.FAILS, Problem.of(probe)
     if failed := next((part for part in parts if part.state is State.FAILS), None):
         return State.DEGRADED, failed.problem

@@ -11,7 +11,7 @@ from proconsul.diagnostics.overview.findings import Freshness, Problem, State
 from proconsul.domain.base import ReportRecord
 from proconsul.domain.diagnosis.causes import health, maintenance, routes
 from proconsul.domain.diagnosis.causes.replication import NOT_LEADER
-from proconsul.domain.diagnosis.route_cause import Reach
+from proconsul.domain.diagnosis.route_cause import ProbeReach
 from proconsul.federation.status.reports import DatacenterProbe, RegisteredGateway, ReplicaProgress
 from proconsul.server.replication.replicator import diagnose_replication, token_hint
 
@@ -93,7 +93,7 @@ def servers(probe: DatacenterProbe, leader: str, *, from_inside: bool) -> list[M
     """Evaluates the servers of a datacenter. A server behind a broken route may well be running."""
     rows = []
     for server in sorted(probe.servers, key=lambda server: server.node):
-        state = State.FAILS if from_inside or server.reach is Reach.SERVER else State.UNKNOWN
+        state = State.FAILS if from_inside or server.reach is ProbeReach.SERVER else State.UNKNOWN
         evaluation = WORKS if server.reachable else (state, Problem.of(server))
         rows.append(MatrixServer(*evaluation, server.node, server.address, server.node == leader))
     return rows
@@ -121,7 +121,7 @@ def far_gateways(
     probe: DatacenterProbe, registered: Sequence[RegisteredGateway]
 ) -> list[MatrixGateway]:
     """Evaluates the gateways of a datacenter that does not report, by the route that leads through them."""
-    if not probe.is_cut or probe.reach is Reach.SERVER:
+    if not probe.is_cut or probe.reach is ProbeReach.SERVER:
         return [gateway_row(gateway, _checked(gateway, probe)) for gateway in registered]
     are_gone = probe.cause == routes.REMOTE_GATEWAY_UNREACHABLE.code
     evaluation = (State.FAILS if are_gone else State.UNKNOWN, Problem.of(probe))

@@ -18,7 +18,7 @@ class Side(Enum):
     """The two ends differ, which does not show which of them is wrong."""
 
 
-class Reach(Enum):
+class ProbeReach(Enum):
     """How far the failed probe is known to have come."""
 
     UNKNOWN = auto()
@@ -34,6 +34,6 @@ class RouteCause(Cause, frozen=True, eq=False):
     """The cause of a failed probe."""
 
     side: Side = Side.DESTINATION
-    reach: Reach = Reach.UNKNOWN
+    reach: ProbeReach = ProbeReach.UNKNOWN
     part: str = ""
     """The field `Part` of reports, if the hop would mislead: a dead remote gateway fails at the hop SNI."""

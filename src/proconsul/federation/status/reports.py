@@ -14,7 +14,7 @@ from proconsul.domain.base import ReportRecord
 from proconsul.domain.diagnosis.catalog import cause_named, received_remedy, route_cause_named
 from proconsul.domain.diagnosis.causes import routes, storage
 from proconsul.domain.diagnosis.findings import Finding
-from proconsul.domain.diagnosis.route_cause import Reach, Side
+from proconsul.domain.diagnosis.route_cause import ProbeReach, Side
 from proconsul.domain.federation.remedies import (
     Remedy,
 )
@@ -72,7 +72,7 @@ class Probe(ReportRecord, frozen=True):
         )
 
     @property
-    def reach(self) -> Reach:
+    def reach(self) -> ProbeReach:
         """How far the probe has come, if it has failed."""
         return route_cause_named(self.cause).reach
 
@@ -127,7 +127,7 @@ class DatacenterProbe(Probe, frozen=True):
     @property
     def is_cut(self) -> bool:
         """True if calls do not arrive. A refusal or a lack of a leader is a response."""
-        return not self.reachable and self.reach is not Reach.RESPONSE
+        return not self.reachable and self.reach is not ProbeReach.RESPONSE
 
     @property
     def detour(self) -> Probe | None:

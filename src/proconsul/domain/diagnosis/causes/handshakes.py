@@ -10,7 +10,7 @@ from proconsul.domain.diagnosis.findings import (
     Severity,
     declared_in,
 )
-from proconsul.domain.diagnosis.route_cause import Reach, RouteCause, Side
+from proconsul.domain.diagnosis.route_cause import ProbeReach, RouteCause, Side
 from proconsul.domain.federation.remedies import (
     investigate,
 )
@@ -25,7 +25,7 @@ MISSING_NAME = RouteCause(
     Severity.CRITICAL,
     "The server's certificate lacks a name that the connection needs.",
     investigate("issue that server a certificate with the name {name}"),
-    reach=Reach.SERVER,
+    reach=ProbeReach.SERVER,
 )
 UNKNOWN_AUTHORITY = RouteCause(
     "certificate-of-unknown-authority",

@@ -14,7 +14,7 @@ from proconsul.domain.diagnosis.findings import (
     Severity,
     declared_in,
 )
-from proconsul.domain.diagnosis.route_cause import Reach, RouteCause, Side
+from proconsul.domain.diagnosis.route_cause import ProbeReach, RouteCause, Side
 from proconsul.domain.federation.remedies import (
     NO_HELP,
     Action,
@@ -72,7 +72,7 @@ SERVER_UNREACHABLE = RouteCause(
     "A server does not respond to a direct connection.",
     restart_agent(DATACENTER, [NODE])
     + provided("it is running", investigate("check that its RPC port is open")),
-    reach=Reach.SERVER,
+    reach=ProbeReach.SERVER,
     part="server",
 )
 SERVER_DOWN = RouteCause(
@@ -88,7 +88,7 @@ SERVER_DOWN = RouteCause(
             " in the catalog there"
         ),
     ),
-    reach=Reach.SERVER,
+    reach=ProbeReach.SERVER,
     part="server",
 )
 NO_LEADER = RouteCause(
@@ -102,7 +102,7 @@ NO_LEADER = RouteCause(
         " leader, ask that one"
     ),
     follows_from=(storage.SERVER_AWAITED, SERVER_UNREACHABLE, SERVER_DOWN),
-    reach=Reach.RESPONSE,
+    reach=ProbeReach.RESPONSE,
 )
 NO_GATEWAY = RouteCause(
     "no-gateway",
@@ -111,7 +111,7 @@ NO_GATEWAY = RouteCause(
     "The datacenter never had a gateway, or its gateway responds but has a critical check.",
     investigate("start a mesh gateway with -expose-servers, or correct its check"),
     side=Side.SOURCE,
-    reach=Reach.FIRST_GATEWAY,
+    reach=ProbeReach.FIRST_GATEWAY,
     part="gateway",
 )
 UNRESOLVED = RouteCause(
@@ -133,7 +133,7 @@ GATEWAY_REFUSED = RouteCause(
         " address and port"
     ),
     side=Side.DIALED,
-    reach=Reach.FIRST_GATEWAY,
+    reach=ProbeReach.FIRST_GATEWAY,
     part="gateway",
 )
 GATEWAY_SILENT = RouteCause(
@@ -145,7 +145,7 @@ GATEWAY_SILENT = RouteCause(
         "check that the host is up, and that no firewall or missing route drops the packets"
     ),
     side=Side.DIALED,
-    reach=Reach.FIRST_GATEWAY,
+    reach=ProbeReach.FIRST_GATEWAY,
     part="gateway",
 )
 GATEWAY_ROUTES_NOTHING = RouteCause(
@@ -155,7 +155,7 @@ GATEWAY_ROUTES_NOTHING = RouteCause(
     "The gateway does not even reach the servers of its own datacenter.",
     allow_tcp(DATACENTER, "{gateway}", "the RPC port of the servers of {datacenter}"),
     side=Side.SOURCE,
-    reach=Reach.FIRST_GATEWAY,
+    reach=ProbeReach.FIRST_GATEWAY,
     part="gateway",
 )
 GATEWAY_AGENT_DOWN = RouteCause(
@@ -164,7 +164,7 @@ GATEWAY_AGENT_DOWN = RouteCause(
     Severity.CRITICAL,
     "The agent on the gateway's machine is dead, so its own datacenter does not use the gateway.",
     restart_agent(DATACENTER, [NODE]),
-    reach=Reach.FIRST_GATEWAY,
+    reach=ProbeReach.FIRST_GATEWAY,
     part="gateway",
 )
 GATEWAY_TOKEN = RouteCause(
@@ -206,7 +206,7 @@ REMOTE_SERVERS_UNREACHABLE = RouteCause(
     Severity.CRITICAL,
     "The other datacenter's gateway responds, but the servers behind it do not.",
     restart_agent(DATACENTER, ()),
-    reach=Reach.SERVER,
+    reach=ProbeReach.SERVER,
     part="server",
 )
 BEYOND_GATEWAY = RouteCause(
@@ -251,7 +251,7 @@ RELAY_UNREACHABLE = RouteCause(
     Severity.CRITICAL,
     "The relay that leads to a datacenter does not respond.",
     _REPAIR_HOP,
-    reach=Reach.FIRST_GATEWAY,
+    reach=ProbeReach.FIRST_GATEWAY,
     part="relay",
 )
 GATEWAY_IGNORES_RELAYS = RouteCause(
@@ -261,7 +261,7 @@ GATEWAY_IGNORES_RELAYS = RouteCause(
     "A gateway's agent is too old for relays, or has not received the setting.",
     wait("the setting spreads automatically")
     + provided(NO_HELP, investigate("upgrade proconsul on {node}") + look_there(DATACENTER)),
-    reach=Reach.FIRST_GATEWAY,
+    reach=ProbeReach.FIRST_GATEWAY,
     part="gateway",
 )
 DETOUR = RouteCause(
@@ -279,7 +279,7 @@ ACL = RouteCause(
     "The primary does not let this datacenter copy the lists of gateways.",
     investigate(f"set acl.tokens.replication to a token with {TOKEN_RULES}"),
     side=Side.SOURCE,
-    reach=Reach.RESPONSE,
+    reach=ProbeReach.RESPONSE,
 )
 RPC = RouteCause(
     "rpc",
