@@ -25,7 +25,7 @@ from proconsul.host.services import (
     lifecycle,
     sidecar,
 )
-from proconsul.host.services.definition import LOOPBACK, Definition, Upstream
+from proconsul.host.services.definition import LOOPBACK, DeclaredUpstream, Definition
 from proconsul.host.services.planning import InstanceRequest
 from proconsul.util.command_errors import CommandError, UsageError
 
@@ -119,7 +119,7 @@ def _request(parsed: Parsed) -> InstanceRequest:
     if not re.fullmatch(r"(/[!-~]*)?", parsed["check"]):
         raise UsageError("-check must be a path without spaces, such as /health")
     upstreams = tuple(
-        Upstream.parse(text) for value in parsed["upstream"] for text in value.split(",")
+        DeclaredUpstream.parse(text) for value in parsed["upstream"] for text in value.split(",")
     )
     if len({upstream.label for upstream in upstreams}) < len(upstreams):
         raise UsageError("Give each -upstream only once")

@@ -23,7 +23,7 @@ CHECK_INTERVAL = "5s"
 
 
 @dataclass(frozen=True, slots=True)
-class Upstream:
+class DeclaredUpstream:
     name: str
     datacenter: str
     """Empty for the nearest one that has the service."""
@@ -32,7 +32,7 @@ class Upstream:
     peer: str = ""
 
     @classmethod
-    def parse(cls, text: str) -> Upstream:
+    def parse(cls, text: str) -> DeclaredUpstream:
         """Parses NAME[.DATACENTER|.PEER.peer][:PORT]. Raises `CommandError`."""
         name = UpstreamName.parse(text)
         if name is None or not (name.port is None or 1024 <= name.port < 1 << 16):
@@ -56,7 +56,7 @@ class Definition:
     port: int
     check_path: str
     """Empty for a TCP check."""
-    upstreams: tuple[Upstream, ...]
+    upstreams: tuple[DeclaredUpstream, ...]
     sidecar_port: int = 0
     token: str = field(default="", repr=False)
 
@@ -164,7 +164,7 @@ def read(path: Path) -> Definition | None:
         service = json.loads(host.read(path))["service"]
         sidecar = service["connect"]["sidecar_service"]
         upstreams = (
-            Upstream(
+            DeclaredUpstream(
                 row["destination_name"],
                 row.get("datacenter", ""),
                 row["local_bind_port"],

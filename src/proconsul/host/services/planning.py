@@ -13,7 +13,7 @@ from proconsul.host import system as host
 from proconsul.host.installed import Installed
 from proconsul.host.progress import Progress
 from proconsul.host.services import definition, sidecar
-from proconsul.host.services.definition import Definition, Upstream
+from proconsul.host.services.definition import DeclaredUpstream, Definition
 from proconsul.util.command_errors import CommandError, UsageError
 
 
@@ -26,7 +26,7 @@ class InstanceRequest:
     """By default it equals `name`."""
     port: int = 0
     check_path: str = ""
-    upstreams: tuple[Upstream, ...] = ()
+    upstreams: tuple[DeclaredUpstream, ...] = ()
     is_repair: bool = False
     """True keeps the port, the check and the upstreams of an instance that exists."""
     protocol: str = ""
@@ -113,7 +113,7 @@ def refuse_name_of_instances(machine: Installed, name: str) -> None:
         raise CommandError(f"No instance has the ID {name}. Give the ID of one of these: {ids}")
 
 
-def _warn_of_unknown_place(client: Client, row: Upstream, report: Progress) -> None:
+def _warn_of_unknown_place(client: Client, row: DeclaredUpstream, report: Progress) -> None:
     """A machine's tokens may read the imported services, but not the peerings."""
     if row.datacenter and row.datacenter not in client.catalog.datacenters():
         report(

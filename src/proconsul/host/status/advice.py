@@ -15,7 +15,7 @@ from msgspec.structs import replace
 from proconsul.domain.diagnosis.ordering import root_causes_first
 from proconsul.domain.federation.remedies import Action, Remedy, Step, remedy_text
 from proconsul.host import texts
-from proconsul.host.services.definition import Definition, Upstream
+from proconsul.host.services.definition import DeclaredUpstream, Definition
 from proconsul.host.status.observations import LocalMachine
 from proconsul.host.status.rows import StatusRow
 from proconsul.util.defaults import MANAGEMENT_TOKEN_FILE
@@ -59,7 +59,7 @@ def remedy_on(machine: LocalMachine, remedy: Remedy) -> str:
     return f"{text}. `{name}` needs the management token, which this machine does not have"
 
 
-def explain_call(machine: LocalMachine, caller: Definition, upstream: Upstream) -> Remedy:
+def explain_call(machine: LocalMachine, caller: Definition, upstream: DeclaredUpstream) -> Remedy:
     """Returns the remedy that runs `mesh why` here. The caller's own token may read all that it needs."""
     options = _connection(machine, texts.SERVICE_TOKEN_PREFIX + caller.id)
     argv = ("proconsul", "mesh", "why", *options, caller.name, upstream.label)

@@ -10,7 +10,7 @@ from proconsul.client.models import AgentCheck, AgentMember, AgentService, Servi
 from proconsul.diagnostics.overview.server_rows import Overview
 from proconsul.domain.diagnosis.findings import Cause, Finding
 from proconsul.federation.status.reports import ProbeSummary
-from proconsul.host.services.definition import Definition, Upstream
+from proconsul.host.services.definition import DeclaredUpstream, Definition
 from proconsul.util.validity import Validity
 
 
@@ -99,7 +99,9 @@ class ObservedService:
     has_valid_token: bool | Unobserved = True
     outside_addresses: Sequence[str] = ()
     namesake_warning: str | None = None
-    upstreams: Mapping[Upstream, ObservedUpstream | Unobserved] = field(default_factory=dict)
+    upstreams: Mapping[DeclaredUpstream, ObservedUpstream | Unobserved] = field(
+        default_factory=dict
+    )
 
 
 @dataclass(frozen=True, slots=True)

@@ -21,7 +21,7 @@ from proconsul.federation.status.reports import ProbeReport
 from proconsul.federation.status.status_report import FederationStatus
 from proconsul.host.installed import Installed
 from proconsul.host.services import definition, service_options, service_tokens
-from proconsul.host.services.definition import Definition, Upstream
+from proconsul.host.services.definition import DeclaredUpstream, Definition
 from proconsul.host.status.links import cut_datacenters
 from proconsul.host.status.observations import (
     Observations,
@@ -155,7 +155,7 @@ class _AgentObserver:
         except ApiError as error:
             return ObservedService(service, Unobserved(str(error)))
 
-    def _upstream(self, source: str, upstream: Upstream, cut: set[str]) -> ObservedUpstream:
+    def _upstream(self, source: str, upstream: DeclaredUpstream, cut: set[str]) -> ObservedUpstream:
         name = upstream.name
         if upstream.peer:  # Neither our config entries nor our intentions apply.
             target = models.DiscoveryTarget(service=name, peer=upstream.peer)

@@ -11,7 +11,7 @@ from proconsul.domain.catalog.types import CRITICAL
 from proconsul.domain.diagnosis.causes import calls, intentions, peering
 from proconsul.domain.diagnosis.findings import Finding
 from proconsul.domain.diagnosis.maintenance import maintenance_cause, maintenance_finding
-from proconsul.host.services.definition import LOOPBACK, Definition, Upstream
+from proconsul.host.services.definition import LOOPBACK, DeclaredUpstream, Definition
 from proconsul.host.status.advice import explain_call
 from proconsul.host.status.links import cut_datacenters
 from proconsul.host.status.observations import (
@@ -40,7 +40,7 @@ def upstream_rows(observed: Observations) -> Iterator[StatusRow]:
 
 
 def _finding(
-    observed: Observations, caller: Definition, upstream: Upstream, route: ObservedUpstream
+    observed: Observations, caller: Definition, upstream: DeclaredUpstream, route: ObservedUpstream
 ) -> Finding | None:
     """Returns why no call can work, or None if some can."""
     if usable := list(filter(_takes_calls, route.targets)):

@@ -17,7 +17,7 @@ from proconsul.domain.errors import UnknownMethodError
 from proconsul.domain.log.messages import MessageType
 from proconsul.domain.peering.requests import IndexedPeering
 from proconsul.domain.peering.types import TerminateRequest
-from proconsul.host.services.definition import Upstream
+from proconsul.host.services.definition import DeclaredUpstream
 from proconsul.mesh.envoy.rbac import access_of
 from proconsul.peering.tracker import StreamFault
 from proconsul.rpc import methods
@@ -240,7 +240,7 @@ def test_an_upstream_is_found_by_the_spelling_that_added_it(
     mesh: Mesh, place: str, port: str
 ) -> None:
     spelling = f"api{place}{port}"
-    added = Upstream.parse(spelling)
+    added = DeclaredUpstream.parse(spelling)
     mesh.imports("api")
     mesh.server.sidecar("web", to_api(added.datacenter, destination_peer=added.peer))
     assert mesh.why(destination=spelling).paths == mesh.why().paths

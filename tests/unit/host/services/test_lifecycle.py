@@ -10,7 +10,7 @@ import pytest
 
 from proconsul.client import ApiError
 from proconsul.host.services import definition, lifecycle, service_tokens
-from proconsul.host.services.definition import Definition, Upstream
+from proconsul.host.services.definition import DeclaredUpstream, Definition
 from proconsul.host.services.planning import InstanceRequest
 from proconsul.util.command_errors import CommandError
 
@@ -90,6 +90,6 @@ def test_a_rejected_service_definition_is_rolled_back(machine: Mock) -> None:
 
 @pytest.mark.parametrize("text", ["", "a b", "api:", "api:1023", "api:65536", "api.a.b"])
 def test_a_malformed_upstream_is_refused(text: str) -> None:
-    assert [Upstream.parse(f"api:{port}").port for port in (1024, 65535)] == [1024, 65535]
+    assert [DeclaredUpstream.parse(f"api:{port}").port for port in (1024, 65535)] == [1024, 65535]
     with pytest.raises(CommandError, match="-upstream"):
-        Upstream.parse(text)
+        DeclaredUpstream.parse(text)

@@ -21,7 +21,7 @@ from proconsul.domain.diagnosis.causes import (
 )
 from proconsul.domain.diagnosis.findings import Cause
 from proconsul.federation.status.reports import DatacenterProbe, ProbeSummary
-from proconsul.host.services.definition import Definition, Upstream
+from proconsul.host.services.definition import DeclaredUpstream, Definition
 from proconsul.host.status.advice import advise, remedy_on
 from proconsul.host.status.diagnosis import diagnose
 from proconsul.host.status.observations import (
@@ -47,7 +47,7 @@ APP = LocalMachine(
     roles=("client",),
     folder=Path("/etc/proconsul"),
 )
-API = Upstream("api", "", 20000)
+API = DeclaredUpstream("api", "", 20000)
 WEB = Definition("web", "web", port=80, check_path="", upstreams=(API,))
 SIDECAR = {
     "ID": "web-sidecar-proxy",
