@@ -84,8 +84,7 @@ async def test_a_restored_token_keeps_its_accessor_unless_another_has_it(is_take
     if is_taken:
         await store_token(leader, "other")
     await TokenClaims(leader, asyncio.Lock()).restore(LostTokens(secrets=("secret",)), OPERATOR)
-    assert stored(leader)
-    assert stored(leader, "other" if is_taken else "secret").accessor_id == ACCESSOR
+    assert (stored(leader).accessor_id != ACCESSOR) is is_taken
 
 
 @pytest.mark.parametrize(
