@@ -8,6 +8,7 @@ import pytest
 
 from proconsul.domain.enrolment.grants import MANAGED_BY
 from proconsul.domain.enrolment.namesakes import Choices
+from proconsul.util.refusal import Refusal
 from tests.sim.federation.layouts import starts_from, two_datacenters
 from tests.support.simulation.commands import run_command
 from tests.support.simulation.federation import Federation
@@ -119,7 +120,9 @@ def test_a_pair_from_an_earlier_build_keeps_its_failover_until_the_choice(
     federation: Federation, choice: str
 ) -> None:
     s1, t1, u1 = federation.machines.values()
-    with mock.patch("proconsul.enrolment.failover.older_server", return_value="upgrade s2"):
+    with mock.patch(
+        "proconsul.enrolment.failover.older_server", return_value=Refusal("upgrade s2")
+    ):
         assert t1.as_root(ADD)
         assert "upgrade s2" in u1.as_root(f"{ADD} -separate").output
         assert u1.as_root(f"{ADD} -shared")

@@ -43,7 +43,6 @@ def rows_of(machine: Machine) -> dict[str, dict[str, str]]:
 
 def advice_of(machine: Machine) -> list[str]:
     output = machine.as_root("status").output
-    print(output)
     return [" ".join(item.split()) for item in re.split(r"\n\d+\. ", output)[1:]]
 
 

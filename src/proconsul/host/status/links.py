@@ -51,7 +51,8 @@ def _datacenter_rows(
     links = [_link_row(probe, findings) for probe in report.datacenters if probe.datacenter != here]
     shown = {link.finding for link in links}
     for finding, root in root_causes_first(findings):
-        if root is None and finding not in shown:
+        is_explained = root and (root.severity.is_fault or not finding.severity.is_fault)
+        if not is_explained and finding not in shown:
             subject = "Warning" if is_healthy else f"Datacenter {finding.datacenter or here}"
             yield StatusRow(subject, finding.reason, finding, is_tolerated=is_healthy)
     yield from links
