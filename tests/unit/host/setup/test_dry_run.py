@@ -17,6 +17,7 @@ from proconsul.cli.main import main
 from proconsul.host import raft_log, sockets, texts, units
 from proconsul.host import system as host
 from proconsul.host.changes.executor import Executor, HostAction
+from proconsul.host.credentials import read_identity
 from proconsul.host.setup import observation, preconditions, startup
 from proconsul.raft.core.types import HardState, RaftOutput
 from proconsul.raft.store import LmdbStore, LogStoreError
@@ -168,12 +169,16 @@ async def test_a_rebuild_is_previewed(system: FakeSystem, cluster: Cluster, tmp_
     assert main(["setup", "-dry-run", *options, "-datacenter=dc2"]) == 1
     assert "use its CA" in await asyncio.to_thread(system.compare, *options)
     secrets = (system.root / "config/secrets.hcl").read_text()
+    certificate, key = read_identity(system.root / "data")
     settings = system.root / "config/agent.hcl"
     settings.write_text(settings.read_text().replace('domain = "consul"', 'domain = "corp"'))
     shutil.rmtree(system.root / "data/raft")
     (system.root / "data/raft").mkdir()
     assert "raft.set-aside-TIME" in await asyncio.to_thread(system.compare, *options)
     assert (system.root / "config/secrets.hcl").read_text() == secrets
+    renewed, kept = read_identity(system.root / "data")
+    assert kept == key
+    assert renewed != certificate
     assert 'domain = "corp"' in settings.read_text()
 
 
