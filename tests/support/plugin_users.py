@@ -34,4 +34,4 @@ def run_as_user(pytester: pytest.Pytester, *options: str) -> pytest.RunResult:
         patch.setenv("PATH", str(Path(sys.executable).parent), prepend=os.pathsep)
         for name in [name for name in os.environ if name.startswith("PYTEST_XDIST")]:
             patch.delenv(name)
-        return pytester.runpytest_subprocess("-Werror", *unused, *options)
+        return pytester.runpytest_subprocess("-Werror", *unused, "-pno:schemathesis", *options)

@@ -42,5 +42,7 @@ def test_required_tests_must_not_skip(
         monkeypatch.setenv(name, value)
     pytester.makeini(_INI)
     pytester.makepyfile(_TESTS)
-    result = pytester.runpytest_inprocess("-p", "tests.support.required", "-p", "no:randomly")
+    result = pytester.runpytest_inprocess(
+        "-p", "tests.support.required", "-p", "no:randomly", "-p", "no:schemathesis"
+    )
     result.assert_outcomes(failed=failed, skipped=3 - failed)

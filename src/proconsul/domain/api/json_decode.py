@@ -80,7 +80,7 @@ def decode_struct(value: Any, type_: type[T], where: str = "") -> T:
     if value is None:
         return type_()
     if not isinstance(value, dict):
-        raise type_mismatch(value, where, f"structs.{type_.__name__}")
+        raise type_mismatch(value, where, f"structs.{_go_struct_name(type_)}")
     fields = _fields(type_)  # type: ignore[arg-type]  # mypy does not know that classes are hashable
     kwargs: dict[str, Any] = {}
     for key, item in value.items():
@@ -116,12 +116,17 @@ def _unset_if_empty(type_: type) -> list[str]:
     return [field.name for field in later if field.default is msgspec.UNSET]
 
 
+def _go_struct_name(struct: type) -> str:
+    """Returns the name that errors show: the `GO_NAME` of a struct that has one, or that of its class."""
+    return getattr(struct, "GO_NAME", struct.__name__)
+
+
 def _field_path(type_: type, where: str, field: str) -> str:
     """Returns a field's name as Go's errors show it. `where` is the path of the enclosing struct."""
     if type_ in _OWN_DECODER:
         return f".{field}"
     path = where.partition(".")[2] + "." if where else ""
-    return f"{type_.__name__}.{path}{field}"
+    return f"{_go_struct_name(type_)}.{path}{field}"
 
 
 def decode_json(body: bytes, type_: type[T]) -> T:
@@ -209,7 +214,7 @@ def _go_type(annotation: Any) -> str:
     if annotation is Any:
         return "interface {}"
     if isinstance(annotation, type) and issubclass(annotation, msgspec.Struct):
-        return f"structs.{annotation.__name__}"
+        return f"structs.{_go_struct_name(annotation)}"
     return _GO_TYPES.get(annotation, "value")
 
 

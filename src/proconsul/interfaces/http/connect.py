@@ -39,8 +39,10 @@ class ConnectAuthorizeRequest(GoStruct, frozen=True, gc=False):
     client_cert_serial: str = ""
 
 
-class CAConfiguration(GoStruct, frozen=True, gc=False):
+class CAConfigurationUpdate(GoStruct, frozen=True, gc=False):
     """The body that replaces the configuration. Clients cannot set the cluster's id."""
+
+    GO_NAME = "CAConfiguration"
 
     provider: str = ""
     config: dict[str, Any] | None = None
@@ -86,7 +88,7 @@ async def configuration(api: HttpApi, req: ApiRequest) -> Response:
 async def set_configuration(api: HttpApi, req: ApiRequest) -> Response:
     """Replaces the configuration of the mesh's CA."""
     options = query_options(req, api.config)
-    given = await api.decode(partial(_decode, CAConfiguration), req.request.body)
+    given = await api.decode(partial(_decode, CAConfigurationUpdate), req.request.body)
     config = ca.CAConfiguration(
         provider=given.provider,
         config=given.config,

@@ -1,4 +1,4 @@
-"""PUT /v1/txn: several operations, of which all succeed or none (`agent/txn_endpoint.go`).
+"""Transactions: several operations, of which all succeed or none (`agent/txn_endpoint.go`).
 
 A transaction that only reads is not written to the log, and any server may answer it.
 """

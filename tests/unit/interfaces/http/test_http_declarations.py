@@ -182,3 +182,10 @@ def test_building_the_routes_imports_no_deferred_module() -> None:
     parts = [part for operation in OPERATIONS for part in (operation.handler, operation.returns)]
     assert "proconsul.interfaces.http.kv" in loaded
     assert not loaded & {part.module for part in parts if isinstance(part, Deferred)}
+
+
+async def test_an_error_names_the_struct_of_consul_and_not_the_component() -> None:
+    response = await send_request(
+        make()[0], "PUT", "/v1/connect/ca/configuration", '{"Provider": 1}'
+    )
+    assert b"Go struct field CAConfiguration.Provider" in response.body

@@ -49,7 +49,6 @@ _PUBLIC_NAMES = {
     "Path": "CallPath",
     "Report": "CallExplanation",
     "ServiceBody": "ServiceDefinition",
-    "proconsul.interfaces.http.connect.CAConfiguration": "CAConfigurationUpdate",
 }
 """The components whose classes have names that are unclear or ambiguous outside their modules."""
 
@@ -96,7 +95,6 @@ class SchemaBuilder:
 
     def _reference(self, struct: type[Struct]) -> JsonSchema:
         name = _PUBLIC_NAMES.get(struct.__name__, struct.__name__)
-        name = _PUBLIC_NAMES.get(f"{struct.__module__}.{struct.__name__}", name)
         if name not in self._structs:
             self._structs[name] = struct
             self.components[name] = self._object(struct)

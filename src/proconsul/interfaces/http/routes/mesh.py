@@ -70,7 +70,7 @@ OPERATIONS = (
         needs=["operator:write"],
         supports=Supports.DC,
         traits=Trait.IGNORES_NAMESPACE,
-        body=connect.CAConfiguration,
+        body=connect.CAConfigurationUpdate,
         returns=None,
         example_body='{"Provider": "consul", "Config": {"LeafCertTTL": "48h"}}',
     ),
