@@ -138,7 +138,8 @@ class _Method:
     def _result(self) -> tuple[str, str]:
         """Returns the annotation of the result, and the expression for `ApiCall.returns`."""
         responses = self._operation["responses"]
-        content = self._variant["x-returns"] if self._variant else responses["200"].get("content")
+        success = self._variant or responses["200"]
+        content = success.get("x-returns") or success.get("content")
         if not content:
             return "None", "as_none"
         if next(iter(content)) != _JSON or self._operation.get("x-streams"):

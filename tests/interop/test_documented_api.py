@@ -70,14 +70,17 @@ def is_denied(reply: Reply, path: str = "") -> bool:
 
 def check_schema(name: str, reply: Reply) -> None:
     """Checks a successful response against the OpenAPI description."""
-    content = described(OPERATIONS[name])["responses"]["200"].get("content")
+    success = described(OPERATIONS[name])["responses"]["200"]
+    content = success.get("content") or success.get("x-returns")
     if content is None or OPERATIONS[name].path in STREAMS:
         assert reply.body == b""
         return
     media_type = reply.headers.get_content_type()
     assert media_type in content
     if media_type == "application/json":
-        assert not (found := violations(content[media_type]["schema"], json.loads(reply.body))), found
+        assert not (found := violations(content[media_type]["schema"], json.loads(reply.body))), (
+            found
+        )
 
 
 def check_permissions(world: DocumentedWorld, name: str) -> None:

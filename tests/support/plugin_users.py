@@ -29,9 +29,9 @@ def run_as_user(pytester: pytest.Pytester, *options: str) -> pytest.RunResult:
     (metadata / "METADATA").write_text("Name: proconsul\nVersion: 0\n")
     (metadata / "RECORD").write_text("proconsul/__init__.py,,\n")
     (metadata / "entry_points.txt").write_text("\n".join(["[pytest11]", *entries]))
-    unused = [f"-pno:{name}" for name in ("randomly", "hypothesispytest", "anyio")]
+    unused = [f"-pno:{name}" for name in ("randomly", "hypothesispytest", "anyio", "schemathesis")]
     with pytest.MonkeyPatch.context() as patch:
         patch.setenv("PATH", str(Path(sys.executable).parent), prepend=os.pathsep)
         for name in [name for name in os.environ if name.startswith("PYTEST_XDIST")]:
             patch.delenv(name)
-        return pytester.runpytest_subprocess("-Werror", *unused, "-pno:schemathesis", *options)
+        return pytester.runpytest_subprocess("-Werror", *unused, *options)

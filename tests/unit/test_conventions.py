@@ -87,6 +87,11 @@ def test_a_leaked_task_or_socket_is_an_error_of_its_test_and_no_hang(
             await asyncio.start_server(print, "127.0.0.1", 0)
     """)
     result = pytester.runpytest_subprocess(
-        "--timeout=1", "-o", "timeout_func_only=true", "-Werror::ResourceWarning", timeout=60
+        "-pno:schemathesis",
+        "--timeout=1",
+        "-o",
+        "timeout_func_only=true",
+        "-Werror::ResourceWarning",
+        timeout=60,
     )
     result.assert_outcomes(passed=2, errors=2)

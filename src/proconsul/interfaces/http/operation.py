@@ -63,6 +63,8 @@ class Media(Struct, frozen=True):
     """True if it is endless, or may be too large for memory."""
     item: object = None
     """The type of each document in a stream of JSON."""
+    may_be_absent: bool = False
+    """True if an empty response has no media type, as in Go."""
 
 
 TEXT = Media("text/plain")

@@ -22,7 +22,7 @@ from proconsul.interfaces.http.options import query_options
 from proconsul.interfaces.http.query import ApiRequest
 from proconsul.interfaces.http.responses import FAILED_QUERY_HEAD
 from proconsul.net.http import Response
-from proconsul.net.http.message import TEXT_HEAD, text_response
+from proconsul.net.http.message import text_response
 from proconsul.rpc import methods
 from proconsul.rpc.table import Method, RequestT, ResponseT
 from proconsul.runtime.workers import compute
@@ -231,8 +231,7 @@ async def translate_rules(api: HttpApi, req: ApiRequest) -> Response:
 
     with refusing(RulesError):
         rules = req.request.body.decode("utf-8", "replace")
-        translated = await compute(translate_legacy_rules, rules)
-    return Response(200, translated.encode("utf-8", "surrogateescape"), TEXT_HEAD)
+        return text_response(200, await compute(translate_legacy_rules, rules))
 
 
 async def translate_token(api: HttpApi, req: ApiRequest) -> Response:

@@ -161,7 +161,9 @@ def _responses(builder: SchemaBuilder, operation: ApiOperation) -> dict[str, Any
     if operation.path != operation.pattern:
         responses[301] = {"$ref": "#/components/responses/Redirect"}
     responses[200] = {"description": "The request has succeeded."}
-    if operation.returns is not None:
+    if isinstance(operation.returns, Media) and operation.returns.may_be_absent:
+        responses[200]["x-returns"] = _content(builder, results)  # `content` would promise a body
+    elif operation.returns is not None:
         responses[200]["content"] = _content(builder, results)
     if Supports.BLOCKING in operation.supports:
         responses[200]["headers"] = {"X-Consul-Index": _INDEX_HEADER}

@@ -7,6 +7,7 @@ from proconsul.interfaces.http.acl import endpoints, legacy
 from proconsul.interfaces.http.operation import (
     TEXT,
     ApiOperation,
+    Media,
     Supports,
     Trait,
 )
@@ -92,7 +93,7 @@ OPERATIONS = (
         needs=["acl:read"],
         traits=Trait.NEEDS_ACLS,
         body=TEXT,
-        returns=TEXT,
+        returns=Media("text/plain", may_be_absent=True),
         example_body='key "app/" { policy = "read" }',
     ),
     ApiOperation(
@@ -104,6 +105,6 @@ OPERATIONS = (
         needs=["acl:read"],
         supports=Supports.DC | Supports.CONSISTENCY,
         traits=Trait.NEEDS_ACLS,
-        returns=TEXT,
+        returns=Media("text/plain", may_be_absent=True),
     ),
 )
