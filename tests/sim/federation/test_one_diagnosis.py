@@ -210,6 +210,7 @@ def test_a_gateway_is_ready_only_once_another_datacenter_reaches_it(
 
 
 @starts_from(web_calls_api_in_the_primary)
+@pytest.mark.extended
 @pytest.mark.parametrize("name", ["s1", "t1"])
 def test_the_earlier_address_of_a_gateway_does_not_make_it_ready(
     federation: Federation, name: str

@@ -310,7 +310,7 @@ class FederationOperations(ApiGroup[ClientT]):
 
         The links describes the response.
 
-        Permissions: node:read, service:read.
+        Permissions: service:read on all services, node:read on all nodes.
         """
         return ApiCall(
             "GET", "/v1/internal/federation/links", query={"dc": dc or None}, returns="ProbeReport"

@@ -76,8 +76,7 @@ OPERATIONS = (
             "Reports on the links of a datacenter. [The links](federation-api.md#the-links) "
             "describes the response."
         ),
-        needs=["node:read", "service:read"],
-        acl_note="Both must cover all names.",
+        needs=["service:read on all services", "node:read on all nodes"],
         supports=Supports.DC,
         returns=Deferred("proconsul.federation.status.reports", "ProbeReport"),
     ),
