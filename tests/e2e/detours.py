@@ -11,8 +11,9 @@ from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing, contextmanager
 from functools import partial
 
+from proconsul.client import calls
 from proconsul.dev.api import Api
-from proconsul.dev.detour_proof import RELAYS_PATH, wait_for_route
+from proconsul.dev.detour_proof import wait_for_route
 from proconsul.dev.mesh import Mesh, call, upstream
 from proconsul.dev.waiting import WAIT_TIMEOUT_S, Missing, until
 from proconsul.testing.worlds import NetnsNetwork, World
@@ -50,7 +51,7 @@ class Link:
 
     def name_relays(self, *names: str) -> None:
         """Returns when the gateways of both ends have checked all their routes."""
-        self.mesh.primary.put(RELAYS_PATH, {"Relays": names})
+        self.mesh.primary.execute(calls.federation.set_relays(relays=names))
 
         def check() -> None:
             for here, there in BOTH_WAYS:

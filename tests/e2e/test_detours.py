@@ -11,8 +11,9 @@ from contextlib import ExitStack
 
 import pytest
 
+from proconsul.client import calls
 from proconsul.dev import netns
-from proconsul.dev.detour_proof import RELAYS_PATH, wait_for_route
+from proconsul.dev.detour_proof import wait_for_route
 from proconsul.dev.waiting import Missing, until
 from proconsul.testing.worlds import AclSpec, DatacenterSpec, WanLink, Worlds, WorldSpec, world_spec
 from tests.e2e.detours import BOTH_WAYS, CALLS, ONE_WAY, Link
@@ -62,7 +63,7 @@ def test_a_link_that_drops_large_packets_is_named_and_gets_a_detour(
         netns.run([*drop, "-m", "length", "--length", "1401:65535"])
         until(lambda: names_the_mtu("federation", "status"), "the status names the MTU")
         until(lambda: names_the_mtu("mesh", "why", "web", "http"), "mesh why names the MTU")
-        link.mesh.primary.put(RELAYS_PATH, {"Relays": ["dc3"]})
+        link.mesh.primary.execute(calls.federation.set_relays(relays=["dc3"]))
         for here, there in BOTH_WAYS:
             wait_for_route(world, here, there, "dc3")
         link.detours("dc3")
@@ -111,7 +112,7 @@ def test_a_relay_can_be_named_after_the_link_has_failed(worlds: Worlds) -> None:
     with worlds(world_spec(3, acl=AclSpec())) as world:
         link = Link(world)
         with link.cut(BOTH_WAYS):
-            link.mesh.primary.put(RELAYS_PATH, {"Relays": ["dc3"]})
+            link.mesh.primary.execute(calls.federation.set_relays(relays=["dc3"]))
             wait_for_route(world, "dc2", "dc1", "dc3")
             link.detours("dc3")
 
@@ -124,7 +125,7 @@ def test_a_detour_between_continents_carries_calls_and_outlasts_lost_packets(
     datacenters = (DatacenterSpec("dc1"), DatacenterSpec("dc2", gateways=2), DatacenterSpec("dc3"))
     with worlds(WorldSpec(datacenters, acl=AclSpec(), wan=WanLink(0.2))) as world:
         link = Link(world)
-        link.mesh.primary.put(RELAYS_PATH, {"Relays": ["dc3"]})
+        link.mesh.primary.execute(calls.federation.set_relays(relays=["dc3"]))
         wait_for_route(world, "dc2", "dc1", "dc1")
         with link.cut(BOTH_WAYS):
             wait_for_route(world, "dc2", "dc1", "dc3")
@@ -143,7 +144,7 @@ def test_the_nearest_datacenter_is_that_with_the_shortest_route_in_use(worlds: W
     with worlds(world_spec(3, acl=AclSpec(open_reads=True), agent_config=PORTS)) as world:
         deployment = Deployment(world)
         deployment.network.add_distance(world.gateways("dc1"), 0.1)
-        deployment.mesh.primary.put(RELAYS_PATH, {"Relays": ["dc1"]})
+        deployment.mesh.primary.execute(calls.federation.set_relays(relays=["dc1"]))
         deployment.mesh.configure("service-failover", "*", Mode="nearest")
         for name in ("dc1", "dc3"):
             deployment.start_api(name)

@@ -11,9 +11,9 @@ from functools import partial
 
 import pytest
 
+from proconsul.client import calls
 from proconsul.dev import proof
 from proconsul.dev.api import Api
-from proconsul.dev.detour_proof import RELAYS_PATH
 from proconsul.dev.mesh import Mesh, upstream
 from proconsul.mesh.envoy.clusters import POOLED_S_MAX
 from proconsul.mesh.envoy.names import UNREACHED_HEADER
@@ -144,7 +144,7 @@ def test_no_new_call_fails_while_clusters_are_replaced(site: Site, protocol: str
             site.configure(protocol, mode, **resolver)
             time.sleep(1)
         for relays in (["dc1"], []):
-            site.mesh.primary.put(RELAYS_PATH, {"Relays": relays})
+            site.mesh.primary.execute(calls.federation.set_relays(relays=relays))
             time.sleep(2)
 
     with ThreadPoolExecutor() as pool:

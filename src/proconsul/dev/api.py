@@ -1,19 +1,25 @@
-"""A small client of an agent's HTTP API, with a new connection for each request.
+"""HTTP from a host of a world to its agent, to Envoy's admin interface or to an application.
 
-All failures are OSErrors.
+It sends the calls of `proconsul.client`, but has a transport of its own: it dials inside network namespaces,
+opens a new connection for each request, and passes any target and header on. All failures are OSErrors.
 """
 
 from __future__ import annotations
 
-import base64
 import http.client
 import json
 import socket
 from collections.abc import Callable, Mapping
-from typing import Any
-from urllib.parse import quote, urlencode
+from typing import Any, TypeVar
+from urllib.parse import urlencode
 
 from typing_extensions import override
+
+from proconsul.client import ApiCall, ApiResponse, ConnectionSettings, calls
+from proconsul.client.call import required
+from proconsul.client.transport.messages import PreparedCall
+
+T = TypeVar("T")
 
 SocketFactory = Callable[[float], socket.socket]
 """Opens a connection to the agent, within the given number of seconds."""
@@ -84,14 +90,23 @@ class Api:
 
     def kv_put(self, key: str, value: str, **params: object) -> None:
         """Writes a key. Raises ApiError, OSError."""
-        response = self._ok("PUT", f"/v1/kv/{quote(key)}", params, value.encode())
-        if response.strip() != b"true":
-            raise OSError(f"the write of {key} was answered with {response!r}")
+        if not self.execute(calls.kv.put(key, value), **params):
+            raise OSError(f"the write of {key} was answered with false")
 
     def kv_get(self, key: str, **params: object) -> str:
         """Returns the value of a key. Raises ApiError (404 if there is no such key), OSError."""
-        value = self.get(f"/v1/kv/{quote(key)}", **params)[0]["Value"]
-        return base64.b64decode(value or "").decode()
+        return self.execute(required(calls.kv.text(key)), **params)
+
+    def execute(self, call: ApiCall[T], **params: object) -> T:
+        """Returns the result of one of the client's `calls`, with further parameters. Raises OSError."""
+        target = PreparedCall(call, ConnectionSettings()).target
+        if params:
+            target += ("&" if call.query else "?") + urlencode(params)
+        body = call.body if isinstance(call.body, bytes | None) else call.body.read()
+        status, _, response = self.request(call.method, target, body)
+        if status not in (200, *call.accepts):
+            raise ApiError(status, f"{call.method} {target}: {response.decode(errors='replace')}")
+        return ApiResponse(call, status, {}, response).result()
 
     def _ok(self, method: str, path: str, params: dict[str, object], body: bytes | None) -> bytes:
         query = f"?{urlencode(params)}" if params else ""

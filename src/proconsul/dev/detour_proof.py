@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 
+from proconsul.client import calls
 from proconsul.dev import proof
 from proconsul.dev.mesh import Mesh, upstream
 from proconsul.dev.netns_network import NetnsNetwork
@@ -19,7 +20,6 @@ from proconsul.domain.federation.gateway_banner import (
 )
 from proconsul.domain.federation.server_names import server_name
 
-RELAYS_PATH = "/v1/operator/federation/relays"
 CUT = ("dc2", "dc3")
 """The demo leaves this link cut, so that the status and the console show the detour."""
 
@@ -51,7 +51,7 @@ def detour_steps(mesh: Mesh) -> Iterator[Step]:
         network.cut_link(*CUT, on=True)
         yield Step("the link from dc2 to dc3 is cut, and calls take a detour", story.detour)
     else:
-        mesh.primary.put(RELAYS_PATH, {"AddSpokes": ["dc3"]})
+        mesh.primary.execute(calls.federation.set_relays(add_spokes=["dc3"]))
         yield Step("dc3 becomes a spoke, since cutting a link needs namespaces", story.detour)
     yield Step("all still read each other's keys", lambda limit: proof.kv(mesh.world, limit))
 
@@ -65,7 +65,7 @@ class _Story:
         self._shop = mesh.service(here, "shop", upstream("db", "dc3", mode="local"))
 
     def name_relay(self, timeout_s: float) -> str:
-        self._mesh.primary.put(RELAYS_PATH, {"Relays": ["dc1"]})
+        self._mesh.primary.execute(calls.federation.set_relays(relays=["dc1"]))
         return self._call(("dc2", "dc3"), timeout_s)
 
     def detour(self, timeout_s: float) -> str:

@@ -19,6 +19,8 @@ from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field
 from typing import Any
 
+from proconsul.client import calls
+from proconsul.client.models import ACLServiceIdentity
 from proconsul.dev import application, waiting
 from proconsul.dev.api import Api, ApiError
 from proconsul.dev.envoy_admin import EnvoyAdmin
@@ -169,7 +171,7 @@ class Mesh:
     def remove(self, instance: Instance) -> None:
         """Kills and deregisters an instance. Raises OSError."""
         instance.kill()
-        self.world.api(instance.host).put(f"/v1/agent/service/deregister/{instance.id}")
+        self.world.api(instance.host).execute(calls.agent.deregister_service(instance.id))
 
     def restart_sidecar(self, instance: Instance) -> None:
         """Restarts the Envoy with `connect envoy` of the program that its host runs now."""
@@ -204,32 +206,34 @@ class Mesh:
             self.register(host, definition)
         api = self.world.api(host, token=token)
         what = f"{definition['Name']} is registered"
-        until(lambda: api.put("/v1/agent/service/register", definition), what, WAIT_TIMEOUT_S)
+        register = calls.agent.register_service(definition["Name"], body=definition)
+        until(lambda: api.execute(register), what, WAIT_TIMEOUT_S)
 
     def token(self, *services: str) -> str:
         """Returns a new token with these service identities, or "" without ACLs. Raises WorldError."""
         if self.world.spec.acl is None:
             return ""
-        identities = [{"ServiceName": name} for name in services]
-        token = json.loads(self.primary.put("/v1/acl/token", {"ServiceIdentities": identities}))
+        identities = [ACLServiceIdentity(service_name=name) for name in services]
+        token = self.primary.execute(calls.acl.create_token(service_identities=identities))
 
         def is_replicated() -> None:
             # An agent that gets the token too early remembers for 30 s that it does not exist.
             for server in self.world.servers():
-                self.world.api(server).get(f"/v1/acl/token/{token['AccessorID']}", stale=1)
+                self.world.api(server).execute(calls.acl.token(token.accessor_id, stale=True))
 
         until(is_replicated, "all servers have the new token", WAIT_TIMEOUT_S)
-        return str(token["SecretID"])
+        return token.secret_id
 
     def configure(self, kind: str, name: str, **fields: object) -> None:
         """Writes a config entry. Raises OSError."""
-        self.primary.put("/v1/config", {"Kind": kind, "Name": name, **fields})
+        self.primary.execute(calls.config.put({"Kind": kind, "Name": name, **fields}))
 
     def intention(self, source: str, destination: str, action: str) -> str:
         """Creates an intention, and returns its path for `primary.delete`. Raises OSError."""
-        fields = {"SourceName": source, "DestinationName": destination, "Action": action}
-        created = json.loads(self.primary.post("/v1/connect/intentions", fields))
-        return f"/v1/connect/intentions/{created['ID']}"
+        create = calls.intention.create(
+            source_name=source, destination_name=destination, action=action
+        )
+        return calls.intention.delete_by_id(self.primary.execute(create).id).path
 
     def port(self) -> int:
         """Returns a port that is free on every host."""

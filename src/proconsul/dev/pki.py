@@ -14,6 +14,8 @@ from pathlib import Path
 
 import msgspec
 
+from proconsul.client import calls
+from proconsul.client.models import ACLLink
 from proconsul.cluster import tls_files
 from proconsul.dev.api import Api
 from proconsul.dev.spec import AclSpec, Host
@@ -145,12 +147,13 @@ def make_tokens(api: Api, acl: AclSpec, timeout_s: float = WAIT_TIMEOUT_S) -> No
             continue
 
         def make(name: str = name, secret: str = secret, rules: str = rules) -> None:
-            known = {policy["Name"] for policy in api.get("/v1/acl/policies")}
-            if name not in known:
-                api.put("/v1/acl/policy", {"Name": name, "Rules": rules})
-            token = {"SecretID": secret, "Description": name, "Policies": [{"Name": name}]}
+            if name not in {policy.name for policy in api.execute(calls.acl.policies())}:
+                api.execute(calls.acl.create_policy(name=name, rules=rules))
             # An attempt that timed out may have created it, and a secret cannot be used twice.
-            if name not in {row["Description"] for row in api.get("/v1/acl/tokens")}:
-                api.put("/v1/acl/token", token)
+            if name not in {token.description for token in api.execute(calls.acl.tokens())}:
+                links = [ACLLink(name=name)]
+                api.execute(
+                    calls.acl.create_token(secret_id=secret, description=name, policies=links)
+                )
 
         until(make, f"the {name} token", timeout_s)

@@ -4,16 +4,17 @@ from __future__ import annotations
 
 import itertools
 import uuid
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Callable, Iterator
 from dataclasses import dataclass
-from typing import Any
 
+from proconsul.client import calls
+from proconsul.client.models import ServiceCheckDefinition, ServiceEntry
 from proconsul.dev.spec import Host, WorldError
 from proconsul.dev.waiting import WAIT_TIMEOUT_S, Missing, until
 from proconsul.dev.world import World
 
 ALIVE = 1
-"""The status of a healthy member in /v1/agent/members."""
+"""The status of a healthy member of a gossip pool."""
 _STATUS = ("none", "alive", "leaving", "left", "failed")
 
 
@@ -62,7 +63,7 @@ def ready(world: World, timeout_s: float) -> str:
             if not world.agent(host).running:
                 raise WorldError(f"the agent of {host.name} has ended:\n{world.agent(host).tail()}")
             for datacenter in world.spec.datacenters:
-                if not world.api(host, 2.0).get("/v1/catalog/nodes", dc=datacenter.name):
+                if not world.api(host, 2.0).execute(calls.catalog.nodes(dc=datacenter.name)):
                     raise Missing(f"{host.label} sees no node in {datacenter.name}")
         return f"{len(world.hosts)} agents"
 
@@ -75,7 +76,7 @@ def leaders(world: World, timeout_s: float) -> str:
         for server in _first_servers(world):
             if not world.agent(server).running:  # waiting is useless then
                 raise WorldError(f"the agent of {server.name} has ended")
-            leader = world.api(server).get("/v1/status/leader")
+            leader = world.api(server).execute(calls.status.leader())
             if not leader:
                 raise Missing(f"{server.name} knows no leader")
             seen.append(f"{server.datacenter.name} {leader}")
@@ -105,8 +106,8 @@ def wan_alive(world: World, timeout_s: float) -> str:
 
 def wan_members(world: World, server: Host) -> dict[str, int]:
     """Returns the status of the WAN members by name. Raises OSError."""
-    members = world.api(server).get("/v1/agent/members", wan=1)
-    return {member["Name"]: member["Status"] for member in members}
+    members = world.api(server).execute(calls.agent.members(wan=True))
+    return {member.name: member.status for member in members}
 
 
 def federation_states(world: World, timeout_s: float) -> str:
@@ -115,10 +116,9 @@ def federation_states(world: World, timeout_s: float) -> str:
 
     def check() -> str:
         for server in world.servers():
-            states = world.api(server).get("/v1/internal/federation-states") or []
+            states = world.api(server).execute(calls.federation.states())
             found = {
-                state["Datacenter"]: sorted(map(_wan_address, state.get("MeshGateways") or []))
-                for state in states
+                state.datacenter: sorted(map(_wan_address, state.mesh_gateways)) for state in states
             }
             for name, gateways in wanted.items():
                 if found.get(name) != gateways:
@@ -156,14 +156,10 @@ def kv(world: World, timeout_s: float) -> str:
 def service(world: World, timeout_s: float) -> str:
     """Checks that every other datacenter finds a passing service of the primary."""
     owner = (world.gateways(world.spec.primary.name) or world.servers(world.spec.primary.name))[0]
-    definition = {
-        "Name": "demo-web",
-        "Port": 8080,
-        "Tags": ["demo"],
-        "Check": {"TTL": "24h", "Status": "passing"},
-    }
+    passing = ServiceCheckDefinition(ttl="24h", status="passing")
+    register = calls.agent.register_service("demo-web", port=8080, tags=["demo"], check=passing)
     until(
-        lambda: world.api(owner).put("/v1/agent/service/register", definition),
+        lambda: world.api(owner).execute(register),
         f"demo-web registered at {owner.name}",
         timeout_s,
     )
@@ -171,8 +167,10 @@ def service(world: World, timeout_s: float) -> str:
     for server in _first_servers(world):
 
         def check(server: Host = server) -> None:
-            found = world.api(server).get("/v1/health/service/demo-web", dc=name, passing=1)
-            nodes = [entry["Node"]["Node"] for entry in found]
+            found = world.api(server).execute(
+                calls.health.service("demo-web", dc=name, passing=True)
+            )
+            nodes = [entry.node.node for entry in found]
             if nodes != [owner.name]:
                 raise Missing(f"{server.label} finds it on {nodes or 'no node'}")
 
@@ -189,10 +187,10 @@ def isolated(world: World) -> str:
     return text
 
 
-def _wan_address(gateway: Mapping[str, Any]) -> str:
-    """Returns the WAN address of a CheckServiceNode, or "" if it has none yet."""
-    addresses = gateway["Service"].get("TaggedAddresses") or {}
-    return str((addresses.get("wan") or {}).get("Address", ""))
+def _wan_address(gateway: ServiceEntry) -> str:
+    """Returns the WAN address of a gateway, or "" if it has none yet."""
+    wan = gateway.service.tagged_addresses.get("wan")
+    return wan.address if wan else ""
 
 
 def _first_servers(world: World) -> list[Host]:

@@ -51,7 +51,7 @@ def write_static(
 
 
 def registration(gateway: Host) -> Mapping[str, Any]:
-    """Returns the gateway's registration for its agent (`/v1/agent/service/register`)."""
+    """Returns the gateway's registration for its agent."""
     return {
         "Kind": "mesh-gateway",
         "Name": GATEWAY_SERVICE,

@@ -18,6 +18,7 @@ from pathlib import Path
 from types import TracebackType
 from typing import Self
 
+from proconsul.client import calls
 from proconsul.dev.agent_config import agent_config, write_config
 from proconsul.dev.api import Api
 from proconsul.dev.dns import NameServer
@@ -26,7 +27,7 @@ from proconsul.dev.network import Network
 from proconsul.dev.pki import Pki, make_tokens
 from proconsul.dev.process import Process, end_all
 from proconsul.dev.programs import Programs
-from proconsul.dev.spec import Host, HostRole, Software, WorldError, WorldSpec
+from proconsul.dev.spec import GATEWAY_SERVICE, Host, HostRole, Software, WorldError, WorldSpec
 from proconsul.dev.static_envoy import registration, write_static
 from proconsul.dev.waiting import WAIT_TIMEOUT_S, until
 
@@ -199,7 +200,9 @@ class World:
             binds = [host.lan] if ports.bind == "0.0.0.0" else [host.lan, host.wan]
             path = self._directory(host) / "envoy.json"
             write_static(path, host, self.hosts, binds, ports.envoy_admin)
-            self.api(host).put("/v1/agent/service/register", registration(host))
+            self.api(host).execute(
+                calls.agent.register_service(GATEWAY_SERVICE, body=registration(host))
+            )
         self.envoy(host).start()
 
     def start_host(self, host: Host) -> None:
@@ -324,7 +327,11 @@ class World:
         if not self.agent(host).running:
             raise WorldError(f"the agent of {host.name} has ended:\n{self.agent(host).tail()}")
         # A secondary knows a token's permissions only after it has reached the primary
-        self.api(host, 2.0).get("/v1/acl/token/self" if self.spec.acl else "/v1/agent/self")
+        api = self.api(host, 2.0)
+        if self.spec.acl:
+            api.execute(calls.acl.own_token())
+        else:
+            api.execute(calls.agent.info())
 
     def _publish_gateways(self) -> None:
         if self.spec.primary_gateway_name:

@@ -9,7 +9,7 @@ from datetime import UTC, datetime
 from functools import partial
 from typing import Any, NamedTuple
 
-from proconsul.client import Client, ConnectionSettings
+from proconsul.client import ApiCall, Client, ConnectionSettings
 from proconsul.util.command_errors import CommandError, error_prefix, os_reason
 
 CONNECT_S = 5.0
@@ -94,8 +94,8 @@ def _is_healthy(status: dict[str, Any]) -> bool:
 def _query(admin: str, path: str, **query: str) -> Any:
     _, is_socket, address = admin.rpartition("unix://")
     client = Client(ConnectionSettings(address, "unix" if is_socket else "http"))
-    with error_prefix("Error querying Envoy's admin endpoint", CommandError, ValueError):
-        return client.get(path, query)
+    with client, error_prefix("Error querying Envoy's admin endpoint", CommandError, ValueError):
+        return client.execute(ApiCall[Any]("GET", path, query))
 
 
 def _find(tree: Any, key: str) -> Iterator[Any]:

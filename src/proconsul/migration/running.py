@@ -9,9 +9,9 @@ from __future__ import annotations
 import tempfile
 from collections.abc import Iterator
 from contextlib import contextmanager
-from typing import Any
 
-from proconsul.client import ApiError, Client
+from proconsul.client import ApiError, Client, calls
+from proconsul.client.models import AgentMember, AgentSelf
 from proconsul.cluster.versions import version_in
 from proconsul.migration.findings import PROCONSUL, Findings, Member
 from proconsul.migration.this_agent import Rehearsal, belongs_to
@@ -24,15 +24,15 @@ def check_agent(
     findings: Findings, client: Client, paths: list[str], flags: list[str], *, agent_only: bool
 ) -> None:
     """Checks the members, and the agent's files. Raises `CommandError` if it cannot be reached, `OSError`."""
-    agent: dict[str, Any] = {}
+    agent = None
     with _reading(findings, "The members"):
-        agent = client.get("/v1/agent/self")
+        agent = client.agent.info()
         _check_members(findings, client, agent, needs_wan=not agent_only)
     findings.check_configuration(paths, flags, _settings_of(agent) if agent else {})
     if not agent or (config := findings.config) is None:
         return
-    name = agent["Config"]["NodeName"]
-    if config.connect.enabled and not agent["DebugConfig"]["ConnectEnabled"]:
+    name = agent.config.node_name
+    if config.connect.enabled and not agent.debug_config["ConnectEnabled"]:
         findings.warnings.append(
             f"{name} runs without the mesh and would turn it on, because connect.enabled is true by"
             " default, as since Consul 1.14: to keep it off, set it to false in every datacenter"
@@ -55,37 +55,32 @@ def check_agent(
         findings.unchecked.append(f"The data directory could not be read: {error}")
 
 
-def _settings_of(agent: dict[str, Any]) -> dict[str, object]:
-    config = agent["Config"]
-    debug = agent["DebugConfig"]
+def _settings_of(agent: AgentSelf) -> dict[str, object]:
+    config = agent.config
+    debug = agent.debug_config
     return {
         "data_dir": debug["DataDir"] or ".",
-        "datacenter": config["Datacenter"],
-        "node_name": config["NodeName"],
-        "server": config["Server"],
+        "datacenter": config.datacenter,
+        "node_name": config.node_name,
+        "server": config.server,
         "bind_addr": debug["BindAddr"],
     }
 
 
 def _gateways(client: Client, datacenter: str) -> list[tuple[str, int]]:
-    rows = client.get("/v1/internal/federation-states/mesh-gateways").get(datacenter) or ()
     return [
-        (row["Service"]["Address"] or row["Node"]["Address"], row["Service"]["Port"])
-        for row in rows
+        (gateway.service.address or gateway.node.address, gateway.service.port)
+        for gateway in client.federation.mesh_gateways().get(datacenter, ())
     ]
 
 
 def check_servers(findings: Findings, client: Client) -> None:
     """Raises `CommandError` if the agent cannot be reached, and `ArchiveError`."""
     with _reading(findings, "The health of the servers"):
-        try:
-            client.get("/v1/operator/autopilot/health")
-        except ApiError as error:
-            if error.status != 429:
-                raise
+        if not client.operator.autopilot_health().healthy:
             findings.obstacles.append("Autopilot reports unhealthy servers: repair or remove them")
     with _reading(findings, "The state"), tempfile.TemporaryFile() as archive:
-        client.download("/v1/snapshot", archive)
+        client.send(calls.snapshot.save(), into=archive)
         archive.seek(0)
         findings.check_snapshot(archive)
 
@@ -102,38 +97,38 @@ def _reading(findings: Findings, what: str) -> Iterator[None]:
 
 
 def _check_members(
-    findings: Findings, client: Client, agent: dict[str, Any], *, needs_wan: bool
+    findings: Findings, client: Client, agent: AgentSelf, *, needs_wan: bool
 ) -> None:
-    datacenter = agent["Config"]["Datacenter"]
-    stats = agent["Stats"]
+    datacenter = agent.config.datacenter
+    stats = agent.stats
     for pool in ("lan", "wan"):
         if f"serf_{pool}" not in stats:
-            if needs_wan and len(client.get("/v1/catalog/datacenters")) > 1:
+            if needs_wan and len(client.catalog.datacenters()) > 1:
                 findings.unchecked.append(
                     "Only servers know the WAN pool: name one with -http-addr"
                 )
             continue
-        rows = client.get("/v1/agent/members", {"wan": "1"} if pool == "wan" else None) or []
-        if (hidden := int(stats[f"serf_{pool}"]["members"]) - len(rows)) > 0:
+        members = client.agent.members(wan=pool == "wan")
+        if (hidden := int(stats[f"serf_{pool}"]["members"]) - len(members)) > 0:
             findings.unchecked.append(
                 f"ACLs hide {hidden} of the {pool.upper()} members: use a management token"
             )
         findings.members += [
-            _member(row, pool)
-            for row in rows
-            if row["Status"] != _LEFT and (pool == "lan" or row["Tags"].get("dc") != datacenter)
+            _member(member, pool)
+            for member in members
+            if member.status != _LEFT and (pool == "lan" or member.tags.get("dc") != datacenter)
         ]
 
 
-def _member(row: dict[str, Any], pool: str) -> Member:
-    tags = row["Tags"]
+def _member(member: AgentMember, pool: str) -> Member:
+    tags = member.tags
     role = "server" if tags.get("role") == "consul" else "client"
     version = PROCONSUL if "proconsul" in tags else version_in(tags)
     return Member(
-        row["Name"],
+        member.name,
         version,
         role if pool == "lan" else "remote server",
         tags.get("dc", ""),
-        (row["Addr"], int(tags.get("port", 0))),
+        (member.addr, int(tags.get("port", 0))),
         "use_tls" in tags,
     )

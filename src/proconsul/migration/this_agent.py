@@ -7,12 +7,11 @@ Consul about the tokens. It writes nothing, and runs no scripts.
 from __future__ import annotations
 
 import asyncio
-import json
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
 from functools import cache, partial
 from pathlib import Path
-from typing import Any, NamedTuple
+from typing import NamedTuple
 
 from proconsul.agent.checks.probes import CheckSpec, Probes, check_tls
 from proconsul.agent.services.definitions import check_ids, require_runnable, with_defaults
@@ -22,6 +21,7 @@ from proconsul.agent.services.stored import LOCAL
 from proconsul.agent.tokens import AgentTokens
 from proconsul.app import build
 from proconsul.client import ApiError, Client
+from proconsul.client.models import ACLAuthorizationRequest, AgentCheck, AgentSelf
 from proconsul.domain.acl.gateways import needs_existing_gateway
 from proconsul.domain.acl.raw_envoy import raw_settings_of
 from proconsul.domain.catalog.definitions import CheckType
@@ -33,6 +33,7 @@ from proconsul.server.catalog.registration import prepared_service
 from proconsul.settings.agent import AgentConfig
 from proconsul.util.defaults import ANONYMOUS_SECRET
 from proconsul.util.errors import ProconsulError
+from proconsul.util.refusal import Refusal
 
 PROBES_MAX = 32
 """How many checks run concurrently."""
@@ -67,7 +68,7 @@ class _RemoteToken(NamedTuple):
         return self.allows("node", "", "read") and self.allows("service", "", "read")
 
 
-def belongs_to(config: AgentConfig, agent: dict[str, Any]) -> bool:
+def belongs_to(config: AgentConfig, agent: AgentSelf) -> bool:
     """Returns True if the data directory is that of the running agent, and may be read."""
     try:
         directory = Path(config.data_dir)
@@ -75,7 +76,7 @@ def belongs_to(config: AgentConfig, agent: dict[str, Any]) -> bool:
         node_id = config.node_id or (directory / "node-id").read_text(encoding="utf-8").strip()
     except OSError:
         return False
-    return bool(node_id == agent["Config"]["NodeID"])
+    return node_id == agent.config.node_id
 
 
 class Rehearsal:
@@ -123,10 +124,12 @@ class Rehearsal:
             check = _Check(row.chk_type, row.check.service_id, row.token, row.source == LOCAL)
             self._checks.setdefault(row.check.check_id, check)
 
-    def run(self, agent: dict[str, Any]) -> None:
-        """Adds to the findings. `agent` is the response of `/v1/agent/self`. Raises `ApiError`."""
-        self._compare("service", self._services, agent)
-        running = self._compare("check", self._checks, agent)
+    def run(self, agent: AgentSelf) -> None:
+        """Adds to the findings. Raises `ApiError`."""
+        counts = agent.stats["agent"]
+        self._compare("service", self._services, self._client.agent.services(), counts)
+        running = self._client.agent.checks()
+        self._compare("check", self._checks, running, counts)
         for service in self._services.values():
             if problem := self._service_problem(service):
                 self._findings.obstacles.append(
@@ -138,8 +141,10 @@ class Rehearsal:
                 self._findings.obstacles.append(f"The check {check_id} would not work: {problem}")
             elif check.how and check.how.kind in _NETWORK_CHECKS and check_id in running:
                 probed[check_id] = check.how
-            elif running.get(check_id, {}).get("Status") == PASSING and self._lacks_report(
-                check_id
+            elif (
+                check_id in running
+                and running[check_id].status == PASSING
+                and self._lacks_report(check_id)
             ):
                 self._findings.obstacles.append(
                     f"The check {check_id} has only its initial status, and would be critical after a"
@@ -156,10 +161,15 @@ class Rehearsal:
         report = self._files.report(check_id)
         return report is None or report.expires <= time.time()
 
-    def _compare(self, noun: str, ours: dict[str, Any], agent: dict[str, Any]) -> dict[str, Any]:
-        """Returns the services or checks of the running agent, by ID."""
-        running: dict[str, Any] = self._client.get(f"/v1/agent/{noun}s")
-        if len(running) < int(agent["Stats"]["agent"][f"{noun}s"]):
+    def _compare(
+        self,
+        noun: str,
+        ours: Mapping[str, object],
+        running: Mapping[str, object],
+        counts: Mapping[str, str],
+    ) -> None:
+        """Reports the running agent's services or checks that the files lack, or that ACLs hide."""
+        if len(running) < int(counts[f"{noun}s"]):
             self._findings.unchecked.append(
                 f"ACLs hide {noun}s of this agent: use a token that reads its node and all services"
             )
@@ -168,19 +178,18 @@ class Rehearsal:
             f" readable file of {self._config.data_dir}"
             for lost in sorted(running.keys() - ours.keys())
         )
-        return running
 
-    def _service_problem(self, service: NodeService) -> str:
+    def _service_problem(self, service: NodeService) -> Refusal | None:
         try:
             prepared_service(service)
         except ProconsulError as error:
-            return str(error)
+            return Refusal(str(error))
         token = self._service_tokens[service.id]
         for name in filter(None, (service.service, service.proxy.destination_service_name)):
             if not self._allows(token, "service", name, "write"):
                 return _lacks(token, f"service:write on {name}")
         if refusal := unsupported_in_service(service):
-            return refusal.reason
+            return refusal
         if needs_existing_gateway(
             service,
             self._config.node_name,
@@ -191,15 +200,15 @@ class Rehearsal:
         for setting, _ in raw_settings_of(service.proxy):
             if not self._allows(token, "mesh", "", "write"):
                 return _lacks(token, f"mesh:write, which {setting} needs here")
-        return ""
+        return None
 
-    def _check_problem(self, check: _Check) -> str:
+    def _check_problem(self, check: _Check) -> Refusal | None:
         if (how := check.how) is None:
-            return ""
+            return None
         try:
             require_runnable(how, self._settings, local=check.is_configured)
         except ProconsulError as error:
-            return f"{error}. If the agent has that as a flag, give it after --"
+            return Refusal(f"{error}. If the agent has that as a flag, give it after --")
         own = self._services.get(check.service_id)
         if (
             own
@@ -209,19 +218,19 @@ class Rehearsal:
             return _lacks(check.token, f"service:write on {own.service}")
         followed = self._services.get(how.alias_service)
         if not followed or how.alias_node or check.is_configured:
-            return ""
+            return None
         if own and followed.service in (own.service, own.proxy.destination_service_name):
-            return ""
+            return None
         may_read = self._allows(check.token, "service", followed.service, "read")
-        return "" if may_read else _lacks(check.token, f"service:read on {followed.service}")
+        return None if may_read else _lacks(check.token, f"service:read on {followed.service}")
 
-    async def _probe(self, checks: dict[str, CheckType], running: dict[str, Any]) -> None:
+    async def _probe(self, checks: dict[str, CheckType], running: dict[str, AgentCheck]) -> None:
         probes = Probes(tls := check_tls(self._config, None))
         slots = asyncio.Semaphore(PROBES_MAX)
         findings = self._findings
 
         async def compare(check_id: str) -> None:
-            theirs = running[check_id]["Status"]
+            theirs = running[check_id].status
             if theirs == CRITICAL:
                 findings.warnings.append(
                     f"The check {check_id} is critical, so it was not compared"
@@ -238,7 +247,7 @@ class Rehearsal:
             output = output.partition(" Output: ")[0]
             if url := checks[check_id].http:
                 output = output.replace(url, "its URL")
-            if running[check_id].get("ExposedPort"):
+            if running[check_id].exposed_port:
                 findings.unchecked.append(
                     f"The check {check_id} fails without its sidecar: {output}"
                 )
@@ -276,10 +285,10 @@ class Rehearsal:
 
     def _visible(self, token: str) -> set[str]:
         """Returns the names that a token reads. For "", that is the running agent's default token."""
-        client = Client(self._client.settings._replace(token=token))
+        client = self._client.using(token=token)
         try:
-            nodes = {f"{row['Node']}.node" for row in client.get("/v1/catalog/nodes")}
-            return nodes | {f"{name}.service" for name in client.get("/v1/catalog/services")}
+            nodes = {f"{node.node}.node" for node in client.catalog.nodes()}
+            return nodes | {f"{name}.service" for name in client.catalog.services()}
         except ApiError as error:
             if error.status != 403:
                 raise
@@ -289,10 +298,9 @@ class Rehearsal:
         if not self._config.acl.enabled:
             return True
         secret = token or self._tokens.default or ANONYMOUS_SECRET
-        client = Client(self._client.settings._replace(token=secret))
-        body = json.dumps([{"Resource": resource, "Segment": name, "Access": access}]).encode()
+        request = ACLAuthorizationRequest(resource=resource, segment=name, access=access)
         try:
-            return bool(json.loads(client.post("/v1/internal/acl/authorize", body))[0]["Allow"])
+            return self._client.using(token=secret).acl.authorize([request])[0].allow
         except ApiError as error:
             if (resource, error.status) == ("mesh", 400):  # Consul has had this rule since 1.11
                 return self._authorize(token, "operator", name, access)
@@ -301,7 +309,11 @@ class Rehearsal:
             return False
 
 
-def _lacks(token: str, permission: str) -> str:
+def _lacks(token: str, permission: str) -> Refusal:
     if token:
-        return f"its token was deleted, or lacks {permission}. Register it with another one"
-    return f"it has no token, and the agent's default token would lack {permission}. {_KEEP_TOKEN}"
+        return Refusal(
+            f"its token was deleted, or lacks {permission}. Register it with another one"
+        )
+    return Refusal(
+        f"it has no token, and the agent's default token would lack {permission}. {_KEEP_TOKEN}"
+    )

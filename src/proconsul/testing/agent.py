@@ -88,6 +88,7 @@ def running_agent(
                 sys.stderr.write(f"\n--- the agent's log\n{agent.process.tail(LOG_LINES)}\n")
                 raise
         finally:
+            agent.client.close()
             end_all([agent.process])
 
 
@@ -115,13 +116,13 @@ def _prepare(config: Mapping[str, Any], free_ports: Mapping[str, int], directory
 
 
 def _start(agent: DevAgent, ready_s: float) -> None:
-    client = Client(agent.client.settings._replace(timeout_s=ready_s))
+    client = agent.client.using(timeout_s=ready_s)
 
     def check() -> None:
         if not agent.process.running:
             raise WorldError("the agent has exited")
         try:
-            if not client.get("/v1/catalog/nodes"):
+            if not client.catalog.nodes():
                 raise Missing("its node in the catalog")
         except ApiError as error:
             raise Missing(str(error)) from None

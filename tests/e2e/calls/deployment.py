@@ -23,8 +23,9 @@ from dataclasses import dataclass, replace
 from functools import partial
 from pathlib import Path
 
+from proconsul.client import calls
 from proconsul.dev import proof
-from proconsul.dev.detour_proof import RELAYS_PATH, wait_for_route
+from proconsul.dev.detour_proof import wait_for_route
 from proconsul.dev.envoy_admin import EnvoyAdmin
 from proconsul.dev.mesh import Json, Mesh, upstream
 from proconsul.dev.process import Process
@@ -146,7 +147,10 @@ class Deployment:
     def make_spoke(self) -> None:
         """Makes dc2 the only relay, and dc3 its spoke."""
         setting = {"Relays": ["dc2"], "AddSpokes": ["dc3"]}
-        wait(lambda: self.api.put(RELAYS_PATH, setting), "the relay is named")
+        wait(
+            lambda: self.api.execute(calls.federation.set_relays(body=setting)),
+            "the relay is named",
+        )
         wait_for_route(self.world, "dc3", "dc1", "dc2")
 
     def start_instance(self, host: Host) -> Instance:

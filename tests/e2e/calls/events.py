@@ -10,8 +10,8 @@ import time
 from collections.abc import Sequence
 from functools import partial
 
+from proconsul.client import calls
 from proconsul.dev import netns
-from proconsul.dev.detour_proof import RELAYS_PATH
 from proconsul.dev.waiting import Missing
 from proconsul.pki import certs
 from tests.e2e.calls import outages
@@ -261,7 +261,7 @@ def _small_mtu(trial: Trial) -> None:
     """dc3 becomes the relay between dc1 and dc2. A sidecar that dials dc1 itself cannot use it."""
     deployment = trial.deployment
     if deployment.layout.relay:
-        deployment.api.put(RELAYS_PATH, {"Relays": ["dc3"], "RemoveSpokes": ["dc3"]})
+        deployment.api.execute(calls.federation.set_relays(relays=["dc3"], remove_spokes=["dc3"]))
         trial.cleanup.callback(deployment.make_spoke)
         time.sleep(WATCH_S)
     trial.facts.unreachable = ["one gateway"]

@@ -295,7 +295,7 @@ def _programs(patch: pytest.MonkeyPatch) -> None:
     _replace(patch, resumption, "boot_id", lambda process: str(process.host.reboots))
     patch.setattr("syslog.syslog", _nothing)
     _replace(patch, asyncio, "run", lambda _, work: block_on(work))
-    command = "proconsul.cli.mesh.envoy.command"
+    command = "proconsul.mesh.envoy_process.launcher"
     patch.setattr(f"{command}.exec_envoy", lambda _, text, *__: block_on(Envoy(text).run()))
     patch.setattr(f"{command}.reported_version", lambda _: "")
     for module in (command, "proconsul.host.setup.preconditions"):

@@ -109,9 +109,13 @@ def test_every_query_parameter_that_a_handler_reads_is_documented() -> None:
 
 
 def test_every_key_of_a_proxys_config_is_documented() -> None:
-    folders = ("envoy/*.py", "agent/proxies/*.py", "cli/envoy/*.py", "cli/builtin_proxy/*.py")
+    folders = [
+        f"mesh/{name}/*.py" for name in ("envoy", "proxycfg", "envoy_process", "builtin_proxy")
+    ]
     used = in_source(r'\.(?:texts?|number|flag|seconds|block)\("(\w+)"', *folders)
     used |= in_source(r'"(envoy_(?:gateway_\w+|\w+_(?:json|url|tpl)))"', *folders)
+    assert "handshake_timeout_ms" in used
+    used.remove("grpc_tls_port")  # a key of a server's metadata
     assert used - set(re.findall(r"`(\w+)`", page("services"))) == set()
 
 

@@ -9,6 +9,7 @@ from unittest.mock import AsyncMock, Mock
 
 import pytest
 
+from proconsul.client.models import Intention
 from proconsul.domain.acl.authorizer import AllowAll
 from proconsul.domain.base import decode, encode
 from proconsul.domain.log.messages import MessageType
@@ -72,11 +73,8 @@ def _decisions(*rows: ixn.Intention) -> dict[str, bool]:
     agent.responses[methods.INTENTION_MATCH] = mesh.dc1.fixed[methods.INTENTION_MATCH] = matches
     agent.responses[methods.INTENTION_CHECK] = ixn.IntentionQueryCheckResponse(True)
     proxy = InboundListener("api", Mock(), Mock(), Metrics())
-    run_blocking(
-        proxy.take_intentions(
-            json.loads(get(api, "/v1/connect/intentions/match?by=destination&name=api").body)
-        )
-    )
+    served = json.loads(get(api, "/v1/connect/intentions/match?by=destination&name=api").body)
+    run_blocking(proxy.take_intentions({"api": list(map(Intention.from_raw, served["api"]))}))
     return {
         "envoy": grant
         if isinstance(grant, bool)

@@ -10,6 +10,7 @@ from envoy.config.cluster.v3.cluster_pb2 import Cluster
 from envoy.config.listener.v3.listener_pb2 import Listener
 from msgspec.structs import replace
 
+from proconsul.client.models import AgentService
 from proconsul.config.decode import decode
 from proconsul.config.schema import SERVICE
 from proconsul.domain.catalog import types as c
@@ -117,7 +118,9 @@ def test_an_override_applies_to_one_peer_and_no_entry_sets_the_protocol_of_a_pee
 def test_the_built_in_proxy_refuses_an_upstream_in_a_peer() -> None:
     row = {"DestinationName": "db", "DestinationPeer": "east", "LocalBindPort": 1}
     with pytest.raises(CommandError, match="cannot call a cluster peer"):
-        from_registration({"ID": "web", "Port": 2, "Proxy": {"Upstreams": [row]}})
+        from_registration(
+            AgentService.from_raw({"ID": "web", "Port": 2, "Proxy": {"Upstreams": [row]}})
+        )
 
 
 def import_db(mesh: MeshInMemory) -> None:

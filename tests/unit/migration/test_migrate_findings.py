@@ -12,6 +12,7 @@ import pytest
 
 from proconsul.cli.main import main
 from proconsul.client import Client
+from proconsul.client.models import AgentSelf
 from proconsul.dev.ports import free_port
 from proconsul.domain.acl import types as t
 from proconsul.domain.catalog import types as c
@@ -203,6 +204,6 @@ def test_an_agent_that_would_turn_the_mesh_on_gets_a_warning(
         "DebugConfig": {"DataDir": "", "BindAddr": "127.0.0.1", "ConnectEnabled": has_mesh},
         "Stats": {},
     }
-    monkeypatch.setattr(Client, "get", lambda *_: agent)
+    monkeypatch.setattr(Client, "execute", lambda *_: AgentSelf.from_raw(agent))
     main(["migrate", "check", "-agent-only", "-format=json", "--", f"-hcl=connect {{ {setting} }}"])
     assert ("connect.enabled" in str(json.loads(capsys.readouterr().out)["Warnings"])) == warns

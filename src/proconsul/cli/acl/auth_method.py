@@ -3,21 +3,21 @@
 from __future__ import annotations
 
 import json
+from typing import Any
 
+from proconsul.cli.acl import formats
 from proconsul.cli.acl import support as s
 from proconsul.cli.command import FORMAT_FLAG, NAMESPACED_FLAGS, command, connect
+from proconsul.client import calls
+from proconsul.client.models import (
+    ACLAuthMethod,
+    ACLAuthMethodListStub,
+)
 from proconsul.config.goflags import Flag, Parsed, string_flag
 from proconsul.util.command_errors import CommandError, error_prefix
 from proconsul.util.goduration import parse_duration_ns
 from proconsul.util.goquote import go_quote
 
-_PATH = "/v1/acl/auth-method"
-_SETTINGS = {
-    "display-name": "DisplayName",
-    "description": "Description",
-    "max-token-ttl": "MaxTokenTTL",
-    "token-locality": "TokenLocality",
-}
 _KUBERNETES = {
     "kubernetes-host": "Host",
     "kubernetes-ca-cert": "CACert",
@@ -51,25 +51,26 @@ _CONTENT = (
 )
 
 
-def _pretty_method(row: s.AclRow, *, meta: bool) -> str:
-    text = f"Name:          {row['Name']}\nType:          {row['Type']}\n"
-    if row.get("DisplayName"):
-        text += f"DisplayName:   {row['DisplayName']}\n"
-    text += f"Description:   {row.get('Description', '')}\n"
-    for field in ("MaxTokenTTL", "TokenLocality"):
-        if row.get(field):
-            text += f"{field}:".ljust(15) + f"{row[field]}\n"
+def _pretty_method(method: ACLAuthMethod, *, meta: bool) -> str:
+    text = f"Name:          {method.name}\nType:          {method.type}\n"
+    if method.display_name:
+        text += f"DisplayName:   {method.display_name}\n"
+    text += f"Description:   {method.description}\n"
+    if method.max_token_ttl:
+        text += f"MaxTokenTTL:   {method.max_token_ttl}\n"
+    if method.token_locality:
+        text += f"TokenLocality: {method.token_locality}\n"
     if meta:
-        text += s.meta_lines(row, 15, digest=False)
-    return f"{text}Config:\n{json.dumps(row.get('Config'), indent=2, sort_keys=True)}"
+        text += formats.index_lines(method, 15)
+    return f"{text}Config:\n{json.dumps(method.raw.get('Config'), indent=2, sort_keys=True)}"
 
 
-def _pretty_method_stub(row: s.AclRow, *, meta: bool) -> str:
-    text = f"{row['Name']}:\n   Type:         {row['Type']}\n"
-    if row.get("DisplayName"):
-        text += f"   DisplayName:  {row['DisplayName']}\n"
-    text += f"   Description:  {row.get('Description', '')}\n"
-    return text + (s.meta_lines(row, 14, "   ", digest=False) if meta else "")
+def _pretty_method_stub(method: ACLAuthMethodListStub, *, meta: bool) -> str:
+    text = f"{method.name}:\n   Type:         {method.type}\n"
+    if method.display_name:
+        text += f"   DisplayName:  {method.display_name}\n"
+    text += f"   Description:  {method.description}\n"
+    return text + (formats.index_lines(method, 14, "   ") if meta else "")
 
 
 @command(*_SHOWN)
@@ -78,13 +79,19 @@ def list_all(parsed: Parsed) -> None:
 
     $ proconsul acl auth-method list
     """
-    rows = s.list_rows(parsed, "auth method", "/v1/acl/auth-methods")
-    shown = "".join(_pretty_method_stub(row, meta=parsed["meta"]) for row in rows)
-    s.show(parsed, rows, shown)
+    methods = s.attempt(
+        connect(parsed), calls.acl.auth_methods(), "Failed to retrieve the auth method list"
+    )
+    shown = "".join(_pretty_method_stub(method, meta=parsed["meta"]) for method in methods)
+    formats.show(parsed, methods, shown)
 
 
-def _show(parsed: Parsed, row: s.AclRow) -> None:
-    s.show(parsed, s.in_order(row, _METHOD_FIELDS), _pretty_method(row, meta=parsed["meta"]))
+def _show(parsed: Parsed, method: ACLAuthMethod) -> None:
+    formats.show(
+        parsed,
+        formats.in_order(method, _METHOD_FIELDS),
+        _pretty_method(method, meta=parsed["meta"]),
+    )
 
 
 def _name(parsed: Parsed) -> str:
@@ -93,16 +100,16 @@ def _name(parsed: Parsed) -> str:
     return str(parsed["name"])
 
 
-def _stored(parsed: Parsed) -> s.AclRow:
+def _stored(parsed: Parsed) -> ACLAuthMethod:
     name = _name(parsed)
     with error_prefix(f"Error reading auth method {go_quote(name)}"):
-        row: s.AclRow | None = connect(parsed).get_or_none(f"{_PATH}/{name}")
-    if row is None:
+        method = connect(parsed).acl.auth_method(name)
+    if method is None:
         raise CommandError(f"Auth method not found with name {go_quote(name)}")
-    return row
+    return method
 
 
-def _config(parsed: Parsed, base: s.AclRow) -> object:
+def _config(parsed: Parsed, base: ACLAuthMethod) -> Any:
     """Returns the configuration of -config, or else that of `base` with the changes of other flags."""
     given = {key: s.data_source(parsed[flag]) for flag, key in _KUBERNETES.items() if parsed[flag]}
     if parsed["config"]:
@@ -110,14 +117,21 @@ def _config(parsed: Parsed, base: s.AclRow) -> object:
             raise CommandError("Cannot use command line arguments with '-config' flags")
         with error_prefix("Error parsing JSON configuration file", ValueError):
             return json.loads(s.data_source(parsed["config"]))
-    if base["Type"] == "kubernetes" and "Config" not in base:
+    if base.type == "kubernetes" and not base.config:
         s.require_flags(parsed, *_KUBERNETES)
-    return (base.get("Config") or {}) | given
+    return base.config | given
 
 
-def _write(parsed: Parsed, base: s.AclRow, failure: str) -> None:
-    method = base | s.given_fields(parsed, _SETTINGS) | {"Config": _config(parsed, base)}
-    _show(parsed, json.loads(s.attempt(failure, lambda: connect(parsed).put_json(_PATH, method))))
+def _write(parsed: Parsed, base: ACLAuthMethod, failure: str) -> None:
+    call = calls.acl.create_auth_method(
+        display_name=parsed.given.get("display-name"),
+        description=parsed.given.get("description"),
+        max_token_ttl=parsed.given.get("max-token-ttl"),
+        token_locality=parsed.given.get("token-locality"),
+        config=_config(parsed, base),
+        body=base,
+    )
+    _show(parsed, s.attempt(connect(parsed), call, failure))
 
 
 @command(string_flag("type", "The type {jwt|kubernetes}"), *_CONTENT)
@@ -129,7 +143,7 @@ def create(parsed: Parsed) -> None:
         -config '{"JWKSURL": "https://ci.example/keys", "BoundAudiences": ["consul"]}'
     """
     s.require_flags(parsed, "type", "name")
-    base = {"Name": parsed["name"], "Type": parsed["type"]}
+    base = ACLAuthMethod(name=parsed["name"], type=parsed["type"])
     _write(parsed, base, "Failed to create new auth method")
 
 
@@ -150,8 +164,8 @@ def update(parsed: Parsed) -> None:
     $ proconsul acl auth-method update -name ci -max-token-ttl 15m
     """
     old = _stored(parsed)
-    base = s.in_order(old, ("Name", "Type")) if parsed["no-merge"] else old
-    _write(parsed, base, f"Error updating auth method {go_quote(old['Name'])}")
+    base = ACLAuthMethod(name=old.name, type=old.type) if parsed["no-merge"] else old
+    _write(parsed, base, f"Error updating auth method {go_quote(old.name)}")
 
 
 @command(_NAME, *NAMESPACED_FLAGS)
@@ -160,4 +174,4 @@ def delete(parsed: Parsed) -> None:
 
     $ proconsul acl auth-method delete -name ci
     """
-    s.delete(connect(parsed), "auth method", _name(parsed))
+    s.delete(connect(parsed).acl.delete_auth_method, "auth method", _name(parsed))

@@ -2,21 +2,18 @@
 
 from __future__ import annotations
 
-import json
-
+from proconsul.cli.acl import formats
 from proconsul.cli.acl import support as s
 from proconsul.cli.command import FORMAT_FLAG, NAMESPACED_FLAGS, command, connect, pairs
+from proconsul.client import calls
+from proconsul.client.models import (
+    ACLBindingRule,
+    ACLTemplateVariables,
+)
 from proconsul.config.goflags import Parsed, string_flag, strings_flag
 from proconsul.util.command_errors import CommandError, error_prefix
 from proconsul.util.goquote import go_quote
 
-_PATH = "/v1/acl/binding-rule"
-_SETTINGS = {
-    "description": "Description",
-    "selector": "Selector",
-    "bind-type": "BindType",
-    "bind-name": "BindName",
-}
 _ID = s.id_flag("binding rule", "ID")
 _METHOD = string_flag("method", "The name of the auth method")
 _SHOWN = (s.meta_flag("binding rule"), FORMAT_FLAG, *NAMESPACED_FLAGS)
@@ -32,14 +29,18 @@ _CONTENT = (
 )
 
 
-def _rule_lines(row: s.AclRow, indent: str, *, meta: bool) -> str:
-    text = "".join(
-        f"{indent}{field}:".ljust(14 + len(indent)) + f"{row[field]}\n"
-        for field in ("AuthMethod", "Description", "BindType", "BindName", "Selector")
-    )
-    if row.get("BindVars"):
-        text += f"{indent}BindVars:     name={s.template_name(row['BindVars'])}\n"
-    return text + (s.meta_lines(row, 14, indent, digest=False) if meta else "")
+def _rule_lines(rule: ACLBindingRule, indent: str, *, meta: bool) -> str:
+    fields = {
+        "AuthMethod:": rule.auth_method,
+        "Description:": rule.description,
+        "BindType:": rule.bind_type,
+        "BindName:": rule.bind_name,
+        "Selector:": rule.selector,
+    }
+    if rule.bind_vars and rule.bind_vars.raw:
+        fields["BindVars:"] = f"name={formats.template_name(rule.bind_vars)}"
+    text = "".join(f"{indent}{title:14}{value}\n" for title, value in fields.items())
+    return text + (formats.index_lines(rule, 14, indent) if meta else "")
 
 
 @command(_METHOD, *_SHOWN)
@@ -49,17 +50,20 @@ def list_all(parsed: Parsed) -> None:
     $ proconsul acl binding-rule list
     $ proconsul acl binding-rule list -method minikube
     """
-    query = {"authmethod": parsed["method"]} if parsed["method"] else None
-    rows = s.list_rows(parsed, "binding rule", "/v1/acl/binding-rules", query)
-    shown = "".join(
-        f"{row['ID']}:\n" + _rule_lines(row, "   ", meta=parsed["meta"]) for row in rows
+    rules = s.attempt(
+        connect(parsed),
+        calls.acl.binding_rules(authmethod=parsed["method"]),
+        "Failed to retrieve the binding rule list",
     )
-    s.show(parsed, rows, shown)
+    shown = "".join(
+        f"{rule.id}:\n" + _rule_lines(rule, "   ", meta=parsed["meta"]) for rule in rules
+    )
+    formats.show(parsed, rules, shown)
 
 
-def _show(parsed: Parsed, row: s.AclRow) -> None:
-    pretty = f"ID:           {row['ID']}\n" + _rule_lines(row, "", meta=parsed["meta"])
-    s.show(parsed, row, pretty)
+def _show(parsed: Parsed, rule: ACLBindingRule) -> None:
+    pretty = f"ID:           {rule.id}\n" + _rule_lines(rule, "", meta=parsed["meta"])
+    formats.show(parsed, rule, pretty)
 
 
 def _id(parsed: Parsed) -> str:
@@ -69,22 +73,25 @@ def _id(parsed: Parsed) -> str:
         return s.rule_id(connect(parsed), parsed["id"])
 
 
-def _stored(parsed: Parsed) -> s.AclRow:
+def _stored(parsed: Parsed) -> ACLBindingRule:
     rule_id = _id(parsed)
     with error_prefix(f"Error reading binding rule {go_quote(rule_id)}"):
-        row: s.AclRow | None = connect(parsed).get_or_none(f"{_PATH}/{rule_id}")
-    if row is None:
+        rule = connect(parsed).acl.binding_rule(rule_id)
+    if rule is None:
         raise CommandError(f"Binding rule not found with ID {go_quote(rule_id)}")
-    return row
+    return rule
 
 
-def _write(parsed: Parsed, path: str, base: s.AclRow, failure: str) -> None:
-    rule: s.AclRow = {"BindType": "service"} | base | s.given_fields(parsed, _SETTINGS)
+def _apply_flags(parsed: Parsed, rule: ACLBindingRule) -> None:
+    """Sets the fields whose flags are on the command line, even with an empty value."""
+    rule.description = parsed.given.get("description", rule.description)
+    rule.selector = parsed.given.get("selector", rule.selector)
+    rule.bind_type = parsed.given.get("bind-type", rule.bind_type or parsed["bind-type"])
+    rule.bind_name = parsed.given.get("bind-name", rule.bind_name)
     if parsed["bind-vars"]:
-        rule["BindVars"] = pairs(parsed["bind-vars"], "bind-vars")
-    elif rule["BindType"] != "templated-policy":
-        rule.pop("BindVars", None)
-    _show(parsed, json.loads(s.attempt(failure, lambda: connect(parsed).put_json(path, rule))))
+        rule.bind_vars = ACLTemplateVariables.from_raw(pairs(parsed["bind-vars"], "bind-vars"))
+    elif rule.bind_vars and rule.bind_type != "templated-policy":
+        rule.bind_vars = None
 
 
 @command(_METHOD, *_CONTENT)
@@ -95,7 +102,10 @@ def create(parsed: Parsed) -> None:
         -bind-name '${serviceaccount.name}' -selector 'serviceaccount.namespace == shop'
     """
     s.require_flags(parsed, "method", "bind-name")
-    _write(parsed, _PATH, {"AuthMethod": parsed["method"]}, "Failed to create new binding rule")
+    rule = ACLBindingRule(auth_method=parsed["method"])
+    _apply_flags(parsed, rule)
+    call = calls.acl.create_binding_rule(body=rule)
+    _show(parsed, s.attempt(connect(parsed), call, "Failed to create new binding rule"))
 
 
 @command(_ID, *_SHOWN, usage="-id ID [options]")
@@ -115,8 +125,11 @@ def update(parsed: Parsed) -> None:
     $ proconsul acl binding-rule update -id 43cb72df -bind-type role -bind-name shop
     """
     old = _stored(parsed)
-    failure = f"Error updating binding rule {go_quote(old['ID'])}"
-    _write(parsed, f"{_PATH}/{old['ID']}", {} if parsed["no-merge"] else old, failure)
+    failure = f"Error updating binding rule {go_quote(old.id)}"
+    rule = ACLBindingRule() if parsed["no-merge"] else old
+    _apply_flags(parsed, rule)
+    call = calls.acl.update_binding_rule(old.id, body=rule)
+    _show(parsed, s.attempt(connect(parsed), call, failure))
 
 
 @command(_ID, *NAMESPACED_FLAGS)
@@ -125,4 +138,4 @@ def delete(parsed: Parsed) -> None:
 
     $ proconsul acl binding-rule delete -id 43cb72df
     """
-    s.delete(connect(parsed), "binding rule", _id(parsed))
+    s.delete(connect(parsed).acl.delete_binding_rule, "binding rule", _id(parsed))

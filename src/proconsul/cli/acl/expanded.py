@@ -4,45 +4,45 @@ from __future__ import annotations
 
 from textwrap import indent
 
-from proconsul.cli.acl.support import AclRow, template_name
+from proconsul.cli.acl.formats import template_name
+from proconsul.client.models import (
+    ACLPolicy,
+    ACLRole,
+    ExpandedToken,
+)
 from proconsul.domain.acl.templates import NODE_TEMPLATE, SERVICE_TEMPLATE, TEMPLATES
 
 
-def expanded_lines(token: AclRow) -> str:
+def expanded_lines(token: ExpandedToken) -> str:
     """Returns the text for a response with `?expanded`."""
-    policies = {row["ID"]: row for row in token["ExpandedPolicies"] or ()}
+    policies = {row.id: row for row in token.expanded_policies}
     roles = [
-        _block(f"Role Name: {role['Name']}", _about(role), _grants(role, policies))
-        for role in token["ExpandedRoles"] or ()
+        _block(f"Role Name: {role.name}", _about(role), _grants(role, policies))
+        for role in token.expanded_roles
     ]
     return (
         f"{_grants(token, policies)}{_block('Roles:', *roles)}"
-        f"Resolved By Agent: {token['ResolvedByAgent']}\n"
-        f"Default Policy: {token['AgentACLDefaultPolicy']}\nDown Policy: {token['AgentACLDownPolicy']}\n"
+        f"Resolved By Agent: {token.resolved_by_agent}\n"
+        f"Default Policy: {token.agent_acl_default_policy}\nDown Policy: {token.agent_acl_down_policy}\n"
     )
 
 
-def _grants(owner: AclRow, policies: dict[str, AclRow]) -> str:
+def _grants(owner: ExpandedToken | ACLRole, policies: dict[str, ACLPolicy]) -> str:
     linked = [
-        _block(
-            f"Policy Name: {row['Name']}", _about(row), _rules(row["Rules"], row.get("Datacenters"))
-        )
-        for link in owner.get("Policies", ())
-        if (row := policies.get(link["ID"]))
+        _block(f"Policy Name: {row.name}", _about(row), _rules(row.rules, row.datacenters))
+        for link in owner.policies
+        if (row := policies.get(link.id))
     ]
     services = [
-        _rendered(SERVICE_TEMPLATE, row["ServiceName"], row.get("Datacenters"))
-        for row in owner.get("ServiceIdentities", ())
+        _rendered(SERVICE_TEMPLATE, row.service_name, row.datacenters)
+        for row in owner.service_identities
     ]
     nodes = [
-        _rendered(NODE_TEMPLATE, row["NodeName"], [row["Datacenter"]])
-        for row in owner.get("NodeIdentities", ())
+        _rendered(NODE_TEMPLATE, row.node_name, [row.datacenter]) for row in owner.node_identities
     ]
     templated = [
-        _rendered(
-            row["TemplateName"], template_name(row.get("TemplateVariables")), row.get("Datacenters")
-        )
-        for row in owner.get("TemplatedPolicies", ())
+        _rendered(row.template_name, template_name(row.template_variables), row.datacenters)
+        for row in owner.templated_policies
     ]
     return (
         _block("Policies:", *linked)
@@ -52,16 +52,16 @@ def _grants(owner: AclRow, policies: dict[str, AclRow]) -> str:
     )
 
 
-def _rendered(template: str, name: str, datacenters: list[str] | None) -> str:
+def _rendered(template: str, name: str, datacenters: list[str]) -> str:
     rules = TEMPLATES[template].render(name) if template in TEMPLATES else "(unknown template)"
     return _block(f"Name: {name or template}", _rules(rules, datacenters))
 
 
-def _about(row: AclRow) -> str:
-    return f"ID: {row['ID']}\nDescription: {row['Description']}\n"
+def _about(row: ACLPolicy | ACLRole) -> str:
+    return f"ID: {row.id}\nDescription: {row.description}\n"
 
 
-def _rules(rules: str, datacenters: list[str] | None) -> str:
+def _rules(rules: str, datacenters: list[str]) -> str:
     return f"Datacenters: {', '.join(datacenters or ['all'])}\n" + _block(
         "Rules:", f"{rules.strip()}\n\n"
     )

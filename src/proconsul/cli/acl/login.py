@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import json
 from contextlib import suppress
 from pathlib import Path
 
@@ -15,7 +14,6 @@ from proconsul.cli.command import (
     load_file,
     pairs,
 )
-from proconsul.client import Client
 from proconsul.config.goflags import Parsed, bool_flag, string_flag, strings_flag
 from proconsul.util.command_errors import CommandError, UsageError, error_prefix, file_errors
 
@@ -48,20 +46,16 @@ def login(parsed: Parsed) -> None:
     sink = Path(parsed["token-sink-file"])
     if sink.exists() and not sink.is_file():
         raise CommandError(f"-token-sink-file is replaced, so it must be a regular file: {sink}")
-    body = {
-        "AuthMethod": parsed["method"],
-        "BearerToken": bearer,
-        "Meta": pairs(parsed["meta"], "meta"),
-    }
+    meta = pairs(parsed["meta"], "meta")
     client = connect(parsed, as_root=False)
     with error_prefix("Error logging in"):
-        secret = json.loads(client.post("/v1/acl/login", json.dumps(body).encode()))["SecretID"]
+        token = client.acl.login(auth_method=parsed["method"], bearer_token=bearer, meta=meta)
     try:
         with file_errors("Error writing token to file sink", sink):
-            write(sink, secret)
+            write(sink, token.secret_id)
     except CommandError:
         with suppress(CommandError):  # nobody else could ever log this token out
-            Client(client.settings._replace(token=secret)).post("/v1/acl/logout")
+            client.using(token=token.secret_id).acl.logout()
         raise
 
 
@@ -73,7 +67,7 @@ def logout(parsed: Parsed) -> None:
     """
     _refuse_arguments(parsed)
     with error_prefix("Error destroying token"):
-        connect(parsed, as_root=False).post("/v1/acl/logout")
+        connect(parsed, as_root=False).acl.logout()
 
 
 def _refuse_arguments(parsed: Parsed) -> None:

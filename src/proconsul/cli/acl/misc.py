@@ -4,9 +4,9 @@ from __future__ import annotations
 
 from proconsul.cli.acl import support as s
 from proconsul.cli.command import API_FLAGS, command, connect, load_data, out
-from proconsul.client import Client
+from proconsul.client import Client, calls
 from proconsul.config.goflags import Parsed, bool_flag
-from proconsul.util.command_errors import CommandError
+from proconsul.util.command_errors import CommandError, error_prefix
 from proconsul.util.goquote import go_quote
 
 _KINDS = {
@@ -60,10 +60,8 @@ def set_agent_token(parsed: Parsed) -> None:
         raise CommandError("Unknown token type")
     client = connect(parsed)
     shown = go_quote(kind)
-    s.attempt(
-        f"Failed to set ACL token {shown}",
-        lambda: client.put_json(f"/v1/agent/token/{_KINDS[kind]}", {"Token": token}),
-    )
+    with error_prefix(f"Failed to set ACL token {shown}"):
+        client.agent.set_token(_KINDS[kind], token=token)
     out(f"ACL token {shown} set successfully")
 
 
@@ -73,14 +71,14 @@ def set_agent_token(parsed: Parsed) -> None:
 def legacy_rules(client: Client, part: str, *, is_secret: bool) -> str:
     """Returns the rules of a legacy token, by its secret or its accessor. Raises CommandError."""
     if is_secret:
-        client = Client(client.settings._replace(token=part))
-        path = "/v1/acl/token/self"
+        client = client.using(token=part)
+        call = calls.acl.own_token()
     else:
-        path = f"/v1/acl/token/{s.token_id(client, part)}"
-    token = s.attempt("Error reading token", lambda: client.get(path))
-    if not token.get("Rules"):
+        call = calls.acl.token(s.token_id(client, part))
+    token = s.attempt(client, call, "Error reading token")
+    if not token.rules:
         raise CommandError("Token is not a legacy token with rules")
-    return str(token["Rules"])
+    return token.rules
 
 
 def translated(rules: str) -> str:
@@ -123,4 +121,5 @@ def translate(parsed: Parsed) -> None:
     if parsed["token-secret"] or parsed["token-accessor"]:
         client = connect(parsed)
         data = legacy_rules(client, data.strip(), is_secret=parsed["token-secret"])
-    out(s.attempt("Error translating rules", lambda: translated(data)))
+    with error_prefix("Error translating rules"):
+        out(translated(data))

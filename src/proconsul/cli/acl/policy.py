@@ -4,13 +4,18 @@ from __future__ import annotations
 
 from contextlib import suppress
 
+from proconsul.cli.acl import formats
 from proconsul.cli.acl import support as s
 from proconsul.cli.command import FORMAT_FLAG, NAMESPACED_FLAGS, command, connect, err
-from proconsul.client import Client
+from proconsul.client import Client, calls
+from proconsul.client.call import required
+from proconsul.client.models import (
+    ACLPolicy,
+)
 from proconsul.config.goflags import Parsed, bool_flag, string_flag, strings_flag
 from proconsul.domain.acl.parsing import parse_rules
 from proconsul.domain.acl.rules import RulesError
-from proconsul.util.command_errors import CommandError, UsageError
+from proconsul.util.command_errors import CommandError, UsageError, error_prefix
 from proconsul.util.goquote import go_quote
 
 _FIELDS = (
@@ -18,8 +23,6 @@ _FIELDS = (
     "Namespace",
 )  # fmt: skip
 _STUB_FIELDS = tuple(field for field in _FIELDS if field != "Rules")
-_LIST = "/v1/acl/policies"
-_PATH = "/v1/acl/policy"
 _EITHER = "Must specify either the -id or -name parameters"
 _ID = s.id_flag("policy", "ID")
 _NAME = string_flag("name", "The name of the policy.")
@@ -40,18 +43,18 @@ _CONTENT = (
 )
 
 
-def _pretty(row: s.AclRow, *, meta: bool, indent: str = "") -> str:
-    text = s.named_lines(row, indent)
-    text += f"{indent}Datacenters:  {', '.join(row.get('Datacenters') or ())}\n"
-    return text + (s.meta_lines(row, 14, indent) if meta else "")
+def _pretty(policy: formats.AnyPolicy, *, meta: bool, indent: str = "") -> str:
+    text = formats.named_lines(policy, indent)
+    text += f"{indent}Datacenters:  {', '.join(policy.datacenters)}\n"
+    return text + (formats.meta_lines(policy, 14, indent) if meta else "")
 
 
-def _show(parsed: Parsed, row: s.AclRow) -> None:
+def _show(parsed: Parsed, policy: ACLPolicy) -> None:
     with suppress(RulesError):  # the servers have accepted the rules, and may run another version
-        if warning := parse_rules(row["Rules"]).warning:
+        if warning := parse_rules(policy.rules).warning:
             err(f"Warning: {warning}")
-    pretty = _pretty(row, meta=parsed["meta"]) + f"Rules:\n{row['Rules']}"
-    s.show(parsed, s.in_order(row, _FIELDS), pretty)
+    pretty = _pretty(policy, meta=parsed["meta"]) + f"Rules:\n{policy.rules}"
+    formats.show(parsed, formats.in_order(policy, _FIELDS), pretty)
 
 
 @command(
@@ -80,13 +83,15 @@ def create(parsed: Parsed) -> None:
     if not parsed["name"]:
         raise UsageError("Missing require '-name' flag")
     client = connect(parsed)
-    policy = {
-        "Name": parsed["name"],
-        "Description": parsed["description"],
-        "Datacenters": parsed["valid-datacenter"] or None,
-        "Rules": s.attempt("Error loading rules", lambda: _rules(client, parsed)),
-    }
-    _show(parsed, s.write(client, _PATH, policy, "Failed to create new policy"))
+    with error_prefix("Error loading rules"):
+        rules = _rules(client, parsed)
+    call = calls.acl.create_policy(
+        name=parsed["name"],
+        description=parsed["description"],
+        datacenters=parsed["valid-datacenter"] or None,
+        rules=rules,
+    )
+    _show(parsed, s.attempt(client, call, "Failed to create new policy"))
 
 
 def _rules(client: Client, parsed: Parsed) -> str:
@@ -96,14 +101,15 @@ def _rules(client: Client, parsed: Parsed) -> str:
         raise CommandError("Cannot specify both -rules and -from-token")
     from proconsul.cli.acl.misc import legacy_rules, translated
 
-    token = s.attempt("Invalid -from-token value", lambda: s.data_source(parsed["from-token"]))
+    with error_prefix("Invalid -from-token value"):
+        token = s.data_source(parsed["from-token"])
     return translated(legacy_rules(client, token, is_secret=parsed["token-secret"]))
 
 
 def _found(client: Client, parsed: Parsed) -> str:
     if not parsed["id"] and not parsed["name"]:
         raise CommandError(_EITHER)
-    return s.selected_id(client, parsed, "policy", _LIST)
+    return s.selected_id(client, parsed, "policy")
 
 
 @command(_ID, _NAME, *_SHOWN, usage="[options] POLICY")
@@ -115,9 +121,12 @@ def read(parsed: Parsed) -> None:
     $ proconsul acl policy read -id 0479e93e
     """
     client = connect(parsed)
-    policy_id = _found(client, parsed)
-    what = f"Error reading policy {go_quote(policy_id)}"
-    _show(parsed, s.attempt(what, lambda: client.get(f"{_PATH}/{policy_id}")))
+    _show(parsed, _stored(client, _found(client, parsed)))
+
+
+def _stored(client: Client, policy_id: str) -> ACLPolicy:
+    with error_prefix(f"Error reading policy {go_quote(policy_id)}"):
+        return client.execute(required(calls.acl.policy(policy_id)))
 
 
 @command(_ID, _NAME, *_CONTENT, s.no_merge_flag("policy"), *_SHOWN)
@@ -132,22 +141,18 @@ def update(parsed: Parsed) -> None:
     """
     client = connect(parsed)
     policy_id = _found(client, parsed)
-    rules = s.attempt("Error loading data source", lambda: s.data_source(parsed["rules"]))
-    path = f"{_PATH}/{policy_id}"
-    shown = go_quote(policy_id)
-    policy = {
-        "ID": policy_id,
-        "Name": parsed["name"],
-        "Description": parsed["description"],
-        "Rules": rules,
-        "Datacenters": parsed["valid-datacenter"] or None,
-    }
-    if not parsed["no-merge"]:
-        old = s.attempt(f"Error reading policy {shown}", lambda: client.get(path))
-        flags = {"Name": "name", "Description": "description", "Rules": "rules"}
-        flags["Datacenters"] = "valid-datacenter"
-        policy |= {key: old.get(key) for key, flag in flags.items() if flag not in parsed.given}
-    _show(parsed, s.write(client, path, policy, f"Error updating policy {shown}"))
+    with error_prefix("Error loading data source"):
+        rules = s.data_source(parsed["rules"])
+    old = ACLPolicy() if parsed["no-merge"] else _stored(client, policy_id)
+    call = calls.acl.update_policy(
+        policy_id,
+        id=policy_id,
+        name=parsed.given.get("name", old.name),
+        description=parsed.given.get("description", old.description),
+        rules=rules if "rules" in parsed.given else old.rules,
+        datacenters=parsed["valid-datacenter"] or old.datacenters or None,
+    )
+    _show(parsed, s.attempt(client, call, f"Error updating policy {go_quote(policy_id)}"))
 
 
 @command(_ID, _NAME, *NAMESPACED_FLAGS, usage="[options] POLICY")
@@ -158,7 +163,7 @@ def delete(parsed: Parsed) -> None:
     """
     client = connect(parsed)
     policy_id = _found(client, parsed)
-    s.delete(client, "policy", policy_id)
+    s.delete(client.acl.delete_policy, "policy", policy_id)
 
 
 @command(*_SHOWN)
@@ -167,6 +172,8 @@ def list_all(parsed: Parsed) -> None:
 
     $ proconsul acl policy list
     """
-    rows = s.list_rows(parsed, "policy", _LIST)
-    shown = "".join(_pretty(row, meta=parsed["meta"], indent="   ") for row in rows)
-    s.show(parsed, [s.in_order(row, _STUB_FIELDS) for row in rows], shown)
+    policies = s.attempt(
+        connect(parsed), calls.acl.policies(), "Failed to retrieve the policy list"
+    )
+    shown = "".join(_pretty(policy, meta=parsed["meta"], indent="   ") for policy in policies)
+    formats.show(parsed, [formats.in_order(policy, _STUB_FIELDS) for policy in policies], shown)

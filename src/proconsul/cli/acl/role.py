@@ -2,9 +2,13 @@
 
 from __future__ import annotations
 
+from proconsul.cli.acl import formats, templated_policy
 from proconsul.cli.acl import support as s
-from proconsul.cli.acl import templated_policy
 from proconsul.cli.command import FORMAT_FLAG, NAMESPACED_FLAGS, command, connect
+from proconsul.client import Client, calls
+from proconsul.client.models import (
+    ACLRole,
+)
 from proconsul.config.goflags import Parsed, string_flag
 from proconsul.util.command_errors import CommandError, UsageError
 from proconsul.util.goquote import go_quote
@@ -13,8 +17,6 @@ _FIELDS = (
     "ID", "Name", "Description", "Policies", "ServiceIdentities", "NodeIdentities", "TemplatedPolicies",
     "Hash!", "CreateIndex", "ModifyIndex", "Namespace",
 )  # fmt: skip
-_LIST = "/v1/acl/roles"
-_PATH = "/v1/acl/role"
 _ID = s.id_flag("role", "ID")
 _NAME = string_flag("name", "The name of the role.")
 _DESCRIPTION = string_flag("description", "A description of the role")
@@ -22,13 +24,25 @@ _SHOWN = (s.meta_flag("role"), FORMAT_FLAG, *NAMESPACED_FLAGS)
 _CONTENT = (_NAME, _DESCRIPTION, *s.link_flags("role", roles=False), *_SHOWN)
 
 
-def _pretty(row: s.AclRow, *, meta: bool, indent: str = "") -> str:
-    text = s.named_lines(row, indent) + (s.meta_lines(row, 14, indent) if meta else "")
-    return text + s.grant_lines(row, indent)
+def _pretty(role: ACLRole, *, meta: bool, indent: str = "") -> str:
+    text = formats.named_lines(role, indent) + (
+        formats.meta_lines(role, 14, indent) if meta else ""
+    )
+    return text + formats.grant_lines(role, indent)
 
 
-def _show(parsed: Parsed, row: s.AclRow) -> None:
-    s.show(parsed, s.in_order(row, _FIELDS), _pretty(row, meta=parsed["meta"]))
+def _show(parsed: Parsed, role: ACLRole) -> None:
+    formats.show(parsed, formats.in_order(role, _FIELDS), _pretty(role, meta=parsed["meta"]))
+
+
+def _from_flags(client: Client, parsed: Parsed) -> ACLRole:
+    return ACLRole(
+        name=parsed["name"],
+        description=parsed["description"],
+        policies=s.links(client, parsed, "policy"),
+        service_identities=s.service_identities(parsed),
+        node_identities=s.node_identities(parsed),
+    )
 
 
 @command(
@@ -54,15 +68,9 @@ def create(parsed: Parsed) -> None:
             " or -node-identity at least once"
         )
     client = connect(parsed)
-    role = {
-        "Name": parsed["name"],
-        "Description": parsed["description"],
-        "Policies": s.links(client, parsed, "policy"),
-        "ServiceIdentities": s.service_identities(parsed),
-        "NodeIdentities": s.node_identities(parsed),
-    }
+    role = _from_flags(client, parsed)
     templated_policy.attach(role, templated)
-    _show(parsed, s.write(client, _PATH, role, "Failed to create new role"))
+    _show(parsed, s.attempt(client, calls.acl.create_role(body=role), "Failed to create new role"))
 
 
 @command(_ID, _NAME, *_SHOWN, usage="[options] ROLE")
@@ -74,20 +82,20 @@ def read(parsed: Parsed) -> None:
     """
     client = connect(parsed)
     if parsed["id"]:
-        role_id = s.selected_id(client, parsed, "role", _LIST)
+        role_id = s.selected_id(client, parsed, "role")
         shown = go_quote(role_id)
-        path = f"{_PATH}/{role_id}"
+        call = calls.acl.role(role_id)
         how = "ID"
     elif parsed["name"]:
         shown = go_quote(parsed["name"])
-        path = f"{_PATH}/name/{parsed['name']}"
+        call = calls.acl.role_by_name(parsed["name"])
         how = "name"
     else:
         raise CommandError("Must specify either the -id or -name parameters")
-    row = s.attempt(f"Error reading role {shown}", lambda: client.get_or_none(path))
-    if row is None:
+    role = s.attempt(client, call, f"Error reading role {shown}")
+    if role is None:
         raise CommandError(f"Role not found with {how} {shown}")
-    _show(parsed, row)
+    _show(parsed, role)
 
 
 @command(_ID, s.no_merge_flag("role"), *templated_policy.UPDATE_FLAGS, *_CONTENT)
@@ -101,34 +109,22 @@ def update(parsed: Parsed) -> None:
     if not parsed["id"]:
         raise CommandError("Cannot update a role without specifying the -id parameter")
     client = connect(parsed)
-    role_id = s.selected_id(client, parsed, "role", _LIST)
-    services = s.service_identities(parsed)
-    nodes = s.node_identities(parsed)
-    path = f"{_PATH}/{role_id}"
+    role_id = s.selected_id(client, parsed, "role")
+    role = _from_flags(client, parsed)
     shown = go_quote(role_id)
-    old = s.attempt("Error when retrieving current role", lambda: client.get_or_none(path))
+    old = s.attempt(client, calls.acl.role(role_id), "Error when retrieving current role")
     if old is None:
         raise CommandError(f"Role not found with ID {shown}")
-    role = {
-        "ID": role_id,
-        "Name": parsed["name"],
-        "Description": parsed["description"],
-        "Policies": s.links(client, parsed, "policy"),
-        "ServiceIdentities": services,
-        "NodeIdentities": nodes,
-    }
     if not parsed["no-merge"]:
-        role |= {
-            "Name": parsed["name"] or old["Name"],
-            "Description": parsed["description"] or old["Description"],
-            "Policies": s.merged_links(old.get("Policies"), role["Policies"]),
-            "ServiceIdentities": s.merged_services(old.get("ServiceIdentities"), services),
-            "NodeIdentities": s.merged_nodes(old.get("NodeIdentities"), nodes),
-        }
-    templated_policy.attach(
-        role, templated_policy.updated(parsed, {} if parsed["no-merge"] else old)
-    )
-    _show(parsed, s.write(client, path, role, f"Error updating role {shown}"))
+        role.name = role.name or old.name
+        role.description = role.description or old.description
+        role.policies = s.merged_links(old.policies, role.policies)
+        role.service_identities = s.merged_services(old.service_identities, role.service_identities)
+        role.node_identities = s.merged_nodes(old.node_identities, role.node_identities)
+    templated = [] if parsed["no-merge"] else old.templated_policies
+    templated_policy.attach(role, templated_policy.updated(parsed, templated))
+    call = calls.acl.update_role(role_id, id=role_id, body=role)
+    _show(parsed, s.attempt(client, call, f"Error updating role {shown}"))
 
 
 @command(_ID, _NAME, *NAMESPACED_FLAGS, usage="[options] -id ROLE")
@@ -140,7 +136,7 @@ def delete(parsed: Parsed) -> None:
     if not parsed["id"] and not parsed["name"]:
         raise CommandError("Must specify the -id or -name parameters")
     client = connect(parsed)
-    s.delete(client, "role", s.selected_id(client, parsed, "role", _LIST))
+    s.delete(client.acl.delete_role, "role", s.selected_id(client, parsed, "role"))
 
 
 @command(*_SHOWN)
@@ -149,6 +145,6 @@ def list_all(parsed: Parsed) -> None:
 
     $ proconsul acl role list
     """
-    rows = s.list_rows(parsed, "role", _LIST)
-    shown = "".join(_pretty(row, meta=parsed["meta"], indent="   ") for row in rows)
-    s.show(parsed, [s.in_order(row, _FIELDS) for row in rows], shown)
+    roles = s.attempt(connect(parsed), calls.acl.roles(), "Failed to retrieve the role list")
+    shown = "".join(_pretty(role, meta=parsed["meta"], indent="   ") for role in roles)
+    formats.show(parsed, [formats.in_order(role, _FIELDS) for role in roles], shown)

@@ -2,16 +2,22 @@
 
 from __future__ import annotations
 
-import json
 from typing import Any
 
+from proconsul.cli.acl import formats
 from proconsul.cli.acl import support as s
 from proconsul.cli.command import FORMAT_FLAG, NAMESPACED_FLAGS, command, connect, load_file
+from proconsul.client import calls
+from proconsul.client.models import (
+    ACLRole,
+    ACLTemplatedPolicy,
+    ACLTemplateVariables,
+    ACLToken,
+)
 from proconsul.config.goflags import Flag, Parsed, bool_flag, string_flag, strings_flag
 from proconsul.util.command_errors import CommandError, UsageError, error_prefix
 from proconsul.util.goquote import go_quote
 
-_PATH = "/v1/acl/templated-policy"
 VAR_FLAG = strings_flag("var", "A variable of the templated policy, as name:VALUE")
 _NAME = string_flag("name", "The name of the templated policy")
 _SHOWN = (FORMAT_FLAG, *NAMESPACED_FLAGS)
@@ -32,7 +38,7 @@ UPDATE_FLAGS = (
 )
 
 
-def given(parsed: Parsed, prefix: str = "") -> list[s.AclRow]:
+def given(parsed: Parsed, prefix: str = "") -> list[ACLTemplatedPolicy]:
     """Returns the templated policies that the `flags` with this prefix give. Raises CommandError."""
     flag = f"{prefix}templated-policy"
     if not prefix and parsed[flag] and parsed[f"{flag}-file"]:
@@ -40,30 +46,32 @@ def given(parsed: Parsed, prefix: str = "") -> list[s.AclRow]:
     return _policies(parsed[flag], parsed["var"], parsed[f"{flag}-file"])
 
 
-def updated(parsed: Parsed, old: s.AclRow) -> list[s.AclRow]:
+def updated(parsed: Parsed, present: list[ACLTemplatedPolicy]) -> list[ACLTemplatedPolicy]:
     """Returns the templated policies of a token or role after `UPDATE_FLAGS`. Raises CommandError."""
     if not any(name.startswith("replace-templated") for name in parsed.given):
-        return [*old.get("TemplatedPolicies", ()), *given(parsed, "append-")]
+        return [*present, *given(parsed, "append-")]
     if any(name.startswith("append-templated") for name in parsed.given):
         raise CommandError("Cannot combine -append-templated-policy with -replace-templated-policy")
     return given(parsed, "replace-")
 
 
-def attach(row: s.AclRow, policies: list[s.AclRow]) -> None:
-    """Sets the field, or removes it if it is empty, because agents of Consul 1.8 refuse it."""
-    row.pop("TemplatedPolicies", None)
-    if policies:
-        row["TemplatedPolicies"] = policies
+def attach(owner: ACLToken | ACLRole, policies: list[ACLTemplatedPolicy]) -> None:
+    """Sets the field, unless it stays empty, because agents of Consul 1.8 refuse it."""
+    if policies or owner.templated_policies:
+        owner.templated_policies = policies
 
 
-def _policies(name: str, variables: list[str], path: str) -> list[s.AclRow]:
+def _policies(name: str, variables: list[str], path: str) -> list[ACLTemplatedPolicy]:
     if variables and not name:
         raise CommandError("-var needs the name of a templated policy")
     if not all(":" in text for text in variables):
         raise CommandError("Malformed -var argument: write name:VALUE")
     found = [(name, dict(text.split(":", 1) for text in variables))] if name else []
     return [
-        {"TemplateName": template, "TemplateVariables": values or None}
+        ACLTemplatedPolicy(
+            template_name=template,
+            template_variables=ACLTemplateVariables.from_raw(values) if values else None,
+        )
         for template, values in found + (_read_file(path) if path else [])
     ]
 
@@ -103,8 +111,8 @@ def list_all(parsed: Parsed) -> None:
     $ proconsul acl templated-policy list
     """
     with error_prefix("Failed to retrieve the templated policies list"):
-        rows = connect(parsed).get("/v1/acl/templated-policies")
-    s.show(parsed, rows, "\n".join(sorted(rows)))
+        policies = connect(parsed).acl.templated_policies()
+    formats.show(parsed, policies, "\n".join(sorted(policies)))
 
 
 @command(_NAME, bool_flag("meta", "Show the schema and the rules"), *_SHOWN)
@@ -115,14 +123,12 @@ def read(parsed: Parsed) -> None:
     """
     s.require_flags(parsed, "name")
     with error_prefix(f"Error reading templated policy {go_quote(parsed['name'])}"):
-        row = connect(parsed).get(f"{_PATH}/name/{parsed['name']}")
-    text = (
-        f"Name:            {row['TemplateName']}\nDescription:     {row.get('Description', '')}\n"
-    )
-    text += f"Input variables: {'name' if row['Schema'] else 'None'}\n"
+        policy = connect(parsed).acl.templated_policy(parsed["name"])
+    text = f"Name:            {policy.template_name}\nDescription:     {policy.description}\n"
+    text += f"Input variables: {'name' if policy.schema else 'None'}\n"
     if parsed["meta"]:
-        text += f"Schema:\n{row['Schema']}\nRaw Template:\n{row['Template'].strip()}\n"
-    s.show(parsed, row, text)
+        text += f"Schema:\n{policy.schema}\nRaw Template:\n{policy.template.strip()}\n"
+    formats.show(parsed, policy, text)
 
 
 @command(_NAME, VAR_FLAG, string_flag("file", "A file with one templated policy"), *_SHOWN)
@@ -134,7 +140,7 @@ def preview(parsed: Parsed) -> None:
     found = _policies(parsed["name"], parsed["var"], parsed["file"])
     if len(found) != 1:
         raise UsageError("Give exactly one templated policy, with -name or -file")
-    body = json.dumps(found[0]["TemplateVariables"] or {}).encode()
-    with error_prefix("Failed to generate the templated policy preview"):
-        row = json.loads(connect(parsed).post(f"{_PATH}/preview/{found[0]['TemplateName']}", body))
-    s.show(parsed, row, f"{s.named_lines(row, '')}Rules:\n{row['Rules'].strip()}")
+    wanted = found[0]
+    call = calls.acl.preview_templated_policy(wanted.template_name, body=wanted.template_variables)
+    policy = s.attempt(connect(parsed), call, "Failed to generate the templated policy preview")
+    formats.show(parsed, policy, f"{formats.named_lines(policy, '')}Rules:\n{policy.rules.strip()}")

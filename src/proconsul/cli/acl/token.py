@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
+from proconsul.cli.acl import formats, templated_policy
 from proconsul.cli.acl import support as s
-from proconsul.cli.acl import templated_policy
 from proconsul.cli.command import (
     API_FLAGS,
     FORMAT_FLAG,
@@ -12,8 +12,14 @@ from proconsul.cli.command import (
     connect,
     load_file,
 )
+from proconsul.client import Client, calls
+from proconsul.client.models import (
+    ACLToken,
+    ACLTokenListStub,
+    BootstrapToken,
+)
 from proconsul.config.goflags import Flag, Parsed, bool_flag, string_flag, strings_flag
-from proconsul.util.command_errors import CommandError
+from proconsul.util.command_errors import CommandError, error_prefix
 from proconsul.util.goduration import parse_duration_ns
 from proconsul.util.goquote import go_quote
 
@@ -27,12 +33,11 @@ _STUB_FIELDS = (
     "ServiceIdentities", "NodeIdentities", "TemplatedPolicies", "Local", "AuthMethod", "ExpirationTime",
     "CreateTime", "Hash!", "Legacy", "Namespace",
 )  # fmt: skip
-_PATH = "/v1/acl/token"
 _GRANTS = {
-    "Policies": ("merge-policies", "policy-name", "policy-id"),
-    "Roles": ("merge-roles", "role-name", "role-id"),
-    "ServiceIdentities": ("merge-service-identities", "service-identity"),
-    "NodeIdentities": ("merge-node-identities", "node-identity"),
+    "policies": ("merge-policies", "policy-name", "policy-id"),
+    "roles": ("merge-roles", "role-name", "role-id"),
+    "service_identities": ("merge-service-identities", "service-identity"),
+    "node_identities": ("merge-node-identities", "node-identity"),
 }
 """For each field, the flag that keeps its items, and the flags that give new ones."""
 _LINKS = [flag for _, *flags in _GRANTS.values() for flag in flags]
@@ -51,36 +56,38 @@ def _merge(noun: str) -> Flag:
     return bool_flag(f"merge-{name}", f"Merge the new {noun} with the existing {noun}")
 
 
-def _head(row: s.AclRow) -> str:
-    text = f"AccessorID:       {row['AccessorID']}\n"
-    if "SecretID" in row:
-        text += f"SecretID:         {row['SecretID']}\n"
-    if row.get("Namespace"):
-        text += f"Namespace:        {row['Namespace']}\n"
-    text += f"Description:      {row['Description']}\n"
-    text += f"Local:            {str(row['Local']).lower()}\n"
-    if row.get("AuthMethod"):
-        text += f"Auth Method:      {row['AuthMethod']}\n"
-    text += f"Create Time:      {s.go_time(row['CreateTime'])}\n"
-    if row.get("ExpirationTime"):
-        text += f"Expiration Time:  {s.go_time(row['ExpirationTime'])}\n"
+def _head(token: formats.AnyToken) -> str:
+    text = f"AccessorID:       {token.accessor_id}\n"
+    if token.secret_id:
+        text += f"SecretID:         {token.secret_id}\n"
+    if namespace := formats.namespace_of(token):
+        text += f"Namespace:        {namespace}\n"
+    text += f"Description:      {token.description}\n"
+    text += f"Local:            {str(token.local).lower()}\n"
+    if token.auth_method:
+        text += f"Auth Method:      {token.auth_method}\n"
+    text += f"Create Time:      {formats.go_time(token.create_time)}\n"
+    if token.expiration_time:
+        text += f"Expiration Time:  {formats.go_time(token.expiration_time)}\n"
     return text
 
 
-def _meta(parsed: Parsed, row: s.AclRow) -> str:
-    return s.meta_lines(row, 18) if parsed.given.get("meta") else ""
+def _meta(parsed: Parsed, token: formats.AnyToken) -> str:
+    return formats.meta_lines(token, 18) if parsed.given.get("meta") else ""
 
 
-def _pretty_stub(parsed: Parsed, row: s.AclRow) -> str:
-    legacy = f"Legacy:           {str(row['Legacy']).lower()}\n"
-    return _head(row) + legacy + _meta(parsed, row) + s.grant_lines(row)
+def _pretty_stub(parsed: Parsed, token: ACLTokenListStub) -> str:
+    legacy = f"Legacy:           {str(token.legacy).lower()}\n"
+    return (
+        _head(token) + legacy + _meta(parsed, token) + formats.grant_lines(token, roles=token.roles)
+    )
 
 
-def _show(parsed: Parsed, row: s.AclRow) -> None:
-    text = _head(row) + _meta(parsed, row) + s.grant_lines(row)
-    if row.get("Rules"):
-        text += f"Rules:\n{row['Rules']}\n"
-    s.show(parsed, s.in_order(row, _FIELDS), text)
+def _show(parsed: Parsed, token: ACLToken | BootstrapToken) -> None:
+    text = _head(token) + _meta(parsed, token) + formats.grant_lines(token, roles=token.roles)
+    if token.rules:
+        text += f"Rules:\n{token.rules}\n"
+    formats.show(parsed, formats.in_order(token, _FIELDS), text)
 
 
 @command(
@@ -120,24 +127,27 @@ def create(parsed: Parsed) -> None:
             " -role-id, -service-identity, or -node-identity at least once"
         )
     client = connect(parsed)
-    token: s.AclRow = {"Description": parsed["description"], "Local": parsed["local"]}
-    for field, flag in (("AccessorID", "accessor"), ("SecretID", "secret")):
-        if parsed[flag]:
-            token[field] = parsed[flag]
-    if parsed["expires-ttl"] > 0:
-        token["ExpirationTTL"] = parsed["expires-ttl"]
-    token["ServiceIdentities"] = s.service_identities(parsed)
-    token["NodeIdentities"] = s.node_identities(parsed)
-    token["Policies"] = s.links(client, parsed, "policy")
-    token["Roles"] = s.links(client, parsed, "role")
+    token = ACLToken(
+        description=parsed["description"],
+        local=parsed["local"],
+        service_identities=s.service_identities(parsed),
+        node_identities=s.node_identities(parsed),
+        policies=s.links(client, parsed, "policy"),
+        roles=s.links(client, parsed, "role"),
+    )
     templated_policy.attach(token, templated)
-    _show(parsed, s.write(client, _PATH, token, "Failed to create new token"))
+    call = calls.acl.create_token(
+        accessor_id=parsed["accessor"] or None,
+        secret_id=parsed["secret"] or None,
+        expiration_ttl=parsed["expires-ttl"] if parsed["expires-ttl"] > 0 else None,
+        body=token,
+    )
+    _show(parsed, s.attempt(client, call, "Failed to create new token"))
 
 
-def _found(parsed: Parsed) -> str:
-    client = connect(parsed)
-    part = parsed["id"]
-    return str(s.attempt("Error determining token ID", lambda: s.token_id(client, part)))
+def _accessor(client: Client, parsed: Parsed) -> str:
+    with error_prefix("Error determining token ID"):
+        return s.token_id(client, parsed["id"])
 
 
 @command(
@@ -157,29 +167,29 @@ def read(parsed: Parsed) -> None:
     """
     client = connect(parsed)
     if parsed["expanded"]:
-        _read_expanded(parsed)
+        _read_expanded(client, parsed)
         return
     if parsed["self"]:
-        row = s.attempt("Error reading token", lambda: client.get(f"{_PATH}/self"))
+        token = s.attempt(client, calls.acl.own_token(), "Error reading token")
     elif not parsed["id"]:
         raise CommandError("Must specify the -id parameter")
     else:
-        accessor = _found(parsed)
+        accessor = _accessor(client, parsed)
         what = f"Error reading token {go_quote(accessor)}"
-        row = s.attempt(what, lambda: client.get(f"{_PATH}/{accessor}"))
-    _show(parsed, row)
+        token = s.attempt(client, calls.acl.token(accessor), what)
+    _show(parsed, token)
 
 
-def _read_expanded(parsed: Parsed) -> None:
+def _read_expanded(client: Client, parsed: Parsed) -> None:
     from proconsul.cli.acl.expanded import expanded_lines
 
     if parsed["self"] or not parsed["id"]:
         raise CommandError("-expanded needs -accessor-id, and cannot be used with -self")
-    path = f"{_PATH}/{_found(parsed)}"
-    row = s.attempt("Error reading token", lambda: connect(parsed).get(path, {"expanded": "true"}))
-    if "ExpandedPolicies" not in row:
+    call = calls.acl.token_expanded(_accessor(client, parsed))
+    token = s.attempt(client, call, "Error reading token")
+    if "ExpandedPolicies" not in token.raw:
         raise CommandError("This agent is too old for -expanded: read the token without it")
-    s.show(parsed, row, _head(row) + _meta(parsed, row) + expanded_lines(row))
+    formats.show(parsed, token, _head(token) + _meta(parsed, token) + expanded_lines(token))
 
 
 def _merges(parsed: Parsed, field: str) -> bool:
@@ -198,7 +208,7 @@ def _merges(parsed: Parsed, field: str) -> bool:
     is_later = any(
         word.lstrip("-").startswith(_LATER_FLAGS) for word in parsed.argv if word[:1] == "-"
     )
-    return bool(parsed[merge]) or ((is_later or field in ("Policies", "Roles")) and not replaces)
+    return bool(parsed[merge]) or ((is_later or field in ("policies", "roles")) and not replaces)
 
 
 @command(
@@ -237,27 +247,24 @@ def update(parsed: Parsed) -> None:
     if not parsed["id"]:
         raise CommandError("Cannot update a token without specifying the -id parameter")
     client = connect(parsed)
-    accessor = _found(parsed)
-    path = f"{_PATH}/{accessor}"
-    token = s.attempt("Error when retrieving current token", lambda: client.get(path))
+    accessor = _accessor(client, parsed)
+    token = s.attempt(client, calls.acl.token(accessor), "Error when retrieving current token")
     if parsed["upgrade-legacy"]:
-        if not token.get("Rules"):
+        if not token.rules:
             raise CommandError("Can't use -upgrade-legacy on a non-legacy token")
-        del token["Rules"]
+        token.rules = ""
     if parsed["description"]:
-        token["Description"] = parsed["description"]
-    merged = {field for field in _GRANTS if _merges(parsed, field)}
-    old = {field: token.get(field) if field in merged else () for field in _GRANTS}
-    token |= {
-        "ServiceIdentities": s.merged_services(
-            old["ServiceIdentities"], s.service_identities(parsed)
-        ),
-        "NodeIdentities": s.merged_nodes(old["NodeIdentities"], s.node_identities(parsed)),
-        "Policies": s.merged_links(old["Policies"], s.links(client, parsed, "policy")),
-        "Roles": s.merged_links(old["Roles"], s.links(client, parsed, "role")),
-    }
-    templated_policy.attach(token, templated_policy.updated(parsed, token))
-    _show(parsed, s.write(client, path, token, f"Failed to update token {accessor}"))
+        token.description = parsed["description"]
+    kept = ACLToken(**{field: getattr(token, field) for field in _GRANTS if _merges(parsed, field)})
+    token.service_identities = s.merged_services(
+        kept.service_identities, s.service_identities(parsed)
+    )
+    token.node_identities = s.merged_nodes(kept.node_identities, s.node_identities(parsed))
+    token.policies = s.merged_links(kept.policies, s.links(client, parsed, "policy"))
+    token.roles = s.merged_links(kept.roles, s.links(client, parsed, "role"))
+    templated_policy.attach(token, templated_policy.updated(parsed, token.templated_policies))
+    call = calls.acl.update_token(accessor, body=token)
+    _show(parsed, s.attempt(client, call, f"Failed to update token {accessor}"))
 
 
 @command(*_ID, *NAMESPACED_FLAGS, usage="[options] -id TOKEN")
@@ -268,7 +275,8 @@ def delete(parsed: Parsed) -> None:
     """
     if not parsed["id"]:
         raise CommandError("Must specify the -id parameter")
-    s.delete(connect(parsed), "token", _found(parsed))
+    client = connect(parsed)
+    s.delete(client.acl.delete_token, "token", _accessor(client, parsed))
 
 
 @command(_META, *_SHOWN)
@@ -278,10 +286,11 @@ def list_all(parsed: Parsed) -> None:
     $ proconsul acl token list
     $ proconsul acl token list -format json
     """
-    rows = s.list_rows(parsed, "token", "/v1/acl/tokens")
-    rows = [{"Legacy": False, **row} for row in rows]
-    shown = "\n".join(_pretty_stub(parsed, row) for row in rows)
-    s.show(parsed, [s.in_order(row, _STUB_FIELDS) for row in rows], shown)
+    tokens = s.attempt(connect(parsed), calls.acl.tokens(), "Failed to retrieve the token list")
+    for token in tokens:
+        token.raw.setdefault("Legacy", False)
+    shown = "\n".join(_pretty_stub(parsed, token) for token in tokens)
+    formats.show(parsed, [formats.in_order(token, _STUB_FIELDS) for token in tokens], shown)
 
 
 @command(*_ID, _DESCRIPTION, *_SHOWN)
@@ -293,9 +302,9 @@ def clone(parsed: Parsed) -> None:
     if not parsed["id"]:
         raise CommandError("Cannot update a token without specifying the -id parameter")
     client = connect(parsed)
-    accessor = _found(parsed)
-    body = {"Description": parsed["description"]}
-    _show(parsed, s.write(client, f"{_PATH}/{accessor}/clone", body, "Error cloning token"))
+    accessor = _accessor(client, parsed)
+    call = calls.acl.clone_token(accessor, description=parsed["description"])
+    _show(parsed, s.attempt(client, call, "Error cloning token"))
 
 
 @command(FORMAT_FLAG, *API_FLAGS, usage="[options] [FILE]")
@@ -319,9 +328,6 @@ def bootstrap(parsed: Parsed) -> None:
     """
     if len(parsed.args) > 1:
         raise CommandError(f"Too many arguments (expected 1, got {len(parsed.args)})")
-    body = {}
-    if parsed.args:
-        body["BootstrapSecret"] = load_file(parsed.args[0]).strip()
-    row = s.write(connect(parsed), "/v1/acl/bootstrap", body, "Failed ACL bootstrapping")
-    row.pop("ID", None)
-    _show(parsed, row)
+    secret = load_file(parsed.args[0]).strip() if parsed.args else None
+    call = calls.acl.bootstrap(bootstrap_secret=secret)
+    _show(parsed, s.attempt(connect(parsed), call, "Failed ACL bootstrapping"))

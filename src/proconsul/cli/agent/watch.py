@@ -13,7 +13,7 @@ import msgspec
 
 from proconsul.cli.children import exit_problem, signals_forwarded, start
 from proconsul.cli.command import API_FLAGS, command, connect, err, node_name, out_bytes
-from proconsul.cli.startup_retry import WAIT_FLAG, StartupRetry
+from proconsul.cli.startup_retry import WAIT_FLAG, startup_retry
 from proconsul.client import ApiCall, Client
 from proconsul.client.recipes.routine import is_worth_logging
 from proconsul.client.recipes.sync import changes
@@ -87,7 +87,7 @@ def run(parsed: Parsed) -> None:
         raise UsageError("Watch type must be specified")
     watch = _watch(parsed)
     client = connect(parsed)
-    startup = StartupRetry(parsed["wait"])
+    startup = startup_retry(parsed)
     startup.call(lambda: node_name(client))
     signal.signal(signal.SIGTERM, signal.default_int_handler)
     progress = WatchProgress(watch)

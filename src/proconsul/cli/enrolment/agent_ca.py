@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import json
 import time
 from collections.abc import Sequence
 
@@ -13,7 +12,6 @@ from proconsul.config.goflags import Parsed, bool_flag, duration_flag, strings_f
 from proconsul.domain.enrolment.agent_ca import NO_SIGNER, Awaited, RotationStatus
 from proconsul.util.command_errors import CommandError, error_prefix
 
-PATH = "/v1/operator/agent-ca"
 POLL_S = 0.5
 REPORT_AFTER_S = 6.0
 """Agents usually confirm a phase within this time, and are not worth naming."""
@@ -29,6 +27,10 @@ _LEFT_BEHIND = (
     "What was skipped catches up when it returns. To keep it out, use `proconsul machines revoke` or"
     " `proconsul federation remove`."
 )
+
+
+def _read_status(client: Client) -> RotationStatus:
+    return decode_report(client.operator.agent_ca().raw, RotationStatus)
 
 
 def _rows(title: str, rows: Sequence[Awaited]) -> str:
@@ -54,7 +56,7 @@ def show_status(parsed: Parsed) -> int:
     $ proconsul tls ca status
     """
     with error_prefix("Error reading the agents' CA"):
-        status = decode_report(connect(parsed).get(PATH), RotationStatus)
+        status = _read_status(connect(parsed))
     out(_PHASES[status.phase])
     _show(status)
     return 2 if status.waiting or status.skipped else 0
@@ -80,17 +82,16 @@ def rotate(parsed: Parsed) -> None:
     client = connect(parsed)
     skip = ",".join(parsed["skip"])
     with error_prefix("Error rotating the agents' CA"):
-        status = decode_report(client.get(PATH), RotationStatus)
+        status = _read_status(client)
         if status.phase == "stable":
-            query = {"replaces": status.roots[0], "skip": skip}
-            if not json.loads(client.put(f"{PATH}/rotate", query=query)):
+            if not client.operator.rotate_agent_ca(replaces=status.roots[0], skip=skip):
                 raise CommandError("the root has just changed; see `proconsul tls ca status`")
             out("The rotation has started. It continues if this command is interrupted.")
         else:
             is_lost = any(row.reason == NO_SIGNER for row in status.waiting)
             if skip or is_lost:
-                query = {"replaces": status.roots[-1] if is_lost else "", "skip": skip}
-                client.put(f"{PATH}/rotate", query=query)
+                replaced = status.roots[-1] if is_lost else ""
+                client.operator.rotate_agent_ca(replaces=replaced, skip=skip)
             out("Resuming the rotation that is in progress.")
     if parsed["detach"]:
         return
@@ -109,7 +110,7 @@ def _follow(client: Client, deadline: float) -> RotationStatus:
     quiet_until = 0.0
     while True:
         try:
-            status = decode_report(client.get(PATH), RotationStatus)
+            status = _read_status(client)
         except ApiError as error:
             if error.status == 403:
                 raise

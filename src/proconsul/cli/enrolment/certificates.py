@@ -41,7 +41,7 @@ def list_all(parsed: Parsed) -> int:
     if unknown := kinds.difference(KINDS):
         raise UsageError(f'Unknown kind "{min(unknown)}": use {", ".join(KINDS)}')
     with error_prefix("Error listing the certificates"):
-        document = connect(parsed).get("/v1/internal/certificates")
+        document = connect(parsed).federation.certificates().raw
         report = decode_report(document, CertificatesReport)
     selected = [row.kind in kinds and row.valid_until <= horizon for row in report.certificates]
     rows = list(compress(report.certificates, selected))

@@ -10,6 +10,7 @@ from msgspec.structs import replace
 from proconsul.cli.command import CLIENT_FLAGS, command, connect, err, out
 from proconsul.cli.enrolment import kubernetes
 from proconsul.cli.reports import decode_report, only_argument, table
+from proconsul.client import calls
 from proconsul.config.goflags import (
     Parsed,
     bool_flag,
@@ -25,8 +26,6 @@ from proconsul.domain.enrolment.invitations import (
 )
 from proconsul.domain.errors import DomainError
 from proconsul.util.command_errors import UsageError, error_prefix
-
-_PATH = "/v1/operator/federation/invitation"
 
 
 @command(
@@ -60,15 +59,8 @@ def invite(parsed: Parsed) -> None:
     $ proconsul federation invite -kubernetes https://192.0.2.10:6443 dc3
     """
     datacenter = only_argument(parsed, "datacenter")
-    body = {
-        "Datacenter": datacenter,
-        "Roles": [role for value in parsed["role"] for role in value.split(",")],
-        **{key: parsed.given.get(key.lower()) for key in ("Uses", "Servers", "TTL")},
-    }
-    if parsed["spoke"]:
-        body["Spoke"] = True
-    if parsed["service"]:
-        body["Services"] = [name for value in parsed["service"] for name in value.split(",")]
+    roles = [role for value in parsed["role"] for role in value.split(",")]
+    services = [name for value in parsed["service"] for name in value.split(",")]
     namespace = parsed["kubernetes-namespace"] or "consul"
     if is_cluster := bool(parsed.given.keys() & {"kubernetes", "kubernetes-namespace"}):
         kubernetes.check_cluster(parsed["kubernetes"], namespace)
@@ -76,9 +68,18 @@ def invite(parsed: Parsed) -> None:
             raise UsageError(
                 "Pods log in with their service accounts: leave -role and -service out"
             )
-        body["Roles"] = ["server"]
+        roles = ["server"]
+    call = calls.federation.invite(
+        datacenter,
+        roles=roles,
+        uses=parsed.given.get("uses"),
+        servers=parsed.given.get("servers"),
+        ttl=parsed.given.get("ttl"),
+        spoke=parsed["spoke"] or None,
+        services=services or None,
+    )
     with error_prefix("Error creating the invitation"):
-        document = json.loads(connect(parsed).put_json(_PATH, body))
+        document = connect(parsed).execute(call).raw
         created = decode_report(document, CreatedInvitation)
     # Operators paste the line into a shell, or run the script that contains it.
     with error_prefix("Error creating the invitation", DomainError):
@@ -122,7 +123,7 @@ def list_all(parsed: Parsed) -> None:
     if parsed.args:
         raise UsageError("This command takes no arguments")
     with error_prefix("Error listing invitations"):
-        rows = connect(parsed).get(f"{_PATH}s")
+        rows = connect(parsed).send(calls.federation.invitations()).json()
     if parsed["json"]:
         out(json.dumps(rows, indent=4))
     else:
@@ -158,5 +159,5 @@ def revoke(parsed: Parsed) -> None:
     if not re.fullmatch(r"[0-9a-f]+", invitation_id):
         raise UsageError("Give the ID that `proconsul federation invitations` shows")
     with error_prefix("Error revoking the invitation"):
-        connect(parsed).delete(f"{_PATH}/{invitation_id}")
+        connect(parsed).federation.revoke_invitation(invitation_id)
     out(f"Revoked invitation {invitation_id}. Machines that have joined keep their access.")

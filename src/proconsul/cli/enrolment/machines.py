@@ -5,7 +5,6 @@ from __future__ import annotations
 import json
 import time
 from collections.abc import Iterator
-from typing import Any
 
 from proconsul.cli.command import (
     API_FLAGS,
@@ -18,7 +17,7 @@ from proconsul.cli.command import (
     wants_json,
 )
 from proconsul.cli.reports import decode_report, numbered, only_argument, table
-from proconsul.client import ApiError, Client
+from proconsul.client import ApiError, Client, models
 from proconsul.config.goflags import Parsed, bool_flag, duration_flag, string_flag
 from proconsul.domain.federation.machines import (
     KEY_CHARS,
@@ -29,9 +28,7 @@ from proconsul.domain.federation.machines import (
 from proconsul.util.command_errors import CommandError, UsageError, error_prefix
 from proconsul.util.printable import printable
 
-PATH = "/v1/operator/machines"
 POLL_S = 1.0
-_SWITCHES = ("dry-run", "force", "keep-invitation")
 _REVOKE_FLAGS = (
     bool_flag("dry-run", "Print the report, and change nothing."),
     bool_flag(
@@ -56,7 +53,7 @@ def list_all(parsed: Parsed) -> None:
     if parsed.args:
         raise UsageError("This command takes no arguments")
     with error_prefix("Error listing machines"):
-        document = connect(parsed).get(PATH)
+        document = connect(parsed).machine.list().raw
     listed = decode_report(document, MachineList)
     if not listed.managed:
         raise CommandError(
@@ -105,8 +102,9 @@ def grant(parsed: Parsed) -> None:
 
     $ proconsul machines grant dc2/app7 api billing
     """
+    node, services = _names(parsed)
     with error_prefix("Error granting names", ApiError):
-        _show_names(parsed, connect(parsed).put(f"{PATH}/services", query=_names(parsed)))
+        _show_names(node, connect(parsed).machine.grant_services(node=node, services=services))
 
 
 @command(*CLIENT_FLAGS, usage="[options] [DATACENTER/]NODE SERVICE...")
@@ -116,19 +114,20 @@ def withdraw(parsed: Parsed) -> None:
 
     $ proconsul machines withdraw dc2/app7 billing
     """
+    node, services = _names(parsed)
     with error_prefix("Error withdrawing names", ApiError):
-        _show_names(parsed, connect(parsed).delete(f"{PATH}/services", _names(parsed)))
+        _show_names(node, connect(parsed).machine.withdraw_services(node=node, services=services))
     out("Its sidecars can still call others until their certificates expire, unless you stop them.")
 
 
-def _names(parsed: Parsed) -> dict[str, str]:
+def _names(parsed: Parsed) -> tuple[str, str]:
     if len(parsed.args) < 2 or any(word.startswith("-") for word in parsed.args):
         raise UsageError("Give the options first, then the machine, and then its service names")
-    return {"node": parsed.args[0], "services": ",".join(parsed.args[1:])}
+    return parsed.args[0], ",".join(parsed.args[1:])
 
 
-def _show_names(parsed: Parsed, response: bytes) -> None:
-    out(f"{parsed.args[0]} may run {', '.join(json.loads(response)) or 'no service'}.")
+def _show_names(node: str, services: list[str]) -> None:
+    out(f"{node} may run {', '.join(services) or 'no service'}.")
 
 
 @command(*_REVOKE_FLAGS, usage="[options] [DATACENTER/]NODE")
@@ -157,36 +156,39 @@ def revoke_certificate(parsed: Parsed) -> int:
 def _revoke(parsed: Parsed, name: str) -> int:
     client = connect(parsed)
     as_json = wants_json(parsed)
-    query = {
-        "node": name,
-        "key": parsed["key"],
-        **{flag: "true" for flag in _SWITCHES if parsed[flag]},
-    }
     with error_prefix(f"Error revoking {name}"):
-        document = _send(client, query, time.monotonic() + parsed["timeout"])
+        document = _send(client, parsed, name).raw
     report = decode_report(document, RevocationReport)
     lines = _lines(report, parsed)
     out(json.dumps(document, indent=4) if as_json else "\n".join(lines))
     return 2 if report.unconfirmed else 0
 
 
-def _send(client: Client, query: dict[str, str], deadline: float) -> Any:
+def _send(client: Client, parsed: Parsed, name: str) -> models.RevocationReport:
     """Repeats the request until all have confirmed. A response is lost if it passes the revoked server."""
-    document = None
+    deadline = time.monotonic() + parsed["timeout"]
+    key = parsed["key"]
+    report = None
     while True:
         try:
-            document = json.loads(client.put(f"{PATH}/revoke", query=query))
+            report = client.machine.revoke(
+                node=name,
+                key=key,
+                force=parsed["force"],
+                keep_invitation=parsed["keep-invitation"],
+                dry_run=parsed["dry-run"],
+            )
         except ApiError as error:
-            if document is None and error.status < 500:
+            if report is None and error.status < 500:
                 raise
-            if document is None and time.monotonic() >= deadline:
+            if report is None and time.monotonic() >= deadline:
                 raise CommandError(
                     f"{error}\nIt may have been revoked nevertheless. Repeat this on another machine."
                 ) from None
-        if document is not None:
-            if not document["Unconfirmed"] or time.monotonic() >= deadline:
-                return document
-            query = {**query, "key": document["Machine"]["Keys"][0]}  # never a successor
+        if report is not None:
+            if not (report.machine and report.unconfirmed) or time.monotonic() >= deadline:
+                return report
+            key = report.machine.keys[0]  # never a successor
         time.sleep(POLL_S)
 
 

@@ -10,7 +10,7 @@ from types import FrameType
 
 from proconsul.cli.children import exit_problem, start
 from proconsul.cli.command import API_FLAGS, command, connect, err, node_name, out
-from proconsul.cli.startup_retry import WAIT_FLAG, StartupRetry
+from proconsul.cli.startup_retry import WAIT_FLAG, startup_retry
 from proconsul.client import Client, LockLostError, LockTimeoutError
 from proconsul.client.recipes.lock_layouts import delete_if_unused, layout_below
 from proconsul.client.recipes.sync import run_routine
@@ -180,7 +180,7 @@ def run(parsed: Parsed) -> int:
     what = " ".join(parsed.args[1:])
     name = parsed["name"] or f"Consul lock for '{what}' at '{prefix}'"
     client = connect(parsed)
-    retry = StartupRetry(parsed["wait"])
+    retry = startup_retry(parsed)
     retry.call(lambda: node_name(client))
     retry.until(client.status.leader, "the servers to elect a leader")
     runner = _Runner(parsed)

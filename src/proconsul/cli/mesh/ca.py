@@ -9,7 +9,6 @@ from proconsul.cli.command import API_FLAGS, command, connect, out
 from proconsul.config.goflags import Parsed, bool_flag, string_flag
 from proconsul.util.command_errors import CommandError, error_prefix, file_errors
 
-_CONFIGURATION = "/v1/connect/ca/configuration"
 _SHOWN = ("Provider", "Config", "State", "CreateIndex", "ModifyIndex")
 _TAKEN = (*_SHOWN, "ForceWithoutCrossSigning")
 
@@ -22,7 +21,7 @@ def get(parsed: Parsed) -> None:
     $ proconsul connect ca get-config > ca.json
     """
     with error_prefix("Error querying CA configuration"):
-        found: dict[str, Any] = connect(parsed).get(_CONFIGURATION)
+        found = connect(parsed).mesh.ca_configuration().raw
     out(json.dumps({key: found.get(key) for key in _SHOWN}, indent="\t"))
 
 
@@ -47,10 +46,9 @@ def set_config(parsed: Parsed) -> None:
     # Go's decoder accepts keys in any case, and ignores unknown ones.
     names = {key.lower(): key for key in _TAKEN}
     body = {names[key.lower()]: value for key, value in given.items() if key.lower() in names}
-    if parsed["force-without-cross-signing"]:
-        body["ForceWithoutCrossSigning"] = True
+    force = parsed["force-without-cross-signing"] or None
     with error_prefix("Error setting CA configuration"):
-        connect(parsed).put(_CONFIGURATION, json.dumps(body).encode())
+        connect(parsed).mesh.set_ca_configuration(force_without_cross_signing=force, body=body)
     out("Configuration updated!")
 
 

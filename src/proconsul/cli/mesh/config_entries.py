@@ -7,6 +7,8 @@ from typing import TYPE_CHECKING, Any
 
 from proconsul.cli.command import NAMESPACED_FLAGS, command, connect, load_file, out
 from proconsul.cli.mesh.disconnect import note_spared, restricted_sources
+from proconsul.client import calls
+from proconsul.client.call import required
 from proconsul.config.goflags import Parsed, bool_flag, string_flag, uint_flag
 from proconsul.domain.error_decoder import ProtocolConflictError
 from proconsul.util.command_errors import CommandError, error_prefix
@@ -47,16 +49,16 @@ def write(parsed: Parsed) -> None:
     from proconsul.domain.golang.json import to_json
 
     named = f"{entry.kind}/{'global' if entry.kind == 'proxy-defaults' else entry.name}"
-    query = {"cas": str(parsed["modify-index"])} if parsed["cas"] else {}
+    cas = parsed["modify-index"] if parsed["cas"] else None
     with error_prefix(f"Error writing config entry {named}"):
         client = connect(parsed)
         body = to_json(_view(entry))
         restricted = restricted_sources(client, json.loads(body))
         try:
-            response = client.put("/v1/config", body, query)
+            is_written = client.config.put(body, cas=cas)
         except ProtocolConflictError as error:
             raise CommandError(f"{error}\n{_PROTOCOL_REMEDY}") from None
-    if b"true" not in response:
+    if not is_written:
         raise CommandError(f"Config entry not updated: {named}")
     out(f"Config entry written: {named}")
     note_spared(restricted, entry.name)
@@ -106,7 +108,7 @@ def read(parsed: Parsed) -> None:
     kind, name = _named(parsed)
     with error_prefix(f"Error reading config entry {kind}/{name}"):
         _empty(kind)
-        response = connect(parsed).get(f"/v1/config/{kind}/{name}")
+        response = connect(parsed).execute(required(calls.config.get(kind, name)))
         text = _shown(response)
     out(text)
 
@@ -158,10 +160,8 @@ def list_all(parsed: Parsed) -> None:
     if not kind:
         raise CommandError("Must specify the -kind parameter")
     with error_prefix(f"Error listing config entries for kind {json.dumps(kind)}"):
-        entries = connect(parsed).get(
-            f"/v1/config/{kind}", {"filter": parsed["filter"]} if parsed["filter"] else {}
-        )
-    for entry in entries or ():
+        entries = connect(parsed).config.list(kind, filter=parsed["filter"])
+    for entry in entries:
         out(entry.get("Name", kind))  # a kind with only one entry may omit its name
 
 
@@ -189,12 +189,15 @@ def delete(parsed: Parsed) -> None:
         name = entry.name
     if parsed["cas"] != bool(parsed["modify-index"]):
         raise CommandError("Must specify -cas and a -modify-index greater than 0 together")
-    query = {"cas": str(parsed["modify-index"])} if parsed["cas"] else {}
     with error_prefix(f"Error deleting config entry {kind}/{name}"):
         client = connect(parsed)
         restricted = restricted_sources(client, {"Kind": kind, "Name": name})
-        response = client.delete(f"/v1/config/{kind}/{name}", query)
-    if query and b"true" not in response:
+        is_deleted = True
+        if parsed["cas"]:
+            is_deleted = client.config.delete_with_cas(kind, name, parsed["modify-index"])
+        else:
+            client.config.delete(kind, name)
+    if not is_deleted:
         raise CommandError(f"Config entry not deleted: {kind}/{name}")
     out(f"Config entry deleted: {kind}/{name}")
     note_spared(restricted, name)

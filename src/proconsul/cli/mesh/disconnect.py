@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import json
 import shlex
 import time
 from contextlib import suppress
@@ -11,19 +10,19 @@ from typing import Any
 from proconsul.cli.command import err
 from proconsul.cli.peering.sources import read_in_primary
 from proconsul.client import Client
+from proconsul.client.models import MeshConfigEntry, ServiceIntentionsConfigEntry
 from proconsul.util.command_errors import CommandError
-
-Json = dict[str, Any]
 
 
 def request_disconnect(client: Client, peer: str, source: str, destination: str) -> None:
     """Adds a request to the entry `mesh`, with check-and-set. Raises `CommandError`."""
     from proconsul.domain.mesh.intentions.disconnects import Disconnect, with_disconnect
 
-    entry: Json = {"Kind": "mesh"} | read_in_primary(client, "mesh", "mesh")
+    entry = MeshConfigEntry.from_raw(read_in_primary(client, "mesh", "mesh"))
+    entry.kind = "mesh"
     request = Disconnect(int(time.time()), peer.lower(), source, destination)
-    entry["Meta"] = with_disconnect(entry.get("Meta") or {}, request)
-    if not json.loads(client.put_json("/v1/config", entry, {"cas": entry.get("ModifyIndex", 0)})):
+    entry.meta = with_disconnect(entry.meta, request)
+    if not client.config.put(entry, cas=entry.modify_index):
         raise CommandError(
             "the config entry mesh was changed meanwhile: try again. In a secondary datacenter, name"
             " the primary with -datacenter"
@@ -43,25 +42,26 @@ def note_spared(sources: list[str], destination: str) -> None:
         err(f"  proconsul intention disconnect {shlex.join((source, destination))}")
 
 
-def restricted_sources(client: Client, entry: Json) -> list[str]:
-    """Returns the sources that may lose access if a config entry replaces the stored one."""
-    if entry.get("Kind") != "service-intentions" or not entry.get("Name"):
+def restricted_sources(client: Client, document: dict[str, Any]) -> list[str]:
+    """Returns the sources that may lose access if a config entry of any kind replaces the stored one."""
+    entry = ServiceIntentionsConfigEntry.from_raw(document)
+    if entry.kind != "service-intentions" or not entry.name:
         return []
-    stored: Json = {}
+    stored = None
     with suppress(CommandError):  # the write reports its own errors
-        stored = client.get_or_none(f"/v1/config/service-intentions/{entry['Name']}") or {}
-    before = _rules(stored)
+        stored = client.config.get(entry.kind, entry.name)
+    before = _rules(ServiceIntentionsConfigEntry.from_raw(stored or {}))
     after = _rules(entry)
     changed = [name for name in before | after if before.get(name) != after.get(name)]
     return [name for name in changed if before.get(name) != "deny" and after.get(name) != "allow"]
 
 
-def _rules(entry: Json) -> dict[str, object]:
+def _rules(entry: ServiceIntentionsConfigEntry) -> dict[str, object]:
     """Returns "allow", "deny" or the conditions of each source, by its name on the command line."""
     rules: dict[str, object] = {}
-    for source in entry.get("Sources") or ():
-        name = (f"peer:{source['Peer']}/" if source.get("Peer") else "") + source.get("Name", "")
-        conditions = source.get("Permissions") or None, entry.get("JWT") or None
-        is_plain = source.get("Action") == "deny" or not any(conditions)
-        rules[name] = source.get("Action") if is_plain else conditions
+    for source in entry.sources:
+        name = (f"peer:{source.peer}/" if source.peer else "") + source.name
+        conditions = source.permissions, entry.jwt.providers if entry.jwt else []
+        is_plain = source.action == "deny" or not any(conditions)
+        rules[name] = source.action if is_plain else conditions
     return rules

@@ -5,12 +5,10 @@ It follows Consul's command/connect/expose. It has nothing to do with the `expos
 
 from __future__ import annotations
 
-import json
-from typing import Any
-
 from proconsul.cli.command import API_FLAGS, command, connect, out
-from proconsul.cli.mesh.intention import Finder
+from proconsul.cli.mesh.intention_names import Finder
 from proconsul.client import Client
+from proconsul.client.models import IngressGatewayConfigEntry, IngressListener, IngressService
 from proconsul.config.goflags import Parsed, int_flag, string_flag, strings_flag
 from proconsul.util.command_errors import CommandError, UsageError, error_prefix
 
@@ -36,19 +34,19 @@ def run(flags: Parsed) -> None:
     if not flags["port"]:
         raise UsageError("A port must be provided via the -port flag.")
     client = connect(flags)
-    entry = client.get_or_none(f"/v1/config/{_KIND}/{gateway}") or {"Kind": _KIND, "Name": gateway}
+    entry = IngressGatewayConfigEntry(kind=_KIND, name=gateway)
+    entry.raw.update(client.config.get(_KIND, gateway) or {})
     listener = _listener(entry, flags["port"], flags["protocol"])
-    services = {known["Name"]: known for known in listener["Services"]}
-    if service in services:
+    exposed = next((known for known in listener.services if known.name == service), None)
+    if exposed is None:
+        exposed = IngressService(name=service)
+        listener.services.append(exposed)
+    else:
         out(f'Updating service definition for "{service}" on listener with port {flags["port"]}')
-    services[service] = services.get(service, {}) | {
-        "Name": service,
-        "Hosts": flags["host"] or None,
-    }
-    listener["Services"] = list(services.values())
+    exposed.raw["Hosts"] = flags["host"] or None  # Consul stores null, not an empty list
     with error_prefix("Error writing ingress config entry"):
-        written = client.put_json("/v1/config", entry, {"cas": entry.get("ModifyIndex", 0)})
-    if not json.loads(written):
+        is_written = client.config.put(entry, cas=entry.modify_index)
+    if not is_written:
         raise CommandError(
             "Ingress config entry was changed while attempting to update, please try again."
         )
@@ -66,18 +64,17 @@ def _name(flags: Parsed, flag: str, what: str) -> str:
     return name
 
 
-def _listener(entry: dict[str, Any], port: int, protocol: str) -> dict[str, Any]:
+def _listener(entry: IngressGatewayConfigEntry, port: int, protocol: str) -> IngressListener:
     """Returns the entry's listener for a port, and adds it if there is none."""
-    listeners: dict[int, dict[str, Any]] = {
-        listener["Port"]: listener for listener in entry.get("Listeners") or ()
-    }
-    found = listeners.setdefault(port, {"Port": port, "Protocol": protocol, "Services": []})
-    if found["Protocol"].lower() != protocol.lower():
+    found = next((listener for listener in entry.listeners if listener.port == port), None)
+    if found is None:
+        found = IngressListener(port=port, protocol=protocol)
+        entry.listeners.append(found)
+    if found.protocol.lower() != protocol.lower():
         raise CommandError(
             f"Listener on port {port} already configured with conflicting protocol"
-            f' "{found["Protocol"]}"'
+            f' "{found.protocol}"'
         )
-    entry["Listeners"] = list(listeners.values())
     return found
 
 
@@ -86,13 +83,12 @@ def _allow(client: Client, gateway: str, service: str) -> None:
     known = Finder(client).find(gateway, service)
     pair = f'"{gateway}" -> "{service}"'
     if known is None:
-        intention = {"SourceName": gateway, "DestinationName": service, "Action": "allow"}
-        client.post("/v1/connect/intentions", json.dumps(intention).encode())
-    elif known.get("Action") != "deny":
+        client.intention.create(source_name=gateway, destination_name=service, action="allow")
+    elif known.action != "deny":
         out(f"Intention already exists for {pair}")
         return
-    elif known.get("ID"):
-        client.put_json(f"/v1/connect/intentions/{known['ID']}", known | {"Action": "allow"})
+    elif known.id:
+        client.intention.update_by_id(known.id, action="allow", body=known)
     else:
         raise CommandError(f"the service-intentions entry of {service} denies {gateway}: edit it")
     out(f"Successfully set up intention for {pair}")

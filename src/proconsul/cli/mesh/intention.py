@@ -3,107 +3,42 @@
 from __future__ import annotations
 
 import json
-import re
 from contextlib import suppress
 from datetime import UTC, datetime
-from typing import Any
 
 from proconsul.cli.command import NAMESPACED_FLAGS, columnize, command, connect, err, out, pairs
 from proconsul.cli.mesh.disconnect import note_spared, request_disconnect
+from proconsul.cli.mesh.intention_names import (
+    Finder,
+    destination_of,
+    parse_sides,
+    refuse_report_names,
+    source_of,
+)
 from proconsul.cli.peering import sources as peer_sources
-from proconsul.client import ApiError, Client
+from proconsul.client import ApiError, Client, calls
+from proconsul.client.call import required
+from proconsul.client.models import Intention
 from proconsul.config.goflags import Parsed, bool_flag, strings_flag
-from proconsul.domain.peering.report_names import split_imported_name
 from proconsul.util.command_errors import CommandError, error_prefix, file_errors
 
-_PATH = "/v1/connect/intentions"
-_DEFAULT_NAMESPACE = re.compile(r"^(peer:[^/]+/)?default/")
+
+def _describe(intention: Intention) -> str:
+    return f"{source_of(intention)} => {destination_of(intention)} ({_action(intention)})"
 
 
-def _part(row: dict[str, Any], side: str) -> str:
-    """Returns the name of a side, with its peer, and with its namespace unless that is the default one."""
-    namespace = row.get(f"{side}NS") or ""
-    name = row.get(f"{side}Name") or ""
-    peer = f"peer:{row[f'{side}Peer']}/" if row.get(f"{side}Peer") else ""
-    return peer + (f"{namespace}/{name}" if namespace not in ("", "default") else name)
-
-
-def _describe(row: dict[str, Any]) -> str:
-    return f"{_part(row, 'Source')} => {_part(row, 'Destination')} ({_action(row)})"
-
-
-def _action(row: dict[str, Any]) -> str:
-    if count := len(row.get("Permissions") or ()):
+def _action(intention: Intention) -> str:
+    if count := len(intention.permissions):
         return "1 permission" if count == 1 else f"{count} permissions"
-    return str(row.get("Action", ""))
+    return intention.action
 
 
-def _target(text: str, side: str) -> tuple[str, str]:
-    """Returns namespace and name of `[namespace/]name`."""
-    namespace, slash, name = text.partition("/")
-    if "/" in name:
-        raise CommandError(f"Error: Invalid intention {side}: target can contain at most one '/'")
-    return (namespace, name) if slash else ("", text)
-
-
-def _split_peer(text: str) -> tuple[str, str]:
-    """Returns the peer, which may be empty, and the rest of `[peer:PEER/][namespace/]name`."""
-    if not text.startswith("peer:"):
-        return "", text
-    peer, _, rest = text.removeprefix("peer:").partition("/")
-    if not (peer and rest):
-        raise CommandError(f"Error: {json.dumps(text)} must look like peer:PEER/SERVICE")
-    return peer, rest
-
-
-def _sides(source: str, destination: str) -> dict[str, Any]:
-    """Returns the fields of an intention that name its services."""
-    peer, source = _split_peer(source)
-    keys = "SourceNS", "SourceName", "DestinationNS", "DestinationName"
-    names = *_target(source, "source"), *_target(destination, "destination")
-    return dict(zip(keys, names, strict=True)) | ({"SourcePeer": peer} if peer else {})
-
-
-class Finder:
-    """Finds intentions by their names in the list of all, since the API has no request for that."""
-
-    def __init__(self, client: Client) -> None:
-        self._client = client
-        self._all: list[dict[str, Any]] | None = None
-
-    def find(self, source: str, to: str) -> dict[str, Any] | None:
-        wanted = _DEFAULT_NAMESPACE.sub(r"\1", source), to.removeprefix("default/")
-        if self._all is None:
-            self._all = self._client.get(_PATH) or []
-        for row in self._all:
-            if (_part(row, "Source"), _part(row, "Destination")) == wanted:
-                return row
-        return None
-
-    def locate(self, args: list[str]) -> tuple[str, dict[str, str]]:
-        """Returns the path and query of the intention with this ID, or between these two services."""
-        if len(args) == 1:
-            return f"{_PATH}/{args[0]}", {}
-        if len(args) != 2:
-            raise CommandError("Error: command requires exactly 1 or 2 arguments")
-        with error_prefix("Error"):
-            found = self.find(*args)
-        if found is None:
-            source, to = map(json.dumps, args)
-            raise CommandError(
-                f"Error: Intention with source {source} and destination {to} not found."
-            )
-        return _location(found)
-
-
-def _location(row: dict[str, Any]) -> tuple[str, dict[str, str]]:
-    """Servers of Consul 1.9 and later have intentions without an ID."""
-    if row.get("ID"):
-        return f"{_PATH}/{row['ID']}", {}
-    return f"{_PATH}/exact", {
-        "source": _part(row, "Source"),
-        "destination": _part(row, "Destination"),
-    }
+def _read(client: Client, located: Intention) -> Intention:
+    """Reads an intention by its ID, or by its names. Since Consul 1.9, some have no ID."""
+    if located.id:
+        return client.execute(required(calls.intention.get_by_id(located.id)))
+    call = calls.intention.get(source=source_of(located), destination=destination_of(located))
+    return client.execute(required(call))
 
 
 @command(
@@ -129,41 +64,33 @@ def create(parsed: Parsed) -> None:
     wanted = _from_files(parsed.args) if parsed["file"] else [_from_args(parsed)]
     client = connect(parsed)
     finder = Finder(client)
-    for row in wanted:
-        if parsed["replace"] and not row.get("SourcePeer") and _replaced(client, finder, row):
+    for intention in wanted:
+        if parsed["replace"] and not intention.source_peer and _replaced(client, finder, intention):
             continue
-        with error_prefix(f"Error creating intention {json.dumps(_describe(row))}"):
-            if row.get("SourcePeer"):
-                peer_sources.add(client, row, may_replace=parsed["replace"])
+        with error_prefix(f"Error creating intention {json.dumps(_describe(intention))}"):
+            if intention.source_peer:
+                peer_sources.add(client, intention, may_replace=parsed["replace"])
             else:
-                client.post(_PATH, json.dumps(row).encode())
-        out(f"Created: {_describe(row)}")
-    for row in wanted:
-        if _action(row) != "allow":
-            note_spared([_part(row, "Source")], _part(row, "Destination"))
+                client.intention.create(body=intention)
+        out(f"Created: {_describe(intention)}")
+    for intention in wanted:
+        if _action(intention) != "allow":
+            note_spared([source_of(intention)], destination_of(intention))
 
 
-def _from_args(parsed: Parsed) -> dict[str, Any]:
+def _from_args(parsed: Parsed) -> Intention:
     if len(parsed.args) != 2:
         raise CommandError("Error: Must specify two arguments: source and destination")
-    _refuse_report_names(*parsed.args)
-    return _sides(*parsed.args) | {
-        "SourceType": "consul",
-        "Action": "deny" if parsed["deny"] else "allow",
-        "Meta": pairs(parsed["meta"], "meta") or None,
-    }
+    refuse_report_names(*parsed.args)
+    intention = parse_sides(*parsed.args)
+    intention.source_type = "consul"
+    intention.action = "deny" if parsed["deny"] else "allow"
+    if meta := pairs(parsed["meta"], "meta"):
+        intention.meta = meta
+    return intention
 
 
-def _refuse_report_names(source: str, destination: str) -> None:
-    """The API would store `web.shop.peer` as the name of a service of ours."""
-    name, peer = split_imported_name(source)
-    if peer:
-        raise CommandError(f"Error: Write a service of a peer as peer:{peer}/{name}.")
-    if peer := split_imported_name(destination)[1] or _split_peer(destination)[0]:
-        raise CommandError(f"Error: Only the intentions of {peer} decide who calls {destination}.")
-
-
-def _from_files(paths: list[str]) -> list[dict[str, Any]]:
+def _from_files(paths: list[str]) -> list[Intention]:
     found = []
     for path in paths:
         with (
@@ -174,22 +101,27 @@ def _from_files(paths: list[str]) -> list[dict[str, Any]]:
             value = json.load(file)
         if not isinstance(value, dict):
             raise CommandError(f"Error: {path} does not hold an intention")
-        found.append(value)
+        found.append(Intention.from_raw(value))
     return found
 
 
-def _replaced(client: Client, finder: Finder, row: dict[str, Any]) -> bool:
+def _replaced(client: Client, finder: Finder, intention: Intention) -> bool:
     """Updates the intention between the same services. Returns False if there is none."""
-    source, to = (json.dumps(_part(row, side)) for side in ("Source", "Destination"))
+    source = json.dumps(source_of(intention))
+    to = json.dumps(destination_of(intention))
     with error_prefix(
         f"Error looking up intention for replacement with source {source} and destination {to}"
     ):
-        old = finder.find(_part(row, "Source"), _part(row, "Destination"))
+        old = finder.find(source_of(intention), destination_of(intention))
     if old is None:
         return False
     with error_prefix(f"Error replacing intention with source {source} and destination {to}"):
-        path, query = _location(old)
-        client.put_json(path, row, query)
+        if old.id:
+            client.intention.update_by_id(old.id, body=intention)
+        else:
+            client.intention.put(
+                source=source_of(old), destination=destination_of(old), body=intention
+            )
     return True
 
 
@@ -201,9 +133,9 @@ def get(parsed: Parsed) -> None:
     $ proconsul intention get peer:acme/web db
     """
     client = connect(parsed)
-    location = Finder(client).locate(parsed.args)
+    located = Finder(client).locate(parsed.args)
     try:
-        row = client.get(*location)
+        intention = _read(client, located)
     except ApiError as error:
         # Consul's client has another text for this request only.
         text = f"Unexpected response {error.status}: {error.body}" if error.status else error
@@ -211,16 +143,17 @@ def get(parsed: Parsed) -> None:
     except CommandError as error:
         raise CommandError(f"Error reading the intention: {error}") from None
     rows = [
-        ["Source:", _part(row, "Source")],
-        ["Destination:", _part(row, "Destination")],
-        ["Action:", _action(row)],
-        ["ID:", row.get("ID", "")],
+        ["Source:", source_of(intention)],
+        ["Destination:", destination_of(intention)],
+        ["Action:", _action(intention)],
+        ["ID:", intention.id],
     ]
-    if row.get("Description"):
-        rows.append(["Description:", row["Description"]])
-    rows += [[f"Meta[{key}]:", value] for key, value in sorted((row.get("Meta") or {}).items())]
-    if not row.get("CreatedAt", "0001-").startswith("0001-"):  # sources of entries have no time
-        rows.append(["Created At:", _local(row["CreatedAt"])])
+    if intention.description:
+        rows.append(["Description:", intention.description])
+    rows += [[f"Meta[{key}]:", value] for key, value in sorted(intention.meta.items())]
+    # The sources of config entries have no time.
+    if intention.created_at and not intention.created_at.startswith("0001-"):
+        rows.append(["Created At:", _local(intention.created_at)])
     out(columnize(rows))
 
 
@@ -239,15 +172,17 @@ def list_all(parsed: Parsed) -> int:
     $ proconsul intention list
     """
     with error_prefix("Failed to retrieve the intentions list"):
-        intentions = connect(parsed).get(_PATH)
+        intentions = connect(parsed).intention.list()
     if not intentions:
         err("There are no intentions.")
         return 2  # as in Consul
     rows = [["ID", "Source", "Action", "Destination", "Precedence"]]
-    for row in intentions:
-        source = _part(row, "Source")
-        destination = _part(row, "Destination")
-        rows.append([row.get("ID", ""), source, _action(row), destination, str(row["Precedence"])])
+    for intention in intentions:
+        source = source_of(intention)
+        destination = destination_of(intention)
+        rows.append(
+            [intention.id, source, _action(intention), destination, str(intention.precedence)]
+        )
     out(columnize(rows))
     return 0
 
@@ -272,9 +207,9 @@ def match(parsed: Parsed) -> None:
     name = parsed.args[0]
     by = "source" if parsed["source"] else "destination"
     with error_prefix("Error matching the connection"):
-        matches = connect(parsed).get(f"{_PATH}/match", {"by": by, "name": name})
-    for row in matches.get(name) or ():
-        out(_describe(row))
+        matches = connect(parsed).intention.match(by=by, name=[name])
+    for intention in matches.get(name) or ():
+        out(_describe(intention))
 
 
 @command(*NAMESPACED_FLAGS, usage="[options] SRC DST")
@@ -287,9 +222,10 @@ def check(parsed: Parsed) -> int:
     if len(parsed.args) != 2:
         err("Error: command requires exactly two arguments: src and dst")
         return 2
-    query = {"source": parsed.args[0], "destination": parsed.args[1], "source-type": "consul"}
+    source, destination = parsed.args
+    call = calls.intention.check(source=source, destination=destination, source_type="consul")
     try:
-        allowed = connect(parsed).get(f"{_PATH}/check", query)["Allowed"]
+        allowed = connect(parsed).execute(call).allowed
     except CommandError as error:
         err(f"Error checking the connection: {error}")
         return 2
@@ -305,20 +241,25 @@ def delete(parsed: Parsed) -> None:
     $ proconsul intention delete peer:acme/web db
     """
     client = connect(parsed)
+    intention = None
     if len(parsed.args) == 2 and parsed.args[0].startswith("peer:"):
-        row = _sides(*parsed.args)
+        intention = parse_sides(*parsed.args)
         with error_prefix("Error deleting the intention"):
-            peer_sources.remove(client, row)
+            peer_sources.remove(client, intention)
     else:
-        location = Finder(client).locate(parsed.args)
-        row = {}
+        located = Finder(client).locate(parsed.args)
         with suppress(CommandError):  # the deletion reports its own errors
-            row = client.get(*location)
+            intention = _read(client, located)
         with error_prefix("Error reading the intention"):
-            client.delete(*location)
+            if located.id:
+                client.intention.delete_by_id(located.id)
+            else:
+                client.intention.delete(
+                    source=source_of(located), destination=destination_of(located)
+                )
     out("Intention deleted.")
-    if row and _action(row) != "deny":
-        note_spared([_part(row, "Source")], _part(row, "Destination"))
+    if intention and _action(intention) != "deny":
+        note_spared([source_of(intention)], destination_of(intention))
 
 
 @command(*NAMESPACED_FLAGS, usage="[options] SRC DST")
@@ -333,15 +274,15 @@ def disconnect(parsed: Parsed) -> None:
     """
     if len(parsed.args) != 2:
         raise CommandError("Error: Must specify two arguments: source and destination")
-    _refuse_report_names(*parsed.args)
-    row = _sides(*parsed.args)
-    if {row["SourceNS"], row["DestinationNS"]} - {"", "default", "*"}:
+    refuse_report_names(*parsed.args)
+    intention = parse_sides(*parsed.args)
+    if {intention.source_namespace, intention.destination_namespace} - {"", "default", "*"}:
         raise CommandError("Error: Namespaces need Consul Enterprise.")
-    names = row["SourceName"], row["DestinationName"]
+    names = intention.source_name, intention.destination_name
     if not all(name == "*" or (name and "*" not in name) for name in names):
         raise CommandError("Error: Give the whole name of a service, or * for all.")
     with error_prefix("Error requesting the disconnection"):
-        request_disconnect(connect(parsed), row.get("SourcePeer", ""), *names)
+        request_disconnect(connect(parsed), intention.source_peer, *names)
     out(
         f"Requested: the proxies of {parsed.args[1]} close the connections from {parsed.args[0]}"
         " as soon as they get this change."

@@ -1,6 +1,6 @@
 """`proconsul connect proxy`, with the flags of Consul's command/connect/proxy.
 
-The proxy itself is in `builtin_proxy`.
+The proxy itself is in `mesh/builtin_proxy`.
 """
 
 from __future__ import annotations
@@ -12,24 +12,26 @@ import uvloop
 
 from proconsul.cli.command import API_FLAGS, Command, out
 from proconsul.cli.connection import settings_from
-from proconsul.cli.mesh.proxy_lookup import SIDECAR_KIND, proxy_flags, registration, sidecar_id
-from proconsul.cli.startup_retry import WAIT_FLAG, StartupRetry
-from proconsul.client import Client
+from proconsul.cli.mesh.proxy_flags import proxy_flags
+from proconsul.cli.startup_retry import WAIT_FLAG, startup_retry
+from proconsul.client import Client, ConnectionSettings
 from proconsul.config.goflags import Flag, Parsed, bool_flag, string_flag
-from proconsul.domain.catalog.types import TRANSPARENT
 from proconsul.mesh.builtin_proxy import process
 from proconsul.mesh.builtin_proxy.config import (
     ANY_ADDRESS,
     LOOPBACK,
+    PREPARED_QUERY,
+    SERVICE,
     ProxyConfig,
     Public,
+    UpstreamListener,
+    check_startable,
     from_registration,
-    parse_address,
-    parse_upstream,
 )
+from proconsul.mesh.proxy_lookup import registration, sidecar_id
 from proconsul.settings.telemetry import Logging
 from proconsul.telemetry import logs
-from proconsul.util.address import host_port
+from proconsul.util.address import Address, host_port
 from proconsul.util.command_errors import CommandError, UsageError, error_prefix
 
 HELP = """
@@ -62,17 +64,17 @@ def command() -> Command:
             "upstream",
             "A service to call, as name:[host:]port, or name.query:[host:]port for a prepared"
             " query. May be given several times. -datacenter says where it is.",
-            parse_upstream,
+            _parse_upstream,
             (),
             many=True,
         ),
-        Flag("listen", "The [host]:port at which to accept calls.", parse_address, None),
-        Flag("service-addr", "The host:port of the service, for -listen.", parse_address, None),
+        Flag("listen", "The [host]:port at which to accept calls.", _parse_address, None),
+        Flag("service-addr", "The host:port of the service, for -listen.", _parse_address, None),
         bool_flag("register", "Register the proxy with the agent while it runs. Needs -listen."),
         string_flag("register-id", "A suffix for the registered ID, to tell proxies apart."),
         string_flag("log-level", "TRACE, DEBUG, INFO, WARN or ERR.", "INFO"),
         bool_flag("log-json", "Write the log as JSON."),
-        Flag("pprof-addr", "The [host]:port at which to serve /debug/pprof.", parse_address, None),
+        Flag("pprof-addr", "The [host]:port at which to serve /debug/pprof.", _parse_address, None),
         WAIT_FLAG,
         *API_FLAGS,
     )
@@ -86,31 +88,29 @@ def _run(flags: Parsed) -> int:
         raise UsageError(f"Invalid log level: {flags['log-level']}. Use DEBUG, INFO, WARN or ERR")
     if flags["register"] and not (flags["service"] and flags["listen"]):
         raise UsageError("-register may only be specified with -service and -listen")
-    # Certificates and intentions always come from the agent's own datacenter.
-    client = Client(settings_from(flags)._replace(datacenter=""))
+    settings = settings_from(flags)
     is_registered = flags["proxy-id"] or flags["sidecar-for"]
-    config = _from_agent(flags, client) if is_registered else _from_flags(flags)
+    config = _from_agent(flags, settings) if is_registered else _from_flags(flags)
+    definition = None
+    if flags["register"]:
+        definition = process.own_definition(flags["service"], flags["listen"], flags["register-id"])
     _announce(config)
     logs.setup(Logging(flags["log-level"], json=flags["log-json"]))
     with (
         error_prefix("==> Failed running proxy", CommandError, OSError),
         contextlib.suppress(asyncio.CancelledError),
     ):  # by a signal
-        uvloop.run(process.run(config, client, flags))
+        uvloop.run(process.run(config, settings, definition=definition, pprof=flags["pprof-addr"]))
     out("==> Consul Connect proxy shutdown")
     return 0
 
 
-def _from_agent(flags: Parsed, client: Client) -> ProxyConfig:
-    retry = StartupRetry(flags["wait"], permissions_may_come=True)
+def _from_agent(flags: Parsed, settings: ConnectionSettings) -> ProxyConfig:
+    client = Client(settings._replace(datacenter=""))
+    retry = startup_retry(flags, permissions_may_come=True)
     proxy_id = flags["proxy-id"] or sidecar_id(client, retry, flags["sidecar-for"])
     service = registration(client, retry, proxy_id)
-    if service["Kind"] != SIDECAR_KIND:
-        raise CommandError(f"{proxy_id} is a gateway: run it with `connect envoy`")
-    if (service.get("Proxy") or {}).get("Mode") == TRANSPARENT:
-        raise CommandError(
-            f'{proxy_id} is transparent: run it with `connect envoy`, or set its mode to "direct"'
-        )
+    check_startable(service)
     return from_registration(service)
 
 
@@ -127,6 +127,28 @@ def _from_flags(flags: Parsed) -> ProxyConfig:
         (local_host, local_port) = flags["service-addr"]
         public = Public((host or ANY_ADDRESS, port), (local_host or LOOPBACK, local_port))
     return ProxyConfig(flags["service"], public, tuple(flags["upstream"]))
+
+
+def _parse_address(text: str) -> Address:
+    """Parses `[host:]port`. The host may be empty. Raises ValueError."""
+    host, _, port = text.rpartition(":")
+    if not port.isdecimal() or not 0 < int(port) < 65536:
+        raise ValueError(f'"{text}" has to end with a port from 1 to 65535')
+    return host.strip("[]"), int(port)
+
+
+def _parse_upstream(text: str) -> UpstreamListener:
+    """Parses `name[.service|.query]:[host:]port`. Raises ValueError."""
+    target, colon, address = text.partition(":")
+    name, _, kind = target.partition(".")
+    if not colon or not name:
+        raise ValueError(f'Upstream value should be name:addr in "{text}"')
+    if kind not in ("", "service", "query"):
+        raise ValueError(f"Upstream type must be blank, 'service', or 'query'. Got: \"{kind}\"")
+    host, port = _parse_address(address)
+    return UpstreamListener(
+        (host or LOOPBACK, port), name, PREPARED_QUERY if kind == "query" else SERVICE
+    )
 
 
 def _announce(config: ProxyConfig) -> None:

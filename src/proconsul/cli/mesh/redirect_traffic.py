@@ -1,38 +1,19 @@
-"""`connect redirect-traffic` sends the TCP connections of a network namespace through its sidecar.
-
-Flags and chains have Consul's names. Unlike there, the rules are installed in one transaction, and a second
-run replaces them.
-"""
+"""`connect redirect-traffic` sends the TCP connections of a network namespace through its sidecar."""
 
 from __future__ import annotations
 
-import re
-import subprocess
-from collections.abc import Iterator
-from ipaddress import IPv4Address, IPv4Network
-from typing import NamedTuple
-
 from proconsul.cli.command import API_FLAGS, command, connect, out
-from proconsul.cli.mesh.proxy_lookup import catalog_registration
-from proconsul.client import Client
 from proconsul.config.goflags import Parsed, int_flag, string_flag, strings_flag
-from proconsul.domain.catalog.types import CONNECT_PROXY, OUTBOUND_PORT
-from proconsul.mesh.envoy.settings import Settings
-from proconsul.util.command_errors import CommandError, UsageError, error_prefix
+from proconsul.domain.catalog.types import OUTBOUND_PORT
+from proconsul.mesh.traffic_redirection import (
+    Redirection,
+    SidecarPorts,
+    install_rules,
+    registered_ports,
+)
+from proconsul.util.command_errors import UsageError, error_prefix
 
-_INBOUND = "CONSUL_PROXY_INBOUND"
-_OUTPUT = "CONSUL_PROXY_OUTPUT"
-_JUMPS = (f"-A PREROUTING -p tcp -j {_INBOUND}", f"-A OUTPUT -j {_OUTPUT}")
-_BIND_SETTINGS = ("envoy_prometheus_bind_addr", "envoy_stats_bind_addr", "envoy_ready_bind_addr")
-_TIMEOUT_S = 60
 _REPEATED = "that is not redirected. May be given several times."
-
-
-class _Ports(NamedTuple):
-    inbound: int
-    outbound: int
-    exposed: tuple[object, ...] = ()
-    """The proxy's listeners without mutual TLS."""
 
 
 @command(
@@ -62,102 +43,27 @@ def run(flags: Parsed) -> None:
     """
     if not flags["proxy-uid"]:
         raise UsageError("-proxy-uid is required")
-    ports = _Ports(flags["proxy-inbound-port"], flags["proxy-outbound-port"] or OUTBOUND_PORT)
+    ports = SidecarPorts(flags["proxy-inbound-port"], flags["proxy-outbound-port"] or OUTBOUND_PORT)
     if flags["proxy-id"]:
-        if ports != _Ports(0, OUTBOUND_PORT):
+        if ports != SidecarPorts(0, OUTBOUND_PORT):
             raise UsageError(
                 "-proxy-inbound-port or non-default -proxy-outbound-port cannot be provided together "
                 "with -proxy-id: the ports come from the proxy's registration"
             )
         with error_prefix("Failed to fetch the proxy service"):
-            ports = _registered_ports(connect(flags), flags["proxy-id"], flags["node-name"])
+            ports = registered_ports(connect(flags), flags["proxy-id"], flags["node-name"])
     elif not ports.inbound:
         raise UsageError("either -proxy-id or -proxy-inbound-port are required")
     elif flags["node-name"]:
         raise UsageError("-node-name requires -proxy-id")
-    rules = [f"-A {_OUTPUT} {rule}" for rule in _outbound_rules(flags, ports)]
-    rules += [f"-A {_INBOUND} {rule}" for rule in _inbound_rules(flags, ports)]
-    present = _execute(flags["netns"], ["iptables-save", "-t", "nat"]).splitlines()
-    rules += [jump for jump in _JUMPS if jump not in present]
-    script = ["*nat", f":{_INBOUND} -", f":{_OUTPUT} -", *rules, "COMMIT", ""]
-    _execute(flags["netns"], ["iptables-restore", "--noflush", "--wait"], "\n".join(script))
-    out("Successfully applied traffic redirection rules")
-
-
-def _registered_ports(client: Client, proxy_id: str, node: str) -> _Ports:
-    if node:
-        service = catalog_registration(client, node, proxy_id)
-    else:
-        service = client.get(f"/v1/agent/service/{proxy_id}")
-    if service.get("Kind") != CONNECT_PROXY:
-        raise CommandError(f"service {proxy_id} is not a proxy service: give the ID of a sidecar")
-    proxy = service["Proxy"]
-    settings = Settings(proxy.get("Config"))
-    expose = proxy.get("Expose") or {}
-    exposed = [settings.text(name).rpartition(":")[2] for name in _BIND_SETTINGS]
-    exposed += [path.get("ListenerPort") for path in expose.get("Paths") or ()]
-    if expose.get("Checks") and not node:
-        checks = client.get("/v1/agent/checks")
-        instance = proxy.get("DestinationServiceID")
-        exposed += [c.get("ExposedPort") for c in checks.values() if c["ServiceID"] == instance]
-    return _Ports(
-        settings.number("bind_port") or service["Port"],
-        (proxy.get("TransparentProxy") or {}).get("OutboundListenerPort") or OUTBOUND_PORT,
-        tuple(filter(None, exposed)),
+    redirection = Redirection(
+        ports=ports,
+        dns_ip=flags["consul-dns-ip"],
+        dns_port=flags["consul-dns-port"],
+        excluded_users=(flags["proxy-uid"], *flags["exclude-uid"]),
+        excluded_networks=flags["exclude-outbound-cidr"],
+        excluded_inbound_ports=flags["exclude-inbound-port"],
+        excluded_outbound_ports=flags["exclude-outbound-port"],
     )
-
-
-def _outbound_rules(flags: Parsed, ports: _Ports) -> Iterator[str]:
-    if flags["consul-dns-ip"] or flags["consul-dns-port"]:
-        server = _ipv4("consul-dns-ip", flags["consul-dns-ip"] or "127.0.0.1")
-        match = "--dport 53"
-        target = server
-        if flags["consul-dns-port"]:
-            match = f"-d {server} {match}"
-            target = f"{server}:{_port(flags['consul-dns-port'])}"
-        for protocol in ("udp", "tcp"):
-            yield f"-p {protocol} {match} -j DNAT --to-destination {target}"
-    for user in (flags["proxy-uid"], *flags["exclude-uid"]):
-        if not re.fullmatch(r"\w[\w.-]*", user, re.ASCII):
-            raise UsageError(f"{user!r} is not a user: give a user ID or a name")
-        yield f"-m owner --uid-owner {user} -j RETURN"
-    for network in ("127.0.0.0/8", *flags["exclude-outbound-cidr"]):
-        yield f"-d {_ipv4('exclude-outbound-cidr', network)} -j RETURN"
-    for port in flags["exclude-outbound-port"]:
-        yield f"-p tcp --dport {_port(port)} -j RETURN"
-    yield f"-p tcp -j REDIRECT --to-ports {_port(ports.outbound)}"
-
-
-def _inbound_rules(flags: Parsed, ports: _Ports) -> Iterator[str]:
-    for port in (*ports.exposed, *flags["exclude-inbound-port"]):
-        yield f"-p tcp --dport {_port(port)} -j RETURN"
-    yield f"-p tcp -j REDIRECT --to-ports {_port(ports.inbound)}"
-
-
-def _port(value: object) -> str:
-    """Registrations are untrusted input, and must not add rules of their own."""
-    ends = str(value).split(":", 1)
-    if not all(re.fullmatch("[0-9]{1,5}", end) and 0 < int(end) < 65536 for end in ends):
-        raise UsageError(f"{value!r} is not a port: give 1 to 65535, or a range such as 8300:8302")
-    return str(value)
-
-
-def _ipv4(flag: str, value: str) -> str:
-    try:
-        return str(IPv4Network(value, strict=False) if "/" in value else IPv4Address(value))
-    except ValueError as error:
-        raise UsageError(f"-{flag} needs an IPv4 address: {error}") from None
-
-
-def _execute(namespace: str, argv: list[str], script: str = "") -> str:
-    argv = ["nsenter", f"--net={namespace}", "--", *argv] if namespace else argv
-    try:
-        return subprocess.run(
-            argv, input=script, capture_output=True, text=True, check=True, timeout=_TIMEOUT_S
-        ).stdout
-    except (OSError, subprocess.SubprocessError) as error:
-        reason = str(getattr(error, "stderr", "") or error).strip()
-        raise CommandError(
-            f"Error setting up traffic redirection rules: {reason}\n"
-            "The command needs iptables in PATH, and has to run as root or with CAP_NET_ADMIN."
-        ) from None
+    install_rules(redirection, flags["netns"])
+    out("Successfully applied traffic redirection rules")

@@ -5,7 +5,6 @@ from __future__ import annotations
 import json
 import re
 from collections.abc import Iterator
-from typing import Any
 
 from proconsul.cli.command import (
     CLIENT_FLAGS,
@@ -19,6 +18,9 @@ from proconsul.cli.command import (
     pairs,
     wants_json,
 )
+from proconsul.client import calls
+from proconsul.client.model import to_json
+from proconsul.client.models import Peering, StreamStatus
 from proconsul.config.goflags import Parsed, string_flag, strings_flag
 from proconsul.util.command_errors import CommandError, error_prefix
 from proconsul.util.printable import printable
@@ -49,14 +51,14 @@ def generate_token(flags: Parsed) -> None:
     name = required(flags, "name")
     is_json = wants_json(flags)
     external = flags["server-external-addresses"]
-    body = {
-        "PeerName": name,
-        "Meta": pairs(flags["meta"], "meta"),
-        "ServerExternalAddresses": external.split(",") if external else None,
-    }
+    call = calls.peering.generate_token(
+        peer_name=name,
+        meta=pairs(flags["meta"], "meta"),
+        server_external_addresses=external.split(",") if external else None,
+    )
     with error_prefix(f"Error generating peering token for {name}"):
-        response = json.loads(connect(flags).post("/v1/peering/token", json.dumps(body).encode()))
-    out(compact_json(response) if is_json else response["PeeringToken"])
+        response = connect(flags).execute(call)
+    out(compact_json(response) if is_json else response.peering_token)
 
 
 @command(
@@ -78,9 +80,9 @@ def establish(flags: Parsed) -> None:
     """
     name = required(flags, "name")
     token = load_data(required(flags, "peering-token")).decode(errors="replace").strip()
-    body = {"PeerName": name, "PeeringToken": token, "Meta": pairs(flags["meta"], "meta")}
+    meta = pairs(flags["meta"], "meta")
     try:
-        connect(flags).post("/v1/peering/establish", json.dumps(body).encode())
+        connect(flags).peering.establish(peer_name=name, peering_token=token, meta=meta)
     except CommandError as error:  # a leader of Consul passes on the peer's message as it is
         lines = map(printable, f"Error establishing peering for {name}: {error}".split("\n"))
         raise CommandError("\n".join(lines)) from None
@@ -95,13 +97,13 @@ def list_all(flags: Parsed) -> None:
     """
     is_json = wants_json(flags)
     with error_prefix("Error listing peerings"):
-        peerings = connect(flags).get("/v1/peerings")
+        peerings = connect(flags).peering.list()
     if is_json or not peerings:
         out(compact_json(peerings) if is_json else "There are no peering connections.")
         return
     rows = [
-        [row["Name"], row["State"], *_counts(row), printable(",".join(_labels(row)))]
-        for row in peerings
+        [peering.name, peering.state, *_counts(peering), printable(",".join(_labels(peering)))]
+        for peering in peerings
     ]
     out(columnize([["Name", "State", "Imported Svcs", "Exported Svcs", "Meta"], *rows]))
 
@@ -124,7 +126,7 @@ def exported_services(flags: Parsed) -> None:
     $ proconsul peering exported-services -name acme
     """
     is_json = wants_json(flags)
-    names = _fetch(flags)["StreamStatus"]["ExportedServices"] or []
+    names = _stream(_fetch(flags)).exported_services
     out(compact_json(names) if is_json else "\n".join(map(printable, names)))
 
 
@@ -137,7 +139,7 @@ def delete(flags: Parsed) -> None:
     """
     name = required(flags, "name")
     with error_prefix(f"Error deleting peering for {name}"):
-        connect(flags).delete(f"/v1/peering/{name}")
+        connect(flags).peering.delete(name)
     out(f"Successfully submitted peering connection, {name}, for deletion")
 
 
@@ -150,46 +152,58 @@ def required(flags: Parsed, name: str) -> str:
 
 def compact_json(document: object) -> str:
     """Returns one line of ASCII, in which control characters are escaped."""
-    return json.dumps(document, separators=(",", ":"))
+    return json.dumps(to_json(document), separators=(",", ":"))
 
 
-def _fetch(flags: Parsed) -> Any:
+def _fetch(flags: Parsed) -> Peering:
     name = required(flags, "name")
     with error_prefix("Error reading peering"):
-        peering = connect(flags).get_or_none(f"/v1/peering/{name}")
+        peering = connect(flags).peering.get(name)
     if peering is None:
         raise CommandError(f"No peering with name {name} found.")
     return peering
 
 
-def _describe(peering: dict[str, Any]) -> Iterator[str]:
-    for key in ("Name", "ID", "DeletedAt", "State"):
-        if key in peering:
-            yield f"{key + ':':<14}{re.sub(r'[.][0-9]+Z$', 'Z', peering[key])}"
+def _describe(peering: Peering) -> Iterator[str]:
+    yield f"Name:         {peering.name}"
+    yield f"ID:           {peering.id}"
+    if peering.deleted_at:
+        yield f"DeletedAt:    {re.sub(r'[.][0-9]+Z$', 'Z', peering.deleted_at)}"
+    yield f"State:        {peering.state}"
     yield from _section("Meta:", _labels(peering))
     yield ""
-    yield f"Peer ID:               {peering.get('PeerID', '')}"
-    yield f"Peer Server Name:      {peering.get('PeerServerName', '')}"
-    yield f"Peer CA Pems:          {len(peering.get('PeerCAPems', ()))}"
-    yield from _section("Peer Server Addresses:", peering.get("PeerServerAddresses", []))
+    yield f"Peer ID:               {peering.peer_id}"
+    yield f"Peer Server Name:      {peering.peer_server_name}"
+    yield f"Peer CA Pems:          {len(peering.peer_ca_pems)}"
+    yield from _section("Peer Server Addresses:", peering.peer_server_addresses)
     imported, exported = _counts(peering)
     yield from ("", f"Imported Services: {imported}", f"Exported Services: {exported}", "")
-    for event in ("Heartbeat", "Send", "Receive"):
-        time = peering["StreamStatus"][f"Last{event}"] or "<nil>"
-        yield f"{f'Last {event}:':<19}{time.replace('T', ' ').replace('Z', ' +0000 UTC')}"
+    stream = _stream(peering)
+    yield f"Last Heartbeat:    {_go_time(stream.last_heartbeat)}"
+    yield f"Last Send:         {_go_time(stream.last_send)}"
+    yield f"Last Receive:      {_go_time(stream.last_receive)}"
     yield ""
-    yield from (f"{kind} Index: {peering[f'{kind}Index']}" for kind in ("Create", "Modify"))
+    yield f"Create Index: {peering.create_index}"
+    yield f"Modify Index: {peering.modify_index}"
     yield ""
+
+
+def _go_time(time: str | None) -> str:
+    return time.replace("T", " ").replace("Z", " +0000 UTC") if time else "<nil>"
+
+
+def _stream(peering: Peering) -> StreamStatus:
+    return peering.stream_status or StreamStatus()
 
 
 def _section(title: str, items: list[str]) -> list[str]:
     return [title, *(f"    {item}" for item in items)] if items else []
 
 
-def _labels(peering: dict[str, Any]) -> list[str]:
-    return [f"{key}={value}" for key, value in peering.get("Meta", {}).items()]
+def _labels(peering: Peering) -> list[str]:
+    return [f"{key}={value}" for key, value in peering.meta.items()]
 
 
-def _counts(peering: dict[str, Any]) -> list[str]:
-    status = peering["StreamStatus"]
-    return [str(len(status[key] or ())) for key in ("ImportedServices", "ExportedServices")]
+def _counts(peering: Peering) -> list[str]:
+    stream = _stream(peering)
+    return [str(len(stream.imported_services)), str(len(stream.exported_services))]

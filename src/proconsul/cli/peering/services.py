@@ -2,10 +2,6 @@
 
 from __future__ import annotations
 
-import json
-from collections.abc import Callable
-from typing import Any
-
 from proconsul.cli.command import (
     FORMAT_FLAG,
     NAMESPACE_FLAG,
@@ -16,11 +12,11 @@ from proconsul.cli.command import (
 )
 from proconsul.cli.peering.commands import FLAGS, compact_json, required
 from proconsul.cli.reports import table
+from proconsul.client.models import ExportedService, ExportedServicesConfigEntry, ServiceConsumer
 from proconsul.config.goflags import Parsed, string_flag
 from proconsul.util.command_errors import CommandError, error_prefix
 from proconsul.util.unsupported import PARTITIONS
 
-_ENTRY = {"Kind": "exported-services", "Name": "default"}
 _FILTER_FLAG = string_flag("filter", "Shows only the services that match this expression.")
 
 
@@ -44,23 +40,25 @@ def export(flags: Parsed) -> None:
     if not all(peers := required(flags, "consumer-peers").split(",")):
         raise CommandError('Invalid peer ""')
     client = connect(flags)
+    entry = ExportedServicesConfigEntry(kind="exported-services", name="default")
     with error_prefix("Error reading config entry exported-services/default"):
-        entry = _ENTRY | (client.get_or_none("/v1/config/exported-services/default") or {})
+        entry.raw.update(client.config.get(entry.kind, entry.name) or {})
+    _add_consumers(entry, name, peers)
     with error_prefix("Error writing config entry"):
-        changed = entry | {"Services": _with_consumers(entry, name, peers)}
-        written = client.put_json("/v1/config", changed, {"cas": entry.get("ModifyIndex", 0)})
-    if not json.loads(written):
+        is_written = client.config.put(entry, cas=entry.modify_index)
+    if not is_written:
         raise CommandError("Config entry was changed during update. Please try again")
     out(f'Successfully exported service "{name}" to cluster peers "{flags["consumer-peers"]}"')
 
 
-def _with_consumers(entry: dict[str, Any], name: str, peers: list[str]) -> list[dict[str, Any]]:
-    services: list[dict[str, Any]] = entry.get("Services") or []
-    if (service := next((each for each in services if each["Name"] == name), None)) is None:
-        services.append(service := {"Name": name, "Consumers": []})
-    known = {consumer.get("Peer") for consumer in service["Consumers"]}
-    service["Consumers"] += [{"Peer": peer} for peer in dict.fromkeys(peers) if peer not in known]
-    return services
+def _add_consumers(entry: ExportedServicesConfigEntry, name: str, peers: list[str]) -> None:
+    service = next((each for each in entry.services if each.name == name), None)
+    if service is None:
+        service = ExportedService(name=name)
+        entry.services.append(service)
+    for peer in peers:
+        if all(consumer.peer != peer for consumer in service.consumers):
+            service.consumers.append(ServiceConsumer(peer=peer))
 
 
 @command(_FILTER_FLAG, FORMAT_FLAG, *FLAGS)
@@ -70,7 +68,12 @@ def exported(flags: Parsed) -> None:
     $ proconsul services exported-services
     $ proconsul services exported-services -filter 'acme in Consumers.Peers'
     """
-    _show(flags, "exported", "Consumer Peers", lambda row: row["Consumers"].get("Peers", []))
+    is_json = wants_json(flags)
+    with error_prefix("Error reading exported services"):
+        services = connect(flags).peering.exported_services(filter=flags["filter"])
+    rows = [[each.service, ", ".join(each.consumers.peers)] for each in services]
+    text = next(table(["Service", "Consumer Peers"], rows), "No exported services found")
+    out(compact_json(services) if is_json else text)
 
 
 @command(_FILTER_FLAG, FORMAT_FLAG, *FLAGS)
@@ -80,13 +83,9 @@ def imported(flags: Parsed) -> None:
     $ proconsul services imported-services
     $ proconsul services imported-services -filter 'SourcePeer == acme'
     """
-    _show(flags, "imported", "Source Peer", lambda row: [row["SourcePeer"]])
-
-
-def _show(flags: Parsed, kind: str, title: str, peers: Callable[[Any], list[str]]) -> None:
     is_json = wants_json(flags)
-    query = {"filter": flags["filter"]} if flags["filter"] else {}
-    with error_prefix(f"Error reading {kind} services"):
-        rows = connect(flags).get(f"/v1/{kind}-services", query)
-    lines = table(["Service", title], ([row["Service"], ", ".join(peers(row))] for row in rows))
-    out(compact_json(rows) if is_json else next(lines, f"No {kind} services found"))
+    with error_prefix("Error reading imported services"):
+        services = connect(flags).peering.imported_services(filter=flags["filter"])
+    rows = [[each.service, each.source_peer] for each in services]
+    text = next(table(["Service", "Source Peer"], rows), "No imported services found")
+    out(compact_json(services) if is_json else text)

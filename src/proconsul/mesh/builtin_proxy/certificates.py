@@ -5,9 +5,8 @@ from __future__ import annotations
 import asyncio
 import logging
 import ssl
-from collections.abc import Mapping
-from typing import Any
 
+from proconsul.client.models import CARootList, IssuedCert
 from proconsul.domain.mesh.ca import spiffe
 from proconsul.mesh.envoy.names import source_hint
 from proconsul.net import trust
@@ -25,23 +24,21 @@ class Certificates:
         self.trust_domains = frozenset[str]()
         self.accepting, self.calling = _contexts([])
         self._roots_pem = ""
-        self._leaf: Mapping[str, Any] = {}
+        self._leaf: IssuedCert | None = None
 
-    async def take_roots(self, response: Mapping[str, Any]) -> None:
-        """Takes a response of `/v1/agent/connect/ca/roots`."""
-        self.trust_domain = response["TrustDomain"]
-        clusters = (root.get("ExternalTrustDomain", "") for root in response["Roots"] or ())
+    async def take_roots(self, trusted: CARootList) -> None:
+        """Trusts these roots instead of the former ones."""
+        self.trust_domain = trusted.trust_domain
+        clusters = (root.external_trust_domain for root in trusted.roots)
         self.trust_domains = spiffe.trust_domains(self.trust_domain, clusters)
-        self._roots_pem = "\n".join(root["RootCert"] for root in response["Roots"] or ())
+        self._roots_pem = "\n".join(root.root_cert for root in trusted.roots)
         self._renew()
 
-    async def take_leaf(self, response: Mapping[str, Any]) -> None:
-        """Takes a response of `/v1/agent/connect/ca/leaf/:service`."""
-        if response != self._leaf:
-            log.info(
-                "new certificate: uri=%s until=%s", response["ServiceURI"], response["ValidBefore"]
-            )
-        self._leaf = response
+    async def take_leaf(self, leaf: IssuedCert) -> None:
+        """Presents this certificate instead of the former one."""
+        if leaf != self._leaf:
+            log.info("new certificate: uri=%s until=%s", leaf.service_uri, leaf.valid_before)
+        self._leaf = leaf
         self._renew()
 
     def _renew(self) -> None:
@@ -49,10 +46,10 @@ class Certificates:
             return
         accepting, calling = _contexts([self._roots_pem])
         for context in (accepting, calling):
-            trust.load_pair(context, self._leaf["CertPEM"], self._leaf["PrivateKeyPEM"])
+            trust.load_pair(context, self._leaf.cert_pem, self._leaf.private_key_pem)
         accepting.num_tickets = 0  # a resumed session would not show an expired certificate
         # The hint selects a filter chain of Envoy. Go's servers refuse a list without a name they know.
-        calling.set_alpn_protocols([source_hint(self._leaf["Service"]), "http/1.1"])
+        calling.set_alpn_protocols([source_hint(self._leaf.service), "http/1.1"])
         self.accepting = accepting
         self.calling = calling
         self.ready.set()

@@ -2,10 +2,10 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
 from dataclasses import dataclass, field
-from typing import Any
 
+from proconsul.client.models import AgentService, ConnectProxyConfig, Upstream
+from proconsul.domain.catalog.types import CONNECT_PROXY, TRANSPARENT
 from proconsul.mesh.envoy.settings import Settings
 from proconsul.util.address import Address
 from proconsul.util.command_errors import CommandError
@@ -58,66 +58,59 @@ class ProxyConfig:
     """The settings of the registration that only Envoy applies."""
 
 
-def from_registration(service: Mapping[str, Any]) -> ProxyConfig:
-    """Reads a proxy as `/v1/agent/service/:id` returns it. Raises `CommandError`."""
-    proxy = service.get("Proxy") or {}
-    sockets = (upstream.get("LocalBindSocketPath") for upstream in proxy.get("Upstreams") or ())
-    if proxy.get("LocalServiceSocketPath") or any(sockets):
+def from_registration(service: AgentService) -> ProxyConfig:
+    """Returns the configuration of a registered proxy. Raises `CommandError`."""
+    proxy = service.proxy
+    sockets = (upstream.local_bind_socket_path for upstream in proxy.upstreams)
+    if proxy.local_service_socket_path or any(sockets):
         raise CommandError("the built-in proxy has no Unix sockets: use ports, or `connect envoy`")
-    if any(upstream.get("DestinationPeer") for upstream in proxy.get("Upstreams") or ()):
+    if any(upstream.destination_peer for upstream in proxy.upstreams):
         raise CommandError("the built-in proxy cannot call a cluster peer: use `connect envoy`")
-    settings = Settings(proxy.get("Config"))
-    host = settings.text("bind_address") or service.get("Address") or ANY_ADDRESS
+    settings = Settings(proxy.config)
+    host = settings.text("bind_address") or service.address or ANY_ADDRESS
     public = Public(
-        (host, settings.number("bind_port") or service["Port"]),
-        (proxy.get("LocalServiceAddress") or LOOPBACK, proxy.get("LocalServicePort", 0)),
+        (host, settings.number("bind_port") or service.port),
+        (proxy.local_service_address or LOOPBACK, proxy.local_service_port),
         settings.seconds("local_connect_timeout_ms") or LOCAL_CONNECT_TIMEOUT_S,
         settings.seconds("handshake_timeout_ms") or HANDSHAKE_TIMEOUT_S,
     )
-    upstreams = tuple(map(_upstream, proxy.get("Upstreams") or ()))
-    name = proxy.get("DestinationServiceName", "")
     return ProxyConfig(
-        name, public, upstreams, service["ID"], settings.block("telemetry"), _ignored(proxy)
+        service=proxy.destination_service_name,
+        public=public,
+        # An upstream without a port only carries central settings.
+        upstreams=tuple(_listener(each) for each in proxy.upstreams if each.local_bind_port),
+        proxy_id=service.id,
+        telemetry=settings.block("telemetry"),
+        ignored=_ignored(proxy),
     )
 
 
-def _ignored(proxy: Mapping[str, Any]) -> frozenset[str]:
-    configs = [part.get("Config") or {} for part in (proxy, *(proxy.get("Upstreams") or ()))]
+def check_startable(service: AgentService) -> None:
+    """Raises `CommandError` if only Envoy can run this proxy."""
+    if service.kind != CONNECT_PROXY:
+        raise CommandError(f"{service.id} is a gateway: run it with `connect envoy`")
+    if service.proxy.mode == TRANSPARENT:
+        raise CommandError(
+            f'{service.id} is transparent: run it with `connect envoy`, or set its mode to "direct"'
+        )
+
+
+def _ignored(proxy: ConnectProxyConfig) -> frozenset[str]:
+    configs = [proxy.config, *(upstream.config for upstream in proxy.upstreams)]
     names = {key.lower() for config in configs for key in config if config[key]} & _ENVOY_ONLY
-    if proxy.get("Mode") == "transparent":
+    if proxy.mode == TRANSPARENT:
         names.add("transparent mode")
-    if (proxy.get("AccessLogs") or {}).get("Enabled"):
+    if proxy.access_logs and proxy.access_logs.enabled:
         names.add("AccessLogs")
     return frozenset(names)
 
 
-def _upstream(fields: Mapping[str, Any]) -> UpstreamListener:
+def _listener(upstream: Upstream) -> UpstreamListener:
+    timeout_s = Settings(upstream.config).seconds("connect_timeout_ms")
     return UpstreamListener(
-        (fields.get("LocalBindAddress") or LOOPBACK, fields["LocalBindPort"]),
-        fields["DestinationName"],
-        fields.get("DestinationType") or SERVICE,
-        fields.get("Datacenter", ""),
-        Settings(fields.get("Config")).seconds("connect_timeout_ms") or CONNECT_TIMEOUT_S,
-    )
-
-
-def parse_address(text: str) -> Address:
-    """Parses `[host:]port`. The host may be empty. Raises ValueError."""
-    host, _, port = text.rpartition(":")
-    if not port.isdecimal() or not 0 < int(port) < 65536:
-        raise ValueError(f'"{text}" has to end with a port from 1 to 65535')
-    return host.strip("[]"), int(port)
-
-
-def parse_upstream(text: str) -> UpstreamListener:
-    """Parses `name[.service|.query]:[host:]port`. Raises ValueError."""
-    target, colon, address = text.partition(":")
-    name, _, kind = target.partition(".")
-    if not colon or not name:
-        raise ValueError(f'Upstream value should be name:addr in "{text}"')
-    if kind not in ("", "service", "query"):
-        raise ValueError(f"Upstream type must be blank, 'service', or 'query'. Got: \"{kind}\"")
-    host, port = parse_address(address)
-    return UpstreamListener(
-        (host or LOOPBACK, port), name, PREPARED_QUERY if kind == "query" else SERVICE
+        bind=(upstream.local_bind_address or LOOPBACK, upstream.local_bind_port),
+        name=upstream.destination_name,
+        kind=upstream.destination_type or SERVICE,
+        datacenter=upstream.datacenter,
+        connect_timeout_s=timeout_s or CONNECT_TIMEOUT_S,
     )

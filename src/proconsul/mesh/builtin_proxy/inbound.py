@@ -8,7 +8,6 @@ so an intention with permissions denies.
 from __future__ import annotations
 
 import asyncio
-import json
 import logging
 import uuid
 from collections.abc import Mapping
@@ -16,6 +15,7 @@ from typing import Any
 
 from msgspec import convert
 
+from proconsul.client import calls, models
 from proconsul.domain.mesh.ca.spiffe import DEFAULT_NAMESPACE, SpiffeServiceId
 from proconsul.domain.mesh.intentions.types import WILDCARD, BySource, Intention, of_local_sources
 from proconsul.mesh.builtin_proxy.agent_api import AgentApi
@@ -50,11 +50,12 @@ class InboundListener:
         self._sources: dict[asyncio.Task[Any], str] = {}
         self.ready = asyncio.Event()
 
-    async def take_intentions(self, response: Mapping[str, Any]) -> None:
-        """Takes a response of `/v1/connect/intentions/match`, which is in the order of precedence."""
+    async def take_intentions(self, matches: Mapping[str, list[models.Intention]]) -> None:
+        """Enforces the intentions that match the service, which are in the order of precedence."""
+        documents = (intention.raw for intention in matches.get(self._service, ()))
         rows = (
-            convert({key: row[key] for key in row.keys() - _BINARY_FIELDS}, Intention)
-            for row in response.get(self._service) or ()
+            convert({key: fields[key] for key in fields.keys() - _BINARY_FIELDS}, Intention)
+            for fields in documents
         )
         intentions = BySource(of_local_sources(rows))
         if WILDCARD not in intentions.named:
@@ -103,10 +104,8 @@ class InboundListener:
         caller = SpiffeServiceId(
             self._certificates.trust_domain, DEFAULT_NAMESPACE, "any", str(uuid.uuid4())
         )
-        body = json.dumps({"Target": self._service, "ClientCertURI": caller.uri}).encode()
-        response = json.loads(
-            await self._agent.call(lambda client: client.post("/v1/agent/connect/authorize", body))
-        )
-        if response["Reason"].startswith("Matched"):
+        call = calls.agent.authorize(target=self._service, client_cert_uri=caller.uri)
+        response = await self._agent.execute(call)
+        if response.reason.startswith("Matched"):
             raise ProconsulError("an intention for all sources has just changed")
-        return bool(response["Authorized"])
+        return response.authorized

@@ -9,9 +9,10 @@ from __future__ import annotations
 import asyncio
 import logging
 import random
-from typing import Any, NamedTuple
+from typing import NamedTuple
 
-from proconsul.client import ApiError, Client
+from proconsul.client import ApiError, calls
+from proconsul.client.models import ServiceEntry
 from proconsul.mesh.builtin_proxy.agent_api import AgentApi
 from proconsul.mesh.builtin_proxy.certificates import Certificates, service_of
 from proconsul.mesh.builtin_proxy.config import PREPARED_QUERY, UpstreamListener
@@ -39,6 +40,7 @@ class Outbound:
 
     def __init__(
         self,
+        *,
         source: str,
         config: UpstreamListener,
         agent: AgentApi,
@@ -56,7 +58,7 @@ class Outbound:
         """Serves one connection until it ends."""
         name = self._config.name
         try:
-            self._instances = await self._agent.call(self._look_up)
+            self._instances = await self._look_up()
         except ApiError as error:
             log.warning("cannot look up %s: %s", name, error)
             if error.status in (403, 404):  # otherwise the last response is used
@@ -72,24 +74,18 @@ class Outbound:
                 await self._relay.run(caller, callee)
                 return
 
-    def _look_up(self, client: Client) -> list[_Instance]:
-        """This runs on a thread."""
+    async def _look_up(self) -> list[_Instance]:
         name = self._config.name
         datacenter = self._config.datacenter
-        query = {"stale": ""} | ({"dc": datacenter} if datacenter else {})
-        if self._config.kind == PREPARED_QUERY:
-            response = client.get(f"/v1/query/{name}/execute", query | {"connect": "true"})
-            name = response["Service"]
-            rows = response["Nodes"]
-            if any(row["Service"].get("PeerName") for row in rows or ()):
-                log.error(
-                    "the query %s has failed over to a peer, which only Envoy can call",
-                    self._config.name,
-                )
-                return []
-        else:
-            rows = client.get(f"/v1/health/connect/{name}", query | {"passing": "1"})
-        return [_instance(name, row) for row in rows or ()]
+        if self._config.kind != PREPARED_QUERY:
+            healthy = calls.health.connect(name, passing=True, dc=datacenter, stale=True)
+            return _instances(name, await self._agent.execute(healthy))
+        query = calls.query.execute(name, connect=True, dc=datacenter, stale=True)
+        result = await self._agent.execute(query)
+        if any(entry.service.peer_name for entry in result.nodes):
+            log.error("the query %s has failed over to a peer, which only Envoy can call", name)
+            return []
+        return _instances(result.service, result.nodes)
 
     async def _dial(self, instance: _Instance) -> PushStream:
         """Raises `StreamError`, also if another service answers."""
@@ -112,8 +108,12 @@ class Outbound:
         return callee
 
 
-def _instance(name: str, row: dict[str, Any]) -> _Instance:
-    node = row["Node"]
-    service = row["Service"]
-    address = (service["Address"] or node["Address"], service["Port"])
-    return _Instance(address, name.lower(), node["Datacenter"])
+def _instances(name: str, entries: list[ServiceEntry]) -> list[_Instance]:
+    return [
+        _Instance(
+            address=(entry.service.address or entry.node.address, entry.service.port),
+            service=name.lower(),
+            datacenter=entry.node.datacenter,
+        )
+        for entry in entries
+    ]

@@ -7,12 +7,11 @@ import contextlib
 import logging
 import signal
 import time
-from typing import Any
 from urllib.parse import parse_qsl
 
-from proconsul.cli.mesh.proxy_lookup import SIDECAR_KIND
-from proconsul.client import ApiError, Client
-from proconsul.config.goflags import Parsed
+from proconsul.client import ApiCall, ApiError, AsyncClient, ConnectionSettings, calls
+from proconsul.client.models import ConnectProxyConfig, ServiceCheckDefinition, ServiceDefinition
+from proconsul.domain.catalog.types import CONNECT_PROXY, PASSING
 from proconsul.mesh.builtin_proxy.agent_api import AgentApi
 from proconsul.mesh.builtin_proxy.config import ANY_ADDRESS, ProxyConfig
 from proconsul.mesh.builtin_proxy.proxy import Proxy
@@ -32,68 +31,80 @@ OPEN_FILES = 1 << 20
 """Each proxied connection needs two file descriptors."""
 
 
-async def run(config: ProxyConfig, client: Client, flags: Parsed) -> None:
-    """Runs until SIGINT or SIGTERM cancels it. Raises `CommandError` or OSError if it cannot listen."""
+async def run(
+    config: ProxyConfig,
+    settings: ConnectionSettings,
+    *,
+    definition: ServiceDefinition | None,
+    pprof: Address | None,
+) -> None:
+    """Runs until SIGINT or SIGTERM cancels it. Raises `CommandError` or OSError if it cannot listen.
+
+    It keeps `definition` registered, and serves profiles at `pprof`. The datacenter of `settings` applies
+    only to upstreams: certificates and intentions always come from the agent's own.
+    """
     task = asyncio.current_task()
     assert task is not None
     for number in (signal.SIGINT, signal.SIGTERM):
         asyncio.get_running_loop().add_signal_handler(number, task.cancel)
     allow_open_files(OPEN_FILES)
+    client = AsyncClient(settings._replace(datacenter="", keep_alive=True))
     agent = AgentApi(client)
     metrics = Metrics(time.time)
-    proxy = Proxy(config, flags["datacenter"], agent, metrics)
-    async with contextlib.aclosing(proxy), TaskScope("proxy") as scope:
+    proxy = Proxy(config, settings.datacenter, agent, metrics)
+    async with client, contextlib.aclosing(proxy), TaskScope("proxy") as scope:
         _push_metrics(config, metrics, scope)
-        if flags["pprof-addr"]:
-            await _serve_profiles(flags["pprof-addr"])
+        if pprof:
+            await _serve_profiles(pprof)
         await proxy.start(scope)
-        if flags["register"]:
-            await _stay_registered(agent, _definition(flags))
+        if definition:
+            await _stay_registered(agent, definition)
         await asyncio.Event().wait()
 
 
-def _definition(flags: Parsed) -> dict[str, Any]:
+def own_definition(service: str, address: Address, id_suffix: str) -> ServiceDefinition:
     """Returns the proxy's registration, with the names of Consul's command/connect/proxy/register.go."""
-    name = f"{flags['service']}-proxy"
-    (host, port) = flags["listen"]
-    proxy_id = f"{name}-{flags['register-id']}" if flags["register-id"] else name
-    return {
-        "Kind": SIDECAR_KIND,
-        "ID": proxy_id,
-        "Name": name,
-        "Address": "" if host in (ANY_ADDRESS, "::") else host,
-        "Port": port,
-        "Proxy": {"DestinationServiceName": flags["service"]},
-        "Check": {
-            "CheckID": f"{proxy_id}-ttl",
-            "Name": "proxy heartbeat",
-            "TTL": f"{TTL_S}s",
-            "Status": "passing",
-        },
-    }
+    name = f"{service}-proxy"
+    host, port = address
+    proxy_id = f"{name}-{id_suffix}" if id_suffix else name
+    return ServiceDefinition(
+        kind=CONNECT_PROXY,
+        id=proxy_id,
+        name=name,
+        address="" if host in (ANY_ADDRESS, "::") else host,
+        port=port,
+        proxy=ConnectProxyConfig(destination_service_name=service),
+        check=ServiceCheckDefinition(
+            check_id=f"{proxy_id}-ttl", name="proxy heartbeat", ttl=f"{TTL_S}s", status=PASSING
+        ),
+    )
 
 
-async def _stay_registered(agent: AgentApi, definition: dict[str, Any]) -> None:
-    """Sends heartbeats, registers again if one fails, and deregisters when it is cancelled."""
+async def _stay_registered(agent: AgentApi, definition: ServiceDefinition) -> None:
+    """Sends heartbeats, registers again if one fails, and deregisters when it is cancelled.
 
-    async def put(path: str, body: Any = None) -> bool:
+    Unlike the client's `registration`, it keeps Consul's check, and the proxy runs on after a refusal.
+    """
+
+    async def send(call: ApiCall[None]) -> bool:
         try:
-            await agent.call(lambda client: client.put_json(f"/v1/agent/{path}", body))
+            await agent.execute(call)
         except ApiError as error:
-            log.warning("the agent did not accept %s: %s", path, error)
+            log.warning("the agent did not accept %s: %s", call.path, error)
             return False
         return True
 
-    heartbeat = f"check/pass/{definition['Check']['CheckID']}"
+    register = calls.agent.register_service(definition.name, body=definition)
+    heartbeat = calls.agent.pass_check(definition.check.check_id)
     is_registered = False
     try:
         while True:
-            if not is_registered or not await put(heartbeat):
+            if not is_registered or not await send(heartbeat):
                 # A check that an earlier process has left behind keeps its status.
-                is_registered = await put("service/register", definition) and await put(heartbeat)
+                is_registered = await send(register) and await send(heartbeat)
             await asyncio.sleep(TTL_S / 3)
     finally:
-        await put(f"service/deregister/{definition['ID']}")
+        await send(calls.agent.deregister_service(definition.id))
 
 
 def _push_metrics(config: ProxyConfig, metrics: Metrics, scope: TaskScope) -> None:

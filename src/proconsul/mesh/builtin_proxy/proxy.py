@@ -3,12 +3,14 @@
 from __future__ import annotations
 
 import logging
-from collections.abc import Awaitable, Callable, Mapping
+from collections.abc import Awaitable, Callable
 from dataclasses import replace
 from functools import partial
-from typing import Any
+from typing import TypeVar
 
-from proconsul.client import ApiError
+from proconsul.client import ApiCall, ApiError, calls
+from proconsul.client.call import required
+from proconsul.client.models import AgentService, MeshConfigEntry
 from proconsul.mesh.builtin_proxy.agent_api import AgentApi
 from proconsul.mesh.builtin_proxy.certificates import Certificates
 from proconsul.mesh.builtin_proxy.config import ProxyConfig, UpstreamListener, from_registration
@@ -22,6 +24,8 @@ from proconsul.util.address import Address, host_port
 from proconsul.util.command_errors import CommandError
 
 log = logging.getLogger("proconsul.proxy")
+
+T = TypeVar("T")
 
 _IGNORED = "the built-in proxy ignores %s: use `connect envoy` instead"
 
@@ -47,31 +51,32 @@ class Proxy:
     async def start(self, scope: TaskScope) -> None:
         """Listens as soon as certificates and intentions are known. Raises `CommandError`."""
 
-        def follow(path: str, changed: Callable[[Any], Awaitable[None]], **query: str) -> None:
-            _ = scope.supervise(path, partial(self._agent.follow, path, query, changed))
+        def follow(call: ApiCall[T], changed: Callable[[T], Awaitable[None]]) -> None:
+            _ = scope.supervise(call.path, partial(self._agent.follow, call, changed))
 
         config = self._first
         certificates = self._certificates
-        follow("/v1/agent/connect/ca/roots", certificates.take_roots)
-        follow(f"/v1/agent/connect/ca/leaf/{config.service}", certificates.take_leaf)
+        follow(calls.agent.ca_roots(), certificates.take_roots)
+        follow(calls.agent.leaf_certificate(config.service), certificates.take_leaf)
         if config.public is not None:
-            path = "/v1/connect/intentions/match"
-            follow(path, self._inbound.take_intentions, by="destination", name=config.service)
+            matches = calls.intention.match(by="destination", name=[config.service])
+            follow(matches, self._inbound.take_intentions)
             await self._inbound.ready.wait()
         await certificates.ready.wait()
         await self._apply(config)
         if config.proxy_id:
-            follow(f"/v1/agent/service/{config.proxy_id}", self._take_registration)
+            follow(required(calls.agent.service(config.proxy_id)), self._take_registration)
         log.info("Proxy loaded config and ready to serve")
         _ = scope.spawn("mesh-entry", self._check_mesh_entry())
 
     async def _check_mesh_entry(self) -> None:
         try:
-            mesh, _ = await self._agent.call(lambda api: api.get_indexed("/v1/config/mesh/mesh"))
+            entry = await self._agent.execute(calls.config.get("mesh", "mesh"))
         except ApiError as error:  # Consul 1.8 has no such entry
             log.info("cannot read the entry mesh, which this proxy would not apply: %s", error)
             return
-        if mesh and any((mesh.get("TLS") or {}).values()):
+        tls = MeshConfigEntry.from_raw(entry or {}).tls
+        if tls and any(tls.raw.values()):
             log.warning(_IGNORED, "TLS in the entry mesh")
 
     async def aclose(self) -> None:
@@ -79,7 +84,7 @@ class Proxy:
         for server in self._servers.values():
             await server.aclose()
 
-    async def _take_registration(self, service: Mapping[str, Any]) -> None:
+    async def _take_registration(self, service: AgentService) -> None:
         config = from_registration(service)
         if config.service != self._first.service:
             raise CommandError(f"it no longer represents {self._first.service}: restart the proxy")
@@ -114,7 +119,13 @@ class Proxy:
 
     def _new_outbound(self, upstream: UpstreamListener) -> Outbound:
         config = replace(upstream, datacenter=upstream.datacenter or self._datacenter)
-        return Outbound(self._first.service, config, self._agent, self._certificates, self._metrics)
+        return Outbound(
+            source=self._first.service,
+            config=config,
+            agent=self._agent,
+            certificates=self._certificates,
+            metrics=self._metrics,
+        )
 
     async def _serve(self, address: Address, stream: PushStream) -> None:
         if handler := self._handlers.get(address):

@@ -13,10 +13,10 @@ from collections.abc import Iterator
 from typing import Any
 from urllib.parse import urlsplit
 
-from proconsul.cli.mesh.envoy.prometheus import PrometheusListener
 from proconsul.mesh.envoy.api_v2 import translated, translated_cluster
 from proconsul.mesh.envoy.settings import Settings
 from proconsul.mesh.envoy_process.bootstrap import Bootstrap, resolved, socket_address
+from proconsul.mesh.envoy_process.prometheus import PrometheusListener
 from proconsul.util.address import reachable_host
 from proconsul.util.command_errors import CommandError, error_prefix
 from proconsul.util.unsupported import COLLECTOR_SETTING

@@ -5,28 +5,31 @@ from __future__ import annotations
 import json
 from pathlib import Path
 from typing import Any
+from unittest.mock import Mock
 
 import pytest
 
+from proconsul.cli.acl import formats
 from proconsul.cli.acl import support as s
 from proconsul.cli.main import main
+from proconsul.client.model import to_json
+from proconsul.client.models import (
+    ACLLink,
+    ACLNodeIdentity,
+    ACLRole,
+    ACLServiceIdentity,
+)
 from proconsul.util.command_errors import CommandError
 from tests.unit.cli.cli_support import fake_agent
 
 
-class Rows:
-    """A client with two rows."""
-
-    def get(self, _path: str) -> list[dict[str, str]]:
-        return [{"ID": "aab", "Name": "x"}, {"ID": "aac", "Name": "y"}]
-
-
 def test_rows_by_the_beginning_of_their_ids() -> None:
-    client: Any = Rows()
+    client = Mock()
+    client.acl.roles.return_value = [ACLRole(id="aab", name="x"), ACLRole(id="aac", name="y")]
     assert s.role_id(client, "aac") == "aac"
     assert s.role_id(client, "z" * 36) == "z" * 36
     assert s.policy_id(client, "global-management") == s.POLICY_MANAGEMENT_ID
-    assert s.id_by_name(client, "/", "y", "role") == "aac"
+    assert s.id_by_name(client, "y", "role") == "aac"
     for part, text in (
         ("aa", "Partial role ID is not unique"),
         ("b", "No such role ID with prefix"),
@@ -37,25 +40,22 @@ def test_rows_by_the_beginning_of_their_ids() -> None:
 
 def test_identities_of_flags() -> None:
     parsed: Any = {"service-identity": ["web", "db:dc1,dc2"], "node-identity": ["n:dc1"]}
-    assert s.service_identities(parsed) == [
+    assert to_json(s.service_identities(parsed)) == [
         {"ServiceName": "web"}, {"ServiceName": "db", "Datacenters": ["dc1", "dc2"]},
     ]  # fmt: skip
-    assert s.node_identities(parsed) == [{"NodeName": "n", "Datacenter": "dc1"}]
+    assert to_json(s.node_identities(parsed)) == [{"NodeName": "n", "Datacenter": "dc1"}]
     for flags in ({"service-identity": ["a:b:c"]}, {"node-identity": ["a"]}):
         with pytest.raises(CommandError, match="Malformed"):
             (s.service_identities if "service-identity" in flags else s.node_identities)(flags)  # type: ignore[arg-type]
 
 
 def test_merging_keeps_what_is_there() -> None:
-    assert s.merged_links([{"ID": "1", "Name": "a"}], [{"Name": "a"}, {"ID": "2"}]) == [
-        {"ID": "1", "Name": "a"}, {"ID": "2"},
-    ]  # fmt: skip
-    web = {"ServiceName": "web"}
-    assert s.merged_services([web], [web | {"Datacenters": ["x"]}]) == [
-        web | {"Datacenters": ["x"]}
-    ]
-    node = {"NodeName": "n", "Datacenter": "a"}
-    assert s.merged_nodes([node], [node, node | {"Datacenter": "b"}])[1]["Datacenter"] == "b"
+    link = ACLLink(id="1", name="a")
+    assert s.merged_links([link], [ACLLink(name="a"), ACLLink(id="2")]) == [link, ACLLink(id="2")]
+    narrower = ACLServiceIdentity(service_name="web", datacenters=["x"])
+    assert s.merged_services([ACLServiceIdentity(service_name="web")], [narrower]) == [narrower]
+    nodes = [ACLNodeIdentity(node_name="n", datacenter=name) for name in "ab"]
+    assert s.merged_nodes(nodes[:1], nodes) == nodes
 
 
 def test_times_as_go_prints_them() -> None:
@@ -64,14 +64,18 @@ def test_times_as_go_prints_them() -> None:
         ("2026-11-23T02:42:56Z", "2026-11-23 02:42:56 +0000 UTC"),
         ("2026-11-23T02:42:56.50+02:00", "2026-11-23 02:42:56.5 +0200 +0200"),
     ):
-        assert s.go_time(text) == shown
+        assert formats.go_time(text) == shown
 
 
 def test_json_as_go_indents_it() -> None:
-    assert s.as_json({"a": "<&>é", "b": []}) == (
+    assert formats.as_json({"a": "<&>é", "b": []}) == (
         '{\n    "a": "\\u003c\\u0026\\u003eé",\n    "b": []\n}'
     )
-    assert s.in_order({"b": 1, "a": 2}, ("a", "b", "c", "d!")) == {"a": 2, "b": 1, "d": None}
+    assert formats.in_order(ACLRole.from_raw({"b": 1, "a": 2}), ("a", "b", "c", "d!")) == {
+        "a": 2,
+        "b": 1,
+        "d": None,
+    }
 
 
 def test_a_bootstrap_may_take_the_secret_from_a_file(

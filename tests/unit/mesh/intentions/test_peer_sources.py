@@ -10,6 +10,7 @@ from unittest.mock import AsyncMock, MagicMock, Mock
 
 import pytest
 
+from proconsul.client.models import CARootList
 from proconsul.domain.acl.authorizer import AllowAll
 from proconsul.domain.log.messages import MessageType, encode_command
 from proconsul.domain.mesh import requests as m
@@ -90,7 +91,9 @@ async def test_the_built_in_proxy_accepts_only_our_trust_domains(
     certificates = Certificates()
     forward = AsyncMock()
     roots = [{"RootCert": "", "ExternalTrustDomain": "old"}]
-    await certificates.take_roots({"TrustDomain": "new.consul", "Roots": roots})
+    await certificates.take_roots(
+        CARootList.from_raw({"TrustDomain": "new.consul", "Roots": roots})
+    )
     peer = SimpleNamespace(uris=[f"spiffe://{domain}.consul/ns/default/dc/dc1/svc/web"])
     monkeypatch.setattr(
         inbound, "server_handshake", AsyncMock(return_value=SimpleNamespace(peer=peer))

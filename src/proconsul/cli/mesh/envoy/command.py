@@ -5,57 +5,28 @@ It follows Consul's command/connect/envoy.
 
 from __future__ import annotations
 
-import json
-import sys
-from collections.abc import Mapping
-from dataclasses import replace
-from typing import Any
+import os
 
-from proconsul.cli.command import CLIENT_FLAGS, NAMESPACE_FLAG, Command, connect, out
-from proconsul.cli.mesh.envoy.agent_address import (
-    find_grpc_address,
-    grpc_flags,
-    read_agent_authorities,
-)
+from proconsul.cli.command import CLIENT_FLAGS, NAMESPACE_FLAG, Command, connect, err, out
 from proconsul.cli.mesh.envoy.prometheus import PROMETHEUS_FLAGS, parse_prometheus_flags
-from proconsul.cli.mesh.proxy_lookup import (
-    SIDECAR_KIND,
-    catalog_registration,
-    only_gateway,
-    proxy_flags,
-    registration,
-    sidecar_id,
-)
-from proconsul.cli.startup_retry import WAIT_FLAG, StartupRetry
-from proconsul.client import ApiError, Client
+from proconsul.cli.mesh.proxy_flags import proxy_flags
+from proconsul.cli.startup_retry import WAIT_FLAG, startup_retry
 from proconsul.config.goflags import Flag, Parsed, bool_flag, int_flag, string_flag
-from proconsul.mesh.envoy.settings import Settings
+from proconsul.mesh.envoy_process.agent_address import (
+    GrpcOptions,
+)
 from proconsul.mesh.envoy_process.bootstrap import (
     ADMIN_ACCESS_LOG,
-    DRAIN_S,
-    ENVOY_VERSION_ADVISED,
-    INGRESS_DRAIN_S,
-    Bootstrap,
-    exec_envoy,
-    find_envoy,
-    hide_token,
-    is_older,
-    reported_version,
-    resolved,
-    with_quick_drain,
 )
 from proconsul.mesh.envoy_process.gateway_addresses import (
     AddressFlag,
-    bind_config,
     parse_address,
     parse_named_address,
 )
-from proconsul.mesh.envoy_process.settings import configured
-from proconsul.mesh.envoy_process.template import TEMPLATE_SETTING, from_template
-from proconsul.net import trust
-from proconsul.util import socket_paths, unsupported
-from proconsul.util.address import host_port
-from proconsul.util.command_errors import CommandError, error_prefix
+from proconsul.mesh.envoy_process.gateway_registration import GatewayOptions
+from proconsul.mesh.envoy_process.launcher import EnvoyLauncher, EnvoyOptions
+from proconsul.util import unsupported
+from proconsul.util.command_errors import CommandError
 from proconsul.util.errors import ProconsulError
 
 GATEWAY_KINDS = {
@@ -128,7 +99,7 @@ def command() -> Command:
             "Port of a listener that answers GET /ready. Ingress gateways have one at -address.",
         ),
         string_flag("envoy-binary", "The envoy binary to run. Default: the one on $PATH."),
-        *grpc_flags(),
+        *_grpc_flags(),
         bool_flag(
             "no-central-config",
             "Do not request the proxy's registration from the local agent, which may be unreachable.",
@@ -154,202 +125,97 @@ def command() -> Command:
     return Command(HELP, _run, flags, usage="[options] [-- envoy options]")
 
 
-def _run(parsed: Parsed) -> int:
-    """Returns the exit status, unless Envoy has replaced the process."""
+def _grpc_flags() -> tuple[Flag, ...]:
+    """Returns the flags, whose defaults are in the environment."""
+    return (
+        string_flag(
+            "grpc-addr",
+            "The agent's gRPC address, as host:port, http(s)://host:port or unix:///path. Also set by"
+            " CONSUL_GRPC_ADDR.",
+            os.environ.get("CONSUL_GRPC_ADDR", ""),
+        ),
+        string_flag(
+            "grpc-ca-file",
+            "File of the CA that signed the agent's gRPC certificate, if not -ca-file. It turns on TLS"
+            " for a Unix socket. Also set by CONSUL_GRPC_CACERT.",
+            os.environ.get("CONSUL_GRPC_CACERT", ""),
+        ),
+        string_flag(
+            "grpc-ca-path",
+            "Like -grpc-ca-file, but a directory of certificates. Also set by CONSUL_GRPC_CAPATH.",
+            os.environ.get("CONSUL_GRPC_CAPATH", ""),
+        ),
+    )
+
+
+def _run(flags: Parsed) -> None:
     try:
-        return _Envoy(parsed, connect(parsed, as_root=False)).run()
+        client = connect(flags, as_root=False)
+        retry = startup_retry(flags, permissions_may_come=True)
+        launcher = EnvoyLauncher(_options(flags), client, retry, err)
+        if flags["bootstrap"]:
+            out(launcher.bootstrap_json())
+        else:
+            launcher.exec(flags["envoy-binary"], flags.args)
     except (CommandError, ProconsulError) as error:
         raise CommandError(f"==> {error}") from None
 
 
-def _has_acls(agent: Client) -> bool:
-    try:
-        return bool(agent.get("/v1/agent/self").get("DebugConfig", {}).get("ACLsEnabled"))
-    except ApiError as error:
-        return error.status == 403
+def _options(flags: Parsed) -> EnvoyOptions:
+    if flags["node-name"] and (flags["register"] or not flags["proxy-id"]):
+        raise CommandError("'-node-name' requires '-proxy-id', and cannot be used with '-register'")
+    ready_port = flags["envoy-ready-bind-port"]
+    return EnvoyOptions(
+        proxy_id=flags["proxy-id"],
+        sidecar_for=flags["sidecar-for"],
+        gateway=_gateway(flags),
+        service=flags["service"],
+        node_name=flags["node-name"],
+        reads_registration=not flags["no-central-config"],
+        grpc=GrpcOptions(
+            address=flags["grpc-addr"],
+            ca_file=flags["grpc-ca-file"],
+            ca_path=flags["grpc-ca-path"],
+            may_ask_about_tls=not flags["no-central-config"],
+        ),
+        admin_bind=flags["admin-bind"],
+        admin_access_log=flags["admin-access-log-path"] or ADMIN_ACCESS_LOG,
+        ready_bind=(flags["envoy-ready-bind-address"], ready_port) if ready_port else None,
+        prometheus=parse_prometheus_flags(flags),
+        has_deprecated_tags=not flags["omit-deprecated-tags"],
+        envoy_version=flags["envoy-version"],
+        warns_about_version=not flags["ignore-envoy-compatibility"],
+        reports_steps=flags["enable-config-gen-logging"],
+    )
 
 
-def _admin_logger(logs: Mapping[str, Any]) -> Mapping[str, Any] | None:
-    """Returns the logger for a proxy's `AccessLogs`. Only then are Envoy's messages loaded."""
-    if not logs.get("Enabled"):
-        return None
-    from proconsul.mesh.envoy.access_logs import access_log_json
-
-    return access_log_json(logs)
-
-
-class _Envoy:
-    """One run of the command."""
-
-    def __init__(self, parsed: Parsed, agent: Client) -> None:
-        self._flags = parsed
-        self._agent = agent
-        self._retry = StartupRetry(parsed["wait"], permissions_may_come=True)
-        self._gateway = str(parsed["gateway"])
-        self._service = str(parsed["service"])
-        self._proxy_id = str(parsed["proxy-id"])
-        self._version = str(parsed["envoy-version"])
-        self._prometheus = parse_prometheus_flags(parsed)
-
-    def run(self) -> int:
-        self._validate()
-        kind = GATEWAY_KINDS.get(self._gateway, "")
-        self._service = self._service or kind
-        self._proxy_id = self._proxy_id or self._find_proxy(kind)
-        if self._flags["register"]:
-            self._register(kind)
-        service: dict[str, Any] = {"Kind": kind or SIDECAR_KIND}
-        if not self._flags["no-central-config"]:
-            self._log(f"Reading the registration of {self._proxy_id}")
-            if node := self._flags["node-name"]:
-                service = self._retry.call(
-                    lambda: catalog_registration(self._agent, node, self._proxy_id)
-                )
-            else:
-                service = registration(self._agent, self._retry, self._proxy_id)
-            if not self._agent.settings.token and _has_acls(self._agent):
-                sys.stderr.write(
-                    "==> No ACL token was provided to Envoy, so it acts with the agent's default token:"
-                    " give the service's token by -token-file or CONSUL_HTTP_TOKEN\n"
-                )
-        binary = "" if self._flags["bootstrap"] else find_envoy(str(self._flags["envoy-binary"]))
-        self._find_version(binary)
-        text = json.dumps(self._document(service), indent=2)
-        if binary:
-            given = self._flags.args
-            is_ingress = service["Kind"] == GATEWAY_KINDS["ingress"]
-            options = with_quick_drain(given, INGRESS_DRAIN_S if is_ingress else DRAIN_S)
-            exec_envoy(binary, text.encode(), options)
-        out(text)
-        return 0
-
-    def _find_version(self, binary: str) -> None:
-        self._version = (binary and reported_version(binary)) or self._version
-        is_old = is_older(self._version, ENVOY_VERSION_ADVISED)
-        if is_old and not self._flags["ignore-envoy-compatibility"]:
-            major, minor = ENVOY_VERSION_ADVISED
-            sys.stderr.write(
-                f"==> Envoy {self._version} may ignore or reject some of its settings:"
-                f" install {major}.{minor} or later\n"
-            )
-
-    def _log(self, step: str) -> None:
-        if self._flags["enable-config-gen-logging"]:
-            sys.stderr.write(f"[DEBUG] {step}\n")
-
-    def _validate(self) -> None:
-        if self._flags["node-name"] and (self._flags["register"] or not self._proxy_id):
+def _gateway(flags: Parsed) -> GatewayOptions | None:
+    name = flags["gateway"]
+    if name == "api":
+        raise CommandError(unsupported.API_GATEWAY)
+    if flags["mesh-gateway"]:
+        if name:
             raise CommandError(
-                "'-node-name' requires '-proxy-id', and cannot be used with '-register'"
+                "The mesh-gateway flag is deprecated and cannot be used alongside the gateway flag"
             )
-        if self._gateway == "api":
-            raise CommandError(unsupported.API_GATEWAY)
-        if self._flags["mesh-gateway"]:
-            if self._gateway:
-                raise CommandError(
-                    "The mesh-gateway flag is deprecated and cannot be used alongside the gateway"
-                    " flag"
-                )
-            self._gateway = "mesh"
-        if self._flags["expose-servers"]:
-            if self._gateway != "mesh":
-                raise CommandError("'-expose-servers' can only be used for mesh gateways")
-            if not self._flags["register"]:
-                raise CommandError("'-expose-servers' requires '-register'")
-        if self._gateway and self._gateway not in GATEWAY_KINDS:
-            raise CommandError("Gateway must be one of: terminating, mesh, or ingress")
-        if self._flags["register"] and not self._gateway:
+        name = "mesh"
+    if flags["expose-servers"]:
+        if name != "mesh":
+            raise CommandError("'-expose-servers' can only be used for mesh gateways")
+        if not flags["register"]:
+            raise CommandError("'-expose-servers' requires '-register'")
+    if not name:
+        if flags["register"]:
             raise CommandError("Auto-Registration can only be used for gateways")
-
-    def _find_proxy(self, kind: str) -> str:
-        """Returns the ID of the proxy if -proxy-id does not give it."""
-        if self._flags["sidecar-for"]:
-            return sidecar_id(self._agent, self._retry, self._flags["sidecar-for"])
-        if not kind:
-            raise CommandError(
-                "No proxy ID specified. One of -proxy-id, -sidecar-for, or -gateway is required"
-            )
-        if self._flags["register"]:
-            return self._service
-        gateway = only_gateway(self._agent, self._retry, kind)
-        self._service = str(gateway["Service"])
-        return str(gateway["ID"])
-
-    def _register(self, kind: str) -> None:
-        lan = self._flags["address"]
-        wan = self._flags["wan-address"]
-        service = {
-            "Kind": kind,
-            "Name": self._service,
-            "ID": self._proxy_id,
-            "Address": lan.host,
-            "Port": lan.port,
-            "Meta": {"consul-wan-federation": "1"} if self._flags["expose-servers"] else None,
-            "TaggedAddresses": {
-                name: address.as_json()
-                for name, address in (("lan", lan), ("wan", wan))
-                if address.host
-            },
-            "Proxy": {"Config": bind_config(lan, wan, self._flags["bind-address"])},
-            "Check": {
-                "Name": f"{kind} listening",
-                "TCP": host_port((lan.host or "127.0.0.1", lan.port)),
-                "Interval": "10s",
-                "DeregisterCriticalServiceAfter": self._flags["deregister-after-critical"],
-            },
-        }
-        with error_prefix(f'Error registering service "{self._service}"', ApiError):
-            self._retry.call(lambda: self._agent.put_json("/v1/agent/service/register", service))
-        # With -bootstrap, standard output must contain nothing else.
-        sys.stderr.write(f"==> Registered service: {self._service}\n")
-
-    def _document(self, service: Mapping[str, Any]) -> dict[str, Any]:
-        """Returns the whole bootstrap for a registration."""
-        bootstrap = self._bootstrap(service)
-        self._log(f"Writing the bootstrap for {bootstrap.agent}")
-        settings = Settings((service.get("Proxy") or {}).get("Config"))
-        template = settings.text(TEMPLATE_SETTING)
-        if not (template or self._flags["bootstrap"]):
-            bootstrap = hide_token(bootstrap)
-        usual = configured(bootstrap, settings, self._ready_address(), self._prometheus)
-        return from_template(template, bootstrap, usual) if template else usual
-
-    def _ready_address(self) -> str:
-        """An ingress gateway needs a listener at its registered address, because its check connects there."""
-        if port := self._flags["envoy-ready-bind-port"]:
-            return host_port((self._flags["envoy-ready-bind-address"], port))
-        lan = self._flags["address"]
-        return host_port((lan.host or "127.0.0.1", lan.port)) if self._gateway == "ingress" else ""
-
-    def _bootstrap(self, service: Mapping[str, Any]) -> Bootstrap:
-        proxy = service.get("Proxy") or {}
-        destination = proxy.get("DestinationServiceName") or self._flags["sidecar-for"]
-        access = self._agent.settings
-        agent = find_grpc_address(self._flags, self._agent)
-        certificate = None
-        if agent.tls and access.client_cert:
-            files = access.client_cert, access.client_key or access.client_cert
-            certificate = trust.read_pair(*files, ("-client-cert", "-client-key"))
-        admin, _, admin_socket = self._flags["admin-bind"].partition("unix://")
-        if not self._flags["bootstrap"]:
-            with error_prefix("Cannot open the directory of a socket", OSError):
-                admin_socket = socket_paths.shorten(admin_socket)
-                agent = replace(agent, socket_path=socket_paths.shorten(agent.socket_path))
-        return Bootstrap(
-            proxy_id=self._proxy_id,
-            node_name=self._flags["node-name"],
-            cluster=destination or self._service or self._proxy_id,
-            service=destination or service.get("Service") or self._service,
-            datacenter=service.get("Datacenter") or "",
-            has_deprecated_tags=not self._flags["omit-deprecated-tags"],
-            agent=agent,
-            admin=("127.0.0.1", 0) if admin_socket else resolved(admin, "-admin-bind"),
-            admin_socket=admin_socket,
-            admin_access_log=str(self._flags["admin-access-log-path"]) or ADMIN_ACCESS_LOG,
-            admin_logger=_admin_logger(proxy.get("AccessLogs") or {}),
-            token=access.token,
-            ca_pem=read_agent_authorities(self._flags, self._agent) if agent.tls else "",
-            server_name=access.tls_server_name,
-            client_certificate=certificate,
-            envoy_version=self._version,
-        )
+        return None
+    if name not in GATEWAY_KINDS:
+        raise CommandError("Gateway must be one of: terminating, mesh, or ingress")
+    return GatewayOptions(
+        kind=GATEWAY_KINDS[name],
+        should_register=flags["register"],
+        lan=flags["address"],
+        wan=flags["wan-address"],
+        binds=flags["bind-address"],
+        exposes_servers=flags["expose-servers"],
+        deregister_after=flags["deregister-after-critical"],
+    )

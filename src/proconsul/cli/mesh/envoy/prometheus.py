@@ -3,11 +3,10 @@
 from __future__ import annotations
 
 from collections.abc import Mapping
-from dataclasses import dataclass
 from typing import Any
 
 from proconsul.config.goflags import Parsed, string_flag
-from proconsul.net.trust import read_authorities
+from proconsul.mesh.envoy_process.prometheus import PrometheusListener, transport_socket
 from proconsul.util.command_errors import CommandError
 
 PROMETHEUS_FLAGS = (
@@ -27,14 +26,6 @@ PROMETHEUS_FLAGS = (
 )
 
 
-@dataclass(frozen=True, slots=True)
-class PrometheusListener:
-    path: str
-    backend_port: int
-    """0 for Envoy's admin server."""
-    transport_socket: Mapping[str, Any] | None
-
-
 def parse_prometheus_flags(flags: Parsed) -> PrometheusListener:
     """Raises `CommandError`, which names the flag."""
     path = flags["prometheus-scrape-path"]
@@ -43,11 +34,10 @@ def parse_prometheus_flags(flags: Parsed) -> PrometheusListener:
         raise CommandError(f'-prometheus-scrape-path: "{path}" must begin with a slash')
     if port and not (port.isdecimal() and 0 < int(port) < 65536):
         raise CommandError(f'-prometheus-backend-port: "{port}" is not a port from 1 to 65535')
-    return PrometheusListener(path, int(port or 0), _transport_socket(flags))
+    return PrometheusListener(path, int(port or 0), _parse_tls(flags))
 
 
-def _transport_socket(flags: Parsed) -> Mapping[str, Any] | None:
-    """Envoy reads the files itself, since they may exist only in its container."""
+def _parse_tls(flags: Parsed) -> Mapping[str, Any] | None:
     certificate = flags["prometheus-cert-file"]
     key = flags["prometheus-key-file"]
     file = flags["prometheus-ca-file"]
@@ -60,16 +50,4 @@ def _transport_socket(flags: Parsed) -> Mapping[str, Any] | None:
             "Must provide a CA (-prometheus-ca-file or -prometheus-ca-path) as well as"
             " -prometheus-cert-file and -prometheus-key-file to enable TLS for prometheus metrics"
         )
-    trusted = {"filename": file}
-    if not file:
-        bundles = read_authorities("", directory, ("", "-prometheus-ca-path"))
-        trusted = {"inline_string": "".join(bundles)}
-    pair = {"certificate_chain": {"filename": certificate}, "private_key": {"filename": key}}
-    context = {
-        "@type": "type.googleapis.com/envoy.extensions.transport_sockets.tls.v3.DownstreamTlsContext",
-        "common_tls_context": {
-            "tls_certificates": [pair],
-            "validation_context": {"trusted_ca": trusted},
-        },
-    }
-    return {"name": "envoy.transport_sockets.tls", "typed_config": context}
+    return transport_socket(certificate, key, file, directory)

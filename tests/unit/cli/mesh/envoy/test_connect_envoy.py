@@ -14,10 +14,9 @@ from typing import Any
 import pytest
 from typing_extensions import override
 
-from proconsul.cli import startup_retry
 from proconsul.cli.main import main
-from proconsul.cli.mesh.envoy import command as connect_envoy
-from proconsul.client import Client
+from proconsul.client import ApiCall, ApiResponse, Client, startup_retry
+from proconsul.mesh.envoy_process import launcher
 from proconsul.mesh.envoy_process.bootstrap import envoy_argv, find_envoy
 from proconsul.mesh.envoy_process.gateway_addresses import AddressFlag, parse_address
 from proconsul.util.errors import ProconsulError
@@ -335,7 +334,7 @@ def test_envoy_is_run_with_the_arguments_after_two_dashes(
         calls.append((binary, json.loads(bootstrap)["node"]["id"], extra))
         raise ProconsulError("not in a test")
 
-    monkeypatch.setattr(connect_envoy, "exec_envoy", instead)
+    monkeypatch.setattr(launcher, "exec_envoy", instead)
     binary = tmp_path / "envoy"
     binary.write_text("")
     binary.chmod(0o700)
@@ -377,7 +376,7 @@ def test_grpc_is_where_http_is_unless_it_is_given(capsys: pytest.CaptureFixture[
 )
 def test_proxies_drain_quickly(flags: str, options: str, monkeypatch: pytest.MonkeyPatch) -> None:
     given: list[str] = []
-    monkeypatch.setattr(connect_envoy, "exec_envoy", lambda *call: given.extend(call[2]))
+    monkeypatch.setattr(launcher, "exec_envoy", lambda *call: given.extend(call[2]))
     run(
         [
             "-proxy-id=p",
@@ -442,7 +441,7 @@ def test_an_old_envoy_gets_a_warning_and_a_bootstrap_for_its_version(
 ) -> None:
     """Consul #15818."""
     started: list[bytes] = []
-    monkeypatch.setattr(connect_envoy, "exec_envoy", lambda _, text, __: started.append(text))
+    monkeypatch.setattr(launcher, "exec_envoy", lambda _, text, __: started.append(text))
     binary = tmp_path / "envoy"
     binary.write_text(f"#!/bin/sh\necho envoy version: 0a1b/{version}/Clean/RELEASE/BoringSSL")
     binary.chmod(0o700)
@@ -474,7 +473,12 @@ def test_https_implies_tls_for_grpc_only_if_the_agent_says_so(
 ) -> None:
     """Consul #15466. An agent of Consul 1.8 reports no ports for xDS."""
     about = {"xDS": {"Ports": ports}, "DebugConfig": {"GRPCPort": 8502}}
-    monkeypatch.setattr(Client, "get", lambda _, path: about if "self" in path else GATEWAY)
+
+    def respond(_client: Client, call: ApiCall[Any]) -> ApiResponse[Any]:
+        document = about if "self" in call.path else GATEWAY
+        return ApiResponse(call, 200, {}, json.dumps(document).encode())
+
+    monkeypatch.setattr(Client, "send", respond)
     flags = ("-proxy-id=p", "-http-addr=https://127.0.0.1:1", "-grpc-addr=127.0.0.1:8502")
     (cluster,) = bootstrap_of(capsys, *flags)["static_resources"]["clusters"]
     assert ("transport_socket" in cluster) is has_tls

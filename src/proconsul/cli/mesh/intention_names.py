@@ -1,0 +1,101 @@
+"""How the command line names the services of an intention, and finds an intention by those names."""
+
+from __future__ import annotations
+
+import json
+import re
+
+from proconsul.client import Client
+from proconsul.client.models import Intention
+from proconsul.domain.peering.report_names import split_imported_name
+from proconsul.util.command_errors import CommandError, error_prefix
+
+_DEFAULT_NAMESPACE = re.compile(r"^(peer:[^/]+/)?default/")
+
+
+def source_of(intention: Intention) -> str:
+    """Returns the source as `[peer:PEER/][namespace/]name`, without the default namespace."""
+    peer = f"peer:{intention.source_peer}/" if intention.source_peer else ""
+    return peer + _qualified(intention.source_namespace, intention.source_name)
+
+
+def destination_of(intention: Intention) -> str:
+    """Returns the destination as `[namespace/]name`, without the default namespace."""
+    return _qualified(intention.destination_namespace, intention.destination_name)
+
+
+def _qualified(namespace: str, name: str) -> str:
+    return name if namespace in ("", "default") else f"{namespace}/{name}"
+
+
+def parse_sides(source: str, destination: str) -> Intention:
+    """Returns an intention that only names its services. Raises `CommandError`."""
+    peer, source = _split_peer(source)
+    intention = Intention(source_peer=peer) if peer else Intention()
+    intention.source_namespace, intention.source_name = _target(source, "source")
+    intention.destination_namespace, intention.destination_name = _target(
+        destination, "destination"
+    )
+    return intention
+
+
+def _target(text: str, side: str) -> tuple[str, str]:
+    """Returns namespace and name of `[namespace/]name`."""
+    namespace, slash, name = text.partition("/")
+    if "/" in name:
+        raise CommandError(f"Error: Invalid intention {side}: target can contain at most one '/'")
+    return (namespace, name) if slash else ("", text)
+
+
+def _split_peer(text: str) -> tuple[str, str]:
+    """Returns the peer, which may be empty, and the rest of `[peer:PEER/][namespace/]name`."""
+    if not text.startswith("peer:"):
+        return "", text
+    peer, _, rest = text.removeprefix("peer:").partition("/")
+    if not (peer and rest):
+        raise CommandError(f"Error: {json.dumps(text)} must look like peer:PEER/SERVICE")
+    return peer, rest
+
+
+def refuse_report_names(source: str, destination: str) -> None:
+    """Raises `CommandError` for `web.shop.peer`, which the API would store as a service of ours."""
+    name, peer = split_imported_name(source)
+    if peer:
+        raise CommandError(f"Error: Write a service of a peer as peer:{peer}/{name}.")
+    if peer := split_imported_name(destination)[1] or _split_peer(destination)[0]:
+        raise CommandError(f"Error: Only the intentions of {peer} decide who calls {destination}.")
+
+
+class Finder:
+    """Finds intentions by their names in the list of all, since Consul 1.8 has no request for that."""
+
+    def __init__(self, client: Client) -> None:
+        self._client = client
+        self._all: list[Intention] | None = None
+
+    def find(self, source: str, destination: str) -> Intention | None:
+        """Returns the intention between these services, if there is one. Raises `ApiError`."""
+        wanted = _DEFAULT_NAMESPACE.sub(r"\1", source), destination.removeprefix("default/")
+        if self._all is None:
+            self._all = self._client.intention.list()
+        for intention in self._all:
+            if (source_of(intention), destination_of(intention)) == wanted:
+                return intention
+        return None
+
+    def locate(self, args: list[str]) -> Intention:
+        """Returns the intention between two services, or one that has only an ID. Raises `CommandError`."""
+        if args == [""]:
+            raise CommandError("Error: The ID is empty. `proconsul intention list` shows the IDs.")
+        if len(args) == 1:
+            return Intention(id=args[0])
+        if len(args) != 2:
+            raise CommandError("Error: command requires exactly 1 or 2 arguments")
+        with error_prefix("Error"):
+            found = self.find(*args)
+        if found is None:
+            source, destination = map(json.dumps, args)
+            raise CommandError(
+                f"Error: Intention with source {source} and destination {destination} not found."
+            )
+        return found

@@ -1,0 +1,239 @@
+"""Finds or registers a proxy, writes its bootstrap, and runs Envoy, like Consul's command/connect/envoy."""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Callable, Mapping, Sequence
+from dataclasses import dataclass, replace
+from typing import Any, NoReturn
+
+from proconsul.client import ApiError, Client
+from proconsul.client.models import AccessLogs, AgentService
+from proconsul.client.startup_retry import StartupRetry
+from proconsul.mesh.envoy.settings import Settings
+from proconsul.mesh.envoy_process.agent_address import (
+    GrpcOptions,
+    find_grpc_address,
+    read_agent_authorities,
+)
+from proconsul.mesh.envoy_process.bootstrap import (
+    DRAIN_S,
+    ENVOY_VERSION_ADVISED,
+    INGRESS_DRAIN_S,
+    Bootstrap,
+    exec_envoy,
+    find_envoy,
+    hide_token,
+    is_older,
+    reported_version,
+    resolved,
+    with_quick_drain,
+)
+from proconsul.mesh.envoy_process.gateway_registration import GatewayOptions
+from proconsul.mesh.envoy_process.prometheus import PrometheusListener
+from proconsul.mesh.envoy_process.settings import configured
+from proconsul.mesh.envoy_process.template import TEMPLATE_SETTING, from_template
+from proconsul.mesh.proxy_lookup import (
+    SIDECAR_KIND,
+    catalog_registration,
+    only_gateway,
+    registration,
+    sidecar_id,
+)
+from proconsul.net import trust
+from proconsul.util import socket_paths
+from proconsul.util.address import Address, host_port
+from proconsul.util.command_errors import CommandError, error_prefix
+
+_INGRESS = "ingress-gateway"
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class EnvoyOptions:
+    """Which proxy Envoy is, and how it runs. The first of the first three fields that is set selects it."""
+
+    proxy_id: str
+    sidecar_for: str
+    gateway: GatewayOptions | None
+    service: str
+    """The name of a gateway's service. The default is its kind."""
+    node_name: str
+    """The proxy's node in the catalog, if it has no agent."""
+    reads_registration: bool
+    grpc: GrpcOptions
+    admin_bind: str
+    """HOST:PORT or unix://PATH."""
+    admin_access_log: str
+    ready_bind: Address | None
+    prometheus: PrometheusListener
+    has_deprecated_tags: bool
+    envoy_version: str
+    """The version to assume if no binary reports one."""
+    warns_about_version: bool
+    reports_steps: bool
+
+
+class EnvoyLauncher:
+    """Prepares one Envoy, and passes notes to `report`. Methods raise `CommandError` and `ProconsulError`."""
+
+    def __init__(
+        self,
+        options: EnvoyOptions,
+        client: Client,
+        retry: StartupRetry,
+        report: Callable[[str], None],
+    ) -> None:
+        self._options = options
+        self._client = client
+        self._retry = retry
+        self._report = report
+        self._kind = options.gateway.kind if options.gateway else ""
+        self._service = options.service or self._kind
+        self._proxy_id = options.proxy_id
+
+    def bootstrap_json(self) -> str:
+        """Returns the bootstrap, with the token, for an Envoy that another program starts."""
+        service = self._find_or_register()
+        return self._render(self._bootstrap(service, self._options.envoy_version), service)
+
+    def exec(self, binary: str, arguments: Sequence[str]) -> NoReturn:
+        """Replaces this process by Envoy, which gets `arguments`. An empty `binary` is searched for."""
+        service = self._find_or_register()
+        binary = find_envoy(binary)
+        version = reported_version(binary) or self._options.envoy_version
+        bootstrap = _with_short_paths(self._bootstrap(service, version))
+        if not Settings(service.proxy.config).text(TEMPLATE_SETTING):
+            bootstrap = hide_token(bootstrap)
+        drain_s = INGRESS_DRAIN_S if service.kind == _INGRESS else DRAIN_S
+        document = self._render(bootstrap, service)
+        exec_envoy(binary, document.encode(), with_quick_drain(arguments, drain_s))
+
+    def _find_or_register(self) -> AgentService:
+        options = self._options
+        self._proxy_id = self._proxy_id or self._find_proxy_id()
+        if options.gateway and options.gateway.should_register:
+            self._register(options.gateway)
+        if not options.reads_registration:
+            return AgentService(kind=self._kind or SIDECAR_KIND)
+        self._report_step(f"Reading the registration of {self._proxy_id}")
+        if node := options.node_name:
+            service = self._retry.call(
+                lambda: catalog_registration(self._client, node, self._proxy_id)
+            )
+        else:
+            service = registration(self._client, self._retry, self._proxy_id)
+        if not self._client.settings.token and _has_acls(self._client):
+            self._report(
+                "==> No ACL token was provided to Envoy, so it acts with the agent's default token:"
+                " give the service's token by -token-file or CONSUL_HTTP_TOKEN"
+            )
+        return service
+
+    def _find_proxy_id(self) -> str:
+        options = self._options
+        if options.sidecar_for:
+            return sidecar_id(self._client, self._retry, options.sidecar_for)
+        if options.gateway is None:
+            raise CommandError(
+                "No proxy ID specified. One of -proxy-id, -sidecar-for, or -gateway is required"
+            )
+        if options.gateway.should_register:
+            return self._service
+        gateway = only_gateway(self._client, self._retry, self._kind)
+        self._service = gateway.service
+        return gateway.id
+
+    def _register(self, gateway: GatewayOptions) -> None:
+        name = self._service
+        definition = gateway.definition(name, self._proxy_id)
+        with error_prefix(f'Error registering service "{name}"', ApiError):
+            self._retry.call(lambda: self._client.agent.register_service(name, body=definition))
+        self._report(f"==> Registered service: {name}")
+
+    def _bootstrap(self, service: AgentService, version: str) -> Bootstrap:
+        options = self._options
+        if options.warns_about_version and is_older(version, ENVOY_VERSION_ADVISED):
+            major, minor = ENVOY_VERSION_ADVISED
+            self._report(
+                f"==> Envoy {version} may ignore or reject some of its settings:"
+                f" install {major}.{minor} or later"
+            )
+        destination = service.proxy.destination_service_name or options.sidecar_for
+        access = self._client.settings
+        agent = find_grpc_address(options.grpc, self._client, self._report)
+        certificate = None
+        if agent.tls and access.client_cert:
+            files = access.client_cert, access.client_key or access.client_cert
+            certificate = trust.read_pair(*files, ("-client-cert", "-client-key"))
+        admin, _, admin_socket = options.admin_bind.partition("unix://")
+        return Bootstrap(
+            proxy_id=self._proxy_id,
+            node_name=options.node_name,
+            cluster=destination or self._service or self._proxy_id,
+            service=destination or service.service or self._service,
+            datacenter=service.datacenter,
+            has_deprecated_tags=options.has_deprecated_tags,
+            agent=agent,
+            admin=("127.0.0.1", 0) if admin_socket else resolved(admin, "-admin-bind"),
+            admin_socket=admin_socket,
+            admin_access_log=options.admin_access_log,
+            admin_logger=_admin_logger(service.proxy.access_logs),
+            token=access.token,
+            ca_pem=self._read_authorities() if agent.tls else "",
+            server_name=access.tls_server_name,
+            client_certificate=certificate,
+            envoy_version=version,
+        )
+
+    def _read_authorities(self) -> str:
+        pem = read_agent_authorities(self._options.grpc, self._client)
+        if not pem:
+            self._report(
+                "==> Envoy will send its token without verifying the agent's certificate: give the"
+                " agent's CA by -ca-file or CONSUL_CACERT"
+            )
+        return pem
+
+    def _render(self, bootstrap: Bootstrap, service: AgentService) -> str:
+        self._report_step(f"Writing the bootstrap for {bootstrap.agent}")
+        settings = Settings(service.proxy.config)
+        document = configured(bootstrap, settings, self._ready_address(), self._options.prometheus)
+        if template := settings.text(TEMPLATE_SETTING):
+            document = from_template(template, bootstrap, document)
+        return json.dumps(document, indent=2)
+
+    def _ready_address(self) -> str:
+        """An ingress gateway needs a listener at its registered address, because its check connects there."""
+        if self._options.ready_bind:
+            return host_port(self._options.ready_bind)
+        gateway = self._options.gateway
+        return gateway.checked_address if gateway and gateway.kind == _INGRESS else ""
+
+    def _report_step(self, step: str) -> None:
+        if self._options.reports_steps:
+            self._report(f"[DEBUG] {step}")
+
+
+def _with_short_paths(bootstrap: Bootstrap) -> Bootstrap:
+    """Shortens the paths of Unix sockets, which then work only in this process."""
+    with error_prefix("Cannot open the directory of a socket", OSError):
+        admin_socket = socket_paths.shorten(bootstrap.admin_socket)
+        agent_socket = socket_paths.shorten(bootstrap.agent.socket_path)
+    agent = replace(bootstrap.agent, socket_path=agent_socket)
+    return replace(bootstrap, admin_socket=admin_socket, agent=agent)
+
+
+def _has_acls(client: Client) -> bool:
+    try:
+        return bool(client.agent.info().debug_config.get("ACLsEnabled"))
+    except ApiError as error:
+        return error.status == 403
+
+
+def _admin_logger(logs: AccessLogs | None) -> Mapping[str, Any] | None:
+    """Returns the logger for a proxy's access logs. Only then are Envoy's messages loaded."""
+    if logs is None or not logs.enabled:
+        return None
+    from proconsul.mesh.envoy.access_logs import access_log_json
+
+    return access_log_json(logs.raw)
