@@ -14,7 +14,7 @@ import pytest
 
 if TYPE_CHECKING:
     from proconsul.testing.agent import DevAgent
-    from proconsul.testing.worlds import Worlds
+    from proconsul.testing.world_runner import Worlds
 
 
 @pytest.fixture
@@ -35,7 +35,7 @@ def proconsul_agent(proconsul_agent_config: Mapping[str, Any]) -> Iterator[DevAg
 @pytest.fixture(scope="session")
 def worlds() -> Worlds:
     """Starts worlds: `with worlds(world_spec(2)) as world`. The parameters are those of `running_world`."""
-    from proconsul.testing.worlds import running_world
+    from proconsul.testing.world_runner import running_world
 
     return running_world
 
@@ -59,6 +59,6 @@ def pytest_runtest_makereport(item: pytest.Item) -> Generator[None, Any, None]:
         return
     fixtures = list((getattr(item, "funcargs", None) or {}).values())
     # No fixture can hold an agent or a world unless its module is loaded.
-    for name in ("proconsul.testing.agent", "proconsul.testing.worlds"):
+    for name in ("proconsul.testing.agent", "proconsul.testing.world_runner"):
         if module := sys.modules.get(name):
             report.sections.extend(module.log_sections(fixtures))

@@ -16,7 +16,7 @@ from proconsul.dev.loopback import LoopbackNetwork
 from proconsul.dev.spec import WorldError, world_spec
 from proconsul.dev.waiting import WAIT_TIMEOUT_S
 from proconsul.dev.world import World
-from proconsul.testing.worlds import internal_faults
+from proconsul.testing.world_runner import internal_faults
 from tests.e2e.deployments import LogMark
 from tests.interop.agent_support import until
 

@@ -40,8 +40,7 @@ def store_options(parsed: Parsed) -> StoreOptions:
     )
 
 
-def open_snapshot(parsed: Parsed, location: str = "") -> AbstractContextManager[BinaryIO]:
+def open_snapshot(parsed: Parsed) -> AbstractContextManager[BinaryIO]:
     """Opens the file or `s3://BUCKET/KEY` that is the only argument. Raises `CommandError`."""
-    if not location:
-        file_argument(parsed)
-    return open_location(location or parsed.args[0], store_options(parsed))
+    file_argument(parsed)
+    return open_location(parsed.args[0], store_options(parsed))
