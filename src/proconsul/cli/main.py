@@ -6,8 +6,6 @@ program's name (`proconsul`, or `consul` through a link) makes no difference.
 
 from __future__ import annotations
 
-import atexit
-import gc
 import io
 import os
 import signal
@@ -228,9 +226,6 @@ _VERSION = frozenset({"-v", "-version", "--version"})
 def main(argv: Sequence[str] | None = None) -> int:
     """Runs one command line and returns its exit status."""
     args = list(sys.argv[1:] if argv is None else argv)
-    if argv is None:
-        # The interpreter's last garbage collections would take a tenth of a short command's time.
-        atexit.register(gc.freeze)
     if isinstance(sys.stdout, io.TextIOWrapper) and sys.stdout.errors == "strict":
         sys.stdout.reconfigure(errors="surrogateescape")  # keys need not be UTF-8
     if os.getpid() == 1:
