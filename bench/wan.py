@@ -18,7 +18,7 @@ from uuid import uuid4
 
 from bench.federation import CONSUL, Figures
 from proconsul.dev import netns, proof
-from proconsul.dev.api import ApiError
+from proconsul.dev.api import HttpStatusError
 from proconsul.dev.netns_network import NetnsNetwork
 from proconsul.dev.programs import Programs
 from proconsul.dev.spec import Software, WanLink, WorldError, world_spec
@@ -129,7 +129,7 @@ def _false_alarms(world: World, duration_s: float) -> int:
     while time.monotonic() < end:
         try:
             world.api(world.servers("dc2")[0]).get("/v1/catalog/nodes?dc=dc1")
-        except (ApiError, OSError):
+        except (HttpStatusError, OSError):
             failed += 1
     return failed + logged() - before
 

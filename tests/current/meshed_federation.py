@@ -19,7 +19,7 @@ from functools import partial
 from uuid import uuid4
 
 from proconsul.dev import proof
-from proconsul.dev.api import ApiError
+from proconsul.dev.api import HttpStatusError
 from proconsul.dev.envoy_admin import EnvoyAdmin
 from proconsul.dev.mesh import Instance, Mesh, call, upstream
 from proconsul.dev.netns_network import NetnsNetwork
@@ -234,5 +234,5 @@ class MeshedFederation:
 def _is_denial(error: OSError, destination: str) -> bool:
     """A sidecar denies an HTTP request with 403, and a TCP connection by closing it."""
     if destination.startswith("api"):
-        return isinstance(error, ApiError) and error.status == 403
+        return isinstance(error, HttpStatusError) and error.status == 403
     return not isinstance(error, ConnectionRefusedError | TimeoutError)

@@ -13,7 +13,7 @@ from pathlib import Path
 import pytest
 
 from proconsul.dev import proof
-from proconsul.dev.api import Api, ApiError
+from proconsul.dev.api import Api, HttpStatusError
 from proconsul.dev.spec import AclSpec, DatacenterSpec, WorldSpec
 from proconsul.dev.world import World
 from proconsul.testing.worlds import Worlds
@@ -153,7 +153,7 @@ def test_a_watcher_follows_changes_until_its_token_is_deleted(
 
 
 def test_an_unknown_datacenter_is_an_error_and_not_an_empty_list(world: World) -> None:
-    with pytest.raises(ApiError, match="No path to datacenter"):
+    with pytest.raises(HttpStatusError, match="No path to datacenter"):
         world.api(world.host("dc1-c1")).get("/v1/health/service/web", dc="dc9", index=1, wait="3s")
 
 
@@ -175,16 +175,18 @@ def test_a_paused_client_catches_up_with_more_than_one_message_holds(world: Worl
 def test_the_other_methods(world: World) -> None:
     api = world.api(world.host("dc1-c1"))
     assert api.get("/v1/peerings") == []
-    with pytest.raises(ApiError, match="is not a valid peer name"):
+    with pytest.raises(HttpStatusError, match="is not a valid peer name"):
         api.post("/v1/peering/token", {"PeerName": "A"})
-    with pytest.raises(ApiError, match="nobody"):
+    with pytest.raises(HttpStatusError, match="nobody"):
         api.post("/v1/operator/raft/transfer-leader", None, id="nobody")
-    with pytest.raises(ApiError, match="Permission denied"):  # our server calls Consul's by gRPC
+    with pytest.raises(
+        HttpStatusError, match="Permission denied"
+    ):  # our server calls Consul's by gRPC
         world.api(world.host("dc1-s1"), token="").post(
             "/v1/operator/raft/transfer-leader", None, dc="dc2"
         )
     for datacenter, error in ("dc2", "cannot find peer"), ("dc3", "can't find method"):
-        with pytest.raises(ApiError, match=error):
+        with pytest.raises(HttpStatusError, match=error):
             admin(world).post("/v1/operator/raft/transfer-leader", None, dc=datacenter)
 
 

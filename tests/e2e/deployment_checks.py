@@ -13,7 +13,7 @@ from typing import Any
 from cryptography import x509
 from cryptography.exceptions import InvalidSignature
 
-from proconsul.dev.api import Api, ApiError
+from proconsul.dev.api import Api, HttpStatusError
 from proconsul.dev.spec import Host
 from proconsul.dev.waiting import WAIT_TIMEOUT_S, Missing, until
 from proconsul.dev.world import World
@@ -67,7 +67,7 @@ def _authorizer(world: World, here: Host, there: Host, key: str, token: str) -> 
     """Whether the token may write a key of another datacenter."""
     try:
         world.api(here, token=token).kv_put(key, "x", dc=there.datacenter.name)
-    except ApiError as error:
+    except HttpStatusError as error:
         if error.status != 403:
             raise
         return False

@@ -7,7 +7,7 @@ from pathlib import Path
 import pytest
 
 from proconsul.dev import netns
-from proconsul.dev.api import ApiError
+from proconsul.dev.api import HttpStatusError
 from proconsul.dev.spec import Host
 from proconsul.testing.worlds import DatacenterSpec, Worlds
 from tests.e2e.mesh_cases import becomes
@@ -44,7 +44,7 @@ def _inbound(deployment: Deployment) -> None:
     gets("open", "http://api.virtual.consul")
     assert "15002" in deployment.curl("http://" + _admin(deployment) + "/listeners")
     assert deployment.curl(url, host=stranger) == deployment.curl(url) == REFUSED
-    with pytest.raises(ApiError, match="AllowEnablingPermissiveMutualTLS"):
+    with pytest.raises(HttpStatusError, match="AllowEnablingPermissiveMutualTLS"):
         mesh.configure("service-defaults", "api", MutualTLSMode="permissive")
     mesh.configure("mesh", "mesh", AllowEnablingPermissiveMutualTLS=True)
     mesh.configure("service-defaults", "api", MutualTLSMode="permissive")

@@ -23,8 +23,8 @@ from proconsul.mesh.envoy.errors import UnknownProxyError
 from proconsul.mesh.envoy.resources import ResourceSet
 from proconsul.mesh.envoy.source_filters import Sources
 from proconsul.mesh.envoy_process.bootstrap import (
-    AgentAddress,
     Bootstrap,
+    XdsAddress,
     envoy_argv,
     find_envoy,
     with_quick_drain,
@@ -104,7 +104,7 @@ async def running_envoy(
 ) -> AsyncIterator[EnvoyProcess]:
     admin = ("127.0.0.1", free_port())
     bootstrap = Bootstrap(
-        proxy_id, "mesh-gateway", AgentAddress("127.0.0.1", xds_port), admin, token="a-token"
+        proxy_id, "mesh-gateway", XdsAddress("127.0.0.1", xds_port), admin, token="a-token"
     )
     config = folder / f"{proxy_id}.json"
     config.write_bytes(bootstrap.as_json())

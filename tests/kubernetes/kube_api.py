@@ -11,7 +11,7 @@ from contextlib import closing, contextmanager, suppress
 from typing import Any
 
 from proconsul.dev import netns
-from proconsul.dev.api import ApiError
+from proconsul.dev.api import HttpStatusError
 
 Object = dict[str, Any]
 
@@ -74,5 +74,7 @@ class KubeApi:
             connection.request(method, path, body and json.dumps(body), headers)
             with connection.getresponse() as response:
                 if response.status >= 300:
-                    raise ApiError(response.status, f"{method} {path}: {response.read().decode()}")
+                    raise HttpStatusError(
+                        response.status, f"{method} {path}: {response.read().decode()}"
+                    )
                 yield response

@@ -107,7 +107,7 @@ FIELDS: dict[type, str] = {
     invitations.InviteRequest: "target roles uses services spoke",
     invitations.InviteResponse: "invitation=invitation.id invitation.expires",
     invitations.RedeemRequest: "applicant.node applicant.roles applicant.address applicant.start",
-    invitations.RevokeRequest: "",
+    invitations.RevokeInvitationRequest: "",
     Enrolment: "target=datacenter",
     token_claims.TokenClaim: "",
     token_claims.ClaimResult: "machine refused ungranted",

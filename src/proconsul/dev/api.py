@@ -25,7 +25,7 @@ SocketFactory = Callable[[float], socket.socket]
 """Opens a connection to the agent, within the given number of seconds."""
 
 
-class ApiError(OSError):
+class HttpStatusError(OSError):
     """The agent answered, but not with 200."""
 
     def __init__(self, status: int, text: str) -> None:
@@ -72,29 +72,29 @@ class Api:
             connection.close()
 
     def get(self, path: str, **params: object) -> Any:
-        """Returns the decoded JSON of a GET. Raises ApiError, OSError."""
+        """Returns the decoded JSON of a GET. Raises HttpStatusError, OSError."""
         return json.loads(self._ok("GET", path, params, None))
 
     def post(self, path: str, value: object, **params: object) -> bytes:
-        """Sends a POST with a JSON body and returns the raw response. Raises ApiError, OSError."""
+        """Sends a POST with a JSON body and returns the raw response. Raises HttpStatusError, OSError."""
         return self._ok("POST", path, params, json.dumps(value).encode())
 
     def put(self, path: str, value: object = None, **params: object) -> bytes:
-        """Sends a PUT with a JSON body and returns the raw response. Raises ApiError, OSError."""
+        """Sends a PUT with a JSON body and returns the raw response. Raises HttpStatusError, OSError."""
         body = b"" if value is None else json.dumps(value).encode()
         return self._ok("PUT", path, params, body)
 
     def delete(self, path: str) -> None:
-        """Sends a DELETE. Raises ApiError, OSError."""
+        """Sends a DELETE. Raises HttpStatusError, OSError."""
         self._ok("DELETE", path, {}, None)
 
     def kv_put(self, key: str, value: str, **params: object) -> None:
-        """Writes a key. Raises ApiError, OSError."""
+        """Writes a key. Raises HttpStatusError, OSError."""
         if not self.execute(calls.kv.put(key, value), **params):
             raise OSError(f"the write of {key} was answered with false")
 
     def kv_get(self, key: str, **params: object) -> str:
-        """Returns the value of a key. Raises ApiError (404 if there is no such key), OSError."""
+        """Returns the value of a key. Raises HttpStatusError (404 if there is no such key), OSError."""
         return self.execute(required(calls.kv.text(key)), **params)
 
     def execute(self, call: ApiCall[T], **params: object) -> T:
@@ -105,12 +105,16 @@ class Api:
         body = call.body if isinstance(call.body, bytes | None) else call.body.read()
         status, _, response = self.request(call.method, target, body)
         if status not in (200, *call.accepts):
-            raise ApiError(status, f"{call.method} {target}: {response.decode(errors='replace')}")
+            raise HttpStatusError(
+                status, f"{call.method} {target}: {response.decode(errors='replace')}"
+            )
         return ApiResponse(call, status, {}, response).result()
 
     def _ok(self, method: str, path: str, params: dict[str, object], body: bytes | None) -> bytes:
         query = f"?{urlencode(params)}" if params else ""
         status, _, response = self.request(method, path + query, body)
         if status != 200:
-            raise ApiError(status, f"{method} {path}{query}: {response.decode(errors='replace')}")
+            raise HttpStatusError(
+                status, f"{method} {path}{query}: {response.decode(errors='replace')}"
+            )
         return response

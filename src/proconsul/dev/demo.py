@@ -14,7 +14,7 @@ from proconsul.dev.detour_proof import CUT, detour_steps
 from proconsul.dev.mesh import Mesh
 from proconsul.dev.mesh_proof import mesh_steps
 from proconsul.dev.netns_network import NetnsNetwork
-from proconsul.dev.proof import Step, isolated, steps
+from proconsul.dev.proof import ProofStep, isolated, steps
 from proconsul.dev.spec import Host, WorldError
 from proconsul.dev.world import World
 
@@ -97,7 +97,7 @@ class Demo:
         self._step_began = now
 
 
-def _all_steps(world: World) -> Iterator[Step]:
+def _all_steps(world: World) -> Iterator[ProofStep]:
     yield from steps(world)
     mesh = Mesh(world)
     # Consul 1.8 cannot configure today's Envoy

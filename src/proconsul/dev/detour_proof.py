@@ -8,7 +8,7 @@ from proconsul.client import calls
 from proconsul.dev import proof
 from proconsul.dev.mesh import Mesh, upstream
 from proconsul.dev.netns_network import NetnsNetwork
-from proconsul.dev.proof import Step
+from proconsul.dev.proof import ProofStep
 from proconsul.dev.spec import GATEWAY_PORT
 from proconsul.dev.waiting import WAIT_TIMEOUT_S, Missing, until
 from proconsul.dev.world import World
@@ -42,18 +42,20 @@ def wait_for_route(
     until(check, f"{source} dials {hop} for {destination}", timeout_s)
 
 
-def detour_steps(mesh: Mesh) -> Iterator[Step]:
+def detour_steps(mesh: Mesh) -> Iterator[ProofStep]:
     """Starts services in `dc2` and `dc3`, and yields the steps. Each depends on the ones before it."""
     story = _Story(mesh)
     network = mesh.world.network
-    yield Step("dc1 is named a relay, and shop in dc2 calls db in dc3 directly", story.name_relay)
+    yield ProofStep(
+        "dc1 is named a relay, and shop in dc2 calls db in dc3 directly", story.name_relay
+    )
     if isinstance(network, NetnsNetwork):
         network.cut_link(*CUT, on=True)
-        yield Step("the link from dc2 to dc3 is cut, and calls take a detour", story.detour)
+        yield ProofStep("the link from dc2 to dc3 is cut, and calls take a detour", story.detour)
     else:
         mesh.primary.execute(calls.federation.set_relays(add_spokes=["dc3"]))
-        yield Step("dc3 becomes a spoke, since cutting a link needs namespaces", story.detour)
-    yield Step("all still read each other's keys", lambda limit: proof.kv(mesh.world, limit))
+        yield ProofStep("dc3 becomes a spoke, since cutting a link needs namespaces", story.detour)
+    yield ProofStep("all still read each other's keys", lambda limit: proof.kv(mesh.world, limit))
 
 
 class _Story:

@@ -22,7 +22,7 @@ from typing import Any
 from proconsul.client import calls
 from proconsul.client.models import ACLServiceIdentity
 from proconsul.dev import application, waiting
-from proconsul.dev.api import Api, ApiError
+from proconsul.dev.api import Api, HttpStatusError
 from proconsul.dev.envoy_admin import EnvoyAdmin
 from proconsul.dev.process import Process
 from proconsul.dev.spec import Host
@@ -52,7 +52,7 @@ def call(api: Api, path: str = "/", body: str = "", headers: Json | None = None)
     method = "POST" if body else "GET"
     status, _, response = api.request(method, path, body.encode() or None, headers=headers)
     if status != 200:
-        raise ApiError(status, response.decode(errors="replace"))
+        raise HttpStatusError(status, response.decode(errors="replace"))
     return dict(json.loads(response))
 
 

@@ -6,17 +6,17 @@ from collections.abc import Iterator
 
 from proconsul.dev.envoy_admin import EnvoyAdmin
 from proconsul.dev.mesh import Mesh, upstream
-from proconsul.dev.proof import Step
+from proconsul.dev.proof import ProofStep
 from proconsul.dev.waiting import Missing, until
 
 
-def mesh_steps(mesh: Mesh) -> Iterator[Step]:
+def mesh_steps(mesh: Mesh) -> Iterator[ProofStep]:
     """Starts services in `dc1` and `dc2`, and yields the steps. Each depends on the ones before it."""
     story = _Story(mesh)
-    yield Step("web in dc1 calls api in dc2, through its sidecar and the gateways", story.call)
-    yield Step("an intention denies it, and the call fails", story.deny)
-    yield Step("the intention is removed, and the call works again", story.allow)
-    yield Step("the instance in dc2 dies, and one in dc1 answers", story.fail_over)
+    yield ProofStep("web in dc1 calls api in dc2, through its sidecar and the gateways", story.call)
+    yield ProofStep("an intention denies it, and the call fails", story.deny)
+    yield ProofStep("the intention is removed, and the call works again", story.allow)
+    yield ProofStep("the instance in dc2 dies, and one in dc1 answers", story.fail_over)
 
 
 class _Story:

@@ -19,32 +19,32 @@ _STATUS = ("none", "alive", "leaving", "left", "failed")
 
 
 @dataclass(frozen=True, slots=True)
-class Step:
+class ProofStep:
     """One step. `run(timeout_s)` returns what it saw, or raises WorldError with what is missing."""
 
     title: str
     run: Callable[[float], str]
 
 
-def steps(world: World) -> Iterator[Step]:
+def steps(world: World) -> Iterator[ProofStep]:
     """Yields all steps. Each depends on the ones before it."""
-    yield Step("every datacenter has a leader", lambda limit: leaders(world, limit))
+    yield ProofStep("every datacenter has a leader", lambda limit: leaders(world, limit))
     if len(world.spec.datacenters) > 1:
-        yield Step(
+        yield ProofStep(
             "servers see each other alive in the WAN pool", lambda limit: wan_alive(world, limit)
         )
-        yield Step(
+        yield ProofStep(
             "federation states of all datacenters are in each",
             lambda limit: federation_states(world, limit),
         )
-    yield Step(
+    yield ProofStep(
         "a KV write in each datacenter is read from every other", lambda limit: kv(world, limit)
     )
-    yield Step(
+    yield ProofStep(
         "a service registered in one datacenter is found from the others",
         lambda limit: service(world, limit),
     )
-    yield Step(
+    yield ProofStep(
         "servers of different datacenters exchanged nothing directly", lambda _: isolated(world)
     )
 

@@ -30,7 +30,7 @@ _DECOYS = (
 
 
 @dataclass(slots=True)
-class Observations:
+class SocketObservations:
     """What the observer has seen since its start."""
 
     to_gateways: set[str] = field(default_factory=set)
@@ -45,7 +45,7 @@ class SocketObserver:
     def __init__(self, hosts: Sequence[Host]) -> None:
         self.servers: Mapping[int, Host] = {}
         self._hosts = hosts
-        self._seen = Observations()
+        self._seen = SocketObservations()
         self._decoys = selectors.PollSelector()
         self._lock = threading.Lock()
         self._stopped = threading.Event()
@@ -67,7 +67,7 @@ class SocketObserver:
         for key in list(self._decoys.get_map().values()):
             self._decoys.unregister(key.fileobj).data[0].close()
 
-    def observe(self) -> Observations:
+    def observe(self) -> SocketObservations:
         """Takes one more sample, and returns a copy of all observations. Raises WorldError."""
         if not self._thread.is_alive():
             raise WorldError("the observer of sockets does not run")
@@ -100,17 +100,17 @@ class SocketObserver:
         ):
             until(sees_all, "the observer of sockets sees its own test traffic", _SELF_TEST_S)
         self.servers = {}
-        self._seen = Observations()
+        self._seen = SocketObservations()
 
     def _run(self) -> None:
         while not self._stopped.wait(SAMPLE_S):
             self._sample()
 
-    def _sample(self) -> Observations:
+    def _sample(self) -> SocketObservations:
         with self._lock:
             self._read_connections()
             self._read_decoys()
-            return Observations(set(self._seen.to_gateways), set(self._seen.direct))
+            return SocketObservations(set(self._seen.to_gateways), set(self._seen.direct))
 
     def _read_connections(self) -> None:
         """All connections come from 127.0.0.1, so only the process tells which server has dialled."""

@@ -126,7 +126,7 @@ class _Endpoints:
         rows.sort(key=lambda row: row.expires_ns)
         return inv.InvitationList(tuple(invitations.summarize(self._context, row) for row in rows))
 
-    async def revoke(self, request: inv.RevokeRequest, call: Call) -> bool:
+    async def revoke(self, request: inv.RevokeInvitationRequest, call: Call) -> bool:
         call.authorizer.require("acl:write")
         async with self._lock:
             return await invitations.revoke(self._context, request.id)

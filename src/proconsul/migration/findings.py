@@ -44,7 +44,7 @@ _FLAGS = {
 }
 
 
-class Member(Struct, frozen=True):
+class ClusterMember(Struct, frozen=True):
     name: str
     version: str
     role: str
@@ -62,7 +62,7 @@ class Member(Struct, frozen=True):
 class Findings(Struct):
     """The result of all checks. Only the inputs `store` and `config` contain secrets."""
 
-    members: list[Member] = field(default_factory=list)
+    members: list[ClusterMember] = field(default_factory=list)
     missing: dict[str, set[str]] = field(default_factory=dict)
     """The entries that use each feature that we lack."""
     obstacles: list[str] = field(default_factory=list)
@@ -93,7 +93,7 @@ class Findings(Struct):
         return "incomplete" if self.unchecked else "safe"
 
     @property
-    def consul_servers(self) -> list[Member]:
+    def consul_servers(self) -> list[ClusterMember]:
         return [m for m in self.members if m.role == "server" and m.version != PROCONSUL]
 
     def _lacks(self, feature: str, entries: Iterable[str]) -> None:
@@ -251,13 +251,15 @@ def is_renamed_gateway(service: NodeService) -> bool:
     return service.kind == MESH_GATEWAY and not service.service.startswith(MESH_GATEWAY)
 
 
-def _members_in(tables: Tables) -> list[Member]:
+def _members_in(tables: Tables) -> list[ClusterMember]:
     """Returns the servers, and the clients that note their version in the catalog."""
     members = []
     for key, node in tables.nodes.items():
         if (server := tables.services.get(key, {}).get("consul")) is not None:
             build = (server.meta or {}).get("version", "?")
-            members.append(Member(node.node, build, "server", address=(node.address, server.port)))
+            members.append(
+                ClusterMember(node.node, build, "server", address=(node.address, server.port))
+            )
         elif version := (node.meta or {}).get("consul-version"):
-            members.append(Member(node.node, version, "client"))
+            members.append(ClusterMember(node.node, version, "client"))
     return members

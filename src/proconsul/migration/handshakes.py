@@ -25,7 +25,7 @@ from proconsul.domain.federation.server_names import server_name
 from proconsul.domain.mesh.ca.vault_config import auth_params, parse_vault
 from proconsul.domain.mesh.config_entries import jwt_provider
 from proconsul.mesh.ca.vault_client import VaultClient
-from proconsul.migration.findings import Findings, Member
+from proconsul.migration.findings import ClusterMember, Findings
 from proconsul.net import trust
 from proconsul.net.outbound import converse
 from proconsul.net.tcp import ConnectError, connect
@@ -114,7 +114,7 @@ def _deadline() -> float:
     return asyncio.get_running_loop().time() + TIMEOUT_S
 
 
-async def _ping(tls: TlsContexts, config: AgentConfig, member: Member) -> None:
+async def _ping(tls: TlsContexts, config: AgentConfig, member: ClusterMember) -> None:
     """In TLS 1.3, only a response shows that the server has accepted our certificate."""
     to = Destination(member.datacenter or config.datacenter, member.name, member.address)
     async with aclosing(ConnectionPool(DirectDialer(tls, config.domain), Metrics())) as pool:
@@ -122,7 +122,7 @@ async def _ping(tls: TlsContexts, config: AgentConfig, member: Member) -> None:
 
 
 async def _verify_without_certificate(
-    tls: TlsContexts, config: AgentConfig, member: Member
+    tls: TlsContexts, config: AgentConfig, member: ClusterMember
 ) -> None:
     name = server_name(config.datacenter, config.domain)
     stream = await connect(member.address, _deadline())
@@ -138,7 +138,7 @@ async def _verify_without_certificate(
 
 
 async def _verify_through_gateway(
-    tls: TlsContexts, config: AgentConfig, member: Member, findings: Findings
+    tls: TlsContexts, config: AgentConfig, member: ClusterMember, findings: Findings
 ) -> None:
     name = server_name(member.datacenter, config.domain, member.name.rpartition(".")[0])
     alpn = Purpose.RPC_MULTI.alpn

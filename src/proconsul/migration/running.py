@@ -13,7 +13,7 @@ from contextlib import contextmanager
 from proconsul.client import ApiError, Client, calls
 from proconsul.client.models import AgentMember, AgentSelf
 from proconsul.cluster.versions import version_in
-from proconsul.migration.findings import PROCONSUL, Findings, Member
+from proconsul.migration.findings import PROCONSUL, ClusterMember, Findings
 from proconsul.migration.this_agent import Rehearsal, belongs_to
 from proconsul.util.errors import ProconsulError
 
@@ -120,11 +120,11 @@ def _check_members(
         ]
 
 
-def _member(member: AgentMember, pool: str) -> Member:
+def _member(member: AgentMember, pool: str) -> ClusterMember:
     tags = member.tags
     role = "server" if tags.get("role") == "consul" else "client"
     version = PROCONSUL if "proconsul" in tags else version_in(tags)
-    return Member(
+    return ClusterMember(
         member.name,
         version,
         role if pool == "lan" else "remote server",

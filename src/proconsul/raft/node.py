@@ -49,7 +49,7 @@ from proconsul.wire.raft import (
 
 if TYPE_CHECKING:
     from proconsul.domain.operator.lineage import Lineage
-    from proconsul.domain.operator.standing import Position, ServerReport
+    from proconsul.domain.operator.standing import Position, StandingReport
     from proconsul.raft.core.log import Log
     from proconsul.raft.core.types import HardState, SnapshotMeta
 
@@ -292,7 +292,7 @@ class RaftNode:
         self._vote_floor = floor
         await self._raft_loop.run(self._requests.restrict(lineage, floor, term, responds=responds))
 
-    async def report(self) -> ServerReport:
+    async def report(self) -> StandingReport:
         """Returns the fields of the report that describe the log. Raises `Halted`."""
         return await self._raft_loop.run(self._requests.report())
 

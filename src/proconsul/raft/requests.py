@@ -15,7 +15,7 @@ from msgspec import Struct
 from msgspec.structs import replace
 
 from proconsul.domain.operator.lineage import Lineage
-from proconsul.domain.operator.standing import ListedServer, Position, ServerReport
+from proconsul.domain.operator.standing import ListedServer, Position, StandingReport
 from proconsul.raft.core.types import ChangePending, RaftError
 from proconsul.raft.errors import ApplyTimeout
 from proconsul.runtime.loops import settle
@@ -86,10 +86,10 @@ class Requests:
         engine.transport.gate.change(lineage, is_open=responds)
         engine.pump()
 
-    async def report(self) -> ServerReport:
+    async def report(self) -> StandingReport:
         """Returns the log's part of the report, all from one moment."""
         state = self._engine.running().state
-        return ServerReport(
+        return StandingReport(
             id=state.local_id,
             address=state.local_address,
             term=state.term,

@@ -12,7 +12,7 @@ parameters.
 
 from __future__ import annotations
 
-from proconsul.dev.api import Api, ApiError
+from proconsul.dev.api import Api
 from proconsul.dev.loopback import LoopbackNetwork
 from proconsul.dev.netns_network import NetnsNetwork
 from proconsul.dev.spec import (

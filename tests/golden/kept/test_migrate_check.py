@@ -22,7 +22,7 @@ from proconsul.domain.mesh.config_entries.kinds import UPSERT
 from proconsul.domain.mesh.config_entries.messages import ConfigEntryRequest
 from proconsul.domain.operator.types import SnapshotOp, SnapshotRequest
 from proconsul.domain.peering.types import BundleWriteRequest, TrustBundle
-from proconsul.migration.findings import Findings, Member
+from proconsul.migration.findings import ClusterMember, Findings
 from proconsul.migration.peerings import check_peerings
 from proconsul.state.fsm import Fsm
 from proconsul.telemetry.metrics import Metrics
@@ -98,7 +98,9 @@ def test_all_that_would_break_a_peering_is_an_obstacle(snapshot: Path) -> None:
     ("version", "verdict"), [("1.20.1", "safe"), ("1.16.4+ent", "unsafe"), ("2.0.0", "unsafe")]
 )
 def test_the_versions_of_other_datacenters_count(version: str, verdict: str) -> None:
-    findings = Findings([Member("a", "1.16.4", "server"), Member("b", version, "remote server")])
+    findings = Findings(
+        [ClusterMember("a", "1.16.4", "server"), ClusterMember("b", version, "remote server")]
+    )
     findings.check_versions()
     assert findings.verdict == verdict
 
@@ -130,7 +132,7 @@ async def test_a_restore_needs_force(snapshot: Path) -> None:
 
 @pytest.mark.parametrize("version", ["1.8.7", "1.16.4"])
 def test_a_current_consul_without_virtual_ips_gets_a_warning(version: str) -> None:
-    findings = Findings([Member("a", version, "server")])
+    findings = Findings([ClusterMember("a", version, "server")])
     findings.check_snapshot(io.BytesIO(archive_of(1, b"".join(Fsm().snapshot()))))
     assert ("transfer-leader" in str(findings.warnings)) == (version == "1.16.4")
 

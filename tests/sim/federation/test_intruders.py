@@ -24,7 +24,7 @@ from proconsul.domain.federation.membership import (
 )
 from proconsul.domain.federation.promotion import RolesResponse
 from proconsul.domain.federation.roles import Promotion, Roles
-from proconsul.federation.membership.protocol import Hello, Session, Summary
+from proconsul.federation.membership.protocol import ExchangeSession, Hello, Summary
 from proconsul.pki import agent_ca
 from proconsul.pki.agent_listings import sign_listing
 from proconsul.pki.agent_proofs import split_key
@@ -66,7 +66,7 @@ def _send(intruder: Machine, server: Machine, *rows: Row, **greeting: Any) -> No
     async def exchange() -> None:
         to = Destination(server.datacenter, server.name, (server.address, 8300))
         stream = await dialer.dial(to, Purpose.MEMBERSHIP, server.network.kernel.now + 5)
-        session = Session(stream, is_caller=True)
+        session = ExchangeSession(stream, is_caller=True)
         with suppress(ProconsulError):
             await session.greet(replace(hello, **greeting), lambda _: None)
             await session.reconcile(Summary(record), lambda _: None)

@@ -11,7 +11,7 @@ from proconsul.compat.capabilities import Capability
 from proconsul.domain.base import raw_time
 from proconsul.domain.federation import states as f
 from proconsul.domain.federation.membership import KEY_PREFIXES, Membership
-from proconsul.federation.membership.protocol import Hello, Session
+from proconsul.federation.membership.protocol import ExchangeSession, Hello
 from proconsul.raft.snapshot_archive import read_archive
 from proconsul.rpc import methods
 from proconsul.rpc.client.direct_dialer import DirectDialer
@@ -193,7 +193,7 @@ def test_a_client_cannot_exchange_the_record(federation: Federation) -> None:
         to = Destination("dc1", "s1", (s1.address, 8300))
         deadline = federation.network.kernel.now + 5
         stream = await DirectDialer(machine.agent.core.tls).dial(to, Purpose.MEMBERSHIP, deadline)
-        return await Session(stream, is_caller=True).greet(hello, lambda _: None)
+        return await ExchangeSession(stream, is_caller=True).greet(hello, lambda _: None)
 
     assert s1.wait(greet(s1), unit="agent").node == "s1"
     with pytest.raises(ProconsulError):

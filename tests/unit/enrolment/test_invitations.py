@@ -15,7 +15,7 @@ from proconsul.domain.acl.claims import JwtConfig
 from proconsul.domain.acl.requests import ACLTokenDeleteRequest
 from proconsul.domain.enrolment.auto_config import AutoConfigRequest, IntroRules, introduced_node
 from proconsul.domain.enrolment.grants import GrantRequest
-from proconsul.domain.enrolment.invitations import RedeemRequest, RevokeRequest
+from proconsul.domain.enrolment.invitations import RedeemRequest, RevokeInvitationRequest
 from proconsul.domain.enrolment.machines import Enrolment, SiteRequest
 from proconsul.domain.errors import (
     DomainError,
@@ -88,7 +88,9 @@ async def test_a_client_gets_what_it_needs_and_no_more(cluster: Cluster) -> None
         for call in (
             cluster.invite(token=token),
             cluster.invitations(token),
-            cluster.first.call(methods.INVITATION_REVOKE, RevokeRequest(token=token, id="a")),
+            cluster.first.call(
+                methods.INVITATION_REVOKE, RevokeInvitationRequest(token=token, id="a")
+            ),
             cluster.first.call(methods.ENROLMENT_SITE, SiteRequest(token=token)),
         ):
             with pytest.raises(PermissionDeniedError):
@@ -143,7 +145,7 @@ async def test_an_invitation_expires_by_time_revocation_or_promotion(cluster: Cl
     expired, revoked, void = [await cluster.invite(ttl_ns=ttl) for ttl in (1, 10**12, 10**13)]
     machine = applicant("g1", "gateway")
     got = await enrol(revoked, machine)
-    request = RevokeRequest(token=ROOT, id=(await cluster.invitations())[1].id)
+    request = RevokeInvitationRequest(token=ROOT, id=(await cluster.invitations())[1].id)
     assert await cluster.first.call(methods.INVITATION_REVOKE, request)
     returned = Roles().promoted(Promotion(2, 0, "dc1", "dc2"))
     await cluster.first.context.update_record(ROLES, lambda _: returned)

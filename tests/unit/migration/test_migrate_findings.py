@@ -20,7 +20,7 @@ from proconsul.domain.mesh.ca.types import CAConfiguration
 from proconsul.domain.mesh.config_entries import jwt_provider, kinds
 from proconsul.domain.mesh.config_entries.forms import from_map
 from proconsul.migration.differences import check_differences
-from proconsul.migration.findings import Findings, Member
+from proconsul.migration.findings import ClusterMember, Findings
 from proconsul.migration.handshakes import check_handshakes
 from proconsul.state.table import AUTH_METHODS, BINDING_RULES, POLICIES
 from tests.support.certs import TestAuthority
@@ -75,7 +75,7 @@ async def test_an_unreachable_server_or_an_expired_certificate_is_not_safe(
     tmp_path: Path, is_expired: bool, verdict: str
 ) -> None:
     files = TestAuthority(tmp_path).server("s", "dc1", expired=is_expired)
-    findings = Findings([Member("s", "1.16.4", "server", "dc1", ("127.0.0.1", free_port()))])
+    findings = Findings([ClusterMember("s", "1.16.4", "server", "dc1", ("127.0.0.1", free_port()))])
     settings = (
         f'ca_file = "{files.ca}" cert_file = "{files.certificate}" key_file = "{files.key}"'
         " verify_incoming = true verify_outgoing = true"

@@ -18,7 +18,7 @@ from proconsul.domain.mesh.config_entries.upstream_config import (
     UpstreamSettings,
 )
 from proconsul.mesh.envoy.settings import Settings
-from proconsul.mesh.envoy_process.bootstrap import AgentAddress, Bootstrap
+from proconsul.mesh.envoy_process.bootstrap import Bootstrap, XdsAddress
 from proconsul.mesh.envoy_process.settings import _sinks
 from proconsul.mesh.envoy_process.template import from_template
 from proconsul.rpc import methods
@@ -134,7 +134,7 @@ def test_an_agent_syncs_merged_defaults_and_nomads_settings_with_the_services_to
 )
 def test_a_registration_cannot_add_json_to_an_operators_template(field: str) -> None:
     text = '1s", "injected": "yes'
-    bootstrap = Bootstrap(text, text, AgentAddress(), ("127.0.0.1", 1), service=text)
+    bootstrap = Bootstrap(text, text, XdsAddress(), ("127.0.0.1", 1), service=text)
     usual = {**bootstrap.render(), "stats_flush_interval": text}
     assert from_template('{"a": "{{ .' + field + ' }}"}', bootstrap, usual) == {"a": text}
 

@@ -181,7 +181,7 @@ class InvitationList(GoStruct, frozen=True, gc=False):
     invitations: tuple[InvitationSummary, ...] = ()
 
 
-class RevokeRequest(WriteRequest, frozen=True, gc=False):
+class RevokeInvitationRequest(WriteRequest, frozen=True, gc=False):
     datacenter: str = ""
     id: str = ""
 

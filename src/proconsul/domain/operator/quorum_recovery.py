@@ -12,7 +12,7 @@ from msgspec import Struct
 
 from proconsul.domain.errors import DomainError
 from proconsul.domain.operator.lineage import Lineage
-from proconsul.domain.operator.standing import INTACT, ListedServer, ServerReport
+from proconsul.domain.operator.standing import INTACT, ListedServer, StandingReport
 
 REQUEST_FILE = "recovery-request.json"
 RESPONSE_FILE = "recovery-response.json"
@@ -35,20 +35,22 @@ class RecoveryRequest(Struct, frozen=True):
 class RecoveryResponse(Struct, frozen=True):
     """Without a refusal, and except in a dry run, the server has written `peers.json` and stops."""
 
-    own: ServerReport
-    others: tuple[ServerReport, ...] = ()
+    own: StandingReport
+    others: tuple[StandingReport, ...] = ()
     silent: tuple[str, ...] = ()
     """The names or addresses of the voters that did not respond."""
     refusal: str | None = None
 
 
-def silent_voters(own: ServerReport, others: Sequence[ServerReport]) -> list[ListedServer]:
+def silent_voters(own: StandingReport, others: Sequence[StandingReport]) -> list[ListedServer]:
     """Returns the voters of this server's configuration from which there is no report."""
     responding = {row.place_in(own.servers) for row in (own, *others)}
     return [row for row in own.servers if row.is_voter and row not in responding]
 
 
-def check_recovery(own: ServerReport, others: Sequence[ServerReport], *, is_forced: bool) -> None:
+def check_recovery(
+    own: StandingReport, others: Sequence[StandingReport], *, is_forced: bool
+) -> None:
     """Raises `DomainError` if a recovery from `own` is impossible, needless, or loses more than it must."""
     if not own.last_index:
         raise DomainError(NO_STATE)

@@ -44,7 +44,7 @@ class Waiting(GoStruct, frozen=True):
         return f"The latest writes may be only on {names}. Start {names}. To give those writes up, {command}"
 
 
-class ServerReport(GoStruct, frozen=True):
+class StandingReport(GoStruct, frozen=True):
     """One server's log at one moment."""
 
     id: str = ""
@@ -86,6 +86,6 @@ class ServerReport(GoStruct, frozen=True):
         by_id = next((row for row in servers if row.id == self.id), None)
         return by_id or next((row for row in servers if row.address == self.address), None)
 
-    def shares_history(self, other: ServerReport) -> bool:
+    def shares_history(self, other: StandingReport) -> bool:
         """Returns True unless their lineages show that the two logs cannot be compared."""
         return not (self.lineage and other.lineage) or self.lineage.matches(other.lineage)

@@ -21,7 +21,7 @@ from proconsul.domain.errors import DomainError
 from proconsul.domain.federation.membership import Membership
 from proconsul.domain.federation.roles import Roles
 from proconsul.federation.membership import authority
-from proconsul.federation.membership.protocol import Hello, Session, Summary
+from proconsul.federation.membership.protocol import ExchangeSession, Hello, Summary
 from proconsul.federation.primary.exchange import RoleExchange
 from proconsul.federation.states.recorded import is_plausible
 from proconsul.federation.transport.names import ANY_NODE, PLACEHOLDER_ADDRESS
@@ -197,7 +197,7 @@ class MembershipExchange:
         if self._summary.record is not record:
             self._summary = Summary(record)
         summary = self._summary
-        session = Session(stream, is_caller=is_caller)
+        session = ExchangeSession(stream, is_caller=is_caller)
         name = identity.datacenter, identity.node_name.lower()
         own = Hello(
             *name,
@@ -220,7 +220,7 @@ class MembershipExchange:
         else:
             self._with_other_key.discard(hello.datacenter)
 
-    async def _greet(self, session: Session, own: Hello, peer: PeerInfo) -> Hello:
+    async def _greet(self, session: ExchangeSession, own: Hello, peer: PeerInfo) -> Hello:
         """Notifies a server that it was replaced or revoked. It may reach none of its own datacenter."""
         if revocation := self._membership.current.notice_for(peer.key_id):
             await session.greet(replace(own, gossip_keys=(), revocation=revocation), lambda _: None)

@@ -62,7 +62,7 @@ def _hash(text: str) -> str:
     return hashlib.sha256(text.encode()).hexdigest()[:32]
 
 
-class Session:
+class ExchangeSession:
     """Its methods raise `ProconsulError`. The caller sets the deadline and closes the stream."""
 
     def __init__(self, stream: Stream, *, is_caller: bool) -> None:

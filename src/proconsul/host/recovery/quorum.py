@@ -14,7 +14,7 @@ import msgspec
 from proconsul.client import ApiError
 from proconsul.domain.base import prepared
 from proconsul.domain.operator import quorum_recovery as recovery
-from proconsul.domain.operator.standing import ServerReport
+from proconsul.domain.operator.standing import StandingReport
 from proconsul.host import raft_log, texts
 from proconsul.host import system as host
 from proconsul.host.installed import Installed
@@ -137,8 +137,8 @@ def _recover_stopped(directory: Path, request: recovery.RecoveryRequest) -> None
 
 
 def restart(
-    machine: Installed, directory: Path, survivors: Sequence[ServerReport]
-) -> Sequence[ServerReport]:
+    machine: Installed, directory: Path, survivors: Sequence[StandingReport]
+) -> Sequence[StandingReport]:
     """Restarts the agent, and returns the survivors that have not rejoined yet.
 
     Raises `CommandError` if it gets no leader, or if another recovery wins.
@@ -167,7 +167,9 @@ def _wait_for_leader(machine: Installed) -> None:
     raise CommandError(f"There is still no leader: see `journalctl -u {texts.AGENT_UNIT}`")
 
 
-def _wait_for_rejoin(machine: Installed, missing: Sequence[ServerReport]) -> Sequence[ServerReport]:
+def _wait_for_rejoin(
+    machine: Installed, missing: Sequence[StandingReport]
+) -> Sequence[StandingReport]:
     """Returns the servers that Raft has not listed within `REJOIN_S`."""
     deadline = time.monotonic() + REJOIN_S
     while missing and time.monotonic() < deadline:

@@ -18,7 +18,7 @@ from proconsul.domain.base import encode
 from proconsul.domain.federation.membership import Membership
 from proconsul.domain.federation.recovery import GossipKeys
 from proconsul.domain.federation.server_names import server_name
-from proconsul.federation.membership.protocol import Hello, Session, Summary
+from proconsul.federation.membership.protocol import ExchangeSession, Hello, Summary
 from proconsul.federation.transport.gateway_connect import GatewayConnect, GatewayTraffic
 from proconsul.net.stream import PushStream
 from proconsul.net.tls_config import TlsContexts
@@ -109,7 +109,7 @@ class Search:
 
     async def _exchange(self, route: SurvivorRoute, sent: Membership) -> Survivor:
         async with aclosing(await self._dial(route, Purpose.MEMBERSHIP)) as stream:
-            session = Session(stream, is_caller=True)
+            session = ExchangeSession(stream, is_caller=True)
             copies: list[Membership] = []
             with suppress(ProconsulError):  # a server closes the connection of one that it refuses
                 await session.greet(self._hello, lambda _: None)

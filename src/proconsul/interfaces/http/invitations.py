@@ -5,7 +5,11 @@ from __future__ import annotations
 import msgspec
 
 from proconsul.domain.base import GoStruct, prepared
-from proconsul.domain.enrolment.invitations import CreatedInvitation, InviteRequest, RevokeRequest
+from proconsul.domain.enrolment.invitations import (
+    CreatedInvitation,
+    InviteRequest,
+    RevokeInvitationRequest,
+)
 from proconsul.domain.errors import DomainError
 from proconsul.domain.options import DCSpecificRequest
 from proconsul.interfaces.http.api import HttpApi
@@ -65,7 +69,7 @@ async def list_all(api: HttpApi, req: ApiRequest) -> Response:
 
 async def revoke(api: HttpApi, req: ApiRequest) -> Response:
     """Revokes an invitation."""
-    request = RevokeRequest(id=req.rest, **api.write_options(req))
+    request = RevokeInvitationRequest(id=req.rest, **api.write_options(req))
     if not await api.agent.rpc(methods.INVITATION_REVOKE, request):
         raise HttpError(
             404, "No invitation has this ID: `proconsul federation invitations` lists them"

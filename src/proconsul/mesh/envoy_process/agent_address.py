@@ -6,7 +6,7 @@ from collections.abc import Callable
 from dataclasses import dataclass
 
 from proconsul.client import ApiError, Client
-from proconsul.mesh.envoy_process.bootstrap import AgentAddress, resolved
+from proconsul.mesh.envoy_process.bootstrap import XdsAddress, resolved
 from proconsul.net import trust
 from proconsul.util.command_errors import CommandError
 from proconsul.util.defaults import GRPC_PORT
@@ -26,15 +26,15 @@ class GrpcOptions:
 
 def find_grpc_address(
     options: GrpcOptions, client: Client, report: Callable[[str], None]
-) -> AgentAddress:
+) -> XdsAddress:
     """Returns the given address, or else the agent's own. `report` gets warnings. Raises `CommandError`."""
     address = options.address or _served_address(client, report)
     scheme, separator, rest = address.partition("://")
     if separator and scheme == "unix":
-        return AgentAddress(socket_path=rest, tls=_socket_has_tls(options, client))
+        return XdsAddress(socket_path=rest, tls=_socket_has_tls(options, client))
     host, port = resolved(rest if separator else address, "-grpc-addr")
     tls = scheme.lower() == "https" if separator else _port_has_tls(options, client, port)
-    return AgentAddress(host, port, tls=tls)
+    return XdsAddress(host, port, tls=tls)
 
 
 def _port_has_tls(options: GrpcOptions, client: Client, port: int) -> bool:

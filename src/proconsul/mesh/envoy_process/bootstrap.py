@@ -46,7 +46,7 @@ INGRESS_DRAIN_S = 15
 
 
 @dataclass(frozen=True, slots=True)
-class AgentAddress:
+class XdsAddress:
     """The agent's gRPC service: an IP address and port, or a Unix socket's path."""
 
     host: str = ""
@@ -61,7 +61,7 @@ class Bootstrap:
 
     proxy_id: str
     cluster: str
-    agent: AgentAddress
+    agent: XdsAddress
     admin: tuple[str, int]
     admin_socket: str = ""
     """The path of a Unix socket, which replaces `admin`."""

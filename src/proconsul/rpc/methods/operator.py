@@ -10,7 +10,7 @@ from proconsul.domain.federation import states as f
 from proconsul.domain.operator import autopilot as ap
 from proconsul.domain.operator import types as op
 from proconsul.domain.operator.copies import SignedClaim
-from proconsul.domain.operator.standing import ServerReport
+from proconsul.domain.operator.standing import StandingReport
 from proconsul.rpc.table import Access, Empty, Method, Owner, Routing, write
 
 
@@ -46,7 +46,7 @@ class RaftStats(GoStruct, frozen=True, gc=False):
     capabilities: str | UnsetType = UNSET
     """Our own field, in the form of the Serf tag."""
     description: SelfDescription | UnsetType = UNSET
-    report: ServerReport | UnsetType = UNSET
+    report: StandingReport | UnsetType = UNSET
     claims: tuple[SignedClaim, ...] | UnsetType = UNSET
 
 

@@ -11,7 +11,7 @@ from proconsul.compat.releases import THIS_BUILD
 from proconsul.domain import options as o
 from proconsul.domain.operator import types as op
 from proconsul.domain.operator.copies import SignedClaim
-from proconsul.domain.operator.standing import ServerReport
+from proconsul.domain.operator.standing import StandingReport
 from proconsul.raft.node import RaftNode
 from proconsul.raft.stats import contact_text
 from proconsul.rpc import methods
@@ -92,7 +92,7 @@ class StatusEndpoints:
         self,
         views: RaftViews,
         describe: Callable[[str], SelfDescription],
-        report: Callable[[], Awaitable[ServerReport]],
+        report: Callable[[], Awaitable[StandingReport]],
         find_copies: Callable[[SignedClaim, bool, Call], Awaitable[tuple[SignedClaim, ...]]],
     ) -> None:
         self._views = views

@@ -27,7 +27,7 @@ from proconsul.domain.operator.standing import (
     EMPTY,
     INTACT,
     Position,
-    ServerReport,
+    StandingReport,
     Waiting,
 )
 from proconsul.raft.core.types import ConfigurationError, RaftError
@@ -87,7 +87,7 @@ class Standing:
         self._is_stopping = False
         self.waiting: Waiting | None = None
         """Set while a cluster lists this server, and it cannot prove its past."""
-        self.others: Sequence[ServerReport] = ()
+        self.others: Sequence[StandingReport] = ()
         """The result of the last poll."""
         self.is_recovering = False
 
@@ -110,7 +110,7 @@ class Standing:
             self._record = self._stored or DiskRecord(inode=self._inode)
         await self._restrict(_NO_VOTE)
 
-    async def report(self) -> ServerReport:
+    async def report(self) -> StandingReport:
         """Returns this server's report. Raises `Halted`."""
         # This is read first, so that an intact disk is never reported with an earlier log.
         state = self.disk
@@ -138,7 +138,7 @@ class Standing:
             if lineage:  # Its first leader must have a later term than `first_term`.
                 await self._raft.restrict(lineage, _ANY_VOTE, lineage.first_term, responds=True)
 
-    async def poll(self) -> list[ServerReport]:
+    async def poll(self) -> list[StandingReport]:
         """Returns new reports of all servers that gossip or Raft's connections have shown."""
         return await self._poll.query_all([*self._contacts, *(row.address for row in self.others)])
 
@@ -232,7 +232,7 @@ class Standing:
             if not self._is_stopping:
                 await (self._keep(own) if self.disk == INTACT else self._recover(own))
 
-    async def _check_history(self, own: ServerReport) -> None:
+    async def _check_history(self, own: StandingReport) -> None:
         """Stops this server if the others show that its history is not the cluster's."""
         has_managed_ca = self._context.config.agent_ca.enabled
         if other := rules.successor(own, self.others, has_managed_ca=has_managed_ca):
@@ -250,7 +250,7 @@ class Standing:
                 " raft recover -force` here"
             ))  # fmt: skip
 
-    async def _bypassed(self, own: ServerReport) -> ServerReport | None:
+    async def _bypassed(self, own: StandingReport) -> StandingReport | None:
         """Returns a server with a committed configuration that this one lacks, yet leads or commits."""
         for other in self.others:
             if not (rules.knows_later_servers(other, own) and rules.outweighs(other, own)):
@@ -264,7 +264,7 @@ class Standing:
                         return other
         return None
 
-    async def _keep(self, own: ServerReport) -> None:
+    async def _keep(self, own: StandingReport) -> None:
         """An intact server defers to better logs at first, because its whole disk may have been reverted."""
         lineage = rules.lineage_of(own)
         floor = rules.best_candidate(own, self.others)
@@ -285,7 +285,7 @@ class Standing:
             self._stored = None
         await self._save(self._record)
 
-    async def _recover(self, own: ServerReport) -> None:
+    async def _recover(self, own: StandingReport) -> None:
         result = self._proof or rules.prove(own, self.others)
         if not isinstance(result, rules.Proof):
             self._note_waiting(result)

@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 from pathlib import Path
 
-from proconsul.domain.operator.standing import INTACT, ServerReport
+from proconsul.domain.operator.standing import INTACT, StandingReport
 from proconsul.server.context import ServerContext
 from proconsul.server.standing.disk import SET_ASIDE
 from proconsul.server.standing.keeper import Standing
@@ -21,7 +21,7 @@ def stats(standing: Standing) -> dict[str, str]:
     }
 
 
-def of_other_histories(standing: Standing) -> list[ServerReport]:
+def of_other_histories(standing: Standing) -> list[StandingReport]:
     """Returns the servers that had a log of another cluster or generation at the last poll."""
     if standing.disk != INTACT:
         return []

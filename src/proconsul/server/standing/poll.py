@@ -12,7 +12,7 @@ from typing import Any
 
 from proconsul.cluster.server_meta import SERVERS_MAX
 from proconsul.domain.base import encode
-from proconsul.domain.operator.standing import EMPTY, INTACT, ListedServer, ServerReport
+from proconsul.domain.operator.standing import EMPTY, INTACT, ListedServer, StandingReport
 from proconsul.domain.options import DCSpecificRequest
 from proconsul.rpc import methods
 from proconsul.rpc.admission import decode_response
@@ -35,12 +35,12 @@ class ServerPoll:
         self._address = host_port(config.addresses.rpc_advertise)
         self._network = network
 
-    async def query_all(self, addresses: Iterable[str]) -> list[ServerReport]:
+    async def query_all(self, addresses: Iterable[str]) -> list[StandingReport]:
         """Returns the reports from `addresses`, the live members, and the servers that all these list."""
         members = self._network.gossip.verified_lan.servers()
         wanted = {*addresses, *(host_port(row.meta.address) for row in members if row.is_alive)}
         asked = {self._address}
-        reports = dict[str, ServerReport]()
+        reports = dict[str, StandingReport]()
         while batch := sorted(wanted - asked)[: SERVERS_MAX - len(asked)]:
             asked.update(batch)
             for report in filter(None, await run_concurrently("poll", map(self.query, batch))):
@@ -48,7 +48,7 @@ class ServerPoll:
                 wanted.update(row.address for row in report.servers)
         return [report for report in reports.values() if report.address != self._address]
 
-    async def query(self, address: str) -> ServerReport | None:
+    async def query(self, address: str) -> StandingReport | None:
         """Returns the report of the server at "ip:port"; None if it does not respond in time."""
         with suppress(ProconsulError, TimeoutError, ValueError):
             return await self._query(address)
@@ -64,7 +64,7 @@ class ServerPoll:
         names = [name for name, address in former.items() if address.startswith(prefix)]
         return names[0] if len(names) == 1 else server.address
 
-    async def _query(self, address: str) -> ServerReport:
+    async def _query(self, address: str) -> StandingReport:
         members = (row.meta for row in self._network.gossip.verified_lan.servers() if row.is_alive)
         member = next((row for row in members if host_port(row.address) == address), None)
         unnamed = Destination(self._datacenter, "", parse_host_port(address))
@@ -74,7 +74,7 @@ class ServerPoll:
             return stats.report
         request = DCSpecificRequest(datacenter=self._datacenter)
         peers = await self._call(to, methods.STATUS_PEERS, request)
-        return ServerReport(
+        return StandingReport(
             id=member.id if member else address,
             name=member.node if member else address,
             address=address,

@@ -17,7 +17,7 @@ from proconsul.domain.operator.standing import (
     INTACT,
     ListedServer,
     Position,
-    ServerReport,
+    StandingReport,
 )
 
 _FIRST_ENTRY = (1, 1)
@@ -35,20 +35,20 @@ class Unproven(NamedTuple):
     """The voters whose reports are missing, and the server with the most advanced log so far."""
 
     awaited: tuple[ListedServer, ...]
-    best: ServerReport
+    best: StandingReport
 
 
-def lineage_of(report: ServerReport) -> Lineage:
+def lineage_of(report: StandingReport) -> Lineage:
     """Returns the server's lineage, or the empty one."""
     return report.lineage or Lineage()
 
 
-def has_had_leader(report: ServerReport) -> bool:
+def has_had_leader(report: StandingReport) -> bool:
     """Returns True if the server's log has an entry of its present generation."""
     return report.last_term > lineage_of(report).first_term
 
 
-def learned_lineage(own: ServerReport, others: Sequence[ServerReport]) -> Lineage:
+def learned_lineage(own: StandingReport, others: Sequence[StandingReport]) -> Lineage:
     """Returns this server's lineage, completed by those of the servers that list it."""
     lineage = lineage_of(own)
     listing = [other for other in others if any(row.id == own.id for row in other.servers)]
@@ -65,7 +65,7 @@ def learned_lineage(own: ServerReport, others: Sequence[ServerReport]) -> Lineag
     return lineage
 
 
-def lineage_to_join(own: ServerReport, others: Sequence[ServerReport]) -> Lineage:
+def lineage_to_join(own: StandingReport, others: Sequence[StandingReport]) -> Lineage:
     """Returns the lineage for a server without a log: the latest of the cluster that lists it."""
     known = [row for row in others if row.lineage and row.last_index]
     listing = [row for row in known if own.place_in(row.servers)]
@@ -79,8 +79,8 @@ def lineage_to_join(own: ServerReport, others: Sequence[ServerReport]) -> Lineag
 
 
 def successor(
-    own: ServerReport, others: Sequence[ServerReport], *, has_managed_ca: bool
-) -> ServerReport | None:
+    own: StandingReport, others: Sequence[StandingReport], *, has_managed_ca: bool
+) -> StandingReport | None:
     """Returns a server of a later generation of this cluster that has had a leader, if there is one.
 
     Without cluster IDs, a shared server or the managed CA must show that the cluster is the same.
@@ -95,7 +95,7 @@ def successor(
     return None
 
 
-def usurper(own: ServerReport, others: Sequence[ServerReport]) -> ServerReport | None:
+def usurper(own: StandingReport, others: Sequence[StandingReport]) -> StandingReport | None:
     """Returns a server of an unrelated cluster that works, and has this server or most of its voters."""
     foreign = [row for row in others if lineage_of(row).is_unrelated(lineage_of(own))]
     voters = {row.id for row in _voters(own.servers)}
@@ -106,7 +106,7 @@ def usurper(own: ServerReport, others: Sequence[ServerReport]) -> ServerReport |
     return None
 
 
-def knows_later_servers(other: ServerReport, own: ServerReport) -> bool:
+def knows_later_servers(other: StandingReport, own: StandingReport) -> bool:
     """Returns True if `other` has a committed configuration that this server lacks.
 
     A server that leads or commits without it is in a second quorum, so one quorum runs on old disks.
@@ -119,14 +119,14 @@ def knows_later_servers(other: ServerReport, own: ServerReport) -> bool:
     )
 
 
-def outweighs(other: ServerReport, own: ServerReport) -> bool:
+def outweighs(other: StandingReport, own: StandingReport) -> bool:
     """Returns True if the quorum of `other` has more voters than ours, or as many and more entries."""
     theirs = len(_voters(other.servers)), other.last_index
     ours = len(_voters(own.servers)), own.last_index
     return theirs > ours
 
 
-def is_ahead(other: ServerReport, own: ServerReport) -> bool:
+def is_ahead(other: StandingReport, own: StandingReport) -> bool:
     """Returns True if the log of the leader `own` could overwrite committed entries of `other`."""
     follows_rival = (
         other.leader and other.shares_history(own) and other.commit_index > own.last_index
@@ -139,7 +139,7 @@ def is_ahead(other: ServerReport, own: ServerReport) -> bool:
     )
 
 
-def may_name_cluster(own: ServerReport, others: Sequence[ServerReport]) -> bool:
+def may_name_cluster(own: StandingReport, others: Sequence[StandingReport]) -> bool:
     """Returns True on a leader if no server has or can choose a cluster ID, and all can keep one."""
     agreeing = {
         row.id
@@ -149,14 +149,14 @@ def may_name_cluster(own: ServerReport, others: Sequence[ServerReport]) -> bool:
     return own.leads and all(row.id in agreeing for row in own.servers)
 
 
-def best_candidate(own: ServerReport, others: Sequence[ServerReport]) -> Position:
+def best_candidate(own: StandingReport, others: Sequence[StandingReport]) -> Position:
     """Returns the most advanced position among the other voters of this lineage."""
     voters = (row for row in others if row.place_in(row.servers) in _voters(row.servers))
     known = (row for row in voters if row.lineage and row.shares_history(own))
     return max((row.position for row in known if row.disk == INTACT), default=(0, 0))
 
 
-def prove(own: ServerReport, others: Sequence[ServerReport]) -> Proof | Unproven | None:
+def prove(own: StandingReport, others: Sequence[StandingReport]) -> Proof | Unproven | None:
     """Bounds the past of a server that is not `INTACT`. Returns None if no cluster lists it.
 
     Each of its earlier votes and acknowledgements mattered only in a quorum. Intact servers that intersect
@@ -181,7 +181,9 @@ def prove(own: ServerReport, others: Sequence[ServerReport]) -> Proof | Unproven
     return Unproven(silent, best)
 
 
-def awaited_log(own: ServerReport, others: Sequence[ServerReport], proof: Proof) -> Unproven | None:
+def awaited_log(
+    own: StandingReport, others: Sequence[StandingReport], proof: Proof
+) -> Unproven | None:
     """Returns the silent voters if no responding server has a log for which this one may vote."""
     peers = [own, *(row for row in others if row.shares_history(own))]
     best = max(peers, key=lambda row: row.position)
@@ -191,7 +193,7 @@ def awaited_log(own: ServerReport, others: Sequence[ServerReport], proof: Proof)
     return Unproven(tuple(row for row in _voters(best.servers) if row not in responding), best)
 
 
-def _are_witnesses(peers: Sequence[ServerReport], best: ServerReport) -> bool:
+def _are_witnesses(peers: Sequence[StandingReport], best: StandingReport) -> bool:
     intact = [row for row in peers if row.disk == INTACT]
     if best.leader and not any(row.leads for row in peers):
         return False
@@ -201,7 +203,9 @@ def _are_witnesses(peers: Sequence[ServerReport], best: ServerReport) -> bool:
     return all(_intersects_quorums(intact, servers) for servers in configurations)
 
 
-def _intersects_quorums(reports: Iterable[ServerReport], servers: tuple[ListedServer, ...]) -> bool:
+def _intersects_quorums(
+    reports: Iterable[StandingReport], servers: tuple[ListedServer, ...]
+) -> bool:
     voters = _voters(servers)
     remaining = set(voters) - {row.place_in(servers) for row in reports}
     return bool(voters) and 2 * len(remaining) <= len(voters)

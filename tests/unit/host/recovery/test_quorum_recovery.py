@@ -16,7 +16,7 @@ from proconsul.cli.main import main
 from proconsul.domain.errors import DomainError
 from proconsul.domain.operator.lineage import Lineage
 from proconsul.domain.operator.quorum_recovery import check_recovery
-from proconsul.domain.operator.standing import COPIED, EMPTY, ListedServer, ServerReport
+from proconsul.domain.operator.standing import COPIED, EMPTY, ListedServer, StandingReport
 from proconsul.host import system as host
 from proconsul.host.recovery.quorum import restart
 from proconsul.raft.core.types import SnapshotMeta
@@ -29,9 +29,9 @@ from proconsul.wire.raft import Configuration, RaftPeer, Suffrage
 VOTERS = tuple(ListedServer(name, f"{name}:8300") for name in ("s1", "s2", "s3"))
 
 
-def report(name: str, **fields: Any) -> ServerReport:
+def report(name: str, **fields: Any) -> StandingReport:
     usual = {"lineage": Lineage("ours"), "last_term": 2, "last_index": 10, "servers": VOTERS}
-    return ServerReport(name, name, f"{name}:8300", **usual | fields)
+    return StandingReport(name, name, f"{name}:8300", **usual | fields)
 
 
 @pytest.mark.parametrize(
@@ -44,7 +44,7 @@ def report(name: str, **fields: Any) -> ServerReport:
         (report("s2"), "can elect a leader"),
     ],
 )
-def test_a_needless_loss_has_to_be_forced(other: ServerReport, refusal: str) -> None:
+def test_a_needless_loss_has_to_be_forced(other: StandingReport, refusal: str) -> None:
     with pytest.raises(DomainError, match=refusal):
         check_recovery(report("s1"), [other], is_forced=False)
     check_recovery(report("s1"), [other], is_forced=True)
@@ -59,7 +59,7 @@ def test_a_needless_loss_has_to_be_forced(other: ServerReport, refusal: str) -> 
         report("s2", leader="s2:8300", last_index=99, lineage=Lineage("theirs")),
     ],
 )
-def test_the_best_log_of_a_cluster_without_a_quorum_is_recovered(other: ServerReport) -> None:
+def test_the_best_log_of_a_cluster_without_a_quorum_is_recovered(other: StandingReport) -> None:
     check_recovery(report("s1"), [other], is_forced=False)
 
 

@@ -11,7 +11,7 @@ import pytest
 from msgspec.structs import replace
 
 from proconsul.domain.operator.lineage import Lineage
-from proconsul.domain.operator.standing import COPIED, EMPTY, INTACT, ListedServer, ServerReport
+from proconsul.domain.operator.standing import COPIED, EMPTY, INTACT, ListedServer, StandingReport
 from proconsul.server.standing import disk, rules
 from proconsul.util.errors import ConfigError
 
@@ -20,13 +20,15 @@ RECOVERED = OURS.successor("h", 7, 1000)
 COMMITTED = (2, 20)
 
 
-def report(name: str, voters: str = "abc", **changes: Any) -> ServerReport:
+def report(name: str, voters: str = "abc", **changes: Any) -> StandingReport:
     servers = tuple(ListedServer(voter, voter) for voter in voters)
-    row = ServerReport(name, name, name, OURS, term=2, last_term=2, last_index=10, servers=servers)
+    row = StandingReport(
+        name, name, name, OURS, term=2, last_term=2, last_index=10, servers=servers
+    )
     return replace(row, **changes)
 
 
-def emptied(name: str) -> ServerReport:
+def emptied(name: str) -> StandingReport:
     return report(name, "", disk=EMPTY, term=0, last_term=0, last_index=0)
 
 

@@ -16,7 +16,7 @@ from proconsul.domain.diagnosis.causes import health, storage
 from proconsul.domain.diagnosis.findings import Finding
 from proconsul.domain.federation.states import addresses, usable
 from proconsul.domain.mesh.config_entries.exported_services import EXPORTED_SERVICES, EXPORTS_NAME
-from proconsul.domain.operator.standing import ServerReport
+from proconsul.domain.operator.standing import StandingReport
 from proconsul.federation.primary.following import by_reason, problems
 from proconsul.federation.status.faults import GatewayGroup
 from proconsul.federation.status.health import standing as standing_findings
@@ -92,7 +92,7 @@ class Inspector:
             left_behind=self._left_behind(own) if is_leader else (),
         )
 
-    def _left_behind(self, own: ServerReport) -> tuple[str, ...]:
+    def _left_behind(self, own: StandingReport) -> tuple[str, ...]:
         """Returns the servers that are not in Raft, and may still have the data from before a recovery."""
         context = self._context
         if not (recovered_ms := self._standing.lineage.generation):

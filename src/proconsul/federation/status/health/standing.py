@@ -8,13 +8,13 @@ from proconsul.domain.diagnosis.causes import storage
 from proconsul.domain.diagnosis.findings import Finding
 from proconsul.domain.federation import remedies
 from proconsul.domain.operator.lineage import Lineage
-from proconsul.domain.operator.standing import ServerReport, Waiting
+from proconsul.domain.operator.standing import StandingReport, Waiting
 from proconsul.server.context import ServerContext
 from proconsul.server.standing.keeper import Standing
 from proconsul.server.standing.overview import of_other_histories, set_aside_directories
 
 
-def faults(datacenter: str, own: ServerReport, standing: Standing) -> Iterator[Finding]:
+def faults(datacenter: str, own: StandingReport, standing: Standing) -> Iterator[Finding]:
     """Yields what this server's last poll shows. It needs no leader."""
     waiting = own.waiting
     if not (waiting or own.leader):  # Another datacenter may reach only this server.
@@ -41,7 +41,7 @@ def _awaited(datacenter: str, waiting: Waiting, *, has_leader: bool) -> Finding:
     return storage.SERVER_AWAITED.found(reason, datacenter=datacenter, remedy=remedy)
 
 
-def _other_history(datacenter: str, own: ServerReport, other: ServerReport) -> Finding:
+def _other_history(datacenter: str, own: StandingReport, other: StandingReport) -> Finding:
     ours = own.lineage or Lineage()
     theirs = other.lineage or Lineage()
     pair = sorted((f"{own.name} has {ours.describe()}", f"{other.name} has {theirs.describe()}"))
