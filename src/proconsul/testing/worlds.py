@@ -12,7 +12,7 @@ parameters.
 
 from __future__ import annotations
 
-from proconsul.dev.api import Api
+from proconsul.dev.api import Api, HttpStatusError
 from proconsul.dev.loopback import LoopbackNetwork
 from proconsul.dev.netns_network import NetnsNetwork
 from proconsul.dev.spec import (
@@ -50,3 +50,6 @@ __all__ = [
 
 pytest_plugins = ("proconsul.testing.plugin",)
 """Projects may name this module as a plugin."""
+
+ApiError = HttpStatusError
+"""The public name of the error that `Api` raises."""
