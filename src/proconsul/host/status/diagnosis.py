@@ -19,7 +19,7 @@ from proconsul.host.status.instances import instance_rows
 from proconsul.host.status.links import awaited_server, link_rows
 from proconsul.host.status.observations import (
     LocalMachine,
-    Observations,
+    MachineObservations,
     ObservedSystem,
     ObservedUnit,
     Unobserved,
@@ -31,7 +31,7 @@ from proconsul.util.goduration import format_duration
 _LOST_QUORUM = provided(NO_HELP, investigate("follow docs/how-to/runbooks/lost-quorum.md"))
 
 
-def diagnose(observed: Observations) -> list[StatusRow]:
+def diagnose(observed: MachineObservations) -> list[StatusRow]:
     """Returns the rows, from the machine outwards. Equally urgent causes are advised in this order."""
     machine = observed.machine
     return [
@@ -64,7 +64,7 @@ def _system_rows(machine: LocalMachine, system: ObservedSystem) -> Iterator[Stat
         yield StatusRow.of("Data", machine.found(causes.INCIDENT, report, path=str(path)))
 
 
-def _agent_row(observed: Observations) -> StatusRow:
+def _agent_row(observed: MachineObservations) -> StatusRow:
     machine = observed.machine
     system = observed.system
     agent = observed.agent
@@ -87,7 +87,7 @@ def _agent_row(observed: Observations) -> StatusRow:
     return StatusRow("Agent", f"running, version {agent.tags.get('proconsul')}")
 
 
-def _leader_row(observed: Observations) -> StatusRow:
+def _leader_row(observed: MachineObservations) -> StatusRow:
     machine = observed.machine
     leader = observed.leader
     if isinstance(observed.agent, Unobserved):
@@ -132,7 +132,7 @@ def _unit_row(machine: LocalMachine, unit: ObservedUnit) -> StatusRow:
     )
 
 
-def _snapshot_row(observed: Observations) -> StatusRow:
+def _snapshot_row(observed: MachineObservations) -> StatusRow:
     machine = observed.machine
     match observed.snapshots:
         case None:

@@ -16,7 +16,7 @@ from proconsul.host.services import sidecar
 from proconsul.host.services.definition import LOOPBACK, exposure
 from proconsul.host.status.observations import (
     LocalMachine,
-    Observations,
+    MachineObservations,
     ObservedRegistrations,
     ObservedService,
     Unobserved,
@@ -26,7 +26,7 @@ from proconsul.host.status.rows import StatusRow
 OUTPUT_CHARS_MAX = 80
 
 
-def instance_rows(observed: Observations) -> Iterator[StatusRow]:
+def instance_rows(observed: MachineObservations) -> Iterator[StatusRow]:
     """Yields rows for the node's failing checks, for the added services, and for all others."""
     machine = observed.machine
     registered = observed.registrations

@@ -122,7 +122,7 @@ class ObservedLinks:
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Observations:
+class MachineObservations:
     machine: LocalMachine
     system: ObservedSystem
     agent: AgentMember | Unobserved | None

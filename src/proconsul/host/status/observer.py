@@ -24,7 +24,7 @@ from proconsul.host.services import definition, service_options, service_tokens
 from proconsul.host.services.definition import DeclaredUpstream, Definition
 from proconsul.host.status.links import cut_datacenters
 from proconsul.host.status.observations import (
-    Observations,
+    MachineObservations,
     ObservedLinks,
     ObservedRegistrations,
     ObservedService,
@@ -40,7 +40,7 @@ QUICK_S = 3.0
 REPORT_S = 20.0
 
 
-def observe(machine: Installed) -> Observations:
+def observe(machine: Installed) -> MachineObservations:
     """Returns what `status` evaluates. Raises `OSError` or `ProconsulError` for unreadable files."""
     local = describe_machine(machine)
     added = definition.read_all(machine.folder)
@@ -48,7 +48,7 @@ def observe(machine: Installed) -> Observations:
     observer = _AgentObserver(machine)
     agent = observer.member() if system.fence is None else Unobserved("the agent is fenced")
     leader = agent if isinstance(agent, Unobserved) else _attempt(observer.leader)
-    known = partial(Observations, machine=local, system=system, agent=agent, leader=leader)
+    known = partial(MachineObservations, machine=local, system=system, agent=agent, leader=leader)
     if isinstance(leader, Unobserved) or not leader:  # Other requests would only time out.
         skipped = Unobserved("the agent has no leader")
         can_explain = leader == "" and machine.config.server

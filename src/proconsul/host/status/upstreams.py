@@ -15,7 +15,7 @@ from proconsul.host.services.definition import LOOPBACK, DeclaredUpstream, Defin
 from proconsul.host.status.advice import explain_call
 from proconsul.host.status.links import cut_datacenters
 from proconsul.host.status.observations import (
-    Observations,
+    MachineObservations,
     ObservedTarget,
     ObservedUpstream,
     Unobserved,
@@ -23,7 +23,7 @@ from proconsul.host.status.observations import (
 from proconsul.host.status.rows import StatusRow
 
 
-def upstream_rows(observed: Observations) -> Iterator[StatusRow]:
+def upstream_rows(observed: MachineObservations) -> Iterator[StatusRow]:
     """Yields a row for each upstream of each added service."""
     for service in observed.services:
         caller = service.definition
@@ -40,7 +40,10 @@ def upstream_rows(observed: Observations) -> Iterator[StatusRow]:
 
 
 def _finding(
-    observed: Observations, caller: Definition, upstream: DeclaredUpstream, route: ObservedUpstream
+    observed: MachineObservations,
+    caller: Definition,
+    upstream: DeclaredUpstream,
+    route: ObservedUpstream,
 ) -> Finding | None:
     """Returns why no call can work, or None if some can."""
     if usable := list(filter(_takes_calls, route.targets)):

@@ -26,7 +26,7 @@ from proconsul.host.status.advice import advise, remedy_on
 from proconsul.host.status.diagnosis import diagnose
 from proconsul.host.status.observations import (
     LocalMachine,
-    Observations,
+    MachineObservations,
     ObservedLinks,
     ObservedRegistrations,
     ObservedService,
@@ -57,7 +57,7 @@ SIDECAR = {
 SERVICES = {
     row["ID"]: AgentService.from_raw(row) for row in ({"ID": "web"}, SIDECAR, {"ID": "cron"})
 }
-HEALTHY = Observations(
+HEALTHY = MachineObservations(
     machine=APP,
     system=ObservedSystem(now_s=50, data_dir=Path("/data"), certificate=Validity(0, 100)),
     agent=AgentMember(addr=APP.address),
