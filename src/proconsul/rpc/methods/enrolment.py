@@ -40,7 +40,8 @@ INVITATION_CREATE = write("Invitation.Create", inv.InviteRequest, inv.InviteResp
 INVITATION_LIST = Method("Invitation.List", o.DCSpecificRequest, inv.InvitationList, Routing.PRIMARY)
 INVITATION_REDEEM = write("Invitation.Redeem", inv.RedeemRequest, en.Enrolment, Routing.PRIMARY,
     owner=Owner.PRIMARY, access=Access.ENROLMENT)
-INVITATION_REVOKE = write("Invitation.Revoke", inv.RevokeInvitationRequest, bool, Routing.PRIMARY, owner=Owner.PRIMARY)
+INVITATION_REVOKE = write("Invitation.Revoke", inv.RevokeInvitationRequest, bool, Routing.PRIMARY,
+    owner=Owner.PRIMARY)
 
 MACHINES_LIST = Method("Machines.List", o.DCSpecificRequest, ma.MachineList, is_synchronous=False)
 MACHINES_GRANT = write("Machines.Grant", GrantRequest, list[str], Routing.PRIMARY, owner=Owner.PRIMARY)
