@@ -2,9 +2,8 @@
 
 from __future__ import annotations
 
-import json
 import time
-from collections.abc import Generator, Mapping
+from collections.abc import Generator
 from contextlib import AbstractContextManager, closing, suppress
 from typing import IO, TYPE_CHECKING, Any, Self, TypeVar, Unpack
 
@@ -19,7 +18,6 @@ from proconsul.client.settings import (
 )
 from proconsul.client.transport.messages import PreparedCall
 from proconsul.client.transport.sync import SyncTransport
-from proconsul.util.command_errors import error_prefix
 
 if TYPE_CHECKING:
     from proconsul.client.recipes.lock import HeldLock, LockOptions
@@ -141,40 +139,3 @@ class Client(ApiGroups["Client"]):
         from proconsul.client.recipes.sync import registered
 
         return registered(self, Registrant(name, **options))
-
-    # The untyped methods below remain only until all commands use the typed ones.
-
-    def get(self, path: str, query: Query | None = None) -> Any:
-        return self.send(ApiCall[Any]("GET", path, query)).json()
-
-    def get_or_none(self, path: str, query: Query | None = None) -> Any:
-        return self.get_indexed(path, query)[0]
-
-    def get_indexed(self, path: str, query: Query | None = None) -> tuple[Any, int]:
-        response = self.send(ApiCall[Any]("GET", path, query, accepts=(404,)))
-        return response.json(), response.index
-
-    def put(self, path: str, body: bytes = b"", query: Query | None = None) -> bytes:
-        return self.send(ApiCall[Any]("PUT", path, query, body=body)).body
-
-    def put_json(self, path: str, value: Any, query: Query | None = None) -> bytes:
-        return self.put(path, json.dumps(value).encode(), query)
-
-    def post(self, path: str, body: bytes = b"", query: Query | None = None) -> bytes:
-        return self.send(ApiCall[Any]("POST", path, query, body=body)).body
-
-    def delete(self, path: str, query: Query | None = None, body: bytes | None = None) -> bytes:
-        return self.send(ApiCall[Any]("DELETE", path, query, body=body)).body
-
-    def download(self, path: str, out: IO[bytes], query: Query | None = None) -> Mapping[str, str]:
-        return self.send(ApiCall[Any]("GET", path, query), into=out).headers
-
-    def upload(self, path: str, body: IO[bytes], query: Query | None = None) -> None:
-        self.send(ApiCall[Any]("PUT", path, query, body=body))
-
-    def node_name(self) -> str:
-        with error_prefix("Error querying Consul agent"):
-            return str(self.get("/v1/agent/self")["Config"]["NodeName"])
-
-
-Query = Mapping[str, Any]
