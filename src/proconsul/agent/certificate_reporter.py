@@ -7,7 +7,7 @@ from collections.abc import Sequence
 
 from proconsul.agent.certificates import AGENT_METRIC, Use
 from proconsul.agent.core import AgentCore
-from proconsul.domain.enrolment import held_certificates as held
+from proconsul.domain.diagnosis import held_certificates as held
 from proconsul.domain.mesh.ca.types import IssuedCert
 from proconsul.gossip.core.serf import QueryEvent
 from proconsul.mesh.ca.leaf import LeafManager

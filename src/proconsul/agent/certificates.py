@@ -17,8 +17,8 @@ from typing import TYPE_CHECKING
 from msgspec import Struct
 
 from proconsul.cluster.identity import Identity
-from proconsul.domain.enrolment import held_certificates as held
-from proconsul.domain.enrolment.held_certificates import CertificateRow
+from proconsul.domain.diagnosis import held_certificates as held
+from proconsul.domain.diagnosis.held_certificates import CertificateRow
 from proconsul.net.tls_config import TlsContexts
 from proconsul.telemetry.metrics import Metrics
 from proconsul.util.errors import ProconsulError

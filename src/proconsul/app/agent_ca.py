@@ -11,8 +11,8 @@ from typing import TYPE_CHECKING, cast
 from proconsul.agent.agent import Agent
 from proconsul.agent.certificates import Use
 from proconsul.agent.tokens import AgentTokenKind
+from proconsul.domain.diagnosis.held_certificates import AGENT_CA
 from proconsul.domain.enrolment.grants import MANAGED_BY
-from proconsul.domain.enrolment.held_certificates import AGENT_CA
 from proconsul.domain.enrolment.machines import AGENT, DNS, GATEWAY, GATEWAY_SERVICE, REPLICATION
 from proconsul.domain.federation.recovery import GossipKeys
 from proconsul.enrolment.agent_ca.client import CertificateRenewer

@@ -11,7 +11,7 @@ from functools import partial
 
 from proconsul.agent.certificates import AGENT_METRIC, Use
 from proconsul.config.tls import openssl_ciphers
-from proconsul.domain.enrolment.held_certificates import LISTENER
+from proconsul.domain.diagnosis.held_certificates import LISTENER
 from proconsul.domain.mesh.ca.stream_names import is_server_name
 from proconsul.enrolment.auto_encrypt import AutoEncrypt
 from proconsul.net import trust

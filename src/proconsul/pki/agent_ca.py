@@ -15,8 +15,8 @@ from cryptography.hazmat.primitives.asymmetric import ec
 from cryptography.x509.oid import ExtendedKeyUsageOID, NameOID
 from msgspec.structs import replace
 
+from proconsul.domain.diagnosis.held_certificates import MANAGED_CA_NAME
 from proconsul.domain.enrolment.agent_ca import AgentName, Root, Signer
-from proconsul.domain.enrolment.held_certificates import MANAGED_CA_NAME
 from proconsul.domain.federation.server_names import agent_uri, server_name
 from proconsul.pki.ca import key_usage, new_builder
 from proconsul.pki.certificates import (

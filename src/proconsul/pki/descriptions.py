@@ -8,7 +8,7 @@ from contextlib import suppress
 from cryptography import x509
 from cryptography.hazmat.primitives import hashes
 
-from proconsul.domain.enrolment.held_certificates import AGENT_CA, HeldCertificate, short_id
+from proconsul.domain.diagnosis.held_certificates import AGENT_CA, HeldCertificate, short_id
 from proconsul.pki.certificates import (
     CertificateError,
     authorities_of,

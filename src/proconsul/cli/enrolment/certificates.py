@@ -13,7 +13,7 @@ from proconsul.cli.command import CLIENT_FLAGS, command, connect, out
 from proconsul.cli.reports import decode_report, findings, table
 from proconsul.config.goflags import Parsed, bool_flag, string_flag, strings_flag
 from proconsul.diagnostics.inventory.certificates import CertificatesReport, Expiring, RootRotation
-from proconsul.domain.enrolment.held_certificates import KINDS, TOKEN
+from proconsul.domain.diagnosis.held_certificates import KINDS, TOKEN
 from proconsul.util.command_errors import UsageError, error_prefix
 from proconsul.util.goduration import parse_duration_ns
 from proconsul.util.printable import printable

@@ -14,9 +14,9 @@ from proconsul.diagnostics.inventory.rows import DatacenterFinding
 from proconsul.domain.acl.requests import ACLTokenListRequest
 from proconsul.domain.acl.types import ACLTokenListStub
 from proconsul.domain.base import GoStruct, bytes_of, wire_name
+from proconsul.domain.diagnosis import held_certificates as held
 from proconsul.domain.diagnosis.causes import requests
 from proconsul.domain.diagnosis.findings import sentence
-from proconsul.domain.enrolment import held_certificates as held
 from proconsul.domain.mesh.ca.types import CARoot
 from proconsul.domain.options import DCSpecificRequest
 from proconsul.pki.descriptions import describe_certificates

@@ -14,7 +14,7 @@ from msgspec.structs import replace
 
 from proconsul.domain.base import ReportRecord
 from proconsul.domain.diagnosis.findings import Finding
-from proconsul.domain.enrolment.held_certificates import CertificateRow
+from proconsul.domain.diagnosis.held_certificates import CertificateRow
 from proconsul.domain.federation.promotion import PrimaryStatus
 from proconsul.domain.federation.remedies import (
     Remedy,

@@ -3,13 +3,13 @@
 from __future__ import annotations
 
 from proconsul.domain import options as o
+from proconsul.domain.diagnosis.held_certificates import Census
 from proconsul.domain.enrolment import agent_ca as ac
 from proconsul.domain.enrolment import invitations as inv
 from proconsul.domain.enrolment import machines as en
 from proconsul.domain.enrolment import token_claims as tc
 from proconsul.domain.enrolment.auto_config import AutoConfigRequest, ClientSettings
 from proconsul.domain.enrolment.grants import GrantRequest
-from proconsul.domain.enrolment.held_certificates import Census
 from proconsul.domain.enrolment.initial_config import InitialRequest, InitialResponse
 from proconsul.domain.federation import machines as ma
 from proconsul.domain.federation.recovery import GossipKeys

@@ -11,7 +11,7 @@ from proconsul.cluster.router import Router
 from proconsul.compat.capabilities import Capability
 from proconsul.domain.acl.authorizer import Authorizer
 from proconsul.domain.base import prepared
-from proconsul.domain.enrolment import held_certificates as held
+from proconsul.domain.diagnosis import held_certificates as held
 from proconsul.domain.errors import PermissionDeniedError, UnknownMethodError
 from proconsul.domain.options import DCSpecificRequest
 from proconsul.gossip.core.serf import MemberStatus, QueryParams

@@ -13,7 +13,7 @@ import pytest
 from proconsul.diagnostics.inventory.certificates import DatacenterCertificates, report
 from proconsul.domain.acl.authorizer import EVERYTHING, Authorizer
 from proconsul.domain.acl.parsing import parse_rules
-from proconsul.domain.enrolment import held_certificates as held
+from proconsul.domain.diagnosis import held_certificates as held
 from proconsul.domain.options import DCSpecificRequest
 from proconsul.gossip.core.serf import MemberStatus
 from proconsul.gossip.pool import GossipQueryResult
