@@ -14,6 +14,8 @@ from proconsul.agent import tokens as agent_tokens
 from proconsul.client import ApiError
 from proconsul.cluster.tls_files import FIRST_CA_FILE
 from proconsul.config.load import load_config
+from proconsul.config.merge import merge
+from proconsul.config.sources import read_paths
 from proconsul.host import sockets, texts, units
 from proconsul.host import system as host
 from proconsul.host.changes.unit_files import UnitFiles
@@ -24,6 +26,7 @@ from proconsul.pki.pins import pinned_roots
 from proconsul.settings.agent import AgentConfig
 from proconsul.util import defaults
 from proconsul.util.errors import ConfigError
+from proconsul.util.refusal import Refusal
 
 RAFT_DIRECTORY = "raft"
 NODE_ID_FILE = "node-id"
@@ -61,6 +64,8 @@ class MachineState:
     """The desired settings together with the operator's files, which may change ports."""
     current: AgentConfig | None = field(default=None, repr=False)
     """The settings of an earlier run, if they are valid."""
+    secrets_fault: Refusal | None = field(default=None, repr=False)
+    """Why the files with secrets are invalid. `preview` leaves them out, as an enrolment replaces them."""
     agent_file: AgentFile | None = None
     paths: frozenset[Path] = frozenset()
     """The files and directories that exist, among those on which a decision depends."""
@@ -91,6 +96,7 @@ def observe_machine(
     return MachineState(
         preview=_preview_config(spec, _future_domain(spec, earlier)),
         current=_current_config(spec) if earlier and system else None,
+        secrets_fault=_secrets_fault(spec),
         agent_file=earlier,
         paths=paths,
         sockets_text=host.read(spec.config / texts.SOCKETS_FILE),
@@ -157,6 +163,15 @@ def _current_config(spec: MachineSpec) -> AgentConfig | None:
         return load_config([f"-config-dir={spec.config}"], to_run_here=False).config
     except ConfigError:  # For example, the machine has lost its address.
         return None
+
+
+def _secrets_fault(spec: MachineSpec) -> Refusal | None:
+    paths = (spec.config / name for name in (FIRST_START_FILE, texts.SECRETS_FILE))
+    try:
+        merge(read_paths([str(path) for path in paths if path.exists()], "", []))
+    except ConfigError as error:
+        return Refusal(str(error))
+    return None
 
 
 def _has_raft_state(spec: MachineSpec, *, is_dry_run: bool) -> bool:

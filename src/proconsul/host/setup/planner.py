@@ -131,6 +131,9 @@ def _converge(
     """Plans other addresses, roles or options for an enrolled machine. Yields nothing if it has them."""
     preconditions.check_overrides(installed.preview, desired)
     saved = earlier.stamp
+    if installed.secrets_fault and saved.roles == desired.roles:
+        # The files would stay, so a stopped agent could not start again.
+        raise CommandError(installed.secrets_fault.reason)
     written = earlier.datacenter()
     datacenter = _with_servers_of_via(written, desired, installed.preview.ports.serf_lan)
     edits = earlier.edited_keys(desired)

@@ -209,3 +209,17 @@ def test_the_secrets_of_the_first_start_are_deleted_only_when_the_agent_is_ready
     before = system.files()
     assert main(["setup"]) == 0
     assert before.keys() - system.files().keys() == {system.root / "config/first-start.hcl"}
+
+
+@pytest.mark.parametrize("name", [texts.SECRETS_FILE, texts.FIRST_START_FILE])
+def test_damaged_secrets_fail_a_preview_and_do_not_stop_the_agent(
+    system: FakeSystem, name: str
+) -> None:
+    assert main(["setup", *HERE, "-wait=0"]) == 0
+    (system.root / "config" / name).write_text("acl {")
+    with pytest.raises(AssertionError, match=f"failed to parse .*{name}"):
+        system.dry_run("-snapshots=false")
+    before = system.files()
+    system.effects.reset_mock()
+    assert main(["setup", "-snapshots=false"]) == 1
+    assert (system.files(), system.effects.mock_calls) == (before, [])
