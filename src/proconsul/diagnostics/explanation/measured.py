@@ -251,7 +251,7 @@ def _to_source(facts: Facts, target: DiscoveryTarget) -> Iterator[Hop]:
 
 def token_finding(facts: Facts, service: str, reason: str) -> Finding:
     """Returns the finding for a sidecar on this agent's machine whose token lacks permissions."""
-    return callers.PROXY_TOKEN.found(reason, node=facts.node, service=shlex.quote(service))
+    return callers.PROXY_TOKEN.found(reason, node=facts.node, service=service)
 
 
 def _gateways(facts: Facts, datacenter: str) -> list[Address]:

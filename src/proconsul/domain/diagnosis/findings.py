@@ -6,6 +6,7 @@ Detection belongs to the features, and the rows of their JSON reports are views 
 from __future__ import annotations
 
 import re
+import shlex
 from collections.abc import Mapping
 from enum import StrEnum
 
@@ -21,6 +22,7 @@ PEER = "{peer}"
 SERVICE = "{service}"
 """These placeholders in a declared remedy stand for the place of the finding."""
 _PLACEHOLDER = re.compile(r"\{([a-z_]+)\}")
+_COMMAND = re.compile(r"(`proconsul [^`]*`)")
 
 
 class Severity(StrEnum):
@@ -165,15 +167,19 @@ def sentence(clause: str) -> str:
 
 
 def _fill_step(step: Step, values: Mapping[str, str]) -> Step:
-    def fill(template: str) -> str:
-        return _PLACEHOLDER.sub(lambda match: values.get(match[1]) or f"<{match[1]}>", template)
+    """Fills the placeholders. Names come from registrations, so a note's commands quote them."""
+    quoted = {name: shlex.quote(value) for name, value in values.items() if value}
 
+    def fill(template: str, words: Mapping[str, str] = values) -> str:
+        return _PLACEHOLDER.sub(lambda match: words.get(match[1]) or f"<{match[1]}>", template)
+
+    parts = _COMMAND.split(step.note)
     return replace(
         step,
         datacenter=fill(step.datacenter),
         nodes=tuple(map(fill, step.nodes)),
         argv=tuple(map(fill, step.argv)),
         condition=fill(step.condition),
-        note=fill(step.note),
+        note="".join(fill(part, quoted if _COMMAND.match(part) else values) for part in parts),
         peer=fill(step.peer),
     )

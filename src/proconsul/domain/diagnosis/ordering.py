@@ -17,6 +17,26 @@ class RankedFinding(NamedTuple):
     """The root cause that explains the finding, or None if it is one itself."""
 
 
+class _Origins:
+    """The findings of one cause by datacenter, so that a wide outage does not compare all pairs."""
+
+    def __init__(self) -> None:
+        self._findings: list[Finding] = []
+        self._positions: dict[str, list[int]] = {}
+
+    def add(self, finding: Finding) -> None:
+        self._positions.setdefault(finding.datacenter, []).append(len(self._findings))
+        self._findings.append(finding)
+
+    def near(self, effect: Finding) -> Iterable[Finding]:
+        """Returns those whose datacenter can matter for `effect`, the last one first."""
+        if not effect.datacenter:
+            return reversed(self._findings)
+        names = {"", effect.datacenter, *effect.depends_on}
+        positions = [position for name in names for position in self._positions.get(name, ())]
+        return [self._findings[position] for position in sorted(positions, reverse=True)]
+
+
 def root_causes_first(findings: Iterable[Finding]) -> list[RankedFinding]:
     """Returns each distinct finding once, with each root cause directly before its consequences.
 
@@ -24,7 +44,7 @@ def root_causes_first(findings: Iterable[Finding]) -> list[RankedFinding]:
     """
     distinct = list(dict.fromkeys(findings))
     ancestry = {cause: ancestors(cause) for cause in {finding.cause for finding in distinct}}
-    by_cause: dict[Cause, list[Finding]] = {}
+    by_cause: dict[Cause, _Origins] = {}
     by_fault: dict[str, list[Finding]] = {}
     roots: dict[Finding, Finding] = {}
     groups: dict[Finding, list[Finding]] = {}
@@ -32,12 +52,12 @@ def root_causes_first(findings: Iterable[Finding]) -> list[RankedFinding]:
     for finding in sorted(distinct, key=lambda row: (len(ancestry[row.cause]), row.severity.rank)):
         causes = (cause for cause in by_cause if cause in ancestry[finding.cause])
         # Of several origins with one cause, the last is chosen, so that the finding follows them all.
-        candidates = (row for cause in causes for row in reversed(by_cause[cause]))
+        candidates = (row for cause in causes for row in by_cause[cause].near(finding))
         origins = (row for row in candidates if _explains(row, finding))
         symptoms = by_fault.setdefault(finding.fault, []) if finding.fault else []
         twins = (row for row in symptoms if _may_be_equal(row.node, finding.node))
         parent = next(chain(origins, twins), None)
-        by_cause.setdefault(finding.cause, []).append(finding)
+        by_cause.setdefault(finding.cause, _Origins()).add(finding)
         symptoms.append(finding)
         roots[finding] = roots[parent] if parent else finding
         groups.setdefault(roots[finding], []).append(finding)

@@ -3,10 +3,12 @@
 from __future__ import annotations
 
 import random
+from unittest import mock
 
 import pytest
 from msgspec.structs import replace
 
+from proconsul.domain.diagnosis import ordering
 from proconsul.domain.diagnosis.catalog import CAUSES
 from proconsul.domain.diagnosis.causes import health, peering, replication, routes, storage
 from proconsul.domain.diagnosis.findings import Finding, Severity
@@ -72,3 +74,11 @@ def test_random_findings_are_all_kept_and_each_comes_after_its_root() -> None:
         urgencies = [min(finding.severity.rank for finding in group) for group in groups]
         assert urgencies == sorted(urgencies)
     assert consequences
+
+
+def test_findings_of_unrelated_datacenters_are_not_compared() -> None:
+    causes = routes.SERVER_DOWN, routes.NO_LEADER
+    findings = [cause.found(datacenter=f"dc{number}") for number in range(100) for cause in causes]
+    with mock.patch.object(ordering, "_explains", return_value=False) as explains:
+        root_causes_first(findings)
+    assert explains.call_count == 100
