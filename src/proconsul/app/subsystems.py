@@ -13,6 +13,7 @@ from proconsul.app.server_parts.features import FederationParts, PeeringParts, S
 from proconsul.compat.capabilities import Capability
 from proconsul.enrolment.agent_ca.endpoints import agent_ca
 from proconsul.enrolment.endpoints import enrolment
+from proconsul.enrolment.failover import undecided
 from proconsul.enrolment.gossip_keys import gossip_keys
 from proconsul.federation.membership.generations import generations
 from proconsul.federation.membership.machines import machines
@@ -150,5 +151,6 @@ def subsystems(
             raft=consensus.raft,
             views=cluster.views,
             snapshots=state.scheduled_snapshots,
+            undecided=partial(undecided, context),
         ),
     ]

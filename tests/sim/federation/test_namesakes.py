@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import json
+from typing import Any
 from unittest import mock
 
 import pytest
@@ -42,6 +44,11 @@ def failovers(federation: Federation) -> dict[str, set[str]]:
 
     federation.sleep(6)
     return {server.datacenter: targets(server) for server in federation.machines.values()}
+
+
+def namesakes_in_matrix(server: Machine, options: str = "") -> list[Any]:
+    causes = json.loads(server.try_run(f"federation matrix -json {options}").output)["Causes"]
+    return [cause for cause in causes if cause["Problem"]["Cause"] == "service-namesakes"]
 
 
 @starts_from(two_datacenters)
@@ -107,6 +114,13 @@ def test_a_namesake_that_was_registered_by_hand_stays_separate(federation: Feder
     assert t1.as_root(ADD)
     u1.power_on()
     assert "without a choice in dc3" in federation.until(u1.status).output
+    (cause,) = federation.until(lambda: namesakes_in_matrix(u1))
+    assert cause["State"] == "degraded"
+    assert "services add db -shared" in cause["Problem"]["Remedy"]
+    s1.put("/v1/acl/policy", {"Name": "observer", "Rules": 'operator = "read"'})
+    observer = s1.put("/v1/acl/token", {"Policies": [{"Name": "observer"}]})["SecretID"]
+    federation.sleep(5)
+    assert not namesakes_in_matrix(u1, f"-token {observer}")
     u1.put("/v1/agent/service/deregister/db")
     assert failovers(federation) == SEPARATE
     s1.put("/v1/config", s1.get("/v1/config/service-failover/db") | {"Datacenters": ["dc3", "dc2"]})

@@ -14,13 +14,10 @@ from proconsul.domain.diagnosis.causes import routes, servers, snapshots, storag
 from proconsul.domain.diagnosis.findings import Finding, Severity, sentence
 from proconsul.domain.diagnosis.ordering import root_causes_first
 from proconsul.domain.federation.remedies import (
-    GONE,
     Action,
     Remedy,
-    provided,
     recover_quorum,
     restart_agent,
-    run,
 )
 from proconsul.federation.status.reports import Probe
 from proconsul.runtime.disk_space import RESERVE_BYTES
@@ -37,7 +34,7 @@ def advise(overview: Overview, reported: Sequence[Probe] = ()) -> list[Advice]:
     own = [replace(row.finding(), reason=sentence(row.reason), node="") for row in reported]
     if not overview.leader and any(row.cause is storage.SERVER_AWAITED for row in own):
         # Their remedies are chosen without knowing which server has the latest writes.
-        superseded = servers.NOT_BOOTSTRAPPED, routes.NO_LEADER, routes.SERVER_DOWN
+        superseded = servers.NOT_BOOTSTRAPPED, routes.NO_LEADER, routes.SERVER_UNREACHABLE
         found = [row for row in found if row.cause not in superseded]
     found += own
     if len(versions := {server.version for server in overview.servers} - {""}) > 1:
@@ -82,7 +79,7 @@ def _about_server(overview: Overview, server: ServerRow) -> Iterator[Finding]:
     raft = server.raft
     disk = server.disk
     if server.state is State.FAILS:
-        yield _server_down(overview, node)
+        yield from _about_silent_server(overview, node)
     elif server.health and not server.health.healthy:
         reason = f"Autopilot finds that {node} does not keep up with the leader."
         yield servers.SERVER_BEHIND.found(reason, node=node)
@@ -100,17 +97,19 @@ def _about_server(overview: Overview, server: ServerRow) -> Iterator[Finding]:
         yield storage.DISK_LOW.found(reason, node=node, severity=severity)
 
 
-def _server_down(overview: Overview, node: str) -> Finding:
-    """The remedy is that of a direct connection. A leader can also remove the server from Raft."""
-    remedy = routes.SERVER_UNREACHABLE.remedy_for(datacenter=overview.datacenter, node=node)
-    if overview.leader:
-        remedy += provided(GONE, run(overview.datacenter, "force-leave", node))
-    return routes.SERVER_DOWN.found(
+def _about_silent_server(overview: Overview, node: str) -> Iterator[Finding]:
+    """Yields what the probes of its datacenter find, and a note if a leader could remove it."""
+    datacenter = overview.datacenter
+    finding = routes.SERVER_UNREACHABLE.found(
         f"{node} does not answer.",
+        datacenter=datacenter,
         node=node,
-        remedy=_also_for_pods(remedy),
         severity=None if overview.leader else Severity.CRITICAL,
     )
+    yield replace(finding, remedy=_also_for_pods(finding.remedy))
+    if overview.leader:
+        reason = f"{node} is still a member of Raft."
+        yield servers.STILL_IN_RAFT.found(reason, datacenter=datacenter, node=node)
 
 
 def _also_for_pods(remedy: Remedy) -> Remedy:

@@ -11,7 +11,7 @@ from proconsul.domain.diagnosis.catalog import cause_named, received_remedy
 from proconsul.domain.diagnosis.causes import requests, routes
 from proconsul.domain.diagnosis.findings import Finding, Severity, sentence
 from proconsul.domain.federation.remedies import remedy_text
-from proconsul.federation.status.reports import Probe
+from proconsul.federation.status.reports import HEALTH, Probe
 from proconsul.rpc.dialer import DialStage
 
 
@@ -71,7 +71,8 @@ class Problem(ReportRecord, frozen=True):
         reason = probe.reason
         # Errors of the network may begin with a name or an address, which must keep its case.
         if probe.hop == DialStage.DIAL.value or not reason.partition(" ")[0].isalpha():
-            reason = f"The connection fails: {reason}"
+            lead = "The check finds" if probe.part == HEALTH else "The connection fails"
+            reason = f"{lead}: {reason}"
         return cls(
             cause=probe.cause,
             reason=sentence(reason),

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import shutil
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterable, Mapping, Sequence
 from contextlib import suppress
 from pathlib import Path
 
@@ -14,13 +14,16 @@ from msgspec.structs import replace
 from proconsul import VERSION
 from proconsul.domain.base import ReportRecord, prepared
 from proconsul.domain.catalog.types import CRITICAL, CheckServiceNode
+from proconsul.domain.diagnosis.findings import Finding
 from proconsul.domain.federation.states import ServerReport
 from proconsul.domain.golang.json import to_json
 from proconsul.domain.operator.scheduled_snapshots import SnapshotsReport
+from proconsul.federation.primary.promotion import conflicts
 from proconsul.federation.status import reports
 from proconsul.federation.status.health import standing as standing_findings
 from proconsul.federation.status.probe import GATEWAYS_MAX
-from proconsul.federation.status.status_report import FederationStatus
+from proconsul.federation.status.status_report import FederationStatus, NamesakeRow
+from proconsul.federation.status.summary import conflicts_finding, namesake_finding
 from proconsul.raft.node import RaftNode
 from proconsul.server.context import ServerContext
 from proconsul.server.operator.status import RaftViews
@@ -57,6 +60,30 @@ def probe_report(
     gateways[context.datacenter] = _gateways(context.store.catalog.mesh_gateways().value)
     replicas = tuple(_progress(kind, replicators[kind].status) for kind in sorted(replicators))
     return reports.ProbeReport(status, gateways, replicas)
+
+
+def open_choices(
+    context: ServerContext, undecided: Iterable[tuple[str, set[str], bool]]
+) -> list[Finding]:
+    """Returns the findings that await an operator's choice: namesakes, and a promotion's conflicts."""
+    found = [
+        namesake_finding(NamesakeRow(name, tuple(sorted(datacenters)), fails_over))
+        for name, datacenters, fails_over in undecided
+    ]
+    if saved := conflicts.saved(context.store):
+        found.append(conflicts_finding(len(saved)))
+    return found
+
+
+def with_warnings(whole: ServerReport, here: str, findings: Sequence[Finding]) -> ServerReport:
+    """Returns a probe report with the findings among the warnings of the datacenter `here`."""
+    report = msgspec.json.decode(whole.document, type=prepared(reports.ProbeReport))
+    added = tuple(map(reports.Probe.of_health, findings))
+    rows = tuple(
+        replace(row, warnings=row.warnings + added) if row.datacenter == here else row
+        for row in report.status.datacenters
+    )
+    return encoded(replace(report, status=replace(report.status, datacenters=rows)))
 
 
 def only_links(whole: ServerReport) -> ServerReport:

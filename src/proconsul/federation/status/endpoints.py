@@ -7,12 +7,13 @@ any server, and might pick one of Consul. The name only selects among the server
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Mapping
+from collections.abc import Awaitable, Callable, Iterable, Mapping
 from functools import partial
 
 from proconsul.cluster.router import Router
 from proconsul.compat.capabilities import Capability
 from proconsul.domain.base import decode, encode
+from proconsul.domain.diagnosis.findings import Finding
 from proconsul.domain.errors import CannotReportError, PermissionDeniedError, UnknownServerError
 from proconsul.domain.federation.states import (
     ServerClock,
@@ -37,6 +38,8 @@ from proconsul.server.subsystem import Subsystem
 from proconsul.util.defaults import STATUS_S
 
 FRESH_S = 1.0
+CHOICES_FRESH_S = 5.0
+"""Finding the open choices reads all tokens."""
 PROBES_PER_S_MAX = 25
 """Each probe is a TLS handshake, so a large federation is probed less often."""
 
@@ -52,7 +55,7 @@ class ReportRelay:
     async def answer(
         self,
         method: Method[ServerReportRequest, ServerReport],
-        own: SingleFlight[ServerReport],
+        own: Callable[[], Awaitable[ServerReport]],
         request: ServerReportRequest,
         call: Call,
     ) -> ServerReport:
@@ -66,7 +69,7 @@ class ReportRelay:
         elif not call.authorizer.operator_read():
             raise PermissionDeniedError(f'the token needs operator = "read" in {here}')
         if request.datacenter == here and request.node in {"", node}:
-            return await own
+            return await own()
         if request.forwarded:
             raise UnknownServerError(f": {node} in {here} now has its address")
         deadline = asyncio.get_running_loop().time() + STATUS_S + 1
@@ -116,8 +119,12 @@ def reports(
     raft: RaftNode,
     views: RaftViews,
     snapshots: ScheduledSnapshots,
+    undecided: Callable[[], Iterable[tuple[str, set[str], bool]]],
 ) -> Subsystem:
-    """Returns the endpoints. The code that makes the reports is loaded with the first request."""
+    """Returns the endpoints. The code that makes the reports is loaded with the first request.
+
+    `undecided()` yields the fields of a `NamesakeRow` for each service that needs a choice.
+    """
 
     async def make_probe_report() -> ServerReport:
         from proconsul.federation.status import documents
@@ -127,6 +134,25 @@ def reports(
         probes = sum(len(row.servers) + len(row.gateways) for row in found.status.datacenters)
         probe_report.fresh_s = max(FRESH_S, probes / PROBES_PER_S_MAX)
         return documents.encoded(found)
+
+    async def find_choices() -> list[Finding]:  # noqa: ASYNC124 - it runs as a task
+        from proconsul.federation.status import documents
+
+        return documents.open_choices(context, undecided())
+
+    async def survey(request: ServerReportRequest, call: Call) -> ServerReport:
+        async def with_visible_choices() -> ServerReport:
+            from proconsul.federation.status import documents
+
+            report = await probe_report
+            may_read = call.authorizer.service_read
+            visible = [row for row in await choices if not row.service or may_read(row.service)]
+            if not visible:
+                return report
+            return await compute(documents.with_warnings, report, context.datacenter, visible)
+
+        method = methods.INTERNAL_FEDERATION_SURVEY
+        return await relay.answer(method, with_visible_choices, request, call)
 
     async def make_links() -> ServerReport:
         from proconsul.federation.status import documents
@@ -145,10 +171,10 @@ def reports(
     probe_report = SingleFlight.of_task("probe-report", make_probe_report, context.spawn, FRESH_S)
     details = SingleFlight.of_task("server-details", make_details, context.spawn, FRESH_S)
     links = SingleFlight.of_task("links", make_links, context.spawn, FRESH_S)
+    choices = SingleFlight.of_task("open-choices", find_choices, context.spawn, CHOICES_FRESH_S)
     shared = {
-        methods.INTERNAL_FEDERATION_LINKS: links,
-        methods.INTERNAL_FEDERATION_SURVEY: probe_report,
-        methods.INTERNAL_SERVER_DETAILS: details,
+        methods.INTERNAL_FEDERATION_LINKS: lambda: links,
+        methods.INTERNAL_SERVER_DETAILS: lambda: details,
     }
     return Subsystem(
         [
@@ -156,6 +182,7 @@ def reports(
                 Endpoint(method, Cost.EVERYBODY, partial(relay.answer, method, own))
                 for method, own in shared.items()
             ),
+            Endpoint(methods.INTERNAL_FEDERATION_SURVEY, Cost.EVERYBODY, survey),
             Endpoint(methods.STATUS_INSPECT, Cost.EVERYBODY, reporter.inspect, needs_token=False),
             # These have to work while tokens do not, and reveal no addresses.
             Endpoint(methods.STATUS_CLOCK, Cost.POINT, clock, needs_token=False),

@@ -61,8 +61,9 @@ def _datacenter_rows(
 def _link_row(probe: DatacenterProbe, findings: Sequence[Finding]) -> StatusRow:
     subject = f"Link to {probe.datacenter}"
     own = [finding for finding in findings if finding.datacenter == probe.datacenter]
-    if own and (probe.cause or probe.problems):
-        return StatusRow.of(subject, own[0])
+    faults = [finding for finding in own if finding.severity.is_fault] or own
+    if faults and (probe.cause or probe.problems):
+        return StatusRow.of(subject, faults[0])
     state = f"works, {probe.round_trip_ms or 0:.0f} ms" + (probe.via and f" via {probe.via}")
     if detour := next((finding for finding in own if finding.cause is routes.DETOUR), None):
         return StatusRow(subject, f"{state}, but {detour.reason}", detour, is_tolerated=True)

@@ -8,7 +8,7 @@ from collections.abc import Iterator
 from msgspec.structs import replace
 
 from proconsul.cli.federation.status import render
-from proconsul.diagnostics.overview.findings import Freshness
+from proconsul.diagnostics.overview.findings import Freshness, Problem
 from proconsul.diagnostics.overview.matrix import Observation, compose
 from proconsul.domain.diagnosis.causes import handshakes, health, routes, storage
 from proconsul.domain.diagnosis.findings import Cause, Component, Severity, declared_in, sentence
@@ -62,6 +62,17 @@ def faulty_rows() -> Iterator[tuple[Cause, Severity, DatacenterRow]]:
         else:
             row = replace(HEALTHY, warnings=(WarningRow.of_health(cause.found()),))
         yield cause, cause.severity, row
+
+
+def test_a_health_check_that_begins_with_a_name_blames_no_connection() -> None:
+    probe = Probe.of_health(storage.DISK_LOW.found("s1 has little space"))
+    assert Problem.of(probe).reason == "The check finds: s1 has little space."
+
+
+def test_a_name_cannot_add_a_command_to_a_remedy() -> None:
+    advice = health.NAMESAKES.found(service="db; rm {node}").advice
+    assert "services add 'db; rm {node}' -shared" in advice
+    assert "-name 'db; rm {node}'`" in advice
 
 
 def test_every_cause_has_the_same_severity_and_remedy_everywhere() -> None:

@@ -8,6 +8,8 @@ import pytest
 from msgspec.structs import replace
 
 from proconsul.diagnostics.overview.servers import ServerOverviews
+from proconsul.domain.diagnosis.causes.routes import SERVER_UNREACHABLE
+from proconsul.domain.diagnosis.findings import sentence
 from proconsul.domain.errors import NoLeaderError
 from proconsul.rpc import methods
 from tests.support.probe_report_support import PEERS, Servers, wall
@@ -29,7 +31,13 @@ async def test_three_healthy_servers_need_no_advice() -> None:
 async def test_a_dead_server_is_named() -> None:
     servers = Servers("dc1")
     servers.errors["s3"] = ConnectionRefusedError("refused")
-    assert await advice(servers) == ("degraded", ["server-down s3", "no-tolerance"])
+    assert await advice(servers) == (
+        "degraded",
+        ["server-unreachable s3", "still-in-raft s3", "no-tolerance"],
+    )
+    silent, member, _ = (await ServerOverviews(servers.client).get("dc1")).advice
+    assert silent.remedy == sentence(SERVER_UNREACHABLE.found(node="s3").advice)
+    assert "`proconsul force-leave s3`" in member.remedy
 
 
 @pytest.mark.virtual_time
@@ -43,7 +51,10 @@ async def test_a_server_that_has_never_seen_a_leader_still_names_its_peers() -> 
         "s3",
     ):
         servers.errors[failing] = NoLeaderError()
-    assert await advice(servers) == ("fails", ["server-down s2", "server-down s3", "no-leader"])
+    assert await advice(servers) == (
+        "fails",
+        ["server-unreachable s2", "server-unreachable s3", "no-leader"],
+    )
 
 
 @pytest.mark.parametrize(("free_mib", "state"), [(900, "degraded"), (100, "fails")])

@@ -13,6 +13,7 @@ from proconsul.client.models import AgentCheck, AgentMember, AgentService, Servi
 from proconsul.domain.diagnosis.catalog import CAUSES
 from proconsul.domain.diagnosis.causes import (
     calls,
+    health,
     intentions,
     machine,
     maintenance,
@@ -20,7 +21,7 @@ from proconsul.domain.diagnosis.causes import (
     routes,
 )
 from proconsul.domain.diagnosis.findings import Cause
-from proconsul.federation.status.reports import DatacenterProbe, ProbeSummary
+from proconsul.federation.status.reports import DatacenterProbe, Probe, ProbeSummary
 from proconsul.host.services.definition import DeclaredUpstream, Definition
 from proconsul.host.status.advice import advise, remedy_on
 from proconsul.host.status.diagnosis import diagnose
@@ -177,6 +178,15 @@ def test_every_cause_that_cuts_a_link_explains_a_missing_upstream() -> None:
     for cause in set(routes.CUTS) - {routes.NO_LEADER}:
         for seen in (GAP, []):
             assert advised_causes(broken_link(cause) | upstream(seen)) == [cause]
+
+
+def test_a_broken_link_shows_its_fault_and_not_an_unrelated_warning() -> None:
+    copy = Probe.of_health(health.MACHINE_COPY.found())
+    probe = DatacenterProbe(
+        datacenter="dc1", cause=routes.NO_LEADER.code, reason="no leader", warnings=(copy,)
+    )
+    rows = diagnose(replace(HEALTHY, links=ObservedLinks(ProbeSummary("t1", "dc1", (probe,)))))
+    assert [row.state for row in rows if row.subject == "Link to dc1"] == ["no leader"]
 
 
 def test_a_broken_link_does_not_hide_a_local_fault() -> None:

@@ -7,12 +7,17 @@ from __future__ import annotations
 
 from proconsul.domain.diagnosis.causes import routes, storage
 from proconsul.domain.diagnosis.findings import (
+    DATACENTER,
+    NODE,
     Cause,
     Component,
     Severity,
 )
 from proconsul.domain.federation.remedies import (
+    GONE,
     investigate,
+    provided,
+    run,
 )
 
 NOT_BOOTSTRAPPED = Cause(
@@ -45,7 +50,15 @@ NO_TOLERANCE = Cause(
     Severity.WARNING,
     "If one more server fails, the quorum is lost.",
     investigate("repair the unhealthy servers before you restart any other"),
-    follows_from=(routes.SERVER_DOWN, SERVER_BEHIND),
+    follows_from=(routes.SERVER_UNREACHABLE, SERVER_BEHIND),
+)
+STILL_IN_RAFT = Cause(
+    "still-in-raft",
+    Component.SERVERS,
+    Severity.NOTE,
+    "A server that does not respond is still a member of Raft.",
+    provided(GONE, run(DATACENTER, "force-leave", NODE)),
+    follows_from=(routes.SERVER_UNREACHABLE,),
 )
 FEW_SERVERS = Cause(
     "few-servers",

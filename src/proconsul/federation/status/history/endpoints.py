@@ -39,7 +39,7 @@ def history(
 
     async def report(request: ServerReportRequest, call: Call) -> ServerReport:
         own = reports[call.authorizer.peering_read()]
-        return await relay.answer(methods.FEDERATION_HISTORY, own, request, call)
+        return await relay.answer(methods.FEDERATION_HISTORY, lambda: own, request, call)
 
     async def last_known(request: h.LastKnownRequest, _call: Call) -> h.LastKnown:
         """Filters the names as their own datacenter would. The list of datacenters needs no permission."""

@@ -189,6 +189,8 @@ async def test_data_that_a_forced_primary_lacks_is_saved_wherever_it_was(tmp_pat
         assert any(lost.secret_id in row.row for row in rows)
         with pytest.raises(ProconsulError, match="Permission denied"):
             await fed.rpc("dc1", methods.FEDERATION_CONFLICTS, token="")
+        survey = await fed.rpc("dc1", methods.INTERNAL_FEDERATION_SURVEY)
+        assert "5 rows differed" in survey.document
         await fed.rpc("dc1", methods.FEDERATION_DISCARD_CONFLICTS)
         assert not fed.conflicts("dc1")
 
