@@ -3,8 +3,9 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import AsyncGenerator
+from collections.abc import AsyncGenerator, Mapping
 from contextlib import AbstractAsyncContextManager, aclosing, suppress
+from inspect import iscoroutinefunction
 from time import monotonic  # for locks: the time of uvloop stands still while a task blocks it
 from typing import IO, Any, Self, TypeVar, Unpack
 
@@ -95,6 +96,7 @@ class AsyncClient(ApiGroups["AsyncClient"]):
         Outages are logged and retried with backoff. Permanent errors, such as a denial, are raised.
         With `on_error`, that function gets every error instead, and the watch continues unless it raises.
         """
+        _refuse_async_callbacks({"on_error": on_error})
         return changes(self, Watcher(call, now, on_error))
 
     def lock(
@@ -109,6 +111,7 @@ class AsyncClient(ApiGroups["AsyncClient"]):
 
         If the lock is lost, the block is cancelled and raises `LockLostError`.
         """
+        _refuse_async_callbacks(options)
         return holding(self, Contender(layout_below(prefix, limit, value), monotonic, **options))
 
     def leadership(
@@ -118,10 +121,18 @@ class AsyncClient(ApiGroups["AsyncClient"]):
 
         If the leadership is lost, the block is cancelled and raises `LockLostError`.
         """
+        _refuse_async_callbacks(options)
         return holding(self, Contender(MutexLayout(key, candidate), monotonic, **options))
 
     def registration(
         self, name: str, **options: Unpack[RegistrationOptions]
     ) -> AbstractAsyncContextManager[str]:
         """Registers a service during a block, which gets its ID, and keeps a TTL check of it alive."""
+        _refuse_async_callbacks(options)
         return registered(self, Registrant(name, **options))
+
+
+def _refuse_async_callbacks(options: Mapping[str, object]) -> None:
+    for name, value in options.items():
+        if iscoroutinefunction(value):
+            raise TypeError(f"{name} is never awaited: define it without `async`")

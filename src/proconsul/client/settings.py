@@ -43,7 +43,7 @@ class ConnectionSettings(NamedTuple):
 
     def for_requests(self, changes: RequestSettings) -> ConnectionSettings:
         """Returns a copy with changes that need no other connection."""
-        _check_names(changes, RequestSettings.__optional_keys__)
+        _check_given(changes, RequestSettings.__optional_keys__)
         return self._replace(**changes)
 
     def has_expected_listener(self, connected: socket.socket | None = None) -> bool:
@@ -100,7 +100,7 @@ def resolve_settings(
 
 def read_settings(address: str | None = None, **given: Unpack[Overrides]) -> ConnectionSettings:
     """Returns the settings of the environment, overridden by the arguments. Raises `SettingsError`."""
-    _check_names(given, Overrides.__optional_keys__)
+    _check_given(given, Overrides.__optional_keys__)
     if (partition := given.get("partition", _variable("CONSUL_PARTITION"))) not in {"", "default"}:
         raise SettingsError(f'Invalid partition "{partition}": {PARTITIONS}')
     if address is None:
@@ -125,9 +125,12 @@ def read_settings(address: str | None = None, **given: Unpack[Overrides]) -> Con
     )
 
 
-def _check_names(given: RequestSettings, known: frozenset[str]) -> None:
+def _check_given(given: RequestSettings, known: frozenset[str]) -> None:
     if unknown := given.keys() - known:
         raise TypeError(f"unknown setting {min(unknown)!r}: use one of {', '.join(sorted(known))}")
+    for name, value in given.items():
+        if value is None and name != "timeout_s":  # `verify=None` must not turn verification off
+            raise TypeError(f"the setting {name!r} cannot be None: leave it out to get its default")
 
 
 def _variable(*names: str) -> str:

@@ -22,6 +22,7 @@ from proconsul.client import (
 )
 from proconsul.client.recipes.asynchronous import now
 from proconsul.client.recipes.lock_layouts import LOCK_FLAG
+from proconsul.client.recipes.registration import Registrant
 
 pytestmark = pytest.mark.virtual_time(deadline_s=3600)
 
@@ -215,3 +216,43 @@ async def test_a_failed_registration_is_undone_only_if_it_may_exist(
     with pytest.raises(ApiError):
         await client.registration("web").__aenter__()
     assert len(client.times) == requests
+
+
+async def unhealthy(*_arguments: object) -> bool:
+    return False
+
+
+async def test_a_callback_that_would_never_be_awaited_is_refused() -> None:
+    client = Scripted()
+    with pytest.raises(TypeError, match="is_healthy"):
+        client.registration("web", is_healthy=unhealthy)
+    with pytest.raises(TypeError, match="on_lost"):
+        client.lock("a", on_lost=unhealthy)
+    with pytest.raises(TypeError, match="on_lost"):
+        client.leadership("a", "b", on_lost=unhealthy)
+    with pytest.raises(TypeError, match="on_error"):
+        client.watch(calls.kv.keys(), on_error=unhealthy)
+
+
+async def test_a_pending_result_is_not_healthy(caplog: pytest.LogCaptureFixture) -> None:
+    _, heartbeat = Registrant("web", is_healthy=asyncio.Future).register()
+    assert json.loads(heartbeat.body) == {"Status": "critical"}
+    assert "is_healthy must return a bool" in caplog.text
+
+
+async def test_a_holder_cannot_block_the_loop_that_renews_its_lock() -> None:
+    async with OneKey().lock("a") as lock:
+        with pytest.raises(RuntimeError, match="would block the event loop"):
+            lock.lost.wait(0.01)
+
+
+async def test_watching_a_result_names_the_remedy() -> None:
+    with pytest.raises(TypeError, match=r"calls\.kv\.get"):
+        Scripted().watch(None)
+
+
+async def test_a_setting_of_none_is_refused_by_its_name() -> None:
+    with pytest.raises(TypeError, match="'verify' cannot be None"):
+        AsyncClient(verify=None)
+    with pytest.raises(TypeError, match="'token' cannot be None"):
+        AsyncClient(timeout_s=None).using(token=None)

@@ -3,9 +3,12 @@
 from __future__ import annotations
 
 import asyncio
+import threading
 from collections.abc import AsyncGenerator, AsyncIterator
 from contextlib import asynccontextmanager
 from typing import TYPE_CHECKING, TypeVar
+
+from typing_extensions import override
 
 from proconsul.client.call import ApiCall
 from proconsul.client.errors import ApiError, ClientClosedError
@@ -19,6 +22,23 @@ if TYPE_CHECKING:
     from proconsul.client.recipes.watch import Watcher
 
 T = TypeVar("T")
+
+
+class _LossEvent(threading.Event):
+    """An event for which only other threads may wait, because the loop's own thread has to set it."""
+
+    def __init__(self) -> None:
+        super().__init__()
+        self._loop_thread = threading.get_ident()
+
+    @override
+    def wait(self, timeout: float | None = None) -> bool:
+        if threading.get_ident() == self._loop_thread:
+            raise RuntimeError(
+                "lost.wait() would block the event loop that renews the lock:"
+                " use `await asyncio.Future()`, which a loss cancels"
+            )
+        return super().wait(timeout)
 
 
 def now() -> float:
@@ -74,6 +94,7 @@ async def holding(client: AsyncClient, contender: Contender) -> AsyncIterator[He
 
     try:
         held = await run_routine(client, contender.acquire())
+        held.lost = _LossEvent()
         try:
             async with block, TaskScope(f"lock {held.key}") as scope:
                 _ = scope.spawn("cancel", cancel_block())

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Mapping, Sequence
 from typing import TypedDict
 
 from proconsul.client.api import calls
@@ -109,12 +109,18 @@ class Registrant:
 
     def _send_heartbeat(self) -> Routine[None]:
         try:
-            status = "passing" if self._is_healthy() else "critical"
+            status = "passing" if self._evaluate_health() else "critical"
         except Exception as error:  # noqa: BLE001 - the heartbeats must continue
             warn(f"evaluate the health of {self.id}", error)
             status = "critical"
         update = calls.agent.update_check(self._check_id, status=status)
         yield update.with_timeout(max(self._interval_s, TIMEOUT_S_MIN))
+
+    def _evaluate_health(self) -> bool:
+        result: object = self._is_healthy()
+        if isinstance(result, Awaitable):  # it would always count as True
+            raise TypeError("is_healthy must return a bool, because it is never awaited")
+        return bool(result)
 
     def deregister(self) -> Routine[None]:
         """Deregisters the service. If that fails, its check expires later."""

@@ -32,6 +32,8 @@ class Watcher(Generic[T]):
     def __init__(
         self, call: ApiCall[T], now: Callable[[], float], on_error: ErrorHandler | None = None
     ) -> None:
+        if not isinstance(call, ApiCall):
+            raise TypeError("a watch needs a call: write calls.kv.get(...), not client.kv.get(...)")
         self._call = call.after(0)
         self._now = now
         self._on_error = on_error
