@@ -94,7 +94,7 @@ async def test_a_revocation_needs_both_permissions_in_both_datacenters(rules: st
         ("abc", "bc", {}, True, True),
         ("abc", "bc", {"dry_run": True}, False, False),
         ("abc", "ab", {}, False, False),
-        ("abc", "abd", {}, False, False),
+        ("abc", "abx", {}, False, False),
         ("abc", "ab", {"force": True}, True, False),
         ("a", "a", {}, False, False),
     ],
