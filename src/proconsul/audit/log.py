@@ -36,14 +36,17 @@ from proconsul.wire.gotime import decode_time, format_time
 
 log = logging.getLogger("proconsul.audit")
 
+# Limits for asking other servers whose token it is. Beyond them, the accessor is `unknown`.
 LOOKUPS_MAX = 1024
 LOOKUP_S = 10.0
-"""Limits for asking other servers whose token it is. Beyond them, the accessor is `unknown`."""
+
 SECRET_CHARS_MAX = 1024
+
+# The limit for the lines of unsuccessful requests without a valid token. Any host that reaches a gateway can
+# send those, and could otherwise fill the disk or rotate all other events away.
 TOKENLESS_BYTES_PER_S = 4096
 TOKENLESS_BURST_BYTES = 64 << 20
-"""The limit for the lines of unsuccessful requests without a valid token. Any host that reaches a gateway
-can send those, and could otherwise fill the disk or rotate all other events away."""
+
 REPORT_S = 1.0
 _ORIGIN = ("remote_addr", "certificate")
 """These are never redacted, or a sender could hide them by using them as its token."""

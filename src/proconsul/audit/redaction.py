@@ -17,9 +17,11 @@ from proconsul.audit.objects import listed_fields
 from proconsul.util.redact import HIDDEN, SECRET_CHARS_MIN, redact_credentials
 
 CHARS_MAX = 512
+
+# Padding must not hide a write, and a request without permissions must not cause a long line.
 ITEMS_MAX = 4096
 UNSUCCESSFUL_ITEMS_MAX = 16
-"""Padding must not hide a write, and a request without permissions must not cause a long line."""
+
 _UUID = re.compile(r"[0-9a-fA-F]{8}(?:-[0-9a-fA-F]{4}){4}[0-9a-fA-F]{8}")
 _UUID_CHARS = 36
 _JWT = re.compile(r"\beyJ[\w-]+\.eyJ[\w.-]+")

@@ -8,9 +8,10 @@ import socket
 from collections.abc import Iterator
 from contextlib import contextmanager
 
+# These are below the ports of outgoing connections, which Linux may take at any moment.
 _FIRST = 22_000
 _COUNT = 10_000
-"""These are below the ports of outgoing connections, which Linux may take at any moment."""
+
 _BLOCK = 100
 
 

@@ -27,9 +27,10 @@ from proconsul.wire.memberlist_crypto import Keyring
 
 log = logging.getLogger("proconsul.agent")
 
+# Paths in the data directory.
 LAN_FILE = "serf/local.keyring"
 WAN_FILE = "serf/remote.keyring"
-"""Paths in the data directory."""
+
 FILE_BYTES_MAX = 64 * 1024
 
 

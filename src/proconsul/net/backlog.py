@@ -11,9 +11,9 @@ import mmap
 from typing import Protocol, runtime_checkable
 from weakref import WeakKeyDictionary
 
+# The size of a read while the loop iteration has time left, and after it has run out.
 READ_BYTES = 256 * 1024
 SHORT_READ_BYTES = 16 * 1024
-"""The size of a read while the loop iteration has time left, and after it has run out."""
 
 
 @runtime_checkable

@@ -33,23 +33,31 @@ DnsHandler = Callable[[bytes, str, bool], "bytes | Coroutine[Any, Any, bytes | N
 
 BATCH = 64
 """Datagrams that are read before the event loop does other work."""
+
+# Limits for datagrams that wait because answering takes long. Further ones are dropped.
 QUEUED_BYTES_MAX = 4 << 20
 QUEUED_PER_CLIENT_MAX = 1024
-"""Limits for datagrams that wait because answering takes long. Further ones are dropped."""
+
 _DATAGRAM_BYTES = 1024
 """The memory of a waiting datagram in addition to its size."""
+
+# Limits for questions that wait for an answer or for the scheduler. Further ones are dropped.
 TASKS_MAX = 2048
 TASKS_PER_CLIENT_MAX = 512
-"""Limits for questions that wait for an answer or for the scheduler. Further ones are dropped."""
+
 MESSAGE_BYTES_MAX = 65535
 RECEIVE_BUFFER_BYTES = 1 << 20
+
+# How long a TCP connection may wait before its first question, and between questions.
 FIRST_S = 2.0
 IDLE_S = 8.0
-"""How long a TCP connection may wait before its first question, and between questions."""
+
 STREAM_QUERIES_MAX = 128
+
+# The size of a stream's read while the loop iteration has time left, and after it has run out.
 STREAM_READ_BYTES = 32 * 1024
 SHORT_READ_BYTES = 2048
-"""The size of a stream's read while the loop iteration has time left, and after it has run out."""
+
 STREAMS_MAX = 1024
 STREAMS_PER_CLIENT_MAX = 256
 _PKTINFO = 8

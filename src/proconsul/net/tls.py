@@ -37,9 +37,11 @@ READ_HIGH_WATER = 256 * 1024
 READ_LOW_WATER = 64 * 1024
 _HEADER_BYTES = 5
 """A record begins with its type, its version, and its length in two bytes (RFC 8446, section 5.1)."""
+
+# OpenSSL also accepts a first record in the format of SSL 2. After one, chunks have a fixed size.
 _SSL2_BIT = 0x80
 _FIXED_CHUNK_BYTES = 512
-"""OpenSSL also accepts a first record in the format of SSL 2. After one, chunks have a fixed size."""
+
 _WITHDRAWN = "connection closed, because it is older than the last rotation of the CA"
 _CUT = "UNEXPECTED_EOF_WHILE_READING"
 
@@ -120,9 +122,11 @@ class TlsStream:
         self._is_withdrawn = withdrawal_of(context)
         self._filter = filter_of(context)
         self._admitted_by: PeerCheck = admit_all
+
+        # The received part of the next record's header, and how many bytes the current record lacks.
         self._head = b""
         self._record_left = 0
-        """The received part of the next record's header, and how many bytes the current record lacks."""
+
         self._incoming = ssl.MemoryBIO()
         self._outgoing = ssl.MemoryBIO()
         self._ssl = context.wrap_bio(

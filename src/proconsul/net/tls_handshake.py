@@ -17,14 +17,16 @@ from proconsul.net.stream import PushStream
 from proconsul.runtime.scheduler import FairSemaphore
 from proconsul.runtime.workers import WorkerPool
 
+# How many steps of each queue may wait at the thread: in total, and for the connections of one host.
 STEPS_MAX = 8
 STEPS_OF_HOST_MAX = 2
-"""How many steps of each queue may wait at the thread: in total, and for the connections of one host."""
+
 QUEUED_SHARE = 0.8
 """A handshake is dropped if it has not begun after this share of its time, because it could hardly finish."""
+
+# Reading pauses when this much waits for the next step. It is enough for an ordinary flight of records.
 HELD_RECORDS_MAX = 16
 HELD_BYTES_MAX = 16 * 1024
-"""Reading pauses when this much waits for the next step. It is enough for an ordinary flight of records."""
 
 
 class HandshakeInput:

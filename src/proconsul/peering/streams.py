@@ -32,9 +32,10 @@ if TYPE_CHECKING:
 log = logging.getLogger("proconsul.peering")
 
 MEASURE_S = 5.0
+
+# How often a dialer may open a stream. Each one costs a full export, and renews the limit for writes.
 OPENINGS_PER_S = 0.5
 OPENINGS_BURST = 5
-"""How often a dialer may open a stream. Each one costs a full export, and renews the limit for writes."""
 
 
 class NotLeadingError(ProconsulError):

@@ -58,9 +58,10 @@ _PRIVATE_KEY = re.compile(
     rb"-----BEGIN (EC |RSA |)PRIVATE KEY-----([A-Za-z0-9+/=\s]+)-----END \1PRIVATE KEY-----"
 )
 """Header lines are refused, because `b64decode` and `cryptography` would then read different keys."""
+
+# The paths to the key's algorithm (RFC 5208, section 5; RFC 2986, section 4).
 _ALGORITHM_IN_PKCS8 = (1, 0)
 _ALGORITHM_IN_REQUEST = (0, 2, 0, 0)
-"""The paths to the key's algorithm (RFC 5208, section 5; RFC 2986, section 4)."""
 
 
 @dataclass(frozen=True, slots=True)

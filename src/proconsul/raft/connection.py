@@ -50,12 +50,15 @@ _STRING_BYTES_MAX = ENTRY_BYTES_MAX + _READ_BYTES
 """The size of the unpacker's buffer. It must hold one read and the data of one entry."""
 _CHEAP_BYTES_MAX = 256
 """The first request in a read of up to this size, such as a heartbeat, bypasses the scheduler."""
+
+# The size and the number of entries up to which a message is decoded in one call.
 _SHORT_BYTES_MAX = 64 * 1024
 _SHORT_ITEMS_MAX = 64
-"""The size and the number of entries up to which a message is decoded in one call."""
+
+# The first byte of an AppendEntries, and of a response that is not an error.
 _APPEND = bytes((RpcType.APPEND_ENTRIES,))
 _NO_ERROR = b"\xa0"
-"""The first byte of an AppendEntries, and of a response that is not an error."""
+
 _CLOSED = "raft connection closed by peer"
 _REPEATED_BYTES_MAX = 512
 """Messages up to this size, such as heartbeats, are cached in case they are repeated."""

@@ -17,10 +17,12 @@ from proconsul.runtime.batch_window import BatchWindow
 
 COMMIT_DELAY_S = 0.03
 """How long a proposal may wait for others, as long as more of them keep coming."""
+
+# A batch waits up to `SIBLINGS_S` while at least `SIBLINGS_MIN` earlier entries are uncommitted and they
+# outnumber it. The disks are busy with those entries, so waiting costs little.
 SIBLINGS_MIN = 5
 SIBLINGS_S = 0.005
-"""A batch waits up to `SIBLINGS_S` while at least `SIBLINGS_MIN` earlier entries are uncommitted and they
-outnumber it. The disks are busy with those entries, so waiting costs little."""
+
 _POLL_S = 0.001
 
 

@@ -100,9 +100,11 @@ class StateMachine:
         """Gets the index and the data of each barrier, before any later entry is applied."""
         self.index = self.term = 0
         """The index of the last applied entry."""
+
+        # The members at `index`.
         self._configuration = Configuration()
         self._configuration_index = 0
-        """The members at `index`."""
+
         self.rebuilding: tuple[Diverged, Callable[[], None]] | None = None
         """The snapshot that readers still see, and the function that shows them the rebuilt state."""
 

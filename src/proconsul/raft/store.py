@@ -49,9 +49,11 @@ if TYPE_CHECKING:
 
 LOCK_FILE = "in-use.lock"
 _INDEX_MAX = (1 << 64) - 1
+
+# The index and term of a committed entry, and their offset in the lock file.
 _COMMITTED = struct.Struct(">QQ")
 _COMMITTED_AT = 16
-"""The index and term of a committed entry, and their offset in the lock file."""
+
 _FULL = tuple(os.strerror(code) for code in (errno.ENOSPC, errno.EDQUOT))
 _FULL_BYTES = 1 << 20
 """With less free space, LMDB's EIO means that a full disk interrupted the write."""

@@ -25,12 +25,14 @@ from proconsul.rpc.routing.cross_dc import CALL_S
 from proconsul.util.address import host_port
 from proconsul.util.errors import ProconsulError
 
+# A client is busy if it makes this many calls for the leader within this time.
 BUSY_CALLS = 100
 BUSY_S = 2.0
-"""A client is busy if it makes this many calls for the leader within this time."""
+
+# How often a busy client asks who leads, and how long a server has to respond.
 CHECK_S = 0.5
 PING_S = 1.0
-"""How often a busy client asks who leads, and how long a server has to respond."""
+
 MEMBERS_MAX = 250
 """The largest datacenter in which views move to the leader, since all of them move after an election."""
 AVOID_S = 120.0

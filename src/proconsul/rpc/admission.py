@@ -39,14 +39,17 @@ T = TypeVar("T")
 Respond: TypeAlias = Callable[[Any, bytes], Awaitable[list[bytes]]]
 """Takes a request and its encoding, and returns the encoded response in parts."""
 
+# Larger requests are counted. Reads have a lower threshold, because they may wait for minutes.
 SMALL_READ_BYTES = 512
 SMALL_WRITE_BYTES = 2048
-"""Larger requests are counted. Reads have a lower threshold, because they may wait for minutes."""
+
 FREE_BYTES = 16 * 1024
 """How much of a decoded request is not counted."""
+
+# Requests with more bytes are prescanned on a thread, and those with more values are decoded there.
 INLINE_BYTES_MAX = 16 * 1024
 INLINE_VALUES_MAX = 4096
-"""Requests with more bytes are prescanned on a thread, and those with more values are decoded there."""
+
 INLINE_RESPONSE_BYTES_MAX = 256 * 1024
 """Larger responses are decoded on a thread."""
 RESPONSE_EXPANSION = 3

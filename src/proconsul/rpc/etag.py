@@ -17,9 +17,11 @@ from proconsul.rpc.table import Method, QueryT, ResponseT
 from proconsul.util.errors import ProconsulError
 
 ETAG_BYTES = 16
+
+# Larger reads get no tag. The digest of the largest response takes about a millisecond.
 REQUEST_BYTES_MAX = 1 << 10
 RESPONSE_BYTES_MAX = 512 << 10
-"""Larger reads get no tag. The digest of the largest response takes about a millisecond."""
+
 NOT_MODIFIED = b""
 """The response to a conditional read whose tag is current. No msgpack value is empty."""
 

@@ -36,9 +36,10 @@ DIAL_S = 10.0
 SLOT_WAIT_S = 60.0
 RESPONSE_S = 900.0
 """The time for the response once the body is sent. A server may take several minutes for a restore."""
+
+# How many requests of one agent wait for the response of another server, and how many of one client.
 PENDING_MAX = 8
 PENDING_OF_CLIENT_MAX = 2
-"""How many requests of one agent wait for the response of another server, and how many of one client."""
 
 
 class SnapshotBody:

@@ -30,14 +30,18 @@ Encode: TypeAlias = Callable[[], Iterator[bytes]]
 BATCH_ROWS_MAX = 32
 CHUNK_BYTES = 32 * 1024
 """The intended size of a batch."""
+
+# A body within both limits is encoded synchronously. Its largest batch does not count.
 SHORT_ROWS = 64
 SHORT_BYTES = 256 * 1024
-"""A body within both limits is encoded synchronously. Its largest batch does not count."""
+
 ENCODING_BYTES_MAX = 64 << 20
 """The budget for partly encoded bodies. One body may use a quarter of it."""
+
+# How many bodies may be encoded outside of that budget.
 SLOTS = 4
 SLOTS_OF_CLIENT = 2
-"""How many bodies may be encoded outside of that budget."""
+
 BODY_BYTES_MAX = 512 << 20
 """A body can be far larger than the state, because each instance repeats its node and the node's checks."""
 ROWS_MAX = 4_000_000

@@ -39,9 +39,11 @@ QUANTUM_S = SLICE_S / 4
 LONG_S = 0.02
 """A client's computation that has used the least time runs first. Beyond this time they run one after the
 other, because each unfinished one holds memory."""
+
+# How many computations may be queued: in total, and for one client.
 WAITING_MAX = 4096
 WAITING_OF_CLIENT_MAX = 1024
-"""How many computations may be queued: in total, and for one client."""
+
 SPINS_MAX = 8
 """After so many iterations with queued work, the thread sleeps for a moment. A loop with short iterations
 takes the GIL back before the consensus thread wakes, and never holds it long enough to be preempted."""

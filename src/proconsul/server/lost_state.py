@@ -27,10 +27,10 @@ if TYPE_CHECKING:
 
 log = logging.getLogger("proconsul.server")
 
+# The minimum lets gossip and the exchange of the record find servers that our copy does not list.
 SEARCH_S_MIN = 3.0
 SEARCH_S_MAX = 10.0
 SEARCH_PAUSE_S = 0.5
-"""The minimum lets gossip and the exchange of the record find servers that our copy does not list."""
 
 
 def has_had_leader(context: ServerContext) -> bool:

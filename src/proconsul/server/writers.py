@@ -20,9 +20,9 @@ from proconsul.server.in_flight import WritesInFlight
 R = TypeVar("R")
 T = TypeVar("T")
 
+# The limits for one client's ordinary writes and, separately, for its slow transactions.
 WRITES_MAX = 64
 LONG_WRITES_MAX = 4
-"""The limits for one client's ordinary writes and, separately, for its slow transactions."""
 
 
 class Writers:

@@ -46,9 +46,11 @@ AUTOPILOT = "autopilot-config"
 CONFIG_ENTRIES = "config-entries"
 INTENTION_ENTRIES = "service-intentions"
 """These entries have an index of their own, so that they and the discovery chains do not wake each other."""
+
+# With a name in lower case, these are keys of watches. The second reports only what a source may call.
 INTENTIONS_TO = "intentions-to"
 INTENTIONS_FROM = "intentions-from"
-"""With a name in lower case, these are keys of watches. The second reports only what a source may call."""
+
 GATEWAY_SERVICES = "gateway-services"
 VIRTUAL_IPS = "service-virtual-ips"
 PEERINGS = "peering"

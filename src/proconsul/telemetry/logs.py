@@ -42,9 +42,11 @@ _VOLATILE = re.compile(
 """The parts in which repetitions of the same message differ."""
 _SUPPRESSED = "suppressed"
 """Attribute of a record: how many similar ones were not written since the last; None if it is not written."""
+
+# Attributes of a record: its message, and its lines by format. They are made once for all outputs.
 _TEXT = "full_text"
 _LINES = "monitor_lines"
-"""Attributes of a record: its message, and its lines by format. They are made once for all outputs."""
+
 _VOLATILE_CHARS_MAX = 1024
 """The rest of a message is compared as it is, because searching it would take milliseconds."""
 FILE_AGE_S = 24 * 3600.0

@@ -28,9 +28,9 @@ GRPC_PORT = 8502
 STATUS_S = 8.0
 """The time limit of a whole report about the federation."""
 
+# With `agent_ca.enabled`: the roots, and the certificate with its key, relative to the data directory.
 AGENT_CA_FILE = "tls/ca.pem"
 AGENT_CERT_FILE = "tls/agent.pem"
-"""With `agent_ca.enabled`: the roots, and the certificate with its key, relative to the data directory."""
 
 ADMIN_PORT_KEY = "x-proconsul-admin-port"
 """The gRPC header in which an Envoy reports the port of its admin interface."""

@@ -20,9 +20,11 @@ OFFER_METHOD = "Status.Ping"
 OFFER = b"\x81\xa5Batch\x01"
 CALLS_MAX = 192
 """How many calls may lack their final reply. A server ends the stream of a caller that sends more."""
+
+# Longer requests and responses travel on streams of their own.
 REQUEST_BYTES_MAX = 4 << 10
 RESPONSE_BYTES_MAX = 32 << 10
-"""Longer requests and responses travel on streams of their own."""
+
 FULL_BYTES = 64 << 10
 """A message is sent as soon as its bodies have this size."""
 MESSAGE_BYTES_MAX = 2 * FULL_BYTES

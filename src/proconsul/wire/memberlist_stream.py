@@ -51,19 +51,23 @@ PLAIN_BYTES_MAX = MessageCost.TABLE.value
 """The limit for the same after decompression."""
 NODES_MAX = 100_000
 _HEADER_BYTES = 5
+
+# How much is passed to the decoder in one call, and to LZW, which may expand it thousands of times.
 _CHUNK_BYTES = 8192
 _PACKED_CHUNK_BYTES = 512
-"""How much is passed to the decoder in one call, and to LZW, which may expand it thousands of times."""
+
+# How much is read in one step, and how many times a compressed byte counts.
 _STEP_BYTES = 32 << 10
 _PACKED_FACTOR = 8
-"""How much is read in one step, and how many times a compressed byte counts."""
+
 _VALUE_BYTES_MAX = 64 << 10
 """The limit for a header or a row."""
 _ROWS_PER_STEP = 256
 _ROW_BYTES = 512
+
+# Compression reduces the tables of clusters to a fifth. Data that expand much more are an attack.
 _SMALL_BYTES = 1 << 20
 _RATIO_MAX = 32
-"""Compression reduces the tables of clusters to a fifth. Data that expand much more are an attack."""
 
 
 class PushPull(msgspec.Struct, frozen=True):

@@ -23,9 +23,11 @@ from proconsul.wire.serf import (
 
 _VALUE_BYTES = 128
 """Reading a value costs about as much as reading this many of its bytes."""
+
+# The cost of one batch, and the limit for one state, which is enough for 200,000 members.
 _BATCH_BYTES = 128_000
 _COST_BYTES_MAX = 128_000_000
-"""The cost of one batch, and the limit for one state, which is enough for 200,000 members."""
+
 _AHEAD_BYTES = MESSAGE_BYTES_MAX + 16
 """The unpacker is fed this far ahead, so that it always has the whole next string."""
 _MALFORMED = (msgpack.UnpackException, ValueError, TypeError, OverflowError)

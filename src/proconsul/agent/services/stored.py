@@ -12,9 +12,9 @@ from proconsul.domain.catalog.types import HealthCheck, NodeService
 from proconsul.domain.fields import Tag, untagged
 from proconsul.domain.requirements import guarded_needs, guarded_requirements
 
+# Where a definition came from: HTTP, or the agent's configuration.
 REMOTE = "remote"
 LOCAL = "local"
-"""Where a definition came from: HTTP, or the agent's configuration."""
 
 
 class StoredService(msgspec.Struct, frozen=True, rename=wire_name):

@@ -38,9 +38,9 @@ from proconsul.domain.acl.rules import (
 from proconsul.domain.errors import MissingPermissionError, PermissionDeniedError
 from proconsul.util.defaults import ANONYMOUS_SECRET
 
+# Larger requests are decoded only after `require_for_large_request`.
 UNPRIVILEGED_BYTES_MAX = 64 * 1024
 UNPRIVILEGED_VALUES_MAX = 16_384
-"""Larger requests are decoded only after `require_for_large_request`."""
 
 Permission: TypeAlias = Literal[
     "acl:read", "acl:write", "agent:read", "agent:write", "intention:read", "intention:write", "key:list",

@@ -14,9 +14,10 @@ WINDOW = 8
 """The round-trip time is the minimum of this many samples, because queues and handshakes only add to it."""
 STREAK = 2
 """This many samples in a row make a datacenter unreachable, or reachable again."""
+
+# Round-trip times count as equal unless they differ by this share plus this time (hysteresis).
 MARGIN = 0.1
 MARGIN_MS = 5
-"""Round-trip times count as equal unless they differ by this share plus this time (hysteresis)."""
 
 
 class Neighbor(GoStruct, frozen=True, gc=False):

@@ -39,9 +39,10 @@ POLICY_RULES = {
 }
 """By kind of token. An agent token has a node identity instead of a policy."""
 
+# A server without state either fetches it from a leader, or begins its datacenter anew.
 NEEDS_STATE = "needs-state"
 STARTS_EMPTY = "empty"
-"""A server without state either fetches it from a leader, or begins its datacenter anew."""
+
 NODE_NAME = re.compile(r"[a-z0-9]([a-z0-9-]{0,61}[a-z0-9])?")
 
 

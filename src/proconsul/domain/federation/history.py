@@ -24,9 +24,11 @@ LEADER = "leader"
 SERVER = "server"
 GATEWAY = "gateway"
 PRIMARY = "primary"
+
+# The stream of a peering, whose detail is the cause of a failure, and a digest of its trust bundle.
 PEER = "peer"
 BUNDLE = "bundle"
-"""The stream of a peering, whose detail is the cause of a failure, and a digest of its trust bundle."""
+
 START = "start"
 """The kind of event that a server records when it starts. It has observed nothing since its last event."""
 WORKS = "works"

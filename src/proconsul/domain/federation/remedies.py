@@ -24,9 +24,11 @@ OUR_NAME = "<its name for us>"
 PEERING_TOKEN = "<token>"
 _PLACEHOLDERS = WAN_ADDRESS, LAN_ADDRESS, SECRET, SECRET_FILE, OUR_NAME, PEERING_TOKEN
 """The arguments that only the operator knows. `SECRET` and the token are printed by the preceding step."""
+
+# The conditions of a second attempt, and of giving up a machine or a datacenter.
 NO_HELP = "that does not help"
 GONE = "it is gone for good"
-"""The conditions of a second attempt, and of giving up a machine or a datacenter."""
+
 GIVEN_UP = "that is impossible, and you accept the loss of the latest writes"
 UNHEARD = "this datacenter has not reached the others since it was set up from a snapshot"
 SERVERS_MOVED = "it runs, but knows only former addresses of its servers"

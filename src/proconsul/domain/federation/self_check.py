@@ -12,10 +12,11 @@ QUERY = "proconsul:self-check"
 SELF_CHECK_S = 1.2
 """An agent responds within this time."""
 TOO_SLOW = f"no response in {SELF_CHECK_S} s, so it or the servers may be overloaded"
+
+# Serf allows 1024 bytes for a response.
 ERROR_CHARS_MAX = 200
 PROXIES_MAX = 3
 ID_CHARS_MAX = 64
-"""Serf allows 1024 bytes for a response."""
 
 
 class SelfCheck(Struct, frozen=True):

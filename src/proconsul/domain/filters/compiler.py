@@ -17,9 +17,10 @@ from proconsul.domain.filters.tree import Both, Either, Expression, Match, Not, 
 from proconsul.domain.golang.regexp import SIZE_MAX, RegexpError, compile_regexp
 from proconsul.util.goquote import go_quote
 
+# In the units of `Meter`: for each comparison, and for each struct in a list that it visits.
 _COMPARISON_COST = 50
 _ITEM_COST = 20
-"""In the units of `Meter`: for each comparison, and for each struct in a list that it visits."""
+
 _NEGATED = {
     Operator.NOT_EQUAL: Operator.EQUAL,
     Operator.NOT_IN: Operator.IN,

@@ -22,9 +22,10 @@ from proconsul.domain.errors import DomainError
 from proconsul.domain.golang.regexp import compile_regexp
 from proconsul.util.steps import Steps
 
+# The limits for one row and for all rows, in the units of `Meter`: about 0.1 s and 10 s.
 ROW_COST_MAX = 10_000_000
 COST_MAX = 1_000_000_000
-"""The limits for one row and for all rows, in the units of `Meter`: about 0.1 s and 10 s."""
+
 _STEP_COST = 5000
 _RESULTS_MAX = 16_384
 

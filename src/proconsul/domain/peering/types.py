@@ -14,14 +14,16 @@ from proconsul.domain.base import NIL, GoStruct, Uint64
 from proconsul.domain.codec.json_view import optional_time
 from proconsul.domain.fields import Tag, ToJson
 
+# Only the first two are stored. The leader derives the others from the stream.
 PENDING = "pending"
 ESTABLISHING = "establishing"
 ACTIVE = "active"
 FAILING = "failing"
-"""Only the first two are stored. The leader derives the others from the stream."""
+
+# We have deleted the peering, or the peer has. A terminated peering stays until we delete it too.
 DELETING = "deleting"
 TERMINATED = "terminated"
-"""We have deleted the peering, or the peer has. A terminated peering stays until we delete it too."""
+
 _LIVE = frozenset({"", PENDING, ESTABLISHING, ACTIVE, FAILING})
 
 UnknownFields: TypeAlias = Annotated[bytes | UnsetType, Tag.NO_JSON]

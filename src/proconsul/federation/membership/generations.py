@@ -14,9 +14,9 @@ from proconsul.server.context import ServerContext
 from proconsul.server.standing.keeper import Standing
 from proconsul.server.subsystem import Subsystem
 
+# A lineage changes without a restart only when its cluster gets an ID, or when an empty server joins.
 UNNAMED_RECHECK_S = 2.0
 RECHECK_S = 30.0
-"""A lineage changes without a restart only when its cluster gets an ID, or when an empty server joins."""
 
 
 def generations(

@@ -33,10 +33,11 @@ DIAL_S = 10.0
 WRITE_S = 10.0
 QUEUE_PACKETS = 128
 """For each member. Beyond this, the oldest are dropped, as in a full socket buffer."""
+
+# An acknowledgement may take this many round trips, which is enough for two retransmissions.
 ACK_S_MIN = 1.5
 ACK_S_MAX = 4.0
 ACK_ROUND_TRIPS = 9
-"""An acknowledgement may take this many round trips, which is enough for two retransmissions."""
 
 LENGTH = struct.Struct(">I")
 ACK = b"\x06"

@@ -31,10 +31,11 @@ if TYPE_CHECKING:
 log = logging.getLogger("proconsul.wanfed")
 
 PEERS_MAX = 4096
+
+# How many members may wait for their first packet connection, in total and in one datacenter. A ping can name
+# any member as its source, and each response then starts a TLS handshake.
 DIALS_MAX = 256
 DIALS_OF_DATACENTER_MAX = 32
-"""How many members may wait for their first packet connection, in total and in one datacenter. A ping can
-name any member as its source, and each response then starts a TLS handshake."""
 
 
 class WanTransport:

@@ -18,9 +18,9 @@ from proconsul.runtime.single_flight import SingleFlight
 from proconsul.util.steps import Steps, filter_rows
 from proconsul.wire import dns
 
+# The most answers that are stored, and their most instances in total. Each takes 1 to 2 KB.
 PREPARED_MAX = 512
 PREPARED_ROWS_MAX = 100_000
-"""The most answers that are stored, and their most instances in total. Each takes 1 to 2 KB."""
 
 
 class Prepared(NamedTuple):

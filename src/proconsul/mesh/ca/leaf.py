@@ -44,9 +44,11 @@ SPREAD_S = 30.0
 """Agents ask for new leaves within this time after a rotation. After a refusal they wait as long again."""
 MOVED_SPREAD_S = 5.0
 """Replaces `SPREAD_S` if the trust domain has changed, because other datacenters refuse the old leaves."""
+
+# Parts of a leaf's life between which it is renewed.
 RENEW_FROM = 0.5
 RENEW_TO = 0.6
-"""Parts of a leaf's life between which it is renewed."""
+
 RETRY_S_MIN = 1.0
 RETRY_S_MAX = 60.0
 ENTRIES_MAX = 8192

@@ -32,10 +32,11 @@ if TYPE_CHECKING:
 
 log = logging.getLogger("proconsul.connect.ca")
 
+# The limits for all trusted roots together. They are written and loaded in one call, and anybody may read
+# them. Each rotation adds one root, which stays for six days by default.
 ROOTS_MAX = 64
 ROOTS_CHARS_MAX = 512 * 1024
-"""The limits for all trusted roots together. They are written and loaded in one call, and anybody may read
-them. Each rotation adds one root, which stays for six days by default."""
+
 NO_CROSS_SIGNING = (
     "The current CA Provider does not support cross-signing. You can try again with "
     "ForceWithoutCrossSigningSet but this may cause disruption - see documentation for more."

@@ -35,9 +35,10 @@ OF_SERVICES = (c.SERVICE_DEFAULTS, c.SERVICE_FAILOVER, *OF_CHAINS)
 TOTAL_COST_MAX = 4 * COST_MAX
 """The limit for all chains that the state machine compiles for one change, which it does synchronously.
 Thousands of small entries may each lead to the same large chain."""
+
+# A listener for `*` has a row for each service. A small catalog counts as `SERVICES_MIN`, as it may grow.
 WILDCARD_ROWS_MAX = 100_000
 SERVICES_MIN = 1000
-"""A listener for `*` has a row for each service. A small catalog counts as `SERVICES_MIN`, as it may grow."""
 
 
 def require_for_entries(store: Store, service: str, allows: Callable[[str], bool]) -> None:

@@ -22,9 +22,10 @@ from proconsul.mesh.envoy.source_filters import Sources, guarded, source_filter
 
 Destinations = Mapping[str, tuple[ClusterEndpoint, ...]]
 """Addresses of peers by server name, which is also the name of the cluster."""
+
+# The names of the filters that admit callers, and the prefixes of their statistics.
 PROXY_CALLERS = "mesh_gateway.peers.proxies"
 SERVER_CALLERS = "mesh_gateway.peers.servers"
-"""The names of the filters that admit callers, and the prefixes of their statistics."""
 
 
 @dataclass(frozen=True, slots=True)

@@ -22,9 +22,11 @@ from proconsul.runtime.time_limit import wait_for_event
 
 PROXIES_MAX = 256
 """Beyond this number, only proxies that have had an Envoy are followed. Each costs several queries."""
+
+# The least time between two computations for one proxy, and between two searches for new proxies.
 PAUSE_S = 0.1
 SCAN_S = 1.0
-"""The least time between two computations for one proxy, and between two searches for new proxies."""
+
 RECHECK_S = 10.0
 """A change of the agent's default token is noticed within this time."""
 

@@ -48,9 +48,10 @@ from proconsul.util.address import is_ip
 from proconsul.util.gocase import go_lower
 from proconsul.util.steps import Steps
 
+# Limits for the addresses from one service's registrations, because all upstreams share one listener.
 TAGGED_MAX = 32
 DIRECT_MAX = 1024
-"""Limits for the addresses from one service's registrations, because all upstreams share one listener."""
+
 IMPORTED_MAX = 1024
 """The limit for the filter chains of imported services in that listener, which repeats them for each port of
 a `Destination`. Each peer gets an equal share."""

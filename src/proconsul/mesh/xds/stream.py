@@ -41,12 +41,15 @@ log = logging.getLogger("proconsul.envoy")
 REQUEST_BYTES_MAX = 4 << 20
 FIRST_REQUEST_S_MAX = 10.0
 """How long a large first request may take, while others wait for its slot."""
+
+# How many large first requests are read concurrently. Each may have 4 MB.
 FIRST_REQUESTS_MAX = 8
 FIRST_REQUESTS_OF_CLIENT = 2
-"""How many large first requests are read concurrently. Each may have 4 MB."""
+
+# The memory for the names that one stream subscribes to, and for those of all streams.
 NAMES_BYTES_MAX = 32 << 20
 ALL_NAMES_BYTES_MAX = 256 << 20
-"""The memory for the names that one stream subscribes to, and for those of all streams."""
+
 FEW_NAMES_BYTES = 256 * 1024
 """A stream may use this much even beyond `ALL_NAMES_BYTES_MAX`. It is enough for hundreds of upstreams."""
 LARGE_MESSAGE_BYTES = 256 * 1024

@@ -36,10 +36,10 @@ class RequestPhase(Enum):
     BODY = auto()
 
 
+# These aliases exist because looking up a member of an enum is slow.
 IDLE = RequestPhase.IDLE
 HEADERS = RequestPhase.HEADERS
 BODY = RequestPhase.BODY
-"""These aliases exist because looking up a member of an enum is slow."""
 
 
 class Incoming:

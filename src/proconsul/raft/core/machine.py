@@ -55,10 +55,11 @@ ROUNDS_TO_BE_FOUND = 2
 """After this server was cut off, its leader has this many rounds of pre-votes to reach it again. Until then,
 voters that do not know pre-votes are not assumed to agree, since they cannot say that they have a leader."""
 
+# Above the first limit, terms more than the second ahead are refused. 2^32 elections take a century. Terms
+# have 64 bits, and a server that accepted the last one could never hold another election.
 TERM_MAX = 1 << 62
 TERMS_AHEAD_MAX = 1 << 32
-"""Above the first limit, terms more than the second ahead are refused. 2^32 elections take a century. Terms
-have 64 bits, and a server that accepted the last one could never hold another election."""
+
 IMPOSSIBLE_TERM = "no election can have led to this term"
 _FORGOTTEN = b"unknown"
 """The candidate of a vote that this server may have given before it lost its state."""

@@ -24,10 +24,12 @@ REFUSALS_MAX = 4
 """A follower that refused this many appends gets a snapshot, if there is one that goes beyond its log."""
 HEARTBEATS_MAX = 3
 """Heartbeats to one follower that await a response: the timer's, and those for verifications."""
+
+# After a commit of at least `BUSY_ENTRIES_MIN` entries, the commit timeout is multiplied by `BUSY_FACTOR`.
+# The leader is busy, so its next AppendEntries will probably carry the commit index anyway.
 BUSY_ENTRIES_MIN = 5
 BUSY_FACTOR = 3
-"""After a commit of at least `BUSY_ENTRIES_MIN` entries, the commit timeout is multiplied by `BUSY_FACTOR`.
-The leader is busy, so its next AppendEntries will probably carry the commit index anyway."""
+
 SILENCE_S = 0.1875
 """The longest time without a message to an idle follower. It does not depend on the heartbeat timeout.
 

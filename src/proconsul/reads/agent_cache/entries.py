@@ -24,9 +24,11 @@ ENTRIES_MAX = 10_000
 ENTRIES_PER_CLIENT_MAX = 128
 BYTES_MAX = 128 << 20
 """The estimated size of all requests and responses when they are encoded."""
+
+# How many rows of a response are measured, and how many items of a list of strings.
 _SAMPLE = 8
 _TEXT_SAMPLE = 256
-"""How many rows of a response are measured, and how many items of a list of strings."""
+
 _FIELD_BYTES = 12
 """The usual size of the name of a field, with the headers of msgpack."""
 

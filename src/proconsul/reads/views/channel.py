@@ -37,10 +37,12 @@ LATE_S = 1.0
 """Views are not read any more once a heartbeat is this late."""
 SILENT_S = 3.0
 """A channel is given up once a heartbeat is this late, or a whole interval if that is longer."""
+
+# About how often a channel is opened at most: at another server, without a response, and after an error.
 MOVE_S = 0.1
 RETRY_S = 0.5
 REFUSED_S = 5.0
-"""About how often a channel is opened at most: at another server, without a response, and after an error."""
+
 BUSY_AGE_NS = 30 * 10**9
 """A view of this age is dropped if its server is busy. Otherwise `?cached` would take that for an outage."""
 

@@ -39,13 +39,16 @@ BYTES_MAX = 64 << 20
 DATACENTERS_MAX = 64
 KEY_CHARS_MAX = 200
 """The limit for the datacenter, the service, the token and the peer together."""
+
+# An unread view expires after `IDLE_S`. The short time applies if it is empty, or capacity is scarce.
 SWEEP_S = 10.0
 IDLE_S = 1200.0
 SHORT_IDLE_S = 60.0
-"""An unread view expires after `IDLE_S`. The short time applies if it is empty, or capacity is scarce."""
+
+# How long a read waits for the first rows of its view, and how long a blocking query does.
 SNAPSHOT_S = 1.0
 WATCH_SNAPSHOT_S = 5.0
-"""How long a read waits for the first rows of its view, and how long a blocking query does."""
+
 FAILURES_MAX = 2
 """A blocking query waits for its view until so many attempts to open a channel have failed."""
 _LIMITS = BlockingLimits()

@@ -8,9 +8,9 @@ from collections.abc import Callable
 from proconsul.runtime.batch_window import BatchWindow
 from proconsul.wire.batch import FULL_BYTES, BatchCall, BatchReply, encode_batch
 
+# Corked items wait at most `CORKED_S`, and only while there are fewer than `CORKED_MAX`.
 CORKED_S = 0.01
 CORKED_MAX = 16
-"""Corked items wait at most `CORKED_S`, and only while there are fewer than `CORKED_MAX`."""
 
 
 class Outbox:

@@ -48,10 +48,12 @@ beyond 4,096, and it also counts those that are idle or being closed."""
 IDLE_STREAMS_MAX = 32
 """Idle streams that one connection keeps for later calls."""
 DIAL_TIMEOUT_S = 10.0
+
+# After this many refused certificates, dials back off, or each retry of a query would cost a handshake. A
+# connection without data counts, because in TLS 1.3 a dial succeeds before the server refuses ours.
 REFUSALS_MAX = 3
 REFUSED_PAUSE_S = (0.02, 2.0)
-"""After this many refused certificates, dials back off, or each retry of a query would cost a handshake. A
-connection without data counts, because in TLS 1.3 a dial succeeds before the server refuses ours."""
+
 _REFUSED = TlsExpiredError, TlsUnknownAuthorityError, TlsUnlistedError
 BROKEN_MAX = 1024
 """How many servers are remembered because their connection broke."""

@@ -23,9 +23,11 @@ from proconsul.wire.netrpc import encode_response, request_decoder
 
 ALPN = Purpose.ENROLMENT.alpn
 REQUEST_BYTES_MAX = 16 * 1024
+
+# How long the request may take to arrive, and how long the whole call may take.
 REQUEST_S = 5.0
 CALL_S = 15.0
-"""How long the request may take to arrive, and how long the whole call may take."""
+
 CONNECTIONS_MAX = 64
 CONNECTIONS_OF_HOST_MAX = 32
 CONNECTIONS_PER_S = 20.0

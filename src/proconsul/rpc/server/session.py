@@ -34,10 +34,12 @@ RESPONSE_BYTES_PER_MESSAGE_S = 4 << 20
 """The peer has `MESSAGE_S` to read a response, and `MESSAGE_S` more for every 4 MiB of it."""
 DISCARD_S = 5.0
 """How long the rest of a refused request may take to arrive."""
+
+# Smaller requests and unread responses are not counted. They need less memory than their streams, which are
+# limited.
 COUNTED_REQUEST_BYTES = 1024
 COUNTED_RESPONSE_BYTES = 8192
-"""Smaller requests and unread responses are not counted. They need less memory than their streams, which
-are limited."""
+
 _VALUES_HINT = ": raise limits.kv_max_value_size or limits.txn_max_req_len on the servers, too"
 
 Dispatch: TypeAlias = Callable[[str, bytes, PeerInfo], Awaitable[list[bytes]]]

@@ -38,11 +38,12 @@ CONTROL_BACKLOG_BYTES = 4 * 1024 * 1024
 """If a peer reads nothing but makes us answer (pings, resets), it is disconnected beyond this."""
 LOST_STREAMS_MAX = 64
 """How many streams of a closed session are woken in one loop iteration."""
+
+# While this much waits for the connection, streams hold their data back. The windows of a few dozen streams
+# would otherwise exceed `CONTROL_BACKLOG_BYTES`. Writes of up to `SHORT_DATA_BYTES` wait only at twice that
+# backlog.
 DATA_BACKLOG_BYTES = 1024 * 1024
 SHORT_DATA_BYTES = 4096
-"""While this much waits for the connection, streams hold their data back. The windows of a few dozen streams
-would otherwise exceed `CONTROL_BACKLOG_BYTES`. Writes of up to `SHORT_DATA_BYTES` wait only at
-twice that backlog."""
 
 
 class Budget(NamedTuple):

@@ -24,9 +24,10 @@ from proconsul.util.steps import Steps, filter_rows, map_rows
 
 REMOTE_WAIT_NS = 60 * 10**9
 """Consul's servers notice a revoked token only when a blocking query returns."""
+
+# The interval of queries that return early without news. Consul does that if it denies a mesh query.
 BACKOFF_S_MIN = 0.1
 BACKOFF_S_MAX = 10.0
-"""The interval of queries that return early without news. Consul does that if it denies a mesh query."""
 
 
 async def local_events(

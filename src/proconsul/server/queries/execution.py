@@ -30,9 +30,9 @@ from proconsul.util.throttle import LogDeduplicator
 
 log = logging.getLogger("proconsul.prepared_query")
 
+# As the node that results are to be near: the agent that asks, and the node at the caller's address.
 AGENT = "_agent"
 ADDRESS = "_ip"
-"""As the node that results are to be near: the agent that asks, and the node at the caller's address."""
 
 
 class Execution:

@@ -70,9 +70,11 @@ class ScheduledSnapshots:
         self._snapshots = snapshots
         self._schedule = context.config.snapshot_agent
         self._changed = Signal()
+
+        # The leader's copy, valid in this Raft term. It outlasts restores and failed writes.
         self._state = ScheduleState()
         self._term = ""
-        """The leader's copy, valid in this Raft term. It outlasts restores and failed writes."""
+
         self._restores = 0
         self._retry_at = 0.0
         """On the event loop's clock."""

@@ -45,10 +45,11 @@ from proconsul.wire.raft import RaftPeer
 
 log = logging.getLogger("proconsul.server")
 
+# The pause between two polls doubles from the first value, after a change, up to one of the others.
 PAUSE_S_MIN = 0.05
 UNSETTLED_PAUSE_S_MAX = 2.0
 PAUSE_S_MAX = 30.0
-"""The pause between two polls doubles from the first value, after a change, up to one of the others."""
+
 DEFERENCE_S = 30.0
 """For this long after a start, a longer log of a responding voter is awaited. It may never be elected."""
 VERIFY_S = 5.0

@@ -50,9 +50,11 @@ HEARTBEATS_PER_S = 250
 """With many channels, heartbeats become rarer, so that they use only a few percent of the CPU."""
 IDLE_S = 10.0
 """A channel is closed if the next poll takes this long to arrive, or up to twice as long."""
+
+# The size and the time for the changes in a response, and again for its new subscriptions.
 RESPONSE_BYTES = 128 * 1024
 RESPONSE_S = 0.5
-"""The size and the time for the changes in a response, and again for its new subscriptions."""
+
 EVENT_S = 2.0
 """The time limit for one event. Its token may have to be resolved in another datacenter."""
 RESUMED_PER_READ = 16
@@ -222,9 +224,11 @@ class Channels:
         self._publisher = publisher
         self._routes = routes
         self._channels: dict[str, _Channel] = {}
+
+        # They count channels and views by the caller's address.
         self._opened = ByteBudget[str](CHANNELS_MAX)
         self._views = ByteBudget[str](VIEWS_MAX)
-        """They count channels and views by the caller's address."""
+
         self._clock = asyncio.get_running_loop().time
 
     def _admit(self, source: tuple[str, int] | None) -> None:

@@ -30,10 +30,11 @@ log = logging.getLogger("proconsul.server")
 
 REPORTED_S = 24 * 3600.0
 """How long status shows a fenced copy. It has exited, so nobody can tell when it is erased."""
+
+# These limit the work, since callers need no token.
 FENCED_MAX = 16
 RELAYS_PER_HOST_MAX = 8
 ADDRESSES_MAX = 4
-"""These limit the work, since callers need no token."""
 
 
 class FencedCopy(NamedTuple):

@@ -20,9 +20,11 @@ CA_DELETE_PROVIDER_STATE = "delete-provider-state"
 CA_SET_ROOTS_AND_CONFIG = "set-roots-config"
 CA_INCREMENT_PROVIDER_SERIAL = "increment-provider-serial"
 CA_LEAF_INCREMENT_INDEX = "increment-index"
+
+# The prefixes of the IDs of provider states whose key is in Vault.
 VAULT_STATE = "vault:"
 VAULT_PRIMARY_STATE = "vault:primary:"
-"""The prefixes of the IDs of provider states whose key is in Vault."""
+
 RETIRED_STATE = "retired:"
 """The prefix for the key of a root that was replaced after the snapshot from which the key comes."""
 

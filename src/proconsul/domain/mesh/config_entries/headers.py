@@ -16,9 +16,11 @@ from proconsul.util.goquote import go_quote as quote
 
 HEADER_NAME = re.compile(r"[-!#$%&'*+.^_`|~0-9A-Za-z]{1,256}")
 """A token of RFC 9110."""
+
+# Envoy's limits.
 _HEADERS_MAX = 1000
 _VALUE_BYTES_MAX = 16384
-"""Envoy's limits."""
+
 _VARIABLE = re.compile(
     r"""%(
         | (DOWNSTREAM_(DIRECT_REMOTE|REMOTE|LOCAL)|UPSTREAM_(REMOTE|LOCAL))_(ADDRESS(_WITHOUT_PORT)?|PORT)

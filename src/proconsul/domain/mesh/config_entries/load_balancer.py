@@ -11,9 +11,11 @@ from proconsul.util.goquote import go_quote as quote
 
 RING_SIZE_MAX = 8 << 20
 """Envoy's limit, and its default for the maximum."""
+
+# Callers and shared gateways spend memory on each entry of a ring, and time on each choice of a request.
 MINIMUM_RING_SIZE_MAX = 1 << 18
 CHOICE_COUNT_MAX = 1024
-"""Callers and shared gateways spend memory on each entry of a ring, and time on each choice of a request."""
+
 HASH_POLICIES = ("ring_hash", "maglev")
 _POLICIES = ("round_robin", "least_request", "random", *HASH_POLICIES)
 _FIELDS = ("header", "cookie", "query_parameter")

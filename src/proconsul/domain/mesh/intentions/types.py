@@ -42,12 +42,15 @@ SOURCE_CONSUL = intention_permissions.SOURCE_CONSUL
 CREATE = "create"
 UPDATE = "update"
 DELETE = "delete"
+
+# Since Consul 1.9. The first names an intention by its services. The second ends the migration.
 UPSERT = "upsert"
 DELETE_ALL = "delete-all"
-"""Since Consul 1.9. The first names an intention by its services. The second ends the migration."""
+
+# The row of system metadata that marks a datacenter as migrated: all its intentions are in entries.
 FORMAT_KEY = "intention-format"
 FORMAT_ENTRIES = "config-entry"
-"""The row of system metadata that marks a datacenter as migrated: all its intentions are in entries."""
+
 ORIGIN_ENTRIES = "config"
 MATCH_SOURCE = "source"
 MATCH_DESTINATION = "destination"

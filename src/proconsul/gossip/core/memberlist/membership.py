@@ -34,10 +34,12 @@ from proconsul.wire.memberlist import (
 
 NODES_MAX = 200_000
 """Members and recent dead nodes together. Beyond this, new names are ignored."""
+
+# How many unknown nodes unsolicited messages may introduce: in a burst, and per second. Once this many nodes
+# are known, the limit also applies to tables that we request.
 UNKNOWN_NODES_MAX = 10_000
 UNKNOWN_NODES_PER_S = 100
-"""How many unknown nodes unsolicited messages may introduce: in a burst, and per second. Once this many nodes
-are known, the limit also applies to tables that we request."""
+
 META_BYTES_MAX = 512
 INCARNATION_MAX = 1 << 31
 """The highest incarnation that is always accepted. It has 32 bits, and each refutation needs a higher one."""
@@ -75,9 +77,11 @@ class MemberTable:
         self._refute_address_at = float("-inf")
         self._claims: dict[str, tuple[Alive, float]] = {}
         """Newer incarnations at other addresses, which were refused because the node seemed alive."""
+
+        # How many unknown nodes may be introduced now, and the time of that count.
         self._tokens = float(UNKNOWN_NODES_MAX)
         self._refilled_at = 0.0
-        """How many unknown nodes may be introduced now, and the time of that count."""
+
         self._is_solicited = False
         """True while merging a requested table that is exempt from the limit."""
         self._is_excluded: Callable[[str], bool] = lambda _name: False

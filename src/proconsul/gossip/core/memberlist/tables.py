@@ -15,13 +15,15 @@ from proconsul.util.steps import Steps, batched
 from proconsul.wire.memberlist import NodeRow, NodeState, encode_row
 from proconsul.wire.memberlist_stream import PushPull, join_push_pull
 
+# How many rows are handled in one step, which should take less than half of the pause between steps.
 _ENCODE_BATCH = 250
 _COMPARE_BATCH = 2000
 _VALIDATE_BATCH = 50
-"""How many rows are handled in one step, which should take less than half of the pause between steps."""
+
+# How many known rows one step merges. A new or changed row takes 0.1 ms, as long as 25 known rows.
 _MERGE_BATCH = 500
 _CHANGED_ROW_COST = 25
-"""How many known rows one step merges. A new or changed row takes 0.1 ms, as long as 25 known rows."""
+
 _MERGED_PER_CALL = 10
 """After this many rows, the merge checks whether its step is over."""
 _VERSIONS_MAX = 1000

@@ -55,9 +55,10 @@ def _seen(node: GossipNode) -> Seen:
 
 
 _GONE = {NodeState.LEFT: MemberStatus.LEFT, NodeState.DEAD: MemberStatus.FAILED}
+
+# How many names and events of a peer's state are handled in one step.
 _NAMES_PER_STEP = 500
 _EVENTS_PER_STEP = 100
-"""How many names and events of a peer's state are handled in one step."""
 
 
 class SerfDelegate:

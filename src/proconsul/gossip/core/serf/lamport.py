@@ -9,10 +9,11 @@ from typing import Generic, TypeVar
 
 from msgspec import Struct
 
+# Beyond `_FREE_MAX`, one message advances a clock by at most `_LEAD_MAX`. Times have 64 bits, and a forged
+# one could otherwise leave no values for later messages.
 _FREE_MAX = 2**62
 _LEAD_MAX = 2**20
-"""Beyond `_FREE_MAX`, one message advances a clock by at most `_LEAD_MAX`. Times have 64 bits, and a forged
-one could otherwise leave no values for later messages."""
+
 _TIME_MAX = 2**63
 """Higher times are ignored."""
 
