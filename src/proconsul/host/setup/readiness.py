@@ -34,8 +34,8 @@ INCONCLUSIVE_S = 30.0
 
 def wait_until_ready(
     spec: MachineSpec, config: AgentConfig, wait_s: float, report: Progress
-) -> bool:
-    """Returns True once the servers know the machine's tokens.
+) -> None:
+    """Returns once the servers know the machine's tokens.
 
     Raises `CommandError` if they do not after `wait_s`, or if other datacenters cannot reach its gateway.
     """
@@ -49,7 +49,7 @@ def wait_until_ready(
         time.sleep(POLL_S)
     if not spec.wan_address:
         report(f"==> {machine.node} is ready")
-        return True
+        return
     address = host_port(spec.wan_address)
     report(
         f"==> {machine.node} works in {machine.datacenter}. Checking that others reach it at {address}"
@@ -63,7 +63,6 @@ def wait_until_ready(
         report(
             f"==> Not verified: {outcome.reason}\n    What to do: {remedy_on(machine, outcome.remedy)}"
         )
-    return True
 
 
 def _not_ready(machine: LocalMachine, finding: Finding, wait_s: float) -> CommandError:

@@ -153,5 +153,6 @@ class WaitUntilReady(HostAction):
             executor.report(
                 f"==> {config.node_name} will be ready when the servers of {spec.datacenter} are set up"
             )
-        elif spec.wait_s > 0 and wait_until_ready(spec, config, spec.wait_s, executor.report):
+        elif spec.wait_s > 0:
+            wait_until_ready(spec, config, spec.wait_s, executor.report)
             (spec.config / texts.FIRST_START_FILE).unlink(missing_ok=True)

@@ -204,8 +204,8 @@ def test_a_preview_fails_for_a_busy_port(system: FakeSystem) -> None:
 def test_the_secrets_of_the_first_start_are_deleted_only_when_the_agent_is_ready(
     system: FakeSystem,
 ) -> None:
-    system.effects.wait_until_ready.side_effect = [CommandError("not ready"), False, True]
-    assert (main(["setup", *HERE, "-wait=0"]), main(["setup"]), main(["setup"])) == (0, 1, 0)
+    system.effects.wait_until_ready.side_effect = [CommandError("not ready"), None]
+    assert (main(["setup", *HERE, "-wait=0"]), main(["setup"])) == (0, 1)
     before = system.files()
     assert main(["setup"]) == 0
     assert before.keys() - system.files().keys() == {system.root / "config/first-start.hcl"}
