@@ -166,8 +166,9 @@ class AuditLog:
         fields = redact({"request": event.request, "object": event.object}, is_name=True)
         fields["request"] |= {name: value for name in _ORIGIN if (value := event.request.get(name))}
         fields["response"] = {name: value for name, value in response.items() if value}
+        # `write` must not keep a large request.
         kind = event.type
-        began_ns = event.began_ns  # `write` must not keep a large request
+        began_ns = event.began_ns
 
         def write(_lookup: object = None) -> None:
             auth = {} if principal is None else {"auth": _auth(principal.token, redact)}

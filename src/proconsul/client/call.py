@@ -22,7 +22,8 @@ P = ParamSpec("P")
 ClientT = TypeVar("ClientT")
 
 WAIT_S = 50.0
-"""It bounds how long a dead connection goes unnoticed, and is below the timeout of common proxies."""
+"""The default wait of a blocking query. It bounds how long a dead connection goes unnoticed, and is below the
+timeout of common proxies."""
 
 
 class ApiCall(Generic[T]):
@@ -34,7 +35,7 @@ class ApiCall(Generic[T]):
         path: The path, not escaped.
         query: The parameters. None is left out, and a list repeats its parameter.
         returns: The annotation of the JSON in the response, or a function that decodes the response.
-        accepts: The statuses besides 200 that are no error. The JSON of a 404 is null.
+        accepts: The statuses besides 200 that are not errors. The JSON of a 404 is null.
         can_block: True if the endpoint supports blocking queries.
     """
 

@@ -38,7 +38,7 @@ class DevAgent:
     ports: Mapping[str, int]
     """The ports by their names in the configuration, such as `http` and `dns`."""
     token: str
-    """The token that may do everything. It is empty without ACLs."""
+    """The management token. It is empty without ACLs."""
     process: Process
 
     @property
@@ -53,7 +53,7 @@ class DevAgent:
 
     @property
     def environment(self) -> dict[str, str]:
-        """The variables that lead a program to this agent. They override those of the developer's cluster."""
+        """The variables that point a program at this agent. They override the developer's own."""
         return {
             "PROCONSUL_HTTP_ADDR": self.address,
             "CONSUL_HTTP_ADDR": self.address,

@@ -22,7 +22,7 @@ class Cycles:
         self.gossip = Late[ServerGossip]("gossip")
         """Gossip needs the context and the tunnel through the gateways, and both look up its members."""
         self.subsystems = Late[list[Subsystem]]("subsystems")
-        """A leader runs their routines, and a promotion restarts those. One reports on the others."""
+        """The leader runs their routines, and the status report reads their replicators."""
         self.forwarder = Late[Forwarder]("forwarder")
         """It dispatches to the endpoints, which make calls themselves."""
         self.events: Late[ServerEvents] = Late("events")

@@ -1,4 +1,4 @@
-"""The fourth stage of a server: it takes calls from the server port to the subsystems' endpoints."""
+"""The fourth stage of a server: it routes calls from the server port to the subsystems' endpoints."""
 
 from __future__ import annotations
 

@@ -27,7 +27,7 @@ _LEADER_GAUGES = (
 
 
 class ServerEvents:
-    """The handlers. None of them blocks."""
+    """Handles the events of Raft, gossip and promotions. No handler blocks."""
 
     def __init__(
         self,

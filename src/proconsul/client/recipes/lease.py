@@ -14,13 +14,13 @@ if TYPE_CHECKING:
     from proconsul.client.models import WrittenID
 
 RENEWALS_PER_TTL = 5
-"""So a session outlasts an outage of two thirds of its TTL, such as an election."""
+"""At this rate, a session outlasts an outage of two thirds of its TTL, such as an election."""
 MARGIN = 0.02
 """The share of the TTL that is reserved for clocks that run at different rates."""
 
 
 class SessionLease:
-    """`create` is the call that creates the session with this TTL."""
+    """Creates, renews and destroys one session. `create` is the call that creates it with this TTL."""
 
     def __init__(self, create: ApiCall[WrittenID], ttl_s: float, now: Callable[[], float]) -> None:
         self._create = create

@@ -31,7 +31,7 @@ ConnectionT = TypeVar("ConnectionT", bound=_Connection)
 
 
 class KeepAlivePool(Generic[ConnectionT]):
-    """It uses only atomic operations of its containers, because a lock could stay held in a fork."""
+    """Keeps connections for reuse. It uses only atomic operations, as a fork could inherit a held lock."""
 
     def __init__(self) -> None:
         self._idle: deque[tuple[ConnectionT, int, float]] = deque()

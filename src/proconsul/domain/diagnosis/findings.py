@@ -16,11 +16,12 @@ from typing_extensions import override
 
 from proconsul.domain.federation.remedies import Remedy, Step, remedy_text
 
+# These placeholders in a declared remedy stand for the place of the finding.
 DATACENTER = "{datacenter}"
 NODE = "{node}"
 PEER = "{peer}"
 SERVICE = "{service}"
-"""These placeholders in a declared remedy stand for the place of the finding."""
+
 _PLACEHOLDER = re.compile(r"\{([a-z_]+)\}")
 _COMMAND = re.compile(r"(`proconsul [^`]*`)")
 

@@ -94,7 +94,7 @@ def ancestors(cause: Cause) -> set[Cause]:
 def _explains(origin: Finding, effect: Finding) -> bool:
     """Returns True if `origin`, whose cause is an ancestor of the effect's, is at a place that matters."""
     if origin.severity is not Severity.CRITICAL and origin.cause not in effect.cause.follows_from:
-        return False  # One dead server explains a lost quorum, but alone none of its consequences.
+        return False  # One dead server explains a lost quorum, but not the consequences of that.
     if origin.peer and origin.peer != effect.peer:
         return False
     is_here = _may_be_equal(origin.datacenter, effect.datacenter)

@@ -1,4 +1,4 @@
-"""The facts that a cause declares in addition if probes between servers find it."""
+"""The causes that probes between servers find, which also say where the route fails."""
 
 from __future__ import annotations
 

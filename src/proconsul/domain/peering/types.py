@@ -14,7 +14,7 @@ from proconsul.domain.base import NIL, GoStruct, Uint64
 from proconsul.domain.codec.json_view import optional_time
 from proconsul.domain.fields import Tag, ToJson
 
-# Only the first two are stored. The leader derives the others from the stream.
+# Only `PENDING` and `ESTABLISHING` are stored. The leader derives the others from the stream.
 PENDING = "pending"
 ESTABLISHING = "establishing"
 ACTIVE = "active"

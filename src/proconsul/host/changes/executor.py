@@ -21,7 +21,7 @@ class HostAction(ABC):
 
     @abstractmethod
     def describe(self) -> str | None:
-        """Returns its line in a dry run, which must have no secret. A mere message has None."""
+        """Returns its line in a dry run, which must have no secret. Returns None for a message."""
 
     @abstractmethod
     def apply(self, executor: Executor) -> None:

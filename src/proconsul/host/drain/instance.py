@@ -70,7 +70,7 @@ def _service_name(proxy: models.AgentService) -> str:
 
 
 class ProxiedInstance(NamedTuple):
-    """The methods that ask the agent raise `ApiError`."""
+    """An instance with its sidecar, or a gateway. The methods that ask the agent raise `ApiError`."""
 
     client: Client
     proxy: models.AgentService
@@ -79,7 +79,7 @@ class ProxiedInstance(NamedTuple):
 
     @classmethod
     def find(cls, client: Client, name: str) -> ProxiedInstance:
-        """Takes an ID or a name. Raises `CommandError`."""
+        """Returns the instance with this ID or name. Raises `CommandError`."""
         services = client.agent.services()
         proxy = find_proxy(services, name)
         ids = dict.fromkeys((_instance_id(proxy), proxy.id))

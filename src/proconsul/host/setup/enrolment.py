@@ -71,7 +71,7 @@ def redeem(spec: MachineSpec, invitation: InvitationLine, gossip_port: int) -> C
 def change_roles(spec: MachineSpec, invitation: InvitationLine, gossip_port: int) -> Credentials:
     """Enrols the machine's present key with the planned roles. Raises `ProconsulError`, `OSError`."""
     with host.as_owner(spec.directory):
-        (certificate, key) = read_identity(spec.data)
+        certificate, key = read_identity(spec.data)
         known = membership_file.read(spec.data)
     applicant = _applicant(spec, key, gossip_port)
     proof = sign_claim(applicant.role_claim(invitation.secret), certificate, key)

@@ -52,7 +52,7 @@ def witness_finding(
 
 
 def is_unreachable(machine: LocalMachine, finding: Finding) -> bool:
-    """Returns True if another datacenter has tried our gateway in vain. Other findings leave that open."""
+    """Returns True if another datacenter failed to reach our gateway. Other findings are inconclusive."""
     return finding.cause is routes.UNREACHABLE_FROM_OUTSIDE or (
         finding.cause is routes.REMOTE_GATEWAY_UNREACHABLE
         and finding.datacenter == machine.datacenter

@@ -46,9 +46,9 @@ class ServerIdentity:
 
     @classmethod
     def read(cls, data_dir: Path) -> ServerIdentity:
-        """Raises `OSError`, `ProconsulError`."""
+        """Reads the identity from a data directory. Raises `OSError`, `ProconsulError`."""
         bundle = regular_file.read_text(data_dir / defaults.AGENT_CA_FILE)
-        (chain, key) = read_identity(data_dir)
+        chain, key = read_identity(data_dir)
         row = tls_files.read_listing(data_dir)
         record = membership_file.read(data_dir).merged(Membership.of(*filter(None, [row])))
         return cls(key, Issued(chain, bundle), row, record)

@@ -94,7 +94,7 @@ def _snapshot_files(machine: Installed, otherwise: Unobserved) -> list[Path] | U
 
 
 class _AgentObserver:
-    """The methods raise `ApiError` unless their result can be `Unobserved`."""
+    """Queries the agent. The methods raise `ApiError` unless their result can be `Unobserved`."""
 
     def __init__(self, machine: Installed) -> None:
         self._machine = machine

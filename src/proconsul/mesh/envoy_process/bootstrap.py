@@ -41,9 +41,9 @@ _CONNECTION_MONITOR_SINCE = (1, 30)
 _HOT_RESTART = ("--restart-epoch", "--hot-restart-version", "--parent-shutdown-time-s",
                 "--base-id", "--use-dynamic-base-id", "--disable-hot-restart")  # fmt: skip
 
-# The second is Envoy's default route timeout, since a drain also cuts the other services of a port.
 DRAIN_S = 1
 INGRESS_DRAIN_S = 15
+"""Envoy's default route timeout, since a drain also cuts the other services of a port."""
 
 
 @dataclass(frozen=True, slots=True)

@@ -225,7 +225,7 @@ class Channels:
         self._routes = routes
         self._channels: dict[str, _Channel] = {}
 
-        # They count channels and views by the caller's address.
+        # These count channels and views by the caller's address.
         self._opened = ByteBudget[str](CHANNELS_MAX)
         self._views = ByteBudget[str](VIEWS_MAX)
 

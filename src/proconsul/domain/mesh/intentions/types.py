@@ -43,7 +43,7 @@ CREATE = "create"
 UPDATE = "update"
 DELETE = "delete"
 
-# Since Consul 1.9. The first names an intention by its services. The second ends the migration.
+# Since Consul 1.9. `UPSERT` names an intention by its services. `DELETE_ALL` ends the migration.
 UPSERT = "upsert"
 DELETE_ALL = "delete-all"
 
