@@ -8,12 +8,11 @@ from __future__ import annotations
 import asyncio
 import logging
 import random
+import time
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from contextlib import suppress
 from functools import partial
 from typing import TYPE_CHECKING, Any
-
-from msgspec.structs import replace
 
 from proconsul.agent.access import AgentAccess
 from proconsul.agent.certificate_reporter import CertificateReporter
@@ -378,7 +377,8 @@ class Agent:
         await self.require_verifiable(token)
         authorizer = await self.access.require_federation_read(token)
         report = await self.core.federation_status(token, authorizer)
-        return replace(report, certificates=self.certificates.report())
+        await self.certificates.look()  # One may have just been renewed.
+        return report.with_certificates(self.certificates.report(), time.time())
 
     async def reload(self, token: str) -> None:
         """Read the configuration again. Raises `ProconsulError`."""

@@ -16,7 +16,7 @@ from proconsul.diagnostics.overview import matrix_rows as rows
 from proconsul.diagnostics.overview.findings import Freshness, Problem, State, worst
 from proconsul.domain.base import ReportRecord
 from proconsul.domain.diagnosis.catalog import cause_named
-from proconsul.domain.diagnosis.causes import maintenance, replication, routes
+from proconsul.domain.diagnosis.causes import health, maintenance, replication, routes
 from proconsul.domain.diagnosis.findings import Component, Finding
 from proconsul.domain.diagnosis.ordering import RankedFinding, root_causes_first
 from proconsul.federation.status import blame
@@ -81,7 +81,7 @@ def root_causes(
             )
     symptoms += (symptom for datacenter in datacenters for symptom in _of_whole(datacenter))
     symptoms += _of_mesh(datacenters, links)
-    ranked = root_causes_first(reported)
+    ranked = [_detach_lockout(row) for row in root_causes_first(reported)]
     faults = _name_faults(ranked, reported)
     # A gateway's row may have the problem of a health check, whose fault has only now been named.
     checks = {
@@ -106,6 +106,23 @@ def root_causes(
     in_order = dict.fromkeys((*map(root, faults.values()), *sorted(groups)))
     causes = [_cause(fault, groups[fault]) for fault in in_order]
     return sorted(causes, key=lambda cause: cause.state.severity.rank)
+
+
+def _detach_lockout(ranked: RankedFinding) -> RankedFinding:
+    """Makes a locked-out machine a root cause if only a cut elsewhere explains it.
+
+    A cut can delay the machine's check, but its fault may be local, and a symptom shows no remedy.
+    """
+    finding, root = ranked
+    if root is None or finding.cause is not health.MACHINE_LOCKED_OUT:
+        return ranked
+    is_same_machine = root.node and (root.datacenter, root.node) == (
+        finding.datacenter,
+        finding.node,
+    )
+    if is_same_machine or root.cause in (health.AUTHORITY_INVALID, routes.CLOCK_SKEW):
+        return ranked
+    return RankedFinding(finding, None)
 
 
 def _name_faults(

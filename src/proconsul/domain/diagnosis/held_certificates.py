@@ -8,13 +8,14 @@ from __future__ import annotations
 
 import hashlib
 from collections.abc import Sequence
+from datetime import datetime
 from typing import Annotated
 
 import msgspec
 
 from proconsul.domain.base import GoStruct, ReportRecord
 from proconsul.domain.diagnosis.causes import certificates as causes
-from proconsul.domain.diagnosis.findings import Cause, Finding
+from proconsul.domain.diagnosis.findings import Cause, Finding, Severity
 from proconsul.domain.federation.remedies import investigate
 
 QUERY = "proconsul:certificates"
@@ -119,9 +120,17 @@ class CertificateRow(ReportRecord, frozen=True):
     ends_soon: bool
     remedy: str
 
-    def finding(self, datacenter: str, node: str) -> Finding:
+    def has_expired(self, now_s: float) -> bool:
+        """Returns True if it has ended by `now_s`, in Unix seconds."""
+        return self.ends_soon and datetime.fromisoformat(self.valid_until).timestamp() <= now_s
+
+    def finding(self, datacenter: str, node: str, now_s: float) -> Finding:
         """Returns the finding of a row that ends soon. The JSON does not say who renews the certificate."""
         reason = f"the certificate of {self.use} ({self.subject}) ends at {self.valid_until}"
         return causes.EXPIRES.found(
-            reason, datacenter=datacenter, node=node, remedy=investigate(self.remedy)
+            reason,
+            datacenter=datacenter,
+            node=node,
+            remedy=investigate(self.remedy),
+            severity=Severity.CRITICAL if self.has_expired(now_s) else None,
         )

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import shutil
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
 from contextlib import suppress
 from pathlib import Path
 
@@ -50,14 +50,19 @@ def encoded(report: ReportRecord) -> ServerReport:
     return ServerReport(to_json(report).decode())
 
 
-def probe_report(
-    context: ServerContext, probed: FederationStatus, replicators: Mapping[str, Replicator]
+async def probe_report(
+    context: ServerContext,
+    probe: Callable[[], Awaitable[FederationStatus]],
+    replicators: Mapping[str, Replicator],
 ) -> reports.ProbeReport:
-    """Returns the parts of the probes that agents need, with gateways and replication."""
-    status = msgspec.convert(msgspec.to_builtins(probed), prepared(reports.ProbeSummary))
+    """Runs the probes, and returns the parts that agents need, with gateways and replication.
+
+    The gateways are read first, so that a probe never vouches for an address that is newer than it.
+    """
     states = context.store.federation.all().value
     gateways = {state.datacenter: _gateways(state.mesh_gateways or ()) for state in states}
     gateways[context.datacenter] = _gateways(context.store.catalog.mesh_gateways().value)
+    status = msgspec.convert(msgspec.to_builtins(await probe()), prepared(reports.ProbeSummary))
     replicas = tuple(_progress(kind, replicators[kind].status) for kind in sorted(replicators))
     return reports.ProbeReport(status, gateways, replicas)
 

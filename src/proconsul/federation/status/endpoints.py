@@ -130,7 +130,9 @@ def reports(
         from proconsul.federation.status import documents
 
         running = {} if context.config.identity.is_primary else replicators
-        found = documents.probe_report(context, await reporter.probe(is_quiet=True), running)
+        found = await documents.probe_report(
+            context, partial(reporter.probe, is_quiet=True), running
+        )
         probes = sum(len(row.servers) + len(row.gateways) for row in found.status.datacenters)
         probe_report.fresh_s = max(FRESH_S, probes / PROBES_PER_S_MAX)
         return documents.encoded(found)

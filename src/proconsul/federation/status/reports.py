@@ -220,7 +220,7 @@ class ReplicaProgress(ReportRecord, frozen=True):
 
 
 class ProbeReport(ReportRecord, frozen=True):
-    """The response of `Internal.FederationSurvey`. `gateways` are by datacenter."""
+    """The response of `Internal.FederationSurvey`. `gateways` are by datacenter, from before the probes."""
 
     status: ProbeSummary
     gateways: dict[str, list[RegisteredGateway]]

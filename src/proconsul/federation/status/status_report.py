@@ -132,7 +132,7 @@ class FederationStatus(ProbeSummary, frozen=True, kw_only=True):
     datacenter: str
     leader: bool
     healthy: bool
-    """True if every datacenter works without problems and findings, and replication and peers work."""
+    """True if no datacenter has problems or findings, and replication, peers and certificates work."""
     route: str
     replication: ReplicationRow | None = None
     """None in the primary."""
@@ -144,6 +144,11 @@ class FederationStatus(ProbeSummary, frozen=True, kw_only=True):
     """The peers of all datacenters. None if no datacenter has or names any."""
     namesakes: tuple[NamesakeRow, ...] = ()
     """These are warnings, which do not make the report unhealthy."""
+
+    def with_certificates(self, rows: tuple[CertificateRow, ...], now_s: float) -> FederationStatus:
+        """Returns the report with the server's certificates. An expired one makes it unhealthy."""
+        has_expired = any(row.has_expired(now_s) for row in rows)
+        return replace(self, certificates=rows, healthy=self.healthy and not has_expired)
 
     def with_peering(self, *reports: PeeringReport) -> FederationStatus:
         """Returns the report with the peerings, whose warnings do not make it unhealthy."""

@@ -5,6 +5,7 @@
 
 from __future__ import annotations
 
+import time
 from collections.abc import Iterator, Sequence
 
 from msgspec.structs import replace
@@ -21,7 +22,8 @@ def findings_of(report: FederationStatus) -> list[Finding]:
     """Returns all findings of the report, for `root_causes_first`."""
     here = report.datacenter
     found = [*probed_findings(report, here), *_of_replication(report)]
-    found += (row.finding(here, report.node) for row in report.certificates if row.ends_soon)
+    now_s = time.time()
+    found += (row.finding(here, report.node, now_s) for row in report.certificates if row.ends_soon)
     found += report.peering.findings() if report.peering else ()
     found += map(namesake_finding, report.namesakes)
     if report.promotion and report.promotion.conflicts:

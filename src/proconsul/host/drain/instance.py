@@ -28,14 +28,16 @@ class UnknownInstanceError(CommandError):
     """The agent has no such instance with a proxy."""
 
 
-def find_proxy(services: Mapping[str, models.AgentService], name: str) -> models.AgentService:
-    """Returns the proxy for an ID, or else for a name. Raises `CommandError`."""
+def find_proxy(
+    services: Mapping[str, models.AgentService], name: str, *, by_name: bool = True
+) -> models.AgentService:
+    """Returns the proxy for an ID, or with `by_name` also for a name. Raises `CommandError`."""
     proxies = [
         proxy for proxy in services.values() if proxy.kind and not _is_foreign(proxy, services)
     ]
     found = [proxy for proxy in proxies if name in (proxy.id, _instance_id(proxy))]
     # Any service can choose an ID that is the name of another, so such an ID does not decide.
-    if all(_service_name(proxy) != name for proxy in found):
+    if by_name and all(_service_name(proxy) != name for proxy in found):
         found += [proxy for proxy in proxies if name == _service_name(proxy)]
     if len(found) > 1:
         ids = [_instance_id(proxy) for proxy in found]
@@ -78,10 +80,10 @@ class ProxiedInstance(NamedTuple):
     """The application, if it is registered, and then the proxy."""
 
     @classmethod
-    def find(cls, client: Client, name: str) -> ProxiedInstance:
-        """Returns the instance with this ID or name. Raises `CommandError`."""
+    def find(cls, client: Client, name: str, *, by_name: bool = True) -> ProxiedInstance:
+        """Returns the instance with this ID or, with `by_name`, this name. Raises `CommandError`."""
         services = client.agent.services()
-        proxy = find_proxy(services, name)
+        proxy = find_proxy(services, name, by_name=by_name)
         ids = dict.fromkeys((_instance_id(proxy), proxy.id))
         return cls(client, proxy, tuple(filter(services.__contains__, ids)))
 

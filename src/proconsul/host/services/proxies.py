@@ -26,7 +26,12 @@ def locate(machine: Installed, name: str, given_token: str = "") -> tuple[Proxie
     By default it acts with its own token, because the agent stores the token of a maintenance.
     """
     reader = machine.client(given_token) if given_token else machine.agent(AgentTokenKind.DNS)
-    instance = ProxiedInstance.find(reader, name)
+    return _with_token(machine, ProxiedInstance.find(reader, name), given_token)
+
+
+def _with_token(
+    machine: Installed, instance: ProxiedInstance, given_token: str = ""
+) -> tuple[ProxiedInstance, str]:
     files = {
         path.name.partition("-")[2]: path
         for path in machine.folder.glob(f"{texts.SERVICE_TOKEN_PREFIX}*")
@@ -46,9 +51,12 @@ def maintenance_client(machine: Installed, service_id: str) -> Client:
     if not service_id:
         return machine.agent(AgentTokenKind.AGENT)
     try:
-        return locate(machine, service_id)[0].client
+        instance = ProxiedInstance.find(
+            machine.agent(AgentTokenKind.DNS), service_id, by_name=False
+        )
     except UnknownInstanceError:  # It has no proxy.
         return machine.client(_registration_token(machine, service_id))
+    return _with_token(machine, instance)[0].client
 
 
 def drain_for_removal(machine: Installed, service_id: str, report: Progress) -> None:

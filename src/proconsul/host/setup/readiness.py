@@ -26,8 +26,6 @@ from proconsul.util.command_errors import CommandError
 
 POLL_S = 0.2
 PROBE_S = 1.0
-CONFIRM_S = 2.0
-"""A first success may be from a probe that began before the address changed, so a later one confirms it."""
 INCONCLUSIVE_S = 30.0
 """How long a gateway waits for other datacenters that may be down for their own reasons."""
 
@@ -97,9 +95,6 @@ def _wait_for_witness(
     inconclusive_at = min(deadline, time.monotonic() + INCONCLUSIVE_S)
     while True:
         outcome = _find_witness(machine, client, address)
-        if not isinstance(outcome, Finding):
-            time.sleep(CONFIRM_S)
-            outcome = _find_witness(machine, client, address)
         if not isinstance(outcome, Finding):
             return outcome
         limit = deadline if is_unreachable(machine, outcome) else inconclusive_at

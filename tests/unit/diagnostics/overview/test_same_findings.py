@@ -3,8 +3,10 @@
 from __future__ import annotations
 
 import re
+import time
 from collections.abc import Iterator
 
+import pytest
 from msgspec.structs import replace
 
 from proconsul.cli.federation.status import render
@@ -12,6 +14,7 @@ from proconsul.diagnostics.overview.findings import Freshness, Problem
 from proconsul.diagnostics.overview.matrix import Observation, compose
 from proconsul.domain.diagnosis.causes import handshakes, health, routes, storage
 from proconsul.domain.diagnosis.findings import Cause, Component, Severity, declared_in, sentence
+from proconsul.domain.diagnosis.held_certificates import CertificateRow
 from proconsul.domain.federation.remedies import Step, investigate
 from proconsul.federation.status.reports import Probe, ProbeReport
 from proconsul.federation.status.status_report import (
@@ -21,6 +24,7 @@ from proconsul.federation.status.status_report import (
     WarningRow,
 )
 from proconsul.federation.status.summary import findings_of
+from proconsul.util.clock import rfc3339
 
 HEALTHY = DatacenterRow(datacenter="dc2", reachable=True, round_trip_ms=1.0)
 FUTURE = Cause("solar-flare", Component.LINK, Severity.CRITICAL, "It is new.", investigate("hide"))
@@ -95,3 +99,29 @@ def test_every_cause_has_the_same_severity_and_remedy_everywhere() -> None:
         (shown,) = compose("dc1", {"dc1": own, "dc2": healthy}, 0.0).causes
         assert (shown.problem.cause, shown.state.severity) == (cause.code, severity)
         assert shown.problem.remedy == sentence(advice)
+
+
+@pytest.mark.parametrize(
+    ("left_s", "severity"), [(3600, Severity.WARNING), (-1, Severity.CRITICAL)]
+)
+def test_a_certificate_is_a_fault_once_it_has_expired(left_s: int, severity: Severity) -> None:
+    now_s = time.time()
+    end = str(rfc3339(now_s + left_s))
+    row = CertificateRow("agent TLS", "CN=s1", end, ends_soon=True, remedy="renew it")
+    status = replace(status_with(HEALTHY), healthy=True).with_certificates((row,), now_s)
+    assert [finding.severity for finding in findings_of(status)] == [severity]
+    assert status.healthy is not severity.is_fault
+
+
+def test_no_cut_to_the_primary_hides_the_remedy_of_a_locked_out_machine() -> None:
+    lockout = health.MACHINE_LOCKED_OUT.found(datacenter="dc2", node="c2")
+    own = replace(HEALTHY, local=True, findings=(Probe.of_health(lockout),))
+    for cut in routes.CUTS:
+        primary = DatacenterRow(
+            datacenter="dc1", cause=cut.code, reason="it fails", fault=f"{cut.component}/dc1"
+        )
+        report = ProbeReport(replace(status_with(own), datacenters=(primary, own)), {})
+        views = {"dc1": Observation(), "dc2": Observation(Freshness.LIVE, None, report)}
+        first, second = compose("dc2", views, 0.0).causes
+        assert first.problem.cause == cut.code
+        assert second.problem.remedy == sentence(lockout.advice)

@@ -53,3 +53,21 @@ def test_a_proxy_is_drained_with_the_given_token_or_with_its_own(
     find.assert_called_once_with(machine.client(given or "DNS"), service_id)
     assert instance.client == machine.client(given or token)
     assert bool(admin_address) is has_admin
+
+
+@pytest.mark.parametrize("with_sidecar", [["web-1"], ["web-1", "web"]])
+def test_maintenance_never_takes_an_id_for_the_name_of_another_service(
+    tmp_path: Path, with_sidecar: list[str]
+) -> None:
+    names = {"web-1": "web", "web": "other"}
+    services = {key: Mock(id=key, service=name, kind="") for key, name in names.items()}
+    for key in with_sidecar:
+        proxy = Mock(destination_service_id=key, destination_service_name=names[key])
+        services[f"{key}-proxy"] = Mock(id=f"{key}-proxy", kind="connect-proxy", proxy=proxy)
+    definitions = [{"ID": key, "Name": name, "Token": f"of-{name}"} for key, name in names.items()]
+    machine = Mock(folder=tmp_path, config=Mock(service_definitions=definitions))
+    machine.agent().agent.services.return_value = services
+
+    for key, name in names.items():
+        proxies.maintenance_client(machine, key)
+        machine.client.assert_called_with(f"of-{name}")

@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 import gzip
+import shutil
+import subprocess
 from pathlib import Path
 
 import pytest
@@ -13,6 +15,7 @@ from proconsul.config.load import load_config
 from proconsul.interfaces.console.files import PAGE
 from proconsul.interfaces.http.api import HttpApi
 from proconsul.interfaces.http.routes import build_api
+from tests.support import peers
 from tests.support.configs import runtime_config
 from tests.support.http_fake_agent import FakeAgent
 from tests.support.http_requests import get
@@ -79,3 +82,17 @@ def test_a_directory_replaces_the_console_and_nothing_outside_it_is_served(tmp_p
         assert get(api, f"/ui/{detour}/index.html").status == 404
     for name in ("..%2Fsecret", f"%2F{tmp_path}/secret", "link", "empty/", "x" * 5000):
         assert get(api, f"/ui/{name}").status == 404
+
+
+@pytest.mark.peer
+def test_a_note_that_needs_attention_is_not_green(tmp_path: Path) -> None:
+    page = shutil.copytree(PAGE, tmp_path / "page")
+    (page / "package.json").write_text('{"type": "module"}')
+    (page / "note.js").write_text("""
+        import { causes } from "./screens/causes.js";
+        const note = { State: "works", Problem: { Reason: "", Remedy: "" }, Symptoms: [], Links: [] };
+        console.log(JSON.stringify(causes({ Causes: [note], Datacenters: [] })));
+    """)
+    view = subprocess.check_output([peers.node(), page / "note.js"], text=True, timeout=60)
+    assert 'unknown"' in view
+    assert 'good"' not in view

@@ -1,6 +1,7 @@
 """Certificates and tokens that expire.
 
-`certificates`, `federation status` and the agent's log give these remedies.
+`certificates`, `federation status` and the agent's log give these remedies. A certificate in use is
+critical once it has expired.
 """
 
 from __future__ import annotations

@@ -53,7 +53,7 @@ function cause({ ID, Title, State, Problem, Symptoms, Links }, at) {
   const [from, to] = Links[0]?.split("/") ?? [];
   return html`
     <details key=${ID} class="cause" open=${at < DETAILED_MAX}>
-      <summary>${marked(State, Title)}</summary>
+      <summary>${marked(State === "works" ? "note" : State, Title)}</summary>
       <p>${prose(Problem.Reason)}</p>
       ${Symptoms.length > 0 && html`<p>${chips(Symptoms, 6)}</p>`}
       ${Links.length > 0 && at < DETAILED_MAX && html`<div class="impact">${impact(Links)}</div>`}
