@@ -21,6 +21,7 @@ from proconsul.wire.memberlist_crypto import NO_KEY_FITS
 
 OTHER_DECODERS = {
     "domain/golang/parse.py": "msgspec",
+    "mesh/builtin_proxy/inbound.py": "the reason of an authorization, for which Consul has only a text",
     "mesh/ca/vault_provider.py": "Vault",
     "peering/protocol.py": "the stream of a peer, for which Consul has only texts",
     "raft/snapshot_archive.py": "gzip",
