@@ -49,7 +49,7 @@ class Cluster:
         self.took: list[float] = []
 
     async def leader(self) -> Host:
-        """Whom all servers call the leader, once each of them takes a write."""
+        """Returns the leader, once all servers agree on it and each accepts a write."""
         servers = self._world.servers()
         deadline = time.monotonic() + SETTLED_S
         while time.monotonic() < deadline:

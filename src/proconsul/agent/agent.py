@@ -348,7 +348,7 @@ class Agent:
                 return
         except AclNotFoundError:
             if self.core.stats()["consul"].get("leader_addr") == "":  # Its state may be incomplete.
-                await self._diagnose_outage(token)
+                await self._diagnose_outage(token)  # noqa: ASYNC120 - a cancelled call needs no error
             raise
         identity = self.settings.identity
         cause = await self._diagnose_outage(token)

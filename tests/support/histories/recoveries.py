@@ -80,6 +80,13 @@ def regain_quorum(ledger: Ledger, datacenter: str) -> None:
     ):
         return
     ledger.federation.sleep(3)
+    _recover_from_best(ledger, datacenter)
+
+
+def _recover_from_best(ledger: Ledger, datacenter: str) -> None:
+    """Recovers from the longest log unless a leader appears. Without any log, the datacenter is lost."""
+    copies = ledger.copies[datacenter]
+    servers = ledger.federation.servers(datacenter)
     intact = [server for server in servers if server not in copies.emptied and raft_of(server)]
     intact = [server for server in intact if raft_of(server).last_index]
     if not intact:
@@ -91,7 +98,10 @@ def regain_quorum(ledger: Ledger, datacenter: str) -> None:
     with suppress(AssertionError):
         _wait_for_leader(best)
         return
-    recover_quorum(ledger, best, by_command=False)
+    if raft_of(best) and raft_of(best).last_index:
+        recover_quorum(ledger, best, by_command=False)
+    else:  # It has set its data aside while the operator waited.
+        _recover_from_best(ledger, datacenter)
 
 
 def _voters_among(machines: list[Machine], server: Machine) -> set[Machine]:

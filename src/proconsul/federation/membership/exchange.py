@@ -124,7 +124,7 @@ class MembershipExchange:
         except (ProconsulError, TimeoutError) as error:
             log.debug("failed to exchange the membership record with %s: %s", to.datacenter, error)
             if self.on_unknown_root and isinstance(error, TlsOwnAuthorityError):
-                await self.on_unknown_root(to)
+                await self.on_unknown_root(to)  # noqa: ASYNC120 - a cancelled call needs no error
             raise ExchangeError(str(error) or "timeout") from error
 
     async def serve(self, stream: Stream) -> None:

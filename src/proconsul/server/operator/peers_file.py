@@ -97,7 +97,10 @@ def obey(
                 known=known or Lineage(),
             )
         except ProconsulError as error:
-            raise ConfigError(f"recovery from {peers} failed: {error}") from error
+            raise ConfigError(
+                f"recovery from {peers} failed: {error}. Delete that file, and recover on a server"
+                " whose data is intact. If none is left, follow docs/how-to/runbooks/lost-datacenter.md"
+            ) from error
         _delete(peers)
     except OSError as error:
         raise ConfigError(f"recovery from {peers} failed: {error}") from error

@@ -155,7 +155,7 @@ def test_a_wrong_file_is_kept_and_nothing_changes(tmp_path: Path, peers: Any, te
 def test_a_server_that_never_had_a_cluster_refuses(tmp_path: Path) -> None:
     with disk(tmp_path) as (store, snapshots):
         order(tmp_path, [{"id": "a", "address": "a:1"}])
-        with pytest.raises(ConfigError, match="refused to recover cluster with no initial state"):
+        with pytest.raises(ConfigError, match=r"cluster with no initial state.*Delete that file"):
             peers_file.obey(tmp_path, store, snapshots)
 
 
