@@ -6,6 +6,7 @@ import asyncio
 import contextlib
 import datetime
 import os
+import signal
 import ssl
 import subprocess
 from collections.abc import AsyncGenerator, AsyncIterator, Callable
@@ -91,17 +92,46 @@ class EnvoyProcess:
         return int(status.split("VmRSS:")[1].split()[0])
 
     async def admin_get(self, path: str) -> str:
-        reader, writer = await asyncio.open_connection(*self.admin)
+        """Returns a response of the admin interface, for which it waits if Envoy is still starting."""
+        reader, writer = await self._connect_to_admin()
         writer.write(f"GET {path} HTTP/1.1\r\nHost: x\r\nConnection: close\r\n\r\n".encode())
         response = await reader.read()
         writer.close()
         return response.decode(errors="replace")
+
+    async def shows(self, path: str, text: str, *, is_present: bool = True) -> None:
+        """Waits until a page of the admin interface has the text, or no longer has it."""
+        async with asyncio.timeout(60):
+            while (text in await self.admin_get(path)) is not is_present:  # noqa: ASYNC110 - no event
+                await asyncio.sleep(0.02)
+
+    async def ready(self) -> None:
+        """Waits until Envoy serves its first configuration."""
+        await self.shows("/stats?filter=workers_started", "workers_started: 1")
+
+    def describe(self) -> str:
+        """Returns the exit status, which is None while Envoy runs, and the end of the log."""
+        log = self.log.read_text(errors="replace")[-3000:]
+        return f"Envoy {self.log.stem} has the exit status {self.process.poll()}:\n{log}"
+
+    async def _connect_to_admin(self) -> tuple[asyncio.StreamReader, asyncio.StreamWriter]:
+        async with asyncio.timeout(60):
+            while self.process.poll() is None:
+                with contextlib.suppress(ConnectionRefusedError):
+                    return await asyncio.open_connection(*self.admin)
+                await asyncio.sleep(0.02)
+        raise AssertionError(self.describe())
 
 
 @contextlib.asynccontextmanager
 async def running_envoy(
     proxy_id: str, xds_port: int, folder: Path, *, drains_quickly: bool = False
 ) -> AsyncIterator[EnvoyProcess]:
+    """Yields an Envoy that is still starting, so that several start concurrently.
+
+    Await `ready` before expecting a refusal, which a closed port would give too. The test fails if Envoy
+    exits by itself, and the report of a failed test has Envoy's log.
+    """
     admin = ("127.0.0.1", free_port())
     bootstrap = Bootstrap(
         proxy_id, "mesh-gateway", XdsAddress("127.0.0.1", xds_port), admin, token="a-token"
@@ -115,11 +145,14 @@ async def running_envoy(
     )
     with log.open("wb") as output:
         process = subprocess.Popen(argv, stdout=output, stderr=output)  # noqa: ASYNC220 - immediately
+    envoy = EnvoyProcess(process, log, admin)
     try:
-        yield EnvoyProcess(process, log, admin)
+        yield envoy
     finally:
+        print(envoy.describe())
         process.kill()
         process.wait()
+    assert process.returncode in {0, -signal.SIGKILL}, envoy.describe()
 
 
 async def eventually(check: Callable[[], bool], what: str, timeout_s: float = 60.0) -> None:

@@ -89,7 +89,7 @@ async def test_requests_succeed_while_everything_behind_the_listener_is_replaced
             running_envoy("web", plane.ports[0], tmp_path) as envoy,
         ):
             source.set("web", https_proxy(address, "a", a, old))
-            await accepting(address)
+            await envoy.ready()
             requesting = asyncio.ensure_future(request_repeatedly())
             await eventually(lambda: ("old", "a") in responses, "an answer")
             start = sent(caplog.records)
@@ -121,19 +121,6 @@ async def test_requests_succeed_while_everything_behind_the_listener_is_replaced
             source.set("web", ResourceSet())
             await eventually(lambda: len(sent(caplog.records)) == 2, "two removals")
             assert sent(caplog.records) == [("Listener", 0, 1), ("Cluster", 0, 1)]
+            await envoy.shows("/listeners", "entrance", is_present=False)
             assert plane.shared.refusals == 0
-            assert "entrance" not in await envoy.admin_get("/listeners")
         await plane.stop()
-
-
-async def accepting(address: tuple[str, int]) -> None:
-    """Waits until somebody listens at `address`."""
-    async with asyncio.timeout(60):
-        while True:
-            try:
-                _, writer = await asyncio.open_connection(*address)
-            except OSError:
-                await asyncio.sleep(0.02)
-            else:
-                writer.close()
-                return

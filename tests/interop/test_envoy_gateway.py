@@ -128,14 +128,7 @@ async def listed(envoy: EnvoyProcess, name: str, wanted: bool) -> None:
     is_service = ".default." in name  # the listener does not name services
     listeners = () if is_service else ("/config_dump?resource=dynamic_listeners",)
     for path in (*listeners, "/clusters"):
-        await shown(envoy, path, name, wanted)
-
-
-async def shown(envoy: EnvoyProcess, path: str, text: str, wanted: bool) -> None:
-    """Waits until a page of Envoy's admin interface has the text, or no longer has it."""
-    async with asyncio.timeout(60):
-        while (text in await envoy.admin_get(path)) is not wanted:  # noqa: ASYNC110
-            await asyncio.sleep(0.01)
+        await envoy.shows(path, name, is_present=wanted)
 
 
 async def stats_of(envoy: EnvoyProcess, prefix: str) -> dict[str, int]:
@@ -183,7 +176,7 @@ async def test_flowing_connection_survives_changes_and_restart_of_the_control_pl
         # dc2 gets a second gateway, in front of the first: endpoints alone change.
         second = ClusterEndpoint("127.0.22.9", w.gateways["dc2"][1])
         w.set(w.dc1(datacenters=(w.remote(*w.remote().gateways, second), more)))
-        await shown(envoy, "/clusters", "127.0.22.9:", True)
+        await envoy.shows("/clusters", "127.0.22.9:")
         assert await client.request("2") == "alpha:2"
 
         # A mere reordering is no change.
@@ -278,6 +271,7 @@ async def test_only_gateway_back_from_the_dead_is_used_although_reported_critica
         # dc1's view: the only gateway of dc2 is a server that is down, reported critical.
         w.set(w.dc1(datacenters=(w.remote(ClusterEndpoint("127.0.22.5", port, healthy=False)),)))
         context = w.server.client_context
+        await w.envoys["dc1"].ready()
         for _ in range(3):
             with pytest.raises((OSError, ssl.SSLError, TimeoutError)):
                 await connect(w.gateways["dc1"], context, "server.dc2.consul", 1)

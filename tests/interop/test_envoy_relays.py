@@ -88,10 +88,12 @@ class Triangle:
 
     async def has_checked(self, name: str) -> None:
         """Waits until no cluster of a gateway waits for its first checks."""
-        while "clusters: 0" not in await self.envoys[name].admin_get("/stats?filter=warming"):  # noqa: ASYNC110
-            await asyncio.sleep(0.02)
+        await self.envoys[name].shows("/stats?filter=warming", "clusters: 0")
 
     async def calls(self) -> list[Client]:
+        """Returns a connection from a to each name of c, once all three gateways have started."""
+        for envoy in self.envoys.values():
+            await envoy.ready()
         context = self.backend.client_context
         return [await connect_when_ready(self.addresses["a"], context, name) for name in NAMES]
 

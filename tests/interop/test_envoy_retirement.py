@@ -21,7 +21,6 @@ from proconsul.mesh.envoy.resources import ResourceSet, XdsResource
 from proconsul.mesh.xds.chain_matcher import select_by_name
 from tests.interop.envoy_support import (
     Client,
-    EnvoyProcess,
     HandSource,
     control_plane,
     running_envoy,
@@ -33,15 +32,6 @@ NETWORKS = [
     [{"address_prefix": "127.0.0.0", "prefix_len": {"value": 24}}],
     [{"address_prefix": "127.0.0.2", "prefix_len": {"value": 32}}],
 ]
-
-
-async def shows(envoy: EnvoyProcess, path: str, text: str) -> None:
-    async with asyncio.timeout(60):
-        while True:
-            with suppress(OSError):
-                if text in await envoy.admin_get(path):
-                    return
-            await asyncio.sleep(0.05)
 
 
 def hello(name: str, protocol: str) -> bytes:
@@ -104,7 +94,7 @@ async def test_the_matcher_selects_the_chain_that_envoy_would_select(tmp_path: P
     source.set("proxy", ResourceSet.of(resources))
     plane = await control_plane(source)
     async with running_envoy("proxy", plane.ports[0], tmp_path) as envoy:
-        await shows(envoy, "/ready", "LIVE")
+        await envoy.ready()
         for pair, caller, host, data in itertools.product(ports, HOSTS, HOSTS, firsts):
             expected, found = [await selected_chain(caller, host, port, data) for port in pair]
             assert found == expected, (ports.index(pair), caller, host, firsts.index(data))
@@ -134,13 +124,13 @@ async def test_connections_outlast_changes_and_agents_but_not_their_lease(tmp_pa
         set_leases(listener.default_filter_chain, holding(lease))
         source.set("proxy", ResourceSet.of([cluster, XdsResource.of(listener.name, listener)]))
         plane = await control_plane(source, xds_port)
-        await shows(envoy, "/stats", f"tcp.{version}.")
-        await shows(envoy, "/ready", "LIVE")
-        await shows(envoy, "/stats", "total_filter_chains_draining: 0")
+        await envoy.shows("/stats", f"tcp.{version}.")
+        await envoy.ready()
+        await envoy.shows("/stats", "total_filter_chains_draining: 0")
         await plane.stop()
         client = Client(*await asyncio.open_connection(HOSTS[0], port))
         stack.push_async_callback(client.close)
-        await shows(envoy, "/stats", f"tcp.{version}.downstream_cx_total: 1")
+        await envoy.shows("/stats", f"tcp.{version}.downstream_cx_total: 1")
         return client
 
     async with (
