@@ -66,7 +66,7 @@ def _the_reports_agree(deployment: Deployment) -> None:
         routes = [row for row in routes if row["After"]]
         return {(row["Via"], *row["Callers"], row["After"]["Datacenter"]) for row in routes}
 
-    becomes(paths, [("skipped", "fails"), ("used", "works"), ("standby", "works")])
+    becomes(paths, [("absent", "fails"), ("used", "works"), ("standby", "works")])
     becomes(without_dc3, {("chain", "web", "dc1"), ("chain", "edge", "dc1"), ("dns", "dc1")})
 
 

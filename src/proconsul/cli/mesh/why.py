@@ -21,6 +21,7 @@ _VERDICTS = {
 """The exit status and the sentence for each verdict."""
 _ROLES = {
     "skipped": " (calls fail over to a later path)",
+    "drained": " (drained, so calls take another path)",
     "standby": " (only for failover)",
     "extra": " (does not count for the verdict)",
 }
@@ -80,6 +81,9 @@ def render_paths(report: Report) -> Iterator[str]:
     """Yields the lines about all paths, and the verdict."""
     for path in report.paths:
         yield ""
+        if path.role == "absent":
+            yield printable(f"{path.target}: not used, because the service runs elsewhere.")
+            continue
         yield printable(f"{path.target}{_ROLES.get(path.role, '')}:")
         rows = [["  Hop", "Datacenter", "Verdict", "Reason"]]
         for hop in path.hops:

@@ -985,6 +985,7 @@ class ServiceRow(Model):
     tags: list[str] = json_field("Tags")
     instances: dict[str, list[int]] = json_field("Instances")
     unknown: list[str] = json_field("Unknown")
+    drained: dict[str, int] = json_field("Drained")
 
 
 class SnapshotsReport(Model):

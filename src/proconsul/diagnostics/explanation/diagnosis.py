@@ -22,6 +22,7 @@ from proconsul.diagnostics.explanation.peers import hops_to_peer, peer_intention
 from proconsul.diagnostics.explanation.report import Hop, Path, Report, Verdict, mixed, worst
 from proconsul.diagnostics.explanation.source import Entrance, entrances
 from proconsul.diagnostics.explanation.trust import certificates_hop, datacenter_hop
+from proconsul.diagnostics.failover import DRAINS, Vacancy, intended_vacancies
 from proconsul.domain.catalog.types import MeshGatewayConfig
 from proconsul.domain.diagnosis.causes import callers, calls, maintenance
 from proconsul.domain.error_decoder import is_error
@@ -62,8 +63,13 @@ class _Leg(NamedTuple):
     is_last_resort: bool = False
 
     @property
-    def lacks_service(self) -> bool:
-        return any(hop.has_cause(calls.NOT_REGISTERED) for hop in self.connecting)
+    def vacancy(self) -> Vacancy | None:
+        for hop in (*self.connecting, *self.serving):
+            if hop.has_cause(calls.NOT_REGISTERED):
+                return Vacancy.ABSENT
+            if hop.hop in ("destination", "external-service") and hop.has_cause(*DRAINS):
+                return Vacancy.DRAINED
+        return None
 
 
 def diagnose(facts: Facts) -> Report:
@@ -209,17 +215,21 @@ def _follow(facts: Facts, branch: _Branch) -> tuple[Verdict, list[Path]]:
     has_healthy = any(
         _all(leg.connecting) is not Verdict.FAILS and not leg.is_last_resort for leg in legs
     )
-    for target, (connecting, serving, is_last_resort) in zip(branch.targets, legs, strict=True):
+    vacancies = intended_vacancies(branch.targets, [leg.vacancy for leg in legs])
+    for target, leg, vacancy in zip(branch.targets, legs, vacancies, strict=True):
+        connecting, serving, is_last_resort = leg
         is_skipped = _all(connecting) is Verdict.FAILS or (is_last_resort and has_healthy)
         role = "standby" if is_taken else "skipped" if is_skipped else "used"
         if role == "used":  # or perhaps used, if it is unknown whether Envoy can connect
             outcomes.add(_all(serving))
             is_taken = _all(connecting) is Verdict.WORKS
+        elif vacancy:
+            role = vacancy.value
         hops = (*branch.hops, *connecting, *serving)
         paths.append(Path(_name(target), _all(hops), hops, role))
     if not outcomes:
         # With failover, a service need not run in every target, so its absence is the last explanation.
-        first = next((at for at, leg in enumerate(legs) if not leg.lacks_service), 0)
+        first = next((at for at, leg in enumerate(legs) if leg.vacancy is not Vacancy.ABSENT), 0)
         paths[first] = replace(paths[first], role="used")
     if not is_taken:
         outcomes.add(Verdict.FAILS)

@@ -76,7 +76,8 @@ class Path(Struct, frozen=True, rename="pascal"):
     verdict: Verdict
     hops: tuple[Hop, ...]
     role: str = "used"
-    """`used`, `skipped` if calls fail over to a later path, or `standby` if an earlier one takes them."""
+    """`used`, `skipped` if calls fail over to a later path, or `standby` if an earlier one takes them.
+    A path that is unused on purpose is `absent` or `drained`."""
 
 
 class Report(Struct, frozen=True, rename="pascal"):

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from proconsul.diagnostics.failover import intended_vacancies
 from proconsul.diagnostics.inventory.facts import Inventory
 from proconsul.diagnostics.inventory.routes import CallRoute, Routes, source_of
 from proconsul.diagnostics.inventory.rows import DatacenterFinding
@@ -23,7 +24,7 @@ class CallTarget(Place, frozen=True):
     decision: str
     intention: DecidingIntention | None
     failover: bool
-    """True if it is no branch's first choice."""
+    """True if it gets calls only after a failure. Absent and drained targets before it do not count."""
 
 
 class ListedCall(GoStruct, frozen=True):
@@ -48,8 +49,7 @@ def calls(inventory: Inventory, service: str = "") -> CallsReport:
     found: dict[ListedCall, None] = {}
     for origin in inventory.reachable:
         for route in routes.of_proxies(origin):
-            roles = _roles(now, route)
-            preferred = {now.place(route, branch[0]) for branch in route.branches}
+            roles, preferred = _roles(now, route)
             called = {go_lower(route.wanted.label), *(go_lower(place.service) for place in roles)}
             for source in set(map(source_of, route.callers)):
                 if not service or go_lower(service) in {go_lower(source), *called}:
@@ -61,15 +61,22 @@ def calls(inventory: Inventory, service: str = "") -> CallsReport:
     return CallsReport(rows, inventory.gaps + routes.gaps)
 
 
-def _roles(now: Situation, route: CallRoute) -> dict[Place, str]:
+def _roles(now: Situation, route: CallRoute) -> tuple[dict[Place, str], set[Place]]:
+    """Returns the role of each place, and the places that calls try while nothing fails."""
     roles: dict[Place, str] = {}
+    preferred: set[Place] = set()
     for branch in route.branches:
-        for target in branch:
+        vacancies = intended_vacancies(branch, [now.vacancy(target) for target in branch])
+        is_preferred = True
+        for target, vacancy in zip(branch, vacancies, strict=True):
             place = now.place(route, target)
-            roles.setdefault(place, "skipped" if place.healthy == 0 else "standby")
+            roles.setdefault(place, (vacancy or "skipped") if place.healthy == 0 else "standby")
+            if is_preferred:
+                preferred.add(place)
+                is_preferred = vacancy is not None
         if used := now.arrival(route, branch):
             roles[used] = "used"
-    return roles
+    return roles, preferred
 
 
 def _targets(

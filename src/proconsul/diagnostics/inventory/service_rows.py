@@ -4,8 +4,10 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Mapping, Sequence
 
+from msgspec import field
 from msgspec.structs import replace
 
+from proconsul.diagnostics.failover import is_drained
 from proconsul.domain.base import GoStruct
 from proconsul.domain.catalog import types as catalog
 
@@ -22,6 +24,8 @@ class ServiceRow(GoStruct, frozen=True):
     instances: dict[str, tuple[int, ...]]
     unknown: tuple[str, ...] = ()
     """The unreachable datacenters that had the service. They are not in `instances`."""
+    drained: dict[str, int] = field(default_factory=dict)
+    """How many of the critical instances are in maintenance, for the datacenters that have some."""
 
 
 def summarise(
@@ -29,7 +33,7 @@ def summarise(
 ) -> dict[str, ServiceRow]:
     """Returns the rows of one datacenter by name. A sidecar counts as a part of its instance."""
     severities = {}
-    sidecars: dict[tuple[str, str], int] = {}
+    sidecars: dict[tuple[str, str], catalog.CheckServiceNode] = {}
     for row in instances:
         states = (_SEVERITY.get(check.status, 0) for check in row.checks or ())
         severities[row.node.node, row.service.id] = max(states, default=0)
@@ -37,7 +41,7 @@ def summarise(
     for row in instances:
         owner = row.node.node, row.service.proxy.destination_service_id
         if row.service.kind == catalog.CONNECT_PROXY and owner in severities:
-            sidecars[owner] = severities[row.node.node, row.service.id]
+            sidecars[owner] = row
         else:
             groups.setdefault(row.service.service, []).append(row)
     rows = {}
@@ -45,13 +49,23 @@ def summarise(
         counts = [0, 0, 0]
         tags: set[str] = set()
         in_mesh = False
+        drained = 0
         for row in group:
             key = row.node.node, row.service.id
-            counts[max(severities[key], sidecars.get(key, 0))] += 1
+            sidecar = sidecars.get(key, row)
+            severity = max(severities[key], severities[row.node.node, sidecar.service.id])
+            counts[severity] += 1
+            drained += severity == _SEVERITY[catalog.CRITICAL] and is_drained((row, sidecar))
             tags.update(row.service.tags or ())
             in_mesh |= key in sidecars or row.service.connect.native or bool(row.service.kind)
-        kind = group[0].service.kind
-        rows[name] = ServiceRow(name, kind, in_mesh, sorted(tags), {datacenter: (*counts,)})
+        rows[name] = ServiceRow(
+            name=name,
+            kind=group[0].service.kind,
+            in_mesh=in_mesh,
+            tags=sorted(tags),
+            instances={datacenter: (*counts,)},
+            drained={datacenter: drained} if drained else {},
+        )
     return rows
 
 
@@ -62,7 +76,10 @@ def as_unknown(
     rows = last_rows or {
         name: ServiceRow(name, "", in_mesh=False, tags=[], instances={}) for name in names
     }
-    return {name: replace(row, instances={}, unknown=(datacenter,)) for name, row in rows.items()}
+    return {
+        name: replace(row, instances={}, drained={}, unknown=(datacenter,))
+        for name, row in rows.items()
+    }
 
 
 def merge(datacenters: Sequence[Mapping[str, ServiceRow]]) -> list[ServiceRow]:
@@ -72,10 +89,13 @@ def merge(datacenters: Sequence[Mapping[str, ServiceRow]]) -> list[ServiceRow]:
         for name, row in services.items():
             if (known := rows.setdefault(name, row)) is not row:
                 tags = row.tags if row.tags == known.tags else sorted({*known.tags, *row.tags})
-                in_mesh = known.in_mesh or row.in_mesh
-                instances = known.instances | row.instances
-                kind = known.kind if known.instances else row.kind or known.kind
                 rows[name] = ServiceRow(
-                    name, kind, in_mesh, tags, instances, known.unknown + row.unknown
+                    name=name,
+                    kind=known.kind if known.instances else row.kind or known.kind,
+                    in_mesh=known.in_mesh or row.in_mesh,
+                    tags=tags,
+                    instances=known.instances | row.instances,
+                    unknown=known.unknown + row.unknown,
+                    drained=known.drained | row.drained,
                 )
     return sorted(rows.values(), key=lambda row: row.name)

@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import NamedTuple
 
+from proconsul.diagnostics.failover import Vacancy, is_drained
 from proconsul.diagnostics.inventory.facts import DatacenterFacts, InstanceList, Inventory
 from proconsul.diagnostics.inventory.routes import CallRoute
 from proconsul.domain.base import GoStruct
@@ -170,6 +171,20 @@ class Situation:
             healthy = 0
         return Place(target.service, target.service_subset, target.datacenter, healthy)
 
+    def vacancy(self, target: DiscoveryTarget) -> Vacancy | None:
+        """Returns whether a target is known to have no instances, or only drained ones, before the loss."""
+        datacenter = self._inventory.datacenters.get(target.datacenter)
+        if datacenter is None or target.peer:
+            return None
+        instances: dict[tuple[str, str], InstanceList] = {}
+        name = go_lower(target.service)
+        for part in (*datacenter.services.get(name, ()), *datacenter.proxies.get(name, ())):
+            owner = part.service.proxy.destination_service_id or part.service.id
+            instances.setdefault((part.node.node, owner), []).append(part)
+        if not instances:
+            return Vacancy.ABSENT
+        return Vacancy.DRAINED if all(map(is_drained, instances.values())) else None
+
     def _in_peer(self, route: CallRoute, target: DiscoveryTarget, peer: str) -> Place:
         """The instances are the peer's gateways, or for a lookup its own. A loss never includes them."""
         self._inventory.check_budget()
@@ -197,6 +212,8 @@ class Situation:
             return None
         connect = query is None or query.connect or bool(route.callers)
         rows = datacenter.instances(target.service, connect=connect)
+        if not rows and not self._inventory.authorizer.service_read(target.service):
+            return None
         rows = [row for row in rows if not self.loss.takes(name, row)]
         is_terminated = connect and any(map(is_terminating, rows))
         behind = datacenter.instances(target.service, connect=False) if is_terminated else []

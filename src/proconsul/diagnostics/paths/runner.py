@@ -69,7 +69,8 @@ class PathTest:
         )
         self._here = facts.call.datacenter
         wanted = facts.call.upstream_datacenter
-        passed = (hop.datacenter for path in report.paths for hop in path.hops)
+        paths = (path for path in report.paths if path.role != "absent")
+        passed = (hop.datacenter for path in paths for hop in path.hops)
         passed = (name for name in passed if not name.endswith(peer_label("")))
         there = wanted or next((name for name in passed if name != self._here), self._here)
         if there == self._here or not facts.authorizer.operator_read():

@@ -191,7 +191,7 @@ def test_calls_name_the_intention_of_the_highest_precedence(federation: Federati
     federation.intend("web", "*", "allow")
     federation.intend("*", "api", "deny")
     (call,) = calls(federation.inventory, "api").calls
-    assert [target.role for target in call.targets] == ["used", "skipped", "standby"]
+    assert [target.role for target in call.targets] == ["used", "absent", "standby"]
     assert {(t.decision, t.intention and t.intention.source) for t in call.targets} == {
         ("deny", "*")
     }

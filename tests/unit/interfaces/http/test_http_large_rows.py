@@ -78,4 +78,6 @@ def test_a_service_with_many_tags_is_listed() -> None:
     agent.authorizer = lambda _: asyncio.sleep(0, permissions)
     shown = read(agent, "/v1/internal/federation/services")
     row = {"Name": "web", "Kind": "", "InMesh": False, "Tags": [*tags]}
-    assert shown["Services"] == [row | {"Instances": {"dc1": [1, 0, 0]}, "Unknown": []}]
+    assert shown["Services"] == [
+        row | {"Instances": {"dc1": [1, 0, 0]}, "Unknown": [], "Drained": {}}
+    ]

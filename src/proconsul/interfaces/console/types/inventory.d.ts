@@ -14,6 +14,12 @@ export interface ServiceRow {
   Tags: string[];
   Instances: Record<string, [passing: number, warning: number, critical: number]>;
   Unknown: string[];
+  Drained: Record<string, number>;
+}
+
+export interface InstanceSummary {
+  health: "passing" | "warning" | "critical" | "drained" | "unlisted" | "unknown";
+  summary: string;
 }
 
 export interface ServiceList {

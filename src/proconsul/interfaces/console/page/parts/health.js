@@ -6,7 +6,7 @@ import { status, toneOf } from "./icons.js";
 
 /** The leader maintains this check from gossip. */
 export const AGENT_CHECK = "serfHealth";
-export const WORST_FIRST = ["critical", "warning", "unknown", "passing"];
+export const WORST_FIRST = ["critical", "warning", "unknown", "drained", "passing"];
 
 /** @param {Check} check */
 function reportsLostAgent({ CheckID, Status }) {
@@ -32,7 +32,7 @@ export function currentChecks(checks) {
 export function checkSummary(checks) {
   if (checks.some(reportsLostAgent)) return status("bad", "Unreachable");
   const critical = checks.filter(({ Status, Type }) => Status === "critical" && Type !== "alias");
-  if (critical.length && critical.every(({ Type }) => Type === "maintenance")) return status("warn", "Maintenance");
+  if (critical.length && critical.every(({ Type }) => Type === "maintenance")) return status("unknown", "Maintenance");
   const state = WORST_FIRST.find((worst) => checks.some(({ Status }) => Status === worst));
   if (!state) return status("unknown", "No checks");
   const amount = checks.filter(({ Status }) => Status === state).length;

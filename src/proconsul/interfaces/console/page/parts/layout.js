@@ -1,6 +1,9 @@
 /** The boxes of which all screens consist. */
 
+import { count } from "../lib/format.js";
 import { html } from "../lib/html.js";
+import { alternativesOf, isCommand } from "../lib/remedy-steps.js";
+import { copyable } from "./copy.js";
 import { icon, toneOf } from "./icons.js";
 
 /** @import {View} from "../lib/html.js" */
@@ -81,10 +84,44 @@ export function prose(text) {
   return text.split("`").map((part, at) => (at % 2 ? html`<code>${part}</code>` : part));
 }
 
-/** Starts a line for each alternative. @param {string | undefined} text */
+/**
+ * Shows the likeliest step of a remedy, and folds the others.
+ * @param {string | undefined} text
+ */
 export function remedy(text) {
-  const lines = text?.replaceAll(". If ", ".\nIf ");
-  return lines && html`<p class="remedy"><b>What to do:</b> ${prose(lines)}</p>`;
+  if (!text) return "";
+  const [[first, ...next], ...others] = alternativesOf(text);
+  const label = [next.length && count(next.length, "more step"), others.length && count(others.length, "alternative")];
+  const rest = [...next, ...others.flat()].map((sentence) => html`<p>${step(sentence)}</p>`);
+  return html`
+    <div class="remedy">
+      <p><b>What to do:</b> ${step(first)}</p>
+      ${rest.length > 0 && folded(label.filter(Boolean).join(" and "), rest)}
+    </div>`;
+}
+
+/**
+ * Shows a sentence with each command on a line of its own, which replaces the punctuation after it.
+ * @param {string} sentence
+ */
+function step(sentence) {
+  return sentence.split("`").map((part, at, parts) => {
+    if (at % 2) return isCommand(part) ? copyable(part) : html`<code>${part}</code>`;
+    return at && isCommand(parts[at - 1]) ? part.replace(/^[.,;:]/, "") : part;
+  });
+}
+
+/** @param {string} label @param {View} content */
+export function folded(label, content) {
+  return html`<details class="folded"><summary>${label}</summary>${content}</details>`;
+}
+
+/**
+ * Folds the message of a failed request.
+ * @param {Error} error
+ */
+export function rawError({ message }) {
+  return folded("The agent's error", html`<p class="mono">${message}</p>`);
 }
 
 /** @param {Tone} tone @param {View} headline @param {View} [details] */

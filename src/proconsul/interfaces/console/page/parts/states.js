@@ -5,7 +5,7 @@ import { html } from "../lib/html.js";
 import { link } from "../lib/route.js";
 import { button } from "./controls.js";
 import { icon } from "./icons.js";
-import { anchor, notice, prose, remedy } from "./layout.js";
+import { anchor, notice, prose, rawError, remedy } from "./layout.js";
 import { agentFeed } from "./reads.js";
 import { askForToken, seesEverything } from "./sign-in.js";
 
@@ -58,8 +58,8 @@ export function answered(feed, rights, show) {
       "Start it, or open the console of another agent. This page keeps trying.",
     );
   }
-  const reason = `The agent says: ${error.message}`;
-  return statePage("bad", failure(feed, error), reason, diagnosis(feed, error));
+  if (error.status < 500) return statePage("bad", failure(feed, error), `The agent says: ${error.message}`);
+  return statePage("bad", failure(feed, error), "This page keeps trying.", [diagnosis(feed, error), rawError(error)]);
 }
 
 /**
@@ -98,9 +98,8 @@ export function empty(things, advice, rights) {
 function ageNotice(feed) {
   const { error } = feed;
   if (error) {
-    const reason = error.isAgentGone ? "This page keeps trying." : `The agent says: ${error.message}`;
-    const text = `You see the answer from ${relative(feed.answeredAtMs)}. ${reason}`;
-    return outdated("bad", failure(feed, error), [text, diagnosis(feed, error)]);
+    const text = `You see the answer from ${relative(feed.answeredAtMs)}. This page keeps trying.`;
+    return outdated("bad", failure(feed, error), [text, diagnosis(feed, error), !error.isAgentGone && rawError(error)]);
   }
   if (feed.answeredAtMs < feed.startedAtMs && Date.now() - feed.startedAtMs > PATIENCE_MS) {
     return outdated("unknown", "Waiting for a new answer", `You see the one from ${relative(feed.answeredAtMs)}.`);

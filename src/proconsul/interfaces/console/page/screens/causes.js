@@ -5,7 +5,7 @@ import { html } from "../lib/html.js";
 import { poll } from "../lib/live.js";
 import { link } from "../lib/route.js";
 import { marked, status } from "../parts/icons.js";
-import { anchor, card, chips, notice, prose, remedy } from "../parts/layout.js";
+import { anchor, card, chips, notice, prose, rawError, remedy } from "../parts/layout.js";
 import { peeringFeed } from "../parts/reads.js";
 import { peerCause } from "./peers.js";
 
@@ -55,10 +55,10 @@ function cause({ ID, Title, State, Problem, Symptoms, Links }, at) {
     <details key=${ID} class="cause" open=${at < DETAILED_MAX}>
       <summary>${marked(State === "works" ? "note" : State, Title)}</summary>
       <p>${prose(Problem.Reason)}</p>
+      ${remedy(Problem.Remedy)}
       ${Symptoms.length > 0 && html`<p>${chips(Symptoms, 6)}</p>`}
       ${Links.length > 0 && at < DETAILED_MAX && html`<div class="impact">${impact(Links)}</div>`}
       ${!Links.length && State === "degraded" && html`<p class="muted">${Problem.Cause === "detour" ? "Calls arrive, except in the gateway mode remote." : "It cuts no link between datacenters."}</p>`}
-      ${remedy(Problem.Remedy)}
       <p>
         ${from && [anchor(link("path-test", { from, to }), "Test the path"), " · "]}
         ${anchor(link("timeline"), "When did it begin?")}
@@ -70,7 +70,7 @@ function cause({ ID, Title, State, Problem, Symptoms, Links }, at) {
 function impact(links) {
   /** @type {Feed<Impact>} */
   const { value, error } = poll("internal/federation/impact", { links: links.join(",") }, { everyMs: 15_000 });
-  if (!value) return error ? `The affected services are not known: ${error.message}` : "Finding affected services…";
+  if (!value) return error ? ["The affected services are not known.", rawError(error)] : "Finding affected services…";
   const { Services, Calls, Gaps } = value;
   const groups = Map.groupBy(Services, (row) => `${row.RemainsIn.length ? "Also" : "Not"} available elsewhere`);
   const places = [...new Set(Services.map(({ Datacenter }) => Datacenter))].sort();

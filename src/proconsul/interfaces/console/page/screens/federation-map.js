@@ -4,6 +4,7 @@ import { duration, milliseconds, shortened, title } from "../lib/format.js";
 import { html } from "../lib/html.js";
 import { link } from "../lib/route.js";
 import { PATHS, toneOf } from "../parts/icons.js";
+import { peerBands, peersOf } from "./federation-peers.js";
 
 /** @import {Datacenter, Link, Matrix, Member} from "../../types/federation.js" */
 /** @typedef {{x: number, y: number}} Point */
@@ -43,8 +44,11 @@ export function federationMap(matrix, chosen) {
       [From, To].some((name) => Relays.includes(name)) || [From, To].every((name) => others.includes(name)),
   );
   const detours = shown.filter(isDetour).map(({ From, Via = "", To }) => [From, Via, To].map(placeOf).filter(Boolean));
+  const peers = peerBands(peersOf(matrix), layout.size, total > RING_MAX ? undefined : placeOf);
   return html`
-    <svg class="map" viewBox="0 0 ${layout.size.x} ${layout.size.y}" role="group" aria-label="Map of the federation">
+    <svg class="map" viewBox="0 ${-peers.above} ${layout.size.x} ${peers.above + layout.size.y + peers.below}"
+      role="group" aria-label="Map of the federation">
+      ${peers.drawing}
       ${detours.map((stops) => html`<path class="detour" d="M${stops.map(({ x, y }) => `${x} ${y}`).join("L")}" />`)}
       ${links.map((route) => arrow(route, placeOf(route.From), placeOf(route.To), layout, labelShare))}
       ${matrix.Datacenters.map(

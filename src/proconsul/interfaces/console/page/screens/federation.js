@@ -9,6 +9,7 @@ import { matrixFeed, OPERATOR_READ } from "../parts/reads.js";
 import { answered } from "../parts/states.js";
 import { causes } from "./causes.js";
 import { federationMap, linkText } from "./federation-map.js";
+import { peersOf } from "./federation-peers.js";
 
 /** @import {Datacenter, Link, Matrix, Replication} from "../../types/federation.js" */
 /** @import {View} from "../lib/html.js" */
@@ -31,6 +32,7 @@ function overview(matrix) {
   const all = matrix.Datacenters;
   const chosen = all.find(({ Name }) => Name === (parameter("dc") || matrix.Datacenter)) ?? all[0];
   const listed = all.filter((other) => other === chosen || (!parameter("dc") && all.length <= LISTED_MAX));
+  const peers = peersOf(matrix);
   if (!grids.has(matrix)) grids.set(matrix, grid(matrix));
   return html`
     ${matrix.Omitted > 0 && notice("warn", `The map leaves out ${count(matrix.Omitted, "datacenter")}`)}
@@ -45,6 +47,7 @@ function overview(matrix) {
         "Gateways",
         all.flatMap(({ Gateways }) => Gateways),
       ),
+      ...(peers.length ? [tally("Peers", peers)] : []),
     ])}
     <div class="with-aside">
       <div class="stack">

@@ -6,7 +6,7 @@ import { poll, refresh } from "../lib/live.js";
 import { choose, parameter } from "../lib/route.js";
 import { chosenDatacenter, datacenterNames, selectField, submitted, textField } from "../parts/controls.js";
 import { marked, status, toneOf } from "../parts/icons.js";
-import { heading, notice, prose, remedy } from "../parts/layout.js";
+import { heading, note, notice, prose, remedy } from "../parts/layout.js";
 import { matrixFeed, OPERATOR_READ, servicesFeed } from "../parts/reads.js";
 import { answered, statePage } from "../parts/states.js";
 
@@ -30,6 +30,8 @@ const VERDICTS = {
 };
 /** @type {Record<string, string>} */
 const ROLES = { skipped: "skipped by failover", standby: "standby", extra: "also tried" };
+/** @type {Record<string, string>} The roles of paths that take no calls on purpose. */
+const UNUSED = { absent: "it runs elsewhere", drained: "it is drained" };
 
 /** @type {{ends: string, from: End, to: End} | undefined} The form, which starts anew with each address. */
 let draft;
@@ -118,7 +120,13 @@ function result(from, to) {
     const details = Problem
       ? [prose(Problem.Reason), remedy(Problem.Remedy)]
       : `Tested ${relative(feed.answeredAtMs)}.`;
-    return [notice(toneOf(Verdict), `${source} ${VERDICTS[Verdict]} ${destination}`, details), Paths.map(pathCard)];
+    const unused = Paths.filter(({ Role }) => UNUSED[Role]);
+    return [
+      notice(toneOf(Verdict), `${source} ${VERDICTS[Verdict]} ${destination}`, details),
+      Paths.filter(({ Role }) => !UNUSED[Role]).map(pathCard),
+      unused.length > 0 &&
+        note(`Not used: ${unused.map(({ Target, Role }) => `${Target} (${UNUSED[Role]})`).join(", ")}.`),
+    ];
   });
 }
 

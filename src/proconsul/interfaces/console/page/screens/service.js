@@ -79,7 +79,8 @@ function callItem({ Source, Datacenter, Destination, Targets }, other) {
   const used = Targets.filter(({ Role }) => Role === "used");
   const decisions = [...new Set(used.map(({ Decision }) => Decision))];
   const decision = decisions.length > 1 ? "depends" : decisions[0];
-  const places = new Set((used.length ? used : Targets).map((target) => target.Datacenter));
+  const expected = Targets.filter(({ Role }) => Role !== "absent");
+  const places = new Set((used.length ? used : expected).map((target) => target.Datacenter));
   const test = link("path-test", { from: `service:${Source}@${Datacenter}`, to: `service:${Destination}` });
   return html`
     <li class="spread">
@@ -88,7 +89,8 @@ function callItem({ Source, Datacenter, Destination, Targets }, other) {
         <p class="muted">${Datacenter} → ${[...places].join(", ")}</p>
       </div>
       <a href=${test} title="Test this path">
-        ${decision ? status(toneOf(decision), DECISIONS[decision]) : status("bad", "No instance")}
+        ${used.some(({ Failover }) => Failover) && [status("warn", "Failover"), " "]}
+        ${decision ? status(toneOf(decision), DECISIONS[decision]) : status("bad", "Nowhere to go")}
       </a>
     </li>`;
 }

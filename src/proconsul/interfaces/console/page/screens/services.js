@@ -2,6 +2,7 @@
 
 import { count, number, relative, title } from "../lib/format.js";
 import { html } from "../lib/html.js";
+import { instanceSummary } from "../lib/instances.js";
 import { link, parameter } from "../lib/route.js";
 import { picker, searchBox, searched, switcher } from "../parts/controls.js";
 import { WORST_FIRST } from "../parts/health.js";
@@ -68,7 +69,9 @@ function serviceList({ Datacenters, Services }) {
   const [place, health] = [parameter("in"), parameter("health")];
   const rows = health ? (byHealth.get(health) ?? []) : matching;
   const isPartial = Datacenters.some(({ Name, Status }) => Status !== "ok" && (!place || place === Name));
-  const offered = WORST_FIRST.filter((state) => state !== "unknown" || isPartial || health === state);
+  const offered = WORST_FIRST.filter(
+    (state) => health === state || ({ unknown: isPartial, drained: byHealth.has(state) }[state] ?? true),
+  );
   /** @type {[string, string][]} */
   const states = offered.map((state) => {
     const amount = byHealth.get(state)?.length ?? 0;
@@ -101,26 +104,6 @@ function kindOf({ Kind, InMesh, Instances }) {
   return Object.keys(Instances).length ? "Plain" : "Unknown";
 }
 
-/**
- * Counts passing, warning and critical instances.
- * @param {ServiceRow} row
- * @param {string} place "" for all.
- */
-function totals({ Instances }, place) {
-  if (place) return Object.hasOwn(Instances, place) ? Instances[place] : [0, 0, 0];
-  return Object.values(Instances).reduce((a, b) => [a[0] + b[0], a[1] + b[1], a[2] + b[2]], [0, 0, 0]);
-}
-
-/**
- * Returns the state of the worst instance.
- * @param {number[]} counts
- * @returns {string}
- */
-function healthOf(counts) {
-  if (counts[2]) return "critical";
-  return counts[1] ? "warning" : "passing";
-}
-
 /** @param {ServiceRow} row @param {string} place */
 function isUnknown({ Unknown }, place) {
   return place ? Unknown.includes(place) : Unknown.length > 0;
@@ -130,27 +113,25 @@ function isUnknown({ Unknown }, place) {
  * A service passes only if all its datacenters say so.
  * @param {ServiceRow} row
  * @param {string} place
+ * @returns {string}
  */
 function stateOf(row, place) {
-  const known = healthOf(totals(row, place));
+  const known = instanceSummary(row, place)?.health ?? "unknown";
   return known === "passing" && isUnknown(row, place) ? "unknown" : known;
 }
 
 /** @param {ServiceRow} row @param {string} place */
 function instances(row, place) {
-  const counts = totals(row, place);
-  const [passing, warning, critical] = counts;
-  if (!counts.some(Boolean)) return status("unknown", "Unknown");
-  const state = healthOf(counts);
-  const amount = state === "passing" ? passing : `${critical || warning} of ${passing + warning + critical}`;
+  const known = instanceSummary(row, place);
+  if (!known) return status("unknown", "Unknown");
   const rest = isUnknown(row, place) && html`<span class="muted"> + unknown</span>`;
-  return status(toneOf(stateOf(row, place)), [`${amount} ${state}`, rest]);
+  return status(toneOf(stateOf(row, place)), [known.summary, rest]);
 }
 
 /** @param {ServiceRow} row */
-function places({ Instances, Unknown }) {
-  const all = Object.entries(Instances).map(([name, counts]) => [name, healthOf(counts)]);
-  all.push(...Unknown.map((name) => [name, "unknown"]));
+function places(row) {
+  const all = Object.keys(row.Instances).map((name) => [name, stateOf(row, name)]);
+  all.push(...row.Unknown.map((name) => [name, "unknown"]));
   // The worst stay in sight.
   if (all.length > PLACES_MAX) all.sort(([, a], [, b]) => WORST_FIRST.indexOf(a) - WORST_FIRST.indexOf(b));
   return html`
