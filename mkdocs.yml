@@ -93,6 +93,7 @@ nav:
           - Use your own CA: how-to/own-ca.md
           - Run it in containers: how-to/containers.md
           - Run it on Kubernetes: how-to/kubernetes.md
+          - Give read-only access: how-to/read-only-access.md
           - Log in with JWTs: how-to/logins.md
           - Join clients with a JWT: how-to/auto-config.md
       - Run the mesh:

@@ -59,6 +59,7 @@ COMMANDS: dict[str, tuple[str, str]] = {
         ".acl.misc:translate",
         "Translate the legacy rule syntax into the current syntax",
     ),
+    "acl viewer": (".acl.viewer:create", "Creates an expiring, read-only token for a colleague"),
     "agent": (".agent.run:run", "Runs an agent"),
     "catalog datacenters": (".catalog.commands:datacenters", "Lists all known datacenters"),
     "catalog nodes": (".catalog.commands:list_nodes", "Lists all nodes in the given datacenter"),

@@ -441,6 +441,10 @@ class GossipPool:
         """Returns all known members with any status, including this node."""
         return self._machine().roster.members()
 
+    def absences_s(self) -> dict[str, float]:
+        """Returns the seconds since this node learned that a member failed or left, by name."""
+        return self._machine().roster.absences_s(self._now())
+
     def member_count(self) -> int:
         """Returns the number of `members`, without listing them."""
         return len(self._machine().roster)

@@ -70,6 +70,7 @@ ELSEWHERE = {
     "Machines.MissingTokens",
     "Machines.ReturnTokens",
     "Machines.List",
+    "Machines.Contacts",
     "Machines.Revoke",
     "Machines.Withdraw",
     "Federation.Relays",

@@ -21,6 +21,7 @@ from proconsul.client import ApiError, Client, models
 from proconsul.config.goflags import Parsed, bool_flag, duration_flag, string_flag
 from proconsul.domain.federation.machines import (
     KEY_CHARS,
+    MachineContact,
     MachineList,
     MachineSummary,
     RevocationReport,
@@ -46,14 +47,15 @@ _REVOKE_FLAGS = (
 def list_all(parsed: Parsed) -> None:
     """Lists the enrolled machines of all datacenters, including those that were revoked, replaced
     or removed with their datacenter. With -stale, it works without a leader. It needs
-    operator = "read".
+    operator = "read", and node:read for the address, version and last contact, which come from
+    the gossip of each datacenter.
 
     $ proconsul machines list
     """
     if parsed.args:
         raise UsageError("This command takes no arguments")
     with error_prefix("Error listing machines"):
-        document = connect(parsed).machine.list().raw
+        document = connect(parsed).machine.list(contacts=True).raw
     listed = decode_report(document, MachineList)
     if not listed.managed:
         raise CommandError(
@@ -68,6 +70,9 @@ def list_all(parsed: Parsed) -> None:
             "Node",
             "Roles",
             "State",
+            "Address",
+            "Version",
+            "Last contact",
             "Key",
             "Invitation",
             "Enrolled",
@@ -82,11 +87,16 @@ def list_all(parsed: Parsed) -> None:
 def _cells(row: MachineSummary) -> list[str]:
     roles = ",".join(row.roles)
     keys = ",".join(key[:KEY_CHARS] for key in row.keys)
+    contact = row.contact or MachineContact("")
+    since = f" since {contact.last_seen}" if contact.last_seen else ""
     return [
         row.datacenter,
         row.node,
         roles,
         row.state,
+        contact.address,
+        contact.version,
+        contact.status.replace("-", " ") + since,
         keys,
         row.invitation,
         row.enrolled,

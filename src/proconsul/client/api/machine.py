@@ -21,7 +21,9 @@ if TYPE_CHECKING:
 
 class MachineOperations(ApiGroup[ClientT]):
     @operation
-    def list(self, *, stale: bool = False, dc: str | None = None) -> ApiCall[models.MachineList]:
+    def list(
+        self, *, stale: bool = False, contacts: bool = False, dc: str | None = None
+    ) -> ApiCall[models.MachineList]:
         """Lists the enrolled machines of all datacenters.
 
         Each of the `Machines` has `Datacenter`, `Node`, `Roles`, `Keys`, `Invitation`, its granted
@@ -32,11 +34,13 @@ class MachineOperations(ApiGroup[ClientT]):
 
         Args:
             stale: Any server may answer, also without a leader
+            contacts: Asks all datacenters for the `Contact` of each active machine: its `Status`,
+                `Address`, `Version` and `LastSeen`
         """
         return ApiCall(
             "GET",
             "/v1/operator/machines",
-            query={"stale": stale or None, "dc": dc or None},
+            query={"stale": stale or None, "contacts": contacts or None, "dc": dc or None},
             returns="MachineList",
         )
 

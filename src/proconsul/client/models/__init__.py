@@ -170,6 +170,7 @@ _MODULES = {
     "LoadBalancer": "config",
     "LocalJWKS": "config",
     "Locality": "catalog",
+    "MachineContact": "machine",
     "MachineList": "machine",
     "MachineSummary": "machine",
     "ManualVIPsRequest": "mesh",
@@ -486,6 +487,7 @@ __all__ = [
     "LoadBalancer",
     "LocalJWKS",
     "Locality",
+    "MachineContact",
     "MachineList",
     "MachineSummary",
     "ManualVIPsRequest",
@@ -897,6 +899,7 @@ if TYPE_CHECKING:
     from proconsul.client.models.machine import (
         ClaimResult,
         HeldToken,
+        MachineContact,
         MachineList,
         MachineSummary,
         RevocationReport,

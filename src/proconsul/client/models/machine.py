@@ -29,6 +29,15 @@ class HeldToken(Model):
     is_own: bool = json_field("IsOwn")
 
 
+class MachineContact(Model):
+    """An object of `machine.list` and other operations."""
+
+    status: str = json_field("Status")
+    address: str = json_field("Address")
+    version: str = json_field("Version")
+    last_seen: str = json_field("LastSeen")
+
+
 class MachineList(Model):
     """An object of `machine.list`."""
 
@@ -49,6 +58,7 @@ class MachineSummary(Model):
     state: str = json_field("State")
     revoked: str = json_field("Ended")
     services: list[str] = json_field("Services")
+    contact: models.MachineContact | None = json_field("Contact")
 
 
 class RevocationReport(Model):

@@ -19,6 +19,29 @@ REMOVED = "removed"
 KEY_CHARS = 16
 """How much of a key's ID is shown."""
 
+CONNECTED = "connected"
+UNREACHABLE = "unreachable"
+LEFT = "left"
+NOT_SEEN = "not-seen"
+NOT_CHECKED = "not-checked"
+DATACENTER_UNREACHABLE = "datacenter-unreachable"
+
+
+class MachineContact(GoStruct, frozen=True):
+    """What gossip says of a machine. docs/how-to/machines.md explains each `status`."""
+
+    status: str
+    address: str = ""
+    version: str = ""
+    last_seen: str = ""
+    """When the machine, or its unreachable datacenter, went away: in RFC 3339, or empty."""
+
+
+class MachineContacts(GoStruct, frozen=True):
+    """The contacts of one datacenter."""
+
+    by_node: dict[str, MachineContact] = field(default_factory=dict)
+
 
 class MachineSummary(GoStruct, frozen=True):
     """One enrolment. Times are in RFC 3339, or empty."""
@@ -35,6 +58,8 @@ class MachineSummary(GoStruct, frozen=True):
     """When it was revoked or replaced."""
     services: tuple[str, ...] = ()
     """The granted names."""
+    contact: MachineContact | None = None
+    """Only an active machine has one, and only on request."""
 
 
 class MachineList(GoStruct, frozen=True):
@@ -110,12 +135,13 @@ def summarize(
         roles=machine.roles,
         keys=tuple(other.key_id for other in valid or machines),
         invitation=machine.invitation,
-        enrolled=_time(machine.enrolled_s),
+        enrolled=format_seconds(machine.enrolled_s),
         state=ACTIVE if valid else inactive_state,
-        revoked=_time(revocation.at_s if revocation else 0),
+        revoked=format_seconds(revocation.at_s if revocation else 0),
         services=tuple(services),
     )
 
 
-def _time(unix_s: int) -> str:
+def format_seconds(unix_s: int) -> str:
+    """Returns the time in RFC 3339, or "" for 0."""
     return format_time(unix_s * 10**9) if unix_s else ""

@@ -22,6 +22,7 @@ from proconsul.domain.options import DCSpecificRequest
 from proconsul.enrolment import tokens
 from proconsul.enrolment.agent_ca.listing import revocations_of
 from proconsul.federation.membership import withdrawal
+from proconsul.federation.membership.contacts import list_contacts
 from proconsul.federation.membership.exchange import MembershipExchange
 from proconsul.federation.primary.removal.exposures import machine_exposures
 from proconsul.federation.states.recorded import recorded_state
@@ -228,6 +229,11 @@ def machines(
     return Subsystem(
         [
             Endpoint(methods.MACHINES_LIST, Cost.ROWS, handlers.list_all),
+            Endpoint(
+                methods.MACHINES_CONTACTS,
+                Cost.ROWS,
+                partial(list_contacts, context, network.gossip),
+            ),
             Endpoint(methods.MACHINES_REVOKE, Cost.WRITE, handlers.revoke),
             Endpoint(methods.MACHINES_WITHDRAW, Cost.WRITE, handlers.withdraw),
         ],

@@ -4,6 +4,8 @@ from __future__ import annotations
 
 import msgspec
 
+from proconsul.diagnostics.inventory.client import InventoryClient
+from proconsul.diagnostics.inventory.machines import with_contacts
 from proconsul.domain.base import prepared
 from proconsul.domain.enrolment.grants import GrantRequest, check_names
 from proconsul.domain.enrolment.token_claims import TokenClaim
@@ -22,7 +24,10 @@ CLAIM_BYTES_MAX = 32 << 10
 async def list_all(api: HttpApi, req: ApiRequest) -> Response:
     """Lists the enrolled machines of all datacenters."""
     request = DCSpecificRequest(allow_stale=req.has("stale"), **api.write_options(req))
-    return api.json(req, msgspec.to_builtins(await api.agent.rpc(methods.MACHINES_LIST, request)))
+    listed = await api.agent.rpc(methods.MACHINES_LIST, request)
+    if req.has("contacts"):
+        listed = await with_contacts(InventoryClient(api.agent.rpc, request.token), listed)
+    return api.json(req, msgspec.to_builtins(listed))
 
 
 async def revoke(api: HttpApi, req: ApiRequest) -> Response:

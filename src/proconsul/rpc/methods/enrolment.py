@@ -44,6 +44,7 @@ INVITATION_REVOKE = write("Invitation.Revoke", inv.RevokeInvitationRequest, bool
     owner=Owner.PRIMARY)
 
 MACHINES_LIST = Method("Machines.List", o.DCSpecificRequest, ma.MachineList, is_synchronous=False)
+MACHINES_CONTACTS = Method("Machines.Contacts", o.DCSpecificRequest, ma.MachineContacts, is_synchronous=False)
 MACHINES_GRANT = write("Machines.Grant", GrantRequest, list[str], Routing.PRIMARY, owner=Owner.PRIMARY)
 MACHINES_REVOKE = write("Machines.Revoke", ma.RevokeRequest, ma.RevocationReport, owner=Owner.DATACENTER)
 MACHINES_WITHDRAW = write("Machines.Withdraw", ma.RevokeRequest, str, owner=Owner.DATACENTER)

@@ -20,7 +20,7 @@ NEEDS = {
         FederationState.Get FederationState.List Federation.History Federation.Inspect Federation.Primary
         Internal.CatalogOverview Internal.Certificates Internal.FederationSurvey Internal.ServerDetails
         Internal.ReplicationProblems Operator.RaftGetConfiguration Operator.AutopilotGetConfiguration
-        Operator.Usage Operator.ServerHealth Operator.AutopilotState Machines.List""",
+        Operator.Usage Operator.ServerHealth Operator.AutopilotState Machines.List Machines.Contacts""",
     "operator:write": f"""
         Machines.Withdraw FederationState.Apply Operator.RaftRemovePeerByAddress Operator.RaftRemovePeerByID
         Operator.TransferLeader Operator.AutopilotSetConfiguration ConnectCA.ConfigurationGet

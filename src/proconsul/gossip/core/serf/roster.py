@@ -108,6 +108,11 @@ class SerfRoster:
         """Returns the members that reconnect attempts are for."""
         return [state.member for state in self._failed.values()]
 
+    def absences_s(self, now: float) -> dict[str, float]:
+        """Returns the seconds since each absent member failed or left. Thread-safe, like `members`."""
+        gone = self._failed | self._left
+        return {name: now - gone_at for name, state in gone.items() if (gone_at := state.gone_at)}
+
     def left_names(self) -> list[str]:
         """Returns the names of members that left, which a push/pull passes on."""
         return list(self._left)

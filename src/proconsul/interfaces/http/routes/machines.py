@@ -58,7 +58,7 @@ OPERATIONS = (
         id="machine.list",
         route="GET /v1/operator/machines",
         handler=machines.list_all,
-        cost=Cost.ROWS,
+        cost=Cost.EVERYBODY,
         description=(
             "Lists the enrolled machines of all datacenters. Each of the `Machines` has "
             "`Datacenter`, `Node`, `Roles`, `Keys`, `Invitation`, its granted `Services`, a "
@@ -69,7 +69,13 @@ OPERATIONS = (
         needs=["operator:read"],
         supports=Supports.DC,
         parameters=[
-            QueryParameter("stale", PRESENCE, "Any server may answer, also without a leader")
+            QueryParameter("stale", PRESENCE, "Any server may answer, also without a leader"),
+            QueryParameter(
+                "contacts",
+                PRESENCE,
+                "Asks all datacenters for the [`Contact`](../how-to/machines.md#list-the-machines) "
+                "of each active machine: its `Status`, `Address`, `Version` and `LastSeen`",
+            ),
         ],
         returns=MachineList,
     ),

@@ -1,0 +1,50 @@
+"""Reports what this server's LAN gossip says of the enrolled machines. No decision may rest on it (ADR 39)."""
+
+from __future__ import annotations
+
+from proconsul.cluster.versions import version_in
+from proconsul.domain.federation import machines as m
+from proconsul.domain.options import DCSpecificRequest
+from proconsul.gossip.core.serf import Member, MemberStatus
+from proconsul.rpc.table import Call
+from proconsul.runtime.workers import compute
+from proconsul.server.context import ServerContext
+from proconsul.server.gossip import ServerGossip
+
+VERSION_CHARS_MAX = 32
+_STATUSES = {MemberStatus.ALIVE: m.CONNECTED, MemberStatus.FAILED: m.UNREACHABLE}
+
+
+async def list_contacts(
+    context: ServerContext, gossip: ServerGossip, _request: DCSpecificRequest, call: Call
+) -> m.MachineContacts:
+    """Returns the contacts of this datacenter's active machines whose node the caller may read."""
+    call.authorizer.require("operator:read")
+    record = context.membership.current
+    members = {member.name.lower(): member for member in gossip.verified_lan.members()}
+    absences_s = gossip.lan.absences_s()
+    now_s = context.unix_ns() / 1e9
+
+    def collect() -> m.MachineContacts:
+        contacts = {}
+        for machine in record.members(context.datacenter):
+            member = members.get(machine.node)
+            name = member.name if member else machine.node
+            if call.authorizer.node_read(name):
+                gone_s = now_s - absences_s[name] if name in absences_s else 0
+                contacts[machine.node] = _contact(member, int(gone_s))
+        return m.MachineContacts(contacts)
+
+    return await compute(collect)
+
+
+def _contact(member: Member | None, gone_s: int) -> m.MachineContact:
+    if member is None:
+        return m.MachineContact(m.NOT_SEEN)
+    version = member.tags.get("proconsul") or f"Consul {version_in(member.tags)}"
+    return m.MachineContact(
+        status=_STATUSES.get(member.status, m.LEFT),
+        address=member.address[0],
+        version=ascii(version)[1:-1][:VERSION_CHARS_MAX],  # A tag may have any bytes.
+        last_seen="" if member.status is MemberStatus.ALIVE else m.format_seconds(gone_s),
+    )
