@@ -1,17 +1,14 @@
-"""`/v1/operator/machines`: the enrolled machines of all datacenters, their names and their revocation."""
+"""`/v1/operator/machines`: the service names of enrolled machines, and their revocation."""
 
 from __future__ import annotations
 
 import msgspec
 
-from proconsul.diagnostics.inventory.client import InventoryClient
-from proconsul.diagnostics.inventory.machines import with_contacts
 from proconsul.domain.base import prepared
 from proconsul.domain.enrolment.grants import GrantRequest, check_names
 from proconsul.domain.enrolment.token_claims import TokenClaim
 from proconsul.domain.errors import DomainError
 from proconsul.domain.federation.machines import RevokeRequest
-from proconsul.domain.options import DCSpecificRequest
 from proconsul.interfaces.http.api import HttpApi
 from proconsul.interfaces.http.errors import HttpError, bad_request
 from proconsul.interfaces.http.query import ApiRequest
@@ -19,15 +16,6 @@ from proconsul.net.http import Response
 from proconsul.rpc import methods
 
 CLAIM_BYTES_MAX = 32 << 10
-
-
-async def list_all(api: HttpApi, req: ApiRequest) -> Response:
-    """Lists the enrolled machines of all datacenters."""
-    request = DCSpecificRequest(allow_stale=req.has("stale"), **api.write_options(req))
-    listed = await api.agent.rpc(methods.MACHINES_LIST, request)
-    if req.has("contacts"):
-        listed = await with_contacts(InventoryClient(api.agent.rpc, request.token), listed)
-    return api.json(req, msgspec.to_builtins(listed))
 
 
 async def revoke(api: HttpApi, req: ApiRequest) -> Response:

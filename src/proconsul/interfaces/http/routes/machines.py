@@ -10,6 +10,7 @@ from proconsul.interfaces.http.operation import (
     PRESENCE,
     REFUSED,
     ApiOperation,
+    Deferred,
     QueryParameter,
     Supports,
 )
@@ -57,7 +58,7 @@ OPERATIONS = (
     ApiOperation(
         id="machine.list",
         route="GET /v1/operator/machines",
-        handler=machines.list_all,
+        handler=Deferred("proconsul.interfaces.http.diagnostics.machines", "list_all"),
         cost=Cost.EVERYBODY,
         description=(
             "Lists the enrolled machines of all datacenters. Each of the `Machines` has "
