@@ -184,7 +184,7 @@ def _check_no_local_user_takes_over_an_envoy(machine: Machine) -> None:
         assert allowed(f"curl -s --unix-socket {path} localhost/ready") == wanted
     assert allowed(f"test -w {AGENT_SOCKETS}") == {"root", "proconsul"}
     ports = re.findall(r":(\d+) ", machine.types("ss -Hltnp | grep envoy"))
-    assert set(ports) == {"8443", "20000", "21000"}
+    assert set(ports) == {"8443", "8080", "20000", "21000"}
 
     machine.types("systemctl stop proconsul")
     machine.types(f"{AS_NOBODY} python3 -um http.server -b 127.0.0.1 8502 &> squatted &")

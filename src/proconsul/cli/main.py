@@ -186,6 +186,7 @@ COMMANDS: dict[str, tuple[str, str]] = {
     "services export": (".peering.services:export", "Exports a service to peers"),
     "services exported-services": (".peering.services:exported", "Lists the exported services"),
     "services imported-services": (".peering.services:imported", "Lists the services of peers"),
+    "services names": (".machine.services:names", "Lists and restores the host names of upstreams"),
     "services register": (".catalog.services:register", "Register services with the local agent"),
     "services remove": (".machine.services:remove", "Undoes services add"),
     "services undrain": (".machine.drain:undrain", "Undoes services drain"),

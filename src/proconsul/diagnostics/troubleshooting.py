@@ -123,7 +123,9 @@ def _upstreams(dump: Any) -> tuple[dict[str, Any], dict[str, Any]]:
             for chain in listener.get("filter_chains", ()):
                 if _clusters(dump, chain):  # the others refuse reserved networks
                     by_ip |= dict.fromkeys(_find(chain, "address_prefix"), chain)
-        elif not name.startswith(("public_listener", "exposed_path")):
+        elif listener.get("stat_prefix") != "sidecar.liveness" and not name.startswith(
+            ("public_listener", "exposed_path")
+        ):
             by_id[name] = listener
     return by_id, by_ip
 

@@ -21,6 +21,21 @@ from proconsul.util.defaults import MANAGEMENT_TOKEN_FILE
 TIMEOUT_S = 30.0
 
 
+def checked_folder(directory: Path | None) -> Path:
+    """Returns the directory of the configuration, if it is safe to read. Raises `CommandError`, `OSError`."""
+    folder = config_directory(directory)
+    if directory is None and os.geteuid():
+        raise CommandError(
+            f"Only root can read {folder}: use sudo, or pass the same -dir as to `setup`"
+        )
+    if not (folder / texts.AGENT_FILE).exists():
+        raise CommandError(
+            f"{folder} has no agent: first run `proconsul setup`, or pass the same -dir"
+        )
+    host.check_directories(folder, directory)
+    return folder
+
+
 @dataclass(frozen=True, slots=True, repr=False)
 class Installed:
     directory: Path | None
@@ -32,16 +47,7 @@ class Installed:
     @classmethod
     def load(cls, directory: Path | None, *names: str) -> Installed:
         """Reads all files, or only the named ones. Raises `CommandError`, `ConfigError`, `OSError`."""
-        folder = config_directory(directory)
-        if directory is None and os.geteuid():
-            raise CommandError(
-                f"Only root can read {folder}: use sudo, or pass the same -dir as to `setup`"
-            )
-        if not (folder / texts.AGENT_FILE).exists():
-            raise CommandError(
-                f"{folder} has no agent: first run `proconsul setup`, or pass the same -dir"
-            )
-        host.check_directories(folder, directory)
+        folder = checked_folder(directory)
         flags = [f"-config-file={folder / name}" for name in names if (folder / name).exists()]
         if not flags:
             flags = [f"-config-dir={folder}"]

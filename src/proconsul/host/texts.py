@@ -367,6 +367,8 @@ Description=proconsul sidecar of %i
 ExecStart={_unit_word(program)} connect envoy -sidecar-for %i \\
   -token-file - -admin-bind unix://${{RUNTIME_DIRECTORY}}/admin.sock
 {_drain_hooks(program, "-token-file - %i")}
+# This runs as root, and restores the upstreams' names in /etc/hosts, which cloud-init may have rewritten.
+ExecStartPost=-+{_unit_word(program)} services names
 Restart=always
 RestartSec=2
 
@@ -377,7 +379,9 @@ User=sidecar-%i
 StandardInput=file:{CONFIG_DIRECTORY}/{SERVICE_TOKEN_PREFIX}%i
 RuntimeDirectory=proconsul-sidecar-%i
 RuntimeDirectoryMode=0700
-CapabilityBoundingSet=
+# The name of an upstream may have a port such as 80.
+CapabilityBoundingSet=CAP_NET_BIND_SERVICE
+AmbientCapabilities=CAP_NET_BIND_SERVICE
 SystemCallFilter=mincore
 {_SANDBOX}"""
 

@@ -159,7 +159,8 @@ def test_repeating_the_command_replaces_a_deleted_token_and_keeps_the_ports(
     assert {key for key in after if after[key] != before[key]} == {"token"}
 
     path.write_text(json.dumps({"service": after | {"tags": ["mine"]}}))
-    assert "edited by hand" in s1.as_root("services add web -port 80").output
+    assert s1.as_root("services add web -port 80 -tag flag")
+    assert s1.get("/v1/agent/service/web")["Tags"] == ["mine", "flag"]
 
 
 def test_a_dry_run_and_a_removal_leave_nothing_behind(federation: Federation) -> None:

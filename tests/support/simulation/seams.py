@@ -209,8 +209,7 @@ def _sockets(patch: pytest.MonkeyPatch) -> None:
     real = sockaddr.interfaces
     _replace(patch, sockaddr, "interfaces", interfaces)
     _replace_defaults(patch, {id(real): sockaddr.interfaces})
-    for module in ("host.services.definition", "host.services.lifecycle"):
-        patch.setattr(f"proconsul.{module}.listeners", lambda _: [])
+    patch.setattr("proconsul.host.services.ports.listeners", lambda _: [])
     patch.setattr("proconsul.net.netlink._dump", no_netlink)
     _replace(patch, socket.socket, "bind", bind)
     for name in ("connect", "connect_ex", "listen", "sendto"):

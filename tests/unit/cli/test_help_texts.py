@@ -37,6 +37,7 @@ _NOT_ALONE = (
     "validate",
     "setup",
     "services add",
+    "services names",
     "services remove",
     "status",
     "acl recover",

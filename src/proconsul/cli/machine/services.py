@@ -1,11 +1,13 @@
-"""`services add` and `services remove`: an application's token, registration and sidecar (ADR 41)."""
+"""`services add`, `remove` and `names`: an application's token, registration and sidecar (ADR 41)."""
 
 from __future__ import annotations
 
 import re
 import shlex
+from ipaddress import ip_address
 
 from proconsul.cli.command import command, out
+from proconsul.cli.machine import added_service
 from proconsul.cli.machine.support import DIR_FLAG, directory_of, machine_errors
 from proconsul.cli.reports import only_argument
 from proconsul.config.goflags import (
@@ -16,29 +18,42 @@ from proconsul.config.goflags import (
     strings_flag,
     uint_flag,
 )
-from proconsul.domain.enrolment.grants import name_problem
+from proconsul.domain.catalog.validate import check_service_meta
+from proconsul.domain.enrolment.grants import MANAGED_BY, name_problem
 from proconsul.domain.enrolment.namesakes import SEPARATE, SHARED
 from proconsul.domain.enrolment.token_claims import PROTOCOLS
-from proconsul.host.installed import Installed
+from proconsul.host.installed import Installed, checked_folder
 from proconsul.host.services import (
-    definition,
+    hosts_file,
     lifecycle,
     sidecar,
 )
-from proconsul.host.services.definition import LOOPBACK, DeclaredUpstream, Definition
+from proconsul.host.services.definition import LOOPBACK, RESERVED_META, DeclaredUpstream, Definition
+from proconsul.host.services.names import NETWORK
 from proconsul.host.services.planning import InstanceRequest
 from proconsul.util.command_errors import CommandError, UsageError
 
+_INSTANCE_FLAGS = {"port", "address", "check", "upstream", "upstream-bind", "tag", "meta"}
+
 
 @command(
-    uint_flag("port", "The port at which the application listens on 127.0.0.1."),
+    uint_flag(
+        "port", "The port at which the application listens. Without it, the program only calls."
+    ),
+    string_flag("address", "The application's IP address, as in a container. Default: 127.0.0.1."),
     string_flag("id", "The ID of this instance, if the machine runs several. Default: NAME."),
     string_flag("check", "The path of an HTTP check, such as /health. Default: a TCP check."),
     strings_flag(
         "upstream",
         "A service that it calls, as NAME, NAME.DATACENTER or NAME.PEER.peer, optionally with :PORT."
-        " May be repeated.",
+        " NAME.mesh.consul:PORT sets only the port of its host name. May be repeated.",
     ),
+    string_flag(
+        "upstream-bind",
+        "A further IP address at which the upstreams listen, such as that of a container's bridge.",
+    ),
+    strings_flag("tag", "A tag of the instance. May be repeated."),
+    strings_flag("meta", "Metadata of the instance, as KEY=VALUE. May be repeated."),
     string_flag(
         "protocol",
         f"The protocol of all instances: {', '.join(PROTOCOLS)}. Default: the present one, or tcp.",
@@ -61,6 +76,14 @@ def add(parsed: Parsed) -> None:
     $ proconsul services add -port 8080 -check /health api
     $ proconsul services add -port 3000 -upstream api -upstream db.dc2:5432 web
 
+    web then calls api.mesh.consul:8080. A program that only calls needs no port:
+
+    $ proconsul services add -upstream db report
+
+    For a container, give its address and that of its bridge:
+
+    $ proconsul services add -port 80 -address 172.18.0.2 -upstream-bind 172.18.0.1 -upstream db shop
+
     If another datacenter has the name, say whether it is the same service:
 
     $ proconsul services add -port 5432 -separate db
@@ -69,7 +92,8 @@ def add(parsed: Parsed) -> None:
 
     $ proconsul services add -id api-v2 -port 8081 -check /health api
 
-    Repeat it with all options to change the service, or with none to repair it:
+    Repeat it with all options to change the service, or with none to repair it.
+    Your own edits of its file stay:
 
     $ proconsul services add web
     """
@@ -86,7 +110,7 @@ def add(parsed: Parsed) -> None:
             out(f"    {shlex.join(sidecar.command(machine, service))}\n")
         elif parsed["wait"] > 0:
             _wait_until_ready(machine, service, parsed["wait"])
-    _describe(service)
+    _describe(machine, service)
 
 
 @command(DIR_FLAG, usage="NAME|ID [options]")
@@ -105,6 +129,28 @@ def remove(parsed: Parsed) -> None:
     out(f"==> Removed {name}" + ("" if machine.has_units else ". Stop its sidecar"))
 
 
+@command(DIR_FLAG, usage="[options]")
+def names(parsed: Parsed) -> None:
+    """Lists the host names of this machine's upstreams, and restores their lines in
+    /etc/hosts. Each sidecar's unit does that when it starts. Run it as root.
+
+    $ proconsul services names
+    """
+    if parsed.args:
+        raise UsageError("This command takes no arguments")
+    directory = directory_of(parsed)
+    with machine_errors("Error restoring the names"):
+        checked_folder(directory)
+        calls = hosts_file.publish(directory)
+    for name, call in sorted(calls.items()):
+        out(
+            f"{name}:{call.upstream.port_at(call.address)} ({call.address}) calls"
+            f" {call.upstream.label} as {call.caller.name}, through the sidecar of {call.caller.id}"
+        )
+    if not calls:
+        out("No upstream on this machine has a name")
+
+
 def _name(parsed: Parsed) -> str:
     name = only_argument(parsed, "service")
     if problem := name_problem(name):
@@ -121,29 +167,64 @@ def _request(parsed: Parsed) -> InstanceRequest:
     upstreams = tuple(
         DeclaredUpstream.parse(text) for value in parsed["upstream"] for text in value.split(",")
     )
-    if len({upstream.label for upstream in upstreams}) < len(upstreams):
+    if len({upstream.label.lower() for upstream in upstreams}) < len(upstreams):
         raise UsageError("Give each -upstream only once")
     if parsed["protocol"] not in ("", *PROTOCOLS):
         raise UsageError(f"-protocol must be one of {', '.join(PROTOCOLS)}")
     if parsed[SHARED] and parsed[SEPARATE]:
         raise UsageError("Give either -shared or -separate")
+    if (bind := _ip_address(parsed, "upstream-bind")) and not upstreams:
+        raise UsageError("-upstream-bind needs at least one -upstream")
     return InstanceRequest(
         name=name,
         id=parsed["id"],
-        port=parsed["port"],
+        port=parsed["port"] if "port" in parsed.given else None,
+        address=_ip_address(parsed, "address"),
         check_path=parsed["check"],
         upstreams=upstreams,
-        is_repair=not parsed.given.keys() & {"port", "check", "upstream"},
+        upstream_bind="" if bind in (LOOPBACK, "::1") else bind,
+        tags=tuple(dict.fromkeys(parsed["tag"])),
+        meta=_meta(parsed["meta"]),
+        is_repair=not parsed.given.keys() & _INSTANCE_FLAGS,
         protocol=parsed["protocol"],
         choice=next((choice for choice in (SHARED, SEPARATE) if parsed[choice]), ""),
     )
+
+
+def _ip_address(parsed: Parsed, flag: str) -> str:
+    """Returns the flag's address in its canonical form, or "" if it is not given."""
+    if not (text := parsed[flag]):
+        return ""
+    try:
+        address = ip_address(text)
+    except ValueError:
+        raise UsageError(f'-{flag} "{text}" must be an IP address, without a port') from None
+    if address.is_unspecified or address.is_multicast or "%" in text:
+        raise UsageError(f"-{flag} must be one address, such as 172.18.0.1, and not {text}")
+    if address in NETWORK:
+        raise UsageError(f"-{flag} must be outside {NETWORK}, which the names of upstreams use")
+    return str(address)
+
+
+def _meta(pairs: list[str]) -> dict[str, str]:
+    meta: dict[str, str] = {}
+    for pair in pairs:
+        key, equals, value = pair.partition("=")
+        if not equals or key in meta:
+            raise UsageError(f'-meta "{pair}" must be KEY=VALUE, with each key only once')
+        if key in RESERVED_META:
+            raise UsageError(f"-meta {key} is set by this command: choose another key")
+        meta[key] = value
+    if problem := check_service_meta("", meta | MANAGED_BY):
+        raise UsageError(f"-meta is not valid: {problem}")
+    return meta
 
 
 def _wait_until_ready(machine: Installed, service: Definition, timeout_s: float) -> None:
     try:
         lifecycle.wait_until_ready(machine, service, timeout_s, out)
     except lifecycle.ServiceNotReadyError as error:
-        _describe(service)
+        _describe(machine, service)
         raise CommandError(
             f"{service.id} is added and keeps trying, but does not work after {timeout_s:g} s:"
             f" {error}\nSee `proconsul status`"
@@ -151,21 +232,6 @@ def _wait_until_ready(machine: Installed, service: Definition, timeout_s: float)
     out(f"==> {service.id} is in the mesh, with the sidecar {sidecar.unit_of(service.id)}")
 
 
-def _describe(service: Definition) -> None:
-    name = service.name
-    address = f"{LOOPBACK}:{service.port}"
-    for row in service.upstreams:
-        condition = (
-            f"{row.peer} has exported it, and allowed {name} by an intention"
-            if row.peer
-            else f"`proconsul intention create {name} {row.name}`"
-        )
-        out(f"==> {service.id} reaches {row.label} at {LOOPBACK}:{row.port}, after {condition}")
-    if not service.upstreams:
-        out(f"==> Other services reach it with `proconsul services add ... -upstream {name}`")
-    if not lifecycle.is_listening(service):
-        out(
-            f"==> Warning: nothing listens at {address} yet. {service.id} gets calls once you start it there"
-        )
-    if warning := definition.exposure(service, definition.outside_addresses(service)):
-        out(f"==> Warning: {warning.reason}: {warning.advice}")
+def _describe(machine: Installed, service: Definition) -> None:
+    for message in added_service.describe(machine, service):
+        out(f"==> {message}")

@@ -18,6 +18,7 @@ from proconsul.domain.diagnosis.findings import Finding, sentence
 from proconsul.domain.diagnosis.maintenance import maintenance_of
 from proconsul.domain.federation.remedies import Remedy, investigate, remedy_text, restart_agent
 from proconsul.domain.mesh.discovery_chain.types import DiscoveryTarget
+from proconsul.domain.mesh.local_listeners import is_outbound_only
 from proconsul.domain.mesh.rules import first_gateways, health_of
 from proconsul.domain.options import DCSpecificRequest, ServiceDumpRequest
 from proconsul.rpc import methods
@@ -178,6 +179,9 @@ def destination_hop(
         return proxies.unknown_hop(hop), ()
     if not (rows := proxies.response.nodes):
         return _without_proxies(facts, hop, target), ()
+    if not (rows := [row for row in rows if not is_outbound_only(row.service.meta)]):
+        reason = f"{target.service} only makes calls."
+        return facts.absent(hop, calls.OUTBOUND_ONLY.found(reason)), ()
     names = {catalog.CONNECT_PROXY: "sidecars", catalog.TERMINATING_GATEWAY: "terminating gateways"}
     kinds = sorted(
         names.get(kind, "native instances") for kind in {row.service.kind for row in rows}

@@ -38,6 +38,7 @@ from proconsul.domain.federation.remedies import (
 )
 from proconsul.domain.federation.states import ServerReportRequest
 from proconsul.domain.mesh.discovery_chain.types import DiscoveryTarget
+from proconsul.domain.mesh.local_listeners import is_outbound_only
 from proconsul.domain.mesh.rules import first_gateways
 from proconsul.domain.options import DCSpecificRequest
 from proconsul.federation.status.faults import clock_skew
@@ -236,6 +237,7 @@ def _to_source(facts: Facts, target: DiscoveryTarget) -> Iterator[Hop]:
                 yield Hop("source", call.datacenter).unknown(
                     token_finding(facts, call.source, reason)
                 )
+    rows = [row for row in rows if not is_outbound_only(row.service.meta)]
     addresses = [row.best_address(wan=False) for row in rows[:DIALS_MAX]]
     if facts.home != call.datacenter:
         addresses = (

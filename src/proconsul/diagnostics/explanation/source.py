@@ -21,6 +21,7 @@ from proconsul.domain.catalog import types as catalog
 from proconsul.domain.catalog.kubernetes import namespace_of
 from proconsul.domain.diagnosis.causes import callers, calls, intentions
 from proconsul.domain.diagnosis.findings import Finding
+from proconsul.domain.mesh.local_listeners import ALIASES
 from proconsul.domain.mesh.requests import DiscoveryChainRequest
 from proconsul.domain.mesh.virtual_ips import ImplicitUpstreamsRequest
 from proconsul.domain.options import ServiceSpecificRequest
@@ -132,11 +133,12 @@ def _no_upstream(call: MeshCall, lacking: InstanceRows, total: int) -> Finding:
 def _is_for(call: MeshCall, upstream: catalog.Upstream) -> bool:
     peer = upstream.destination_peer or ""
     datacenter = "" if peer else upstream.datacenter or call.datacenter
+    alias_ports = (alias.rpartition(":")[2] for alias in Settings(upstream.config).texts(ALIASES))
     return (
         go_lower(upstream.destination_name) == go_lower(call.destination)
         and call.upstream_datacenter in {"", datacenter}
         and go_lower(call.upstream_peer) in {"", go_lower(peer)}
-        and call.upstream_port in {"", str(upstream.local_bind_port)}
+        and call.upstream_port in {"", str(upstream.local_bind_port), *alias_ports}
     )
 
 

@@ -22,6 +22,7 @@ from proconsul.domain.mesh.discovery_chain.types import (
     DiscoveryTarget,
 )
 from proconsul.domain.mesh.intentions.types import ALLOW, DENY, Intention
+from proconsul.domain.mesh.local_listeners import is_outbound_only
 from proconsul.util.gocase import go_lower
 
 Grant: TypeAlias = bool | tuple[IntentionPermission, ...]
@@ -123,8 +124,9 @@ def health_of(node: CheckServiceNode, *, only_passing: bool = False) -> tuple[bo
     if (weights := node.service.weights) is not None:
         weight = weights.warning if WARNING in states else weights.passing
     is_failing = CRITICAL in states or (only_passing and WARNING in states)
-    # A weight of 0 asks for no traffic at all.
-    return not is_failing and weight > 0, max(weight, 1)
+    # A weight of 0 asks for no traffic at all, and so does the sidecar of a program that only calls.
+    wants_calls = weight > 0 and not (node.service.kind and is_outbound_only(node.service.meta))
+    return wants_calls and not is_failing, max(weight, 1)
 
 
 def is_terminating(node: CheckServiceNode) -> bool:

@@ -12,6 +12,7 @@ from contextlib import suppress
 
 from proconsul.client import AgentAbsentError, ApiError, Client
 from proconsul.domain.catalog.types import CRITICAL, SIDECAR_SUFFIX, STOPPING_PREFIX
+from proconsul.domain.mesh.local_listeners import is_outbound_only
 from proconsul.host.drain import waiting
 from proconsul.host.drain.envoy import Envoy
 from proconsul.host.drain.instance import ProxiedInstance, UnknownInstanceError
@@ -36,6 +37,9 @@ def before_stop(
     try:
         instance = _find_by_id(client, name)
         envoy.require_proxy(instance.proxy.id)
+        if is_outbound_only(instance.proxy.meta):
+            report(f"==> {name} accepts no calls, so there is nothing to drain")
+            return
         has_replacement = instance.has_replacement()
         if not (has_replacement and _announce_stop(instance, timeout_s)):
             report(f"==> No other instance is healthy, so {name} takes calls until it stops")

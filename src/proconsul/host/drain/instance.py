@@ -16,6 +16,7 @@ from proconsul.domain.catalog.types import (
     WARNING,
 )
 from proconsul.domain.mesh.config_entries.service_resolver import ServiceResolverSubset
+from proconsul.domain.mesh.local_listeners import is_outbound_only
 from proconsul.domain.mesh.rules import proxy_filter
 from proconsul.util.address import reachable_host
 from proconsul.util.command_errors import CommandError
@@ -186,7 +187,9 @@ class ProxiedInstance(NamedTuple):
         return any(
             {check.status for check in entry.checks} <= usable
             for entry in entries
-            if not self._is_own(entry, node) and self._can_replace(entry.service)
+            if not is_outbound_only(entry.service.meta)
+            and not self._is_own(entry, node)
+            and self._can_replace(entry.service)
         )
 
     def _can_replace(self, other: models.NodeService) -> bool:

@@ -7,6 +7,7 @@ import time
 from contextlib import suppress
 
 from proconsul.domain.catalog.types import CRITICAL, INGRESS_GATEWAY
+from proconsul.domain.mesh.local_listeners import is_outbound_only
 from proconsul.host.drain import waiting
 from proconsul.host.drain.envoy import Envoy, EnvoyError
 from proconsul.host.drain.instance import ProxiedInstance
@@ -29,7 +30,7 @@ def drain(
     envoy = _running_envoy(instance, address or USUAL_ADMIN)
     with error_prefix("Nothing was changed, since the other instances are unknown"):
         is_unused = any(check.status == CRITICAL for check in instance.checks().values())
-        needs_replacement = not (is_forced or is_unused)
+        needs_replacement = not (is_forced or is_unused or is_outbound_only(instance.proxy.meta))
         is_needed = needs_replacement and not instance.has_replacement()
     if is_needed:
         raise CommandError(

@@ -1,25 +1,29 @@
-"""The ordinary service definition that `services add` writes. That file is the command's only state."""
+"""The ordinary service definition that `services add` writes, and what the command reads back from it."""
 
 from __future__ import annotations
 
 import json
 import re
-from collections.abc import Iterable, Sequence
-from dataclasses import dataclass, field, replace
+from collections.abc import Mapping
+from dataclasses import dataclass, field
 from pathlib import Path
+from typing import Any
 
-from proconsul.client import models
-from proconsul.domain.diagnosis.causes.machine import APPLICATION_EXPOSED
-from proconsul.domain.diagnosis.findings import Finding
 from proconsul.domain.enrolment.grants import MANAGED_BY
+from proconsul.domain.mesh.local_listeners import ALIASES, OUTBOUND_ONLY, parse_alias
 from proconsul.domain.mesh.upstream_names import UpstreamName
 from proconsul.host import system as host
-from proconsul.runtime.listeners import listeners
+from proconsul.util.address import Address, host_port
 from proconsul.util.command_errors import CommandError
 
 LOOPBACK = "127.0.0.1"
-UPSTREAM_PORTS = range(20000, 21000)
 CHECK_INTERVAL = "5s"
+RESERVED_META = frozenset({*MANAGED_BY, OUTBOUND_ONLY})
+_HOST_NAMES = "local_names"
+_NAME_SUFFIX = re.compile(r"\.mesh\.(?!peer\b)[\w.-]+")
+
+Document = dict[str, Any]
+"""The JSON of a file, or an object in it."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -28,24 +32,52 @@ class DeclaredUpstream:
     datacenter: str
     """Empty for the nearest one that has the service."""
     port: int
-    """0 until one is chosen."""
+    """The port at `address`, or 0 until one is chosen."""
     peer: str = ""
+    name_port: int = 0
+    """The port that the operator requests for the host names, or 0. The result is in `aliases`."""
+    aliases: tuple[Address, ...] = ()
+    """Further addresses at which the sidecar accepts these calls."""
+    host_names: tuple[str, ...] = ()
+    """The names for the hosts file, with the shortest first."""
+    address: str = LOOPBACK
+    """Only an edit of the file changes it."""
 
     @classmethod
     def parse(cls, text: str) -> DeclaredUpstream:
-        """Parses NAME[.DATACENTER|.PEER.peer][:PORT]. Raises `CommandError`."""
-        name = UpstreamName.parse(text)
-        if name is None or not (name.port is None or 1024 <= name.port < 1 << 16):
+        """Parses NAME[.DATACENTER|.PEER.peer][.mesh.DOMAIN][:PORT]. Raises `CommandError`."""
+        plain, is_host_name = _NAME_SUFFIX.subn("", text)
+        name = UpstreamName.parse(plain)
+        lowest = 1 if is_host_name else 1024
+        if name is None or not (name.port is None or lowest <= name.port < 1 << 16):
             raise CommandError(
-                f'-upstream "{text}" must look like api, api.dc2, api.acme.peer or api:5000,'
-                " with a port from 1024"
+                f'-upstream "{text}" must look like api, api.dc2, api.acme.peer, api.mesh.consul:80,'
+                " or api:5000 with a port from 1024"
             )
+        if is_host_name:
+            return cls(name.service, name.datacenter, 0, name.peer, name_port=name.port or 0)
         return cls(name.service, name.datacenter, name.port or 0, name.peer)
 
     @property
     def label(self) -> str:
         place = f"{self.peer}.peer" if self.peer else self.datacenter
         return f"{self.name}.{place}".rstrip(".")
+
+    def port_at(self, address: str) -> int:
+        """Returns the service's own port if an alias with this IP address has it, or else `port`."""
+        ports = (port for alias, port in self.aliases if alias == address and port != self.port)
+        return next(ports, self.port)
+
+    def document(self) -> Document:
+        """Returns the entry of `proxy.upstreams`."""
+        config = {_HOST_NAMES: list(self.host_names), ALIASES: list(map(host_port, self.aliases))}
+        return _without_empty(
+            destination_name=self.name,
+            local_bind_port=self.port,
+            datacenter=self.datacenter,
+            destination_peer=self.peer,
+            config=_without_empty(**config),
+        )
 
 
 @dataclass(frozen=True, slots=True)
@@ -54,103 +86,75 @@ class Definition:
     id: str
     """Names the instance, its files and its unit on this machine. By default it equals `name`."""
     port: int
+    """0 for a program that only calls."""
     check_path: str
     """Empty for a TCP check."""
     upstreams: tuple[DeclaredUpstream, ...]
     sidecar_port: int = 0
     token: str = field(default="", repr=False)
+    address: str = LOOPBACK
+    """Where the sidecar and the check reach the application."""
+    tags: tuple[str, ...] = ()
+    meta: Mapping[str, str] = field(default_factory=dict)
+    """It has no key of `RESERVED_META`."""
+    sidecar_address: str = ""
+    """The only address at which the sidecar accepts calls, if the operator has put one into the file."""
 
     @property
     def arguments(self) -> str:
         """The arguments by which `services add` finds this instance."""
         return self.name if self.id == self.name else f"{self.name} -id {self.id}"
 
-    def encode(self) -> str:
-        """Returns the content of the file."""
-        address = f"{LOOPBACK}:{self.port}"
-        probe = (
-            {"http": f"http://{address}{self.check_path}"} if self.check_path else {"tcp": address}
+    @property
+    def endpoint(self) -> str:
+        """The application's address and port."""
+        return host_port((self.address, self.port))
+
+    @property
+    def markers(self) -> dict[str, str]:
+        """The metadata that both the instance and its sidecar must have."""
+        return MANAGED_BY | ({} if self.port else {OUTBOUND_ONLY: "true"})
+
+    def document(self) -> Document:
+        """Returns the content of the file, without the operator's edits."""
+        service = _without_empty(
+            name=self.name,
+            id=self.id if self.id != self.name else "",
+            port=self.port,
+            token=self.token,
+            tags=list(self.tags),
+            meta={**self.meta, **self.markers},
+            check=self._check() if self.port else None,
+            connect={"sidecar_service": self._sidecar()},
         )
-        upstreams = [
-            {"destination_name": row.name, "local_bind_port": row.port}
-            | ({"datacenter": row.datacenter} if row.datacenter else {})
-            | ({"destination_peer": row.peer} if row.peer else {})
-            for row in self.upstreams
-        ]
-        service = {
-            "name": self.name,
-            **({"id": self.id} if self.id != self.name else {}),
-            "port": self.port,
-            "token": self.token,
-            "meta": MANAGED_BY,
-            "check": {**probe, "interval": CHECK_INTERVAL},
-            "connect": {
-                "sidecar_service": {"port": self.sidecar_port, "proxy": {"upstreams": upstreams}}
-            },
-        }
-        return json.dumps({"service": service}, indent=2) + "\n"
+        return {"service": service}
 
-    def with_ports(
-        self, old: Definition | None, taken: set[int], sidecar_ports: range
-    ) -> Definition:
-        """Chooses the missing ports, and keeps those of `old`. `taken` has the ports of other services.
+    def _check(self) -> Document:
+        if self.check_path:
+            return {"http": f"http://{self.endpoint}{self.check_path}", "interval": CHECK_INTERVAL}
+        return {"tcp": self.endpoint, "interval": CHECK_INTERVAL}
 
-        Raises `CommandError` if a port is in use.
-        """
-        kept = {row.label: row.port for row in old.upstreams} if old else {}
-        upstreams = [
-            replace(row, port=row.port or kept.get(row.label, 0)) for row in self.upstreams
-        ]
-        sidecar_port = old.sidecar_port if old else 0
-        taken = taken | {self.port, sidecar_port}
-        for row in (row for row in upstreams if row.port):
-            if row.port in taken or (row.port not in kept.values() and listeners(row.port)):
-                raise CommandError(
-                    f"The port {row.port} is in use: choose another with -upstream {row.label}:PORT."
-                    " Each instance needs its own, so that its calls do not depend on another's sidecar"
-                )
-            taken.add(row.port)
-        # An application that still calls a dropped upstream must not reach another service there.
-        taken.update(kept.values())
-        chosen = tuple(
-            replace(row, port=row.port or _take(UPSTREAM_PORTS, taken)) for row in upstreams
-        )
-        return replace(
-            self, upstreams=chosen, sidecar_port=sidecar_port or _take(sidecar_ports, taken)
-        )
+    def _sidecar(self) -> Document:
+        proxy: Document = {"upstreams": [upstream.document() for upstream in self.upstreams]}
+        sidecar: Document = {"port": self.sidecar_port, "proxy": proxy}
+        if self.address != LOOPBACK:
+            proxy["local_service_address"] = self.address
+            # The default check would look for the sidecar at the application's address.
+            listener = host_port((self.sidecar_address or LOOPBACK, self.sidecar_port))
+            sidecar["checks"] = [
+                {"name": "Connect Sidecar Listening", "tcp": listener, "interval": "10s"},
+                {"name": f"Connect Sidecar Aliasing {self.id}", "alias_service": self.id},
+            ]
+        return sidecar
 
 
-def _take(ports: range, taken: set[int]) -> int:
-    for port in ports:
-        if port and port not in taken and not listeners(port):
-            taken.add(port)
-            return port
-    raise CommandError(f"No port from {ports.start} to {ports.stop - 1} is free: remove a service")
+def _without_empty(**fields: object) -> Document:
+    return {key: value for key, value in fields.items() if value}
 
 
-def outside_addresses(service: Definition) -> list[str]:
-    """Returns the addresses other than the loopback at which the application listens."""
-    return sorted(
-        {str(row.address) for row in listeners(service.port) if not row.address.is_loopback}
-    )
-
-
-def exposure(service: Definition, outside: Sequence[str]) -> Finding | None:
-    """Returns the warning about an application with these `outside_addresses`, or None without any."""
-    if not outside:
-        return None
-    reason = (
-        f"{service.id} also listens on {' and '.join(outside)}, where calls bypass the intentions"
-    )
-    return APPLICATION_EXPOSED.found(reason, values={"address": f"{LOOPBACK}:{service.port}"})
-
-
-def ports_of(registrations: Iterable[models.AgentService]) -> set[int]:
-    """Returns the ports of services and of their upstreams."""
-    ports = set()
-    for service in registrations:
-        ports |= {service.port, *(upstream.local_bind_port for upstream in service.proxy.upstreams)}
-    return ports
+def encode(document: Document) -> str:
+    """Returns the text of a file."""
+    return json.dumps(document, indent=2) + "\n"
 
 
 def path_of(folder: Path, service_id: str) -> Path:
@@ -158,33 +162,51 @@ def path_of(folder: Path, service_id: str) -> Path:
     return folder / f"service-{service_id}.json"
 
 
-def read(path: Path) -> Definition | None:
-    """Returns None unless the file exists, and `services add` has written it."""
+def parse(text: str) -> Definition | None:
+    """Returns the settings that have flags, or None unless `services add` has written the text."""
     try:
-        service = json.loads(host.read(path))["service"]
+        service = json.loads(text)["service"]
         sidecar = service["connect"]["sidecar_service"]
+        proxy = sidecar.get("proxy", {})
         upstreams = (
-            DeclaredUpstream(
-                row["destination_name"],
-                row.get("datacenter", ""),
-                row["local_bind_port"],
-                row.get("destination_peer", ""),
-            )
-            for row in sidecar["proxy"]["upstreams"]
+            _parse_upstream(entry)
+            for entry in proxy.get("upstreams", ())
+            if entry.get("local_bind_port") and entry.get("destination_type") != "prepared_query"
         )
-        check_path = re.sub(r"^\w+://[^/]*", "", service.get("check", {}).get("http", ""))
         found = Definition(
             name=service["name"],
             id=service.get("id", service["name"]),
-            port=service["port"],
-            check_path=check_path,
+            port=int(service.get("port", 0)),
+            check_path=re.sub(r"^\w+://[^/]*", "", service.get("check", {}).get("http", "")),
             upstreams=tuple(upstreams),
-            sidecar_port=sidecar["port"],
-            token=service["token"],
+            sidecar_port=int(sidecar["port"]),
+            token=service.get("token", ""),
+            address=proxy.get("local_service_address", LOOPBACK),
+            tags=tuple(service.get("tags") or ()),
+            meta={key: value for key, value in service["meta"].items() if key not in RESERVED_META},
+            sidecar_address=sidecar.get("address") or service.get("address", ""),
         )
         return found if MANAGED_BY.items() <= service["meta"].items() else None
     except (ValueError, LookupError, TypeError, AttributeError):
         return None
+
+
+def _parse_upstream(entry: Document) -> DeclaredUpstream:
+    config = entry.get("config") or {}
+    return DeclaredUpstream(
+        name=entry["destination_name"],
+        datacenter=entry.get("datacenter", ""),
+        port=int(entry["local_bind_port"]),
+        peer=entry.get("destination_peer", ""),
+        aliases=tuple(filter(None, map(parse_alias, config.get(ALIASES, ())))),
+        host_names=tuple(sorted(config.get(_HOST_NAMES, ()), key=len)),
+        address=entry.get("local_bind_address") or LOOPBACK,
+    )
+
+
+def read(path: Path) -> Definition | None:
+    """Returns None unless the file exists, and `services add` has written it."""
+    return parse(host.read(path))
 
 
 def read_all(folder: Path) -> list[Definition]:

@@ -21,17 +21,27 @@ from proconsul.host.changes.executor import Executor
 from proconsul.host.changes.unit_files import StartUnits, UnitFiles
 from proconsul.host.installed import Installed
 from proconsul.host.progress import Progress
-from proconsul.host.services import definition, planning, service_options, service_tokens, sidecar
+from proconsul.host.services import (
+    definition,
+    edits,
+    hosts_file,
+    names,
+    planning,
+    ports,
+    service_options,
+    service_tokens,
+    sidecar,
+)
 from proconsul.host.services.definition import Definition
 from proconsul.host.services.planning import InstanceRequest
 from proconsul.host.services.proxies import drain_for_removal
 from proconsul.mesh.envoy_process.bootstrap import find_envoy
 from proconsul.runtime import atomic_file
-from proconsul.runtime.listeners import listeners
-from proconsul.util.command_errors import CommandError
+from proconsul.util.command_errors import CommandError, os_reason
 
 POLL_S = 0.2
 REPLICATION_S = 30.0
+NAMES_S = 5.0
 
 
 class ServiceNotReadyError(CommandError):
@@ -51,15 +61,24 @@ def load_machine(directory: Path | None) -> Installed:
 
 
 def preview(machine: Installed, request: InstanceRequest, report: Progress) -> dict[Path, str]:
-    """Returns the files that `add` would write, without the token. It changes nothing."""
+    """Returns what `add` would write to each file, without the token. It changes nothing."""
     service = planning.plan(machine, request, report)
     secret = "<the service's token>"
     files = {
-        definition.path_of(machine.folder, service.id): replace(service, token=secret).encode(),
+        definition.path_of(machine.folder, service.id): edits.with_edits(
+            machine.folder, replace(service, token=secret)
+        ),
         sidecar.token_path(machine, service.id): secret + "\n",
     }
     if machine.has_units:
         files[units.drop_in(sidecar.unit_of(service.id))] = texts.sidecar_drop_in(service.id)
+    addresses = {
+        name: names.address_of(row) for row in service.upstreams for name in row.host_names
+    }
+    if addresses:
+        files[hosts_file.path_of(machine.directory)] = hosts_file.with_entries(
+            b"", addresses
+        ).decode()
     return files
 
 
@@ -67,11 +86,13 @@ def add(machine: Installed, request: InstanceRequest, report: Progress) -> Defin
     """Registers or changes an instance, and starts its unit. Returns it with the chosen ports."""
     with host.locked(machine.folder):
         service = planning.plan(machine, request, report)
+        merged = planning.effective(machine, service)
         settings = service_options.requested(machine, service, request.protocol, request.choice)
         _install(machine, service, settings, report)
+        _publish_names(machine, report)
     if settings.choice:
         report(f"==> {service_options.summary(machine, settings)}")
-    return service
+    return merged
 
 
 def remove(machine: Installed, service_id: str, report: Progress) -> None:
@@ -87,8 +108,11 @@ def remove(machine: Installed, service_id: str, report: Progress) -> None:
         # The agent must be running to deregister the service.
         machine.agent(AgentTokenKind.AGENT_MASTER).agent.info()
         if service:
+            _publish_names(machine, report, leaving_id=service_id)
             drain_for_removal(machine, service_id, report)
             path.unlink()
+        edits.delete_base(machine.folder, service_id)
+        _publish_names(machine, report)
         try:
             _reload(machine)
         finally:
@@ -133,7 +157,7 @@ def _register(machine: Installed, service: Definition) -> None:
     path = definition.path_of(machine.folder, service.id)
     mode = 0o600 if machine.directory else 0o640
     before = host.read(path)
-    atomic_file.write(path, service.encode(), mode)
+    atomic_file.write(path, edits.with_edits(machine.folder, service), mode)
     try:
         _reload(machine)
     except ApiError:
@@ -142,6 +166,18 @@ def _register(machine: Installed, service: Definition) -> None:
         else:
             path.unlink()
         raise
+    edits.save_base(machine.folder, service)
+
+
+def _publish_names(machine: Installed, report: Progress, leaving_id: str = "") -> None:
+    """Updates the hosts file. A failure is only reported, because the ports work without names."""
+    try:
+        hosts_file.publish(machine.directory, leaving_id)
+    except OSError as error:
+        report(
+            f"==> Warning: cannot update the names in {hosts_file.path_of(machine.directory)}:"
+            f" {os_reason(error)}. Correct this, and run {machine.command('services names')}"
+        )
 
 
 def _reload(machine: Installed) -> None:
@@ -162,32 +198,41 @@ def wait_until_ready(
     deadline = time.monotonic() + timeout_s
     while True:
         try:
-            return _check_ready(machine, service, report)
+            _check_ready(machine, service, report)
+            return _wait_for_names(machine, service, report)
         except ServiceNotReadyError:
             if time.monotonic() >= deadline:
                 raise
         time.sleep(POLL_S)
 
 
-def is_listening(service: Definition) -> bool:
-    """Returns True if the application has opened its port."""
-    return bool(listeners(service.port))
+def _wait_for_names(machine: Installed, service: Definition, report: Progress) -> None:
+    """Waits for the new listeners of a running sidecar, and warns of names that do not work."""
+    aliases = [alias for upstream in service.upstreams for alias in upstream.aliases]
+    _until(lambda: all(map(ports.is_bound, aliases)), NAMES_S)
+    _publish_names(machine, report)
+    for upstream in service.upstreams:
+        if problem := hosts_file.name_problem(machine.directory, upstream):
+            report(f"==> Warning: {problem}. See `proconsul status`")
 
 
 def _check_ready(machine: Installed, service: Definition, report: Progress) -> None:
     """Raises `ServiceNotReadyError`. The application itself may start later."""
-    if not all(map(listeners, (service.sidecar_port, *(row.port for row in service.upstreams)))):
+    if not all(
+        map(ports.hosts_at, (service.sidecar_port, *(row.port for row in service.upstreams)))
+    ):
         raise ServiceNotReadyError("its sidecar does not listen")
     if machine.has_units and units.state(sidecar.unit_of(service.id)) == "activating":
         raise ServiceNotReadyError("its sidecar is still starting")
     ids = {service.id, service.id + SIDECAR_SUFFIX}
     listed = machine.agent(AgentTokenKind.DNS).health.node(machine.config.node_name)
     checks = [check for check in listed if check.service_id in ids]
-    if {check.service_id for check in checks} != ids:
+    # The instance itself may have no check, and reaches the catalog together with its sidecar.
+    if service.id + SIDECAR_SUFFIX not in {check.service_id for check in checks}:
         raise ServiceNotReadyError("the catalog does not have it")
     if any(check.type == "maintenance" for check in checks):
         report(f"==> Warning: {service.id} is drained or in maintenance. See `proconsul status`")
         return
     for check in checks:
-        if check.status != PASSING and is_listening(service):
+        if check.status != PASSING and (not service.port or ports.is_listening(service)):
             raise ServiceNotReadyError(f"the check {check.check_id} is {check.status}")

@@ -2,18 +2,18 @@
 
 from __future__ import annotations
 
-import json
+from collections.abc import Iterator, Mapping
 from contextlib import suppress
-from dataclasses import dataclass, replace
+from dataclasses import dataclass, field, replace
 
 from proconsul.agent.tokens import AgentTokenKind
 from proconsul.client import ApiError, Client
 from proconsul.domain.catalog.types import SIDECAR_SUFFIX
-from proconsul.host import system as host
 from proconsul.host.installed import Installed
 from proconsul.host.progress import Progress
-from proconsul.host.services import definition, sidecar
-from proconsul.host.services.definition import DeclaredUpstream, Definition
+from proconsul.host.services import definition, edits, names, ports, sidecar
+from proconsul.host.services.definition import LOOPBACK, DeclaredUpstream, Definition
+from proconsul.mesh.envoy_process.gateway_addresses import can_bind
 from proconsul.util.command_errors import CommandError, UsageError
 
 
@@ -24,18 +24,24 @@ class InstanceRequest:
     name: str
     id: str = ""
     """By default it equals `name`."""
-    port: int = 0
+    port: int | None = None
+    """Without one, the program only calls. Only 0 takes the port of an existing instance away."""
+    address: str = ""
     check_path: str = ""
     upstreams: tuple[DeclaredUpstream, ...] = ()
+    upstream_bind: str = ""
+    """A further IP address at which the upstreams listen."""
+    tags: tuple[str, ...] = ()
+    meta: Mapping[str, str] = field(default_factory=dict)
     is_repair: bool = False
-    """True keeps the port, the check and the upstreams of an instance that exists."""
+    """True keeps the settings above for an instance that exists."""
     protocol: str = ""
     choice: str = ""
     """`SHARED`, `SEPARATE` or empty. Like the protocol, it holds for all instances of the service."""
 
 
 def plan(machine: Installed, request: InstanceRequest, report: Progress) -> Definition:
-    """Returns the instance with all its ports, and any earlier token. Raises `CommandError`."""
+    """Returns what the flags generate, with all ports and any earlier token. Raises `CommandError`."""
     if machine.lacks_sockets():
         raise CommandError(
             f"The agent has no Unix sockets for sidecars yet: first run {machine.command('setup')}"
@@ -43,16 +49,10 @@ def plan(machine: Installed, request: InstanceRequest, report: Progress) -> Defi
     service_id = request.id or request.name
     old = _earlier_definition(machine, request.name, service_id)
     if old and request.is_repair:
-        return old
+        return _repaired(machine, old, report)
     if not (old or request.id or request.port):
         refuse_name_of_instances(machine, request.name)
-    wanted = Definition(
-        name=request.name,
-        id=service_id,
-        port=request.port,
-        check_path=request.check_path,
-        upstreams=request.upstreams,
-    )
+    wanted = _requested(request, old)
     _check_port(machine, wanted)
     client = machine.agent(AgentTokenKind.DNS)
     for upstream in wanted.upstreams:
@@ -64,8 +64,67 @@ def plan(machine: Installed, request: InstanceRequest, report: Progress) -> Defi
             f"This agent has a service {service_id} that was registered in another way: first deregister it"
         )
     first, last = machine.config.ports.sidecar_range
-    service = wanted.with_ports(old, definition.ports_of(others.values()), range(first, last + 1))
-    return replace(service, token=old.token if old else "")
+    service = ports.with_ports(wanted, old, ports.ports_of(others.values()), range(first, last + 1))
+    service = names.with_names(machine, service, request.upstream_bind, report)
+    if overridden := list(_overridden(request, service, effective(machine, service))):
+        conflicts = [f"The file overrides {flag}" for flag in overridden]
+        raise edits.conflict_error(definition.path_of(machine.folder, service_id), conflicts)
+    return service
+
+
+def effective(machine: Installed, service: Definition) -> Definition:
+    """Returns a planned instance with the operator's edits. Raises `CommandError` for a conflict."""
+    return definition.parse(edits.with_edits(machine.folder, service)) or service
+
+
+def _requested(request: InstanceRequest, old: Definition | None) -> Definition:
+    if old and old.port and request.port is None:
+        raise UsageError(
+            f"To change {old.id}, give all its options, including -port {old.port}."
+            " With -port 0, it no longer accepts calls"
+        )
+    return Definition(
+        name=request.name,
+        id=request.id or request.name,
+        port=request.port or 0,
+        check_path=request.check_path,
+        upstreams=request.upstreams,
+        token=old.token if old else "",
+        address=request.address or LOOPBACK,
+        tags=request.tags,
+        meta=request.meta,
+        sidecar_address=old.sidecar_address if old else "",
+    )
+
+
+def _repaired(machine: Installed, old: Definition, report: Progress) -> Definition:
+    """Returns what the last flags generate. Upstreams get the names and own ports that they lack."""
+    base = definition.parse(edits.base_of(machine.folder, old)) or old
+    present = {upstream.label: upstream for upstream in old.upstreams}
+    service = replace(
+        base,
+        upstreams=tuple(present[row.label] for row in base.upstreams if row.label in present),
+        token=old.token,
+        sidecar_port=old.sidecar_port,
+        sidecar_address=old.sidecar_address,
+    )
+    return names.with_names(machine, service, names.bind_of(base.upstreams), report)
+
+
+def _overridden(request: InstanceRequest, wanted: Definition, merged: Definition) -> Iterator[str]:
+    """Yields the given flags that would have no effect, because the operator has edited their result."""
+    if request.port not in (None, merged.port):
+        yield f"-port {request.port}"
+    if request.address not in ("", merged.address):
+        yield f"-address {request.address}"
+    if request.check_path not in ("", merged.check_path):
+        yield f"-check {request.check_path}"
+    yield from (f"-tag {tag}" for tag in request.tags if tag not in merged.tags)
+    yield from (f"-meta {key}" for key in request.meta if merged.meta.get(key) != request.meta[key])
+    present = {row.label: {row.port, *row.aliases} for row in merged.upstreams}
+    for row in wanted.upstreams:
+        if not {row.port, *row.aliases} <= present.get(row.label, set()):
+            yield f"-upstream {row.label}"
 
 
 def _earlier_definition(machine: Installed, name: str, service_id: str) -> Definition | None:
@@ -77,23 +136,28 @@ def _earlier_definition(machine: Installed, name: str, service_id: str) -> Defin
             f"The ID {service_id} belongs to an instance of {old.name}: choose another with -id,"
             f" or run {machine.command(f'services add {old.arguments}')}"
         )
-    if path.exists() and not (old and json.loads(old.encode()) == json.loads(host.read(path))):
-        raise CommandError(
-            f"{path} was written or edited by hand, and would be replaced: first move it away"
-        )
+    if path.exists() and not old:
+        raise CommandError(f"{path} was written by hand, and would be replaced: first move it away")
     return old
 
 
 def _check_port(machine: Installed, wanted: Definition) -> None:
-    if not 0 < wanted.port < 1 << 16:
+    if not wanted.port:
+        if wanted.check_path or wanted.address != LOOPBACK or not wanted.upstreams:
+            raise UsageError(
+                "Give the application's port with -port. A program that only calls needs"
+                " -upstream, and has neither -check nor -address"
+            )
+        return
+    if wanted.port >= 1 << 16:
         raise UsageError("Give the application's port with -port, from 1 to 65535")
     for other in instances_of(machine, wanted.name):
-        if other.port == wanted.port and other.id != wanted.id:
+        if other.endpoint == wanted.endpoint and other.id != wanted.id:
             raise CommandError(
                 f"The instance {other.id} has the port {other.port}: give {wanted.id} its own -port"
             )
-    ports = machine.config.ports
-    if wanted.port in (ports.http, ports.grpc, ports.server):
+    agent = machine.config.ports
+    if wanted.port in (agent.http, agent.grpc, agent.server) and can_bind(wanted.address):
         raise CommandError(
             f"The port {wanted.port} is the agent's own: give that of the application"
         )

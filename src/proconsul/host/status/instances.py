@@ -13,7 +13,7 @@ from proconsul.domain.diagnosis.maintenance import STATES, maintenance_cause
 from proconsul.domain.enrolment.machines import GATEWAY, GATEWAY_SERVICE
 from proconsul.host import texts
 from proconsul.host.services import sidecar
-from proconsul.host.services.definition import LOOPBACK, exposure
+from proconsul.host.services.ports import exposure
 from proconsul.host.status.observations import (
     LocalMachine,
     MachineObservations,
@@ -70,7 +70,8 @@ def _added_row(
         return StatusRow.unchecked(subject, machine, service.has_valid_token)
     if finding := _added_finding(machine, registered, service):
         return StatusRow.of(subject, finding)
-    state = f"healthy at {LOOPBACK}:{service.definition.port}"
+    added = service.definition
+    state = f"healthy at {added.endpoint}" if added.port else "healthy, and only makes calls"
     if finding := exposure(service.definition, service.outside_addresses):
         return StatusRow(subject, f"{state}, but {finding.reason}", finding)
     return StatusRow(subject, state)
@@ -93,9 +94,7 @@ def _added_finding(
         state = f"its sidecar is {_describe(checks[0])}"
         return machine.found(causes.PROXY_FAILS, state, unit=sidecar.unit_of(added.id))
     if checks := _failing(registered, added.id):
-        return machine.found(
-            causes.APPLICATION_FAILS, _describe(checks[0]), address=f"{LOOPBACK}:{added.port}"
-        )
+        return machine.found(causes.APPLICATION_FAILS, _describe(checks[0]), address=added.endpoint)
     return None
 
 

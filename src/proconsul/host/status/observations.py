@@ -11,6 +11,7 @@ from proconsul.diagnostics.overview.server_rows import Overview
 from proconsul.domain.diagnosis.findings import Cause, Finding
 from proconsul.federation.status.reports import ProbeSummary
 from proconsul.host.services.definition import DeclaredUpstream, Definition
+from proconsul.util.refusal import Refusal
 from proconsul.util.validity import Validity
 
 
@@ -102,6 +103,7 @@ class ObservedService:
     upstreams: Mapping[DeclaredUpstream, ObservedUpstream | Unobserved] = field(
         default_factory=dict
     )
+    name_problems: Mapping[DeclaredUpstream, Refusal | None] = field(default_factory=dict)
 
 
 @dataclass(frozen=True, slots=True)

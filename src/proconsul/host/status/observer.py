@@ -20,7 +20,7 @@ from proconsul.domain.operator.scheduled_snapshots import parse_name
 from proconsul.federation.status.reports import ProbeReport
 from proconsul.federation.status.status_report import FederationStatus
 from proconsul.host.installed import Installed
-from proconsul.host.services import definition, service_options, service_tokens
+from proconsul.host.services import definition, hosts_file, ports, service_options, service_tokens
 from proconsul.host.services.definition import DeclaredUpstream, Definition
 from proconsul.host.status.links import cut_datacenters
 from proconsul.host.status.observations import (
@@ -145,7 +145,13 @@ class _AgentObserver:
             return ObservedService(
                 service,
                 has_valid_token=service_tokens.works(self._machine, service.token),
-                outside_addresses=definition.outside_addresses(service),
+                outside_addresses=ports.outside_addresses(
+                    service, definition.read_all(self._machine.folder)
+                ),
+                name_problems={
+                    upstream: hosts_file.name_problem(self._machine.directory, upstream)
+                    for upstream in service.upstreams
+                },
                 namesake_warning=service_options.missing_choice(self._machine, service.name),
                 upstreams={
                     upstream: _attempt(partial(self._upstream, service.name, upstream, cut))

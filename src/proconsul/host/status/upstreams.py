@@ -9,9 +9,12 @@ from msgspec.structs import replace
 from proconsul.client.models import ServiceEntry
 from proconsul.domain.catalog.types import CRITICAL
 from proconsul.domain.diagnosis.causes import calls, intentions, peering
+from proconsul.domain.diagnosis.causes.machine import UPSTREAM_NAME
 from proconsul.domain.diagnosis.findings import Finding
 from proconsul.domain.diagnosis.maintenance import maintenance_cause, maintenance_finding
-from proconsul.host.services.definition import LOOPBACK, DeclaredUpstream, Definition
+from proconsul.domain.mesh.local_listeners import is_outbound_only
+from proconsul.host.services import names, sidecar
+from proconsul.host.services.definition import DeclaredUpstream, Definition
 from proconsul.host.status.advice import explain_call
 from proconsul.host.status.links import cut_datacenters
 from proconsul.host.status.observations import (
@@ -21,6 +24,7 @@ from proconsul.host.status.observations import (
     Unobserved,
 )
 from proconsul.host.status.rows import StatusRow
+from proconsul.util.address import host_port
 
 
 def upstream_rows(observed: MachineObservations) -> Iterator[StatusRow]:
@@ -32,11 +36,24 @@ def upstream_rows(observed: MachineObservations) -> Iterator[StatusRow]:
             if isinstance(route, Unobserved):
                 yield StatusRow.unchecked(subject, observed.machine, route)
                 continue
-            address = f"{LOOPBACK}:{upstream.port}"
-            if finding := _finding(observed, caller, upstream, route):
+            address = _addresses(upstream)
+            finding = _finding(observed, caller, upstream, route)
+            if not finding and (problem := service.name_problems.get(upstream)):
+                unit = sidecar.unit_of(caller.id)
+                finding = observed.machine.found(
+                    UPSTREAM_NAME, problem.reason, caller.name, instance=caller.id, unit=unit
+                )
+            if finding:
                 yield StatusRow(subject, f"{address}, but {finding.reason}", finding)
             else:
                 yield StatusRow(subject, address + _reservation(route))
+
+
+def _addresses(upstream: DeclaredUpstream) -> str:
+    addresses = [host_port((upstream.address, upstream.port)), names.endpoint_of(upstream)]
+    if bind := names.bind_of([upstream]):
+        addresses.append(host_port((bind, upstream.port_at(bind))))
+    return " or ".join(filter(None, addresses))
 
 
 def _finding(
@@ -82,7 +99,9 @@ def _takes_calls(target: ObservedTarget) -> bool:
 
 
 def _is_healthy(instance: ServiceEntry) -> bool:
-    return all(check.status != CRITICAL for check in instance.checks)
+    return not is_outbound_only(instance.service.meta) and all(
+        check.status != CRITICAL for check in instance.checks
+    )
 
 
 def _without_instance(target: ObservedTarget, here: str) -> Finding:
@@ -96,6 +115,8 @@ def _without_instance(target: ObservedTarget, here: str) -> Finding:
         if target.instances and not any(map(_is_healthy, target.instances)):
             cause = calls.UNHEALTHY_AT_PEER
         return cause.found("no healthy instance is imported", peer=target.peer, service=name)
+    if proxies and all(is_outbound_only(proxy.service.meta) for proxy in proxies):
+        return calls.OUTBOUND_ONLY.found(f"{name} in {there} only makes calls")
     if proxies:
         planned = [_maintenance(proxy, target) for proxy in proxies]
         if planned[0] and all(planned):

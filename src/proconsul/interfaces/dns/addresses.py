@@ -23,6 +23,7 @@ from proconsul.domain.catalog.types import (
     Node,
     NodeService,
 )
+from proconsul.domain.mesh.local_listeners import is_outbound_only
 from proconsul.interfaces.dns.settings import DnsSettings
 from proconsul.wire import dns
 
@@ -77,7 +78,7 @@ def service_port(settings: DnsSettings, dc: str, service: NodeService) -> int:
 
 def is_healthy(instance: CheckServiceNode, *, only_passing: bool) -> bool:
     """Returns True if answers include the instance."""
-    return not any(
+    return not is_outbound_only(instance.service.meta) and not any(
         check.status == "critical" or (only_passing and check.status != "passing")
         for check in instance.checks or ()
     )

@@ -6,6 +6,7 @@ from dataclasses import dataclass, field
 
 from proconsul.client.models import AgentService, ConnectProxyConfig, Upstream
 from proconsul.domain.catalog.types import CONNECT_PROXY, TRANSPARENT
+from proconsul.domain.mesh.local_listeners import ALIASES, is_outbound_only
 from proconsul.mesh.envoy.settings import Settings
 from proconsul.util.address import Address
 from proconsul.util.command_errors import CommandError
@@ -20,6 +21,7 @@ CONNECT_TIMEOUT_S = 10.0
 _ENVOY_ONLY = {
     "max_inbound_connections", "max_request_headers_kb", "local_request_timeout_ms", "limits",
     "passive_health_check", "balance_inbound_connections", "balance_outbound_connections",
+    ALIASES,
 }  # fmt: skip
 
 
@@ -66,6 +68,10 @@ def from_registration(service: AgentService) -> ProxyConfig:
         raise CommandError("the built-in proxy has no Unix sockets: use ports, or `connect envoy`")
     if any(upstream.destination_peer for upstream in proxy.upstreams):
         raise CommandError("the built-in proxy cannot call a cluster peer: use `connect envoy`")
+    if is_outbound_only(service.meta):
+        raise CommandError(
+            "the built-in proxy would accept calls for this service: use `connect envoy`"
+        )
     settings = Settings(proxy.config)
     host = settings.text("bind_address") or service.address or ANY_ADDRESS
     public = Public(

@@ -13,6 +13,7 @@ from proconsul.domain.catalog.types import (
     CheckServiceNode,
     NodeService,
 )
+from proconsul.domain.mesh.local_listeners import is_outbound_only
 from proconsul.domain.mesh.rules import health_of
 from proconsul.mesh.envoy.endpoints import ClusterEndpoint
 from proconsul.mesh.envoy.listeners import Bind
@@ -25,7 +26,8 @@ ANY_ADDRESS = "0.0.0.0"  # an address to listen on, as in the reference
 def endpoints_of(
     nodes: Iterable[CheckServiceNode], *, wan: bool, only_passing: bool = False
 ) -> tuple[ClusterEndpoint, ...]:
-    """Returns the addresses of instances, sorted and without duplicates."""
+    """Returns the addresses of the instances that accept calls, sorted and without duplicates."""
+    nodes = (node for node in nodes if not is_outbound_only(node.service.meta))
     return tuple(sorted({endpoint_of(node, wan=wan, only_passing=only_passing) for node in nodes}))
 
 

@@ -34,6 +34,7 @@ from proconsul.mesh.envoy.leases import Leases, allow_earlier_inspection, set_le
 from proconsul.mesh.envoy.listeners import (
     Bind,
     connect_after_handshake,
+    gateway_listeners,
     inspecting_listener,
     network_filter,
     new_listener,
@@ -52,6 +53,7 @@ from proconsul.mesh.envoy.transparent import Interception, OutboundTargets, add_
 from proconsul.mesh.envoy.upstreams import ResolvedUpstream, add_clusters
 
 PUBLIC_LISTENER = "public_listener"
+LIVENESS_LISTENER = "liveness"
 LOCAL_APP = "local_app"
 UPSTREAM_HATCHES = ("envoy_cluster_json", "envoy_listener_json")
 
@@ -83,6 +85,8 @@ class SidecarSnapshot(Struct, frozen=True):
     is_application_down: bool = False
     """True if the agent has seen that a TCP application no longer listens."""
     disconnects: tuple[Disconnect, ...] = ()
+    is_outbound_only: bool = False
+    """True if `public` closes every connection, and only shows the agent's check that Envoy runs."""
 
 
 def sidecar_resources(snapshot: SidecarSnapshot, assembly: Assembly) -> ResourceSet:
@@ -108,7 +112,9 @@ def sidecar_resources(snapshot: SidecarSnapshot, assembly: Assembly) -> Resource
     assembly.add("the callers", tls.callers_secret, snapshot.trust)
     application = (snapshot.application, snapshot.application_socket, snapshot.has_ipv6)
     assembly.add(LOCAL_APP, _application, *application, protocol, config)
-    if settings.text("envoy_public_listener_json"):
+    if snapshot.is_outbound_only:
+        assembly.add(LIVENESS_LISTENER, gateway_listeners, (snapshot.public,), "sidecar", ())
+    elif settings.text("envoy_public_listener_json"):
         assembly.add(PUBLIC_LISTENER, _custom_public_listener, inbound, config)
         if snapshot.interception and snapshot.interception.is_permissive:
             assembly.leave_out("permissive mode", "remove envoy_public_listener_json to use it")

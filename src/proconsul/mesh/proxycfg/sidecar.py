@@ -5,13 +5,20 @@ from __future__ import annotations
 from proconsul.domain.catalog.types import TRANSPARENT, ExposePath, NodeService, Upstream
 from proconsul.domain.mesh.discovery_chain.graph import HTTP_PROTOCOLS
 from proconsul.domain.mesh.intentions.disconnects import disconnects_of
+from proconsul.domain.mesh.local_listeners import (
+    ALIASES,
+    ALIASES_MAX,
+    is_outbound_only,
+    parse_alias,
+)
 from proconsul.mesh.admin_ports import HARMLESS_PATHS
 from proconsul.mesh.envoy.endpoints import ClusterEndpoint
 from proconsul.mesh.envoy.listeners import Bind
 from proconsul.mesh.envoy.rbac import access_of
 from proconsul.mesh.envoy.registrations import ANY_ADDRESS
 from proconsul.mesh.envoy.settings import Settings
-from proconsul.mesh.envoy.sidecar import PUBLIC_LISTENER, SidecarSnapshot
+from proconsul.mesh.envoy.sidecar import LIVENESS_LISTENER, PUBLIC_LISTENER, SidecarSnapshot
+from proconsul.mesh.envoy.upstreams import ResolvedUpstream
 from proconsul.mesh.proxycfg import fetch
 from proconsul.mesh.proxycfg.callers import calling_peers
 from proconsul.mesh.proxycfg.destinations import leads_to_admin
@@ -44,7 +51,7 @@ def sidecar_snapshot(
     peers = calling_peers(inputs, trust, service) if access and access.may_have_peers else ()
     protocol = settings.text("protocol").lower() or inputs.get(fetch.protocol, service)
     collector = Upstreams(inputs, agent, trust)
-    upstreams = []
+    upstreams: list[tuple[Bind, ResolvedUpstream]] = []
     for wanted in proxy.upstreams or ():
         bind = _bind_of(wanted, agent)
         if _is_forbidden(bind.socket_path, agent, inputs):
@@ -52,7 +59,7 @@ def sidecar_snapshot(
         with inputs.section(bind.listener) as upstream:
             upstream.value = collector.collect(wanted, proxy.mesh_gateway.mode)
         if upstream.value is not None:
-            upstreams.append((bind, upstream.value))
+            upstreams += [(each, upstream.value) for each in _with_aliases(bind, wanted, inputs)]
         yield
     outbound = interception = None
     if proxy.mode == TRANSPARENT:
@@ -67,9 +74,6 @@ def sidecar_snapshot(
                 "inbound access", f"all calls are denied without the extension {extension.name}"
             )
             access = access_of((), default_allows=False)
-    host = settings.text("bind_address") or (sidecar.address if is_ip(sidecar.address) else "")
-    port = settings.number("bind_port") or sidecar.port
-    ipv6_host = "::" if agent.has_ipv6 and not host else ""
     application, exposed = _local_targets(sidecar, agent, inputs)
     application_socket = proxy.local_service_socket_path or ""
     if _is_forbidden(application_socket, agent, inputs):
@@ -78,7 +82,7 @@ def sidecar_snapshot(
     return SidecarSnapshot(
         trust=trust,
         leaf=leaf,
-        public=Bind(PUBLIC_LISTENER, host or ANY_ADDRESS, port, ipv6_host=ipv6_host),
+        public=_public_bind(sidecar, agent),
         application=application,
         protocol=protocol,
         access=access,
@@ -94,7 +98,36 @@ def sidecar_snapshot(
         datacenter=agent.datacenter,
         is_application_down=_is_application_down(sidecar, protocol, agent, inputs),
         disconnects=disconnects_of(mesh.meta, leaf.service),
+        is_outbound_only=is_outbound_only(sidecar.meta),
     )
+
+
+def _public_bind(sidecar: NodeService, agent: ProxyEnvironment) -> Bind:
+    settings = Settings(sidecar.proxy.config)
+    address = sidecar.address if is_ip(sidecar.address) else ""
+    if is_outbound_only(sidecar.meta):  # The sidecar's default check connects to this address.
+        return Bind(LIVENESS_LISTENER, address or LOOPBACK, sidecar.port)
+    host = settings.text("bind_address") or address
+    port = settings.number("bind_port") or sidecar.port
+    ipv6_host = "::" if agent.has_ipv6 and not host else ""
+    return Bind(PUBLIC_LISTENER, host or ANY_ADDRESS, port, ipv6_host=ipv6_host)
+
+
+def _with_aliases(bind: Bind, upstream: Upstream, inputs: ProxyInputs) -> list[Bind]:
+    """Returns all addresses of an upstream. Each gets a listener, so that it changes or fails alone."""
+    settings = Settings(upstream.config)
+    binds = {(bind.host, bind.port): bind}
+    if texts := settings.texts(ALIASES):
+        aliases = list(filter(None, map(parse_alias, texts[:ALIASES_MAX])))
+        part = f"{ALIASES} of {bind.listener}"
+        if settings.text("envoy_listener_json"):
+            inputs.leave_out(part, "remove envoy_listener_json to use it")
+            return [bind]
+        if len(aliases) < len(texts):
+            inputs.leave_out(f"a part of {part}", f"give at most {ALIASES_MAX}, each as IP:PORT")
+        for alias in aliases:
+            binds.setdefault(alias, Bind(bind.name, *alias, is_free=True))
+    return list(binds.values())
 
 
 def _is_application_down(

@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable
 
 from proconsul.domain.catalog.types import CheckServiceNode
+from proconsul.domain.mesh.local_listeners import is_outbound_only
 from proconsul.domain.mesh.rules import is_terminating
 from proconsul.domain.queries.types import PreparedQuery, ServiceQuery
 from proconsul.state.catalog.results import has_meta
@@ -80,7 +81,7 @@ class Selector:
             fails = check.status == "critical" or (only_passing and check.status != "passing")
             if fails and check.check_id not in self._ignored:
                 return False
-        return True
+        return not is_outbound_only(row.service.meta)
 
 
 def node_first(node: str, rows: list[CheckServiceNode]) -> list[CheckServiceNode]:

@@ -204,7 +204,14 @@ def test_no_command_trusts_a_directory_that_others_can_change(
 ) -> None:
     assert set_up(tmp_path) == 0
     (tmp_path / part).chmod(0o777)
-    for command in ("setup", "status", "acl recover", "services add web", "services remove web"):
+    for command in (
+        "setup",
+        "status",
+        "acl recover",
+        "services add web",
+        "services names",
+        "services remove web",
+    ):
         assert main([*command.split(), "-dir", str(tmp_path)])
         assert "Another user can change" in capsys.readouterr().err
 

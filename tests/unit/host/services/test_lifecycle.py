@@ -20,15 +20,16 @@ WEB = Definition(name="web", id="v1", port=80, check_path="", upstreams=(), toke
 @pytest.fixture
 def machine(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Mock:
     """It has the instances v1 and v2 of `web`."""
-    machine = Mock(
-        folder=tmp_path, directory=tmp_path, has_units=False, lacks_sockets=lambda: False
-    )
+    folder = tmp_path / "config"
+    machine = Mock(folder=folder, directory=tmp_path, has_units=False, lacks_sockets=lambda: False)
     monkeypatch.setattr(lifecycle, "drain_for_removal", Mock())
     monkeypatch.setattr(service_tokens, "retire", machine.retire)
-    (tmp_path / "tokens").mkdir()
+    (folder / "tokens").mkdir(parents=True)
     for name in ("v1", "v2"):
-        definition.path_of(tmp_path, name).write_text(replace(WEB, id=name).encode())
-        (tmp_path / f"tokens/service-{name}").write_text("shared\n")
+        definition.path_of(folder, name).write_text(
+            definition.encode(replace(WEB, id=name).document())
+        )
+        (folder / f"tokens/service-{name}").write_text("shared\n")
     return machine
 
 
@@ -65,10 +66,10 @@ def test_a_refused_removal_deletes_nothing(machine: Mock, name: str, refusal: st
     ("text", "refusal"),
     [
         ("{}", "by hand"),
-        (WEB.encode().replace("5s", "9s"), "by hand"),
-        (replace(WEB, name="api").encode(), "an instance of api"),
+        (definition.encode(WEB.document()).replace("managed-by", "was-by"), "by hand"),
+        (definition.encode(replace(WEB, name="api").document()), "an instance of api"),
     ],
-    ids=["written", "edited", "other service"],
+    ids=["written", "disowned", "other service"],
 )
 def test_a_definition_of_other_origin_is_not_replaced(
     machine: Mock, text: str, refusal: str

@@ -102,6 +102,13 @@ NO_EXTERNAL_INSTANCE = Cause(
     investigate("register one with PUT /v1/catalog/register"),
     reported_as="not-registered",
 )
+OUTBOUND_ONLY = Cause(
+    "destination-only-calls",
+    Component.SERVICES,
+    Severity.CRITICAL,
+    "The destination was added without a port, so it accepts no calls.",
+    investigate("add it again on its machine, with -port"),
+)
 NO_SIDECAR = Cause(
     "no-sidecar",
     Component.PROXY,

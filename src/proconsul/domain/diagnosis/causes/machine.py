@@ -173,6 +173,19 @@ APPLICATION_EXPOSED = Cause(
     "An application also listens outside the mesh, where calls bypass the intentions.",
     investigate("let it listen only at {address}"),
 )
+UPSTREAM_NAME = Cause(
+    "upstream-name-fails",
+    Component.SERVICES,
+    Severity.WARNING,
+    "The host name of an upstream does not lead to the caller's sidecar.",
+    _add_service()
+    + provided(
+        "the sidecar cannot listen",
+        investigate(
+            "let other programs with that port listen only at 127.0.0.1, and restart {unit}"
+        ),
+    ),
+)
 NAME_UNDECIDED = Cause(
     "name-undecided",
     Component.SERVICES,

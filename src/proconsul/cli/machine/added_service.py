@@ -1,0 +1,76 @@
+"""What `services add` prints about an instance: the addresses to call, and warnings."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from ipaddress import ip_address
+
+from proconsul.host.installed import Installed
+from proconsul.host.services import definition, hosts_file, names, ports
+from proconsul.host.services.definition import LOOPBACK, Definition
+from proconsul.mesh.envoy_process.gateway_addresses import can_bind
+from proconsul.util.address import host_port
+
+
+def describe(machine: Installed, service: Definition) -> Iterator[str]:
+    """Yields the messages."""
+    yield from _upstreams(machine, service)
+    if bind := names.bind_of(service.upstreams):
+        yield from _containers(machine, service, bind)
+    if service.port:
+        yield from _application(machine, service)
+    else:
+        yield f"{service.id} has no -port, so it makes calls and accepts none"
+
+
+def _upstreams(machine: Installed, service: Definition) -> Iterator[str]:
+    name = service.name
+    for row in service.upstreams:
+        condition = (
+            f"{row.peer} has exported it, and allowed {name} by an intention"
+            if row.peer
+            else f"`proconsul intention create {name} {row.name}`"
+        )
+        yield f"{service.id} reaches {row.label} at {host_port((row.address, row.port))}, after {condition}"
+        if endpoint := names.endpoint_of(row):
+            yield f"By name, that is {endpoint}. Calls to it have the identity of {name}"
+    if machine.directory and service.upstreams:
+        path = hosts_file.path_of(machine.directory)
+        yield f"With -dir, names resolve only once you add the lines of {path} to /etc/hosts"
+
+
+def _containers(machine: Installed, service: Definition, bind: str) -> Iterator[str]:
+    for row in service.upstreams:
+        if names.bind_of([row]) == bind:
+            name = names.short_name(machine, row)
+            port = row.port_at(bind)
+            yield (
+                f"A container reaches {row.label} at {host_port((bind, port))},"
+                f" or at {name}:{port} with --add-host {name}:{bind}"
+            )
+    if not ip_address(bind).is_loopback:
+        yield (
+            f"Warning: every container or machine that reaches {bind} can call these upstreams with"
+            f" the identity of {service.name}. Give it a network of its own, and let a firewall"
+            " admit only that network"
+        )
+    if not can_bind(bind):
+        yield f"Warning: this machine does not have the address {bind}. Calls work once it appears"
+
+
+def _application(machine: Installed, service: Definition) -> Iterator[str]:
+    added = definition.read_all(machine.folder)
+    if not service.upstreams:
+        yield f"Other services reach it with `proconsul services add ... -upstream {service.name}`"
+    if not ports.is_listening(service):
+        yield (
+            f"Warning: nothing listens at {service.endpoint} yet."
+            f" {service.id} gets calls once you start it there"
+        )
+        shared = {port for other in added for row in other.upstreams for _, port in row.aliases}
+        if service.address == LOOPBACK and service.port in shared:
+            yield f"It cannot listen at 0.0.0.0, because an upstream's name has the port {service.port}"
+    if not (service.address.startswith("127.") or service.address == "::1"):
+        yield f"Direct calls to {service.endpoint} bypass the intentions: admit only this machine there"
+    if warning := ports.exposure(service, ports.outside_addresses(service, added)):
+        yield f"Warning: {warning.reason}: {warning.advice}"

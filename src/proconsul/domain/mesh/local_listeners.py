@@ -1,0 +1,32 @@
+"""The two settings by which a sidecar listens differently from Consul's (ADR 59).
+
+Both are in free-form fields of the registration, so any server stores them.
+"""
+
+from __future__ import annotations
+
+import ipaddress
+from collections.abc import Mapping
+
+from proconsul.util.address import Address
+
+ALIASES = "local_bind_aliases"
+"""A key in the `config` of an upstream. It lists further addresses for its calls, as `IP:PORT`."""
+ALIASES_MAX = 8
+OUTBOUND_ONLY = "outbound-only"
+"""A key in the metadata of an instance and of its sidecar."""
+
+
+def is_outbound_only(meta: Mapping[str, str] | None) -> bool:
+    """Returns True if the instance with this metadata makes calls, but accepts none."""
+    return meta is not None and meta.get(OUTBOUND_ONLY) == "true"
+
+
+def parse_alias(text: str) -> Address | None:
+    """Parses `IP:PORT` or `[IP]:PORT`. Returns None for any other string."""
+    host, _, port = text.rpartition(":")
+    try:
+        address = str(ipaddress.ip_address(host.strip("[]"))), int(port)
+    except ValueError:
+        return None
+    return address if 0 < address[1] < 1 << 16 else None

@@ -1,0 +1,115 @@
+"""Chooses the ports of a sidecar, and observes who listens on this machine."""
+
+from __future__ import annotations
+
+import socket
+from collections.abc import Iterable, Sequence
+from dataclasses import replace
+
+from proconsul.client import models
+from proconsul.domain.diagnosis.causes.machine import APPLICATION_EXPOSED
+from proconsul.domain.diagnosis.findings import Finding
+from proconsul.host.services.definition import LOOPBACK, Definition
+from proconsul.runtime.listeners import listeners
+from proconsul.util.address import Address
+from proconsul.util.command_errors import CommandError
+
+UPSTREAM_PORTS = range(20000, 21000)
+CONNECT_S = 1.0
+_WILDCARDS = frozenset({"0.0.0.0", "::"})
+
+
+def hosts_at(port: int) -> set[str]:
+    """Returns the IP addresses at which any program listens with this port."""
+    return {str(listener.address) for listener in listeners(port)}
+
+
+def is_bound(address: Address) -> bool:
+    """Returns True if a program listens at exactly this address."""
+    return address[0] in hosts_at(address[1])
+
+
+def is_occupied(address: Address) -> bool:
+    """Returns True if a program listens at this address, or with its port at all addresses."""
+    return bool(hosts_at(address[1]) & {address[0], *_WILDCARDS})
+
+
+def _is_occupied_on_loopback(port: int) -> bool:
+    return bool(hosts_at(port) & {LOOPBACK, "::1", *_WILDCARDS})
+
+
+def with_ports(
+    service: Definition, old: Definition | None, taken: set[int], sidecar_ports: range
+) -> Definition:
+    """Chooses the missing ports, and keeps those of `old`. `taken` has the ports of other services.
+
+    Raises `CommandError` if a port is in use.
+    """
+    kept = {row.label: row.port for row in old.upstreams} if old else {}
+    upstreams = [replace(row, port=row.port or kept.get(row.label, 0)) for row in service.upstreams]
+    sidecar_port = old.sidecar_port if old else 0
+    taken = taken | {service.port, sidecar_port}
+    for row in (row for row in upstreams if row.port):
+        is_new = row.port not in kept.values()
+        if row.port in taken or (is_new and _is_occupied_on_loopback(row.port)):
+            raise CommandError(
+                f"The port {row.port} is in use: choose another with -upstream {row.label}:PORT, or"
+                f" give it only to the upstream's name with -upstream {row.label}.mesh.consul:{row.port}."
+                " Each instance needs its own, so that its calls do not depend on another's sidecar"
+            )
+        taken.add(row.port)
+    # An application that still calls a dropped upstream must not reach another service there.
+    taken.update(kept.values())
+    chosen = tuple(replace(row, port=row.port or _take(UPSTREAM_PORTS, taken)) for row in upstreams)
+    return replace(
+        service, upstreams=chosen, sidecar_port=sidecar_port or _take(sidecar_ports, taken)
+    )
+
+
+def _take(ports: range, taken: set[int]) -> int:
+    for port in ports:
+        if port and port not in taken and not listeners(port):
+            taken.add(port)
+            return port
+    raise CommandError(f"No port from {ports.start} to {ports.stop - 1} is free: remove a service")
+
+
+def ports_of(registrations: Iterable[models.AgentService]) -> set[int]:
+    """Returns the ports of services and of their upstreams."""
+    ports = set()
+    for service in registrations:
+        ports |= {service.port, *(upstream.local_bind_port for upstream in service.proxy.upstreams)}
+    return ports
+
+
+def is_listening(service: Definition) -> bool:
+    """Returns True if the application has opened its port."""
+    if service.address == LOOPBACK:
+        return _is_occupied_on_loopback(service.port)
+    try:  # The sockets of a container are not in this machine's table.
+        socket.create_connection((service.address, service.port), CONNECT_S).close()
+    except OSError:
+        return False
+    return True
+
+
+def outside_addresses(service: Definition, added: Iterable[Definition]) -> list[str]:
+    """Returns the other addresses at which an application on the loopback listens.
+
+    The sidecars of the `added` services may use the same port for their upstreams, and do not count.
+    """
+    if service.address != LOOPBACK:
+        return []
+    aliases = {alias for other in added for row in other.upstreams for alias in row.aliases}
+    hosts = {str(row.address) for row in listeners(service.port) if not row.address.is_loopback}
+    return sorted(host for host in hosts if (host, service.port) not in aliases)
+
+
+def exposure(service: Definition, outside: Sequence[str]) -> Finding | None:
+    """Returns the warning about an application with these `outside_addresses`, or None without any."""
+    if not outside:
+        return None
+    reason = (
+        f"{service.id} also listens on {' and '.join(outside)}, where calls bypass the intentions"
+    )
+    return APPLICATION_EXPOSED.found(reason, values={"address": service.endpoint})
