@@ -24,6 +24,8 @@ Name = "front"
 Redirect { Service = "api", Peer = "bank" }
 EOF
 proconsul services add web -port 3000 -upstream api.bank.peer:5000 -upstream front:5001"""
+ENTRIES = """for kind in mesh exported-services service-intentions; do
+proconsul config list -kind $kind; done"""
 
 
 def test_two_clusters_with_one_open_port_share_a_service(tmp_path: Path, packages: Path) -> None:
@@ -34,7 +36,6 @@ def test_two_clusters_with_one_open_port_share_a_service(tmp_path: Path, package
         bank, shop = machines
         for machine in machines:
             machine.types("proconsul setup -role server -role gateway", SLOW_S)
-            machine.types(steps["gateways"])
         bank.types(API, SLOW_S)
         shop.types(f"TOKEN={bank.types(steps['token'])}")
         shop.types(steps["establish"], SLOW_S)
@@ -52,6 +53,13 @@ def test_two_clusters_with_one_open_port_share_a_service(tmp_path: Path, package
         until_seen(shop, "proconsul status", "no healthy instance is imported", SLOW_S)
         bank.types(SERVE)
         until_seen(shop, call, "^hello from bank$", SLOW_S)
-        bank.types(steps["delete"])
+        bank.types(steps["unexport"])
+        until_seen(shop, f"{call} || echo refused", "^refused$")
+        bank.types(steps["export"])
+        until_seen(shop, call, "^hello from bank$", SLOW_S)
+        assert bank.types(ENTRIES).split() == ["mesh", "default", "api"]
+        bank.types(steps["delete"], SLOW_S)
         until_seen(shop, "proconsul peering list", "TERMINATED")
         until_seen(shop, f"{call} || echo refused", "^refused$")
+        shop.types(steps["delete"].replace("shop", "bank"), SLOW_S)
+        assert [machine.types(ENTRIES) for machine in machines] == ["", ""]

@@ -184,6 +184,7 @@ COMMANDS: dict[str, tuple[str, str]] = {
     ),
     "services drain": (".machine.drain:drain", "Moves the calls of an instance elsewhere"),
     "services export": (".peering.services:export", "Exports a service to peers"),
+    "services unexport": (".peering.services:unexport", "Withdraws a service from peers"),
     "services exported-services": (".peering.services:exported", "Lists the exported services"),
     "services imported-services": (".peering.services:imported", "Lists the services of peers"),
     "services names": (".machine.services:names", "Lists and restores the host names of upstreams"),

@@ -303,7 +303,8 @@ def _explained(error: PeerError, peering: p.Peering, *, by_gateways: bool) -> Do
         remedy = (
             f"check that our {'mesh gateways' if by_gateways else 'servers'} reach the addresses in"
             f" the token ({listed([quote(address) for address in peering.addresses])}). If only"
-            " gateways may connect, both sides need PeerThroughMeshGateways before the token is"
-            " generated, and the peer's gateways must reach port 8503 of its servers"
+            " gateways may connect, repeat both `peering` commands with -through-gateways (in"
+            " Consul, set PeerThroughMeshGateways first)."
+            " The peer's gateways must reach port 8503 of its servers"
         )
     return DomainError(f"failed to exchange peering secret: {quote(str(error))}: {remedy}")

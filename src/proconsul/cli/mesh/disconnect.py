@@ -8,7 +8,7 @@ from contextlib import suppress
 from typing import Any
 
 from proconsul.cli.command import err
-from proconsul.cli.peering.sources import read_in_primary
+from proconsul.cli.mesh.primary import changed_meanwhile, in_primary
 from proconsul.client import Client
 from proconsul.client.models import MeshConfigEntry, ServiceIntentionsConfigEntry
 from proconsul.util.command_errors import CommandError
@@ -18,15 +18,13 @@ def request_disconnect(client: Client, peer: str, source: str, destination: str)
     """Adds a request to the entry `mesh`, with check-and-set. Raises `CommandError`."""
     from proconsul.domain.mesh.intentions.disconnects import Disconnect, with_disconnect
 
-    entry = MeshConfigEntry.from_raw(read_in_primary(client, "mesh", "mesh"))
+    primary = in_primary(client)
+    entry = MeshConfigEntry.from_raw(primary.config.get("mesh", "mesh") or {})
     entry.kind = "mesh"
     request = Disconnect(int(time.time()), peer.lower(), source, destination)
     entry.meta = with_disconnect(entry.meta, request)
-    if not client.config.put(entry, cas=entry.modify_index):
-        raise CommandError(
-            "the config entry mesh was changed meanwhile: try again. In a secondary datacenter, name"
-            " the primary with -datacenter"
-        )
+    if not primary.config.put(entry, cas=entry.modify_index):
+        raise changed_meanwhile("mesh", "mesh")
 
 
 def note_spared(sources: list[str], destination: str) -> None:

@@ -15,12 +15,14 @@ from proconsul.cli.mesh.intention_names import (
     refuse_report_names,
     source_of,
 )
+from proconsul.cli.mesh.primary import in_primary
 from proconsul.cli.peering import sources as peer_sources
 from proconsul.client import ApiError, Client, calls
 from proconsul.client.call import required
 from proconsul.client.models import Intention
 from proconsul.config.goflags import Parsed, bool_flag, strings_flag
 from proconsul.util.command_errors import CommandError, error_prefix, file_errors
+from proconsul.util.gocase import go_lower
 
 
 def _describe(intention: Intention) -> str:
@@ -69,7 +71,7 @@ def create(parsed: Parsed) -> None:
             continue
         with error_prefix(f"Error creating intention {json.dumps(_describe(intention))}"):
             if intention.source_peer:
-                peer_sources.add(client, intention, may_replace=parsed["replace"])
+                peer_sources.add(in_primary(client), intention, may_replace=parsed["replace"])
             else:
                 client.intention.create(body=intention)
         out(f"Created: {_describe(intention)}")
@@ -199,6 +201,7 @@ def match(parsed: Parsed) -> None:
 
     $ proconsul intention match db
     $ proconsul intention match -source web
+    $ proconsul intention match -source peer:acme/web
     """
     if len(parsed.args) != 1:
         raise CommandError("Error: command requires exactly one argument: src or dst")
@@ -206,9 +209,16 @@ def match(parsed: Parsed) -> None:
         raise CommandError("Error: only one of -source or -destination may be specified")
     name = parsed.args[0]
     by = "source" if parsed["source"] else "destination"
+    sides = parse_sides(name, "*") if parsed["source"] and name.startswith("peer:") else None
     with error_prefix("Error matching the connection"):
-        matches = connect(parsed).intention.match(by=by, name=[name])
-    for intention in matches.get(name) or ():
+        client = connect(parsed)
+        if sides:  # the API matches only our own services
+            of_peer = peer_sources.of_peer(client.intention.list(), sides.source_peer)
+            names = ("*", go_lower(sides.source_name))
+            matches = [each for each in of_peer if go_lower(each.source_name) in names]
+        else:
+            matches = client.intention.match(by=by, name=[name]).get(name) or []
+    for intention in matches:
         out(_describe(intention))
 
 
@@ -218,11 +228,17 @@ def check(parsed: Parsed) -> int:
     2 if the command failed.
 
     $ proconsul intention check web db
+    $ proconsul intention check peer:acme/web db
     """
     if len(parsed.args) != 2:
         err("Error: command requires exactly two arguments: src and dst")
         return 2
     source, destination = parsed.args
+    try:
+        refuse_report_names(source, destination)
+    except CommandError as error:
+        err(str(error))
+        return 2
     call = calls.intention.check(source=source, destination=destination, source_type="consul")
     try:
         allowed = connect(parsed).execute(call).allowed
@@ -245,7 +261,7 @@ def delete(parsed: Parsed) -> None:
     if len(parsed.args) == 2 and parsed.args[0].startswith("peer:"):
         intention = parse_sides(*parsed.args)
         with error_prefix("Error deleting the intention"):
-            peer_sources.remove(client, intention)
+            peer_sources.remove(in_primary(client), intention)
     else:
         located = Finder(client).locate(parsed.args)
         with suppress(CommandError):  # the deletion reports its own errors

@@ -5,6 +5,7 @@ from __future__ import annotations
 import json
 import re
 from collections.abc import Iterator
+from contextlib import contextmanager, nullcontext
 
 from proconsul.cli.command import (
     CLIENT_FLAGS,
@@ -18,21 +19,29 @@ from proconsul.cli.command import (
     pairs,
     wants_json,
 )
-from proconsul.client import calls
+from proconsul.cli.peering import gateways, removal
+from proconsul.client import Client, calls
 from proconsul.client.model import to_json
 from proconsul.client.models import Peering, StreamStatus
-from proconsul.config.goflags import Parsed, string_flag, strings_flag
+from proconsul.config.goflags import Parsed, bool_flag, string_flag, strings_flag
 from proconsul.util.command_errors import CommandError, error_prefix
 from proconsul.util.printable import printable
 
 FLAGS = (*CLIENT_FLAGS, DATACENTER_FLAG)
 _NAME_FLAG = string_flag("name", "(Required) The name by which this datacenter knows the peer.")
 _META_FLAG = strings_flag("meta", "A label of the peering, as key=value. May be repeated.")
+_GATEWAYS_FLAG = bool_flag(
+    "through-gateways",
+    "Connect the servers through the mesh gateways, so that only their port must be open. This sets"
+    " PeerThroughMeshGateways in the config entry mesh, which applies to all peerings of the"
+    " federation.",
+)
 
 
 @command(
     _NAME_FLAG,
     _META_FLAG,
+    _GATEWAYS_FLAG,
     string_flag(
         "server-external-addresses",
         "Addresses as host:port, separated by commas, that the peer dials in place of those of our"
@@ -47,6 +56,7 @@ def generate_token(flags: Parsed) -> None:
     works once. A new one revokes an unused one, and does not interrupt the peering.
 
     $ proconsul peering generate-token -name acme
+    $ proconsul peering generate-token -name acme -through-gateways
     """
     name = required(flags, "name")
     is_json = wants_json(flags)
@@ -56,14 +66,18 @@ def generate_token(flags: Parsed) -> None:
         meta=pairs(flags["meta"], "meta"),
         server_external_addresses=external.split(",") if external else None,
     )
-    with error_prefix(f"Error generating peering token for {name}"):
-        response = connect(flags).execute(call)
+    with (
+        error_prefix(f"Error generating peering token for {name}"),
+        _peering(flags, name) as client,
+    ):
+        response = client.execute(call)
     out(compact_json(response) if is_json else response.peering_token)
 
 
 @command(
     _NAME_FLAG,
     _META_FLAG,
+    _GATEWAYS_FLAG,
     string_flag(
         "peering-token",
         "(Required) The token from the peer. With @FILE or -, it is read from a file or from"
@@ -82,11 +96,24 @@ def establish(flags: Parsed) -> None:
     token = load_data(required(flags, "peering-token")).decode(errors="replace").strip()
     meta = pairs(flags["meta"], "meta")
     try:
-        connect(flags).peering.establish(peer_name=name, peering_token=token, meta=meta)
+        with _peering(flags, name) as client:
+            client.peering.establish(peer_name=name, peering_token=token, meta=meta)
     except CommandError as error:  # a leader of Consul passes on the peer's message as it is
         lines = map(printable, f"Error establishing peering for {name}: {error}".split("\n"))
         raise CommandError("\n".join(lines)) from None
     out(f"Successfully established peering connection with {name}")
+
+
+@contextmanager
+def _peering(flags: Parsed, name: str) -> Iterator[Client]:
+    """Yields the client that creates or renews a peering, and then reports what a new one inherits."""
+    client = connect(flags)
+    is_new = removal.is_new(client, name)
+    with gateways.turned_on(client) if flags["through-gateways"] else nullcontext():
+        yield client
+    if is_new:
+        headline = f"Warning: These were written for the name {name}, and apply to the new peer:"
+        removal.note_grants(client, name, headline)
 
 
 @command(FORMAT_FLAG, *FLAGS)
@@ -130,17 +157,36 @@ def exported_services(flags: Parsed) -> None:
     out(compact_json(names) if is_json else "\n".join(map(printable, names)))
 
 
-@command(_NAME_FLAG, *FLAGS, usage="[options] -name NAME")
+@command(
+    _NAME_FLAG,
+    bool_flag(
+        "purge",
+        "Also remove the peer's exports, and its intentions unless another datacenter has a peer of"
+        " this name. With the federation's last peering, undo -through-gateways. It also works after"
+        " the peering is gone.",
+    ),
+    *FLAGS,
+    usage="[options] -name NAME",
+)
 def delete(flags: Parsed) -> None:
     """Deletes a peering, and ends the peer's access. The peering has the state DELETING until all
     imported data is removed.
 
     $ proconsul peering delete -name acme
+    $ proconsul peering delete -name acme -purge
     """
     name = required(flags, "name")
     with error_prefix(f"Error deleting peering for {name}"):
-        connect(flags).peering.delete(name)
+        client = connect(flags)
+        client.peering.delete(name)
     out(f"Successfully submitted peering connection, {name}, for deletion")
+    peer = name.lower()  # the servers find a peering in any case of letters
+    if flags["purge"]:
+        with error_prefix(f"Error purging {peer}"):
+            removal.purge(client, peer)
+    else:
+        headline = f"Note: These stay, and would apply to a new peer with the name {peer}:"
+        removal.note_grants(client, peer, headline)
 
 
 def required(flags: Parsed, name: str) -> str:

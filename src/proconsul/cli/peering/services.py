@@ -2,27 +2,44 @@
 
 from __future__ import annotations
 
+import re
+import shlex
+from contextlib import suppress
+
 from proconsul.cli.command import (
     FORMAT_FLAG,
     NAMESPACE_FLAG,
     command,
     connect,
+    err,
     out,
     wants_json,
 )
+from proconsul.cli.mesh.intention_names import source_of
+from proconsul.cli.mesh.primary import in_primary
+from proconsul.cli.peering import exports, removal, sources
 from proconsul.cli.peering.commands import FLAGS, compact_json, required
 from proconsul.cli.reports import table
-from proconsul.client.models import ExportedService, ExportedServicesConfigEntry, ServiceConsumer
-from proconsul.config.goflags import Parsed, string_flag
+from proconsul.client import ApiError, Client
+from proconsul.client.models import Intention
+from proconsul.config.goflags import Parsed, string_flag, strings_flag
+from proconsul.domain.peering.report_names import split_imported_name
 from proconsul.util.command_errors import CommandError, error_prefix
 from proconsul.util.unsupported import PARTITIONS
 
 _FILTER_FLAG = string_flag("filter", "Shows only the services that match this expression.")
+_PEERS_FLAG = string_flag(
+    "consumer-peers", "(Required) The names of the peers, separated by commas."
+)
 
 
 @command(
     string_flag("name", "(Required) The service to export, or * for all."),
-    string_flag("consumer-peers", "(Required) The names of the peers, separated by commas."),
+    _PEERS_FLAG,
+    strings_flag(
+        "allow",
+        "Services of those peers that may call it, separated by commas, or * for all. May be repeated.",
+    ),
     string_flag("consumer-partitions", "Needs Consul Enterprise."),
     NAMESPACE_FLAG,
     *FLAGS,
@@ -30,35 +47,88 @@ _FILTER_FLAG = string_flag("filter", "Shows only the services that match this ex
 )
 def export(flags: Parsed) -> None:
     """Lets peers discover a service, by adding it to the config entry exported-services. To call
-    it, their services also need an intention. Use `proconsul config write` to withdraw it.
+    it, their services also need intentions, which -allow adds. `services unexport` undoes both.
 
     $ proconsul services export -name web -consumer-peers acme
+    $ proconsul services export -name api -consumer-peers acme -allow web,billing
     """
     name = required(flags, "name")
     if flags["consumer-partitions"]:
         raise CommandError(f"{PARTITIONS}: use -consumer-peers")
-    if not all(peers := required(flags, "consumer-peers").split(",")):
-        raise CommandError('Invalid peer ""')
+    peers = _peers(flags)
+    callers = _callers(flags)
     client = connect(flags)
-    entry = ExportedServicesConfigEntry(kind="exported-services", name="default")
-    with error_prefix("Error reading config entry exported-services/default"):
-        entry.raw.update(client.config.get(entry.kind, entry.name) or {})
-    _add_consumers(entry, name, peers)
-    with error_prefix("Error writing config entry"):
-        is_written = client.config.put(entry, cas=entry.modify_index)
-    if not is_written:
-        raise CommandError("Config entry was changed during update. Please try again")
+    entry = exports.read(client)
+    if callers:  # first, so that a token that cannot write intentions exposes nothing
+        _allow(in_primary(client), name, peers, callers)
+    exports.add(entry, name, peers)
+    exports.write(client, entry)
     out(f'Successfully exported service "{name}" to cluster peers "{flags["consumer-peers"]}"')
 
 
-def _add_consumers(entry: ExportedServicesConfigEntry, name: str, peers: list[str]) -> None:
-    service = next((each for each in entry.services if each.name == name), None)
-    if service is None:
-        service = ExportedService(name=name)
-        entry.services.append(service)
+def _peers(flags: Parsed) -> list[str]:
+    if not all(peers := required(flags, "consumer-peers").split(",")):
+        raise CommandError('Invalid peer ""')
+    return list(dict.fromkeys(peers))
+
+
+def _callers(flags: Parsed) -> list[str]:
+    callers = [name for names in flags["allow"] for name in names.split(",")]
+    for name in callers:
+        if not re.fullmatch(r"\*|[^\s*/]+", name) or split_imported_name(name)[1]:
+            raise CommandError(
+                f'Invalid caller "{name}": -allow takes the name that a service has at the peer,'
+                " such as web, or * for all"
+            )
+    return list(dict.fromkeys(callers))
+
+
+def _allow(primary: Client, service: str, peers: list[str], callers: list[str]) -> None:
+    """Writes the intentions, and warns if the peers' other services may call too."""
+    intentions = [
+        Intention(source_peer=peer, source_name=caller, destination_name=service, action="allow")
+        for peer in peers
+        for caller in callers
+    ]
+    with error_prefix(f"Error allowing calls to {service}"):
+        sources.allow(primary, intentions)
+    for intention in intentions:
+        out(f"Allowed: {source_of(intention)} => {service}")
+    if "*" in callers:
+        return
     for peer in peers:
-        if all(consumer.peer != peer for consumer in service.consumers):
-            service.consumers.append(ServiceConsumer(peer=peer))
+        others = f"peer:{peer}/*"
+        with suppress(ApiError):  # Consul cannot check a peer's service
+            if primary.intention.check(source=others, destination=service).allowed:
+                err(
+                    f"Warning: The other services of {peer} may call it too. To prevent that, run"
+                    f" `proconsul intention create -replace -deny {shlex.join((others, service))}`."
+                )
+
+
+@command(
+    string_flag("name", "(Required) The service, or * if it was exported by that name."),
+    _PEERS_FLAG,
+    *FLAGS,
+    usage="[options] -name SERVICE -consumer-peers PEERS",
+)
+def unexport(flags: Parsed) -> None:
+    """Withdraws a service from peers. It also deletes the intentions that allow them to call it,
+    unless another datacenter still exports it to them. Denials and HTTP permissions stay.
+
+    $ proconsul services unexport -name api -consumer-peers acme
+    """
+    name = required(flags, "name")
+    peers = _peers(flags)
+    client = connect(flags)
+    failures = []
+    for peer in peers:
+        try:
+            removal.unexport(client, name, peer)
+        except CommandError as error:  # the other peers must lose their access nevertheless
+            failures.append(f"Error withdrawing {name} from {peer}: {error}")
+    if failures:
+        raise CommandError("\n".join(failures))
 
 
 @command(_FILTER_FLAG, FORMAT_FLAG, *FLAGS)

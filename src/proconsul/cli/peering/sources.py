@@ -1,15 +1,16 @@
 """Changes the intention for a peer's service in its `service-intentions` entry, with check-and-set.
 
-The API for single intentions takes no peer.
+The API for single intentions takes no peer. `primary` is a client for the primary datacenter.
 """
 
 from __future__ import annotations
 
 import json
-from contextlib import suppress
-from typing import Any
+import shlex
 
-from proconsul.client import ApiError, Client
+from proconsul.cli.mesh.intention_names import source_of
+from proconsul.cli.mesh.primary import changed_meanwhile
+from proconsul.client import Client
 from proconsul.client.models import Intention, ServiceIntentionsConfigEntry, SourceIntention
 from proconsul.util.command_errors import CommandError
 from proconsul.util.gocase import go_lower
@@ -17,13 +18,59 @@ from proconsul.util.gocase import go_lower
 _KIND = "service-intentions"
 
 
-def add(client: Client, intention: Intention, *, may_replace: bool) -> None:
+def add(primary: Client, intention: Intention, *, may_replace: bool) -> None:
     """Adds the source, and keeps all others. Raises `CommandError`."""
     if intention.meta:
         raise CommandError("an intention for a peer cannot have metadata")
-    entry, others = _read(client, intention)
+    entry, others = _read(primary, intention)
     if others != entry.sources and not may_replace:
         raise CommandError("it exists already: use -replace")
+    _write(primary, entry, [*others, _source(intention)])
+
+
+def remove(primary: Client, intention: Intention) -> None:
+    """Removes the source, and the entry with its last one. Raises `CommandError`."""
+    entry, others = _read(primary, intention)
+    if others == entry.sources:
+        raise CommandError("it does not exist")
+    # The JWT also binds the intentions outside the entry (ADR 14).
+    if not others and entry.jwt and entry.jwt.providers:
+        raise CommandError("the entry would lose its JWT: if you want that, use `config delete`")
+    _write(primary, entry, others)
+
+
+def allow(primary: Client, intentions: list[Intention]) -> None:
+    """Adds allowing sources for one destination in a single write. Raises `CommandError`.
+
+    A source may exist already, but a denial or a source with permissions is never overwritten.
+    """
+    entry, _ = _read(primary, intentions[0])
+    known = {_key(source.peer, source.name): source for source in entry.sources}
+    added = []
+    for intention in intentions:
+        old = known.get(_key(intention.source_peer, intention.source_name))
+        if old is None:
+            added.append(_source(intention))
+        elif old.action != "allow":
+            sides = shlex.join((source_of(intention), entry.name))
+            raise CommandError(
+                f"an intention restricts {source_of(intention)}: leave that caller out, or run"
+                f" `proconsul intention create -replace {sides}`"
+            )
+    if added:
+        _write(primary, entry, [*entry.sources, *added])
+
+
+def of_peer(intentions: list[Intention], peer: str) -> list[Intention]:
+    """Returns the intentions whose source is in this peer."""
+    return [each for each in intentions if go_lower(each.source_peer) == go_lower(peer)]
+
+
+def _key(peer: str, name: str) -> tuple[str, str]:
+    return go_lower(peer), name
+
+
+def _source(intention: Intention) -> SourceIntention:
     source = SourceIntention(
         peer=intention.source_peer,
         name=intention.source_name,
@@ -32,53 +79,31 @@ def add(client: Client, intention: Intention, *, may_replace: bool) -> None:
     )
     if intention.permissions:
         source.permissions = intention.permissions
-    _write(client, entry, [*others, source])
-
-
-def remove(client: Client, intention: Intention) -> None:
-    """Removes the source, and the entry with its last one. Raises `CommandError`."""
-    entry, others = _read(client, intention)
-    if others == entry.sources:
-        raise CommandError("it does not exist")
-    # The JWT also binds the intentions outside the entry (ADR 14).
-    if not others and entry.jwt and entry.jwt.providers:
-        raise CommandError("the entry would lose its JWT: if you want that, use `config delete`")
-    _write(client, entry, others)
-
-
-def read_in_primary(client: Client, kind: str, name: str) -> dict[str, Any]:
-    """Returns a config entry for check-and-set, or {}. A secondary's copy would have another index."""
-    datacenter = client.settings.datacenter
-    with suppress(ApiError):  # it needs `agent:read`
-        datacenter = datacenter or client.agent.info().config.primary_datacenter
-    return client.config.get(kind, name, dc=datacenter) or {}
+    return source
 
 
 def _read(
-    client: Client, intention: Intention
+    primary: Client, intention: Intention
 ) -> tuple[ServiceIntentionsConfigEntry, list[SourceIntention]]:
     """Returns the primary's entry, and its sources without this one."""
     if {intention.source_namespace, intention.destination_namespace} - {"", "default"}:
         raise CommandError("namespaces need Consul Enterprise")
     name = intention.destination_name
     entry = ServiceIntentionsConfigEntry(kind=_KIND, name=name)
-    entry.raw.update(read_in_primary(client, _KIND, name))
+    entry.raw.update(primary.config.get(_KIND, name) or {})
     if entry.name != name:
         raise CommandError(f"spell the destination {json.dumps(entry.name)}, as its entry does")
-    key = go_lower(intention.source_peer), intention.source_name
-    return entry, [other for other in entry.sources if (go_lower(other.peer), other.name) != key]
+    key = _key(intention.source_peer, intention.source_name)
+    return entry, [other for other in entry.sources if _key(other.peer, other.name) != key]
 
 
 def _write(
-    client: Client, entry: ServiceIntentionsConfigEntry, sources: list[SourceIntention]
+    primary: Client, entry: ServiceIntentionsConfigEntry, sources: list[SourceIntention]
 ) -> None:
     if sources:
         entry.sources = sources
-        is_done = client.config.put(entry, cas=entry.modify_index)
+        is_done = primary.config.put(entry, cas=entry.modify_index)
     else:
-        is_done = client.config.delete_with_cas(_KIND, entry.name, entry.modify_index)
+        is_done = primary.config.delete_with_cas(_KIND, entry.name, entry.modify_index)
     if not is_done:
-        raise CommandError(
-            f"its {_KIND} entry was changed meanwhile: try again. In a secondary datacenter, name the"
-            " primary with -datacenter"
-        )
+        raise changed_meanwhile(_KIND, entry.name)

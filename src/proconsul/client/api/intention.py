@@ -264,7 +264,9 @@ class IntentionOperations(ApiGroup[ClientT]):
     ) -> ApiCall[models.IntentionCheckResult]:
         """Says whether intentions allow a connection.
 
-        The response has `Allowed`. An intention with `Permissions` counts as a denial.
+        The response has `Allowed`. An intention with `Permissions` counts as a denial. The source
+        may be `peer:PEER/SERVICE`. That needs `intention:read`, and uses this agent's default
+        policy.
 
         Permissions: service:read on the destination.
 

@@ -69,6 +69,8 @@ def allow(datacenter: str, source: str, peer: str, service: str) -> Remedy:
 
 
 def allow_at_peer(peer: str, source: str, service: str) -> Remedy:
-    """Returns the remedy that lets our `source` call a peer's service. Consul has no command for it."""
+    """Returns the remedy that lets our `source` call a peer's service."""
     element = {"Name": source, "Peer": OUR_NAME, "Action": "allow"}
-    return (Step(Action.ADD_SOURCE, argv=(service, json.dumps(element)), peer=peer),)
+    edit = (Step(Action.ADD_SOURCE, argv=(service, json.dumps(element)), peer=peer),)
+    command = at_peer(peer, allow("", source, OUR_NAME, service))
+    return command + provided("the peer runs Consul, which lacks that command", edit)

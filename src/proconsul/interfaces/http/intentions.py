@@ -18,6 +18,7 @@ from proconsul.domain.golang.parse import GoDecodeError, parse_json, type_mismat
 from proconsul.domain.mesh import requests as m
 from proconsul.domain.mesh.config_entries.intention_permissions import EVERY_REQUEST
 from proconsul.domain.mesh.intentions import types as ixn
+from proconsul.domain.mesh.rules import by_cluster
 from proconsul.domain.options import DCSpecificRequest
 from proconsul.interfaces.http.api import HandlerResult, HttpApi
 from proconsul.interfaces.http.errors import (
@@ -34,6 +35,7 @@ from proconsul.interfaces.http.shapes.mesh import IntentionCheckResult
 from proconsul.net.http import Response
 from proconsul.reads.agent_cache.types import INTENTION_MATCH
 from proconsul.rpc import methods
+from proconsul.util.gocase import go_lower
 from proconsul.util.goquote import go_quote
 from proconsul.util.unsupported import explain_field, names_other_tenant
 
@@ -131,11 +133,7 @@ async def get(api: HttpApi, req: ApiRequest) -> Response:
 
 async def get_exact(api: HttpApi, req: ApiRequest) -> Response:
     """Returns the intention between two services, or 404."""
-    name = _required(req, "source")
-    peer = ""
-    if name.startswith("peer:"):
-        peer, _, name = name.removeprefix("peer:").partition("/")
-    source = _match_entry("source", name)
+    peer, source = _source_with_peer(_required(req, "source"))
     to = _side(req, "destination")
     found = await _find(api, query_options(req, api.config), source, to, peer=peer)
     if found is None:
@@ -211,11 +209,8 @@ async def _find(
     peer: str = "",
 ) -> ixn.Intention | None:
     """Returns the intention between exactly these two services, or None."""
-    query = m.IntentionQueryMatch(ixn.MATCH_DESTINATION, [to])
-    request = m.IntentionQueryRequest(match=query, with_peers=True, **options)
-    out = await api.agent.rpc(methods.INTENTION_MATCH, request)
     wanted = (source.namespace, source.name, to.namespace, to.name)
-    for row in (out.matches or [None])[0] or ():
+    for row in await _for_destination(api, options, to):
         names = (
             row.source_namespace,
             row.source_name,
@@ -225,6 +220,16 @@ async def _find(
         if names == wanted and (row.source_peer or "") == peer and not row.names_partition:
             return row
     return None
+
+
+async def _for_destination(
+    api: HttpApi, options: dict[str, Any], to: m.IntentionMatchEntry
+) -> list[ixn.Intention]:
+    """Returns the intentions for calls to a service, also from peers, in the order of precedence."""
+    query = m.IntentionQueryMatch(ixn.MATCH_DESTINATION, [to])
+    request = m.IntentionQueryRequest(match=query, with_peers=True, **options)
+    out = await api.agent.rpc(methods.INTENTION_MATCH, request)
+    return (out.matches or [None])[0] or []
 
 
 def match(api: HttpApi, req: ApiRequest) -> HandlerResult:
@@ -267,9 +272,17 @@ async def check(api: HttpApi, req: ApiRequest) -> Response:
             raise HttpError(500, f"required query parameter '{side}' not set")
         sides.append(values[0])
     source = m.IntentionMatchEntry("", sides[0])
+    peer = ""
     if kind == ixn.SOURCE_CONSUL:
-        source = _match_entry("source", sides[0])
+        peer, source = _source_with_peer(sides[0])
     to = _match_entry("destination", sides[1])
+    if peer:  # the servers' check takes no peer
+        if not source.name or source.namespace != "default":
+            raise refused(f"source {go_quote(sides[0])} is invalid: write peer:PEER/SERVICE")
+        rows = await _for_destination(api, options | {"min_query_index": 0}, to)
+        row = ixn.BySource(by_cluster(rows).get(go_lower(peer), ())).deciding(source.name)
+        is_allowed = row.allows_everything if row else api.config.acl.allows_calls_by_default
+        return api.json(req, IntentionCheckResult(is_allowed))
     query = m.IntentionQueryCheck(source.namespace, source.name, to.namespace, to.name, kind)
     request = m.IntentionQueryRequest(check=query, **options)
     out = await api.agent.rpc(methods.INTENTION_CHECK, request)
@@ -289,6 +302,14 @@ async def _is_denied_here(
         return False
     row = ixn.deciding((out.matches or [None])[0] or (), source.namespace, source.name)
     return row is not None and not row.allows_everything
+
+
+def _source_with_peer(text: str) -> tuple[str, m.IntentionMatchEntry]:
+    """Parses `[peer:PEER/][namespace/]name`. The peer is empty for a service of ours."""
+    peer, _, name = text.removeprefix("peer:").partition("/")
+    if text.startswith("peer:") and peer:
+        return peer, _match_entry("source", name)
+    return "", _match_entry("source", text)
 
 
 def _match_entry(parameter: str, text: str) -> m.IntentionMatchEntry:

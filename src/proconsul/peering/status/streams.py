@@ -179,8 +179,8 @@ def _open_our_port(local: LocalSide) -> Remedy:
         )
     else:
         remedy = investigate(
-            f"let it reach port 8503 (ports.grpc_tls) of the servers of {here}, or set"
-            " PeerThroughMeshGateways on both sides and use a new token"
+            f"let it reach port 8503 (ports.grpc_tls) of the servers of {here}, or repeat"
+            " `peering generate-token` and `peering establish` with -through-gateways"
         )
     return provided("the peer cannot connect", remedy)
 

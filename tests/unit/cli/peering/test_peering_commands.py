@@ -26,9 +26,10 @@ def test_a_token_is_read_from_a_file_and_sent_to_the_chosen_datacenter(
     agent: Agent, tmp_path: Path
 ) -> None:
     (file := tmp_path / "token").write_text("abc\n")
+    agent.responses["/v1/peering/acme"] = 200, {"State": "ACTIVE"}
     line = f"peering establish -name acme -peering-token @{file} -meta a=b -datacenter dc2"
     assert main(line.split()) == 0
-    ((_, target, body, _),) = agent.requests
+    ((_, target, body, _),) = (request for request in agent.requests if request[0] != "GET")
     assert target == "/v1/peering/establish?dc=dc2"
     assert json.loads(body) == {"PeerName": "acme", "PeeringToken": "abc", "Meta": {"a": "b"}}
 
@@ -68,6 +69,7 @@ def test_an_intention_for_a_peer_is_not_written_if_something_would_be_lost(
     source = {"Name": "web", "Peer": "acme", "Action": "allow"}
     jwt = {"Providers": [{"Name": "p"}]}
     agent.responses = {
+        "/v1/acl/replication": (401, "ACL support disabled"),
         "/v1/agent/self": (403, "Permission denied"),
         "/v1/config/service-intentions/api": (
             200,
@@ -124,3 +126,34 @@ def test_the_strings_of_a_peer_cannot_control_the_terminal(
     printed = "".join(capsys.readouterr()).replace("\n", "")
     assert "evil" in printed
     assert printed.isprintable()
+
+
+@pytest.mark.parametrize(
+    ("response", "is_deleted"),
+    [
+        ((200, [{"Name": "acme", "State": "TERMINATED"}]), True),
+        ((501, "upgrade them first"), True),
+        ((500, "peering must be enabled to use this endpoint"), True),
+        ((500, "No path to datacenter"), False),
+        ((403, "Permission denied"), False),
+    ],
+)
+def test_purging_deletes_an_intention_only_if_no_datacenter_can_be_using_it(
+    agent: Agent, response: tuple[int, object], is_deleted: bool
+) -> None:
+    intention = {"SourcePeer": "acme", "SourceName": "web", "DestinationName": "api"}
+    intentions = "/v1/config/service-intentions/api"
+    agent.responses = {
+        ENTRY: (200, {"Services": [{"Name": "api", "Consumers": [{"Peer": "acme"}]}]}),
+        intentions: (200, {"Sources": [{"Name": "web", "Peer": "acme"}], "ModifyIndex": 7}),
+        "/v1/acl/replication": (200, {"SourceDatacenter": "dc1"}),
+        "/v1/catalog/datacenters": (200, ["dc2"]),
+        "/v1/config/mesh/mesh": (404, ""),
+        "/v1/connect/intentions": (200, [intention]),
+        "/v1/peerings": response,
+    }
+    assert main(["peering", "delete", "-name", "acme", "-purge"]) == (0 if is_deleted else 1)
+    deleted = [
+        path.partition("?")[0] for method, path, _, _ in agent.requests if method == "DELETE"
+    ]
+    assert deleted == ["/v1/peering/acme", ENTRY, *([intentions] if is_deleted else [])]
