@@ -60,7 +60,7 @@ def chromium() -> Iterator[Browser]:
         "--disable-smooth-scrolling",
         "--font-render-hinting=none",
         "--no-proxy-server",
-        "--host-resolver-rules=MAP * ~NOTFOUND, EXCLUDE 127.0.0.1",
+        "--host-resolver-rules=MAP * ~NOTFOUND, EXCLUDE 127.*",
     ]
     expect.set_options(timeout=WAIT_TIMEOUT_MS)
     with (
@@ -96,7 +96,7 @@ class Console:
     def settles(self) -> None:
         """Waits until no part of the screen is loading."""
         expect(self.page.locator("h1")).to_be_visible()
-        expect(self.page.locator(".loading")).to_have_count(0)
+        expect(self.page.locator(".loading, [data-deciding]")).to_have_count(0)
 
     def tour(self) -> Iterator[str]:
         """Opens all `SCREENS`, and yields the name of each when it is complete."""

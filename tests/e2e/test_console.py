@@ -21,7 +21,7 @@ from playwright.sync_api import Browser, expect
 from proconsul.dev.mesh import Mesh, upstream
 from proconsul.dev.waiting import until
 from proconsul.domain.diagnosis.causes.peering import IMPORT_REFUSED
-from proconsul.domain.federation.machines import MachineList, MachineSummary
+from proconsul.domain.federation.machines import MachineContact, MachineList, MachineSummary
 from proconsul.domain.peering.remedies import ask_peer
 from proconsul.peering.status.report import PeeringReport, PeerProblem, PeerRow, quoted
 from proconsul.testing.worlds import Api, World
@@ -333,9 +333,7 @@ def test_a_token_with_few_permissions_learns_which_it_lacks(
         ):
             console.visit(address)
             console.shows(text)
-        console.page.get_by_label("Value").fill("off")
-        console.press("Save")
-        console.shows("This needs key:write")
+        expect(console.page.get_by_label("Value")).not_to_be_editable()
         assert console.page.context.storage_state() == {"cookies": [], "origins": []}
 
 
@@ -509,14 +507,6 @@ def test_a_pod_is_shown_with_its_namespace_and_its_own_address(console: Console,
         expect(console.page.get_by_role("main")).not_to_contain_text("127.0.0.1")
 
 
-def _enrol(console: Console, *names: str) -> None:
-    """Lists the machines as active. This world has its own CA, so its servers list none."""
-    fields = (("client",), ("9f" * 32,), "", "2030-01-01T00:00:00Z", "active", "")
-    rows = tuple(MachineSummary(*name.split("/"), *fields) for name in names)
-    listed = msgspec.to_builtins(MachineList(rows, managed=True))
-    console.page.route("**/v1/operator/machines*", lambda route: route.fulfill(json=listed))
-
-
 def test_neither_an_unreachable_machine_nor_its_instance_is_green(
     console: Console, world: World
 ) -> None:
@@ -526,9 +516,7 @@ def test_neither_an_unreachable_machine_nor_its_instance_is_green(
     check = {"Name": "courier answers", "TTL": "1h", "Status": "passing"}
     service = {"Name": "courier", "Check": check}
     until(lambda: agent.put("/v1/agent/service/register", service), "it registers", 120, 0.5)
-    _enrol(console, f"virginia/{host.name}")
     screens = {
-        "machines": console.row(host.name),
         "nodes?dc=virginia": console.row(host.name),
         f"nodes?dc=virginia&node={host.name}": console.page.locator(".rows", has_text="courier"),
         "services?q=courier": console.row("courier"),
@@ -558,11 +546,15 @@ def test_enrolled_machines_are_filtered_by_their_state(console: Console) -> None
         MachineSummary("dc1", "s1", ("gateway", "server"), ("9f" * 32,), "", at, "active", ""),
         MachineSummary("dc2", "web7", ("client",), ("3c" * 32,), "3f9a1c07b2e4", at, "revoked", at),
     )
+    tones = {"connected": ".good", "unreachable": ".bad", "datacenter-unreachable": ".warn"}
+    rows += tuple(replace(rows[0], node=name, contact=MachineContact(name)) for name in tones)
     listed = msgspec.to_builtins(MachineList(rows, managed=True))  # this world has its own CA
     console.page.route("**/v1/operator/machines*", lambda route: route.fulfill(json=listed))
     console.visit("machines")
     console.shows("Machines may be missing")
     expect(console.row("dc2/web7")).to_contain_text("Revoked")
+    for name, tone in tones.items():
+        expect(console.row(f"dc1/{name}").locator(tone)).to_be_visible()
     console.visit("machines?state=revoked")
     expect(console.row("dc1/s1")).to_have_count(0)
 
@@ -679,9 +671,6 @@ def test_a_killed_gateway_turns_red_and_old_responses_show_their_age(
     console.shows("You see the answer from")
     console.shows("Test the path to singapore")
     console.shows("singapore-app1")
-    _enrol(console, "singapore/singapore-s1")
-    console.visit("machines")
-    expect(console.row("singapore-s1")).to_contain_text("unreachable")
 
 
 @pytest.mark.extended

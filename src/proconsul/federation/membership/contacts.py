@@ -1,4 +1,4 @@
-"""Reports what this server's LAN gossip says of the enrolled machines. No decision may rest on it (ADR 39)."""
+"""Reports what LAN gossip says of the enrolled machines. No decision may rest on it (ADR 39)."""
 
 from __future__ import annotations
 

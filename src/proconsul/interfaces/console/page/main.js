@@ -7,6 +7,7 @@ import { link, parameter, screenName } from "./lib/route.js";
 import { button } from "./parts/controls.js";
 import { overlays, showDialog } from "./parts/dialog.js";
 import { icon, status } from "./parts/icons.js";
+import { isDeciding, mayOpen } from "./parts/permissions.js";
 import { agentFeed } from "./parts/reads.js";
 import { account, askForTokenOnce } from "./parts/sign-in.js";
 import { answered, statePage } from "./parts/states.js";
@@ -31,45 +32,75 @@ import { whatIf } from "./screens/what-if.js";
 
 /** @import {View} from "./lib/html.js" */
 /** @import {IconName} from "./parts/icons.js" */
-/** @typedef {{name: string, label: string, symbol: IconName, view: () => View}} Screen */
+/** @typedef {{name: string, label: string, view: () => View}} Screen */
+/** @typedef {{label: string, symbol: IconName, screens: Screen[]}} Section An entry of the menu, with its tabs. */
 
 const THEME_ITEM = "proconsul.theme";
 
-/** @type {Record<string, Screen[]>} */
-const MENU = {
-  Overview: [
-    { name: "federation", label: "Federation", symbol: "federation", view: federation },
-    { name: "peers", label: "Peers", symbol: "peers", view: peers },
-    { name: "timeline", label: "Timeline", symbol: "timeline", view: timeline },
-    { name: "path-test", label: "Path test", symbol: "path", view: pathTest },
-    { name: "what-if", label: "What if?", symbol: "fork", view: whatIf },
-    { name: "servers", label: "Servers", symbol: "server", view: servers },
-  ],
-  Catalog: [
-    { name: "services", label: "Services", symbol: "service", view: services },
-    { name: "nodes", label: "Nodes", symbol: "node", view: nodes },
-    { name: "keys", label: "Keys", symbol: "folder", view: keys },
-    { name: "sessions", label: "Sessions", symbol: "clock", view: sessions },
-  ],
-  Mesh: [
-    { name: "traffic", label: "Traffic", symbol: "pulse", view: traffic },
-    { name: "intentions", label: "Intentions", symbol: "arrows", view: intentions },
-    { name: "config-entries", label: "Config entries", symbol: "sliders", view: configEntries },
-    { name: "certificates", label: "Certificates", symbol: "shield", view: certificates },
-  ],
-  Access: [
-    { name: "machines", label: "Machines", symbol: "chip", view: machines },
-    { name: "tokens", label: "Tokens", symbol: "token", view: tokens },
-    { name: "policies", label: "Policies", symbol: "file", view: policies },
-    { name: "roles", label: "Roles", symbol: "person", view: roles },
-    { name: "auth-methods", label: "Auth methods", symbol: "lock", view: authMethods },
-  ],
-};
+/** @type {Section[]} */
+const MENU = [
+  {
+    label: "Overview",
+    symbol: "federation",
+    screens: [
+      { name: "federation", label: "Federation", view: federation },
+      { name: "peers", label: "Peers", view: peers },
+      { name: "timeline", label: "Timeline", view: timeline },
+    ],
+  },
+  { label: "Services", symbol: "service", screens: [{ name: "services", label: "Services", view: services }] },
+  { label: "Traffic", symbol: "pulse", screens: [{ name: "traffic", label: "Traffic", view: traffic }] },
+  {
+    label: "Machines",
+    symbol: "server",
+    screens: [
+      { name: "machines", label: "Machines", view: machines },
+      { name: "nodes", label: "Nodes", view: nodes },
+      { name: "servers", label: "Servers", view: servers },
+    ],
+  },
+  {
+    label: "Mesh",
+    symbol: "arrows",
+    screens: [
+      { name: "intentions", label: "Intentions", view: intentions },
+      { name: "config-entries", label: "Config entries", view: configEntries },
+      { name: "certificates", label: "Certificates", view: certificates },
+    ],
+  },
+  {
+    label: "Troubleshoot",
+    symbol: "path",
+    screens: [
+      { name: "path-test", label: "Path test", view: pathTest },
+      { name: "what-if", label: "What if?", view: whatIf },
+    ],
+  },
+  {
+    label: "Key-value",
+    symbol: "folder",
+    screens: [
+      { name: "keys", label: "Keys", view: keys },
+      { name: "sessions", label: "Sessions", view: sessions },
+    ],
+  },
+  {
+    label: "Access",
+    symbol: "token",
+    screens: [
+      { name: "tokens", label: "Tokens", view: tokens },
+      { name: "policies", label: "Policies", view: policies },
+      { name: "roles", label: "Roles", view: roles },
+      { name: "auth-methods", label: "Auth methods", view: authMethods },
+    ],
+  },
+];
+const SCREENS = MENU.flatMap(({ screens }) => screens);
 
 function draw() {
-  const screen = Object.values(MENU)
-    .flat()
-    .find(({ name }) => name === screenName());
+  const screen = screenName()
+    ? SCREENS.find(({ name }) => name === screenName())
+    : (SCREENS.find(isOffered) ?? SCREENS[0]);
   const title = `${screen?.label ?? "Not found"} · proconsul`;
   if (document.title !== title) document.title = title;
   askForTokenOnce();
@@ -80,13 +111,16 @@ function draw() {
 
 /** @param {Screen | undefined} screen */
 function frame(screen) {
+  const section = screen && MENU.find(({ screens }) => screens.includes(screen));
+  const shown = [
+    section && tabs(section, screen),
+    html`<div key=${screen?.name} class="stack">${content(screen)}</div>`,
+  ];
   return html`
     <button class="skip" onclick=${focusScreen}>Skip to the content</button>
     <header class="side">
-      <a class="brand" href=${link("federation")}><img src="icon.svg" alt="" />proconsul</a>
-      <nav aria-label="Screens">
-        ${Object.entries(MENU).map(([group, screens]) => html`<p>${group}</p>${screens.map(menuItem)}`)}
-      </nav>
+      <a class="brand" href=${link("")}><img src="icon.svg" alt="" />proconsul</a>
+      <nav class="menu" aria-label="Menu">${MENU.map((each) => menuItem(each, each === section))}</nav>
       <div class="account">
         <span role="status">${connection()}</span>
         ${account()}
@@ -95,18 +129,33 @@ function frame(screen) {
         </button>
       </div>
     </header>
-    <main tabindex="-1" aria-label=${screen?.label}>
-      <div key=${screenName()} class="stack">${content(screen)}</div>
-    </main>
+    <main tabindex="-1" aria-label=${screen?.label} data-deciding=${isDeciding()}>${shown}</main>
     ${overlays()}`;
 }
 
 /** @param {Screen} screen */
-function menuItem({ name, label, symbol }) {
-  return html`
-    <a href=${link(name, { dc: parameter("dc") })} aria-current=${name === screenName() && "page"}>
-      ${icon(symbol)}${label}
-    </a>`;
+function isOffered({ name }) {
+  return mayOpen(name);
+}
+
+/** @param {Screen} screen */
+function addressOf({ name }) {
+  return link(name, { dc: parameter("dc") });
+}
+
+/** @param {Section} section @param {boolean} isCurrent */
+function menuItem({ label, symbol, screens }, isCurrent) {
+  const [first, second] = screens.filter(isOffered);
+  const text = second ? label : first?.label;
+  return first && html`<a href=${addressOf(first)} aria-current=${isCurrent}>${icon(symbol)}${text}</a>`;
+}
+
+/** @param {Section} section @param {Screen} current */
+function tabs({ label, screens }, current) {
+  const offered = screens.filter(isOffered);
+  const tab = (/** @type {Screen} */ screen) => html`
+    <a key=${screen.name} href=${addressOf(screen)} aria-current=${screen === current && "page"}>${screen.label}</a>`;
+  return offered.length > 1 && html`<nav class="tabs" aria-label=${label}>${offered.map(tab)}</nav>`;
 }
 
 function connection() {
@@ -136,7 +185,7 @@ function content(screen) {
 }
 
 function focusScreen() {
-  document.querySelector("nav [aria-current=page]")?.scrollIntoView({ block: "nearest", inline: "center" });
+  document.querySelector(".menu [aria-current=true]")?.scrollIntoView({ block: "nearest", inline: "center" });
   document.querySelector("main")?.focus({ preventScroll: true });
   scrollTo(0, 0);
 }

@@ -159,6 +159,26 @@ export interface Machine {
   Enrolled: string;
   State: string;
   Ended: string;
+  Services: string[];
+  Contact: { Status: string; Address: string; Version: string; LastSeen: string } | null;
+}
+
+export interface Invitation {
+  ID: string;
+  Datacenter: string;
+  Line: string;
+  Uses: number;
+  Expires: string;
+  Services: string[] | null;
+  Warnings: string[] | null;
+}
+
+export interface Revocation {
+  Machine: Machine;
+  ClosedInvitation: string;
+  Confirmed: string[];
+  Unconfirmed: Record<string, string>;
+  Exposures: { Description: string; Commands: string[] }[];
 }
 
 export interface MachineList {

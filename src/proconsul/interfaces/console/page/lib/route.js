@@ -5,8 +5,9 @@ import { redraw } from "./draw.js";
 
 /** @import {Query} from "./api.js" */
 
-export function screenName() {
-  return location.hash.slice(2).split("?")[0] || "federation";
+/** Returns the screen of an address, or "" for the start page. */
+export function screenName(address = location.hash) {
+  return address.slice(2).split("?")[0];
 }
 
 function parameters() {

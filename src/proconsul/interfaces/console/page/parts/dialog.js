@@ -16,6 +16,7 @@ import { notice, prose } from "./layout.js";
  * @property {() => View} content
  * @property {(fields: Record<string, string>) => Promise<string>} submit Returns what was done, or throws.
  * @property {string} [verb] The label of the button. It is "Save" by default.
+ * @property {string} [exit] The label of the button that closes it. It is "Cancel" by default, and "" omits it.
  * @property {string} [rights] The rules that `submit` needs.
  * @property {boolean} [destroys]
  */
@@ -30,6 +31,15 @@ export function openDialog(form) {
   opened += 1;
   current = { form, number: opened, error: "", isBusy: false };
   redraw();
+}
+
+/**
+ * Opens a dialog that changes nothing.
+ * @param {string} title
+ * @param {() => View} content
+ */
+export function openResult(title, content) {
+  openDialog({ title, content, verb: "Done", exit: "", submit: async () => "" });
 }
 
 /**
@@ -97,7 +107,8 @@ function dialog(state) {
     if (state.isBusy) return;
     state.isBusy = true;
     try {
-      announce(await form.submit(fields));
+      const outcome = await form.submit(fields);
+      if (outcome) announce(outcome);
       if (current === state) close();
     } catch (error) {
       state.error = explained(error, form.rights);
@@ -113,7 +124,7 @@ function dialog(state) {
         ${form.content()}
         ${state.error && notice("bad", prose(state.error))}
         <footer class="tools">
-          ${button("Cancel", close)}
+          ${form.exit !== "" && button(form.exit ?? "Cancel", close)}
           <button class=${form.destroys ? "danger" : "primary"} aria-disabled=${state.isBusy}>
             ${form.verb ?? "Save"}
           </button>

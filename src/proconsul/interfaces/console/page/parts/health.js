@@ -5,7 +5,7 @@ import { status, toneOf } from "./icons.js";
 /** @import {Check} from "../../types/consul.js" */
 
 /** The leader maintains this check from gossip. */
-export const AGENT_CHECK = "serfHealth";
+const AGENT_CHECK = "serfHealth";
 export const WORST_FIRST = ["critical", "warning", "unknown", "drained", "passing"];
 
 /** @param {Check} check */

@@ -3,8 +3,10 @@
 import { count } from "../lib/format.js";
 import { html } from "../lib/html.js";
 import { alternativesOf, isCommand } from "../lib/remedy-steps.js";
+import { screenName } from "../lib/route.js";
 import { copyable } from "./copy.js";
 import { icon, toneOf } from "./icons.js";
+import { mayOpen } from "./permissions.js";
 
 /** @import {View} from "../lib/html.js" */
 /** @import {Tone} from "./icons.js" */
@@ -141,7 +143,20 @@ export function note(text) {
   return html`<p class="padded muted">${prose(text)}</p>`;
 }
 
-/** @param {string} address @param {View} text */
+/**
+ * A name with a link to its screen. It is plain text if the token cannot read that screen.
+ * @param {string} address
+ * @param {View} text
+ */
 export function anchor(address, text) {
-  return html`<a href=${address}>${text}</a>`;
+  return shortcut(address, text) || text;
+}
+
+/**
+ * A link that is left out if the token cannot read its screen.
+ * @param {string} address
+ * @param {View} text
+ */
+export function shortcut(address, text) {
+  return mayOpen(screenName(address)) && html`<a href=${address}>${text}</a>`;
 }

@@ -2,7 +2,7 @@
 
 import { poll, watch } from "../lib/live.js";
 
-/** @import {Intention} from "../../types/consul.js" */
+/** @import {Intention, Token} from "../../types/consul.js" */
 /** @import {ServiceList} from "../../types/inventory.js" */
 /** @import {Matrix, PeeringReport} from "../../types/federation.js" */
 /** @import {Feed} from "../lib/live.js" */
@@ -18,6 +18,11 @@ export const ACL_WRITE = '`acl = "write"`';
  */
 export function agentFeed() {
   return poll("internal/console", {}, { everyMs: 4000 });
+}
+
+/** @returns {Feed<Token>} */
+export function ownTokenFeed() {
+  return poll("acl/token/self", { stale: 1 }, { everyMs: 30_000 });
 }
 
 /**

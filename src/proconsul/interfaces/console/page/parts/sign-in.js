@@ -1,33 +1,20 @@
 /** Asks for the token, and shows which one is in use. */
 
 import { ApiError, request, storedToken, storeToken } from "../lib/api.js";
+import { relative } from "../lib/format.js";
 import { html } from "../lib/html.js";
-import { poll } from "../lib/live.js";
+import { link } from "../lib/route.js";
 import { button, textField } from "./controls.js";
 import { openDialog } from "./dialog.js";
 import { icon } from "./icons.js";
+import { ownTokenFeed } from "./reads.js";
 
-/** @import {Feed} from "../lib/live.js" */
-/** @import {Token} from "../../types/consul.js" */
-
-const MANAGEMENT_POLICY = "00000000-0000-0000-0000-000000000001";
 /** Set if this tab got its token by a login. Only then does signing out delete the token. */
 const LOGIN_ITEM = "proconsul.login";
 
-/** @returns {Feed<Token>} */
-function ownToken() {
-  return poll("acl/token/self", { stale: 1 }, { everyMs: 30_000 });
-}
-
-/** Returns true if it is certain that ACLs hide nothing. */
-export function seesEverything() {
-  const { value, error } = ownToken();
-  return Boolean(error?.isWithoutAcls || value?.Policies?.some((policy) => policy.ID === MANAGEMENT_POLICY));
-}
-
 /** Asks for a token if ACLs are enabled and this tab has not asked before. */
 export function askForTokenOnce() {
-  const { value, error } = ownToken();
+  const { value, error } = ownTokenFeed();
   if (storedToken() !== null || !(value || error?.isDenied)) return;
   storeToken("");
   askForToken();
@@ -40,7 +27,8 @@ export function askForToken() {
     content: () => html`
       <p>The console can do what your token may do. The token is kept until you close this tab.</p>
       <p>After <code>proconsul setup</code>, the first server has a token in <code>/etc/proconsul/tokens/management</code>.
-        If it is lost, run <code>proconsul acl recover</code> on a server.</p>
+        If it is lost, run <code>proconsul acl recover</code> on a server.
+        For a colleague, <code>proconsul acl viewer NAME</code> prints a read-only token.</p>
       <label class="field">Secret ID
         <input name="token" type="password" required pattern="[ -~]+" autocomplete="off" />
       </label>
@@ -98,11 +86,14 @@ function switchTo(token, isLogin = false) {
 }
 
 export function account() {
-  const { value, error } = ownToken();
+  const { value, error } = ownTokenFeed();
   if (error?.isWithoutAcls) return html`<span class="wide">${icon("lock")}ACLs are disabled</span>`;
   if (!storedToken()) return button([icon("token"), "Sign in"], askForToken);
   const name = error?.isDenied ? "Unknown token" : value?.Description || value?.AccessorID.slice(0, 8);
   return html`
-    <span class="wide">${icon("person")}<span class="clipped">${name}</span></span>
+    <a class="wide" href=${link("tokens", { accessor: "self" })} title="What may my token do?">
+      ${icon("person")}<span class="clipped">${name}</span>
+    </a>
+    ${value?.ExpirationTime && html`<span class="wide">${icon("clock")}Expires ${relative(value.ExpirationTime)}</span>`}
     ${button([icon("token"), "Sign out"], signOut)}`;
 }

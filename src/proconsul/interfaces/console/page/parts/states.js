@@ -2,12 +2,13 @@
 
 import { relative } from "../lib/format.js";
 import { html } from "../lib/html.js";
-import { link } from "../lib/route.js";
+import { link, parameter } from "../lib/route.js";
 import { button } from "./controls.js";
 import { icon } from "./icons.js";
 import { anchor, notice, prose, rawError, remedy } from "./layout.js";
+import { mayOpen, readsAll } from "./permissions.js";
 import { agentFeed } from "./reads.js";
-import { askForToken, seesEverything } from "./sign-in.js";
+import { askForToken } from "./sign-in.js";
 
 /** @import {Remark} from "../../types/inventory.js" */
 /** @import {ApiError} from "../lib/api.js" */
@@ -67,6 +68,7 @@ export function answered(feed, rights, show) {
  * @param {string} datacenter
  */
 export function outageLinks(datacenter) {
+  if (!mayOpen("federation")) return "";
   const address = link("path-test", { from: agentFeed().value?.Datacenter, to: datacenter });
   return html`<p>${anchor(link("federation"), "See the cause")} · ${anchor(address, `Test the path to ${datacenter}`)}</p>`;
 }
@@ -79,17 +81,19 @@ export function outageLinks(datacenter) {
 function diagnosis({ query: { dc } }, error) {
   if (error.isAgentGone || error.status < 500) return "";
   if (dc && dc !== agentFeed().value?.Datacenter) return outageLinks(String(dc));
-  return html`<p>${anchor(link("servers"), "Check the servers")}</p>`;
+  return mayOpen("servers") && html`<p>${anchor(link("servers"), "Check the servers")}</p>`;
 }
 
 /**
  * The page for an empty list. The API silently leaves out the rows that a token may not read.
  * @param {string} things
  * @param {string} advice
- * @param {string} rights
+ * @param {string} rights The rules that filter the list, such as "`node:read`".
  */
 export function empty(things, advice, rights) {
-  if (seesEverything()) return statePage("search", `No ${things}`, advice);
+  const resources = rights.match(/\w+?(?=s?:read)/g);
+  if (resources?.every((resource) => readsAll(resource, parameter("dc"))))
+    return statePage("search", `No ${things}`, advice);
   const text = `There are none, or your token lacks ${rights}.`;
   return statePage("lock", `No ${things} that your token may read`, text, button("Use another token", askForToken));
 }

@@ -7,6 +7,7 @@ import { choose, link, linkWith, parameter } from "../lib/route.js";
 import { button, chosenDatacenter, codeField, datacenterPicker, selectField, textField } from "../parts/controls.js";
 import { confirmDeletion, openDialog } from "../parts/dialog.js";
 import { anchor, card, facts, heading, note } from "../parts/layout.js";
+import { may } from "../parts/permissions.js";
 import { ACL_READ, ACL_WRITE } from "../parts/reads.js";
 import { answered, statePage } from "../parts/states.js";
 import { table } from "../parts/table.js";
@@ -24,7 +25,9 @@ export function authMethods() {
   const feed = watch("acl/auth-methods", { dc });
   const tools = !feed.error?.isWithoutAcls && [
     datacenterPicker(),
-    feed.value && button("New auth method", () => editMethod({ Config: EXAMPLE }, dc), "primary"),
+    feed.value &&
+      may("acl:write", "", dc) &&
+      button("New auth method", () => editMethod({ Config: EXAMPLE }, dc), "primary"),
   ];
   return [
     heading("Auth methods", "Programs log in with these, and get a token.", tools),
@@ -63,12 +66,13 @@ function methodCards(method, dc) {
     );
   /** @type {Feed<BindingRule[]>} */
   const rules = watch("acl/binding-rules", { dc, authmethod: Name });
+  const mayWrite = may("acl:write", "", dc);
   return [
-    card(Name, properties, [button("Edit", () => editMethod(method, dc)), button("Delete", remove)]),
+    card(Name, properties, mayWrite && [button("Edit", () => editMethod(method, dc)), button("Delete", remove)]),
     card(
       "Binding rules",
       answered(rules, ACL_READ, (all) => ruleList(all, dc)),
-      button("New rule", () => editRule({ AuthMethod: Name }, dc)),
+      mayWrite && button("New rule", () => editRule({ AuthMethod: Name }, dc)),
     ),
     card("Configuration", html`<pre class="padded">${configText(method)}</pre>`),
   ];
@@ -133,7 +137,8 @@ function ruleList(all, dc) {
     {
       name: "Actions",
       kind: "actions",
-      cell: (rule) => [button("Edit", () => editRule(rule, dc)), button("Delete", () => remove(rule))],
+      cell: (rule) =>
+        may("acl:write", "", dc) && [button("Edit", () => editRule(rule, dc)), button("Delete", () => remove(rule))],
     },
   ]);
 }

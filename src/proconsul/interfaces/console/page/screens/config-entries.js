@@ -16,6 +16,7 @@ import {
 } from "../parts/controls.js";
 import { confirmDeletion, openDialog } from "../parts/dialog.js";
 import { anchor, card, heading } from "../parts/layout.js";
+import { may, mayAny, primary } from "../parts/permissions.js";
 import { answered, empty, loading } from "../parts/states.js";
 import { table } from "../parts/table.js";
 
@@ -59,7 +60,7 @@ export function configEntries() {
   const kind = parameter("kind") || kinds[0];
   /** @type {Feed<ConfigEntry[]>} */
   const feed = watch(path`config/${kind}`);
-  const create = button("New entry", () => edit({ Kind: kind, Name: "", ...KINDS[kind] }), "primary");
+  const create = mayWrite(kind) && button("New entry", () => edit({ Kind: kind, Name: "", ...KINDS[kind] }), "primary");
   const advice =
     kind === "service-intentions"
       ? "Intentions can exist without such entries. The screen Intentions lists all of them."
@@ -82,6 +83,20 @@ export function configEntries() {
   ];
 }
 
+/**
+ * Decides whether the token may write an entry, or without a name, any entry of the kind.
+ * @param {string} kind
+ * @param {string} [name]
+ */
+function mayWrite(kind, name) {
+  const dc = isLocal({ Kind: kind }) ? "" : primary();
+  const writesMesh = may("mesh:write", "", dc);
+  if (!kind.startsWith("service-") || (kind === "service-failover" && name === "*")) return writesMesh;
+  const permission = kind === "service-intentions" ? "intention:write" : "service:write";
+  if (name !== undefined) return may(permission, name, dc);
+  return mayAny(permission, dc) || (kind === "service-failover" && writesMesh);
+}
+
 /** @param {string} kind @param {number | undefined} amount */
 function kindLabel(kind, amount) {
   return [title(kind), " ", amount ? html`<b>${number(amount)}</b>` : amount];
@@ -100,7 +115,10 @@ function entries(all) {
   const chosen = all.find(({ Name }) => Name === parameter("name")) ?? all[0];
   const entryLink = (/** @type {ConfigEntry} */ entry) => html`
     <a class="entry" href=${linkWith({ name: entry.Name })} aria-current=${entry === chosen}>${entry.Name}</a>`;
-  const actions = [button("Edit", () => edit(chosen)), button("Delete", () => remove(chosen))];
+  const actions = mayWrite(chosen.Kind, chosen.Name) && [
+    button("Edit", () => edit(chosen)),
+    button("Delete", () => remove(chosen)),
+  ];
   return html`
     <div class="with-index">
       <section class="card">
@@ -190,7 +208,7 @@ function remove(entry) {
 
 /**
  * Returns true for an entry that belongs to the agent's datacenter, and is not replicated.
- * @param {ConfigEntry} entry
+ * @param {{Kind: string}} entry
  */
 function isLocal({ Kind }) {
   return Kind === "exported-services";

@@ -8,7 +8,8 @@ import { choose, link, parameter } from "../lib/route.js";
 import { button, codeField, searchBox, searched, selectField, submitted, textField } from "../parts/controls.js";
 import { confirmDeletion, openDialog } from "../parts/dialog.js";
 import { status, toneOf } from "../parts/icons.js";
-import { anchor, heading, notice } from "../parts/layout.js";
+import { anchor, heading, notice, shortcut } from "../parts/layout.js";
+import { may, mayAny, primary } from "../parts/permissions.js";
 import { intentionsFeed } from "../parts/reads.js";
 import { answered, empty } from "../parts/states.js";
 import { table } from "../parts/table.js";
@@ -20,7 +21,7 @@ const WRITE = "`intentions:write` for the destination";
 const EXAMPLE_PERMISSIONS = [{ Action: "allow", HTTP: { PathPrefix: "/", Methods: ["GET"] } }];
 
 export function intentions() {
-  const create = button("New intention", () => editIntention({}), "primary");
+  const create = mayAny("intention:write", primary()) && button("New intention", () => editIntention({}), "primary");
   return [
     heading("Intentions", "Which service may call which, in all datacenters. The first match decides.", create),
     trial(),
@@ -55,7 +56,7 @@ function trial() {
 /** @param {string} source @param {string} destination */
 function verdict(source, destination) {
   const feed = poll("connect/intentions/check", { source, destination });
-  const test = anchor(
+  const test = shortcut(
     link("path-test", { from: `service:${source}`, to: `service:${destination}` }),
     "Test the whole path",
   );
@@ -97,6 +98,7 @@ export function intentionTable(rows) {
 function actions(row) {
   if (row.SourcePeer)
     return anchor(link("config-entries", { kind: "service-intentions", name: row.DestinationName }), "Config entry");
+  if (!may("intention:write", row.DestinationName, primary())) return "";
   return [button("Edit", () => editIntention(row)), button("Delete", () => remove(row))];
 }
 

@@ -9,6 +9,7 @@ import { button, datacenterNames, picker } from "../parts/controls.js";
 import { announce, confirmDeletion, explained, openDialog } from "../parts/dialog.js";
 import { difference } from "../parts/difference.js";
 import { anchor, card, notice, prose } from "../parts/layout.js";
+import { may, mayAny } from "../parts/permissions.js";
 import { answered, statePage } from "../parts/states.js";
 import { createSession, sessionFields } from "./sessions.js";
 
@@ -29,7 +30,7 @@ export function keyEditor(key, dc) {
     const entry = found ?? absent(key);
     return [
       draft && !draft.isSaving && draft.base.ModifyIndex !== entry.ModifyIndex && conflict(draft, entry),
-      card(key, editor(entry, dc), found && actions(entry, dc)),
+      card(key, editor(entry, dc), found && may("key:write", key, dc) && actions(entry, dc)),
       comparison(entry, dc, draft),
     ];
   });
@@ -53,11 +54,14 @@ function editor(entry, dc) {
   const draft = drafts.get(id) ?? { base: entry, ...editable(entry.Value), error: "", isSaving: false };
   /** @param {{target: HTMLTextAreaElement}} event */
   const edit = (event) => drafts.set(id, Object.assign(draft, { text: event.target.value }));
+  const mayWrite = may("key:write", entry.Key, dc);
   const holder = entry.Session && anchor(link("sessions", { dc, q: entry.Session }), entry.Session.slice(0, 8));
+  const saveButton = html`
+    <button class="primary" disabled=${!drafts.has(id) || draft.isSaving} onclick=${() => save(draft, dc)}>Save</button>`;
   return html`
     <div key=${id} class="padded stack">
       <label class="field">${draft.encoding === "base64" ? "Value in Base64, since it is not text" : "Value"}
-        <textarea rows="12" value=${draft.text} oninput=${edit} readonly=${draft.isSaving} spellcheck="false" />
+        <textarea rows="12" value=${draft.text} oninput=${edit} readonly=${draft.isSaving || !mayWrite} spellcheck="false" />
       </label>
       ${draft.error && notice("bad", prose(draft.error))}
       <div class="spread">
@@ -66,9 +70,7 @@ function editor(entry, dc) {
         </p>
         <div class="tools">
           ${drafts.has(id) && button("Discard", () => drafts.delete(id))}
-          <button class="primary" disabled=${!drafts.has(id) || draft.isSaving} onclick=${() => save(draft, dc)}>
-            Save
-          </button>
+          ${mayWrite && saveButton}
         </div>
       </div>
     </div>`;
@@ -92,7 +94,7 @@ function comparison(entry, dc, draft) {
   const others = datacenterNames().filter((name) => name !== dc);
   const other = others.includes(parameter("compare")) ? parameter("compare") : "";
   const stored = editable(entry.Value).text;
-  let content = html`<p class="muted">Edit the value, or choose a datacenter.</p>`;
+  let content = html`<p class="muted">There are no changes. Choose a datacenter to compare with.</p>`;
   if (other) {
     content = answered(keyFeed(entry.Key, other), "`key:read`", (there) =>
       there ? difference(dc, stored, other, editable(there.Value).text) : `The key does not exist in ${other}.`,
@@ -108,7 +110,9 @@ function comparison(entry, dc, draft) {
 function actions(entry, dc) {
   const remove = () => confirmDeletion(entry.Key, `Its value in ${dc} is lost.`, WRITE, () => deleteKey(entry, dc));
   return [
-    entry.Session ? button("Unlock", () => unlock(entry, dc)) : button("Lock", () => lock(entry, dc)),
+    entry.Session
+      ? button("Unlock", () => unlock(entry, dc))
+      : mayAny("session:write", dc) && button("Lock", () => lock(entry, dc)),
     button("Delete", remove),
   ];
 }

@@ -17,6 +17,7 @@ import {
 import { openDialog } from "../parts/dialog.js";
 import { icon } from "../parts/icons.js";
 import { anchor, heading } from "../parts/layout.js";
+import { mayAny } from "../parts/permissions.js";
 import { answered, empty, statePage } from "../parts/states.js";
 import { table } from "../parts/table.js";
 import { keyEditor } from "./key-editor.js";
@@ -26,8 +27,8 @@ import { keyEditor } from "./key-editor.js";
 export function keys() {
   const [dc, key] = [chosenDatacenter(), parameter("key")];
   const folder = key ? key.slice(0, key.lastIndexOf("/") + 1) : parameter("folder");
-  const create = button("New key", () => createKey(folder, dc), "primary");
-  const invitation = statePage("file", "Choose a key", "You can edit it, lock it, and compare it between datacenters.");
+  const create = mayAny("key:write", dc) && button("New key", () => createKey(folder, dc), "primary");
+  const invitation = statePage("file", "Choose a key", "You can see its value, and compare it between datacenters.");
   return html`
     ${heading("Keys", breadcrumbs(folder, dc), [datacenterPicker(), create])}
     <div class="with-index">

@@ -1,81 +1,82 @@
 /** The enrolled machines of all datacenters, including those whose access has ended. */
 
-import { date, relative, title } from "../lib/format.js";
+import { count, date, relative, title } from "../lib/format.js";
 import { html } from "../lib/html.js";
 import { poll } from "../lib/live.js";
-import { parameter } from "../lib/route.js";
-import { picker, searchBox, searched } from "../parts/controls.js";
-import { AGENT_CHECK } from "../parts/health.js";
+import { link, parameter } from "../lib/route.js";
+import { button, picker, searchBox, searched } from "../parts/controls.js";
+import { openResult } from "../parts/dialog.js";
 import { status } from "../parts/icons.js";
-import { heading, notice } from "../parts/layout.js";
-import { matrixFeed, OPERATOR_READ } from "../parts/reads.js";
+import { anchor, chips, facts, heading, note, notice, shortcut } from "../parts/layout.js";
+import { may, primary } from "../parts/permissions.js";
+import { agentFeed, OPERATOR_READ, ownTokenFeed } from "../parts/reads.js";
 import { answered, statePage } from "../parts/states.js";
 import { table } from "../parts/table.js";
+import { invite, revoke } from "./machine-dialogs.js";
 
-/** @import {Check} from "../../types/consul.js" */
 /** @import {Machine, MachineList} from "../../types/federation.js" */
 /** @import {Feed} from "../lib/live.js" */
+/** @import {Tone} from "../parts/icons.js" */
 
-const KEY_CHARS = 16;
+/** Each read asks one server of every datacenter. */
+const EVERY_MS = 10_000;
 const STATES = ["active", "revoked", "replaced", "removed"];
+/** @type {Record<string, Tone>} */
+const TONES = { connected: "good", unreachable: "bad", "datacenter-unreachable": "warn" };
 
 export function machines() {
+  /** @type {Feed<MachineList>} */
+  let feed = poll("operator/machines", { stale: 1, contacts: 1 }, { everyMs: EVERY_MS });
+  // The plain list waits for no other datacenter.
+  if (!feed.value) feed = poll("operator/machines", { stale: 1 }, { everyMs: EVERY_MS });
+  const create = feed.value?.Managed && mayManage(primary()) && button("Invite a machine", invite, "primary");
   return [
-    heading("Machines", "Every machine that was enrolled, in all datacenters. Only active ones may connect."),
-    answered(poll("operator/machines", { stale: 1 }, { everyMs: 3000 }), OPERATOR_READ, overview),
+    heading("Machines", "Every machine that was enrolled, in all datacenters.", create),
+    answered(feed, OPERATOR_READ, overview),
   ];
+}
+
+function mayManage(dc = "") {
+  return may("operator:write", "", dc) && may("acl:write", "", dc);
 }
 
 /** @param {MachineList} list */
 function overview({ Machines, Managed, Complete }) {
-  if (!Managed)
-    return statePage("shield", "No machines are enrolled", "The servers do not manage the agents' certificates.");
+  if (!Managed) {
+    const text = "The servers do not manage the agents' certificates.";
+    return statePage("shield", "No machines are enrolled", text, shortcut(link("nodes"), "Show the nodes"));
+  }
   const state = parameter("state");
   /** @type {[string, string][]} */
   const states = STATES.map((name) => [name, title(name)]);
-  const matching = searched(Machines, (row) => [nameOf(row), row.Invitation, ...row.Roles, ...row.Keys].join(" "));
+  const rows = searched(Machines, searchText).filter((row) => !state || row.State === state);
   return html`
     ${!Complete && notice("warn", "Machines may be missing", "Upgrade the servers of all datacenters.")}
     <section class="card">
       <header class="filters">
-        ${searchBox("Search machines")}
+        ${searchBox("Search names, addresses, versions and services")}
         ${picker("State", "state", [["", "All states"], ...states])}
+        <span class="muted" role="status">${count(rows.length, "machine")}</span>
       </header>
-      ${table(
-        "Machines",
-        matching.filter((row) => !state || row.State === state),
-        [
-          { name: "Machine", cell: (row) => html`<div class="clipped" title=${nameOf(row)}>${nameOf(row)}</div>` },
-          { name: "State", width: "190px", cell: stateOf },
-          { name: "Roles", kind: "wide", cell: (row) => row.Roles.join(", ") },
-          { name: "Key", kind: "wide", width: "170px", cell: key },
-          { name: "Invitation", kind: "wide", cell: (row) => html`<span class="mono">${row.Invitation}</span>` },
-          { name: "Enrolled", kind: "wide", cell: (row) => time(row.Enrolled) },
-          { name: "Ended", kind: "wide", cell: (row) => time(row.Ended) },
-        ],
-      )}
+      ${table("Machines", rows, [
+        { name: "Machine", cell: nameCell },
+        { name: "Roles", kind: "wide", width: "12%", cell: (row) => row.Roles.join(", ") },
+        { name: "Services", kind: "wide", width: "14%", cell: (row) => chips(row.Services, 2) },
+        { name: "Address", kind: "wide", width: "13%", cell: (row) => code(row.Contact?.Address) },
+        { name: "Version", kind: "wide", width: "8%", cell: (row) => row.Contact?.Version },
+        { name: "Last contact", cell: lastContact },
+        { name: "Actions", kind: "actions", width: mayManage() ? "150px" : "90px", cell: actions },
+      ])}
+      ${note("Address, version and last contact come from the gossip of each datacenter, every 10 seconds.")}
     </section>`;
 }
 
-/**
- * An active machine is only allowed to connect, so it is green only if its leader now lists it as alive.
- * @param {Machine} machine
- */
-function stateOf({ Datacenter, Node, State }) {
-  if (State !== "active") return status(State === "revoked" ? "bad" : "unknown", title(State));
-  const unchecked = status("unknown", "Active, not checked");
-  const unreachable = status("bad", "Active, unreachable");
-  const site = matrixFeed().value?.Datacenters.find(({ Name }) => Name === Datacenter);
-  if (site?.View === "unreachable") return unreachable;
-  if (site?.Servers.some((server) => server.Node === Node && server.State === "fails")) return unreachable;
-  if (!site || site.View === "pending") return unchecked;
-  const query = { dc: Datacenter, stale: 1, filter: `CheckID == ${AGENT_CHECK}` };
-  /** @type {Feed<Check[]>} */
-  const feed = poll("health/state/any", query, { everyMs: 5000 });
-  if (!feed.value || feed.error || !feed.hasLeader || feed.answeredAtMs < feed.startedAtMs) return unchecked;
-  const check = feed.value.find((each) => each.Node.toLowerCase() === Node);
-  if (!check) return status("unknown", "Active, not seen");
-  return check.Status === "passing" ? status("good", "Active") : unreachable;
+/** @param {Machine} row */
+function searchText(row) {
+  const { Status, Address, Version } = row.Contact ?? {};
+  return [nameOf(row), row.State, row.Invitation, Status, Address, Version, row.Roles, row.Services, row.Keys].join(
+    " ",
+  );
 }
 
 /** @param {Machine} machine */
@@ -83,10 +84,49 @@ function nameOf({ Datacenter, Node }) {
   return `${Datacenter}/${Node}`;
 }
 
+/** @param {Machine} row */
+function nameCell(row) {
+  const isInCatalog = ["connected", "unreachable"].includes(row.Contact?.Status ?? "");
+  const name = isInCatalog ? anchor(link("nodes", { dc: row.Datacenter, node: row.Node }), nameOf(row)) : nameOf(row);
+  return html`<div class="clipped" title=${nameOf(row)}>${name}</div>`;
+}
+
 /** @param {Machine} machine */
-function key({ Keys }) {
-  const shown = Keys[0].slice(0, KEY_CHARS) + (Keys.length > 1 ? ` and ${Keys.length - 1} more` : "");
-  return html`<span class="mono" title=${Keys.join(" ")}>${shown}</span>`;
+function lastContact({ State, Ended, Contact }) {
+  if (State !== "active") return status("unknown", [title(State), " ", time(Ended)]);
+  if (!Contact) return status("unknown", "Checking…");
+  return status(TONES[Contact.Status] ?? "unknown", [title(Contact.Status), " ", time(Contact.LastSeen)]);
+}
+
+/**
+ * The agent's datacenter commits a revocation, so it is offered while that of the machine is unreachable.
+ * @param {Machine} row
+ */
+function actions(row) {
+  const isInReach = !ownTokenFeed().value?.Local || row.Datacenter === agentFeed().value?.Datacenter;
+  return [
+    row.State === "active" && isInReach && mayManage() && button("Revoke", () => revoke(row)),
+    button("Details", () => openResult(nameOf(row), () => details(row))),
+  ];
+}
+
+/** @param {Machine} row */
+function details(row) {
+  return facts([
+    ["Last contact", lastContact(row)],
+    ["Address", code(row.Contact?.Address)],
+    ["Version", row.Contact?.Version],
+    ["Roles", row.Roles.join(", ")],
+    ["May run", chips(row.Services, Infinity)],
+    ["Enrolled", row.Enrolled && date(row.Enrolled)],
+    ["Invitation", code(row.Invitation)],
+    ["Key", code(row.Keys.join(" "))],
+  ]);
+}
+
+/** @param {string | undefined} text */
+function code(text) {
+  return text && html`<span class="mono">${text}</span>`;
 }
 
 /** @param {string} at In RFC 3339, or empty. */

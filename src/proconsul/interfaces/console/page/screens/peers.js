@@ -5,9 +5,10 @@ import { count, date, relative, title } from "../lib/format.js";
 import { html } from "../lib/html.js";
 import { linkWith, parameter } from "../lib/route.js";
 import { button, chosenDatacenter, codeField, datacenterPicker, textField } from "../parts/controls.js";
-import { confirmDeletion, openDialog } from "../parts/dialog.js";
+import { confirmDeletion, openDialog, openResult } from "../parts/dialog.js";
 import { marked, status, toneOf } from "../parts/icons.js";
 import { card, chips, facts, heading, prose, remedy } from "../parts/layout.js";
+import { may } from "../parts/permissions.js";
 import { peeringFeed } from "../parts/reads.js";
 import { answered, statePage } from "../parts/states.js";
 import { table } from "../parts/table.js";
@@ -24,8 +25,10 @@ export function peers() {
   const dc = chosenDatacenter();
   const tools = [
     datacenterPicker(),
-    button("Use a token", () => establish(dc)),
-    button("Generate a token", () => generateToken(dc), "primary"),
+    may("peering:write", "", dc) && [
+      button("Use a token", () => establish(dc)),
+      button("Generate a token", () => generateToken(dc), "primary"),
+    ],
   ];
   return [
     heading("Peers", "Clusters of other owners, which see only the services that are exported to them.", tools),
@@ -67,7 +70,11 @@ function details(peer, dc) {
       ["Exported", chips(peer.Exported, NAMES_MAX) || "Nothing"],
     ]),
   ];
-  return card(Name, content, [button("New token", renew), button("Delete", () => remove(dc, Name))]);
+  return card(
+    Name,
+    content,
+    may("peering:write", "", dc) && [button("New token", renew), button("Delete", () => remove(dc, Name))],
+  );
 }
 
 /** @param {PeerProblem} problem */
@@ -106,13 +113,9 @@ function generateToken(dc, name = "") {
     rights: WRITE,
     async submit(fields) {
       const { PeeringToken } = await send("POST", "peering/token", { dc }, fields);
-      openDialog({
-        title: `The token for ${fields.PeerName}`,
-        content: () =>
-          codeField("Give it to the peer. It is a secret, and is shown only now.", "token", PeeringToken, 8),
-        verb: "Done",
-        submit: async () => `${fields.PeerName} can now use the token.`,
-      });
+      openResult(`The token for ${fields.PeerName}`, () =>
+        codeField("Give it to the peer. It is a secret, and is shown only now.", "token", PeeringToken, 8),
+      );
       return `Generated a token for ${fields.PeerName}.`;
     },
   });

@@ -7,6 +7,7 @@ import { choose, link, linkWith, parameter } from "../lib/route.js";
 import { button, codeField, searchBox, searched, textField } from "../parts/controls.js";
 import { confirmDeletion, openDialog } from "../parts/dialog.js";
 import { anchor, card, chips, facts, heading } from "../parts/layout.js";
+import { may, primary } from "../parts/permissions.js";
 import { ACL_READ, ACL_WRITE } from "../parts/reads.js";
 import { answered, statePage } from "../parts/states.js";
 import { table } from "../parts/table.js";
@@ -20,11 +21,16 @@ const EXAMPLE_RULES = 'key_prefix "app/" {\n  policy = "read"\n}\n';
 export function policies() {
   /** @type {Feed<Policy[]>} */
   const feed = watch("acl/policies");
-  const create = feed.value && button("New policy", () => editPolicy({ Rules: EXAMPLE_RULES }), "primary");
+  const create =
+    feed.value && mayWrite() && button("New policy", () => editPolicy({ Rules: EXAMPLE_RULES }), "primary");
   return [
     heading("Policies", "The rules that tokens and roles refer to.", create),
     answered(feed, ACL_READ, policyList),
   ];
+}
+
+function mayWrite() {
+  return may("acl:write", "", primary());
 }
 
 /** @param {Policy[]} unsorted */
@@ -58,7 +64,10 @@ function policyCards(policy) {
       [anchor(link("tokens", { q: policy.Name }), "Tokens"), " · ", anchor(link("roles", { q: policy.Name }), "Roles")],
     ],
   ]);
-  const actions = [button("Edit", () => editPolicy(policy)), button("Delete", () => remove("policy", policy))];
+  const actions = mayWrite() && [
+    button("Edit", () => editPolicy(policy)),
+    button("Delete", () => remove("policy", policy)),
+  ];
   return [
     card(policy.Name, properties, actions),
     card("Rules", html`<pre class="padded">${policy.Rules?.trim()}</pre>`),
@@ -89,7 +98,7 @@ function editPolicy(policy) {
 export function roles() {
   /** @type {Feed<Role[]>} */
   const feed = watch("acl/roles");
-  const create = feed.value && button("New role", () => editRole({}), "primary");
+  const create = feed.value && mayWrite() && button("New role", () => editRole({}), "primary");
   return [heading("Roles", "Sets of policies that several tokens share.", create), answered(feed, ACL_READ, roleList)];
 }
 
@@ -107,7 +116,8 @@ function roleList(all) {
         {
           name: "Actions",
           kind: "actions",
-          cell: (role) => [button("Edit", () => editRole(role)), button("Delete", () => remove("role", role))],
+          cell: (role) =>
+            mayWrite() && [button("Edit", () => editRole(role)), button("Delete", () => remove("role", role))],
         },
       ])}
     </section>`;

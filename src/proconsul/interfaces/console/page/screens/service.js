@@ -8,6 +8,7 @@ import { button, chosenDatacenter, switcher } from "../parts/controls.js";
 import { checkSummary, currentChecks } from "../parts/health.js";
 import { icon, status, toneOf } from "../parts/icons.js";
 import { anchor, card, chips, heading, note } from "../parts/layout.js";
+import { may, mayOpen, primary } from "../parts/permissions.js";
 import { CATALOG_READ, intentionsFeed, servicesFeed } from "../parts/reads.js";
 import { answered, empty, gapNotices } from "../parts/states.js";
 import { table } from "../parts/table.js";
@@ -29,7 +30,8 @@ export function service(name) {
   const row = list?.Services.find(({ Name }) => Name === name);
   const places = [...Object.keys(row?.Instances ?? {}), ...(row?.Unknown ?? [])];
   const dc = places.includes(chosenDatacenter()) ? chosenDatacenter() : (places[0] ?? chosenDatacenter());
-  const create = button("New intention", () => editIntention({ DestinationName: name }));
+  const create =
+    may("intention:write", name, primary()) && button("New intention", () => editIntention({ DestinationName: name }));
   return [
     heading(name, anchor(link("services"), "← All services"), chips(row?.Tags)),
     card("Who calls whom", calls(name), anchor(link("traffic", { service: name }), "Show its traffic")),
@@ -81,6 +83,7 @@ function callItem({ Source, Datacenter, Destination, Targets }, other) {
   const decision = decisions.length > 1 ? "depends" : decisions[0];
   const expected = Targets.filter(({ Role }) => Role !== "absent");
   const places = new Set((used.length ? used : expected).map((target) => target.Datacenter));
+  const mayTest = mayOpen("path-test");
   const test = link("path-test", { from: `service:${Source}@${Datacenter}`, to: `service:${Destination}` });
   return html`
     <li class="spread">
@@ -88,7 +91,7 @@ function callItem({ Source, Datacenter, Destination, Targets }, other) {
         ${anchor(link("services", { service: other }), other)}
         <p class="muted">${Datacenter} → ${[...places].join(", ")}</p>
       </div>
-      <a href=${test} title="Test this path">
+      <a href=${mayTest && test} title=${mayTest && "Test this path"}>
         ${used.some(({ Failover }) => Failover) && [status("warn", "Failover"), " "]}
         ${decision ? status(toneOf(decision), DECISIONS[decision]) : status("bad", "Nowhere to go")}
       </a>

@@ -16,6 +16,7 @@ import {
 } from "../parts/controls.js";
 import { confirmDeletion, openDialog } from "../parts/dialog.js";
 import { anchor, chips, heading } from "../parts/layout.js";
+import { may, mayAny } from "../parts/permissions.js";
 import { answered, empty } from "../parts/states.js";
 import { table } from "../parts/table.js";
 
@@ -29,7 +30,10 @@ export function sessions() {
   const dc = chosenDatacenter();
   /** @type {Feed<Session[]>} */
   const feed = watch("session/list", { dc });
-  const tools = [datacenterPicker(), button("New session", () => newSession(dc), "primary")];
+  const tools = [
+    datacenterPicker(),
+    mayAny("session:write", dc) && button("New session", () => newSession(dc), "primary"),
+  ];
   return [
     heading("Sessions", "The owners of locks. A session ends with its checks or its time to live.", tools),
     answered(feed, READ, (all) =>
@@ -53,7 +57,12 @@ function sessionList(all, dc) {
         { name: "Node", cell: ({ Node }) => anchor(link("nodes", { dc, node: Node }), Node) },
         { name: "Time to live", kind: "wide", cell: (row) => row.TTL || "Unlimited" },
         { name: "Checks", kind: "wide", cell: checks },
-        { name: "Actions", kind: "actions", width: "90px", cell: (row) => button("Delete", () => destroy(row, dc)) },
+        {
+          name: "Actions",
+          kind: "actions",
+          width: "90px",
+          cell: (row) => may("session:write", row.Node, dc) && button("Delete", () => destroy(row, dc)),
+        },
       ])}
     </section>`;
 }
@@ -88,7 +97,7 @@ function newSession(dc) {
 export function sessionFields(dc) {
   /** @type {Feed<Check[]>} */
   const feed = poll("health/state/passing", { dc, filter: "CheckID == serfHealth" }, { everyMs: 30_000 });
-  const living = feed.value?.map(({ Node }) => Node) ?? [];
+  const living = feed.value?.map(({ Node }) => Node).filter((node) => may("session:write", node, dc)) ?? [];
   return [
     textField("Name of the session", "Name", "console"),
     selectField("Node", "Node", living.length ? living : [["", "This agent's node"]]),

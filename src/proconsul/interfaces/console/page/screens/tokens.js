@@ -17,7 +17,8 @@ import {
 } from "../parts/controls.js";
 import { confirmDeletion, openDialog } from "../parts/dialog.js";
 import { status } from "../parts/icons.js";
-import { anchor, card, chips, facts, heading, note, notice, prose } from "../parts/layout.js";
+import { anchor, card, chips, facts, heading, note, notice, prose, shortcut } from "../parts/layout.js";
+import { may, primary } from "../parts/permissions.js";
 import { ACL_READ, ACL_WRITE } from "../parts/reads.js";
 import { answered, statePage } from "../parts/states.js";
 import { table } from "../parts/table.js";
@@ -40,14 +41,27 @@ export function tokens() {
   /** @type {Feed<Token[]>} */
   const feed = watch("acl/tokens", { dc }, { decode: (text) => JSON.parse(text).sort(byName) });
   const tools = !feed.error?.isWithoutAcls && [
-    anchor(link("tokens", { dc, accessor: "self" }), "What may my token do?"),
+    html`<a href=${link("tokens", { dc, accessor: "self" })}>What may my token do?</a>`,
     datacenterPicker(),
-    feed.value && button("New token", () => edit({}, dc), "primary"),
+    feed.value && scopes(dc).length > 0 && button("New token", () => edit({}, dc), "primary"),
   ];
   return [
     heading("Tokens", "Open a token to see what it may do.", tools),
     answered(feed, ACL_READ, (all) => tokenList(all, dc)),
   ];
+}
+
+/**
+ * Returns the choices of where a new token is valid.
+ * @param {string} dc
+ */
+function scopes(dc) {
+  /** @type {[string, string][]} */
+  const all = [
+    ["", "All datacenters"],
+    [dc, dc],
+  ];
+  return all.filter(([local]) => may("acl:write", "", local || primary()));
 }
 
 /** @param {Token} row */
@@ -97,7 +111,7 @@ function token(accessor, dc) {
   return [
     heading(
       feed.value ? nameOf(feed.value) : "Token",
-      anchor(link("tokens", { dc }), "← All tokens"),
+      shortcut(link("tokens", { dc }), "← All tokens"),
       datacenterPicker(),
     ),
     html`
@@ -116,13 +130,18 @@ function properties(row, dc) {
       : button("Show", () => (revealed = row.AccessorID));
   const content = facts([
     ["Accessor", html`<code>${row.AccessorID}</code>`],
-    ["Secret", secret],
+    ["Secret", row.SecretID !== "<hidden>" && secret],
     ["Permissions from", chips(grantNames(row), 64)],
     ["Valid in", row.Local ? dc : "All datacenters"],
     ["Created", [date(row.CreateTime), row.AuthMethod ? ` by a login with ${row.AuthMethod}` : ""]],
     ["Expires", row.ExpirationTime ? date(row.ExpirationTime) : "Never"],
   ]);
-  return card("Token", content, [button("Edit", () => edit(row, dc)), button("Delete", () => remove(row, dc))]);
+  const mayWrite = may("acl:write", "", row.Local ? dc : primary());
+  return card(
+    "Token",
+    content,
+    mayWrite && [button("Edit", () => edit(row, dc)), button("Delete", () => remove(row, dc))],
+  );
 }
 
 /**
@@ -189,7 +208,7 @@ function edit(row, dc) {
     content: () => [
       textField("Description", "Description", row.Description),
       grantFields(row, ["Policies", "Roles"]),
-      !AccessorID && selectField("Valid in", "local", [["", "All datacenters"], dc]),
+      !AccessorID && selectField("Valid in", "local", scopes(dc)),
       !AccessorID && textField("Expires after", "lifetime", "", { hint: "Never, or a duration such as 8h" }),
     ],
     async submit(fields) {
