@@ -119,4 +119,5 @@ def _environment(agent: Agent, config: AgentConfig) -> ProxyEnvironment:
         wait_for_defaults=agent.registrations.central.wait_for_defaults,
         protected=_protected_machine(agent, config),
         host=HostMonitor(),
+        configured_target=agent.registrations.targets.of_sidecar,
     )

@@ -112,10 +112,14 @@ def read_authorities(
     return bundles
 
 
+def system_file() -> str:
+    """Returns the path of the system's bundle of CAs, or ""."""
+    return os.environ.get("SSL_CERT_FILE") or next(filter(os.path.isfile, _SYSTEM_FILES), "")
+
+
 def system_authorities() -> list[str]:
     """Returns the system's CAs in one bundle, if any. SSL_CERT_FILE and SSL_CERT_DIR override the paths."""
-    file = os.environ.get("SSL_CERT_FILE") or next(filter(os.path.isfile, _SYSTEM_FILES), "")
-    paths = [Path(file)]
+    paths = [Path(system_file())]
     directories = os.environ.get("SSL_CERT_DIR") or _SYSTEM_DIRECTORIES
     for directory in filter(None, directories.split(":")):
         with suppress(OSError):

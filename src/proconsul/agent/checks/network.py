@@ -9,16 +9,17 @@ import asyncio
 import os
 import socket
 import ssl
-from collections.abc import Mapping, Sequence
+from collections.abc import Awaitable, Callable, Mapping, Sequence
 from contextlib import suppress
 from typing import TYPE_CHECKING
 from urllib.parse import urlsplit
 
 from proconsul.mesh.admin_ports import HARMLESS_PATHS, REFUSAL, AdminPorts
+from proconsul.mesh.external_target import ExternalTarget
 from proconsul.net.http.fetch import REDIRECTS, fetch, redirect_target, with_defaults, without
 from proconsul.net.outbound import addresses_of, converse, tls_context
 from proconsul.runtime.scheduler import checkpoint
-from proconsul.runtime.workers import load
+from proconsul.runtime.workers import compute, load
 from proconsul.settings.services import Checks
 from proconsul.util.address import host_port
 from proconsul.util.errors import ProconsulError
@@ -31,6 +32,7 @@ if TYPE_CHECKING:
 PROXY_REACTION_S = 10.0
 """How long a proxy may take to react. This exceeds its callers' timeouts, so a busy proxy stays in use."""
 REDIRECTS_MAX = 10
+TLS_ALERT_S = 1.0
 HTTP_ALPN = "h2,http/1.1"
 _REDIRECTS_AS_IS = frozenset({307, 308})
 USER_AGENT = "Consul Health Check"
@@ -46,6 +48,7 @@ async def tcp_probe(
     timeout_s: float,
     context: ssl.SSLContext | None = None,
     server_name: str = "",
+    exchange: Callable[..., Awaitable[None]] = lambda *_: asyncio.sleep(0),
 ) -> None:
     """Connects and closes. With a `context`, the TLS handshake must also succeed. Raises `ProbeError`."""
     target = host_port((host, port))
@@ -56,12 +59,34 @@ async def tcp_probe(
                 port=port,
                 tls=context,
                 server_name=server_name,
-                exchange=lambda *_: asyncio.sleep(0),
+                exchange=exchange,
             )
     except TimeoutError:
         raise ProbeError(f"dial tcp {target}: i/o timeout") from None
     except OSError as error:
         raise ProbeError(_dial_failure(target, error)) from error
+
+
+async def external_probe(target: ExternalTarget, timeout_s: float) -> None:
+    """Connects with TLS as the target's sidecar does. Raises `ProbeError`, `ConfigError`.
+
+    With TLS 1.3, a server rejects a client's certificate only after the handshake, so this waits for that.
+    """
+
+    async def await_alert(reader: asyncio.StreamReader, _writer: asyncio.StreamWriter) -> None:
+        with suppress(TimeoutError):
+            async with asyncio.timeout(min(TLS_ALERT_S, timeout_s / 2)):
+                if not await reader.read(1):
+                    raise ssl.SSLEOFError(0, "closed after the TLS handshake")
+
+    await tcp_probe(
+        target.host,
+        target.port,
+        timeout_s,
+        context=await compute(target.client_context),
+        server_name=target.verified_name,
+        exchange=await_alert,
+    )
 
 
 async def proxy_probe(host: str, port: int, timeout_s: float) -> None:

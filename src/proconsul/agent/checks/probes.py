@@ -14,6 +14,7 @@ from proconsul.agent.checks.network import (
     HTTP_ALPN,
     REDIRECTS_MAX,
     ProbeError,
+    external_probe,
     http2_ping,
     http_probe,
     proxy_probe,
@@ -25,12 +26,14 @@ from proconsul.config.tls import tls_config
 from proconsul.domain.catalog.definitions import CheckType
 from proconsul.domain.catalog.types import CRITICAL, PASSING, WARNING
 from proconsul.mesh.admin_ports import AdminPorts
+from proconsul.mesh.external_target import ExternalTarget
 from proconsul.net.outbound import tls_context
 from proconsul.net.tls_config import TlsContexts
-from proconsul.runtime.workers import load
+from proconsul.runtime.workers import compute, load
 from proconsul.settings.agent import AgentConfig
 from proconsul.settings.services import Checks
 from proconsul.util.address import parse_host_port
+from proconsul.util.errors import ConfigError
 from proconsul.util.goduration import format_duration
 from proconsul.util.redact import redact_password
 
@@ -95,17 +98,20 @@ class Probes:
         admin_ports: AdminPorts | None = None,
         is_switching: Callable[[str], bool] = lambda _check_id: False,
         is_of_proxy: Callable[[CheckSpec], bool] = lambda _spec: False,
+        target_of: Callable[[CheckSpec], ExternalTarget | None] = lambda _spec: None,
     ) -> None:
         """`routed` may give a check another address before each run.
 
         While `is_switching` is true for a check's ID, a failure there is retried at the original address.
         `is_of_proxy` selects the TCP checks that also detect a frozen proxy.
+        `target_of` returns the external service whose TLS settings a check uses.
         """
         self._is_switching = is_switching
         self._tls = tls
         self._routed = routed
         self._admin_ports = admin_ports
         self._is_of_proxy = is_of_proxy
+        self._target_of = target_of
 
     async def probe(self, spec: CheckSpec) -> tuple[str, str]:
         """Runs a check once. Returns its status and output, also for failures."""
@@ -130,7 +136,7 @@ class Probes:
                 return await self._script(spec)
             if spec.how.h2ping:
                 return await self._ping(spec)
-        except (ProbeError, ValueError, OverflowError) as error:  # a port above 65535
+        except (ProbeError, ConfigError, ValueError, OverflowError) as error:  # a port above 65535
             return CRITICAL, str(error)
         return WARNING, "checks with os_service work on Windows only"  # as in Consul
 
@@ -138,6 +144,9 @@ class Probes:
         if not spec.how.tcp_use_tls and self._is_of_proxy(spec):
             await proxy_probe(*parse_host_port(spec.how.tcp), spec.timeout_s or TIMEOUT_S)
             return PASSING, f"TCP connect {spec.how.tcp}: Success"
+        if target := self._target_of(spec):
+            await external_probe(target, spec.timeout_s or TIMEOUT_S)
+            return PASSING, f"TCP+TLS connect {spec.how.tcp}: Success"
         await tcp_probe(
             *parse_host_port(spec.how.tcp),
             spec.timeout_s or TIMEOUT_S,
@@ -149,7 +158,7 @@ class Probes:
 
     async def _http(self, spec: CheckSpec) -> tuple[str, str]:
         method = spec.how.method or "GET"
-        tls = self._tls
+        has_context = self._tls or self._target_of(spec)
         response = await http_probe(
             spec.how.http,
             method=method,
@@ -157,7 +166,7 @@ class Probes:
             body=spec.how.body,
             tls_skip_verify=spec.how.tls_skip_verify,
             redirects_max=REDIRECTS_MAX if not spec.how.disable_redirects else 0,
-            context=tls.context(not spec.how.tls_skip_verify, HTTP_ALPN) if tls else None,
+            context=await self._context(spec, HTTP_ALPN) if has_context else None,
             server_name=self._server_name(spec),
             timeout_s=spec.timeout_s or TIMEOUT_S,
             output_max=spec.output_max,
@@ -171,9 +180,13 @@ class Probes:
         return (WARNING if response.status == HTTP_TOO_MANY_REQUESTS else CRITICAL), output
 
     def _server_name(self, spec: CheckSpec) -> str:
+        if target := self._target_of(spec):
+            return target.verified_name
         return spec.how.tls_server_name or (self._tls.server_name if self._tls else "")
 
     async def _context(self, spec: CheckSpec, alpn: str = "") -> ssl.SSLContext:
+        if target := self._target_of(spec):
+            return await compute(target.client_context, alpn)
         skip = spec.how.tls_skip_verify
         return self._tls.context(not skip, alpn) if self._tls else await tls_context(skip, alpn)
 

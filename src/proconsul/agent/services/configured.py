@@ -56,6 +56,7 @@ class ConfiguredDefinitions:
                 self._registrations.remove_check(check_id)
         self._services = by_id
         self._checks = check_ids
+        self._registrations.targets.replace(by_id.values())
         for service in services:
             self._registrations.add_service(service, local=True)
             await checkpoint()

@@ -29,6 +29,7 @@ from proconsul.agent.services.definitions import (
     require_runnable,
     require_short_id,
 )
+from proconsul.agent.services.external_targets import ConfiguredTargets
 from proconsul.agent.services.maintenance import Maintenance
 from proconsul.agent.services.persisted import Persisted, Registration
 from proconsul.agent.services.resumption import REPORT_GRACE_S, Resumed
@@ -88,12 +89,14 @@ class Registrations:
         self.exposed = ExposedChecks(state, self._spec, settings.ports.expose_range)
         is_protected = settings.acl.enabled and not settings.acl.allows_by_default
         self.admin_ports = AdminPorts(settings.addresses.advertise) if is_protected else None
+        self.targets = ConfiguredTargets(state)
         self._probes = Probes(
             tls=tls,
             routed=self.exposed.routed,
             admin_ports=self.admin_ports,
             is_switching=self.exposed.is_switching,
             is_of_proxy=partial(checks_proxy_port, state),
+            target_of=self.targets.of_check,
         )
         datacenter = settings.identity.datacenter
         aliases = AliasChecks(

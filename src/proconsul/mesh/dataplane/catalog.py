@@ -173,4 +173,5 @@ class CatalogSource:
             wait_for_defaults=None,
             protected=self._environment.protected and machine,
             host=None,
+            configured_target=lambda _: None,
         )

@@ -12,7 +12,7 @@ import math
 
 from envoy.config.cluster.v3 import circuit_breaker_pb2, outlier_detection_pb2
 from envoy.config.cluster.v3.cluster_pb2 import Cluster
-from envoy.config.core.v3 import address_pb2, socket_option_pb2
+from envoy.config.core.v3 import address_pb2, base_pb2, socket_option_pb2
 from envoy.extensions.upstreams.http.v3 import http_protocol_options_pb2
 from google.protobuf.duration_pb2 import Duration
 from google.protobuf.wrappers_pb2 import BoolValue, UInt32Value
@@ -181,6 +181,7 @@ def local_cluster(
     connect_timeout_s: float,
     protocol: str,
     has_ipv6: bool = False,
+    transport: base_pb2.TransportSocket | None = None,
 ) -> XdsResource:
     """Returns the cluster for one fixed address, such as a port of a sidecar's own application.
 
@@ -189,6 +190,8 @@ def local_cluster(
     cluster = new_cluster(name, connect_timeout_s, protocol)
     cluster.ClearField("outlier_detection")
     _set_http_options(cluster, protocol)
+    if transport:
+        cluster.transport_socket.CopyFrom(transport)
     endpoints, has_name = assignment(name, (Priority((endpoint,)),))
     cluster.load_assignment.MergeFromString(endpoints.body)
     if has_name:

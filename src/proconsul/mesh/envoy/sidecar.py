@@ -32,6 +32,7 @@ from proconsul.mesh.envoy.inbound import Inbound, caller_check, caller_leases, c
 from proconsul.mesh.envoy.jwt import with_keyless_fallback
 from proconsul.mesh.envoy.leases import Leases, allow_earlier_inspection, set_leases
 from proconsul.mesh.envoy.listeners import (
+    SERVICE_ATTEMPTS_MAX,
     Bind,
     connect_after_handshake,
     gateway_listeners,
@@ -51,6 +52,7 @@ from proconsul.mesh.envoy.resources import (
 from proconsul.mesh.envoy.settings import Settings
 from proconsul.mesh.envoy.transparent import Interception, OutboundTargets, add_outbound, intercept
 from proconsul.mesh.envoy.upstreams import ResolvedUpstream, add_clusters
+from proconsul.mesh.external_target import ExternalCredentials
 
 PUBLIC_LISTENER = "public_listener"
 LIVENESS_LISTENER = "liveness"
@@ -74,6 +76,9 @@ class SidecarSnapshot(Struct, frozen=True):
     """Exposed checks may be called only from there, and from the loopback."""
     application_socket: str = ""
     """A Unix socket that replaces `application`, except for exposed paths."""
+    is_external: bool = False
+    """True if the application is on another host, whose name may have several addresses."""
+    application_tls: ExternalCredentials | None = None
     outbound: OutboundTargets | None = None
     interception: Interception | None = None
     """Both are set in transparent mode."""
@@ -104,6 +109,8 @@ def sidecar_resources(snapshot: SidecarSnapshot, assembly: Assembly) -> Resource
         cluster=LOCAL_APP,
         server_names=(),
         request_timeout_s=timeout_s,
+        connect_attempts=SERVICE_ATTEMPTS_MAX if snapshot.is_external else 1,
+        rewrites_host=snapshot.is_external,
         idle_timeout_ms=settings.number("local_idle_timeout_ms"),
         disconnects=snapshot.disconnects,
         is_application_down=snapshot.is_application_down,
@@ -111,7 +118,7 @@ def sidecar_resources(snapshot: SidecarSnapshot, assembly: Assembly) -> Resource
     assembly.add(service, tls.secrets, snapshot.trust, snapshot.leaf)
     assembly.add("the callers", tls.callers_secret, snapshot.trust)
     application = (snapshot.application, snapshot.application_socket, snapshot.has_ipv6)
-    assembly.add(LOCAL_APP, _application, *application, protocol, config)
+    assembly.add(LOCAL_APP, _application, *application, protocol, config, snapshot.application_tls)
     if snapshot.is_outbound_only:
         assembly.add(LIVENESS_LISTENER, gateway_listeners, (snapshot.public,), "sidecar", ())
     elif settings.text("envoy_public_listener_json"):
@@ -233,11 +240,15 @@ def _application(
     has_ipv6: bool,
     protocol: str,
     config: Mapping[str, Any] | None,
+    credentials: ExternalCredentials | None,
 ) -> Part:
     settings = Settings(config)
+    transport = tls.calling_target(credentials, protocol) if credentials else None
     timeout_s = _connect_timeout_s(settings)
     if settings.text("envoy_local_cluster_json"):
         cluster = parse_resource(settings, "envoy_local_cluster_json", Cluster)
+        if transport:
+            cluster.transport_socket.CopyFrom(transport)
         yield XdsResource.of(cluster.name, cluster)
         return
     if socket_path:
@@ -249,6 +260,7 @@ def _application(
             connect_timeout_s=timeout_s,
             protocol=protocol,
             has_ipv6=has_ipv6,
+            transport=transport,
         )
     yield clusters.with_capacity(resource, settings.number("max_inbound_connections") or 0)
 

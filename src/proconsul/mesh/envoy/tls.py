@@ -23,8 +23,9 @@ from proconsul.domain.mesh.config_entries.ingress_tls import GatewayTLSConfig
 from proconsul.domain.mesh.config_entries.terminating_gateway import LinkedService
 from proconsul.domain.mesh.config_entries.tls_options import CIPHER_SUITES, TLS_VERSIONS, TlsOptions
 from proconsul.mesh.envoy.assembly import Part
-from proconsul.mesh.envoy.clusters import HTTP2_PROTOCOLS
+from proconsul.mesh.envoy.clusters import HTTP2_PROTOCOLS, alpn_of
 from proconsul.mesh.envoy.resources import FROM_AGENT, XdsResource, pack, within_limit
+from proconsul.mesh.external_target import ExternalCredentials
 from proconsul.pki.certificates import is_anchored
 from proconsul.util.address import is_ip
 
@@ -199,6 +200,25 @@ def calling_external(link: LinkedService, alpn: Sequence[str]) -> TransportSocke
 
 def calling_host(host: str, roots: DataSource, *, sends_sni: bool) -> TransportSocket:
     """Returns the socket towards a web server. Names are always sent as SNI."""
+    context = _host_context(host, roots, sends_sni=sends_sni)
+    return TransportSocket(name=_SOCKET, typed_config=pack(context))
+
+
+def calling_target(credentials: ExternalCredentials, protocol: str) -> TransportSocket:
+    """Returns the socket from a sidecar towards its external service."""
+    roots = DataSource(inline_string=credentials.roots_pem)
+    context = _host_context(credentials.server_name, roots, sends_sni=False)
+    common = context.common_tls_context
+    common.alpn_protocols.extend(() if protocol == "tcp" else alpn_of(protocol))
+    if credentials.chain_pem:
+        common.tls_certificates.add(
+            certificate_chain={"inline_string": credentials.chain_pem},
+            private_key={"inline_string": credentials.key_pem},
+        )
+    return TransportSocket(name=_SOCKET, typed_config=pack(context))
+
+
+def _host_context(host: str, roots: DataSource, *, sends_sni: bool) -> tls_pb2.UpstreamTlsContext:
     context = tls_pb2.UpstreamTlsContext(
         sni=host if sends_sni or not is_ip(host) else "",
         common_tls_context={
@@ -208,7 +228,7 @@ def calling_host(host: str, roots: DataSource, *, sends_sni: bool) -> TransportS
     )
     names = context.common_tls_context.validation_context.match_typed_subject_alt_names
     names.add(san_type="IP_ADDRESS" if is_ip(host) else "DNS", matcher={"exact": host})
-    return TransportSocket(name=_SOCKET, typed_config=pack(context))
+    return context
 
 
 def validation(identities: Iterable[StringMatcher]) -> CertificateValidationContext:

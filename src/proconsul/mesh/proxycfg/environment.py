@@ -7,6 +7,7 @@ from dataclasses import dataclass
 
 from proconsul.domain.catalog.types import ExposePath, NodeService
 from proconsul.mesh.admin_ports import AdminPorts
+from proconsul.mesh.external_target import ExternalTarget
 from proconsul.mesh.proxycfg.host import HostMonitor
 from proconsul.net.local_addresses import IpAddress, is_own
 from proconsul.util.address import Address
@@ -44,6 +45,8 @@ class ProxyEnvironment:
     """None unless ACLs deny by default."""
     host: HostMonitor | None = None
     """None for a proxy on another machine."""
+    configured_target: Callable[[NodeService], ExternalTarget | None] = lambda _sidecar: None
+    """Returns the target with TLS that the agent's files give a sidecar. Only its files may be read."""
 
     @property
     def has_ipv6(self) -> bool:

@@ -23,6 +23,7 @@ from proconsul.mesh.proxycfg import fetch
 from proconsul.mesh.proxycfg.callers import calling_peers
 from proconsul.mesh.proxycfg.destinations import leads_to_admin
 from proconsul.mesh.proxycfg.environment import ProxyEnvironment
+from proconsul.mesh.proxycfg.external import with_external_target
 from proconsul.mesh.proxycfg.inputs import ProxyInputs
 from proconsul.mesh.proxycfg.overrides import PREPARED_QUERY
 from proconsul.mesh.proxycfg.transparent import collect_transparent
@@ -79,7 +80,7 @@ def sidecar_snapshot(
     if _is_forbidden(application_socket, agent, inputs):
         application_socket = ""
         application = ClusterEndpoint(LOOPBACK, 0)
-    return SidecarSnapshot(
+    snapshot = SidecarSnapshot(
         trust=trust,
         leaf=leaf,
         public=_public_bind(sidecar, agent),
@@ -100,6 +101,7 @@ def sidecar_snapshot(
         disconnects=disconnects_of(mesh.meta, leaf.service),
         is_outbound_only=is_outbound_only(sidecar.meta),
     )
+    return with_external_target(snapshot, sidecar, agent, inputs)
 
 
 def _public_bind(sidecar: NodeService, agent: ProxyEnvironment) -> Bind:

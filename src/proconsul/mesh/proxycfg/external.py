@@ -1,0 +1,63 @@
+"""Collects the part of a sidecar's snapshot that leads to a service on another host."""
+
+from __future__ import annotations
+
+import asyncio
+
+from msgspec.structs import replace
+
+from proconsul.domain.catalog.types import NodeService
+from proconsul.mesh.envoy.endpoints import ClusterEndpoint
+from proconsul.mesh.envoy.sidecar import SidecarSnapshot
+from proconsul.mesh.external_target import ExternalCredentials, ExternalTarget
+from proconsul.mesh.proxycfg.destinations import leads_to_admin
+from proconsul.mesh.proxycfg.environment import ProxyEnvironment
+from proconsul.mesh.proxycfg.inputs import ProxyInputs
+from proconsul.mesh.proxycfg.queries import ProxyQuery
+from proconsul.runtime.workers import compute
+from proconsul.util.errors import ConfigError
+from proconsul.util.refusal import Refusal
+
+FILES_POLL_S = 2.0
+_NOT_CONFIGURED = Refusal("external_tls works only in the configuration files of the proxy's agent")
+
+
+def with_external_target(
+    snapshot: SidecarSnapshot, sidecar: NodeService, agent: ProxyEnvironment, inputs: ProxyInputs
+) -> SidecarSnapshot | None:
+    """Replaces the application by the sidecar's external target, if any. Returns None while it loads.
+
+    If TLS is requested but not possible, the application gets no endpoint.
+    """
+    proxy = sidecar.proxy
+    configured = agent.configured_target(sidecar)
+    target = configured or ExternalTarget.from_config(proxy.config, proxy.local_service_port)
+    if target is None:
+        return snapshot
+    port = 0 if leads_to_admin(agent, inputs, target.host, target.port) else target.port
+    credentials = None
+    if target.uses_tls:
+        found = inputs.get_local(_credentials, target) if configured else _NOT_CONFIGURED
+        if found is None:
+            return None
+        if isinstance(found, Refusal):
+            inputs.leave_out(f"the external service at {target.address}", found.reason)
+            port = 0
+        else:
+            credentials = found
+    return replace(
+        snapshot,
+        application=ClusterEndpoint(target.host, port, name=target.verified_name),
+        application_socket="",
+        application_tls=credentials,
+        is_external=True,
+        is_application_down=False,
+    )
+
+
+async def _credentials(query: ProxyQuery, target: ExternalTarget) -> ExternalCredentials | Refusal:
+    await asyncio.sleep(0 if query.value is None else FILES_POLL_S)
+    try:
+        return await compute(target.credentials)
+    except ConfigError as error:
+        return Refusal(str(error))
