@@ -15,7 +15,7 @@ from typing import TYPE_CHECKING
 from urllib.parse import urlsplit
 
 from proconsul.mesh.admin_ports import HARMLESS_PATHS, REFUSAL, AdminPorts
-from proconsul.mesh.external_target import ExternalTarget
+from proconsul.mesh.envoy.external_target import ExternalTarget
 from proconsul.net.http.fetch import REDIRECTS, fetch, redirect_target, with_defaults, without
 from proconsul.net.outbound import addresses_of, converse, tls_context
 from proconsul.runtime.scheduler import checkpoint

@@ -26,7 +26,7 @@ from proconsul.config.tls import tls_config
 from proconsul.domain.catalog.definitions import CheckType
 from proconsul.domain.catalog.types import CRITICAL, PASSING, WARNING
 from proconsul.mesh.admin_ports import AdminPorts
-from proconsul.mesh.external_target import ExternalTarget
+from proconsul.mesh.envoy.external_target import ExternalTarget
 from proconsul.net.outbound import tls_context
 from proconsul.net.tls_config import TlsContexts
 from proconsul.runtime.workers import compute, load

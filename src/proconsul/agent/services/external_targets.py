@@ -11,7 +11,7 @@ from collections.abc import Iterable
 from proconsul.agent.checks.probes import CheckSpec
 from proconsul.agent.local_state import LocalState
 from proconsul.domain.catalog.types import NodeService
-from proconsul.mesh.external_target import ExternalTarget
+from proconsul.mesh.envoy.external_target import ExternalTarget
 
 
 class ConfiguredTargets:

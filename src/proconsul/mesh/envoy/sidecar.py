@@ -52,7 +52,7 @@ from proconsul.mesh.envoy.resources import (
 from proconsul.mesh.envoy.settings import Settings
 from proconsul.mesh.envoy.transparent import Interception, OutboundTargets, add_outbound, intercept
 from proconsul.mesh.envoy.upstreams import ResolvedUpstream, add_clusters
-from proconsul.mesh.external_target import ExternalCredentials
+from proconsul.mesh.envoy.external_target import ExternalCredentials
 
 PUBLIC_LISTENER = "public_listener"
 LIVENESS_LISTENER = "liveness"

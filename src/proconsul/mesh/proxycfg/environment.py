@@ -7,7 +7,7 @@ from dataclasses import dataclass
 
 from proconsul.domain.catalog.types import ExposePath, NodeService
 from proconsul.mesh.admin_ports import AdminPorts
-from proconsul.mesh.external_target import ExternalTarget
+from proconsul.mesh.envoy.external_target import ExternalTarget
 from proconsul.mesh.proxycfg.host import HostMonitor
 from proconsul.net.local_addresses import IpAddress, is_own
 from proconsul.util.address import Address

@@ -9,7 +9,7 @@ from msgspec.structs import replace
 from proconsul.domain.catalog.types import NodeService
 from proconsul.mesh.envoy.endpoints import ClusterEndpoint
 from proconsul.mesh.envoy.sidecar import SidecarSnapshot
-from proconsul.mesh.external_target import ExternalCredentials, ExternalTarget
+from proconsul.mesh.envoy.external_target import ExternalCredentials, ExternalTarget
 from proconsul.mesh.proxycfg.destinations import leads_to_admin
 from proconsul.mesh.proxycfg.environment import ProxyEnvironment
 from proconsul.mesh.proxycfg.inputs import ProxyInputs

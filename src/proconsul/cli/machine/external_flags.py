@@ -1,0 +1,64 @@
+"""The flags of `services add` for a service outside the mesh."""
+
+from __future__ import annotations
+
+import re
+
+from proconsul.config.goflags import Parsed, bool_flag, string_flag
+from proconsul.domain.catalog.definitions import is_any_address
+from proconsul.mesh.envoy.external_target import ExternalTarget
+from proconsul.util.address import is_ip, is_resolvable, parse_host_port
+from proconsul.util.command_errors import UsageError
+
+EXTERNAL_FLAGS = (
+    string_flag("external", "HOST:PORT of a service that runs elsewhere, such as a database."),
+    bool_flag("tls", "Connect to -external with TLS, and verify it. Each -tls-* option implies it."),
+    string_flag("tls-ca-file", "The CAs that verify -external. Default: those of the system."),
+    string_flag("tls-server-name", "The name in the certificate of -external. Default: its HOST."),
+    string_flag("tls-cert-file", "A client certificate for -external."),
+    string_flag("tls-key-file", "The key of -tls-cert-file."),
+)
+_TLS_FLAGS = ("tls", "tls-ca-file", "tls-server-name", "tls-cert-file", "tls-key-file")
+_APPLICATION_FLAGS = ("port", "address", "upstream", "upstream-bind")
+_HOST_PORT = re.compile(r"(\[[\da-fA-F.]*:[\da-fA-F:.]+\]|[\w.-]+):\d{1,5}", re.ASCII)
+
+
+def external_target(parsed: Parsed) -> ExternalTarget | None:
+    """Returns the target, or None without -external. Raises `UsageError`."""
+    tls_flags = [name for name in _TLS_FLAGS if name in parsed.given]
+    if "external" not in parsed.given:
+        if tls_flags:
+            raise UsageError(f"-{tls_flags[0]} needs -external HOST:PORT")
+        return None
+    for name in _APPLICATION_FLAGS:
+        if name in parsed.given:
+            raise UsageError(f"-{name} is for an application of this machine, not for -external")
+    text = parsed["external"]
+    host, port = parse_host_port(text) if _HOST_PORT.fullmatch(text) else ("", 0)
+    if not (_is_host(host) and 0 < port < 1 << 16):
+        raise UsageError(
+            "-external must look like db.example.com:5432, 192.0.2.7:5432 or [2001:db8::7]:5432"
+        )
+    for name in tls_flags:
+        if not parsed[name] and tls_flags != ["tls"]:
+            raise UsageError(f"-{name} is empty or false: correct it, or leave it out")
+    if bool(parsed["tls-cert-file"]) != bool(parsed["tls-key-file"]):
+        raise UsageError("Give both -tls-cert-file and -tls-key-file")
+    if parsed["tls-server-name"] and not _is_host(parsed["tls-server-name"]):
+        raise UsageError("-tls-server-name must be a host name or an IP address")
+    return ExternalTarget(
+        host=host.lower(),
+        port=port,
+        uses_tls=any(parsed[name] for name in tls_flags),
+        server_name=parsed["tls-server-name"].lower(),
+        ca_file=parsed["tls-ca-file"],
+        cert_file=parsed["tls-cert-file"],
+        key_file=parsed["tls-key-file"],
+    )
+
+
+def _is_host(text: str) -> bool:
+    if is_ip(text):
+        return not is_any_address(text)
+    is_name = is_resolvable(text) and re.fullmatch(r"[\w.-]+", text)
+    return bool(is_name) and not text.replace(".", "").isdigit()

@@ -1,0 +1,113 @@
+"""The parts of `services add -external`, whose sidecar forwards to another host (ADR 41)."""
+
+from __future__ import annotations
+
+import asyncio
+import hashlib
+import socket
+import ssl
+from contextlib import suppress
+from dataclasses import replace
+from pathlib import Path
+from typing import Any, NamedTuple
+
+from proconsul.agent.checks.network import ProbeError, external_probe
+from proconsul.mesh.envoy.external_target import ExternalTarget
+from proconsul.runtime import atomic_file
+from proconsul.util.command_errors import CommandError
+
+DIRECTORY = "external"
+CONNECT_TIMEOUT_S = 3.0
+TLS_TIMEOUT_S = 10.0
+NO_PLAIN_ADDRESS = "needs-tls.invalid."
+"""An older agent ignores the TLS settings. With this address, it sends no password in clear text."""
+
+
+class StoredTarget(NamedTuple):
+    """A target that names copies of the operator's files, because the agent may not read the originals."""
+
+    target: ExternalTarget
+    files: dict[Path, str]
+
+
+def with_copies(folder: Path, service_id: str, given: ExternalTarget) -> StoredTarget:
+    """Reads the TLS files, and plans their copies in the configuration directory. Raises `ConfigError`.
+
+    A copy's name depends on its content, so that a failed change leaves the present ones intact.
+    """
+    files: dict[Path, str] = {}
+
+    def copy_of(pem: str) -> str:
+        digest = hashlib.sha256(pem.encode()).hexdigest()[:16]
+        path = folder.absolute() / DIRECTORY / f"{service_id}.{digest}.pem"
+        files[path] = pem
+        return str(path)
+
+    if not given.uses_tls:
+        return StoredTarget(given, files)
+    credentials = given.credentials()
+    roots = copy_of(credentials.roots_pem) if given.ca_file else ""
+    pair = copy_of(credentials.chain_pem + credentials.key_pem) if given.cert_file else ""
+    return StoredTarget(replace(given, ca_file=roots, cert_file=pair, key_file=pair), files)
+
+
+def write_copies(files: dict[Path, str], mode: int) -> None:
+    """Writes the copies. They inherit the agent's group from the configuration directory."""
+    for path, pem in files.items():
+        path.parent.mkdir(exist_ok=True)
+        path.parent.chmod(0o2750)
+        atomic_file.replace(path, pem, mode)
+
+
+def delete_unused_copies(folder: Path, service_id: str, target: ExternalTarget | None) -> None:
+    """Deletes the copies of an instance, except for those that `target` names."""
+    used = (target.ca_file, target.cert_file, target.key_file) if target else ()
+    for path in (folder / DIRECTORY).glob(f"{service_id}.{'[0-9a-f]' * 16}.pem"):
+        if not any(path.name == Path(file).name for file in used):
+            path.unlink()
+    with suppress(OSError):  # It is missing, or has the files of other instances.
+        (folder / DIRECTORY).rmdir()
+
+
+def proxy_of(target: ExternalTarget) -> dict[str, Any]:
+    """Returns the fields for the sidecar's `proxy` in a service definition."""
+    address = NO_PLAIN_ADDRESS if target.uses_tls else target.host
+    return {"local_service_address": address, "config": target.as_config()}
+
+
+def probe_of(target: ExternalTarget, check_path: str) -> dict[str, Any]:
+    """Returns the fields for the service's `check`. Without a path, it only connects."""
+    if not check_path:
+        return {"tcp": target.address} | ({"tcp_use_tls": True} if target.uses_tls else {})
+    scheme = "https" if target.uses_tls else "http"
+    header = {"header": {"Host": [target.verified_name]}} if target.server_name else {}
+    return {"http": f"{scheme}://{target.address}{check_path}", **header}
+
+
+def accepts_connections(target: ExternalTarget) -> bool:
+    """Returns True if this machine can open a TCP connection to the target."""
+    try:
+        socket.create_connection((target.host, target.port), CONNECT_TIMEOUT_S).close()
+    except OSError:
+        return False
+    return True
+
+
+def check_tls(target: ExternalTarget) -> None:
+    """Raises `CommandError` if the target is up, but the requested TLS connection fails."""
+    if not (target.uses_tls and accepts_connections(target)):
+        return
+    try:
+        asyncio.run(external_probe(target, TLS_TIMEOUT_S))
+    except ProbeError as error:
+        raise CommandError(f"TLS to {target.address} fails: {error}\n{_tls_remedy(error)}") from None
+
+
+def _tls_remedy(error: ProbeError) -> str:
+    if isinstance(error.__cause__, ssl.SSLCertVerificationError):
+        return "Give its CA with -tls-ca-file, or the name in its certificate with -tls-server-name"
+    return (
+        "If it demands a client certificate, give -tls-cert-file and -tls-key-file. PostgreSQL and"
+        " MySQL start TLS within their own protocol: leave the -tls options out, and let their"
+        " clients ask for it"
+    )

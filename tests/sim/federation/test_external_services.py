@@ -1,0 +1,53 @@
+"""`services add -external` on a client of a secondary datacenter (ADR 41)."""
+
+from __future__ import annotations
+
+from pathlib import Path
+
+import pytest
+
+from tests.sim.federation.layouts import starts_from
+from tests.sim.federation.test_applications import files_of, granted_client
+from tests.support.certs import TestAuthority
+from tests.support.simulation.federation import Federation
+
+pytestmark = starts_from(granted_client)
+
+
+def test_a_refused_command_and_a_removal_leave_nothing(federation: Federation, tmp_path: Path) -> None:
+    app = federation["app"]
+    before = files_of(app)
+    with_tls = f"-external {federation['t1'].address}:1 -tls-ca-file {TestAuthority(tmp_path).ca_file}"
+    malformed = ("db", "db:0", "db:65536", ":1", "0.0.0.0:1", "::1:1", "10.1:1", "a..b:1", "tcp://a:1")
+    for options, message in (
+        (f"db {with_tls}", "machines grant dc2/app db"),
+        ("api -tls", "needs -external"),
+        ("api -external db:1 -port 1", "not for -external"),
+        ("api -external db:1 -upstream web", "not for -external"),
+        ("api -external db:1 -tls-ca-file=", "is empty"),
+        ("api -external db:1 -tls-ca-file /missing", "cannot read /missing"),
+        ("api -external db:1 -tls-key-file key", "Give both"),
+        ("api -external localhost:8500", "agent's own"),
+        *((f"api -external {text}", "must look like") for text in malformed),
+    ):
+        result = app.as_root(f"services add {options}")
+        assert not result
+        assert message in result.output
+    assert "<a copy of" in app.as_root(f"services add api {with_tls} -dry-run").output
+    assert files_of(app) == before
+
+    assert "cannot connect" in app.as_root(f"services add api {with_tls}").output
+    assert list(app.config.glob("external/api.*"))
+    assert app.as_root("services remove api")
+    assert files_of(app) == before
+
+
+@pytest.mark.slow
+def test_a_repair_keeps_the_target_and_its_port_stays_free_for_upstreams(federation: Federation) -> None:
+    s1 = federation["s1"]
+    assert s1.as_root("services add db -external db.test:5432")
+    before = files_of(s1)
+    assert s1.as_root("services add db")
+    assert "including -external db.test:5432" in s1.as_root("services add db -tag a").output
+    assert files_of(s1) == before
+    assert s1.as_root("services add web -upstream db:5432")
