@@ -98,6 +98,7 @@ nav:
           - Join clients with a JWT: how-to/auto-config.md
       - Run the mesh:
           - Add a service: how-to/services.md
+          - Add a database outside the mesh: how-to/external-services.md
           - Deploy and drain: how-to/deploying.md
           - Route calls: how-to/routing.md
           - Configure proxies: how-to/proxy-settings.md

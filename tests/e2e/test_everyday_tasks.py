@@ -152,6 +152,7 @@ def test_each_task_takes_two_commands_survives_a_reboot_and_leaves_nothing(site:
     _check_all(site)
     assert {kind for kind, _, _ in state_of(site) - before} == STATE.keys()
 
+    site.primary.types("sed -i '/# proconsul$/d' /etc/hosts")  # as cloud-init may do
     reboot(*site.agents)
     _start_applications(site)
     _check_all(site)
@@ -257,8 +258,12 @@ def _check_colleague_and_traffic(site: Site) -> None:
         assert re.search("HTTP/1.1 (403|500).*denied", site.client.types(command), re.DOTALL)
     calls = f"until [ -e enough ]; do {CURL} api.mesh.consul:8080; sleep 0.2; done"
     site.primary.types(f"rm -f enough; ({calls}) &> /dev/null &")
-    rate = '.Calls[] | select(.Source == "web" and .Destination == "api") | .Rate > 0 and .Errors == 0'
-    eventually(site.client, f"proconsul mesh top -token $VIEWER -format json | jq '{rate}'", "^true$")
+    rate = (
+        '.Calls[] | select(.Source == "web" and .Destination == "api") | .Rate > 0 and .Errors == 0'
+    )
+    eventually(
+        site.client, f"proconsul mesh top -token $VIEWER -format json | jq '{rate}'", "^true$"
+    )
     site.primary.types("touch enough; wait &> /dev/null")
     eventually(site.primary, "proconsul mesh why -token $VIEWER web db", "Calls work")
 
@@ -273,7 +278,9 @@ def _check_failures_outside(site: Site) -> None:
     outside_services.start_web_server(site.outside, impostor)
     assert "billing for" not in site.primary.tries(f"{CURL} billing.mesh.consul:443")[0]
     eventually(site.client, "proconsul status", r"Service billing +critical[^\n]*certificate")
-    eventually(site.primary, "proconsul mesh why web billing", r"billing\.example\.com.*certificate")
+    eventually(
+        site.primary, "proconsul mesh why web billing", r"billing\.example\.com.*certificate"
+    )
 
 
 def _remove_all(site: Site) -> None:

@@ -8,10 +8,12 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Iterable, Set
+from contextlib import suppress
 from typing import NamedTuple
 
 from msgspec.structs import replace
 
+from proconsul.domain.catalog.types import CheckServiceNode
 from proconsul.domain.enrolment.grants import MANAGED_BY
 from proconsul.domain.enrolment.machines import DNS
 from proconsul.domain.enrolment.namesakes import SEPARATE, SHARED, Choices, listing
@@ -19,6 +21,7 @@ from proconsul.domain.enrolment.token_claims import PROTOCOLS, ServiceSettings
 from proconsul.domain.errors import DomainError
 from proconsul.domain.federation.membership import ListedMachine
 from proconsul.domain.mesh.config_entries import kinds
+from proconsul.domain.mesh.config_entries.messages import ConfigEntryRequest
 from proconsul.domain.mesh.config_entries.service_defaults import protocol_of
 from proconsul.domain.mesh.config_entries.service_failover import (
     NEAREST,
@@ -32,6 +35,7 @@ from proconsul.rpc import methods
 from proconsul.runtime.scope import run_concurrently
 from proconsul.server.acl.machine_tokens import token_of
 from proconsul.server.context import ServerContext
+from proconsul.state.errors import StateError
 from proconsul.util.errors import ProconsulError
 
 LOOKUP_S = 4.0
@@ -63,9 +67,19 @@ def _reading_token(context: ServerContext) -> str:
     return oldest.secret_id if oldest else ""
 
 
-async def find_instances(context: ServerContext, service: str) -> Catalogs:
-    """Reads the catalogs of all datacenters concurrently."""
+async def find_instances(
+    context: ServerContext, service: str, leaving: ListedMachine | None = None
+) -> Catalogs:
+    """Reads the catalogs of all datacenters concurrently.
+
+    It omits the added instances of the `leaving` machine, whose deregistration may still be in flight.
+    """
     token = _reading_token(context)
+
+    def is_leaving(datacenter: str, row: CheckServiceNode) -> bool:
+        if leaving is None or leaving.place != (datacenter, row.node.node.lower()):
+            return False
+        return MANAGED_BY.items() <= (row.service.meta or {}).items()
 
     async def read(datacenter: str) -> list[MeshInstance] | None:
         request = ServiceSpecificRequest(
@@ -84,6 +98,7 @@ async def find_instances(context: ServerContext, service: str) -> Catalogs:
                 datacenter, row.node.node.lower(), row.service.proxy.destination_service_id
             )
             for row in response.nodes or ()
+            if not is_leaving(datacenter, row)
         ]
 
     names = {context.datacenter, *(row.datacenter for row in context.store.federation.all().value)}
@@ -196,16 +211,58 @@ def _defaults(
     present = protocol_of(stored, entries.proxy)
     if settings.protocol in ("", present):
         return None
-    managed = kinds.ServiceConfigEntry(kinds.SERVICE_DEFAULTS, name, present, meta=MANAGED_BY)
-    if stored and replace(stored, create_index=0, modify_index=0) != managed:
+    if stored and not _is_unedited(stored):
         reason = "an operator has written its service-defaults"
     elif other_machines:
         reason = f"a change would also affect the instances on {listing(other_machines)}"
     elif unread:
         reason = f"the primary cannot check for other instances in {listing(unread)}"
     else:
-        return replace(managed, protocol=settings.protocol)
+        return _protocol_entry(name, settings.protocol)
     raise SettingsRefusedError(
         f"The protocol of {name} is {present}, and {reason}. Leave -protocol out, or set Protocol ="
         f' "{settings.protocol}" in the service-defaults of {name} with `proconsul config write`'
+    )
+
+
+def _protocol_entry(name: str, protocol: str) -> kinds.ServiceConfigEntry:
+    return kinds.ServiceConfigEntry(kinds.SERVICE_DEFAULTS, name, protocol, meta=MANAGED_BY)
+
+
+def _is_unedited(stored: kinds.ServiceConfigEntry) -> bool:
+    return replace(stored, create_index=0, modify_index=0) == _protocol_entry(
+        stored.name, stored.protocol
+    )
+
+
+async def delete_unused_protocol(
+    context: ServerContext, machine: ListedMachine, name: str, lock: asyncio.Lock
+) -> None:
+    """Deletes the entry of `-protocol` if the machine has removed the name's last instance anywhere."""
+    if not _unused_protocol(context, name):
+        return
+    catalogs = await find_instances(context, name, leaving=machine)
+    async with lock:
+        entry = _unused_protocol(context, name)
+        if entry and all(instances == [] for instances in catalogs.values()):
+            with suppress(StateError):  # Another service's entry or an ingress gateway needs it.
+                await commit_entry(
+                    context, ConfigEntryRequest(kinds.DELETE_CAS, context.datacenter, entry)
+                )
+
+
+def _unused_protocol(context: ServerContext, name: str) -> kinds.ServiceConfigEntry | None:
+    """Returns the entry of `-protocol`, unless a machine or another entry of the service may need it."""
+    find = context.store.config_entries.find
+    entries = ChainEntries.of(find)
+    stored = entries.service(name)
+    if not (stored and _is_unedited(stored)) or name in failover.service_tokens(context):
+        return None
+    for intentions in (find(kinds.SERVICE_INTENTIONS, key) for key in (name, kinds.WILDCARD)):
+        if isinstance(intentions, kinds.ServiceIntentionsConfigEntry) and (
+            intentions.jwt or intentions.has_permissions
+        ):
+            return None
+    return (
+        None if entries.router(name) or entries.splitter(name) or entries.resolver(name) else stored
     )

@@ -14,11 +14,23 @@ from tests.support.simulation.federation import Federation
 pytestmark = starts_from(granted_client)
 
 
-def test_a_refused_command_and_a_removal_leave_nothing(federation: Federation, tmp_path: Path) -> None:
+def test_a_refused_command_and_a_removal_leave_nothing(
+    federation: Federation, tmp_path: Path
+) -> None:
     app = federation["app"]
     before = files_of(app)
-    with_tls = f"-external {federation['t1'].address}:1 -tls-ca-file {TestAuthority(tmp_path).ca_file}"
-    malformed = ("db", "db:0", "db:65536", ":1", "0.0.0.0:1", "::1:1", "10.1:1", "a..b:1", "tcp://a:1")
+    with_tls = f"-external db.test:6380 -tls-ca-file {TestAuthority(tmp_path).ca_file}"
+    malformed = (
+        "db",
+        "db:0",
+        "db:65536",
+        ":1",
+        "0.0.0.0:1",
+        "::1:1",
+        "10.1:1",
+        "a..b:1",
+        "tcp://a:1",
+    )
     for options, message in (
         (f"db {with_tls}", "machines grant dc2/app db"),
         ("api -tls", "needs -external"),
@@ -43,7 +55,9 @@ def test_a_refused_command_and_a_removal_leave_nothing(federation: Federation, t
 
 
 @pytest.mark.slow
-def test_a_repair_keeps_the_target_and_its_port_stays_free_for_upstreams(federation: Federation) -> None:
+def test_a_repair_keeps_the_target_and_its_port_stays_free_for_upstreams(
+    federation: Federation,
+) -> None:
     s1 = federation["s1"]
     assert s1.as_root("services add db -external db.test:5432")
     before = files_of(s1)

@@ -235,3 +235,43 @@ def test_neither_a_claim_without_a_token_nor_an_outage_hides_an_instance(
     t1.power_off()
     assert "cannot check for other instances in dc2" in s1.as_root(command).output
     assert not s1.http("GET", DEFAULTS)
+
+
+@starts_from(two_datacenters)
+@pytest.mark.parametrize(
+    "user",
+    [
+        "nobody",
+        "added",
+        "by hand",
+        "edit",
+        "intention",
+        *(pytest.param(user, marks=pytest.mark.slow) for user in ("ingress", "unknown")),
+    ],
+)
+def test_a_removal_deletes_the_protocol_only_if_nobody_uses_it(
+    federation: Federation, user: str
+) -> None:
+    s1, t1 = federation.machines.values()
+    assert s1.as_root(f"{ADD} -protocol http")
+    match user:
+        case "added":
+            AddedService(t1, "db", options="-shared")
+        case "by hand":
+            service = {"Name": "db", "ID": "own", "Port": 81, "Connect": {"Native": True}}
+            s1.put("/v1/agent/service/register", service)
+        case "edit":
+            s1.put("/v1/config", s1.get(DEFAULTS) | {"MaxInboundConnections": 5})
+        case "intention":
+            source = {
+                "Name": "web",
+                "Permissions": [{"Action": "deny", "HTTP": {"PathExact": "/"}}],
+            }
+            s1.put("/v1/config", {"Kind": "service-intentions", "Name": "db", "Sources": [source]})
+        case "ingress":
+            listener = {"Port": 80, "Protocol": "http", "Services": [{"Name": "db"}]}
+            s1.put("/v1/config", {"Kind": "ingress-gateway", "Name": "in", "Listeners": [listener]})
+        case "unknown":
+            t1.power_off()
+    assert s1.as_root("services remove db")
+    assert bool(s1.http("GET", DEFAULTS)) == (user != "nobody")

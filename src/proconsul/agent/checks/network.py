@@ -16,6 +16,7 @@ from urllib.parse import urlsplit
 
 from proconsul.mesh.admin_ports import HARMLESS_PATHS, REFUSAL, AdminPorts
 from proconsul.mesh.envoy.external_target import ExternalTarget
+from proconsul.mesh.external_tls import context_for
 from proconsul.net.http.fetch import REDIRECTS, fetch, redirect_target, with_defaults, without
 from proconsul.net.outbound import addresses_of, converse, tls_context
 from proconsul.runtime.scheduler import checkpoint
@@ -83,7 +84,7 @@ async def external_probe(target: ExternalTarget, timeout_s: float) -> None:
         target.host,
         target.port,
         timeout_s,
-        context=await compute(target.client_context),
+        context=await compute(context_for, target),
         server_name=target.verified_name,
         exchange=await_alert,
     )

@@ -27,6 +27,7 @@ from proconsul.domain.catalog.definitions import CheckType
 from proconsul.domain.catalog.types import CRITICAL, PASSING, WARNING
 from proconsul.mesh.admin_ports import AdminPorts
 from proconsul.mesh.envoy.external_target import ExternalTarget
+from proconsul.mesh.external_tls import context_for
 from proconsul.net.outbound import tls_context
 from proconsul.net.tls_config import TlsContexts
 from proconsul.runtime.workers import compute, load
@@ -186,7 +187,7 @@ class Probes:
 
     async def _context(self, spec: CheckSpec, alpn: str = "") -> ssl.SSLContext:
         if target := self._target_of(spec):
-            return await compute(target.client_context, alpn)
+            return await compute(context_for, target, alpn)
         skip = spec.how.tls_skip_verify
         return self._tls.context(not skip, alpn) if self._tls else await tls_context(skip, alpn)
 

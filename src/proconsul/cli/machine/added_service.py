@@ -62,7 +62,12 @@ def _application(machine: Installed, service: Definition) -> Iterator[str]:
     added = definition.read_all(machine.folder)
     if not service.upstreams:
         yield f"Other services reach it with `proconsul services add ... -upstream {service.name}`"
-    if not ports.is_listening(service):
+    if service.external:
+        security = "with TLS" if service.external.uses_tls else "and adds no TLS"
+        yield f"The sidecar of {service.id} forwards calls to {service.endpoint} {security}"
+        if not ports.is_listening(service):
+            yield f"Warning: cannot connect to {service.endpoint}. See {machine.command('status')}"
+    elif not ports.is_listening(service):
         yield (
             f"Warning: nothing listens at {service.endpoint} yet."
             f" {service.id} gets calls once you start it there"

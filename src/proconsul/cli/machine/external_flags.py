@@ -12,7 +12,9 @@ from proconsul.util.command_errors import UsageError
 
 EXTERNAL_FLAGS = (
     string_flag("external", "HOST:PORT of a service that runs elsewhere, such as a database."),
-    bool_flag("tls", "Connect to -external with TLS, and verify it. Each -tls-* option implies it."),
+    bool_flag(
+        "tls", "Connect to -external with TLS, and verify it. Each -tls-* option implies it."
+    ),
     string_flag("tls-ca-file", "The CAs that verify -external. Default: those of the system."),
     string_flag("tls-server-name", "The name in the certificate of -external. Default: its HOST."),
     string_flag("tls-cert-file", "A client certificate for -external."),

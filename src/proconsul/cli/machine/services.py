@@ -8,6 +8,7 @@ from ipaddress import ip_address
 
 from proconsul.cli.command import command, out
 from proconsul.cli.machine import added_service
+from proconsul.cli.machine.external_flags import EXTERNAL_FLAGS, external_target
 from proconsul.cli.machine.support import DIR_FLAG, directory_of, machine_errors
 from proconsul.cli.reports import only_argument
 from proconsul.config.goflags import (
@@ -33,7 +34,16 @@ from proconsul.host.services.names import NETWORK
 from proconsul.host.services.planning import InstanceRequest
 from proconsul.util.command_errors import CommandError, UsageError
 
-_INSTANCE_FLAGS = {"port", "address", "check", "upstream", "upstream-bind", "tag", "meta"}
+_INSTANCE_FLAGS = {
+    "port",
+    "address",
+    "check",
+    "upstream",
+    "upstream-bind",
+    "tag",
+    "meta",
+    "external",
+}
 
 
 @command(
@@ -52,6 +62,7 @@ _INSTANCE_FLAGS = {"port", "address", "check", "upstream", "upstream-bind", "tag
         "upstream-bind",
         "A further IP address at which the upstreams listen, such as that of a container's bridge.",
     ),
+    *EXTERNAL_FLAGS,
     strings_flag("tag", "A tag of the instance. May be repeated."),
     strings_flag("meta", "Metadata of the instance, as KEY=VALUE. May be repeated."),
     string_flag(
@@ -83,6 +94,11 @@ def add(parsed: Parsed) -> None:
     For a container, give its address and that of its bridge:
 
     $ proconsul services add -port 80 -address 172.18.0.2 -upstream-bind 172.18.0.1 -upstream db shop
+
+    For a database or an API that runs no agent, this machine's sidecar forwards the calls:
+
+    $ proconsul services add -external db.example.com:5432 db
+    $ proconsul services add -external cache.example.com:6380 -tls cache
 
     If another datacenter has the name, say whether it is the same service:
 
@@ -185,6 +201,7 @@ def _request(parsed: Parsed) -> InstanceRequest:
         upstream_bind="" if bind in (LOOPBACK, "::1") else bind,
         tags=tuple(dict.fromkeys(parsed["tag"])),
         meta=_meta(parsed["meta"]),
+        external=external_target(parsed),
         is_repair=not parsed.given.keys() & _INSTANCE_FLAGS,
         protocol=parsed["protocol"],
         choice=next((choice for choice in (SHARED, SEPARATE) if parsed[choice]), ""),

@@ -162,7 +162,7 @@ class TokenClaims:
                 for claimed in request.held
                 if is_entitled(membership.current, machine, claimed.kind)
             }
-            await self._retire(machine, request.retired)
+            removed = await self._retire(machine, request.retired)
             rows = {
                 token.secret: listed
                 for token in held.values()
@@ -174,6 +174,10 @@ class TokenClaims:
                 except service_settings.SettingsRefusedError as error:
                     return c.ClaimResult(machine_name, {}, (), objection=str(error))
             await tokens.create_tokens(self._context, rows)
+        for service in removed:
+            await service_settings.delete_unused_protocol(
+                self._context, machine, service, self._lock
+            )
         return c.ClaimResult(
             machine_name,
             {row.kind: row.accessor_id for row in rows.values()},
@@ -185,7 +189,8 @@ class TokenClaims:
             ),
         )
 
-    async def _retire(self, machine: ListedMachine, hashes: tuple[str, ...]) -> None:
+    async def _retire(self, machine: ListedMachine, hashes: tuple[str, ...]) -> set[str]:
+        """Revokes tokens of the machine, and returns the names of their services."""
         membership = self._context.membership
         now_s = self._context.unix_ns() // 10**9
         rows = filter(None, map(membership.current.tokens.get, hashes[: c.TOKENS_MAX]))
@@ -193,6 +198,7 @@ class TokenClaims:
             await membership.commit(
                 *(Revocation(Revoked.TOKEN, row.id, now_s, "replaced") for row in valid)
             )
+        return {service_of(row.kind) for row in valid} - {""}
 
     def _claimable(self, machine: ListedMachine, held: c.HeldToken) -> ListedToken | None:
         ledger = self._context.membership.ledger

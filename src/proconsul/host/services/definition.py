@@ -13,6 +13,8 @@ from proconsul.domain.enrolment.grants import MANAGED_BY
 from proconsul.domain.mesh.local_listeners import ALIASES, OUTBOUND_ONLY, parse_alias
 from proconsul.domain.mesh.upstream_names import UpstreamName
 from proconsul.host import system as host
+from proconsul.host.services.external import probe_of, proxy_of
+from proconsul.mesh.envoy.external_target import ExternalTarget
 from proconsul.util.address import Address, host_port
 from proconsul.util.command_errors import CommandError
 
@@ -99,6 +101,8 @@ class Definition:
     """It has no key of `RESERVED_META`."""
     sidecar_address: str = ""
     """The only address at which the sidecar accepts calls, if the operator has put one into the file."""
+    external: ExternalTarget | None = None
+    """Set for a service on another host. It has the same `address` and `port`."""
 
     @property
     def arguments(self) -> str:
@@ -130,6 +134,8 @@ class Definition:
         return {"service": service}
 
     def _check(self) -> Document:
+        if self.external:
+            return {**probe_of(self.external, self.check_path), "interval": CHECK_INTERVAL}
         if self.check_path:
             return {"http": f"http://{self.endpoint}{self.check_path}", "interval": CHECK_INTERVAL}
         return {"tcp": self.endpoint, "interval": CHECK_INTERVAL}
@@ -137,8 +143,12 @@ class Definition:
     def _sidecar(self) -> Document:
         proxy: Document = {"upstreams": [upstream.document() for upstream in self.upstreams]}
         sidecar: Document = {"port": self.sidecar_port, "proxy": proxy}
-        if self.address != LOOPBACK:
-            proxy["local_service_address"] = self.address
+        if self.external or self.address != LOOPBACK:
+            proxy |= (
+                proxy_of(self.external)
+                if self.external
+                else {"local_service_address": self.address}
+            )
             # The default check would look for the sidecar at the application's address.
             listener = host_port((self.sidecar_address or LOOPBACK, self.sidecar_port))
             sidecar["checks"] = [
@@ -173,15 +183,18 @@ def parse(text: str) -> Definition | None:
             for entry in proxy.get("upstreams", ())
             if entry.get("local_bind_port") and entry.get("destination_type") != "prepared_query"
         )
+        port = int(service.get("port", 0))
+        external = ExternalTarget.from_config(proxy.get("config"), port)
         found = Definition(
             name=service["name"],
             id=service.get("id", service["name"]),
-            port=int(service.get("port", 0)),
+            port=port,
             check_path=re.sub(r"^\w+://[^/]*", "", service.get("check", {}).get("http", "")),
             upstreams=tuple(upstreams),
             sidecar_port=int(sidecar["port"]),
             token=service.get("token", ""),
-            address=proxy.get("local_service_address", LOOPBACK),
+            external=external,
+            address=external.host if external else proxy.get("local_service_address", LOOPBACK),
             tags=tuple(service.get("tags") or ()),
             meta={key: value for key, value in service["meta"].items() if key not in RESERVED_META},
             sidecar_address=sidecar.get("address") or service.get("address", ""),

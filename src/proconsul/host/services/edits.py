@@ -42,6 +42,8 @@ def base_of(folder: Path, present: Definition) -> str:
         upstreams=present.upstreams,
         sidecar_port=present.sidecar_port,
     )
+    if present.external:
+        earlier = replace(earlier, address=present.address, external=present.external)
     return definition.encode(earlier.document())
 
 

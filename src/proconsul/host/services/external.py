@@ -13,6 +13,7 @@ from typing import Any, NamedTuple
 
 from proconsul.agent.checks.network import ProbeError, external_probe
 from proconsul.mesh.envoy.external_target import ExternalTarget
+from proconsul.mesh.external_tls import credentials_of
 from proconsul.runtime import atomic_file
 from proconsul.util.command_errors import CommandError
 
@@ -45,7 +46,7 @@ def with_copies(folder: Path, service_id: str, given: ExternalTarget) -> StoredT
 
     if not given.uses_tls:
         return StoredTarget(given, files)
-    credentials = given.credentials()
+    credentials = credentials_of(given)
     roots = copy_of(credentials.roots_pem) if given.ca_file else ""
     pair = copy_of(credentials.chain_pem + credentials.key_pem) if given.cert_file else ""
     return StoredTarget(replace(given, ca_file=roots, cert_file=pair, key_file=pair), files)
@@ -100,7 +101,9 @@ def check_tls(target: ExternalTarget) -> None:
     try:
         asyncio.run(external_probe(target, TLS_TIMEOUT_S))
     except ProbeError as error:
-        raise CommandError(f"TLS to {target.address} fails: {error}\n{_tls_remedy(error)}") from None
+        raise CommandError(
+            f"TLS to {target.address} fails: {error}\n{_tls_remedy(error)}"
+        ) from None
 
 
 def _tls_remedy(error: ProbeError) -> str:

@@ -24,6 +24,7 @@ from proconsul.host.progress import Progress
 from proconsul.host.services import (
     definition,
     edits,
+    external,
     hosts_file,
     names,
     planning,
@@ -70,6 +71,7 @@ def preview(machine: Installed, request: InstanceRequest, report: Progress) -> d
         ),
         sidecar.token_path(machine, service.id): secret + "\n",
     }
+    files |= dict.fromkeys(_tls_copies(machine, service, request), "<a copy of your TLS files>\n")
     if machine.has_units:
         files[units.drop_in(sidecar.unit_of(service.id))] = texts.sidecar_drop_in(service.id)
     addresses = {
@@ -88,7 +90,11 @@ def add(machine: Installed, request: InstanceRequest, report: Progress) -> Defin
         service = planning.plan(machine, request, report)
         merged = planning.effective(machine, service)
         settings = service_options.requested(machine, service, request.protocol, request.choice)
-        _install(machine, service, settings, report)
+        try:
+            external.write_copies(_tls_copies(machine, service, request), _file_mode(machine))
+            _install(machine, service, settings, report)
+        finally:
+            _delete_unused_tls_copies(machine, service.id)
         _publish_names(machine, report)
     if settings.choice:
         report(f"==> {service_options.summary(machine, settings)}")
@@ -119,11 +125,29 @@ def remove(machine: Installed, service_id: str, report: Progress) -> None:
             if machine.directory is None:
                 unit = sidecar.unit_of(service_id)
                 Executor(report, report).run(UnitFiles.observe([unit]).plan_removal(unit))
+        _delete_unused_tls_copies(machine, service_id)
         # This file goes last, so that a repeated command still knows the token.
         secrets = {host.read(token_path).strip(), service.token if service else ""}
         if unused := secrets - {row.token for row in definition.read_all(machine.folder)}:
             service_tokens.retire(machine, unused)
         token_path.unlink(missing_ok=True)
+
+
+def _file_mode(machine: Installed) -> int:
+    """Returns the mode for a secret that the agent must read."""
+    return 0o600 if machine.directory else 0o640
+
+
+def _tls_copies(
+    machine: Installed, service: Definition, request: InstanceRequest
+) -> dict[Path, str]:
+    given = request.external
+    return external.with_copies(machine.folder, service.id, given).files if given else {}
+
+
+def _delete_unused_tls_copies(machine: Installed, service_id: str) -> None:
+    present = definition.read(definition.path_of(machine.folder, service_id))
+    external.delete_unused_copies(machine.folder, service_id, present.external if present else None)
 
 
 def _install(
@@ -155,7 +179,7 @@ def _install(
 def _register(machine: Installed, service: Definition) -> None:
     """Writes the definition and reloads. Rolls back a rejected file, which would prevent the next start."""
     path = definition.path_of(machine.folder, service.id)
-    mode = 0o600 if machine.directory else 0o640
+    mode = _file_mode(machine)
     before = host.read(path)
     atomic_file.write(path, edits.with_edits(machine.folder, service), mode)
     try:

@@ -11,8 +11,9 @@ from proconsul.client import ApiError, Client
 from proconsul.domain.catalog.types import SIDECAR_SUFFIX
 from proconsul.host.installed import Installed
 from proconsul.host.progress import Progress
-from proconsul.host.services import definition, edits, names, ports, sidecar
+from proconsul.host.services import definition, edits, external, names, ports, sidecar
 from proconsul.host.services.definition import LOOPBACK, DeclaredUpstream, Definition
+from proconsul.mesh.envoy.external_target import ExternalTarget
 from proconsul.mesh.envoy_process.gateway_addresses import can_bind
 from proconsul.util.command_errors import CommandError, UsageError
 
@@ -33,6 +34,8 @@ class InstanceRequest:
     """A further IP address at which the upstreams listen."""
     tags: tuple[str, ...] = ()
     meta: Mapping[str, str] = field(default_factory=dict)
+    external: ExternalTarget | None = None
+    """A service on another host. It replaces `address` and `port`, and names the operator's files."""
     is_repair: bool = False
     """True keeps the settings above for an instance that exists."""
     protocol: str = ""
@@ -50,9 +53,13 @@ def plan(machine: Installed, request: InstanceRequest, report: Progress) -> Defi
     old = _earlier_definition(machine, request.name, service_id)
     if old and request.is_repair:
         return _repaired(machine, old, report)
-    if not (old or request.id or request.port):
+    if not (old or request.id or request.port or request.external):
         refuse_name_of_instances(machine, request.name)
     wanted = _requested(request, old)
+    if request.external:
+        target = external.with_copies(machine.folder, service_id, request.external).target
+        wanted = replace(wanted, external=target, address=target.host, port=target.port)
+        external.check_tls(request.external)
     _check_port(machine, wanted)
     client = machine.agent(AgentTokenKind.DNS)
     for upstream in wanted.upstreams:
@@ -78,7 +85,12 @@ def effective(machine: Installed, service: Definition) -> Definition:
 
 
 def _requested(request: InstanceRequest, old: Definition | None) -> Definition:
-    if old and old.port and request.port is None:
+    if old and old.external and not request.external:
+        raise UsageError(
+            f"To change {old.id}, give all its options, including -external {old.endpoint}."
+            " To replace it by an application of this machine, give that another -id"
+        )
+    if old and old.port and request.port is None and not request.external:
         raise UsageError(
             f"To change {old.id}, give all its options, including -port {old.port}."
             " With -port 0, it no longer accepts calls"
@@ -117,6 +129,8 @@ def _overridden(request: InstanceRequest, wanted: Definition, merged: Definition
         yield f"-port {request.port}"
     if request.address not in ("", merged.address):
         yield f"-address {request.address}"
+    if request.external and merged.external != wanted.external:
+        yield "-external, or its options for TLS"
     if request.check_path not in ("", merged.check_path):
         yield f"-check {request.check_path}"
     yield from (f"-tag {tag}" for tag in request.tags if tag not in merged.tags)
@@ -152,12 +166,13 @@ def _check_port(machine: Installed, wanted: Definition) -> None:
     if wanted.port >= 1 << 16:
         raise UsageError("Give the application's port with -port, from 1 to 65535")
     for other in instances_of(machine, wanted.name):
-        if other.endpoint == wanted.endpoint and other.id != wanted.id:
+        if other.endpoint == wanted.endpoint and other.id != wanted.id and not wanted.external:
             raise CommandError(
                 f"The instance {other.id} has the port {other.port}: give {wanted.id} its own -port"
             )
     agent = machine.config.ports
-    if wanted.port in (agent.http, agent.grpc, agent.server) and can_bind(wanted.address):
+    address = LOOPBACK if wanted.address == "localhost" else wanted.address
+    if wanted.port in (agent.http, agent.grpc, agent.server) and can_bind(address):
         raise CommandError(
             f"The port {wanted.port} is the agent's own: give that of the application"
         )

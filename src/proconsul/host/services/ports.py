@@ -3,13 +3,14 @@
 from __future__ import annotations
 
 import socket
-from collections.abc import Iterable, Sequence
+from collections.abc import Collection, Iterable, Sequence
 from dataclasses import replace
 
 from proconsul.client import models
 from proconsul.domain.diagnosis.causes.machine import APPLICATION_EXPOSED
 from proconsul.domain.diagnosis.findings import Finding
 from proconsul.host.services.definition import LOOPBACK, Definition
+from proconsul.mesh.envoy.external_target import ExternalTarget
 from proconsul.runtime.listeners import listeners
 from proconsul.util.address import Address
 from proconsul.util.command_errors import CommandError
@@ -74,12 +75,16 @@ def _take(ports: range, taken: set[int]) -> int:
     raise CommandError(f"No port from {ports.start} to {ports.stop - 1} is free: remove a service")
 
 
-def ports_of(registrations: Iterable[models.AgentService]) -> set[int]:
-    """Returns the ports of services and of their upstreams."""
-    ports = set()
-    for service in registrations:
-        ports |= {service.port, *(upstream.local_bind_port for upstream in service.proxy.upstreams)}
-    return ports
+def ports_of(registrations: Collection[models.AgentService]) -> set[int]:
+    """Returns the ports of services and of their upstreams, except for those on other hosts."""
+    proxies = [service.proxy for service in registrations]
+    external_ids = {
+        proxy.destination_service_id
+        for proxy in proxies
+        if ExternalTarget.from_config(proxy.config, proxy.local_service_port)
+    }
+    ports = {service.port for service in registrations if service.id not in external_ids}
+    return ports | {upstream.local_bind_port for proxy in proxies for upstream in proxy.upstreams}
 
 
 def is_listening(service: Definition) -> bool:

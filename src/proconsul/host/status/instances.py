@@ -94,6 +94,10 @@ def _added_finding(
         state = f"its sidecar is {_describe(checks[0])}"
         return machine.found(causes.PROXY_FAILS, state, unit=sidecar.unit_of(added.id))
     if checks := _failing(registered, added.id):
+        if added.external:
+            # The reason follows the address, and the names of managed databases are long.
+            state = _describe(checks[0], len(added.endpoint) + 2 * OUTPUT_CHARS_MAX)
+            return machine.found(causes.EXTERNAL_FAILS, state, address=added.endpoint)
         return machine.found(causes.APPLICATION_FAILS, _describe(checks[0]), address=added.endpoint)
     return None
 
@@ -133,5 +137,5 @@ def _failing(registered: ObservedRegistrations, instance: str) -> list[AgentChec
     return [check for check in own if check.status != PASSING and check.type != "alias"]
 
 
-def _describe(check: AgentCheck) -> str:
-    return f"{check.status}: {check.output[:OUTPUT_CHARS_MAX] or 'no result yet'}"
+def _describe(check: AgentCheck, chars_max: int = OUTPUT_CHARS_MAX) -> str:
+    return f"{check.status}: {check.output[:chars_max] or 'no result yet'}"

@@ -7,6 +7,7 @@ from dataclasses import dataclass, field
 from proconsul.client.models import AgentService, ConnectProxyConfig, Upstream
 from proconsul.domain.catalog.types import CONNECT_PROXY, TRANSPARENT
 from proconsul.domain.mesh.local_listeners import ALIASES, is_outbound_only
+from proconsul.mesh.envoy.external_target import ExternalTarget
 from proconsul.mesh.envoy.settings import Settings
 from proconsul.util.address import Address
 from proconsul.util.command_errors import CommandError
@@ -72,6 +73,8 @@ def from_registration(service: AgentService) -> ProxyConfig:
         raise CommandError(
             "the built-in proxy would accept calls for this service: use `connect envoy`"
         )
+    if ExternalTarget.from_config(proxy.config, proxy.local_service_port):
+        raise CommandError("the built-in proxy has no external_host: use `connect envoy`")
     settings = Settings(proxy.config)
     host = settings.text("bind_address") or service.address or ANY_ADDRESS
     public = Public(

@@ -1,21 +1,15 @@
 """The settings by which a sidecar forwards to a service on another host, optionally with TLS.
 
-They are the keys `external_*` of the proxy's `config`, which Consul does not have. The agent reads their
-files for Envoy and for the service's checks, so that both verify the same certificates (ADR 41).
+They are the keys `external_*` of the proxy's `config`, which Consul does not have.
 """
 
 from __future__ import annotations
 
-import functools
-import ssl
 from dataclasses import dataclass, field
-from pathlib import Path
 from typing import Any
 
 from proconsul.mesh.envoy.settings import Settings
-from proconsul.net import trust
 from proconsul.util.address import host_port
-from proconsul.util.errors import ConfigError
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -71,43 +65,3 @@ class ExternalTarget:
     @property
     def verified_name(self) -> str:
         return (self.server_name or self.host).removesuffix(".")
-
-    def credentials(self) -> ExternalCredentials:
-        """Returns the content of the files, which is cached until they change. Raises `ConfigError`."""
-        paths = filter(None, (self.ca_file or trust.system_file(), self.cert_file, self.key_file))
-        return _read_credentials(self, tuple(map(_file_version, paths)))
-
-    def client_context(self, alpn: str = "") -> ssl.SSLContext:
-        """Returns a shared context. `alpn` is separated by commas. It blocks, and raises `ConfigError`."""
-        return _client_context(self.credentials(), alpn)
-
-
-def _file_version(path: str) -> tuple[int, ...]:
-    try:
-        status = Path(path).stat()
-    except (OSError, ValueError):
-        return ()
-    return status.st_ino, status.st_size, status.st_ctime_ns
-
-
-@functools.lru_cache(maxsize=128)
-def _read_credentials(target: ExternalTarget, _versions: object) -> ExternalCredentials:
-    roots = trust.read_authorities(target.ca_file) or trust.system_authorities()
-    if not roots:
-        raise ConfigError("this system has no CAs: install ca-certificates, or give a CA file")
-    chain = key = ""
-    if target.cert_file or target.key_file:
-        chain, key = trust.read_pair(target.cert_file, target.key_file)
-    return ExternalCredentials(
-        server_name=target.verified_name, roots_pem="".join(roots), chain_pem=chain, key_pem=key
-    )
-
-
-@functools.lru_cache(maxsize=128)
-def _client_context(credentials: ExternalCredentials, alpn: str) -> ssl.SSLContext:
-    context = trust.client_context([credentials.roots_pem])
-    if credentials.chain_pem:
-        trust.load_pair(context, credentials.chain_pem, credentials.key_pem)
-    if alpn:
-        context.set_alpn_protocols(alpn.split(","))
-    return context

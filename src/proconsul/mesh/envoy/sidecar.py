@@ -27,6 +27,7 @@ from proconsul.mesh.envoy import clusters, tls
 from proconsul.mesh.envoy.assembly import Assembly, Part
 from proconsul.mesh.envoy.endpoints import ClusterEndpoint
 from proconsul.mesh.envoy.escape_hatches import parse_resource
+from proconsul.mesh.envoy.external_target import ExternalCredentials
 from proconsul.mesh.envoy.http import http_filter, routes_resource, single_route, upstream_filter
 from proconsul.mesh.envoy.inbound import Inbound, caller_check, caller_leases, connection_guard
 from proconsul.mesh.envoy.jwt import with_keyless_fallback
@@ -52,7 +53,6 @@ from proconsul.mesh.envoy.resources import (
 from proconsul.mesh.envoy.settings import Settings
 from proconsul.mesh.envoy.transparent import Interception, OutboundTargets, add_outbound, intercept
 from proconsul.mesh.envoy.upstreams import ResolvedUpstream, add_clusters
-from proconsul.mesh.envoy.external_target import ExternalCredentials
 
 PUBLIC_LISTENER = "public_listener"
 LIVENESS_LISTENER = "liveness"

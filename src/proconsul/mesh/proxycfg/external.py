@@ -8,8 +8,9 @@ from msgspec.structs import replace
 
 from proconsul.domain.catalog.types import NodeService
 from proconsul.mesh.envoy.endpoints import ClusterEndpoint
-from proconsul.mesh.envoy.sidecar import SidecarSnapshot
 from proconsul.mesh.envoy.external_target import ExternalCredentials, ExternalTarget
+from proconsul.mesh.envoy.sidecar import SidecarSnapshot
+from proconsul.mesh.external_tls import credentials_of
 from proconsul.mesh.proxycfg.destinations import leads_to_admin
 from proconsul.mesh.proxycfg.environment import ProxyEnvironment
 from proconsul.mesh.proxycfg.inputs import ProxyInputs
@@ -58,6 +59,6 @@ def with_external_target(
 async def _credentials(query: ProxyQuery, target: ExternalTarget) -> ExternalCredentials | Refusal:
     await asyncio.sleep(0 if query.value is None else FILES_POLL_S)
     try:
-        return await compute(target.credentials)
+        return await compute(credentials_of, target)
     except ConfigError as error:
         return Refusal(str(error))

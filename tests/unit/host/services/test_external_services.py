@@ -27,7 +27,11 @@ def tls_server(files: CertificateFiles) -> Iterator[int]:
 
     def serve() -> None:
         for _ in ("TCP", "TLS"):
-            with suppress(OSError), listener.accept()[0] as plain, context.wrap_socket(plain, server_side=True) as connection:
+            with (
+                suppress(OSError),
+                listener.accept()[0] as plain,
+                context.wrap_socket(plain, server_side=True) as connection,
+            ):
                 connection.sendall(b"hello")
                 connection.recv(1)
 
@@ -38,12 +42,20 @@ def tls_server(files: CertificateFiles) -> Iterator[int]:
         thread.join()
 
 
-def test_a_failing_tls_connection_is_refused_with_its_remedy(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_failing_tls_connection_is_refused_with_its_remedy(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
     monkeypatch.setattr("proconsul.agent.checks.network.TLS_ALERT_S", 60)
     authority = TestAuthority(tmp_path)
     files = authority.issue("db", ["db.test"])
     right = ExternalTarget(
-        host="127.0.0.1", port=0, uses_tls=True, server_name="db.test", ca_file=files.ca, cert_file=files.certificate, key_file=files.key
+        host="127.0.0.1",
+        port=0,
+        uses_tls=True,
+        server_name="db.test",
+        ca_file=files.ca,
+        cert_file=files.certificate,
+        key_file=files.key,
     )
     with tls_server(files) as port:
         external.check_tls(replace(right, port=port))
@@ -60,7 +72,9 @@ def test_a_failing_tls_connection_is_refused_with_its_remedy(tmp_path: Path, mon
 @pytest.mark.parametrize("host", ["db.test", "127.0.0.1", "2001:db8::7"])
 @pytest.mark.parametrize("uses_tls", [False, True])
 @pytest.mark.parametrize("check_path", ["", "/health"])
-def test_a_definition_is_read_back_and_leads_no_older_agent_to_a_tls_port(host: str, uses_tls: bool, check_path: str) -> None:
+def test_a_definition_is_read_back_and_leads_no_older_agent_to_a_tls_port(
+    host: str, uses_tls: bool, check_path: str
+) -> None:
     target = ExternalTarget(host=host, port=443, uses_tls=uses_tls)
     service = definition.Definition("db", "db", 443, check_path, (), address=host, external=target)
     document = service.document()
@@ -71,7 +85,12 @@ def test_a_definition_is_read_back_and_leads_no_older_agent_to_a_tls_port(host: 
 
 def test_only_the_unused_copies_of_one_instance_are_deleted(tmp_path: Path) -> None:
     def store(service_id: str) -> ExternalTarget:
-        given = ExternalTarget(host="db", port=1, uses_tls=True, ca_file=TestAuthority(tmp_path, f"ca{len(list(tmp_path.iterdir()))}").ca_file)
+        given = ExternalTarget(
+            host="db",
+            port=1,
+            uses_tls=True,
+            ca_file=TestAuthority(tmp_path, f"ca{len(list(tmp_path.iterdir()))}").ca_file,
+        )
         stored = external.with_copies(tmp_path, service_id, given)
         external.write_copies(stored.files, 0o600)
         return stored.target

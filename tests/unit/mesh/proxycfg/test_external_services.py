@@ -25,12 +25,19 @@ from tests.support.waiting import until
 def target(tmp_path: Path) -> ExternalTarget:
     files = TestAuthority(tmp_path).client("dc1")
     return ExternalTarget(
-        host="db.test", port=6380, uses_tls=True, ca_file=files.ca, cert_file=files.certificate, key_file=files.key
+        host="db.test",
+        port=6380,
+        uses_tls=True,
+        ca_file=files.ca,
+        cert_file=files.certificate,
+        key_file=files.key,
     )
 
 
 def sidecar(target: ExternalTarget, name: str = "db") -> c.NodeService:
-    proxy = c.ConnectProxyConfig(name, destination_service_id="db", local_service_port=target.port, config=target.as_config())
+    proxy = c.ConnectProxyConfig(
+        name, destination_service_id="db", local_service_port=target.port, config=target.as_config()
+    )
     return c.NodeService(c.CONNECT_PROXY, "proxy", "proxy", port=21000, proxy=proxy)
 
 
@@ -49,13 +56,15 @@ def hosts(cluster: Cluster) -> list[str]:
     return [member.endpoint.address.socket_address.address for member in members]
 
 
-async def test_a_configured_target_gets_verified_tls_whatever_is_registered_later(target: ExternalTarget) -> None:
+async def test_a_configured_target_gets_verified_tls_whatever_is_registered_later(
+    target: ExternalTarget,
+) -> None:
     cluster = await cluster_of(sidecar(ExternalTarget(host="other.test", port=1)), sidecar(target))
     tls = UpstreamTlsContext.FromString(cluster.transport_socket.typed_config.value)
     validation = tls.common_tls_context.validation_context
     assert hosts(cluster) == [tls.sni] == ["db.test"]
     assert [name.matcher.exact for name in validation.match_typed_subject_alt_names] == ["db.test"]
-    assert validation.trusted_ca.inline_string == target.credentials().roots_pem
+    assert validation.trusted_ca.inline_string == Path(target.ca_file).read_text()
     assert b"PRIVATE KEY" in cluster.SerializeToString()
 
 
@@ -78,10 +87,12 @@ async def test_no_other_sidecar_gets_a_key_or_calls_without_tls(target: External
         ("https://db.test:6380@other.test/", True, False),
     ],
 )
-def test_only_a_configured_check_of_the_target_uses_its_key(target: ExternalTarget, url: str, is_configured: bool, uses_key: bool) -> None:
+def test_only_a_configured_check_of_the_target_uses_its_key(
+    target: ExternalTarget, url: str, is_configured: bool, uses_key: bool
+) -> None:
     state = LocalState("n", 0.0)
     state.add_service(c.NodeService(id="db", service="db"), "")
-    state.add_check(c.HealthCheck(check_id="check", service_id="db"), "")
+    state.add_check(c.HealthCheck(check_id="check", service_id="db"), "", now=0.0)
     targets = ConfiguredTargets(state)
     targets.replace([sidecar(target)])
     spec = dataclasses.replace(check_spec("check", http=url), is_configured=is_configured)

@@ -159,6 +159,16 @@ APPLICATION_FAILS = Cause(
     "The check of an added service does not pass.",
     investigate("start or repair the application at {address}, or correct -check"),
 )
+EXTERNAL_FAILS = Cause(
+    "external-fails",
+    Component.SERVICES,
+    Severity.CRITICAL,
+    "The check of a service that was added with -external does not pass.",
+    investigate(
+        "make sure that {address} runs and admits this machine, or repeat `services add` with"
+        " other values for -external, -check or the -tls options"
+    ),
+)
 CHECK_FAILS = Cause(
     "local-check-fails",
     Component.SERVICES,

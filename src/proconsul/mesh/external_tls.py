@@ -1,0 +1,56 @@
+"""Reads the TLS files of an external service, so that its sidecar and its checks verify the same (ADR 41).
+
+The functions block, and raise `ConfigError`.
+"""
+
+from __future__ import annotations
+
+import functools
+import ssl
+from pathlib import Path
+
+from proconsul.mesh.envoy.external_target import ExternalCredentials, ExternalTarget
+from proconsul.net import trust
+from proconsul.util.errors import ConfigError
+
+
+def credentials_of(target: ExternalTarget) -> ExternalCredentials:
+    """Returns the content of the target's files, which is cached until they change."""
+    paths = filter(None, (target.ca_file or trust.system_file(), target.cert_file, target.key_file))
+    return _read_credentials(target, tuple(map(_file_version, paths)))
+
+
+def context_for(target: ExternalTarget, alpn: str = "") -> ssl.SSLContext:
+    """Returns a shared context for connections to the target. `alpn` is separated by commas."""
+    return _client_context(credentials_of(target), alpn)
+
+
+def _file_version(path: str) -> tuple[int, ...]:
+    try:
+        status = Path(path).stat()
+    except (OSError, ValueError):
+        return ()
+    return status.st_ino, status.st_size, status.st_ctime_ns
+
+
+@functools.lru_cache(maxsize=128)
+def _read_credentials(target: ExternalTarget, _versions: object) -> ExternalCredentials:
+    roots = trust.read_authorities(target.ca_file) or trust.system_authorities()
+    if not roots:
+        raise ConfigError("this system has no CAs: install ca-certificates, or give a CA file")
+    chain = key = ""
+    if target.cert_file or target.key_file:
+        chain, key = trust.read_pair(target.cert_file, target.key_file)
+    return ExternalCredentials(
+        server_name=target.verified_name, roots_pem="".join(roots), chain_pem=chain, key_pem=key
+    )
+
+
+@functools.lru_cache(maxsize=128)
+def _client_context(credentials: ExternalCredentials, alpn: str) -> ssl.SSLContext:
+    context = trust.client_context([credentials.roots_pem])
+    if credentials.chain_pem:
+        trust.load_pair(context, credentials.chain_pem, credentials.key_pem)
+    if alpn:
+        context.set_alpn_protocols(alpn.split(","))
+    return context
