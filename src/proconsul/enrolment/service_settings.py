@@ -20,6 +20,7 @@ from proconsul.domain.enrolment.namesakes import SEPARATE, SHARED, Choices, list
 from proconsul.domain.enrolment.token_claims import PROTOCOLS, ServiceSettings
 from proconsul.domain.errors import DomainError
 from proconsul.domain.federation.membership import ListedMachine
+from proconsul.domain.log.messages import MessageType
 from proconsul.domain.mesh.config_entries import kinds
 from proconsul.domain.mesh.config_entries.messages import ConfigEntryRequest
 from proconsul.domain.mesh.config_entries.service_defaults import protocol_of
@@ -77,7 +78,10 @@ async def find_instances(
     token = _reading_token(context)
 
     def is_leaving(datacenter: str, row: CheckServiceNode) -> bool:
-        if leaving is None or leaving.place != (datacenter, row.node.node.lower()):
+        if leaving is None or (leaving.datacenter, leaving.node) != (
+            datacenter,
+            row.node.node.lower(),
+        ):
             return False
         return MANAGED_BY.items() <= (row.service.meta or {}).items()
 
@@ -239,16 +243,17 @@ async def delete_unused_protocol(
     context: ServerContext, machine: ListedMachine, name: str, lock: asyncio.Lock
 ) -> None:
     """Deletes the entry of `-protocol` if the machine has removed the name's last instance anywhere."""
-    if not _unused_protocol(context, name):
+    if not (entry := _unused_protocol(context, name)):
         return
     catalogs = await find_instances(context, name, leaving=machine)
+    if any(instances != [] for instances in catalogs.values()):
+        return
+    request = ConfigEntryRequest(kinds.DELETE, context.datacenter, entry)
     async with lock:
-        entry = _unused_protocol(context, name)
-        if entry and all(instances == [] for instances in catalogs.values()):
+        await context.settled(MessageType.CONFIG_ENTRY, request)
+        if _unused_protocol(context, name) == entry:
             with suppress(StateError):  # Another service's entry or an ingress gateway needs it.
-                await commit_entry(
-                    context, ConfigEntryRequest(kinds.DELETE_CAS, context.datacenter, entry)
-                )
+                await commit_entry(context, request)
 
 
 def _unused_protocol(context: ServerContext, name: str) -> kinds.ServiceConfigEntry | None:

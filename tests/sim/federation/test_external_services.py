@@ -19,7 +19,7 @@ def test_a_refused_command_and_a_removal_leave_nothing(
 ) -> None:
     app = federation["app"]
     before = files_of(app)
-    with_tls = f"-external db.test:6380 -tls-ca-file {TestAuthority(tmp_path).ca_file}"
+    with_tls = f"-external {app.address}:6380 -tls-ca-file {TestAuthority(tmp_path).ca_file}"
     malformed = (
         "db",
         "db:0",
@@ -59,9 +59,9 @@ def test_a_repair_keeps_the_target_and_its_port_stays_free_for_upstreams(
     federation: Federation,
 ) -> None:
     s1 = federation["s1"]
-    assert s1.as_root("services add db -external db.test:5432")
+    assert s1.as_root(f"services add db -external {s1.address}:5432")
     before = files_of(s1)
     assert s1.as_root("services add db")
-    assert "including -external db.test:5432" in s1.as_root("services add db -tag a").output
+    assert f"including -external {s1.address}:5432" in s1.as_root("services add db -tag a").output
     assert files_of(s1) == before
     assert s1.as_root("services add web -upstream db:5432")
