@@ -18,7 +18,7 @@ from tests.e2e.console_world import token_with
 from tests.support import peers
 
 GUIDE = (Path(__file__).parents[2] / "docs/how-to/traffic.md").read_text()
-_, RULES, SCRAPING, FEDERATING, _ = re.findall(r"```\w+\n(.*?)```", GUIDE, re.DOTALL)
+*_, RULES, SCRAPING, FEDERATING = re.findall(r"```\w+\n(.*?)```", GUIDE, re.DOTALL)
 PORT = 9090
 _ROWS = """[...document.querySelectorAll("table[aria-label=Calls] tr[aria-rowindex]")]
   .map((row) => [...row.cells].map((cell) => cell.textContent))"""
@@ -65,7 +65,7 @@ def start_prometheus(mesh: Mesh, host: Host, upstream_port: int = 0, every: str 
 
 
 def connect_console(mesh: Mesh, host: Host) -> None:
-    """Follows step 4 of the guide, on a running agent."""
+    """Points the console at Prometheus as in the guide, on a running agent."""
     path = mesh.world.directory / host.label / "agent.json"
     proxy = {"base_url": f"http://{local_address(mesh, host)}"}
     settings = {"ui_config": {"metrics_provider": "prometheus", "metrics_proxy": proxy}}

@@ -32,6 +32,7 @@ from proconsul.agent.services.resumption import Resumption
 from proconsul.agent.sync.anti_entropy import AntiEntropy
 from proconsul.agent.sync.catalog_writer import NodeIdentity
 from proconsul.agent.tokens import KIND_BY_URL, AgentTokenKind, AgentTokens
+from proconsul.agent.traffic_reporter import TrafficReporter
 from proconsul.cluster.restarts import announce_stop, has_running_proxy
 from proconsul.cluster.server_members import server_of
 from proconsul.cluster.tags import NEW_LEADER_EVENT
@@ -196,6 +197,13 @@ class Agent:
             leaves=leaves,
             scope=self.scope,
         )
+        self.traffic = TrafficReporter(
+            identity=identity,
+            call=core.call,
+            tokens=self.tokens,
+            local=self.local,
+            scope=self.scope,
+        )
         self._certificate_reporter = CertificateReporter(
             node=identity.node_name,
             core=core,
@@ -310,6 +318,7 @@ class Agent:
             self.events.receive(event)
         if isinstance(event, QueryEvent):
             self._certificate_reporter.handle_query(event)
+            self.traffic.handle_query(event)
             if self.settings.agent_ca.enabled:
                 self._self_checker.handle_query(event)
         if not isinstance(event, MemberEvent):

@@ -34,6 +34,7 @@ from proconsul.mesh.config_entries.endpoints import config_entries
 from proconsul.mesh.config_entries.ranking import datacenter_ranking
 from proconsul.mesh.intentions.endpoints import intentions
 from proconsul.mesh.intentions.migration import intention_migration
+from proconsul.mesh.traffic.endpoints import live_traffic
 from proconsul.mesh.virtual_ips.endpoints import virtual_ips
 from proconsul.peering.endpoints import peering
 from proconsul.server.acl.endpoints import access_control
@@ -78,6 +79,7 @@ def subsystems(
         config_entries(context),
         datacenter_ranking(context, network.router, network.connections.ping),
         intentions(context),
+        live_traffic(context, network.gossip.lan),
         catalog(context, wan, datacenters),
         peering(context, peers.streams, consensus.raft),
         key_value_store(context),

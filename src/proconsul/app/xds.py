@@ -12,6 +12,8 @@ from proconsul.mesh.proxycfg.environment import ProtectedMachine, ProxyEnvironme
 from proconsul.mesh.proxycfg.host import HostMonitor
 from proconsul.mesh.proxycfg.queries import ProxyQueries
 from proconsul.mesh.proxycfg.source import ProxySource
+from proconsul.mesh.statistics_socket import SECRET_HEADER
+from proconsul.mesh.traffic.reader import EnvoyReader
 from proconsul.mesh.xds.server import XdsConfig, XdsServer
 from proconsul.rpc.grpc.call import GrpcCall
 from proconsul.runtime.scope import TaskScope
@@ -74,23 +76,33 @@ def start_xds(
 
     xds = XdsServer(settings, watch)
     xds.shared.metrics = agent.metrics
-    xds.shared.on_decision = partial(_note_decision, agent, audit)
+    xds.shared.on_decision = partial(_note_decision, agent, local, audit)
     _ = scope.supervise("standby", local.run)
     _ = scope.supervise("xds-metrics", xds.shared.measure)
     return xds
 
 
-def _note_decision(agent: Agent, audit: RpcAudit | None, call: GrpcCall, denial: str) -> None:
-    if (
-        not denial
-        and agent.local.service(call.subject)
-        and (ports := agent.registrations.admin_ports)
-    ):
-        ports.note_envoy(call.metadata)
+def _note_decision(
+    agent: Agent, local: ProxySource, audit: RpcAudit | None, call: GrpcCall, denial: str
+) -> None:
+    is_local = go_lower(call.node) in ("", go_lower(agent.settings.identity.node_name))
+    if not denial and is_local and agent.local.service(call.subject):
+        _offer_statistics(agent, local, call)
+        if ports := agent.registrations.admin_ports:
+            ports.note_envoy(call.metadata)
     if audit is not None:
         from proconsul.app.audit import record_proxy
 
         record_proxy(audit.log, call, denial)
+
+
+def _offer_statistics(agent: Agent, local: ProxySource, call: GrpcCall) -> None:
+    """Lets the agent read an admitted Envoy until its stream ends."""
+    assert call.task is not None
+    secret = call.metadata.get(SECRET_HEADER, "")
+    reader = EnvoyReader(call.subject, secret, partial(local.snapshot_of, call.subject))
+    agent.traffic.envoys.append(reader)
+    call.task.add_done_callback(lambda _: agent.traffic.envoys.remove(reader))
 
 
 def _protected_machine(agent: Agent, config: AgentConfig) -> ProtectedMachine | None:

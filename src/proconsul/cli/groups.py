@@ -100,8 +100,9 @@ GROUPS: dict[str, str] = {
       $ proconsul machines list
       $ proconsul machines revoke dc2/web7""",
     "mesh": """Look at calls between services
-  Explains how a call from one service to another travels, or why it fails.
+  Shows the current calls, and explains how one travels or why it fails.
 
+      $ proconsul mesh top
       $ proconsul mesh why web api""",
     "migrate": """Prepares the replacement of Consul
   Checks a datacenter of Consul before its agents are replaced.

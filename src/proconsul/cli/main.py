@@ -133,6 +133,8 @@ COMMANDS: dict[str, tuple[str, str]] = {
     "machines withdraw": (".enrolment.machines:withdraw", "Takes service names from a machine"),
     "maint": (".agent.maint:run", "Controls node or service maintenance mode"),
     "members": (".agent.members:run", "Lists the members of a cluster"),
+    "mesh scrape-config": (".mesh.scrape_config:show", "Prints a Prometheus job for all proxies"),
+    "mesh top": (".mesh.top:show", "Shows the rates, errors and latency of calls"),
     "mesh why": (".mesh.why:explain", "Explains how a call travels, or why it fails"),
     "migrate check": (".operator.migrate:check", "Says whether Consul can be replaced safely"),
     "monitor": (".agent.monitor:run", "Stream logs from a Consul agent"),

@@ -243,7 +243,7 @@ class Metrics:
             if kind == "summary":
                 return head + _quantiles(flat, labels, value.aggregate(), is_recent=value in recent)
             shown = value if kind == "gauge" else value.aggregate().totals()[1]
-            return f"{head}{flat}{_braces(labels)} {_number(shown)}\n"
+            return f"{head}{flat}{prometheus_labels(labels)} {_number(shown)}\n"
 
         newest = self._newest
         gauges = self._render(newest.gauges, partial(lines, "gauge"), is_gauge=True)
@@ -336,9 +336,9 @@ def _quantiles(flat: str, labels: Labels, newest: Aggregate, *, is_recent: bool)
     lines = []
     for quantile in _QUANTILES:
         at = _number(values[int(quantile * len(values))]) if values else "NaN"
-        lines.append(f"{flat}{_braces((*labels, ('quantile', str(quantile))))} {at}\n")
+        lines.append(f"{flat}{prometheus_labels((*labels, ('quantile', str(quantile))))} {at}\n")
     (count, total) = newest.totals()
-    shown = _braces(labels)
+    shown = prometheus_labels(labels)
     return f"{''.join(lines)}{flat}_sum{shown} {_number(total)}\n{flat}_count{shown} {count}\n"
 
 
@@ -366,7 +366,8 @@ def _number(value: float) -> float:
     return int(value) if math.isfinite(value) and value == int(value) else value
 
 
-def _braces(labels: Labels) -> str:
+def prometheus_labels(labels: Labels) -> str:
+    """Returns the escaped labels in braces, or "" without any."""
     if not labels:
         return ""
     shown = ",".join(

@@ -40,7 +40,8 @@ _ROLES = {
 )
 def explain(parsed: Parsed) -> int:
     """Shows hop by hop how a call from a service or an ingress gateway would travel, where
-    it would fail, and what to do about it. It makes TLS handshakes, but no call. The exit
+    it would fail, and what to do about it. It makes TLS handshakes, but no call. It
+    also reads how many real calls fail, as counted by the source's proxies. The exit
     status is 0 if calls work, 1 if they fail, 2 if that is not known, and 3 if it
     depends on the call. The destination is written like an upstream of "services add".
 

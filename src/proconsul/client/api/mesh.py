@@ -59,6 +59,37 @@ class MeshOperations(ApiGroup[ClientT]):
         )
 
     @operation
+    def traffic(
+        self, *, service: str | None = None, datacenter: str | None = None
+    ) -> ApiCall[models.TrafficReport]:
+        """Reports the current rates, errors and latency of calls in all datacenters.
+
+        Its guide describes the response.
+
+        Permissions: service:read on any service.
+
+        Args:
+            service: Only the calls from or to this service
+            datacenter: Only the calls from or to this datacenter
+        """
+        return ApiCall(
+            "GET",
+            "/v1/internal/mesh/traffic",
+            query={"service": service or None, "datacenter": datacenter or None},
+            returns="TrafficReport",
+        )
+
+    @operation
+    def metrics(self) -> ApiCall[bytes]:
+        """Serves the counters of all proxies to Prometheus.
+
+        Its guide lists them.
+
+        Permissions: service:read on any service, node:read on any node.
+        """
+        return ApiCall("GET", "/v1/internal/mesh/metrics", returns=as_bytes)
+
+    @operation
     def discovery_chain(
         self,
         service: str,

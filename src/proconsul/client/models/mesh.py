@@ -138,6 +138,41 @@ class ManualVIPsRequest(Model):
     manual_vips: list[str] = json_field("ManualVIPs")
 
 
+class MeasuredCall(Model):
+    """An object of `mesh.traffic`."""
+
+    source: str = json_field("Source")
+    source_datacenter: str = json_field("SourceDatacenter")
+    destination: str = json_field("Destination")
+    destination_datacenter: str = json_field("DestinationDatacenter")
+    destination_peer: str = json_field("DestinationPeer")
+    protocol: str = json_field("Protocol")
+    rate: float = json_field("Rate")
+    errors: float = json_field("Errors")
+    rejected: float = json_field("Rejected")
+    open: int = json_field("Open")
+    bytes: float = json_field("Bytes")
+    p50: float | None = json_field("P50")
+    p95: float | None = json_field("P95")
+    p99: float | None = json_field("P99")
+
+
+class MeasuredService(Model):
+    """An object of `mesh.traffic`."""
+
+    service: str = json_field("Service")
+    datacenter: str = json_field("Datacenter")
+
+
+class TrafficReport(Model):
+    """An object of `mesh.traffic`."""
+
+    window_seconds: float = json_field("WindowSeconds")
+    calls: list[models.MeasuredCall] = json_field("Calls")
+    measured: list[models.MeasuredService] = json_field("Measured")
+    gaps: list[models.DatacenterFinding] = json_field("Gaps")
+
+
 class VirtualIPAssignment(Model):
     """An object of `mesh.assign_virtual_ips`."""
 

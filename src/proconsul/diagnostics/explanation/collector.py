@@ -14,6 +14,7 @@ from proconsul.diagnostics.explanation.diagnosis import diagnose, place_of
 from proconsul.diagnostics.explanation.facts import Fact, Facts
 from proconsul.diagnostics.explanation.handshake import shake_hands
 from proconsul.diagnostics.explanation.names import resolve_names
+from proconsul.diagnostics.explanation.observed import with_observed_calls
 from proconsul.diagnostics.explanation.report import Hop, Report
 from proconsul.diagnostics.overview.client import PROBE_REPORT_TIMEOUT_S
 from proconsul.domain.diagnosis.causes import callers
@@ -67,7 +68,10 @@ async def _diagnose_and_measure(facts: Facts, token: str, rpc: RpcCaller) -> Rep
     facts.can_measure = False
     report = await collect(diagnose, facts, token, rpc)
     facts.can_measure = bool(facts.home)
-    return await collect(diagnose, facts, token, rpc) if facts.can_measure else report
+    if not facts.can_measure:
+        return report
+    report = await collect(diagnose, facts, token, rpc)
+    return await with_observed_calls(report, facts.call, token, rpc)
 
 
 async def collect(decide: Callable[[Facts], T], facts: Facts, token: str, rpc: RpcCaller) -> T:

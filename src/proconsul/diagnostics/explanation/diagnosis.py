@@ -135,7 +135,7 @@ def _branches(facts: Facts, entrance: Entrance) -> Iterator[_Branch]:
         # Our gateways never fail over the calls of peers.
         resolver = replace(shared, failover=None) if facts.call.source_peer else shared
         targets = [chain.targets[key] for key in failover_order(resolver)]
-        order = ", or else to ".join(map(_name, targets[:PATHS_MAX]))
+        order = ", or else to ".join(map(target_name, targets[:PATHS_MAX]))
         reason = f"It sends {share} to {order}.{_ranking(chain, resolver)}"
         yield _Branch((*first, hop.works(reason)), targets)
 
@@ -199,7 +199,7 @@ def _of_query(facts: Facts, source: Hop, overrides: DiscoveryChainRequest) -> _B
         mesh_gateway=MeshGatewayConfig(mode),
         peer=result.peer_name,
     )
-    hop = hop.works(f"The prepared query selects {_name(target)}.")
+    hop = hop.works(f"The prepared query selects {target_name(target)}.")
     result = replace(result, nodes=without_ignored_checks(result.nodes or ()))
     return _Branch((source, hop), [target], Fact(result))
 
@@ -226,7 +226,7 @@ def _follow(facts: Facts, branch: _Branch) -> tuple[Verdict, list[Path]]:
         elif vacancy:
             role = vacancy.value
         hops = (*branch.hops, *connecting, *serving)
-        paths.append(Path(_name(target), _all(hops), hops, role))
+        paths.append(Path(target_name(target), _all(hops), hops, role))
     if not outcomes:
         # With failover, a service need not run in every target, so its absence is the last explanation.
         first = next((at for at, leg in enumerate(legs) if leg.vacancy is not Vacancy.ABSENT), 0)
@@ -271,7 +271,8 @@ def _all(hops: Sequence[Hop]) -> Verdict:
     return worst(hop.verdict for hop in hops)
 
 
-def _name(target: chains.DiscoveryTarget) -> str:
+def target_name(target: chains.DiscoveryTarget) -> str:
+    """Returns `Path.target` for a target of a chain."""
     subset = f" (subset {target.service_subset})" if target.service_subset else ""
     return f"{target.service}{subset}{place_of(target.datacenter, target.peer or '')}"
 

@@ -43,6 +43,8 @@ class InventoryClient:
         self._rpc = rpc
         self._token = token
         self.gaps: list[DatacenterFinding] = []
+        self.leaderless: set[str] = set()
+        """The datacenters that have answered a ping, but have no leader."""
 
     async def call(
         self,
@@ -61,7 +63,9 @@ class InventoryClient:
 
     async def ping(self, datacenter: str) -> None:
         """Raises one of `FAILURES` unless a server of the datacenter answers."""
-        await self.call(methods.STATUS_LEADER, DCSpecificRequest(datacenter=datacenter), PING_S)
+        request = DCSpecificRequest(datacenter=datacenter)
+        if not await self.call(methods.STATUS_LEADER, request, PING_S):
+            self.leaderless.add(datacenter)
 
     async def datacenters(self) -> list[str]:
         """Returns the sorted names of all known datacenters. Raises one of `FAILURES`."""

@@ -23,6 +23,7 @@ from proconsul.domain.diagnosis.causes import (
     servers,
     snapshots,
     storage,
+    traffic,
 )
 from proconsul.domain.diagnosis.findings import Cause, Component, Severity, declared_in
 from proconsul.domain.diagnosis.route_cause import RouteCause
@@ -43,6 +44,7 @@ AREAS = (
     callers,
     calls,
     intentions,
+    traffic,
     requests,
     losses,
 )

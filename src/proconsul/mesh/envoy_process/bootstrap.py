@@ -19,6 +19,7 @@ from dataclasses import dataclass, field, replace
 from pathlib import Path
 from typing import Any, NoReturn
 
+from proconsul.mesh.statistics_socket import SECRET_HEADER
 from proconsul.runtime.memory_file import memory_file
 from proconsul.util.defaults import ADMIN_PORT_KEY
 from proconsul.util.errors import ProconsulError
@@ -84,6 +85,8 @@ class Bootstrap:
     has_deprecated_tags: bool = True
     node_name: str = ""
     """The proxy's node in the catalog, if it has no agent."""
+    statistics_secret: str = field(default="", repr=False)
+    """The secret with which the agent reads the statistics. If it is empty, the agent cannot."""
 
     def render(self) -> Mapping[str, Any]:
         """Returns the bootstrap in Envoy's JSON form."""
@@ -160,6 +163,7 @@ class Bootstrap:
             "initial_metadata": [
                 {"key": TOKEN_KEY, "value": self.token},
                 {"key": ADMIN_PORT_KEY, "value": str(self.admin[1])},
+                {"key": SECRET_HEADER, "value": self.statistics_secret},
             ],
         }
         return {

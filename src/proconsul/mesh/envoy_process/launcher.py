@@ -2,7 +2,10 @@
 
 from __future__ import annotations
 
+import hashlib
 import json
+import secrets
+import sys
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, replace
 from typing import Any, NoReturn
@@ -94,7 +97,11 @@ class EnvoyLauncher:
     def bootstrap_json(self) -> str:
         """Returns the bootstrap, with the token, for an Envoy that another program starts."""
         service = self._find_or_register()
-        return self._render(self._bootstrap(service, self._options.envoy_version), service)
+        bootstrap = self._bootstrap(service, self._options.envoy_version)
+        # Configuration management would restart Envoy if each run printed another secret.
+        seed = ascii((bootstrap.token, bootstrap.proxy_id, self._options.admin_bind))
+        secret = hashlib.sha256(seed.encode()).hexdigest()
+        return self._render(_with_statistics(bootstrap, service, secret), service)
 
     def exec(self, binary: str, arguments: Sequence[str]) -> NoReturn:
         """Replaces this process by Envoy, which gets `arguments`. An empty `binary` is searched for."""
@@ -104,6 +111,7 @@ class EnvoyLauncher:
         bootstrap = _with_short_paths(self._bootstrap(service, version))
         if not Settings(service.proxy.config).text(TEMPLATE_SETTING):
             bootstrap = hide_token(bootstrap)
+        bootstrap = _with_statistics(bootstrap, service, secrets.token_hex())
         drain_s = INGRESS_DRAIN_S if service.kind == _INGRESS else DRAIN_S
         document = self._render(bootstrap, service)
         exec_envoy(binary, document.encode(), with_quick_drain(arguments, drain_s))
@@ -212,6 +220,15 @@ class EnvoyLauncher:
     def _report_step(self, step: str) -> None:
         if self._options.reports_steps:
             self._report(f"[DEBUG] {step}")
+
+
+def _with_statistics(bootstrap: Bootstrap, service: AgentService, secret: str) -> Bootstrap:
+    """Offers the statistics to the agent, unless there is none, or a template decides on the listeners."""
+    has_abstract_sockets = sys.platform == "linux"
+    has_template = Settings(service.proxy.config).text(TEMPLATE_SETTING)
+    if bootstrap.node_name or has_template or not has_abstract_sockets:
+        return bootstrap
+    return replace(bootstrap, statistics_secret=secret)
 
 
 def _with_short_paths(bootstrap: Bootstrap) -> Bootstrap:

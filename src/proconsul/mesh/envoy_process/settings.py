@@ -9,7 +9,7 @@ from __future__ import annotations
 import json
 import os
 import re
-from collections.abc import Iterator
+from collections.abc import Iterator, Mapping
 from typing import Any
 from urllib.parse import urlsplit
 
@@ -17,6 +17,7 @@ from proconsul.mesh.envoy.api_v2 import translated, translated_cluster
 from proconsul.mesh.envoy.settings import Settings
 from proconsul.mesh.envoy_process.bootstrap import Bootstrap, resolved, socket_address
 from proconsul.mesh.envoy_process.prometheus import PrometheusListener
+from proconsul.mesh.statistics_socket import SECRET_HEADER, socket_name
 from proconsul.util.address import reachable_host
 from proconsul.util.command_errors import CommandError, error_prefix
 from proconsul.util.unsupported import COLLECTOR_SETTING
@@ -72,6 +73,8 @@ def configured(
         translated_cluster, _objects(settings, "envoy_extra_static_clusters_json")
     )
     to_admin = list(_admin_listeners(settings, ready, prometheus))
+    if bootstrap.statistics_secret:
+        to_admin.append(_statistics_listener(bootstrap.statistics_secret))
     host, admin_port = bootstrap.admin
     for name, port in ((ADMIN_CLUSTER, admin_port), (_BACKEND_CLUSTER, prometheus.backend_port)):
         is_needed = to_admin and (port or name == ADMIN_CLUSTER)
@@ -168,7 +171,7 @@ def _admin_listeners(
     settings: Settings, ready: str, prometheus: PrometheusListener
 ) -> Iterator[dict[str, Any]]:
     if text := settings.text("envoy_prometheus_bind_addr"):
-        address = resolved(text, "envoy_prometheus_bind_addr")
+        address = socket_address(*resolved(text, "envoy_prometheus_bind_addr"))
         match = {"path": prometheus.path}
         cluster = _BACKEND_CLUSTER if prometheus.backend_port else ADMIN_CLUSTER
         listener = _admin_listener(
@@ -178,17 +181,27 @@ def _admin_listeners(
             listener["filter_chains"][0]["transport_socket"] = prometheus.transport_socket
         yield listener
     if text := settings.text("envoy_stats_bind_addr"):
-        address = resolved(text, "envoy_stats_bind_addr")
+        address = socket_address(*resolved(text, "envoy_stats_bind_addr"))
         yield _admin_listener("envoy_metrics", address, {"prefix": "/stats"}, "/stats")
     if ready:
-        address = resolved(ready, "the ready listener")
+        address = socket_address(*resolved(ready, "the ready listener"))
         yield _admin_listener("envoy_ready", address, {"path": "/ready"}, "/ready")
+
+
+def _statistics_listener(secret: str) -> dict[str, Any]:
+    """Returns the listener for the agent, which must not get the rest of the admin interface."""
+    required = {":method": "GET", SECRET_HEADER: secret}
+    headers = [{"name": name, "string_match": {"exact": text}} for name, text in required.items()]
+    address = {"pipe": {"path": f"@{socket_name(secret)}"}}
+    match = {"path": "/stats", "headers": headers}
+    listener = _admin_listener("agent_statistics", address, match, "/stats")
+    return listener | {"stat_prefix": "agent_statistics"}  # by default, it is the changing address
 
 
 def _admin_listener(
     name: str,
-    address: tuple[str, int],
-    match: dict[str, str],
+    address: Mapping[str, Any],
+    match: Mapping[str, Any],
     admin_path: str,
     cluster: str = ADMIN_CLUSTER,
 ) -> dict[str, Any]:
@@ -208,6 +221,6 @@ def _admin_listener(
     manager = {"name": "envoy.filters.network.http_connection_manager", "config": config}
     return {
         "name": f"{name}_listener",
-        "address": socket_address(*address),
+        "address": address,
         "filter_chains": [{"filters": [translated(manager)]}],
     }

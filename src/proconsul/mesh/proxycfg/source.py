@@ -185,6 +185,13 @@ class ProxySource:
         self._authorizer = authorizer
         self._shared = SharedParts() if shared is None else shared
         self._standby = Standby(queries, registry, self._registered_token, self._refresh)
+        self._builders: dict[_Builder, str] = {}
+        """The builder of each stream, with the ID of its proxy."""
+
+    def snapshot_of(self, proxy_id: str) -> object:
+        """Returns the snapshot that a proxy's Envoy has been sent last, or None."""
+        snapshots = (row.snapshot for row, owner in self._builders.items() if owner == proxy_id)
+        return next(filter(None, snapshots), None)
 
     async def run(self) -> None:
         """Prepares the proxies that have no Envoy yet, until it is cancelled."""
@@ -222,6 +229,7 @@ class ProxySource:
         reading = _ReadingToken(proxy_id, token or self._default_token())
         if state.token != self._registered_token(proxy_id):
             reading.replace(self._registered_token(proxy_id))
+        self._builders[builder] = proxy_id
         try:
             while True:
                 inputs.changed.clear()
@@ -264,6 +272,7 @@ class ProxySource:
                 await asyncio.sleep(LAST_PUSH_S)  # noqa: ASYNC120 - the same
             raise
         finally:
+            del self._builders[builder]
             unsubscribe()
 
     def _registered_token(self, proxy_id: str) -> str:

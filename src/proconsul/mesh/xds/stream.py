@@ -158,6 +158,7 @@ class XdsStream:
         if not self._proxy_id:
             raise WireError("the first request has no node id (the proxy's)")
         self._call.subject = self._proxy_id
+        self._call.node = node
         log.info("proxy %s connected", self._proxy_id)
         try:
             async with TaskScope(f"xds/{self._proxy_id}") as scope:

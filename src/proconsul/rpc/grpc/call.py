@@ -148,6 +148,8 @@ class GrpcCall:
         """A handler replaces it if the request has the token."""
         self.subject = ""
         """The service, entry or proxy that the call is about. Handlers set it for the audit log."""
+        self.node = ""
+        """The node of the proxy in `subject`, if its Envoy names one."""
         self.response_metadata: dict[str, str] = {}
         """These headers are sent before the first response."""
         self.client = client.get()

@@ -10,12 +10,13 @@ from proconsul.domain.catalog.nearest import Neighbor
 from proconsul.domain.federation.round_trips import RoundTrips
 from proconsul.domain.mesh import gateways as gw
 from proconsul.domain.mesh import requests as mr
+from proconsul.domain.mesh import traffic
 from proconsul.domain.mesh import virtual_ips as vip
 from proconsul.domain.mesh.ca import types as ca
 from proconsul.domain.mesh.config_entries import messages as ce
 from proconsul.domain.mesh.discovery_chain import types as dc
 from proconsul.domain.mesh.intentions import types as ixn
-from proconsul.rpc.table import LARGE_REQUEST_BYTES_MAX, Method, Owner, Routing, write
+from proconsul.rpc.table import LARGE_REQUEST_BYTES_MAX, Empty, Method, Owner, Routing, write
 
 # fmt: off
 # Only the agents of Consul read these two responses, for their user interface.
@@ -35,6 +36,13 @@ INTERNAL_SERVICE_GATEWAYS = Method("Internal.ServiceGateways",
     o.ServiceSpecificRequest, c.IndexedCheckServiceNodes)
 INTERNAL_ROUND_TRIPS = Method("Internal.RoundTrips", o.DCSpecificRequest, RoundTrips)
 INTERNAL_NEAREST_DATACENTERS = Method("Internal.NearestDatacenters", o.DCSpecificRequest, list[Neighbor])
+
+TRAFFIC_RATES = Method("Traffic.Rates", traffic.TrafficRequest, traffic.DatacenterTraffic,
+    is_synchronous=False)
+TRAFFIC_SAMPLES = Method("Traffic.Samples", traffic.TrafficRequest, list[traffic.SampledProxy],
+    is_synchronous=False)
+# A report counts as a read, because it stores nothing durable and may be repeated.
+TRAFFIC_REPORT = Method("Traffic.Report", traffic.NodeSamples, Empty, is_synchronous=False)
 
 CONNECT_CA_ROOTS = Method("ConnectCA.Roots", o.DCSpecificRequest, ca.IndexedCARoots)
 CONNECT_CA_CONFIGURATION_GET = Method("ConnectCA.ConfigurationGet", o.DCSpecificRequest, ca.CAConfiguration)

@@ -38,6 +38,8 @@ class QueryParams(Struct, frozen=True, kw_only=True):
     request_ack: bool = False
     relay_factor: int = 0
     timeout_s: float | None = None
+    is_local: bool = False
+    """True if only this node gets the query. The broadcasts of a lone node would pile up."""
 
     def encoded_filters(self) -> tuple[bytes, ...]:
         """Returns the filters as the query carries them."""
@@ -111,7 +113,8 @@ class Queries:
             replies_max=2 * len(node.roster) + 16,
         )
         self.handle_query(query)
-        node.query_broadcasts.queue(raw)
+        if not params.is_local:
+            node.query_broadcasts.queue(raw)
         return query
 
     def next_deadline(self) -> float | None:

@@ -8,6 +8,7 @@ from proconsul.interfaces.http import federation, ui
 from proconsul.interfaces.http.diagnostics import mesh_why, probes
 from proconsul.interfaces.http.operation import (
     ABSENT,
+    TEXT,
     ApiOperation,
     Deferred,
     QueryParameter,
@@ -225,6 +226,36 @@ OPERATIONS = (
         ],
         returns=Deferred("proconsul.diagnostics.explanation.report", "Report"),
         example_query="source=web&destination=db",
+    ),
+    ApiOperation(
+        id="mesh.traffic",
+        route="GET /v1/internal/mesh/traffic",
+        handler=Deferred("proconsul.interfaces.http.diagnostics.traffic", "rates"),
+        cost=Cost.ROWS,
+        description=(
+            "Reports the current rates, errors and latency of calls in all datacenters. "
+            "[Its guide](../how-to/traffic.md#the-json) describes the response."
+        ),
+        needs=["service:read on any service"],
+        acl_note="It shows a call only if the token may read both services.",
+        parameters=[
+            QueryParameter("service", str, "Only the calls from or to this service"),
+            QueryParameter("datacenter", str, "Only the calls from or to this datacenter"),
+        ],
+        returns=Deferred("proconsul.diagnostics.traffic.report", "TrafficReport"),
+    ),
+    ApiOperation(
+        id="mesh.metrics",
+        route="GET /v1/internal/mesh/metrics",
+        handler=Deferred("proconsul.interfaces.http.diagnostics.traffic", "metrics"),
+        cost=Cost.ROWS,
+        description=(
+            "Serves the counters of all proxies to Prometheus. "
+            "[Its guide](../how-to/traffic.md#keep-a-history-in-prometheus) lists them."
+        ),
+        needs=["service:read on any service", "node:read on any node"],
+        acl_note="It shows only the proxies and upstreams that the token may read.",
+        returns=TEXT,
     ),
     ApiOperation(
         id="federation.states",

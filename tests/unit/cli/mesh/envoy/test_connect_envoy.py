@@ -133,7 +133,7 @@ def test_registration_and_bootstrap(agent: Agent, capsys: pytest.CaptureFixture[
     ads = bootstrap["dynamic_resources"]["ads_config"]
     assert ads["api_type"] == "DELTA_GRPC"
     assert ads["grpc_services"][0]["initial_metadata"][0]["value"] == "secret"
-    (cluster,) = bootstrap["static_resources"]["clusters"]
+    cluster, _to_admin = bootstrap["static_resources"]["clusters"]
     endpoint = cluster["load_assignment"]["endpoints"][0]["lb_endpoints"][0]["endpoint"]
     assert endpoint["address"]["socket_address"] == {"address": "127.0.0.1", "port_value": 9502}
 
@@ -171,7 +171,7 @@ def test_grpc_address_forms(capsys: pytest.CaptureFixture[str], tmp_path: Path) 
         capsys, *base, "-grpc-addr", "https://127.0.0.1:1", "-ca-file", str(ca),
         "-tls-server-name", "client.dc1.consul",
     )  # fmt: skip
-    (cluster,) = tls["static_resources"]["clusters"]
+    cluster, _to_admin = tls["static_resources"]["clusters"]
     context = cluster["transport_socket"]["typed_config"]
     assert context["sni"] == "client.dc1.consul"
     validation = context["common_tls_context"]["validation_context"]
@@ -224,7 +224,7 @@ def test_a_unix_socket_has_tls_with_its_own_ca_or_with_https(
     ca = Path(TestAuthority(tmp_path).ca_file).rename(tmp_path / "ca.pem")
     base = ("-proxy-id=p", "-no-central-config", "-grpc-addr=unix://alloc/grpc.sock")
     bootstrap = bootstrap_of(capsys, *base, *flags.format(tmp_path).split())
-    (cluster,) = bootstrap["static_resources"]["clusters"]
+    cluster, _to_admin = bootstrap["static_resources"]["clusters"]
     assert (repr(ca.read_text()) in str(cluster.get("transport_socket"))) == has_tls
 
 
@@ -357,7 +357,7 @@ def test_grpc_is_where_http_is_unless_it_is_given(capsys: pytest.CaptureFixture[
     for more, host in (((), "192.0.2.7"), (("-grpc-addr", "192.0.2.8:8502"), "192.0.2.8")):
         argv = ("-proxy-id=p", "-no-central-config", "-http-addr", "192.0.2.7:8500", *more)
         bootstrap = bootstrap_of(capsys, *argv)
-        (cluster,) = bootstrap["static_resources"]["clusters"]
+        cluster, _to_admin = bootstrap["static_resources"]["clusters"]
         endpoint = cluster["load_assignment"]["endpoints"][0]["lb_endpoints"][0]["endpoint"]
         assert endpoint["address"]["socket_address"] == {"address": host, "port_value": 8502}
         ads = bootstrap["dynamic_resources"]["ads_config"]
@@ -480,5 +480,5 @@ def test_https_implies_tls_for_grpc_only_if_the_agent_says_so(
 
     monkeypatch.setattr(Client, "send", respond)
     flags = ("-proxy-id=p", "-http-addr=https://127.0.0.1:1", "-grpc-addr=127.0.0.1:8502")
-    (cluster,) = bootstrap_of(capsys, *flags)["static_resources"]["clusters"]
+    cluster, _to_admin = bootstrap_of(capsys, *flags)["static_resources"]["clusters"]
     assert ("transport_socket" in cluster) is has_tls

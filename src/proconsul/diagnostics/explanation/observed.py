@@ -1,0 +1,140 @@
+"""Compares the verdict of `mesh why` with the calls that the source's proxies have counted.
+
+Configuration and handshakes cannot show that an application responds with errors. The figures can make a
+verdict worse, but never better.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections import defaultdict
+from collections.abc import Iterable
+
+from msgspec.structs import replace
+
+from proconsul.diagnostics.explanation.diagnosis import target_name
+from proconsul.diagnostics.explanation.facts import MeshCall
+from proconsul.diagnostics.explanation.report import Hop, Path, Report, Verdict, worst
+from proconsul.domain.diagnosis.causes import traffic
+from proconsul.domain.mesh.discovery_chain.types import DiscoveryTarget
+from proconsul.domain.mesh.traffic import ProxySample, TrafficRequest
+from proconsul.mesh.traffic.rates import CallTally, count_calls
+from proconsul.rpc import methods
+from proconsul.rpc.caller import RpcCaller
+from proconsul.runtime.workers import compute
+from proconsul.util.errors import ProconsulError
+
+WATCH_S = 3.0
+SAMPLES_TIMEOUT_S = 3.5
+FAILING_SHARE = 0.95
+"""From this share of errors, calls fail. It is below 1 because the last call may have no outcome yet."""
+
+
+async def with_observed_calls(report: Report, call: MeshCall, token: str, rpc: RpcCaller) -> Report:
+    """Adds the hop `traffic` to the paths that have had calls.
+
+    If any call has failed since the proxies started, it watches them for `WATCH_S`, so that earlier errors do
+    not count. A report that fails already, or whose proxies cannot be read, is returned as it is.
+    """
+    if report.verdict is Verdict.FAILS or call.source_peer:
+        return report
+    request = TrafficRequest(datacenter=call.datacenter, source=call.source, token=token)
+    first = await _samples(request, rpc)
+    totals = await compute(_by_target, report, [(ProxySample(), row) for row in first.values()])
+    if not any(tally.errors for tally in totals.values()):
+        return _with_hops(report, call, totals, {}) if totals else report
+    await asyncio.sleep(WATCH_S)
+    last = await _samples(request, rpc)
+    pairs = [
+        (row, last[key]) for key, row in first.items() if key in last and last[key].follows(row)
+    ]
+    if not pairs:
+        reason = "Calls have failed earlier, and the proxies could not be read a second time."
+        hop = Hop("traffic", call.datacenter).unknown(traffic.JUST_CONNECTED.found(reason))
+        return replace(report, verdict=hop.verdict, problem=hop)
+    return _with_hops(report, call, totals, await compute(_by_target, report, pairs))
+
+
+async def _samples(request: TrafficRequest, rpc: RpcCaller) -> dict[tuple[str, str], ProxySample]:
+    try:
+        async with asyncio.timeout(SAMPLES_TIMEOUT_S):
+            proxies = await rpc(methods.TRAFFIC_SAMPLES, request)
+    except (ProconsulError, OSError):  # there is no leader, or it runs Consul
+        return {}
+    return {(proxy.node, proxy.sample.proxy_id): proxy.sample for proxy in proxies}
+
+
+def _by_target(
+    report: Report, pairs: Iterable[tuple[ProxySample, ProxySample]]
+) -> dict[str, CallTally]:
+    """A target on standby may be another upstream of the source, too, whose calls do not count."""
+    targets = {path.target for path in report.paths}
+    preferred = {path.target for path in report.paths if path.role != "standby"}
+    tallies = defaultdict[str, CallTally](CallTally)
+    for first, last in pairs:
+        for callee, _, tally in count_calls(first.clusters(), last.clusters()):
+            target = DiscoveryTarget(
+                service=callee.service,
+                service_subset=callee.subset,
+                datacenter=callee.datacenter,
+                peer=callee.peer,
+            )
+            name = target_name(target)
+            if tally.calls and name in (targets if tally.is_failover else preferred):
+                tallies[name].add(tally)
+    return dict(tallies)
+
+
+def _with_hops(
+    report: Report, call: MeshCall, totals: dict[str, CallTally], recent: dict[str, CallTally]
+) -> Report:
+    hops = {name: _earlier_hop(call, tally) for name, tally in totals.items()}
+    hops |= {name: _recent_hop(call, tally) for name, tally in recent.items()}
+    report = replace(report, paths=tuple(_extend(p, hops.get(p.target)) for p in report.paths))
+    errors = sum(tally.errors for tally in recent.values())
+    if not errors:
+        doubt = next((hop for hop in hops.values() if hop.cause), None)
+        if doubt is None or recent or report.problem:
+            return report
+        return replace(report, verdict=doubt.verdict, problem=doubt)
+    problem = hops[max(recent, key=lambda name: recent[name].errors)]
+    if errors >= FAILING_SHARE * sum(tally.calls for tally in recent.values()):
+        # A hop that was in doubt is a likelier cause than the application.
+        is_explained = report.verdict is Verdict.UNKNOWN
+        return replace(
+            report, verdict=Verdict.FAILS, problem=report.problem if is_explained else problem
+        )
+    return report if report.problem else replace(report, verdict=Verdict.DEPENDS, problem=problem)
+
+
+def _extend(path: Path, hop: Hop | None) -> Path:
+    if hop is None:
+        return path
+    return replace(path, verdict=worst((path.verdict, hop.verdict)), hops=(*path.hops, hop))
+
+
+def _earlier_hop(call: MeshCall, tally: CallTally) -> Hop:
+    reason = f"Since the proxies started, {_outcome(tally)}."
+    if tally.errors:
+        reason += f" None was made in the last {WATCH_S:g} s, so ask again while calls are made."
+    hop = Hop("traffic", call.datacenter)
+    # Only responses of the destination have a latency. The other hops have checked all other causes anew.
+    if tally.errors == tally.calls and tally.latency_ms:
+        return hop.unknown(traffic.CALLS_FAIL.found(reason, service=call.destination))
+    return hop.works(reason)
+
+
+def _recent_hop(call: MeshCall, tally: CallTally) -> Hop:
+    hop = Hop("traffic", call.datacenter)
+    reason = f"In the last {WATCH_S:g} s, {_outcome(tally)}."
+    if not tally.errors:
+        return hop.works(reason)
+    conclude = hop.fails if tally.errors >= FAILING_SHARE * tally.calls else hop.depends
+    return conclude(traffic.CALLS_FAIL.found(reason, service=call.destination))
+
+
+def _outcome(tally: CallTally) -> str:
+    text = f"{tally.errors:.0f} of {tally.calls:.0f} calls failed"
+    if tally.errors:
+        text += f" ({tally.errors / tally.calls:.1%})"
+    return text + (f", and {tally.rejected:.0f} were rejected (4xx)" if tally.rejected else "")

@@ -1,0 +1,177 @@
+"""The messages with which Envoy's counters travel from agents to their leader, and on to viewers (ADR 60).
+
+Consul has none of them, and none is stored.
+"""
+
+from __future__ import annotations
+
+from typing import Annotated, Literal, TypeAlias
+
+import msgspec
+from msgspec import Meta, Struct, field
+
+from proconsul.domain.acl.authorizer import Authorizer
+from proconsul.domain.base import GoStruct, prepared
+from proconsul.domain.catalog import types as catalog
+from proconsul.domain.options import QueryOptions
+from proconsul.util.errors import WireError
+
+QUERY = "proconsul:traffic"
+"""The gossip query with which a leader asks each agent for one `NodeSamples`."""
+CALLER_KINDS = (catalog.CONNECT_PROXY, catalog.INGRESS_GATEWAY)
+"""The other gateways pass on calls that one of these proxies has counted already."""
+PROXY_KINDS = (*CALLER_KINDS, catalog.MESH_GATEWAY, catalog.TERMINATING_GATEWAY)
+SAMPLE_BYTES_MAX = 512 << 10
+"""The limit for the encoded clusters of one proxy. It is enough for several hundred busy upstreams."""
+
+CounterName: TypeAlias = Literal[
+    "upstream_rq_1xx",
+    "upstream_rq_2xx",
+    "upstream_rq_3xx",
+    "upstream_rq_4xx",
+    "upstream_rq_5xx",
+    "upstream_rq_total",
+    "upstream_rq_tx_reset",
+    "upstream_cx_total",
+    "upstream_cx_connect_fail",
+    "upstream_cx_connect_attempts_exceeded",
+    "upstream_cx_destroy_local_with_active_rq",
+    "upstream_cx_none_healthy",
+    "upstream_cx_overflow",
+    "upstream_cx_rx_bytes_total",
+    "upstream_cx_tx_bytes_total",
+    "ssl.connection_error",
+    "grpc.client_errors",
+    "grpc.server_errors",
+]
+"""Envoy's names. The last two are sums of its counters for each method and status."""
+RESPONSES: tuple[CounterName, ...] = (
+    "upstream_rq_1xx",
+    "upstream_rq_2xx",
+    "upstream_rq_3xx",
+    "upstream_rq_4xx",
+    "upstream_rq_5xx",
+)
+CallProtocol: TypeAlias = Literal["tcp", "http", "grpc"]
+Count: TypeAlias = Annotated[int, Meta(ge=0)]
+Figure: TypeAlias = Annotated[float, Meta(ge=0, le=1e30)]
+"""The bounds exclude infinity and NaN."""
+_Name: TypeAlias = Annotated[str, Meta(max_length=1024)]
+
+
+class Callee(Struct, frozen=True, array_like=True):
+    """A service in a datacenter or in a peer. It is empty for the clusters of a forwarding gateway."""
+
+    service: _Name = ""
+    datacenter: _Name = ""
+    peer: _Name = ""
+    subset: _Name = ""
+
+    def is_readable(self, authorizer: Authorizer) -> bool:
+        """Returns True if a token may see figures about this service."""
+        if not self.service:  # the name of a gateway's cluster can reveal any service or server
+            return authorizer.reads_whole_catalog()
+        return (authorizer.for_imported() if self.peer else authorizer).service_read(self.service)
+
+
+class ClusterSample(Struct, array_like=True):
+    """What an Envoy has counted for one cluster, or for one failover target of an HTTP cluster."""
+
+    name: _Name
+    callee: Callee
+    protocol: CallProtocol
+    zone: Callee | None = None
+    """The target that has sent these responses. The sample without a zone includes them."""
+    is_failover: bool = False
+    counters: dict[CounterName, Count] = {}
+    open: Count = 0
+    """The connections that are open now."""
+    latency_ms: dict[Count, Count] = {}
+    """The number of responses by their time, which is rounded down to two significant digits."""
+
+
+class ProxySample(GoStruct, frozen=True):
+    """One reading of a proxy, or the cause why there is none."""
+
+    proxy_id: str = ""
+    gap: _Name = ""
+    """The ID of a cause in `causes.traffic`. If it is set, the other fields are empty."""
+    stream_id: _Name = ""
+    """It changes when Envoy or its agent restarts. Only samples of one stream can be compared."""
+    read_at: Figure = 0.0
+    """Seconds on the agent's monotonic clock."""
+    encoded: bytes = b""
+    """The clusters stay encoded, so that their memory is small and known."""
+
+    def clusters(self) -> list[ClusterSample]:
+        """Decodes the clusters. Raises `WireError`."""
+        if len(self.encoded) > SAMPLE_BYTES_MAX:
+            raise WireError(f"the sample of {self.proxy_id} exceeds {SAMPLE_BYTES_MAX} bytes")
+        if not self.encoded:
+            return []
+        try:
+            return msgspec.msgpack.decode(self.encoded, type=prepared(list[ClusterSample]))
+        except (msgspec.DecodeError, ValueError, RecursionError) as error:
+            raise WireError(f"the sample of {self.proxy_id} is invalid: {error}") from None
+
+    def follows(self, earlier: ProxySample) -> bool:
+        """Returns True if rates can be computed from the two samples."""
+        is_same = not (self.gap or earlier.gap) and self.stream_id == earlier.stream_id
+        return is_same and self.read_at - earlier.read_at >= 0.1
+
+
+class NodeSamples(QueryOptions, frozen=True):
+    """An agent's report about all its proxies."""
+
+    datacenter: str = ""
+    node: str = ""
+    samples: list[ProxySample] = field(default_factory=list)
+
+
+class TrafficRequest(QueryOptions, frozen=True):
+    """Asks the leader of a datacenter about the proxies there."""
+
+    datacenter: str = ""
+    source: str = ""
+    """If it is set, only the proxies of this service count."""
+
+
+class SampledProxy(GoStruct, frozen=True):
+    """A sample with the names that the catalog has for its proxy."""
+
+    service: str
+    node: str
+    sample: ProxySample
+
+
+class MeasuredCall(GoStruct, frozen=True, kw_only=True):
+    """The calls from one service to another. Rates are per second, and percentiles in milliseconds."""
+
+    source: str
+    source_datacenter: str = ""
+    destination: str
+    destination_datacenter: str
+    destination_peer: str
+    protocol: str
+    rate: Figure
+    """Requests, or connections for TCP. Retries do not count."""
+    errors: Figure
+    rejected: Figure
+    """Responses with 4xx, or with a gRPC status that blames the caller."""
+    open: Count
+    bytes: Figure
+    p50: Figure | None
+    p95: Figure | None
+    p99: Figure | None
+
+
+class DatacenterTraffic(GoStruct, frozen=True):
+    """The calls that begin in one datacenter."""
+
+    window_seconds: Figure = 0.0
+    calls: list[MeasuredCall] = field(default_factory=list)
+    measured: list[str] = field(default_factory=list)
+    """The services of which at least one proxy was read."""
+    unread: list[SampledProxy] = field(default_factory=list)
+    is_filtered: bool = False
+    """True if the token may not read all services there."""

@@ -1,0 +1,68 @@
+"""Finds the service behind each cluster of a proxy.
+
+The names of clusters cannot tell: they ignore case, `v1.db` may be a service or a subset, and operators can
+choose their own. So this reads the snapshot from which the clusters were built.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Mapping
+from contextlib import suppress
+from urllib.parse import unquote
+
+from envoy.config.cluster.v3.cluster_pb2 import Cluster
+
+from proconsul.domain.mesh.traffic import Callee, CallProtocol
+from proconsul.mesh.envoy.escape_hatches import parse_resource
+from proconsul.mesh.envoy.ingress_gateway import IngressGatewaySnapshot
+from proconsul.mesh.envoy.names import target_cluster
+from proconsul.mesh.envoy.settings import Settings
+from proconsul.mesh.envoy.sidecar import SidecarSnapshot
+from proconsul.mesh.envoy.upstreams import ResolvedUpstream
+from proconsul.mesh.traffic.statistics import CalledCluster
+
+_PROTOCOLS: Mapping[str, CallProtocol] = {"http": "http", "http2": "http", "grpc": "grpc"}
+
+
+def called_clusters(snapshot: object) -> dict[str, CalledCluster] | None:
+    """Returns the clusters by the names of their statistics, or None for a gateway that only forwards."""
+    clusters: dict[str, CalledCluster] = {}
+    match snapshot:
+        case IngressGatewaySnapshot():
+            upstreams = list(snapshot.upstreams.values())
+        case SidecarSnapshot():
+            upstreams = [upstream for _, upstream in snapshot.upstreams]
+            if snapshot.outbound:
+                upstreams += snapshot.outbound.upstreams.values()
+                for direct in snapshot.outbound.instances.values():
+                    callee = Callee(direct.service, direct.names.datacenter)
+                    clusters[f"passthrough~{direct.names.sni}"] = CalledCluster(callee, "tcp", {})
+        case _:
+            return None
+    zones: dict[str, Callee] = {}
+    for upstream in upstreams:
+        protocol = _PROTOCOLS.get(upstream.chain.protocol, "tcp")
+        for key in upstream.targets:
+            callee = zones[key] = _callee(upstream, key)
+            for name in _names(upstream, key):
+                clusters[name.replace(":", "_")] = CalledCluster(callee, protocol, zones)
+    return clusters
+
+
+def _callee(upstream: ResolvedUpstream, key: str) -> Callee:
+    """A prepared query stands for its present result, whose name is in the identity that has to answer."""
+    target = (upstream.chain.targets or {})[key]
+    resolved = upstream.targets[key]
+    if f".{target.datacenter}.query." in target.name:
+        service = unquote(resolved.identity.rpartition("/svc/")[2])
+        return Callee(service or target.service, resolved.datacenter, resolved.peer)
+    return Callee(target.service, target.datacenter, target.peer or "", target.service_subset)
+
+
+def _names(upstream: ResolvedUpstream, key: str) -> Iterator[str]:
+    yield target_cluster(upstream.chain, key)
+    settings = Settings(upstream.config)
+    if upstream.is_plain and settings.text("envoy_cluster_json"):
+        with suppress(ValueError):  # then Envoy has not got it either
+            custom = parse_resource(settings, "envoy_cluster_json", Cluster)
+            yield custom.alt_stat_name or custom.name

@@ -1,0 +1,64 @@
+"""The last few reports of each agent, in the leader's memory. It does no I/O."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from typing import NamedTuple
+
+from proconsul.domain.diagnosis.causes import traffic
+from proconsul.domain.mesh.traffic import ProxySample
+
+WINDOW_S = 10.0
+"""Rates are averages over this time, once somebody has looked for so long."""
+RETENTION_S = 20.0
+CURRENT_S = 6.0
+"""An older report no longer stands for its agent. So one lost query makes no gap."""
+BYTES_MAX = 64 << 20
+
+
+class _Report(NamedTuple):
+    received_at: float
+    samples: dict[str, ProxySample]
+    size: int
+
+
+class SampleHistory:
+    """Node names are in lower case. The caller limits how often a node reports."""
+
+    def __init__(self) -> None:
+        self._reports: dict[str, list[_Report]] = {}
+        self.size = 0
+        """The bytes of all encoded clusters. `size <= BYTES_MAX`."""
+
+    def add(self, node: str, samples: Iterable[ProxySample], now: float) -> None:
+        """Keeps a report. If there is no capacity, its samples become gaps."""
+        reports = self._reports.setdefault(node, [])
+        while len(reports) > 1 and now - reports[1].received_at >= WINDOW_S:
+            self.size -= reports.pop(0).size
+        by_id = {sample.proxy_id: sample for sample in samples}
+        size = sum(len(sample.encoded) for sample in by_id.values())
+        if self.size + size > BYTES_MAX:
+            by_id = {name: ProxySample(name, traffic.TOO_LARGE.id) for name in by_id}
+            size = 0
+        reports.append(_Report(now, by_id, size))
+        self.size += size
+
+    def expire(self, now: float) -> None:
+        """Drops the reports that are older than `RETENTION_S`."""
+        for node, reports in list(self._reports.items()):
+            while reports and now - reports[0].received_at >= RETENTION_S:
+                self.size -= reports.pop(0).size
+            if not reports:
+                del self._reports[node]
+
+    def latest(self, node: str, proxy_id: str, now: float) -> ProxySample | None:
+        """Returns the current sample of a proxy, if there is one."""
+        reports = self._reports.get(node)
+        if not reports or now - reports[-1].received_at > CURRENT_S:
+            return None
+        return reports[-1].samples.get(proxy_id)
+
+    def baseline(self, node: str, latest: ProxySample) -> ProxySample | None:
+        """Returns the oldest sample with which the latest can be compared, if there is one."""
+        samples = (report.samples.get(latest.proxy_id) for report in self._reports.get(node, ()))
+        return next((sample for sample in samples if sample and latest.follows(sample)), None)
