@@ -34,6 +34,8 @@ _BLOCKS = re.findall(r"(?s)```sh\n(.*?)```", (ROOT / "README.md").read_text(enco
 FOUND, JOIN, ADD_API, ADD_WEB, CALL = (
     part.strip() for block in _BLOCKS[:2] for part in block.split("\n\n")
 )
+CALL_BY_PORT = "curl -s localhost:20000/health"
+"""A service that an earlier release has added has no names."""
 STEPS = steps_of("how-to/changing-machines.md") | steps_of("tutorials/install.md")
 HEAL_S = 120.0
 ENVOYS = ("proconsul-gateway", "proconsul-sidecar@web")
@@ -78,8 +80,8 @@ def _join(machine: Machine, command: str, invitation: str) -> None:
     machine.types(f"{command.strip()} <<< {line}", SLOW_S)
 
 
-def _until_works(caller: Machine, called: Machine) -> None:
-    until_seen(caller, f"{CALL} -m 3", f"^m{called.number}$", HEAL_S)
+def _until_works(caller: Machine, called: Machine, call: str = CALL) -> None:
+    until_seen(caller, f"{call} -m 3", f"^m{called.number}$", HEAL_S)
     for machine in (caller, called):
         until_seen(machine, "proconsul status", "Everything works", HEAL_S)
     until_seen(called, "getent hosts api.service.consul", f"^{called.address} ")
@@ -111,6 +113,8 @@ def test_the_call_of_the_readme_works_after_each_change(machines: list[Machine])
     _check_dry_run(first)
     _check_sidecars(first)
     _check_no_local_user_takes_over_an_envoy(first)
+    first.types("grep -v mesh /etc/hosts > others; cat others > /etc/hosts")  # as cloud-init does
+    assert "/etc/hosts lacks api.mesh.consul" in first.tries("proconsul status")[0]
     reboot(first)
     _until_works(first, second)
     _boot_with_new_address(second)
@@ -168,7 +172,9 @@ def _check_sidecars(machine: Machine) -> None:
     assert name not in machine.types("systemctl --all; proconsul acl token list")
 
 
-def _check_no_local_user_takes_over_an_envoy(machine: Machine) -> None:
+def _check_no_local_user_takes_over_an_envoy(
+    machine: Machine, name_ports: tuple[str, ...] = ("8080",)
+) -> None:
     sockets = {
         "/run/proconsul-gateway/admin.sock": {"root", "proconsul-gateway"},
         "/run/proconsul-sidecar-web/admin.sock": {"root", "proconsul-sidecar@web"},
@@ -184,14 +190,14 @@ def _check_no_local_user_takes_over_an_envoy(machine: Machine) -> None:
         assert allowed(f"curl -s --unix-socket {path} localhost/ready") == wanted
     assert allowed(f"test -w {AGENT_SOCKETS}") == {"root", "proconsul"}
     ports = re.findall(r":(\d+) ", machine.types("ss -Hltnp | grep envoy"))
-    assert set(ports) == {"8443", "8080", "20000", "21000"}
+    assert set(ports) == {"8443", "20000", "21000", *name_ports}
 
     machine.types("systemctl stop proconsul")
     machine.types(f"{AS_NOBODY} python3 -um http.server -b 127.0.0.1 8502 &> squatted &")
     until_seen(machine, "curl -s localhost:8502/control; cat squatted", "GET /control")
     seen = machine.types("cat squatted")
     machine.types(f"systemctl start proconsul && systemctl restart {ENVOYS[1]}")
-    until_seen(machine, f"{CALL} -m 3", "^m2$", HEAL_S)
+    until_seen(machine, f"{CALL_BY_PORT} -m 3", "^m2$", HEAL_S)
     assert re.search(
         "! +Port 8502 +is held by the user 65534", machine.tries("proconsul status")[0]
     )
@@ -347,7 +353,7 @@ def test_envoys_move_to_sockets_with_an_upgrade_and_back_with_a_downgrade(
         second.types(ADD_API, SLOW_S)
         first.types(ADD_WEB, SLOW_S)
         for finish in (f"systemctl try-restart {' '.join(ENVOYS)}", "proconsul setup"):
-            _until_works(first, second)
+            _until_works(first, second, CALL_BY_PORT)
             assert first.types("curl -s localhost:19443/ready") == "LIVE"
             before = first.types(pids)
             assert "until you restart them" in first.types(STEPS["upgrade"], SLOW_S)
@@ -355,10 +361,10 @@ def test_envoys_move_to_sockets_with_an_upgrade_and_back_with_a_downgrade(
             until_seen(first, "proconsul status", exposed, HEAL_S)
             assert first.types(pids) == before
             first.types(finish, SLOW_S)
-            _until_works(first, second)
-            _check_no_local_user_takes_over_an_envoy(first)
+            _until_works(first, second, CALL_BY_PORT)
+            _check_no_local_user_takes_over_an_envoy(first, name_ports=())
             before = first.types(pids)
             first.types("proconsul setup", SLOW_S)
             assert first.types(pids) == before
             first.types(old, SLOW_S)
-        _until_works(first, second)
+        _until_works(first, second, CALL_BY_PORT)

@@ -246,3 +246,26 @@ def test_a_withdrawal_deregisters_instances_with_any_id(federation: Federation) 
     federation.until(lambda: len(federation["t1"].get("/v1/catalog/node/app")["Services"]) == 2, 5)
     federation["s1"].run("machines withdraw dc2/app api")
     federation.until(lambda: not federation["t1"].get("/v1/catalog/node/app")["Services"], 10)
+
+
+def test_a_program_that_only_calls_gets_the_remote_port_and_is_not_in_dns(
+    federation: Federation,
+) -> None:
+    s1 = federation["s1"]
+    assert federation["app"].as_root("services add api -port 8080")
+    federation.until(lambda: federation["t1"].get("/v1/catalog/service/api"), 5)
+    for wrong in ("-check /", "-meta a", "-meta outbound-only=no", "-upstream-bind 0.0.0.0"):
+        refused = s1.as_root(f"services add web -upstream api {wrong}")
+        assert not refused
+        assert wrong.split()[0] in refused.output
+    assert s1.as_root("services add web -port 80")
+    assert s1.as_root("services add web -port 0 -upstream api,api.dc2 -meta team=a")
+    listed = s1.as_root("services names").output
+    assert "api.mesh.consul:8080" in listed
+    assert "api.dc2.mesh.consul:8080" in listed
+    (entry,) = federation.until(lambda: s1.get("/v1/health/service/web?passing"), 10)
+    assert entry["Service"]["Meta"]["team"] == "a"
+    assert s1.http("POST", "/v1/query", {"Name": "web", "Service": {"Service": "web"}})
+    assert s1.dig("web.service.consul") == s1.dig("web.query.consul") == "NXDOMAIN"
+    s1.put("/v1/agent/service/register", {"Name": "web", "ID": "other", "Address": "10.9.9.9"})
+    federation.until(lambda: s1.dig("web.service.consul") == ["10.9.9.9"], 10)

@@ -28,7 +28,7 @@ class ConfiguredDefinitions:
         self._services: dict[str, NodeService] = {}
         """The configured services, by ID."""
         self._checks: set[str] = set()
-        """IDs."""
+        """IDs, also of the checks inside services."""
 
     def services(self) -> list[NodeService]:
         """Returns the services as the files define them, even if a request has replaced one since."""
@@ -51,15 +51,18 @@ class ConfiguredDefinitions:
             if self._state.service(service_id) is not None:
                 self._registrations.remove_service(service_id)
                 await checkpoint()
+        self._services = by_id
+        self._checks |= check_ids
+        self._registrations.targets.replace(by_id.values())
+        for service in services:
+            added = self._registrations.add_service(service, local=True)
+            check_ids |= added
+            self._checks |= added  # in case a later definition is refused
+            await checkpoint()
         for check_id in self._checks - check_ids:
             if self._state.check(check_id) is not None:
                 self._registrations.remove_check(check_id)
-        self._services = by_id
         self._checks = check_ids
-        self._registrations.targets.replace(by_id.values())
-        for service in services:
-            self._registrations.add_service(service, local=True)
-            await checkpoint()
         for check in checks:
             self._registrations.add_check(check, local=True)
             await checkpoint()

@@ -167,12 +167,15 @@ class Registrations:
             if replace_existing_checks:
                 self._remove_other_checks(each)
 
-    def add_service(self, definition: ServiceDefinition, *, local: bool = False) -> None:
+    def add_service(self, definition: ServiceDefinition, *, local: bool = False) -> set[str]:
         """Register or replace a service with its checks, without a file. Raises `ProconsulError`.
 
+        Returns the IDs of these checks.
         `local`: it comes from the configuration, whose scripts may be trusted more.
         """
-        self._add(defined_by(definition, self._settings, local=local), None, local=local)
+        defined = defined_by(definition, self._settings, local=local)
+        self._add(defined, None, local=local)
+        return set(defined.checks)
 
     def _add(
         self, defined: Defined, defaults: ServiceConfigResponse | None, *, local: bool

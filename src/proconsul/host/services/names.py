@@ -187,6 +187,6 @@ def _places(client: Client, upstream: DeclaredUpstream) -> Iterator[tuple[str, s
     chain = client.mesh.discovery_chain(upstream.name, compile_dc=upstream.datacenter or None).chain
     targets = chain.targets.values() if chain else ()
     for target in sorted(targets, key=lambda target: target.service != upstream.name):
-        yield target.service, "" if target.peer else target.datacenter, target.peer
+        yield target.service, "" if target.peer else target.datacenter, target.peer or ""
     if not upstream.datacenter:  # The failover of a new service may not be in the chain yet.
         yield from ((upstream.name, name, "") for name in client.catalog.datacenters())

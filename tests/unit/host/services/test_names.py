@@ -1,0 +1,183 @@
+"""The names of upstreams keep their addresses, ports and identities, in a hosts file that others share."""
+
+from __future__ import annotations
+
+import os
+import subprocess
+from ipaddress import ip_address
+from itertools import count
+from pathlib import Path
+from types import SimpleNamespace
+from typing import Any
+from unittest.mock import Mock
+
+import pytest
+
+from proconsul.host.services import definition, edits, hosts_file, lifecycle, names, ports
+from proconsul.host.services.definition import DeclaredUpstream
+from proconsul.host.services.planning import InstanceRequest
+from proconsul.runtime.listeners import Listener
+from proconsul.util.command_errors import CommandError
+
+POSTRM = Path(__file__).parents[4] / "packaging/debian/proconsul/postrm"
+FOREIGN = b"127.0.0.1 localhost\r\n# caf\xe9\n10.0.0.1 s1 # proconsul server\n\n"
+
+
+class Site:
+    """A machine with real files, whose agent and sockets are stand-ins."""
+
+    def __init__(self, directory: Path) -> None:
+        self.hosts = directory / "hosts"
+        self.db_ports = [5432]
+        self.sockets: set[tuple[str, int]] = set()
+        self.messages: list[str] = []
+        self._clock = count(1)
+        self.machine = Mock(folder=directory / "config", directory=directory, lacks_sockets=bool)
+        self.machine.name = "dc1/m1"
+        self.machine.config.domain = "consul."
+        self.machine.config.ports.sidecar_range = (21000, 21255)
+        client = self.machine.agent()
+        client.agent.services = dict
+        client.catalog.datacenters = list
+        client.mesh.discovery_chain().chain = None
+        client.health.service = lambda *_, **__: [
+            SimpleNamespace(service=SimpleNamespace(port=port)) for port in self.db_ports
+        ]
+
+    def listeners(self, port: int) -> list[Listener]:
+        return [Listener(ip_address(host), 0) for host, own in self.sockets if own == port]
+
+    def add(self, name: str, upstream: str = "db", **flags: Any) -> DeclaredUpstream:
+        request = InstanceRequest(name=name, upstreams=(DeclaredUpstream.parse(upstream),), **flags)
+        service = lifecycle.add(self.machine, request, self.messages.append)
+        os.utime(edits.base_path(self.machine.folder, service.id), (0, next(self._clock)))
+        return service.upstreams[0]
+
+    def start(self, upstream: DeclaredUpstream) -> None:
+        self.sockets |= {("127.0.0.1", upstream.port), *upstream.aliases}
+        hosts_file.publish(self.machine.directory)
+
+    def resolve(self, name: str = "db.mesh.consul") -> str:
+        lines = self.hosts.read_text("latin-1").splitlines()
+        return " ".join(line.split()[0] for line in lines if name in line.split())
+
+
+@pytest.fixture
+def site(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Site:
+    site = Site(tmp_path)
+    site.hosts.write_bytes(FOREIGN)
+    monkeypatch.setattr(ports, "listeners", site.listeners)
+    monkeypatch.setattr(lifecycle, "_install", lambda *given: lifecycle._register(*given[:2]))
+    monkeypatch.setattr(lifecycle, "drain_for_removal", site.machine.drain)
+    monkeypatch.setattr(lifecycle, "service_tokens", Mock())
+    return site
+
+
+def test_a_name_passes_to_another_identity_only_by_that_services_own_command(site: Site) -> None:
+    web = names.address_of(site.add("web"))
+    shop = names.address_of(site.add("shop"))
+    assert "identity of web. shop must call db.from.shop.mesh.consul" in site.messages[-1]
+    site.add("shop", is_repair=True)
+    assert site.resolve() == web != shop == site.resolve("db.from.shop.mesh.consul")
+    lifecycle.remove(site.machine, "web", print)
+    assert not site.resolve()
+    site.add("shop", is_repair=True)
+    assert site.resolve() == shop
+    assert names.address_of(site.add("web")) == web
+
+
+@pytest.mark.parametrize(("removed", "kept"), [("v1", "v2"), ("v2", "v1")])
+def test_a_deployment_moves_the_name_between_running_sidecars(
+    site: Site, removed: str, kept: str
+) -> None:
+    site.start(site.add("web", id="v1"))
+    new = site.add("web", id="v2")
+    assert site.resolve() == site.resolve("db.from.v1.mesh.consul")
+    site.start(new)
+    assert site.resolve() == names.address_of(new)
+    while_draining = []
+    site.machine.drain.side_effect = lambda *_: while_draining.append(site.resolve())
+    lifecycle.remove(site.machine, removed, print)
+    assert while_draining == [site.resolve()] == [site.resolve(f"db.from.{kept}.mesh.consul")]
+
+
+def test_the_port_is_learnt_once_and_changes_only_on_request(site: Site) -> None:
+    site.db_ports = [0]
+    first = site.add("web")
+    assert names.endpoint_of(first) == "db.mesh.consul:20000"
+    site.db_ports = [1, 81, 81, 80, 80]
+    learnt = site.add("web", is_repair=True)
+    assert names.endpoint_of(learnt) == "db.mesh.consul:80"
+    assert set(first.aliases) < set(learnt.aliases)
+    site.db_ports = [81]
+    site.start(learnt)
+    assert site.add("web") == learnt
+    assert names.endpoint_of(site.add("web", "db.mesh.consul:443")) == "db.mesh.consul:443"
+
+
+@pytest.mark.parametrize(("host", "port"), [("0.0.0.0", 20000), ("::", 20000), ("127.0.0.1", 5432)])
+def test_a_name_avoids_a_port_whose_calls_another_program_would_get(
+    site: Site, host: str, port: int
+) -> None:
+    site.sockets.add((host, 5432))
+    assert names.endpoint_of(site.add("web")) == f"db.mesh.consul:{port}"
+    assert bool(site.messages) == (port != 5432)
+
+
+def test_two_callers_never_share_a_port_of_a_bridge(site: Site) -> None:
+    bridge = "172.18.0.1"
+    site.start(web := site.add("web", upstream_bind=bridge))
+    with pytest.raises(CommandError, match="the calls of web to db"):
+        site.add("shop", "db.mesh.consul:5432", upstream_bind=bridge)
+    shop = site.add("shop", upstream_bind=bridge)
+    assert (web.port_at(bridge), shop.port_at(bridge)) == (5432, 20001)
+    assert site.add("web", is_repair=True) == web
+    assert not names.bind_of([site.add("web")])
+
+
+def test_a_forgotten_or_overridden_flag_is_refused(site: Site) -> None:
+    site.add("web", port=8001)
+    with pytest.raises(CommandError, match="including -port 8001"):
+        site.add("web")
+    path = definition.path_of(site.machine.folder, "web")
+    path.write_text(path.read_text().replace("8001", "8002"))
+    site.add("web", is_repair=True)
+    with pytest.raises(CommandError, match="overrides -port 8001"):
+        site.add("web", port=8001)
+    site.add("web", port=8002)
+    site.add("web", port=0)
+
+
+def test_a_broken_name_is_noticed(site: Site) -> None:
+    site.start(upstream := site.add("web"))
+
+    def problem() -> str:
+        return str(hosts_file.name_problem(site.machine.directory, upstream) or "")
+
+    assert not problem()
+    site.sockets.remove((site.resolve(), 5432))
+    assert "does not listen" in problem()
+    site.sockets.add(("0.0.0.0", 5432))
+    assert "another program" in problem()
+    site.hosts.write_text("10.0.0.1 db.mesh.consul")
+    assert "another address" in problem()
+    site.hosts.write_text("10.0.0.1 rewritten")
+    assert "lacks" in problem()
+    site.start(upstream)
+    assert not problem()
+    assert site.resolve("rewritten") == "10.0.0.1"
+
+
+@pytest.mark.parametrize("by_package", [False, True])
+def test_a_removal_deletes_only_our_lines_and_keeps_the_inode(site: Site, by_package: bool) -> None:
+    os.link(site.hosts, mounted := site.hosts.with_name("mounted"))
+    site.add("web")
+    mounted.write_bytes(mounted.read_bytes() + FOREIGN)
+    assert site.resolve()
+    if by_package:
+        (script,) = (part for part in POSTRM.read_text().split("\n\n") if "/etc/hosts" in part)
+        script = script.replace("/etc/hosts", str(site.hosts))
+        subprocess.run(["sh", "-ec", script, "postrm", "remove"], check=True)
+    else:
+        lifecycle.remove(site.machine, "web", print)
+    assert mounted.read_bytes() == FOREIGN * 2
