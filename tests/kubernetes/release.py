@@ -115,6 +115,8 @@ class Release:
     def __init__(self, cluster: Cluster, token: str = "") -> None:
         self.cluster = cluster
         self.token = token
+        self.instructions = ""
+        """What the last `federation invite` has printed beside its script."""
 
     def install(self, values: Object, *settings: str) -> None:
         (path := self.cluster.directory / "values.json").write_text(json.dumps(values))
@@ -142,7 +144,8 @@ class Release:
     def invite(self, primary: Machine, options: str = "") -> None:
         """Runs the script that `federation invite -kubernetes` prints for dc2."""
         command = f"proconsul federation invite -kubernetes {self.cluster.url} {options} dc2"
-        print(eventually(lambda: primary.types(f"{command} > dc2.sh")))
+        self.instructions = eventually(lambda: primary.types(f"{command} > dc2.sh"))
+        print(self.instructions)
         self.cluster.run("sh", str(primary.directory / "dc2.sh"))
 
     def replace_pods(self, selector: str) -> None:

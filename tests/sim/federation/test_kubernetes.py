@@ -41,7 +41,7 @@ class Release:
     def invited(cls, federation: Federation, ttl: str = "1h") -> Release:
         script = federation.server().run(INVITE.replace("-servers", f"-ttl {ttl} -servers"))
         assert "PRIVATE KEY" not in script
-        objects, values = re.findall(r"(?s)<<'EOF'\n(.*?)\nEOF", script)
+        objects, values, _ = re.findall(r"(?s)<<'EOF'\n(.*?)\nEOF", script)
         return cls(
             federation, list(yaml.safe_load_all(objects))[1]["stringData"], yaml.safe_load(values)
         )

@@ -106,6 +106,7 @@ def _print_for_cluster(parsed: Parsed, created: CreatedInvitation, namespace: st
         out(kubernetes.install_script(created.line, parsed["kubernetes"], namespace, servers))
         err("==> Run this script with `sh` where kubectl reaches the cluster, and then:")
         err(f"    {kubernetes.install_command(created.datacenter, namespace)}")
+        err(kubernetes.optional_steps(created.datacenter, namespace))
     else:
         out(kubernetes.renewal_script(created.line, namespace))
         err(

@@ -29,7 +29,7 @@ def check_cluster(api_server: str, namespace: str) -> None:
 
 
 def install_script(invitation: str, api_server: str, namespace: str, servers: int) -> str:
-    """Returns a shell script that creates the Secret, and writes the values, which contain no secret.
+    """Returns a shell script that creates the Secret, and writes two files that contain no secret.
 
     It uses server-side apply, because `kubectl` would otherwise copy the Secret into an annotation.
     """
@@ -68,6 +68,14 @@ server:
     - {{type: secret, name: {SECRET}, load: true, items: [{{key: serverConfigJSON, path: config.json}}]}}
 connectInject: {{enabled: true}}
 meshGateway: {{enabled: true}}
+EOF
+cat > ./{line.datacenter}-proxy-defaults.yaml <<'EOF'
+apiVersion: consul.hashicorp.com/v1alpha1
+kind: ProxyDefaults
+metadata: {{name: global, namespace: "{namespace}"}}
+spec:
+  meshGateway: {{mode: local}}
+  accessLogs: {{}}  # Without this, consul-k8s finds a difference from the federation's entry.
 EOF"""
 
 
@@ -82,6 +90,17 @@ def install_command(datacenter: str, namespace: str) -> str:
         f"helm install consul hashicorp/consul --version {CHART_VERSION} -n {namespace}"
         f" -f {datacenter}-values.yaml --set global.image=IMAGE:TAG"
     )
+
+
+def optional_steps(datacenter: str, namespace: str) -> str:
+    """Returns the instructions for two features that fail if they are set up as HashiCorp describes."""
+    return f"""\
+==> `setup` has set the gateway mode for all datacenters. If you want a ProxyDefaults object, use this one:
+    kubectl apply -f {datacenter}-proxy-defaults.yaml
+==> If you enable dns.proxy, run this in the primary after Helm, so that its pods can log in:
+    proconsul acl binding-rule create -method consul-k8s-component-auth-method-{datacenter} \\
+      -bind-type role -bind-name consul-dns-proxy-acl-role-{datacenter} \\
+      -selector 'serviceaccount.name=="consul-dns-proxy" and serviceaccount.namespace=="{namespace}"'"""
 
 
 def _server_config(invitation: str) -> str:
