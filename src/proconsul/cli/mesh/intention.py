@@ -7,6 +7,7 @@ from contextlib import suppress
 from datetime import UTC, datetime
 
 from proconsul.cli.command import NAMESPACED_FLAGS, columnize, command, connect, err, out, pairs
+from proconsul.cli.mesh import peer_sources
 from proconsul.cli.mesh.disconnect import note_spared, request_disconnect
 from proconsul.cli.mesh.intention_names import (
     Finder,
@@ -16,7 +17,6 @@ from proconsul.cli.mesh.intention_names import (
     source_of,
 )
 from proconsul.cli.mesh.primary import in_primary
-from proconsul.cli.peering import sources as peer_sources
 from proconsul.client import ApiError, Client, calls
 from proconsul.client.call import required
 from proconsul.client.models import Intention

@@ -15,9 +15,10 @@ from proconsul.cli.command import (
     out,
     wants_json,
 )
+from proconsul.cli.mesh import peer_sources
 from proconsul.cli.mesh.intention_names import source_of
 from proconsul.cli.mesh.primary import in_primary
-from proconsul.cli.peering import exports, removal, sources
+from proconsul.cli.peering import exports, removal
 from proconsul.cli.peering.commands import FLAGS, compact_json, required
 from proconsul.cli.reports import table
 from proconsul.client import ApiError, Client
@@ -91,7 +92,7 @@ def _allow(primary: Client, service: str, peers: list[str], callers: list[str]) 
         for caller in callers
     ]
     with error_prefix(f"Error allowing calls to {service}"):
-        sources.allow(primary, intentions)
+        peer_sources.allow(primary, intentions)
     for intention in intentions:
         out(f"Allowed: {source_of(intention)} => {service}")
     if "*" in callers:
