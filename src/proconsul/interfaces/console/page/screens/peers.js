@@ -138,6 +138,8 @@ function establish(dc, name = "") {
 /** @param {string} dc @param {string} name */
 function remove(dc, name) {
   const consequence =
-    "All calls from and to the peer end, and its services are removed. Peering again takes a new token.";
+    "All calls from and to the peer end, and its services are removed. Peering again takes a new token. " +
+    "Its exports and intentions stay, and would apply to a new peer with this name. " +
+    `To remove them too, run proconsul peering delete -purge -name ${name} in ${dc}.`;
   confirmDeletion(`the peering ${name}`, consequence, WRITE, () => send("DELETE", path`peering/${name}`, { dc }));
 }
