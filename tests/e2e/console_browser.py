@@ -13,6 +13,8 @@ from proconsul.dev.waiting import Missing, until
 from tests.support import peers
 
 WAIT_TIMEOUT_MS = 90_000
+INSECURE_HOST = "console.test"
+"""A name for 127.0.0.1 that the browser treats like another machine."""
 DESKTOP: ViewportSize = {"width": 1360, "height": 860}
 PHONE: ViewportSize = {"width": 390, "height": 844}
 
@@ -60,7 +62,7 @@ def chromium() -> Iterator[Browser]:
         "--disable-smooth-scrolling",
         "--font-render-hinting=none",
         "--no-proxy-server",
-        "--host-resolver-rules=MAP * ~NOTFOUND, EXCLUDE 127.*",
+        f"--host-resolver-rules=MAP {INSECURE_HOST} 127.0.0.1, MAP * ~NOTFOUND, EXCLUDE 127.*",
     ]
     expect.set_options(timeout=WAIT_TIMEOUT_MS)
     with (

@@ -26,6 +26,7 @@ DOCUMENTED = (
     "what-if",
     "service",
     "traffic",
+    "traffic-failover",
     "servers-dark",
 )
 

@@ -1,23 +1,18 @@
-"""The traffic screen with steady, known traffic in two isolated datacenters, each with a Prometheus.
+"""The traffic screen with steady, known traffic in two isolated datacenters.
 
-It also takes the pictures of that screen, for `make screenshots`.
+The figures come first from the agents alone, and then from a Prometheus in each datacenter. It also
+takes the pictures of that screen, for `make screenshots`.
 """
 
 from __future__ import annotations
 
-import contextlib
-import itertools
-import threading
-import time
-from collections.abc import Iterator
-from concurrent.futures import ThreadPoolExecutor
-
 import pytest
 from playwright.sync_api import expect
 
+from proconsul.dev.load import SteadyCalls
 from proconsul.dev.mesh import Instance, Mesh, upstream
 from proconsul.dev.waiting import WAIT_TIMEOUT_S
-from proconsul.testing.worlds import AclSpec, Api, DatacenterSpec, WorldSpec, running_world
+from proconsul.testing.worlds import AclSpec, DatacenterSpec, WorldSpec, running_world
 from tests.e2e.console_browser import Console, chromium, tab
 from tests.e2e.console_screenshots import photograph
 from tests.e2e.console_traffic import (
@@ -64,29 +59,12 @@ def start_shop(mesh: Mesh) -> Shop:
     return shop
 
 
-@contextlib.contextmanager
-def steady_traffic(shop: Shop) -> Iterator[None]:
-    stopped = threading.Event()
-
-    def send(api: Api, name: str, rate: int) -> None:
-        started = time.monotonic()
-        for number in itertools.count():
-            if stopped.wait(started + number / rate - time.monotonic()):
-                return
-            headers = {
-                "x-respond-status": "500" if name == "search" and number % 10 == 0 else "200",
-                "x-respond-after-ms": "120" if name == "payments" else "0",
-            }
-            pool.submit(api.request, "GET", "/", headers=headers)
-
-    with ThreadPoolExecutor(64) as pool:
-        for caller, called in CALLS.items():
-            for name, rate in called.items():
-                pool.submit(send, shop[caller].upstreams[name], name, rate)
-        try:
-            yield
-        finally:
-            stopped.set()
+def load_of(shop: Shop) -> list[SteadyCalls]:
+    return [
+        SteadyCalls(shop[caller].upstreams[name], rate, delay_ms=120 if name == "payments" else 0)
+        for caller, called in CALLS.items()
+        for name, rate in called.items()
+    ]
 
 
 def about(value: float) -> tuple[float, float]:

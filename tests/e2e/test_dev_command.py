@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 import re
 import signal
 import subprocess
@@ -27,6 +28,14 @@ def _namespaces_of(pid: int) -> list[str]:
     ]
 
 
+def _shows_healthy_traffic(url: str) -> None:
+    address = f"{url}/v1/internal/mesh/traffic"
+    with urllib.request.urlopen(address, timeout=WAIT_TIMEOUT_S) as response:
+        calls = json.load(response)["Calls"]
+    served = [call for call in calls if call["Rate"] > call["Errors"] and call["P95"]]
+    assert ("web", "dc2") in [(call["Source"], call["DestinationDatacenter"]) for call in served]
+
+
 def test_stays_up_publishes_http_and_stops_on_interrupt(tmp_path: Path) -> None:
     peers.namespaces()
     peers.envoy()
@@ -50,6 +59,8 @@ def test_stays_up_publishes_http_and_stops_on_interrupt(tmp_path: Path) -> None:
         assert f"{url}/ui/" in "".join(seen)
         with urllib.request.urlopen(url, timeout=WAIT_TIMEOUT_S) as response:
             assert b"<title>proconsul</title>" in response.read()
+        assert " mesh top " in "".join(seen)
+        settles(lambda: _shows_healthy_traffic(url))
         assert _namespaces_of(process.pid)
         assert agents_in(tmp_path)
         process.send_signal(signal.SIGINT)

@@ -11,6 +11,7 @@ from collections.abc import Callable, Iterator
 
 from proconsul.dev import netns
 from proconsul.dev.detour_proof import CUT, detour_steps
+from proconsul.dev.load import SteadyCalls, steady_load
 from proconsul.dev.mesh import Mesh
 from proconsul.dev.mesh_proof import mesh_steps
 from proconsul.dev.netns_network import NetnsNetwork
@@ -19,6 +20,7 @@ from proconsul.dev.spec import Host, WorldError
 from proconsul.dev.world import World
 
 STEP_TIMEOUT_S = 60.0
+CALLS_PER_SECOND = 5
 
 
 class Demo:
@@ -26,6 +28,7 @@ class Demo:
 
     def __init__(self, world: World, report: Callable[[str], None]) -> None:
         self._world = world
+        self._mesh = Mesh(world)
         self._report = report
         self._began = time.monotonic()
         self._step_began = self._began
@@ -44,7 +47,7 @@ class Demo:
             for host in world.gateways():
                 world.start_envoy(host)
             self._done(f"{len(world.gateways())} Envoys started")
-            for step in _all_steps(world):
+            for step in _all_steps(self._mesh):
                 seen = step.run(STEP_TIMEOUT_S)
                 self._done(step.title)
                 self._report(textwrap.indent(seen, " " * 14))
@@ -56,9 +59,13 @@ class Demo:
         return True
 
     def keep_running(self, command: str) -> None:
-        """Suggests what to try with `command`, and reports programs that end, until it is interrupted."""
+        """Suggests what to try with `command`, and keeps the services calling until it is interrupted."""
+        with steady_load(_revive_services(self._mesh)):
+            self._report(_suggestions(self._mesh, command))
+            self._report_exits()
+
+    def _report_exits(self) -> None:
         world = self._world
-        self._report(_suggestions(world, command))
         gone = {process.name for process in world.processes() if not process.running}
         while True:
             time.sleep(0.5)
@@ -97,9 +104,19 @@ class Demo:
         self._step_began = now
 
 
-def _all_steps(world: World) -> Iterator[ProofStep]:
+def _revive_services(mesh: Mesh) -> list[SteadyCalls]:
+    """Starts what the checks have killed, and returns a light load for all upstreams."""
+    if mesh.instances:  # Only HTTP has a latency and status codes to show.
+        mesh.configure("service-defaults", "api", Protocol="http")
+    for instance in mesh.instances:
+        instance.start()
+    upstreams = (api for instance in mesh.instances for api in instance.upstreams.values())
+    return [SteadyCalls(api, CALLS_PER_SECOND) for api in upstreams]
+
+
+def _all_steps(mesh: Mesh) -> Iterator[ProofStep]:
+    world = mesh.world
     yield from steps(world)
-    mesh = Mesh(world)
     # Consul 1.8 cannot configure today's Envoy
     if len(world.spec.datacenters) > 1 and not world.programs.consul:
         yield from mesh_steps(mesh)
@@ -129,7 +146,8 @@ def _layout(world: World) -> str:
     return "\n".join(lines)
 
 
-def _suggestions(world: World, command: str) -> str:
+def _suggestions(mesh: Mesh, command: str) -> str:
+    world = mesh.world
     first = world.servers()[0]
     last = world.servers()[-1]
     here = first.datacenter.name
@@ -157,6 +175,14 @@ def _suggestions(world: World, command: str) -> str:
     lines.append(f"    tail -f {world.directory}/*/*.log")
     if not world.programs.consul:
         lines += ["The console, which needs no token here:", f"    {world.url(first)}/ui/"]
+    if mesh.instances:
+        called = mesh.instances[0]
+        lines += [
+            f"web calls api {CALLS_PER_SECOND} times a second. Watch the traffic:",
+            f"    {world.url(first)}/ui/#/traffic",
+            f"    {command} mesh top {at}",
+            f"    kill -9 {called.envoy.pid}    # the sidecar of {called.id}; the calls fail over",
+        ]
     return "\n".join([*lines, "Ctrl-C ends it."])
 
 

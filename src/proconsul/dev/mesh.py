@@ -124,6 +124,8 @@ class Mesh:
         self._ports = itertools.count(_FIRST_PORT)
         self._envoy_commands: dict[str, Callable[[], list[str]]] = {}
         self.primary = world.api(world.servers()[0])
+        self.instances: list[Instance] = []
+        """All that `service` has started, also those that have ended."""
 
     def service(
         self,
@@ -166,7 +168,9 @@ class Mesh:
         )
         ports: Any = {wanted["DestinationName"]: wanted["LocalBindPort"] for wanted in bound}
         clients = {destination: self.client(host, port) for destination, port in ports.items()}
-        return Instance(name, instance, host, program, envoy, admin, public_port, ports, clients)
+        started = Instance(name, instance, host, program, envoy, admin, public_port, ports, clients)
+        self.instances.append(started)
+        return started
 
     def remove(self, instance: Instance) -> None:
         """Kills and deregisters an instance. Raises OSError."""

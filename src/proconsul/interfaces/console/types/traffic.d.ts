@@ -1,5 +1,8 @@
-/** Prometheus's samples, and the graph of services that the console makes of them. */
+/** The measured calls, and the graph of services that the console makes of them. */
 
+import type { InstanceSummary, Remark } from "./inventory.js";
+
+/** One result of a query to Prometheus. */
 export interface Sample {
   metric: Record<string, string>;
   value: [time: number, value: string];
@@ -7,26 +10,40 @@ export interface Sample {
 
 /** Rates are per second, and percentiles are in milliseconds. */
 export interface Measures {
-  isHttp: boolean;
+  Protocol: string;
   /** Requests, or new connections for TCP. */
-  rate: number;
-  /** Responses with 5xx, or connections that could not be opened. */
-  errors: number;
+  Rate: number;
+  /** Server errors, or connections that failed. */
+  Errors: number;
   /** Responses with 4xx. */
-  rejected: number;
-  open: number;
-  bytes: number;
-  p50?: number;
-  p95?: number;
+  Rejected: number;
+  Open: number;
+  Bytes: number;
+  P50: number | null;
+  P95: number | null;
+}
+
+export interface MeasuredCall extends Measures {
+  Source: string;
+  SourceDatacenter: string;
+  Destination: string;
+  DestinationDatacenter: string;
+  DestinationPeer?: string;
+  IsQuery: boolean;
+}
+
+/** `Calls` has only the active calls of the callers in `Measured`. */
+export interface TrafficReport {
+  Calls: MeasuredCall[];
+  Measured: { Service: string; Datacenter: string }[];
+  Gaps: Remark[];
 }
 
 /** A service in one datacenter. */
-export interface Vertex {
+export interface Vertex extends InstanceSummary {
   id: string;
   service: string;
   datacenter: string;
-  health: "passing" | "warning" | "critical" | "unknown";
-  summary: string;
 }
 
 export interface Edge {
@@ -35,10 +52,11 @@ export interface Edge {
   to: Vertex;
   /** The name that the caller asks for. */
   upstream: string;
-  /** The prediction: `used`, `standby`, `skipped` or `stranded`. It is "" if only Prometheus knows the call. */
+  /** The prediction: `used`, `standby`, `skipped`, `drained` or `stranded`. It is "" if the call was only measured. */
   role: string;
+  isMeasured: boolean;
   isDenied: boolean;
   isFailover: boolean;
-  /** It is missing if Prometheus has nothing about the call. */
+  /** It is missing if the call is idle, or if its caller was not measured. */
   measures?: Measures;
 }

@@ -141,10 +141,10 @@ export function watch(endpoint, query = {}, options = {}) {
   return poll(endpoint, { stale: 1, ...query }, { wait: WAIT, ...options });
 }
 
-/** Starts the feeds that were asked for since the last call, and stops all others. */
+/** Starts the feeds that were asked for since the last call, and stops all others. A hidden tab reads nothing. */
 export function followUsedFeeds() {
   for (const [url, feed] of feeds) {
-    if (used.has(feed)) {
+    if (used.has(feed) && !document.hidden) {
       feed.start();
     } else {
       feed.stop();

@@ -1,7 +1,7 @@
 /** Reads the text of a remedy, as `remedy_text` in domain/federation/remedies.py writes it. */
 
 const ALTERNATIVE = /(?<=\.) (?=If )/g;
-const NEXT_STEP = /; (?=on |run |then |allow |in the cluster )/g;
+const NEXT_STEP = /; (?=on |run |then |check |correct |allow |in the cluster )/g;
 /** Names come from registrations, so a command that would start a second program is not offered for copying. */
 const COMMAND = /^(proconsul|systemctl|journalctl|timedatectl|kubectl|helm) ([\w @%+=:,./-]|<[\w ]+>|'[^'\n]*')+$/;
 

@@ -128,12 +128,12 @@ function failure(feed, error) {
 }
 
 /**
- * Says which parts of a report on all datacenters are missing.
+ * Says which parts of a report on all datacenters are missing. A token with few permissions is no fault.
  * @param {Remark[]} gaps
  */
 export function gapNotices(gaps) {
   return gaps.map((gap) =>
-    notice("warn", `The answer for ${gap.Datacenter} is incomplete`, [
+    notice(gap.Cause === "denied" ? "unknown" : "warn", `The answer for ${gap.Datacenter} is incomplete`, [
       prose(gap.Reason),
       remedy(gap.Remedy),
       gap.Cause === "unreachable" && outageLinks(gap.Datacenter),

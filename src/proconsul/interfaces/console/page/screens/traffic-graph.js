@@ -1,10 +1,9 @@
 /** The drawing of the traffic screen, and the texts and states of its edges. */
 
-import { bytes, milliseconds, rounded, shortened } from "../lib/format.js";
+import { bytes, milliseconds, rounded, shortened, title } from "../lib/format.js";
 import { html } from "../lib/html.js";
 import { LABEL, layOut, NODE } from "../lib/layered-layout.js";
 import { link, linkWith, parameter } from "../lib/route.js";
-import { isActive } from "../lib/service-graph.js";
 import { PATHS, toneOf } from "../parts/icons.js";
 
 /** @import {Edge, Vertex} from "../../types/traffic.js" */
@@ -39,18 +38,18 @@ export function stateOf(edge) {
   const { measures, from, to, role } = edge;
   if (from.health === "unknown") return ["unknown", "Unknown"];
   if (edge.isDenied) return ["bad", "Denied"];
-  if (measures && isActive(edge)) {
-    const { errors, rejected, rate } = measures;
-    const tone = errorTone(errors, rate);
-    if (tone !== "good") return [tone, `${percent(errors, rate)} errors`];
-    if (rejected / rate >= SHARES.rejected) return ["warn", `${percent(rejected, rate)} 4xx`];
+  if (measures) {
+    const { Errors, Rejected, Rate } = measures;
+    const tone = errorTone(Errors, Rate);
+    if (tone !== "good") return [tone, `${percent(Errors, Rate)} errors`];
+    if (Rejected / Rate >= SHARES.rejected) return ["warn", `${percent(Rejected, Rate)} 4xx`];
     return edge.isFailover ? ["warn", "Failover"] : ["good", "Healthy"];
   }
   if (to.health === "unknown") return ["unknown", "Unknown"];
   if (role === "stranded") return ["bad", "Nowhere to go"];
-  if (role !== "used") return ["unknown", role === "standby" ? "Standby" : "Skipped"];
+  if (role !== "used") return ["unknown", title(role)];
   if (edge.isFailover) return ["warn", "Failover"];
-  return ["unknown", measures ? "Idle" : "Configured"];
+  return ["unknown", edge.isMeasured ? "Idle" : "Configured"];
 }
 
 /** @param {Edge} edge */
@@ -66,7 +65,7 @@ export function testLink({ from, upstream }) {
 export function drawing(vertices, edges, lanes) {
   const available = document.querySelector("main > div")?.clientWidth ?? 0;
   const layout = layOut(vertices, edges, [...lanes.keys()], available);
-  const rateMax = Math.max(...edges.map(({ measures }) => measures?.rate ?? 0)) || 1;
+  const rateMax = Math.max(...edges.map(({ measures }) => measures?.Rate ?? 0)) || 1;
   return html`
     <div class="graph-frame canvas">
       <svg class="map graph" viewBox="0 0 ${layout.width} ${layout.height}" role="group"
@@ -106,12 +105,12 @@ function node({ id, service, datacenter, health, summary }, { x, y }) {
  */
 function labelOf(edge) {
   const [tone, state] = stateOf(edge);
-  if (!edge.measures || !isActive(edge)) return [state];
-  const { isHttp, rate, p95 } = edge.measures;
-  const amount = rate > 0 && rate < 0.01 ? "<0.01" : COMPACT.format(rate);
-  const connections = rate ? `${amount} conn/s` : `${edge.measures.open} open`;
-  if (!isHttp) return [connections, tone === "good" ? `${bytes(edge.measures.bytes)}/s` : state];
-  const figures = p95 === undefined ? `${amount}/s` : `${amount}/s · ${milliseconds(p95)}`;
+  if (!edge.measures) return [state];
+  const { Protocol, Rate, Open, Bytes, P95 } = edge.measures;
+  const amount = Rate > 0 && Rate < 0.01 ? "<0.01" : COMPACT.format(Rate);
+  const connections = Rate ? `${amount} conn/s` : `${Open} open`;
+  if (Protocol === "tcp") return [connections, tone === "good" ? `${bytes(Bytes)}/s` : state];
+  const figures = P95 === null ? `${amount}/s` : `${amount}/s · ${milliseconds(P95)}`;
   return tone === "good" ? [figures] : [figures, state];
 }
 
@@ -123,10 +122,10 @@ function arrow(edge, route, rateMax) {
   const { line, tip } = outline(route);
   const name = `${from.service} in ${from.datacenter} to ${to.service} in ${to.datacenter}: ${lines.join(", ")}`;
   return html`
-    <a key=${edge.id} class="call ${stateOf(edge)[0]} ${isActive(edge) ? "active" : "quiet"}" href=${testLink(edge)}
+    <a key=${edge.id} class="call ${stateOf(edge)[0]} ${measures ? "active" : "quiet"}" href=${testLink(edge)}
       aria-label=${name} tabindex="-1">
       <title>${name}. Click to test this path.</title>
-      <path class="line" d=${line} stroke-width=${1.25 + 2.5 * Math.sqrt((measures?.rate ?? 0) / rateMax)} />
+      <path class="line" d=${line} stroke-width=${1.25 + 2.5 * Math.sqrt((measures?.Rate ?? 0) / rateMax)} />
       <path class="tip" d=${tip} />
       ${
         (lines[0] !== "Configured" || from === to) &&

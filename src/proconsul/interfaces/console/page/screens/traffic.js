@@ -1,33 +1,37 @@
-/** The calls between the services of all datacenters, with rate, errors and latency if there is a Prometheus. */
+/** The calls between the services of all datacenters, with their rates, errors and latency. */
 
 import { bytes, count, milliseconds, number, rounded } from "../lib/format.js";
 import { html } from "../lib/html.js";
 import { poll } from "../lib/live.js";
-import { samplesFeed } from "../lib/prometheus.js";
+import { reportOf, samplesFeed } from "../lib/prometheus.js";
 import { link, linkWith, parameter } from "../lib/route.js";
-import { isActive, ServiceGraph } from "../lib/service-graph.js";
+import { PEER, ServiceGraph } from "../lib/service-graph.js";
 import { picker, searchBox, searched, switcher } from "../parts/controls.js";
 import { status } from "../parts/icons.js";
-import { anchor, card, figures, heading, note, notice, prose, remedy } from "../parts/layout.js";
+import { anchor, card, figures, heading, note, notice, prose, rawError, remedy } from "../parts/layout.js";
 import { agentFeed, CATALOG_READ, servicesFeed } from "../parts/reads.js";
 import { answered, empty, gapNotices } from "../parts/states.js";
 import { table } from "../parts/table.js";
 import { drawing, errorTone, percent, stateOf, testLink } from "./traffic-graph.js";
 
 /** @import {Call, Remark, ServiceList} from "../../types/inventory.js" */
-/** @import {Edge, Measures, Sample, Vertex} from "../../types/traffic.js" */
+/** @import {Edge, Measures, Sample, TrafficReport, Vertex} from "../../types/traffic.js" */
 /** @import {Feed} from "../lib/live.js" */
 /** @import {Column} from "../parts/table.js" */
+/** @typedef {TrafficReport | Sample[]} Metrics The present from the agents, or the past from Prometheus. */
 
 /** More edges cannot be read in one picture. The table has all of them. */
 const DRAWN_MAX = 30;
-const CALLS_EVERY_MS = 15_000;
+const CALLS_EVERY_MS = 10_000;
+/** Older figures, such as those of an earlier visit, are not shown. */
+const AGE_MAX_MS = 30_000;
 const WORST_FIRST = ["bad", "warn", "good", "unknown"];
 /** @type {[string, string][]} */
 const PERIODS = [
-  ["1m", "1 min"],
+  ["", "Now"],
   ["5m", "5 min"],
   ["1h", "1 hour"],
+  ["1d", "1 day"],
 ];
 const GUIDE = "The guide “See the traffic between services” (`docs/how-to/traffic.md`) has all steps.";
 
@@ -36,8 +40,10 @@ let latest;
 
 export function traffic() {
   const focus = parameter("service");
-  const [period] = PERIODS.find(([value]) => value === parameter("period")) ?? PERIODS[0];
-  const metrics = agentFeed().value?.HasPrometheus ? samplesFeed(period) : undefined;
+  const hasHistory = agentFeed().value?.HasPrometheus;
+  const [period] = PERIODS.find(([value]) => hasHistory && value === parameter("period")) ?? PERIODS[0];
+  /** @type {Feed<Metrics>} The agents read their proxies only while this is polled. */
+  const metrics = period ? samplesFeed(period) : poll("internal/mesh/traffic");
   /** @type {Feed<{Calls: Call[], Gaps: Remark[]}>} */
   const calls = poll("internal/federation/calls", {}, { everyMs: CALLS_EVERY_MS, retryMs: CALLS_EVERY_MS });
   const summary = focus
@@ -46,17 +52,16 @@ export function traffic() {
   return [
     heading(focus ? `Traffic of ${focus}` : "Traffic", summary, [
       focus && anchor(link("services", { service: focus }), "Instances and intentions"),
-      metrics && switcher("Average over", "period", PERIODS, period),
+      hasHistory && switcher("Average over", "period", PERIODS, period),
     ]),
     answered(servicesFeed(), CATALOG_READ, (list) => {
-      const isCurrent = metrics && !metrics.error && Date.now() - metrics.answeredAtMs < 60_000;
+      const isCurrent = !metrics.error && Date.now() - metrics.answeredAtMs < AGE_MAX_MS;
       const graph = graphOf(list, calls.value?.Calls, isCurrent ? metrics.value : undefined);
       const advice = "Give a sidecar an upstream, and its calls appear here.";
       return [
-        metricsNotice(metrics, graph),
+        graph.edges.length > 0 && metricsNotice(graph, metrics.error, period !== ""),
         answered(calls, CATALOG_READ, ({ Gaps }) => [
-          // Calls by prepared queries that the token may not read have gaps of their own.
-          gapNotices(Gaps.filter(({ Remedy }) => !Remedy.includes("query_prefix"))),
+          gapNotices(distinctGaps([...(graph.report?.Gaps ?? []), ...Gaps])),
           !graph.edges.length && empty("calls", advice, CATALOG_READ),
         ]),
         graph.edges.length > 0 && (calls.value || calls.error) && content(graph, list),
@@ -66,61 +71,79 @@ export function traffic() {
 }
 
 /**
+ * Returns each gap once. That of an unreachable datacenter explains its others.
+ * @param {Remark[]} gaps
+ */
+function distinctGaps(gaps) {
+  // Calls by prepared queries that the token may not read have gaps of their own.
+  const relevant = gaps.filter(({ Remedy }) => !Remedy.includes("query_prefix"));
+  return [...Map.groupBy(relevant, ({ Datacenter }) => Datacenter).values()].flatMap(
+    (own) =>
+      own.find(({ Cause }) => Cause === "unreachable") ?? [...new Map(own.map((gap) => [gap.Reason, gap])).values()],
+  );
+}
+
+/**
  * A datacenter that stops answering keeps the calls that this tab has last seen.
  * @param {ServiceList} list
  * @param {Call[] | undefined} reported
- * @param {Sample[] | undefined} samples
+ * @param {Metrics | undefined} metrics
  */
-function graphOf(list, reported, samples) {
-  const inputs = [list, reported, samples];
+function graphOf(list, reported, metrics) {
+  const inputs = [list, reported, metrics];
   if (latest?.inputs.every((input, at) => input === inputs[at])) return latest.graph;
   const silent = new Set(list.Datacenters.filter(({ Status }) => Status === "unreachable").map(({ Name }) => Name));
   for (const { Datacenter } of reported ?? []) silent.delete(Datacenter);
   const calls = [...(reported ?? []), ...(latest?.calls.filter(({ Datacenter }) => silent.has(Datacenter)) ?? [])];
-  latest = { inputs, calls, graph: new ServiceGraph(list, calls, samples ?? []) };
+  const report = Array.isArray(metrics) ? reportOf(metrics, list) : metrics;
+  latest = { inputs, calls, graph: new ServiceGraph(list, calls, report) };
   latest.graph.edges.sort(byUrgency);
   return latest.graph;
 }
 
 /** @param {Edge} a @param {Edge} b */
+function byState(a, b) {
+  return WORST_FIRST.indexOf(stateOf(a)[0]) - WORST_FIRST.indexOf(stateOf(b)[0]);
+}
+
+/** @param {Edge} a @param {Edge} b */
 function byUrgency(a, b) {
   return (
-    WORST_FIRST.indexOf(stateOf(a)[0]) - WORST_FIRST.indexOf(stateOf(b)[0]) ||
-    (b.measures?.rate ?? 0) - (a.measures?.rate ?? 0) ||
-    Number(isProblem(b)) - Number(isProblem(a))
+    byState(a, b) || (b.measures?.Rate ?? 0) - (a.measures?.Rate ?? 0) || Number(isProblem(b)) - Number(isProblem(a))
   );
 }
 
 /** @param {Edge} edge */
 function isProblem(edge) {
-  return ["bad", "warn"].includes(stateOf(edge)[0]) || edge.from.health !== "passing" || edge.to.health !== "passing";
+  const hasFaultyEnd = [edge.from, edge.to].some(({ health }) => ["critical", "warning", "unknown"].includes(health));
+  return hasFaultyEnd || ["bad", "warn"].includes(stateOf(edge)[0]);
 }
 
 /**
  * Says why figures are missing, and how to get them.
- * @param {Feed<Sample[]> | undefined} metrics
  * @param {ServiceGraph} graph
+ * @param {Error | undefined} error
+ * @param {boolean} isHistory
  */
-function metricsNotice(metrics, { edges, scraped }) {
-  if (!metrics) {
-    const settings = '`metrics_provider = "prometheus"` and `metrics_proxy.base_url`';
-    const steps = `Let it scrape your Envoys, set ${settings} in this agent's \`ui_config\`, and reload the agent.`;
-    return notice("unknown", "Rates, errors and latency need Prometheus", prose(`${steps} ${GUIDE}`));
+function metricsNotice({ edges, report }, error, isHistory) {
+  if (error) {
+    const headline = isHistory ? "Prometheus cannot be queried" : "The traffic cannot be measured";
+    return notice("warn", `${headline}, so you see only topology and health`, [
+      isHistory && prose(GUIDE),
+      rawError(error),
+    ]);
   }
-  if (metrics.error) {
-    const { isDenied, message } = metrics.error;
-    const headline = isDenied ? "The agent refuses to query Prometheus" : "Prometheus cannot be queried";
-    return notice("warn", `${headline}, so you see only topology and health`, prose(`${message}. ${GUIDE}`));
-  }
-  if (!metrics.value) return notice("unknown", "Waiting for Prometheus");
-  const callers = new Set(edges.map(({ from }) => from));
-  const missing = [...callers].filter((caller) => !scraped.has(caller) && caller.health !== "unknown");
+  if (!report) return notice("unknown", isHistory ? "Waiting for Prometheus" : "Measuring the traffic…");
+  const explained = new Set(report.Gaps.map(({ Datacenter }) => Datacenter));
+  const callers = new Set(edges.filter(({ isMeasured }) => !isMeasured).map(({ from }) => from));
+  const missing = [...callers].filter(({ health, datacenter }) => health !== "unknown" && !explained.has(datacenter));
   if (!missing.length) return "";
   const [{ service, datacenter }, ...others] = missing;
   const more = others.length ? ` and ${count(others.length, "other caller")}` : "";
-  const steps = "Set `envoy_prometheus_bind_addr`, and let Prometheus scrape it at least twice in the chosen period.";
-  const headline = `Prometheus has no metrics of ${service} in ${datacenter}${more}`;
-  return notice("unknown", headline, remedy(`${steps} ${GUIDE}`));
+  const advice = isHistory
+    ? remedy("Give Prometheus the configuration that this prints: `proconsul mesh scrape-config`")
+    : prose("Only a running Envoy that `proconsul connect envoy` has started beside an agent is measured.");
+  return notice("unknown", `There are no figures for ${service} in ${datacenter}${more}`, advice);
 }
 
 /**
@@ -147,7 +170,7 @@ function chosenEdges(all) {
   const [focus, place, onlyProblems] = ["service", "in", "problems"].map(parameter);
   const near = focus && new Set([...reached(all, focus, "from", "to"), ...reached(all, focus, "to", "from")]);
   const edges = all
-    .filter((edge) => (near ? near.has(edge) : !edge.isFailover || edge.role === "used" || isActive(edge)))
+    .filter((edge) => (near ? near.has(edge) : !edge.isFailover || edge.role === "used" || edge.measures))
     .filter(({ from, to }) => !place || from.datacenter === place || to.datacenter === place)
     .filter((edge) => !onlyProblems || isProblem(edge));
   return searched(edges, ({ from, to }) => `${from.id} ${to.id}`);
@@ -156,7 +179,7 @@ function chosenEdges(all) {
 /** @param {ServiceGraph} graph @param {ServiceList} list */
 function content(graph, list) {
   const edges = chosenEdges(graph.edges);
-  const hasMetrics = graph.scraped.size > 0;
+  const hasMetrics = graph.edges.some(({ isMeasured }) => isMeasured);
   const reach = switcher("Reach", "reach", [
     ["", "Neighbours"],
     ["all", "Whole chain"],
@@ -196,7 +219,8 @@ function picture(graph, edges, { Datacenters }) {
   const vertices = [...new Set([...ends, ...unknown])];
   const here = agentFeed().value?.Datacenter;
   const names = vertices.map(({ datacenter }) => datacenter);
-  names.sort((a, b) => Number(b === here) - Number(a === here) || a.localeCompare(b));
+  const rank = (/** @type {string} */ name) => Number(name.endsWith(PEER)) - Number(name === here);
+  names.sort((a, b) => rank(a) - rank(b) || a.localeCompare(b));
   const lanes = new Map(names.map((name) => [name, ""]));
   for (const { Name, Status } of Datacenters) {
     if (Status !== "ok" && (isShown(Name) || lanes.has(Name))) lanes.set(Name, Status);
@@ -206,19 +230,19 @@ function picture(graph, edges, { Datacenters }) {
 
 /** @param {Edge[]} edges */
 function totals(edges) {
-  /** @param {Edge[]} some @param {"rate" | "errors"} figure */
+  /** @param {Edge[]} some @param {"Rate" | "Errors"} figure */
   const sum = (some, figure) => some.reduce((total, { measures }) => total + (measures?.[figure] ?? 0), 0);
-  const http = edges.filter(({ measures }) => measures?.isHttp);
-  const tcp = edges.filter(({ measures }) => !measures?.isHttp);
+  const http = edges.filter(({ measures }) => measures?.Protocol !== "tcp");
+  const tcp = edges.filter(({ measures }) => measures?.Protocol === "tcp");
   const remote = http.filter(({ from, to }) => from.datacenter !== to.datacenter);
-  const [rate, errors] = [sum(http, "rate"), sum(http, "errors")];
-  const slowest = Math.max(0, ...http.map(({ measures }) => measures?.p95 ?? 0));
+  const [rate, errors] = [sum(http, "Rate"), sum(http, "Errors")];
+  const slowest = Math.max(0, ...http.map(({ measures }) => measures?.P95 ?? 0));
   return figures([
     ["Requests", html`${rounded(rate)}<small>per second</small>`],
     ["Failed requests", percent(errors, rate), rate > 0 && errorTone(errors, rate)],
     ["Highest latency", slowest ? html`${milliseconds(slowest)}<small>p95</small>` : "–"],
-    ["Between datacenters", html`${percent(sum(remote, "rate"), rate)}<small>of requests</small>`],
-    ["TCP connections", html`${rounded(sum(tcp, "rate"))}<small>per second</small>`],
+    ["Between datacenters", html`${percent(sum(remote, "Rate"), rate)}<small>of requests</small>`],
+    ["TCP connections", html`${rounded(sum(tcp, "Rate"))}<small>per second</small>`],
   ]);
 }
 
@@ -232,19 +256,25 @@ function callTable(edges, hasMetrics) {
       name,
       width,
       kind: "wide",
-      cell: (edge) => (edge.measures && isActive(edge) && text(edge.measures)) || "–",
+      cell: (edge) => (edge.measures && text(edge.measures)) || "–",
     });
   const measured = [
-    column("Rate", "11%", ({ rate, isHttp }) => `${rounded(rate)} ${isHttp ? "req" : "conn"}/s`),
-    column("Errors", "7%", ({ errors, rate }) => percent(errors, rate)),
-    column("4xx", "7%", ({ isHttp, rejected, rate }) => isHttp && percent(rejected, rate)),
-    column("p50", "8%", ({ p50 }) => p50 !== undefined && milliseconds(p50)),
-    column("p95", "8%", ({ p95 }) => p95 !== undefined && milliseconds(p95)),
-    column("TCP", "13%", (tcp) => !tcp.isHttp && `${number(tcp.open)} open, ${bytes(tcp.bytes)}/s`),
+    column("Rate", "11%", ({ Rate, Protocol }) => `${rounded(Rate)} ${Protocol === "tcp" ? "conn" : "req"}/s`),
+    column("Errors", "7%", ({ Errors, Rate }) => percent(Errors, Rate)),
+    column("4xx", "7%", ({ Protocol, Rejected, Rate }) => Protocol !== "tcp" && percent(Rejected, Rate)),
+    column("p50", "8%", ({ P50 }) => P50 !== null && milliseconds(P50)),
+    column("p95", "8%", ({ P95 }) => P95 !== null && milliseconds(P95)),
+    column(
+      "TCP",
+      "13%",
+      ({ Protocol, Open, Bytes }) => Protocol === "tcp" && `${number(Open)} open, ${bytes(Bytes)}/s`,
+    ),
   ];
   const state = (/** @type {Edge} */ edge) =>
     html`<a class="verdict" href=${testLink(edge)} title="Test this path">${status(...stateOf(edge))}</a>`;
-  return table("Calls", edges, [
+  // Rows must not change places whenever their rates do.
+  const rows = edges.toSorted((a, b) => byState(a, b) || a.id.localeCompare(b.id));
+  return table("Calls", rows, [
     { name: "From", cell: ({ from }) => end(from) },
     { name: "To", cell: ({ to }) => end(to) },
     { name: "State", width: hasMetrics ? "150px" : "33%", cell: state },
