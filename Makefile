@@ -215,7 +215,7 @@ references: setup
 	$(BIN)/python -m scripts.references
 
 screenshots: setup peers
-	$(PYTEST) -q tests/e2e/soak_traffic.py
+	$(PYTEST) -q tests/e2e/soak_traffic.py -k failover
 	$(BIN)/python -m tests.e2e.console_screenshots
 
 # Appends to build/calls.jsonl. With CONSUL=path it measures that Consul instead

@@ -171,7 +171,6 @@ def test_the_map_has_the_peers_of_all_datacenters(console: Console, mesh: Mesh) 
     console.visit("federation")
     expect(console.page.locator(".map .peer")).to_have_count(5)
     console.evaluates(OVERLAPS, 0)
-    console.page.screenshot(path="/tmp/pics/peers.png")  # TEMP
     console.resize(PHONE)
     console.evaluates(OVERLAPS, 0)
     console.page.get_by_label("Peer depot of dc2").click()

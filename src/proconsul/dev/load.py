@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import contextlib
-import itertools
 import threading
 import time
 from collections.abc import Iterable, Iterator
@@ -21,8 +20,8 @@ class SteadyCalls(NamedTuple):
     per_second: float
     delay_ms: int = 0
     """How long the application waits before it responds."""
-    statuses: tuple[int, ...] = (200,)
-    """The application responds with these in turn."""
+    status: int = 200
+    """The HTTP status with which it responds."""
 
 
 @contextlib.contextmanager
@@ -42,12 +41,9 @@ def steady_load(load: Iterable[SteadyCalls]) -> Iterator[None]:
 
 def _send(calls: SteadyCalls, stopped: threading.Event) -> None:
     due = time.monotonic()
-    for status in itertools.cycle(calls.statuses):
-        headers = {"x-respond-status": str(status), "x-respond-after-ms": str(calls.delay_ms)}
+    headers = {"x-respond-status": str(calls.status), "x-respond-after-ms": str(calls.delay_ms)}
+    while not stopped.wait(due - time.monotonic()):
         with contextlib.suppress(OSError):
             calls.upstream.request("GET", "/", timeout_s=CALL_TIMEOUT_S, headers=headers)
-        now = time.monotonic()
         # It catches up after a slow call, but not after an outage.
-        due = max(due + 1 / calls.per_second, now - CALL_TIMEOUT_S)
-        if stopped.wait(due - now):
-            return
+        due = max(due + 1 / calls.per_second, time.monotonic() - CALL_TIMEOUT_S)

@@ -23,7 +23,7 @@ class Vacancy(StrEnum):
     """Why a target takes no calls, although nothing has failed. The values are roles in the JSON output."""
 
     ABSENT = "absent"
-    """The service is not registered there."""
+    """The service is not registered there, or only as a caller without a port."""
     DRAINED = "drained"
     """All its instances there are in maintenance."""
 

@@ -26,6 +26,7 @@ CRITICAL_CHECKS = {
 }
 UNUSED_ROLES = {
     "": "absent",
+    "only-calling": "absent",
     "drained": "drained",
     "drained node-drained": "drained",
     "drained failing": "skipped",
@@ -61,9 +62,10 @@ class Deployment:
 def register(datacenter: Datacenter, name: str, state: str) -> None:
     """Registers an instance on a node of its own. Its sidecar's alias check does not say why it fails."""
     status = "critical" if state in CRITICAL_CHECKS else "passing"
+    meta = {"outbound-only": "true"} if state == "only-calling" else {}
     proxy = catalog.ConnectProxyConfig(name, name)
-    sidecar = catalog.NodeService(catalog.CONNECT_PROXY, "proxy", "proxy", port=1, proxy=proxy)
-    application = catalog.NodeService(id=name, service=name)
+    sidecar = catalog.NodeService(catalog.CONNECT_PROXY, "proxy", "proxy", port=1, proxy=proxy, meta=meta)
+    application = catalog.NodeService(id=name, service=name, meta=meta)
     for service, check_id in (
         (application, CRITICAL_CHECKS.get(state, "http")),
         (sidecar, "alias"),

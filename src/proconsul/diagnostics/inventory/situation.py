@@ -13,6 +13,7 @@ from proconsul.domain.catalog import types as catalog
 from proconsul.domain.federation.states import exposed
 from proconsul.domain.filters.cache import compile_filter
 from proconsul.domain.mesh.discovery_chain.types import DiscoveryTarget
+from proconsul.domain.mesh.local_listeners import is_outbound_only
 from proconsul.domain.mesh.rules import first_gateways, health_of, is_terminating, proxy_filter
 from proconsul.domain.peering.report_names import imported_name, peer_label
 from proconsul.server.queries.selection import Selector
@@ -179,6 +180,8 @@ class Situation:
         instances: dict[tuple[str, str], InstanceList] = {}
         name = go_lower(target.service)
         for part in (*datacenter.services.get(name, ()), *datacenter.proxies.get(name, ())):
+            if is_outbound_only(part.service.meta):
+                continue
             owner = part.service.proxy.destination_service_id or part.service.id
             instances.setdefault((part.node.node, owner), []).append(part)
         if not instances:

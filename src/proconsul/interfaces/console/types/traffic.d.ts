@@ -29,7 +29,8 @@ export interface MeasuredCall extends Measures {
   Destination: string;
   DestinationDatacenter: string;
   DestinationPeer?: string;
-  IsQuery: boolean;
+  /** Only Prometheus names a prepared query instead of its result. */
+  IsQuery?: boolean;
 }
 
 /** `Calls` has only the active calls of the callers in `Measured`. */

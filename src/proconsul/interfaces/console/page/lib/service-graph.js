@@ -96,7 +96,7 @@ export class ServiceGraph {
   }
 
   /** @param {MeasuredCall} call */
-  #edgeOf({ Source, SourceDatacenter, Destination, DestinationDatacenter, DestinationPeer, IsQuery, Errors }) {
+  #edgeOf({ Source, SourceDatacenter, Destination, DestinationDatacenter, DestinationPeer, IsQuery = false, Errors }) {
     const from = this.#vertex(Source, SourceDatacenter);
     const peer = DestinationPeer && DestinationPeer + PEER;
     const to = peer ? this.#vertex(`${Destination}.${peer}`, peer) : this.#vertex(Destination, DestinationDatacenter);

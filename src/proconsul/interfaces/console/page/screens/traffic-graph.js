@@ -5,6 +5,7 @@ import { html } from "../lib/html.js";
 import { LABEL, layOut, NODE } from "../lib/layered-layout.js";
 import { link, linkWith, parameter } from "../lib/route.js";
 import { PATHS, toneOf } from "../parts/icons.js";
+import { mayOpen } from "../parts/permissions.js";
 
 /** @import {Edge, Vertex} from "../../types/traffic.js" */
 /** @import {Box} from "../lib/layered-layout.js" */
@@ -54,6 +55,7 @@ export function stateOf(edge) {
 
 /** @param {Edge} edge */
 export function testLink({ from, upstream }) {
+  if (!mayOpen("path-test")) return undefined;
   return link("path-test", { from: `service:${from.service}@${from.datacenter}`, to: `service:${upstream}` });
 }
 
@@ -123,8 +125,8 @@ function arrow(edge, route, rateMax) {
   const name = `${from.service} in ${from.datacenter} to ${to.service} in ${to.datacenter}: ${lines.join(", ")}`;
   return html`
     <a key=${edge.id} class="call ${stateOf(edge)[0]} ${measures ? "active" : "quiet"}" href=${testLink(edge)}
-      aria-label=${name} tabindex="-1">
-      <title>${name}. Click to test this path.</title>
+      role=${!testLink(edge) && "img"} aria-label=${name} tabindex="-1">
+      <title>${name}</title>
       <path class="line" d=${line} stroke-width=${1.25 + 2.5 * Math.sqrt((measures?.Rate ?? 0) / rateMax)} />
       <path class="tip" d=${tip} />
       ${

@@ -8,7 +8,8 @@ import { link, linkWith, parameter } from "../lib/route.js";
 import { PEER, ServiceGraph } from "../lib/service-graph.js";
 import { picker, searchBox, searched, switcher } from "../parts/controls.js";
 import { status } from "../parts/icons.js";
-import { anchor, card, figures, heading, note, notice, prose, rawError, remedy } from "../parts/layout.js";
+import { anchor, card, figures, folded, heading, note, notice, prose, rawError, remedy } from "../parts/layout.js";
+import { mayOpen } from "../parts/permissions.js";
 import { agentFeed, CATALOG_READ, servicesFeed } from "../parts/reads.js";
 import { answered, empty, gapNotices } from "../parts/states.js";
 import { table } from "../parts/table.js";
@@ -61,12 +62,27 @@ export function traffic() {
       return [
         graph.edges.length > 0 && metricsNotice(graph, metrics.error, period !== ""),
         answered(calls, CATALOG_READ, ({ Gaps }) => [
-          gapNotices(distinctGaps([...(graph.report?.Gaps ?? []), ...Gaps])),
+          missingParts(distinctGaps([...(graph.report?.Gaps ?? []), ...Gaps])),
           !graph.edges.length && empty("calls", advice, CATALOG_READ),
         ]),
         graph.edges.length > 0 && (calls.value || calls.error) && content(graph, list),
       ];
     }),
+  ];
+}
+
+/**
+ * The proxies without figures share one notice, because some kinds never have any.
+ * @param {Remark[]} gaps
+ */
+function missingParts(gaps) {
+  const ofProxies = gaps.filter(({ Cause }) => Cause.startsWith("traffic-"));
+  const places = [...new Set(ofProxies.map(({ Datacenter }) => Datacenter))];
+  const where = places.length > 3 ? count(places.length, "datacenter") : places.join(", ");
+  const reasons = ofProxies.map((gap) => html`<p><b>${gap.Datacenter}:</b> ${gap.Reason}</p>${remedy(gap.Remedy)}`);
+  return [
+    gapNotices(gaps.filter((gap) => !ofProxies.includes(gap))),
+    places.length > 0 && notice("unknown", `Some proxies in ${where} have no figures`, folded("Which, and why", reasons)),
   ];
 }
 
@@ -187,6 +203,7 @@ function content(graph, list) {
   const legend = hasMetrics
     ? "Labels give requests per second and the 95th percentile of latency. Dashed lines have no measured traffic."
     : "Lines are the configured upstreams.";
+  const hint = mayOpen("path-test") ? " A click on a line tests its path." : "";
   const cut = `The graph has the ${DRAWN_MAX} worst and busiest of ${number(edges.length)} calls.`;
   return html`
     ${hasMetrics && totals(edges)}
@@ -203,7 +220,7 @@ function content(graph, list) {
       </header>
       ${edges.length > DRAWN_MAX && note(`${cut} Search or choose a service to see others. The table has all.`)}
       ${edges.length > 0 && picture(graph, edges.slice(0, DRAWN_MAX), list)}
-      ${note(edges.length ? `${legend} A click on a line tests its path.` : "No call matches.")}
+      ${note(edges.length ? legend + hint : "No call matches.")}
     </section>
     ${edges.length > 0 && card("Calls", callTable(edges, hasMetrics))}`;
 }
@@ -271,7 +288,7 @@ function callTable(edges, hasMetrics) {
     ),
   ];
   const state = (/** @type {Edge} */ edge) =>
-    html`<a class="verdict" href=${testLink(edge)} title="Test this path">${status(...stateOf(edge))}</a>`;
+    html`<a class="verdict" href=${testLink(edge)} title=${testLink(edge) && "Test this path"}>${status(...stateOf(edge))}</a>`;
   // Rows must not change places whenever their rates do.
   const rows = edges.toSorted((a, b) => byState(a, b) || a.id.localeCompare(b.id));
   return table("Calls", rows, [
