@@ -24,7 +24,6 @@ from tests.e2e.console_traffic import (
     shows_call,
     start_prometheus,
 )
-from tests.e2e.console_world import token_with
 
 pytestmark = [pytest.mark.peer, pytest.mark.timeout(1200)]
 
@@ -84,7 +83,13 @@ def shows_all_rates(console: Console, tolerance: float) -> None:
     for (caller, dc), called in CALLS.items():
         for name, rate in called.items():
             place = dc if (name, dc) in CALLS else "frankfurt"
-            shows_call(console, f"{caller} {dc}", f"{name} {place}", Rate=about(rate, tolerance), State="Healthy")
+            shows_call(
+                console,
+                f"{caller} {dc}",
+                f"{name} {place}",
+                Rate=about(rate, tolerance),
+                State="Healthy",
+            )
     shows_call(console, "checkout virginia", "payments virginia", p50=(100, 250))
 
 
@@ -106,11 +111,16 @@ def shop(mesh: Mesh) -> Iterator[Shop]:
 @pytest.fixture
 def console(mesh: Mesh, shop: Shop) -> Iterator[Console]:
     world = mesh.world
-    with chromium() as browser, tab(browser, world.url(world.gateways()[0]), world.spec.acl.master) as opened:
+    with (
+        chromium() as browser,
+        tab(browser, world.url(world.gateways()[0]), world.spec.acl.master) as opened,
+    ):
         yield opened
 
 
-def test_the_graph_follows_a_failover_and_an_outage(console: Console, mesh: Mesh, shop: Shop) -> None:
+def test_the_graph_follows_a_failover_and_an_outage(
+    console: Console, mesh: Mesh, shop: Shop
+) -> None:
     console.visit("traffic")
     shows_all_rates(console, tolerance=0.1)
     console.page.wait_for_timeout(20_000)  # The browser's start has slowed the calls down.

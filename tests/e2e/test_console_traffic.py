@@ -178,8 +178,35 @@ def test_the_map_has_the_peers_of_all_datacenters(console: Console, mesh: Mesh) 
 
 
 @pytest.mark.extended
+def test_a_caller_without_a_port_and_an_external_service_are_healthy(
+    console: Console, mesh: Mesh
+) -> None:
+    host = mesh.world.gateways()[0]
+    address = mesh.world.network.ports(host).envoy_admin[0]
+    mesh.intention("cron", "db", "allow")
+    db = mesh.service(host, "db", proxy={"Config": {"external_host": address}})
+    caller = {"Upstreams": [{**upstream("db"), "LocalBindPort": mesh.port()}]}
+    sidecar = {"Port": mesh.port(), "Proxy": caller, "Check": {"TTL": "1h", "Status": "passing"}}
+    mesh.register(
+        host,
+        {"Name": "cron", "Meta": {"outbound-only": "true"}, "Connect": {"SidecarService": sidecar}},
+    )
+    for screen, text in {
+        "services?service=cron": "Only makes calls",
+        "services?service=db": "(external)",
+        "traffic?service=db": "Some proxies in dc1 have no figures",  # cron has no Envoy
+    }.items():
+        console.visit(screen)
+        console.shows(text)
+        console.settles()
+        console.evaluates(COLOURED, [])
+    mesh.world.api(host).put("/v1/agent/service/deregister/cron")
+    mesh.remove(db)
+
+
+@pytest.mark.extended
 def test_a_failure_and_a_loss_are_coloured_but_a_drain_is_not(console: Console, mesh: Mesh) -> None:
-    remote, web = mesh.instances
+    remote, web = mesh.instances[:2]
     local = mesh.service(web.host, "api", instance="api-here")
     web.reaches("api", local.id)
     agent = mesh.world.api(web.host, WAIT_TIMEOUT_S)

@@ -64,7 +64,9 @@ def register(datacenter: Datacenter, name: str, state: str) -> None:
     status = "critical" if state in CRITICAL_CHECKS else "passing"
     meta = {"outbound-only": "true"} if state == "only-calling" else {}
     proxy = catalog.ConnectProxyConfig(name, name)
-    sidecar = catalog.NodeService(catalog.CONNECT_PROXY, "proxy", "proxy", port=1, proxy=proxy, meta=meta)
+    sidecar = catalog.NodeService(
+        catalog.CONNECT_PROXY, "proxy", "proxy", port=1, proxy=proxy, meta=meta
+    )
     application = catalog.NodeService(id=name, service=name, meta=meta)
     for service, check_id in (
         (application, CRITICAL_CHECKS.get(state, "http")),

@@ -63,9 +63,13 @@ class _Leg(NamedTuple):
     is_last_resort: bool = False
 
     @property
+    def lacks_service(self) -> bool:
+        return any(hop.has_cause(calls.NOT_REGISTERED) for hop in self.connecting)
+
+    @property
     def vacancy(self) -> Vacancy | None:
         for hop in (*self.connecting, *self.serving):
-            if hop.has_cause(calls.NOT_REGISTERED):
+            if hop.has_cause(calls.NOT_REGISTERED, calls.OUTBOUND_ONLY):
                 return Vacancy.ABSENT
             if hop.hop in ("destination", "external-service") and hop.has_cause(*DRAINS):
                 return Vacancy.DRAINED
@@ -229,7 +233,7 @@ def _follow(facts: Facts, branch: _Branch) -> tuple[Verdict, list[Path]]:
         paths.append(Path(target_name(target), _all(hops), hops, role))
     if not outcomes:
         # With failover, a service need not run in every target, so its absence is the last explanation.
-        first = next((at for at, leg in enumerate(legs) if leg.vacancy is not Vacancy.ABSENT), 0)
+        first = next((at for at, leg in enumerate(legs) if not leg.lacks_service), 0)
         paths[first] = replace(paths[first], role="used")
     if not is_taken:
         outcomes.add(Verdict.FAILS)

@@ -19,7 +19,7 @@ export interface Service {
   Port: number;
   Tags: string[] | null;
   Meta?: Record<string, string> | null;
-  Proxy?: { DestinationServiceName?: string; DestinationServiceID?: string };
+  Proxy?: { DestinationServiceName?: string; DestinationServiceID?: string; Config?: { external_host?: string } };
 }
 
 export interface CatalogNode {

@@ -151,7 +151,7 @@ function serviceTable(rows, dc) {
   return table("Services", rows, [
     { name: "Instance", cell: (row) => anchor(address(row), row.Meta?.["pod-name"] ? row.Service : row.ID) },
     ...pods,
-    { name: "Port", width: "90px", cell: (row) => row.Port },
+    { name: "Port", width: "90px", cell: (row) => row.Port || "–" },
     { name: "Tags", kind: "wide", width: pods.length ? "14%" : undefined, cell: (row) => chips(row.Tags, 3) },
   ]);
 }

@@ -113,11 +113,7 @@ function instances(name, dc) {
       ...(rows.every((row) => row.Service.Meta?.["pod-name"]) ? [] : [id]),
       ...pods,
       { name: "Node", cell: ({ Node }) => anchor(link("nodes", { dc, node: Node.Node }), Node.Node) },
-      {
-        name: "Address",
-        kind: "wide",
-        cell: ({ Node, Service }) => `${Service.Address || Node.Address}:${Service.Port}`,
-      },
+      { name: "Address", kind: "wide", cell: (row) => addressOf(row, sidecars) },
       { name: "Checks", cell: (row) => checkSummary(checksOf(row, sidecars)) },
       {
         name: "Output",
@@ -134,11 +130,23 @@ function instances(name, dc) {
  * @param {Instance} instance
  * @param {Instance[]} sidecars
  */
-function checksOf({ Node, Service, Checks }, sidecars) {
-  const sidecar = sidecars.find(
+function checksOf(instance, sidecars) {
+  return [...instance.Checks, ...(sidecarOf(instance, sidecars)?.Checks.filter(({ ServiceID }) => ServiceID) ?? [])];
+}
+
+/** @param {Instance} instance @param {Instance[]} sidecars */
+function addressOf(instance, sidecars) {
+  const { Node, Service } = instance;
+  if (Service.Meta?.["outbound-only"] === "true") return html`<span class="muted">Only makes calls</span>`;
+  const external = sidecarOf(instance, sidecars)?.Service.Proxy?.Config?.external_host;
+  return external ? `${external}:${Service.Port} (external)` : `${Service.Address || Node.Address}:${Service.Port}`;
+}
+
+/** @param {Instance} instance @param {Instance[]} sidecars */
+function sidecarOf({ Node, Service }, sidecars) {
+  return sidecars.find(
     (proxy) => proxy.Node.Node === Node.Node && proxy.Service.Proxy?.DestinationServiceID === Service.ID,
   );
-  return [...Checks, ...(sidecar?.Checks.filter(({ ServiceID }) => ServiceID) ?? [])];
 }
 
 /** @param {Check[]} checks */

@@ -82,7 +82,8 @@ function missingParts(gaps) {
   const reasons = ofProxies.map((gap) => html`<p><b>${gap.Datacenter}:</b> ${gap.Reason}</p>${remedy(gap.Remedy)}`);
   return [
     gapNotices(gaps.filter((gap) => !ofProxies.includes(gap))),
-    places.length > 0 && notice("unknown", `Some proxies in ${where} have no figures`, folded("Which, and why", reasons)),
+    places.length > 0 &&
+      notice("unknown", `Some proxies in ${where} have no figures`, folded("Which, and why", reasons)),
   ];
 }
 
