@@ -11,7 +11,7 @@ from collections.abc import Iterator
 import pytest
 from playwright.sync_api import expect
 
-from proconsul.dev.load import SteadyCalls
+from proconsul.dev.load import SteadyCalls, steady_load
 from proconsul.dev.mesh import Instance, Mesh, upstream
 from proconsul.dev.waiting import WAIT_TIMEOUT_S
 from proconsul.testing.worlds import AclSpec, DatacenterSpec, WorldSpec, running_world
