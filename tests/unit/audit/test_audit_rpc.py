@@ -34,6 +34,7 @@ from proconsul.domain.mesh.config_entries.entry import ConfigEntry
 from proconsul.domain.mesh.config_entries.kinds import ServiceIntentionsConfigEntry
 from proconsul.domain.options import DCSpecificRequest
 from proconsul.enrolment.client import enrol
+from proconsul.federation.primary.promotion import handover
 from proconsul.net.stream import PeerInfo
 from proconsul.rpc import methods
 from proconsul.rpc.client.direct_dialer import DirectDialer
@@ -126,7 +127,10 @@ def test_every_listed_field_exists_and_holds_no_secret() -> None:
         assert not SECRET.findall(json.dumps(Redactor("", lambda _: False, 9).redact(message)))
 
 
-async def test_every_write_and_every_denial_is_recorded_without_secrets(cluster: Cluster) -> None:
+async def test_every_write_and_every_denial_is_recorded_without_secrets(
+    cluster: Cluster, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(handover, "CATCH_UP_S", 0.001)  # a primary never catches up
     expected = []
     port = 0
     async with audited(cluster.first) as path:

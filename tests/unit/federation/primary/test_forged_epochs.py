@@ -2,6 +2,9 @@
 
 from __future__ import annotations
 
+from collections.abc import AsyncIterator
+from pathlib import Path
+
 import pytest
 
 from proconsul.cluster import tls_files
@@ -17,7 +20,12 @@ from proconsul.util.address import host_port
 from tests.support.enrolment_support import Cluster, applicant, started_primary
 from tests.support.waiting import until
 
-cluster = pytest.fixture(started_primary, name="cluster")
+
+@pytest.fixture
+async def cluster(tmp_path: Path) -> AsyncIterator[Cluster]:
+    """A refused certificate is retried for the hold timeout."""
+    async for started in started_primary(tmp_path, rpc_hold_timeout_s=2.0):
+        yield started
 
 
 async def test_a_client_that_poses_as_a_server_cannot_announce_an_epoch(cluster: Cluster) -> None:
