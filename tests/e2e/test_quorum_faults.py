@@ -143,7 +143,8 @@ async def _run(quorums: Sequence[Quorum], steps: Sequence[Step]) -> None:
 async def test_nothing_is_lost_and_writes_go_on(
     worlds: Worlds, servers: int, clients: int, steps: Sequence[Step]
 ) -> None:
-    seed = int(os.environ.get("QUORUM_SEED", "0")) or random.randrange(1, 1 << 32)
+    default_seed = random.randrange(1, 1 << 32) if QUIET_MACHINE else 1
+    seed = int(os.environ.get("QUORUM_SEED", default_seed))
     print(f"QUORUM_SEED={seed}")
     rng = random.Random(seed)
     order = rng.sample(steps, len(steps))

@@ -84,6 +84,10 @@ def mixed_pair(
         if leader.ours:
             leader.request("POST", "/v1/operator/raft/transfer-leader")
         else:
+            # A new leader writes many entries. If only it had the last one, it would be elected again.
+            until(lambda: ours.get("/v1/connect/ca/roots?stale")["Roots"])
+            for server in pair:
+                synced(server)
             leader.stop()
             leader.start()
     for server in pair:

@@ -272,7 +272,7 @@ async def open_streams(cluster: Exporter, leaf: IssuedCert, peer: str) -> list[C
 
 async def wait_closed(streams: list[Client]) -> None:
     for stream in streams:
-        with suppress(OSError):
+        with suppress(ConnectionError):
             assert await asyncio.wait_for(stream.reader.read(), 30) == b""
         await stream.close()
 
