@@ -145,6 +145,21 @@ def test_a_raw_error_is_folded_and_the_topology_stays(console: Console) -> None:
 
 
 @pytest.mark.extended
+def test_connections_to_a_peer_get_a_lane_and_totals_of_their_own(console: Console) -> None:
+    source = {"Source": "web", "SourceDatacenter": "dc1", "Protocol": "tcp"}
+    destination = {"Destination": "db", "DestinationDatacenter": "", "DestinationPeer": "acme"}
+    figures = {"Rate": 2, "Errors": 0, "Rejected": 0, "Open": 8, "Bytes": 100}
+    call = {**source, **destination, **figures, "P50": None, "P95": None}
+    report = {"Calls": [call], "Measured": [{"Service": "web", "Datacenter": "dc1"}], "Gaps": []}
+    console.page.route(TRAFFIC, lambda route: route.fulfill(json=report))
+    console.visit("traffic")
+    shows_call(console, "web dc1", "db.acme.peer acme.peer", State="Healthy", Rate="2 conn/s")
+    shows_call(console, "web dc1", "api dc2", State="Idle")
+    console.shows("Open connections8")
+    console.evaluates(COLOURED, [])
+
+
+@pytest.mark.extended
 def test_a_tab_that_is_hidden_or_elsewhere_asks_for_no_traffic(console: Console) -> None:
     page = console.page
     page.add_init_script(

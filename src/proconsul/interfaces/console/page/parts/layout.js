@@ -103,13 +103,13 @@ export function remedy(text) {
 }
 
 /**
- * Shows a sentence with each command on a line of its own, which replaces the punctuation after it.
+ * Shows a sentence with a button for each command. A full stop after a wide box would get a line of its own.
  * @param {string} sentence
  */
 function step(sentence) {
   return sentence.split("`").map((part, at, parts) => {
     if (at % 2) return isCommand(part) ? copyable(part) : html`<code>${part}</code>`;
-    return at && isCommand(parts[at - 1]) ? part.replace(/^[.,;:]/, "") : part;
+    return at && isCommand(parts[at - 1]) && part === "." ? "" : part;
   });
 }
 
@@ -120,7 +120,7 @@ export function folded(label, content) {
 
 /**
  * Folds the message of a failed request.
- * @param {Error} error
+ * @param {{message: string}} error
  */
 export function rawError({ message }) {
   return folded("The agent's error", html`<p class="mono">${message}</p>`);

@@ -134,9 +134,9 @@ function failure(feed, error) {
 export function gapNotices(gaps) {
   return gaps.map((gap) =>
     notice(gap.Cause === "denied" ? "unknown" : "warn", `The answer for ${gap.Datacenter} is incomplete`, [
-      prose(gap.Reason),
+      gap.Cause === "unreachable" ? "Its servers do not answer." : prose(gap.Reason),
       remedy(gap.Remedy),
-      gap.Cause === "unreachable" && outageLinks(gap.Datacenter),
+      gap.Cause === "unreachable" && [outageLinks(gap.Datacenter), rawError({ message: gap.Reason })],
     ]),
   );
 }

@@ -248,12 +248,22 @@ function picture(graph, edges, { Datacenters }) {
 
 /** @param {Edge[]} edges */
 function totals(edges) {
-  /** @param {Edge[]} some @param {"Rate" | "Errors"} figure */
+  /** @param {Edge[]} some @param {"Rate" | "Errors" | "Open" | "Bytes"} figure */
   const sum = (some, figure) => some.reduce((total, { measures }) => total + (measures?.[figure] ?? 0), 0);
   const http = edges.filter(({ measures }) => measures?.Protocol !== "tcp");
   const tcp = edges.filter(({ measures }) => measures?.Protocol === "tcp");
   const remote = http.filter(({ from, to }) => from.datacenter !== to.datacenter);
   const [rate, errors] = [sum(http, "Rate"), sum(http, "Errors")];
+  if (!rate && tcp.length) {
+    const [opened, failed] = [sum(tcp, "Rate"), sum(tcp, "Errors")];
+    return figures([
+      ["TCP connections", html`${rounded(opened)}<small>per second</small>`],
+      ["Failed connections", percent(failed, opened), opened > 0 && errorTone(failed, opened)],
+      ["Open connections", number(sum(tcp, "Open"))],
+      ["Data", html`${bytes(sum(tcp, "Bytes"))}<small>per second</small>`],
+      ["Requests and latency", html`<small>need <code>-protocol http</code></small>`],
+    ]);
+  }
   const slowest = Math.max(0, ...http.map(({ measures }) => measures?.P95 ?? 0));
   return figures([
     ["Requests", html`${rounded(rate)}<small>per second</small>`],
