@@ -337,6 +337,25 @@ def test_a_token_with_few_permissions_learns_which_it_lacks(
         assert console.page.context.storage_state() == {"cookies": [], "origins": []}
 
 
+@pytest.mark.extended
+def test_a_local_token_is_offered_only_the_changes_of_its_datacenter(
+    browser: Browser, world: World
+) -> None:
+    server = world.servers("virginia")[0]
+    token = {"Local": True, "Policies": [{"Name": "global-management"}]}
+    secret = json.loads(world.api(server, 60.0).put("/v1/acl/token", token))["SecretID"]
+    with tab(browser, world.url(server), secret) as console:
+        for address, buttons in {
+            "keys": 1,
+            "keys?dc=frankfurt": 0,
+            "tokens": 1,
+            "intentions": 0,
+        }.items():
+            console.visit(address)
+            console.settles()
+            expect(console.page.get_by_role("button", name="New ")).to_have_count(buttons)
+
+
 def test_hostile_names_stay_text(console: Console, api: Api) -> None:
     service = {"Service": HOSTILE, "Tags": [HOSTILE]}
     check = {"Name": HOSTILE, "ServiceID": HOSTILE, "Status": "critical", "Output": HOSTILE}

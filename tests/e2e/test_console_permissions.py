@@ -62,9 +62,10 @@ def agents(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Agents]:
 @pytest.fixture(scope="module")
 def world(agents: Agents) -> DocumentedWorld:
     world = DocumentedWorld(agents)
-    for path in ("kv/:key", "session/create", "config", "acl/auth-method", "acl/binding-rule"):
+    for path in ("kv/:key", "config", "acl/auth-method", "acl/binding-rule"):
         world.run(f"PUT /v1/{path}")
     world.run("POST /v1/peering/token")
+    world.admin("PUT session/create", {"NodeChecks": []})
     world.admin("PUT kv/app/fixed", 1)
     world.admin("PUT connect/intentions/exact?source=shop&destination=db", {"Action": "allow"})
     return world
@@ -178,6 +179,7 @@ def test_without_acls_all_is_offered_except_their_screens(browser: Browser, agen
         expect(menu(console)).to_have_text(MENU[:-1])
 
 
+@pytest.mark.extended
 def test_a_machine_is_invited_found_and_revoked(browser: Browser, world: DocumentedWorld) -> None:
     with signed_in(browser, world) as console:
         console.visit("machines")

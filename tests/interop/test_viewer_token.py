@@ -191,6 +191,8 @@ def test_no_operation_lets_a_viewer_change_anything(
     assert passed.keys() == NOT_DENIED, passed
     assert leaks(world, secrets, list(replies.values()), viewer) == set()
 
+    for session in world.admin("GET session/list"):  # The examples have a TTL.
+        world.admin(f"PUT session/destroy/{session['ID']}")
     before = _state(world)
     for request in requests:
         world.send(*request, viewer)

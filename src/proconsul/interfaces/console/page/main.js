@@ -151,11 +151,11 @@ function menuItem({ label, symbol, screens }, isCurrent) {
 }
 
 /** @param {Section} section @param {Screen} current */
-function tabs({ label, screens }, current) {
+function tabs({ screens }, current) {
   const offered = screens.filter(isOffered);
   const tab = (/** @type {Screen} */ screen) => html`
     <a key=${screen.name} href=${addressOf(screen)} aria-current=${screen === current && "page"}>${screen.label}</a>`;
-  return offered.length > 1 && html`<nav class="tabs" aria-label=${label}>${offered.map(tab)}</nav>`;
+  return offered.length > 1 && html`<nav class="tabs" aria-label="Screens">${offered.map(tab)}</nav>`;
 }
 
 function connection() {
@@ -185,7 +185,6 @@ function content(screen) {
 }
 
 function focusScreen() {
-  document.querySelector(".menu [aria-current=true]")?.scrollIntoView({ block: "nearest", inline: "center" });
   document.querySelector("main")?.focus({ preventScroll: true });
   scrollTo(0, 0);
 }

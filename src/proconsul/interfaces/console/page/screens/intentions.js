@@ -6,7 +6,7 @@ import { html } from "../lib/html.js";
 import { poll } from "../lib/live.js";
 import { choose, link, parameter } from "../lib/route.js";
 import { button, codeField, searchBox, searched, selectField, submitted, textField } from "../parts/controls.js";
-import { confirmDeletion, openDialog } from "../parts/dialog.js";
+import { confirmDeletion, openDialog, openResult } from "../parts/dialog.js";
 import { status, toneOf } from "../parts/icons.js";
 import { anchor, heading, notice, shortcut } from "../parts/layout.js";
 import { may, mayAny, primary } from "../parts/permissions.js";
@@ -98,7 +98,10 @@ export function intentionTable(rows) {
 function actions(row) {
   if (row.SourcePeer)
     return anchor(link("config-entries", { kind: "service-intentions", name: row.DestinationName }), "Config entry");
-  if (!may("intention:write", row.DestinationName, primary())) return "";
+  if (!may("intention:write", row.DestinationName, primary())) {
+    const rules = () => html`<pre>${JSON.stringify(row.Permissions, null, 2)}</pre>`;
+    return row.Permissions && button("Details", () => openResult("Rules for HTTP requests", rules));
+  }
   return [button("Edit", () => editIntention(row)), button("Delete", () => remove(row))];
 }
 

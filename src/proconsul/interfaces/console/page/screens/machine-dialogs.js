@@ -159,5 +159,5 @@ function outcome({ Confirmed, Unconfirmed, ClosedInvitation, Exposures }) {
       notice("warn", `Not confirmed by ${name}`, `The machine can connect there until the next contact: ${reason}`),
     )}
     <p>Erase the machine. If you cannot trust that, it keeps:</p>
-    ${Exposures.map(({ Description, Commands }) => html`<div><p>${prose(Description)}</p>${Commands.map(copyable)}</div>`)}`;
+    ${Exposures.map(({ Description, Commands }, at) => html`<div><p>${at + 1}. ${prose(Description)}</p>${Commands.map(copyable)}</div>`)}`;
 }

@@ -20,6 +20,8 @@ import { invite, revoke } from "./machine-dialogs.js";
 
 /** Each read asks one server of every datacenter. */
 const EVERY_MS = 10_000;
+/** Above this width of the window, the last contact fits on one line. */
+const WIDE_PX = 1100;
 const STATES = ["active", "revoked", "replaced", "removed"];
 /** @type {Record<string, Tone>} */
 const TONES = { connected: "good", unreachable: "bad", "datacenter-unreachable": "warn" };
@@ -54,18 +56,23 @@ function overview({ Machines, Managed, Complete }) {
     ${!Complete && notice("warn", "Machines may be missing", "Upgrade the servers of all datacenters.")}
     <section class="card">
       <header class="filters">
-        ${searchBox("Search names, addresses, versions and services")}
+        ${searchBox("Search names, addresses and versions")}
         ${picker("State", "state", [["", "All states"], ...states])}
         <span class="muted" role="status">${count(rows.length, "machine")}</span>
       </header>
       ${table("Machines", rows, [
         { name: "Machine", cell: nameCell },
-        { name: "Roles", kind: "wide", width: "12%", cell: (row) => row.Roles.join(", ") },
-        { name: "Services", kind: "wide", width: "14%", cell: (row) => chips(row.Services, 2) },
+        { name: "Roles", kind: "wide", width: "11%", cell: (row) => row.Roles.join(", ") },
+        {
+          name: "May run",
+          kind: "wide",
+          width: "12%",
+          cell: (row) => row.State === "active" && chips(row.Services, 2),
+        },
         { name: "Address", kind: "wide", width: "13%", cell: (row) => code(row.Contact?.Address) },
-        { name: "Version", kind: "wide", width: "8%", cell: (row) => row.Contact?.Version },
-        { name: "Last contact", cell: lastContact },
-        { name: "Actions", kind: "actions", width: mayManage() ? "150px" : "90px", cell: actions },
+        { name: "Version", kind: "wide", width: "7%", cell: (row) => row.Contact?.Version },
+        { name: "Last contact", width: innerWidth > WIDE_PX ? "26%" : "auto", cell: lastContact },
+        { name: "Actions", kind: "actions", width: mayManage() ? "140px" : "90px", cell: actions },
       ])}
       ${note("Address, version and last contact come from the gossip of each datacenter, every 10 seconds.")}
     </section>`;
@@ -93,9 +100,9 @@ function nameCell(row) {
 
 /** @param {Machine} machine */
 function lastContact({ State, Ended, Contact }) {
-  if (State !== "active") return status("unknown", [title(State), " ", time(Ended)]);
-  if (!Contact) return status("unknown", "Checking…");
-  return status(TONES[Contact.Status] ?? "unknown", [title(Contact.Status), " ", time(Contact.LastSeen)]);
+  if (State !== "active") return status("unknown", [title(State), time(Ended, " ")]);
+  if (!Contact) return status("unknown", "Not checked yet");
+  return status(TONES[Contact.Status] ?? "unknown", [title(Contact.Status), time(Contact.LastSeen, ", seen ")]);
 }
 
 /**
@@ -129,7 +136,13 @@ function code(text) {
   return text && html`<span class="mono">${text}</span>`;
 }
 
-/** @param {string} at In RFC 3339, or empty. */
-function time(at) {
-  return at && html`<time class="muted" datetime=${at} title=${date(at)}>${relative(at)}</time>`;
+/**
+ * Returns nothing for an empty time, or for an invalid one from another datacenter.
+ * @param {string} at In RFC 3339.
+ * @param {string} prefix
+ */
+function time(at, prefix) {
+  return (
+    Date.parse(at) > 0 && html`<time class="muted" datetime=${at} title=${date(at)}>${prefix}${relative(at)}</time>`
+  );
 }
