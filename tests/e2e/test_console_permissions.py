@@ -89,6 +89,12 @@ def signed_in(
     return tab(browser, f"http://{world.client.address}:8500", secret)
 
 
+def enrol_client(node: str, line: str) -> None:
+    request = agent_ca.signing_request(agent_ca.new_key())
+    applicant = Applicant(node, ("client",), ("127.0.0.1", 1), request)
+    run_blocking(enrol(InvitationLine.parse(line), applicant, ()))
+
+
 def menu(console: Console) -> Locator:
     return console.page.get_by_role("navigation", name="Menu").get_by_role("link")
 
@@ -189,9 +195,7 @@ def test_a_machine_is_invited_found_and_revoked(browser: Browser, world: Documen
         dialog.get_by_label("Services that").fill("billing, mail")
         console.press("Invite")
         console.shows("proconsul setup -join - -role client")
-        line = InvitationLine.parse(dialog.locator(".copyable code").last.inner_text())
-        request = agent_ca.signing_request(agent_ca.new_key())
-        run_blocking(enrol(line, Applicant("web7", ("client",), ("127.0.0.1", 1), request), ()))
+        enrol_client("web7", dialog.locator(".copyable code").last.inner_text())
         console.submit("Done")
         console.visit("machines?q=billing")
         console.page.reload()

@@ -90,6 +90,7 @@ def test_a_note_that_needs_attention_is_not_green(tmp_path: Path) -> None:
     (page / "package.json").write_text('{"type": "module"}')
     (page / "note.js").write_text("""
         import { causes } from "./screens/causes.js";
+        globalThis.requestAnimationFrame = () => {};
         const note = { State: "works", Problem: { Reason: "", Remedy: "" }, Symptoms: [], Links: [] };
         console.log(JSON.stringify(causes({ Causes: [note], Datacenters: [] })));
     """)

@@ -72,7 +72,7 @@ function overview({ Machines, Managed, Complete }) {
         { name: "Address", kind: "wide", width: "13%", cell: (row) => code(row.Contact?.Address) },
         { name: "Version", kind: "wide", width: "7%", cell: (row) => row.Contact?.Version },
         { name: "Last contact", width: innerWidth > WIDE_PX ? "26%" : "auto", cell: lastContact },
-        { name: "Actions", kind: "actions", width: mayManage() ? "140px" : "90px", cell: actions },
+        { name: "Actions", kind: "actions", width: mayManage() ? "154px" : "90px", cell: actions },
       ])}
       ${note("Address, version and last contact come from the gossip of each datacenter, every 10 seconds.")}
     </section>`;
