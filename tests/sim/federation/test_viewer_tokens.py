@@ -18,6 +18,7 @@ def test_a_viewer_reads_the_reports_of_all_datacenters_until_the_printed_command
     secret = output.splitlines()[0]
     assert "Warning" not in output
     federation["t1"].run("federation status", token=secret)
+    assert client.run("mesh top", token=secret) == client.run("mesh top")
     for machine in (client, federation["s1"]):
         assert machine.run("machines list", token=secret).count("connected") == 4
         assert machine.try_run("mesh why web api", token=secret) == machine.try_run(
