@@ -4,6 +4,8 @@ from __future__ import annotations
 
 import re
 
+import pytest
+
 from proconsul.domain.acl.viewer import viewer_policy_name, viewer_rules
 from tests.sim.federation.layouts import clients_in_both, one_server, starts_from
 from tests.support.simulation.federation import Federation
@@ -28,6 +30,19 @@ def test_a_viewer_reads_the_reports_of_all_datacenters_until_the_printed_command
             assert "denied" in machine.try_run(command, token=secret).output
     client.run(re.findall(r"proconsul (acl token delete .*)", output)[0])
     assert "ACL not found" in federation["s1"].try_run("machines list", token=secret).output
+
+
+@pytest.mark.slow
+@starts_from(clients_in_both)
+def test_viewers_outlast_the_primary_and_can_be_added_in_its_successor(
+    federation: Federation,
+) -> None:
+    client = federation["c2"]
+    earlier = client.run("acl viewer ada")
+    federation["s1"].power_off()
+    federation.until(lambda: federation.promote("dc2", force=True))
+    for output in (earlier, client.run("acl viewer bob")):
+        assert "datacenter unreachable" in client.run("machines list", token=output.split()[0])
 
 
 @starts_from(one_server)

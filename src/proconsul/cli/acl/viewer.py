@@ -87,7 +87,9 @@ def _ensure_policy(client: Client, rules: str) -> ACLPolicy:
     """Returns the policy with these rules, and creates it if necessary. Raises `CommandError`."""
     name = viewer_policy_name(rules)
     primary = client.acl.replication().source_datacenter  # A secondary's copy may be out of date.
-    policy = client.acl.policy_by_name(name, dc=primary)
+    # Consul 1.8 responds to an unknown name with 403, as it does to an unknown token.
+    exists = any(listed.name == name for listed in client.acl.policies(dc=primary))
+    policy = client.acl.policy_by_name(name, dc=primary) if exists else None
     if policy is None:
         description = "Written by `proconsul acl viewer`"
         return client.acl.create_policy(name=name, description=description, rules=rules)
