@@ -71,7 +71,7 @@ class Shop(NamedTuple):
             if found != {name: pytest.approx(pair, rel=0.1) for name, pair in expected.items()}:
                 raise Missing(f"{found} and the gaps {self.viewer.get(TRAFFIC)['Gaps']}")
 
-        until(attempt, f"the report has {expected}", 21.0)
+        until(attempt, f"the report has {expected}", WAIT_TIMEOUT_S)
 
 
 @pytest.fixture(scope="module")

@@ -115,9 +115,9 @@ class ProxySample(GoStruct, frozen=True):
             raise WireError(f"the sample of {self.proxy_id} is invalid: {error}") from None
 
     def follows(self, earlier: ProxySample) -> bool:
-        """Returns True if rates can be computed from the two samples."""
+        """Returns True if the two samples are of one stream, and a plausible number of seconds apart."""
         is_same = not (self.gap or earlier.gap) and self.stream_id == earlier.stream_id
-        return is_same and self.read_at - earlier.read_at >= 0.1
+        return is_same and 0.1 <= self.read_at - earlier.read_at <= 60
 
 
 class NodeSamples(QueryOptions, frozen=True):

@@ -1,0 +1,256 @@
+"""The real reporters of two agents and the endpoints of their leader, in virtual time."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import AsyncIterator
+from contextlib import asynccontextmanager
+from types import SimpleNamespace
+from typing import Any
+
+import pytest
+
+from proconsul.agent.local_state import LocalState
+from proconsul.agent.traffic_reporter import TrafficReporter, within_limits
+from proconsul.cluster.identity import Identity
+from proconsul.compat import capabilities
+from proconsul.diagnostics.explanation.facts import MeshCall
+from proconsul.diagnostics.explanation.observed import with_observed_calls
+from proconsul.diagnostics.explanation.report import Path, Report, Verdict
+from proconsul.diagnostics.traffic.exposition import expose_samples
+from proconsul.domain.catalog import types as c
+from proconsul.domain.errors import PermissionDeniedError
+from proconsul.domain.mesh.traffic import QUERY, Callee, NodeSamples, ProxySample, TrafficRequest
+from proconsul.gossip.core.serf import MemberStatus
+from proconsul.mesh.traffic import history
+from proconsul.mesh.traffic.endpoints import live_traffic
+from proconsul.rpc import methods
+from proconsul.rpc.table import Call, EndpointTable, Method
+from proconsul.runtime.scope import TaskScope
+from tests.support.counting_envoy import CountingEnvoy
+from tests.support.endpoint_support import ServerInMemory, authorizer_for, registration
+
+pytestmark = pytest.mark.virtual_time
+
+NODES = 'node_prefix "" { policy = "read" }\n'
+EVERYTHING = NODES + 'service_prefix "" { policy = "read" }\n'
+API = Callee("api", "dc2")
+
+
+def reading(*services: str) -> str:
+    return "".join(f'service "{name}" {{ policy = "read" }}\n' for name in services)
+
+
+class Fleet:
+    """It also stands for the leader's gossip pool. A token is the text of its rules."""
+
+    def __init__(self, scope: TaskScope) -> None:
+        self.scope = scope
+        self.server: Any = ServerInMemory()
+        self.table = EndpointTable([*self.server.table, *live_traffic(self.server, self).endpoints])
+        self.agents: dict[str, TrafficReporter] = {}
+        self.silent: set[str] = set()
+        self.queries = 0
+        self.web = CountingEnvoy("web-proxy", API, Callee("db", "dc1"), Callee("api", peer="bank"))
+        self.db = CountingEnvoy("db-proxy", API)
+
+    async def register(self, node: str, service: str, envoy: Any = None) -> None:
+        name = f"{service}-proxy"
+        proxy = c.NodeService(
+            c.CONNECT_PROXY, name, name, port=1, proxy=c.ConnectProxyConfig(service)
+        )
+        rules = EVERYTHING.replace("read", "write")
+        await self.rpc(
+            methods.CATALOG_REGISTER, registration(node=node, service=proxy, token=rules)
+        )
+        if envoy:
+            self.agents[node] = TrafficReporter(
+                identity=Identity(node, "i", "dc1", "dc1"),
+                call=self.rpc,
+                tokens=SimpleNamespace(agent=f'node "{node}" {{ policy = "write" }}'),
+                local=LocalState(node, 0.0),
+                scope=self.scope,
+            )
+            self.agents[node].envoys.append(envoy)
+
+    def members(self) -> list[Any]:
+        tags = {capabilities.TAG: "0"}
+        return [
+            SimpleNamespace(name=node, tags=tags, status=MemberStatus.ALIVE) for node in self.agents
+        ]
+
+    async def query(self, name: str, **_: object) -> None:
+        self.queries += 1
+        for node in self.agents.keys() - self.silent:
+            self.agents[node].handle_query(SimpleNamespace(name=name))
+
+    async def rpc(self, method: Method, request: Any) -> Any:
+        return await self.table[method].handler(request, Call(authorizer_for(request.token), None))
+
+    async def rates(self, rules: str = EVERYTHING) -> Any:
+        return await self.rpc(methods.TRAFFIC_RATES, TrafficRequest(token=rules))
+
+    async def samples(self, rules: str = EVERYTHING) -> Any:
+        return await self.rpc(methods.TRAFFIC_SAMPLES, TrafficRequest(token=rules))
+
+    async def gaps(self, rules: str = EVERYTHING) -> set[tuple[str, str, str]]:
+        await asyncio.sleep(2)
+        return {(row.service, row.node, row.sample.gap) for row in (await self.rates(rules)).unread}
+
+    async def why(self, role: str = "used") -> Report:
+        await asyncio.sleep(2)
+        paths = (Path("api in dc2", Verdict.WORKS, (), role),)
+        report = Report("web", "api", "dc1", Verdict.WORKS, None, paths)
+        return await with_observed_calls(
+            report, MeshCall("web", "api", "dc1"), EVERYTHING, self.rpc
+        )
+
+
+@asynccontextmanager
+async def running_fleet() -> AsyncIterator[Fleet]:
+    async with TaskScope("fleet") as scope:
+        fleet = Fleet(scope)
+        await fleet.register("N1", "web", fleet.web)
+        await fleet.register("n2", "db", fleet.db)
+        yield fleet
+
+
+async def test_viewers_share_one_collection_and_nothing_runs_without_them() -> None:
+    async with running_fleet() as fleet:
+        index = fleet.server.index
+        await asyncio.sleep(600)
+        assert (fleet.queries, fleet.web.reads) == (0, 0)
+        for rates in await asyncio.gather(*(fleet.rates() for _ in range(10))):
+            assert {(round(call.rate), round(call.errors)) for call in rates.calls} == {(100, 10)}
+        await asyncio.sleep(600)
+        assert (fleet.queries, fleet.web.reads, len(fleet.scope)) == (2, 2, 0)
+        assert fleet.server.index == index
+        assert (await fleet.rates()).window_seconds < 3
+
+
+async def test_errors_leave_the_window() -> None:
+    async with running_fleet() as fleet:
+        await fleet.rates()
+        fleet.web.error_share = fleet.db.error_share = 0
+        for _ in range(6):
+            await fleet.gaps()
+        assert {call.errors for call in (await fleet.rates()).calls} == {0}
+
+
+@pytest.mark.parametrize("rules", ["", NODES + reading("unregistered")])
+async def test_a_token_that_reads_no_proxy_causes_no_collection(rules: str) -> None:
+    async with running_fleet() as fleet:
+        assert not (await fleet.rates(rules)).measured
+        assert not await fleet.samples(rules)
+        assert fleet.queries == 0
+
+
+@pytest.mark.parametrize(
+    ("rules", "visible"),
+    [
+        (EVERYTHING, {"web>api", "web>db", "web>apibank", "db>api"}),
+        (NODES + reading("web", "api"), {"web>api"}),
+        (NODES + reading("web"), set()),
+        (EVERYTHING + 'service "db" { policy = "deny" }', {"web>api"}),
+    ],
+)
+async def test_a_token_sees_a_call_only_if_it_reads_both_ends(
+    rules: str, visible: set[str]
+) -> None:
+    async with running_fleet() as fleet:
+        rates = await fleet.rates(rules)
+        assert {
+            f"{row.source}>{row.destination}{row.destination_peer}" for row in rates.calls
+        } == visible
+        assert rates.is_filtered == ("db" not in rates.measured) == (rules != EVERYTHING)
+        assert visible == {
+            f"{proxy.service}>{row.callee.service}{row.callee.peer}"
+            for proxy in await fleet.samples(rules)
+            for row in proxy.sample.clusters()
+        }
+
+
+def test_the_clusters_of_a_gateway_need_the_whole_catalog() -> None:
+    assert Callee().is_readable(authorizer_for(EVERYTHING))
+    assert not Callee().is_readable(authorizer_for(EVERYTHING + 'service "db" { policy = "deny" }'))
+
+
+async def test_nodes_are_named_only_to_a_token_that_reads_them() -> None:
+    async with running_fleet() as fleet:
+        await fleet.register("pod", "web")
+        assert await fleet.gaps() == {("web", "pod", "traffic-no-agent")}
+        assert await fleet.gaps(reading("web")) == {("web", "", "traffic-no-agent")}
+        assert not await fleet.gaps(NODES + reading("db"))
+        assert not await fleet.samples(reading("web"))
+
+
+async def test_an_agent_reports_only_for_the_proxies_of_its_own_node() -> None:
+    async with running_fleet() as fleet:
+        fleet.silent.add("N1")
+        fleet.agents["n2"].envoys.append(fleet.web)
+        assert await fleet.gaps() == {("web", "N1", "traffic-no-report")}
+        assert {call.source for call in (await fleet.rates()).calls} == {"db"}
+        forged = NodeSamples(node="N1", token=EVERYTHING + 'node "n2" { policy = "write" }')
+        with pytest.raises(PermissionDeniedError):
+            await fleet.rpc(methods.TRAFFIC_REPORT, forged)
+
+
+async def test_a_silent_agent_delays_only_one_round_and_an_invalid_report_is_a_gap() -> None:
+    async def garbage() -> ProxySample:
+        return ProxySample("db-proxy", encoded=b"\xc1")
+
+    async with running_fleet() as fleet:
+        fleet.silent.add("N1")
+        fleet.agents["n2"].envoys.append(SimpleNamespace(proxy_id="db-proxy", read=garbage))
+        await fleet.rates()
+        async with asyncio.timeout(3):
+            assert {gap for _, _, gap in await fleet.gaps()} == {"traffic-no-report"}
+        text = expose_samples({"dc1": await fleet.samples(), "dc2": None}).decode()
+    assert 'node="N1",proxy_id="web-proxy"} 0\n' in text
+    assert 'proconsul_mesh_datacenter_up{consul_source_datacenter="dc2"} 0\n' in text
+    assert "envoy_" not in text
+
+
+async def test_a_flood_of_queries_causes_two_reads_a_second() -> None:
+    async with running_fleet() as fleet:
+        for _ in range(90):
+            await fleet.query(QUERY)
+            await asyncio.sleep(0.01)
+        assert fleet.web.reads == 2
+
+
+async def test_a_restarted_envoy_is_a_gap_until_it_has_two_samples() -> None:
+    async with running_fleet() as fleet:
+        await fleet.rates()
+        fleet.web.restart()
+        assert await fleet.gaps() == {("web", "N1", "traffic-first-sample")}
+        assert not await fleet.gaps()
+        assert {round(call.rate) for call in (await fleet.rates()).calls} == {100}
+
+
+async def test_samples_beyond_the_limits_become_gaps(monkeypatch: pytest.MonkeyPatch) -> None:
+    large = [ProxySample(encoded=bytes(kib << 10)) for kib in (500, 1, 400)]
+    assert [sample.gap for sample in within_limits(large)] == ["", "", "traffic-too-large"]
+    monkeypatch.setattr(history, "BYTES_MAX", 10)
+    async with running_fleet() as fleet:
+        assert {gap for _, _, gap in await fleet.gaps()} == {"traffic-too-large"}
+
+
+@pytest.mark.parametrize(
+    ("share", "verdict", "when_idle"),
+    [(0, "works", "works"), (0.01, "depends", "works"), (1, "fails", "unknown")],
+)
+async def test_mesh_why_follows_the_present_calls(
+    share: float, verdict: str, when_idle: str
+) -> None:
+    async with running_fleet() as fleet:
+        fleet.web.error_share = share
+        report = await fleet.why()
+        assert (report.verdict, report.paths[0].hops[0].verdict) == (verdict, verdict)
+        assert (report.problem is None) == (verdict == "works")
+        assert (await fleet.why("standby")).verdict == "works"
+        fleet.web.rate = 0
+        assert (await fleet.why()).verdict == when_idle
+        fleet.web.rate = 100
+        fleet.web.error_share = 0
+        assert (await fleet.why()).verdict == "works"
