@@ -17,7 +17,7 @@ pytestmark = pytest.mark.slow
 
 
 def add_caller(machine: Machine) -> CountingEnvoy:
-    AddedService(machine, "web")
+    AddedService(machine, "web", options="-shared")
     machine.federation.until(lambda: machine.get("/v1/catalog/connect/web"))
     envoy = CountingEnvoy("web-sidecar-proxy", Callee("api", machine.datacenter))
     machine.agent.traffic.envoys.append(envoy)

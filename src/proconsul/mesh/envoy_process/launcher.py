@@ -226,7 +226,8 @@ def _with_statistics(bootstrap: Bootstrap, service: AgentService, secret: str) -
     """Offers the statistics to the agent, unless there is none, or a template decides on the listeners."""
     has_abstract_sockets = sys.platform == "linux"
     has_template = Settings(service.proxy.config).text(TEMPLATE_SETTING)
-    if bootstrap.node_name or has_template or not has_abstract_sockets:
+    has_known_admin = bootstrap.admin_socket or bootstrap.admin[1]
+    if bootstrap.node_name or has_template or not (has_abstract_sockets and has_known_admin):
         return bootstrap
     return replace(bootstrap, statistics_secret=secret)
 

@@ -35,7 +35,8 @@ NO_LISTENER = Cause(
     Severity.UNKNOWN,
     "The Envoy's bootstrap does not offer the statistics to its agent.",
     investigate(
-        "restart the Envoy with this version of proconsul, and without envoy_bootstrap_json_tpl"
+        "restart the Envoy with this version of proconsul, with a fixed -admin-bind, and without"
+        " envoy_bootstrap_json_tpl"
     ),
 )
 UNREADABLE = Cause(
