@@ -7,6 +7,7 @@ import os
 from collections.abc import Iterator
 
 from proconsul.cli.command import CLIENT_FLAGS, command, connect, out
+from proconsul.client import calls
 from proconsul.client.settings import ConnectionSettings
 from proconsul.config.goflags import Parsed, string_flag
 from proconsul.util.command_errors import UsageError
@@ -48,7 +49,7 @@ def _job(settings: ConnectionSettings, token_file: str) -> Iterator[str]:
     yield "  - job_name: proconsul-mesh"
     yield "    scrape_interval: 15s"
     yield "    scrape_timeout: 15s"
-    yield "    metrics_path: /v1/internal/mesh/metrics"
+    yield f"    metrics_path: {calls.mesh.metrics().path}"
     yield "    static_configs:"
     yield f"      - targets: {json.dumps([settings.address])}"
     if token_file:
