@@ -1,7 +1,7 @@
 """An operator's tasks after the first call, from the package under real systemd, with no hand-made file.
 
-Each task takes at most two commands on each side. All of them still work after a reboot, and their removal
-restores the earlier state. A network namespace behind a bridge stands in for a container.
+Each task takes at most two commands on each side. All of them still work after an upgrade and a reboot, and
+their removal restores the earlier state. A network namespace behind a bridge stands in for a container.
 """
 
 from __future__ import annotations
@@ -37,7 +37,11 @@ ip link add api0 up master app0 type veth peer name eth0 netns api
 mkdir -p www; echo from the container > www/index.html
 systemd-run -u application {IN_CONTAINER} python3 -m http.server -d /root/www 8080"""
 APPLICATION = "systemd-run -u application /usr/local/sbin/traffic serve 3000"
-ADD_WEB = "services add web -port 3000 -upstream api,db,billing"
+TLS_FILES = (
+    f"-tls-ca-file {SHARED}/ca.pem -tls-cert-file {SHARED}/ca-customer.pem"
+    f" -tls-key-file {SHARED}/ca-customer-key.pem"
+)
+ADD_WEB = "services add web -port 3000 -upstream api,db,billing,cache"
 WEB_FILE = path_of(CONFIG_DIRECTORY, "web")
 ENTRY_KINDS = (
     "exported-services,mesh,proxy-defaults,service-defaults,service-failover,service-intentions,"
@@ -79,11 +83,20 @@ def site(tmp_path: Path, packages: Path) -> Iterator[Site]:
     with some_machines(tmp_path, range(1, 6), only_gateways((1,), (2, 3, 5), (4,))) as machines:
         primary, secondary, client, peer, outside = machines
         site = Site(primary, secondary, client, peer, outside, TestAuthority(tmp_path))
+        for machine in site.agents:
+            _mount_run(machine)
         install(site.agents, packages)
         outside_services.share_psql(tmp_path)
         _start_outside(site)
         _set_up(site)
         yield site
+
+
+def _mount_run(machine: Machine) -> None:
+    """Makes /run a tmpfs, since systemd deletes no runtime directory on a disk. The logs stay outside."""
+    machine.types("mkdir -p root/run && mount -t tmpfs -o mode=755 none root/run")
+    logs = "proconsul{,-gateway}.log"
+    machine.types(f"touch {logs} && ln -s {SHARED}/{machine.directory.name}/{logs} root/run")
 
 
 def _start_outside(site: Site) -> None:
@@ -101,7 +114,7 @@ def _set_up(site: Site) -> None:
         task(machine, "setup -role server,gateway")
         machine.types("export MANAGEMENT=$(cat /etc/proconsul/tokens/management)")
     for machine, roles in ((site.secondary, "server,gateway"), (site.client, "client")):
-        invite = f"federation invite dc2 -role {roles} -service api -service db -service billing"
+        invite = f"federation invite dc2 -role {roles} -service={{api,db,billing,cache}}"
         (line,) = re.findall(r"proconsul1_\S+", task(site.primary, invite))
         task(machine, f"setup -join - -role {roles} <<< {line}")
         machine.types(f"export MANAGEMENT={site.primary.types('echo $MANAGEMENT')}")
@@ -152,6 +165,8 @@ def test_each_task_takes_two_commands_survives_a_reboot_and_leaves_nothing(site:
     _check_all(site)
     assert {kind for kind, _, _ in state_of(site) - before} == STATE.keys()
 
+    site.client.types("dpkg -i new/proconsul_*.deb", SLOW_S)
+    _check_calls(site)
     site.primary.types("sed -i '/# proconsul$/d' /etc/hosts")  # as cloud-init may do
     reboot(*site.agents)
     _start_applications(site)
@@ -159,6 +174,8 @@ def test_each_task_takes_two_commands_survives_a_reboot_and_leaves_nothing(site:
     _check_failures_outside(site)
 
     _remove_all(site)
+    # A server that has accepted a peer keeps that port open while it runs, and admits nobody there.
+    before.add(("listeners", site.peer.number, f"{site.peer.address}:8503"))
 
     def check_state() -> None:
         if differences := state_of(site) ^ before:
@@ -179,9 +196,10 @@ def _add_external_services(site: Site) -> None:
     task(
         site.client,
         "services add billing -external billing.example.com:443 -protocol http -check /health"
-        f" -tls-ca-file {SHARED}/ca.pem -tls-cert-file {SHARED}/ca-customer.pem"
-        f" -tls-key-file {SHARED}/ca-customer-key.pem",
+        f" {TLS_FILES}",
     )
+    by_address = f"-external {site.outside.address}:443 -tls-server-name billing.example.com"
+    task(site.secondary, f"services add cache {by_address} {TLS_FILES}")
 
 
 def _add_container(site: Site) -> None:
@@ -217,6 +235,7 @@ def _share_with_peer(site: Site) -> None:
 def _add_colleague(site: Site) -> None:
     token = json.loads(task(site.primary, "acl viewer alice -format json 2> /dev/null"))
     assert token["ExpirationTime"]
+    site.primary.types(f"export POLICY={token['Policies'][0]['ID']}")
     for machine in (site.primary, site.client):
         machine.types(f"export VIEWER={token['SecretID']} ACCESSOR={token['AccessorID']}")
 
@@ -234,6 +253,7 @@ def _check_calls(site: Site) -> None:
     eventually(primary, f"{CURL} api.mesh.consul:8080", "^from the container$")
     eventually(primary, f"{CURL} api.from.report.mesh.consul:8080", "^RBAC: access denied$")
     eventually(primary, f"{CURL} billing.mesh.consul:443", "^billing for billing.example.com$")
+    eventually(primary, f"{CURL} cache.mesh.consul:443", "^billing for cache.mesh.consul:443$")
     eventually(primary, f"{CURL} ledger.bank.peer.mesh.consul:3000", "^m4:3000$")
     for forwarder in (site.secondary, site.client):
         wanted = f"^{forwarder.address}$"
@@ -262,7 +282,9 @@ def _check_colleague_and_traffic(site: Site) -> None:
         '.Calls[] | select(.Source == "web" and .Destination == "api") | .Rate > 0 and .Errors == 0'
     )
     eventually(
-        site.client, f"proconsul mesh top -token $VIEWER -format json | jq '{rate}'", "^true$"
+        site.client,
+        f"proconsul mesh top -token $VIEWER -format json | jq '.Gaps == [] and ({rate})'",
+        "^true$",
     )
     site.primary.types("touch enough; wait &> /dev/null")
     eventually(site.primary, "proconsul mesh why -token $VIEWER web db", "Calls work")
@@ -276,8 +298,10 @@ def _check_failures_outside(site: Site) -> None:
 
     impostor = site.authority.issue("impostor", ["other.example.com"])
     outside_services.start_web_server(site.outside, impostor)
-    assert "billing for" not in site.primary.tries(f"{CURL} billing.mesh.consul:443")[0]
-    eventually(site.client, "proconsul status", r"Service billing +critical[^\n]*certificate")
+    for name in ("billing", "cache"):
+        assert "billing for" not in site.primary.tries(f"{CURL} {name}.mesh.consul:443")[0]
+    for machine in (site.client, site.secondary):
+        eventually(machine, "proconsul status", r"Service \w+ +critical[^\n]*certificate")
     eventually(
         site.primary, "proconsul mesh why web billing", r"billing\.example\.com.*certificate"
     )
@@ -285,7 +309,7 @@ def _check_failures_outside(site: Site) -> None:
 
 def _remove_all(site: Site) -> None:
     primary = site.primary
-    task(primary, "acl token delete -accessor-id $ACCESSOR")
+    task(primary, "acl token delete -accessor-id $ACCESSOR", "acl policy delete -id $POLICY")
     task(primary, "services remove web", "intention delete web '*'")
     task(primary, "services remove report", "intention delete report db")
     task(primary, "peering delete -name bank -purge")
@@ -293,4 +317,4 @@ def _remove_all(site: Site) -> None:
     task(primary, "intention delete api db")
     for name in ("api", "billing", "db"):
         task(site.client, f"services remove {name}")
-    task(site.secondary, "services remove db")
+    task(site.secondary, "services remove db", "services remove cache")

@@ -143,7 +143,7 @@ def _dial_failure(target: str, error: OSError) -> str:
     if isinstance(error, socket.gaierror):
         return f"dial tcp: lookup {target.rpartition(':')[0]}: no such host"
     if isinstance(error, ssl.SSLError) or not error.errno:
-        return f"dial tcp {target}: {error}"
+        return f"dial tcp {target}: {str(error) or 'the server has closed the connection'}"
     return f"dial tcp {target}: connect: {os.strerror(error.errno).lower()}"
 
 

@@ -101,9 +101,7 @@ def check_tls(target: ExternalTarget) -> None:
     try:
         asyncio.run(external_probe(target, TLS_TIMEOUT_S))
     except ProbeError as error:
-        raise CommandError(
-            f"TLS to {target.address} fails: {error}\n{_tls_remedy(error)}"
-        ) from None
+        raise CommandError(f"The TLS connection fails: {error}\n{_tls_remedy(error)}") from None
 
 
 def _tls_remedy(error: ProbeError) -> str:
