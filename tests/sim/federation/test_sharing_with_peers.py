@@ -81,10 +81,27 @@ def test_removal_keeps_other_settings_other_peers_and_what_another_datacenter_us
 
 
 @starts_from(two_datacenters)
+def test_a_purge_waits_for_a_datacenter_that_gossip_has_forgotten(
+    federation: Federation, servers: list[Machine]
+) -> None:
+    s1, t1 = servers
+    s1.run(f"{GENERATE} -datacenter dc2")
+    s1.run("intention create -deny peer:shop/web api")
+    t1.power_off()
+    s1.restart()
+    federation.until(lambda: s1.try_run("intention list"))
+    assert s1.get("/v1/catalog/datacenters") == ["dc1"]
+    assert "dc2 may still use them" in s1.try_run(PURGE).output
+    assert "peer:shop/web" in s1.run("intention list")
+    assert s1.get("/v1/config/mesh/mesh")["Peering"]["PeerThroughMeshGateways"]
+
+
+@starts_from(two_datacenters)
 def test_a_refused_command_changes_nothing(servers: list[Machine]) -> None:
     s1, _ = servers
     s1.run("intention create -deny peer:shop/cart api")
     s1.run("services export -name * -consumer-peers other")
+    s1.run(EXPORT.replace("shop", "acme"))
     before = entries(s1)
     for line, error in {
         "peering establish -name shop -peering-token bad -through-gateways": "token",
@@ -93,6 +110,8 @@ def test_a_refused_command_changes_nothing(servers: list[Machine]) -> None:
         f"{EXPORT}.shop.peer": "Invalid caller",
         f"{EXPORT} -allow peer:shop/db": "Invalid caller",
         f"{UNEXPORT},other": "all services are exported to other",
+        UNEXPORT.replace("shop", "Acme"): 'write "acme"',
+        EXPORT.replace("shop", "Shop"): 'write "shop"',
         UNEXPORT: "it is not exported",
         "intention check peer:shop api": "peer:PEER/SERVICE",
         "intention check web.shop.peer api": "peer:shop/web",

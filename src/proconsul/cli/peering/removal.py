@@ -17,7 +17,7 @@ from proconsul.cli.mesh.primary import in_primary
 from proconsul.cli.peering import exports, gateways
 from proconsul.client import ApiError, Client, calls
 from proconsul.client.models import Intention
-from proconsul.domain.errors import PeeringDisabledError
+from proconsul.domain.errors import PeeringDisabledError, PermissionDeniedError
 from proconsul.util.command_errors import CommandError, error_prefix
 from proconsul.util.gocase import go_lower
 
@@ -132,10 +132,18 @@ def _exporters(client: Client, service: str, peer: str) -> list[str]:
     return found
 
 
+def _datacenters(client: Client) -> list[str]:
+    """Returns all datacenters. After a restart, a server's catalog lacks those that are offline."""
+    names = set(client.catalog.datacenters())
+    with suppress(PermissionDeniedError):  # it needs `operator:read`
+        names.update(state.datacenter for state in client.federation.states())
+    return sorted(names)
+
+
 def _peers_by_datacenter(client: Client) -> dict[str, set[str]]:
     """Returns the names of all live peerings. Raises `CommandError` if a datacenter does not respond."""
     peers = {}
-    for datacenter in client.catalog.datacenters():
+    for datacenter in _datacenters(client):
         try:
             peerings = client.peering.list(dc=datacenter)
         except PeeringDisabledError:

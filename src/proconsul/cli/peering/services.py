@@ -70,6 +70,9 @@ def export(flags: Parsed) -> None:
 def _peers(flags: Parsed) -> list[str]:
     if not all(peers := required(flags, "consumer-peers").split(",")):
         raise CommandError('Invalid peer ""')
+    for peer in peers:
+        if peer != peer.lower():  # Its intentions would match, but not its exports.
+            raise CommandError(f'Invalid peer "{peer}": write "{peer.lower()}", in lower case')
     return list(dict.fromkeys(peers))
 
 

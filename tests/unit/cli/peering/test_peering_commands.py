@@ -150,6 +150,7 @@ def test_purging_deletes_an_intention_only_if_no_datacenter_can_be_using_it(
         "/v1/catalog/datacenters": (200, ["dc2"]),
         "/v1/config/mesh/mesh": (404, ""),
         "/v1/connect/intentions": (200, [intention]),
+        "/v1/internal/federation-states": (200, []),
         "/v1/peerings": response,
     }
     assert main(["peering", "delete", "-name", "acme", "-purge"]) == (0 if is_deleted else 1)
