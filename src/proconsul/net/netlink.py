@@ -9,7 +9,7 @@ import errno
 import os
 import socket
 import struct
-from collections.abc import Iterator
+from collections.abc import Collection, Iterator
 from ipaddress import ip_address, ip_network
 
 _ROUTE = 0
@@ -38,16 +38,21 @@ _INDEX = slice(4, 8)
 """Where `ifinfomsg` and `ifaddrmsg` have the index of the interface."""
 
 
-def listening_ports() -> set[int]:
-    """Returns the TCP ports with a listener. Unlike /proc/net/tcp, this visits no connections."""
+def listening_ports(hosts: Collection[str]) -> set[int]:
+    """Returns the TCP ports with a listener at one of these IP addresses, or at all addresses.
+
+    Unlike /proc/net/tcp, this visits no connections.
+    """
+    wanted = {*hosts, "0.0.0.0", "::"}
     return {
         int.from_bytes(message[4:6])
-        for family in (socket.AF_INET, socket.AF_INET6)
+        for family, size in ((socket.AF_INET, 4), (socket.AF_INET6, 16))
         for message in _dump(
             _SOCK_DIAG,
             _DIAG_BY_FAMILY,
             struct.pack("=BB2xI48x", family, socket.IPPROTO_TCP, 1 << _TCP_LISTEN),
         )
+        if socket.inet_ntop(family, message[8 : 8 + size]).removeprefix("::ffff:") in wanted
     }
 
 

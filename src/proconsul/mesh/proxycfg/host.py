@@ -26,22 +26,23 @@ class HostMonitor:
         self._seen = set[int]()
         """The part of `_watched` that has had a listener."""
 
-    def has_stopped(self, port: int, inputs: ProxyInputs) -> bool:
-        """Returns True if a TCP port has lost its listener.
+    def has_stopped(self, port: int, address: str, inputs: ProxyInputs) -> bool:
+        """Returns True if a TCP port has lost its listener at localhost and at the agent's `address`.
 
+        At other addresses, the sidecars of local callers listen with the same port (ADR 59).
         A port that never had one does not count, since the application may be in a container.
         """
         self._watched.add(port)
-        return port in (inputs.get_local(self._stopped_ports) or ())
+        return port in (inputs.get_local(self._stopped_ports, address) or ())
 
     def container_networks(self, inputs: ProxyInputs) -> frozenset[str]:
         """Returns the CIDR blocks of the machine's container bridges."""
         return inputs.get_local(_container_networks) or frozenset()
 
-    async def _stopped_ports(self, query: ProxyQuery) -> frozenset[int]:
+    async def _stopped_ports(self, query: ProxyQuery, address: str) -> frozenset[int]:
         await asyncio.sleep(0 if query.value is None else PORTS_POLL_S)
         try:
-            listening = netlink.listening_ports()
+            listening = netlink.listening_ports(("127.0.0.1", "::1", address))
         except OSError as error:
             log.debug("cannot list the listening ports: %s", error)
             await asyncio.sleep(RETRY_S if query.value == frozenset() else 0)

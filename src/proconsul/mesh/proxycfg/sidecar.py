@@ -139,7 +139,7 @@ def _is_application_down(
     proxy = sidecar.proxy
     is_local = proxy.local_service_address in ("", LOOPBACK, "::1", "localhost", agent.address)
     if agent.host and is_local and proxy.local_service_port and protocol not in HTTP_PROTOCOLS:
-        return agent.host.has_stopped(proxy.local_service_port, inputs)
+        return agent.host.has_stopped(proxy.local_service_port, agent.address, inputs)
     return False
 
 

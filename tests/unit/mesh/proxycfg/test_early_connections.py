@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import json
+import socket
 from dataclasses import replace
 
 import pytest
@@ -28,11 +29,20 @@ async def waits_for_handshake(seen: list[ResourceSet]) -> bool:
     return bool(proxy.upstream_connect_mode == tcp_proxy_pb2.ON_DOWNSTREAM_TLS_HANDSHAKE)
 
 
+def test_the_name_of_an_upstream_does_not_hide_a_stopped_application() -> None:
+    with socket.create_server(("127.0.0.1", 0)) as application:
+        port = application.getsockname()[1]
+        with socket.create_server(("127.128.0.1", port)):
+            assert port in netlink.listening_ports(["127.0.0.1"])
+            application.close()
+            assert port not in netlink.listening_ports(["127.0.0.1"])
+
+
 async def test_only_a_port_that_has_lost_its_listener_is_dialled_early(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     listening = set[int]()
-    monkeypatch.setattr(netlink, "listening_ports", listening.copy)
+    monkeypatch.setattr(netlink, "listening_ports", lambda _hosts: listening.copy())
     async with TaskScope("proxies") as scope:
         seen = Agent(scope, replace(ENVIRONMENT, host=HostMonitor())).serve(caller())
         assert await waits_for_handshake(seen)  # the application may be in a container
