@@ -61,6 +61,23 @@ def test_programs_and_containers_call_by_name_with_their_own_identities(tmp_path
         assert "only makes calls" in shell.tries("proconsul mesh why job job", 60)[0]
         status = node.until("(proconsul status -dir own || true)", "healthy, and only makes calls")
         assert not re.search(r"! +(Service|job -> (api|shop)|shop)", status)
+        _check_taken_port(node)
+        for command in ("drain", "undrain"):
+            node.run(f"proconsul services {command} -dir own job")
+            assert "served" in node.run("call api.mesh.consul")
+        assert "nothing to drain" in node.run("proconsul services remove -dir own job")
+
+
+def _check_taken_port(node: Node) -> None:
+    """Another program takes a name's port before the sidecar starts, as it may after a reboot."""
+    _add(node, "late -upstream api.mesh.consul:81 -upstream-bind fd00::1", starts=False)
+    node.run("proconsul intention create late api; (python3 -m http.server 81 &> other.log &)")
+    node.until("ss -Hltn src :81", ":81")
+    (port,) = re.findall(r"reaches api at 127.0.0.1:(\d+)", _add(node, "late"))
+    node.until(f"call api.from.late.mesh.consul:{port}", "served")
+    node.run("ip address add fd00::1/128 dev lo")
+    node.until(f"call '-g [fd00::1]:{port}'", "served")
+    node.until("(proconsul status -dir own || true)", "another program gets the calls")
 
 
 def _check_container(node: Node) -> None:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import re
 import shlex
+from dataclasses import replace
 from ipaddress import ip_address
 
 from proconsul.cli.command import command, out
@@ -116,6 +117,7 @@ def add(parsed: Parsed) -> None:
     request = _request(parsed)
     with machine_errors(f"Error adding {request.name}"):
         machine = lifecycle.load_machine(directory_of(parsed))
+        request = replace(request, upstreams=_upstreams(parsed, machine.config.domain))
         if parsed["dry-run"]:
             for path, text in lifecycle.preview(machine, request, out).items():
                 out(f"# {path}\n{text}")
@@ -175,21 +177,17 @@ def _name(parsed: Parsed) -> str:
 
 
 def _request(parsed: Parsed) -> InstanceRequest:
+    """Returns the request without its upstreams, whose names depend on the machine."""
     name = _name(parsed)
     if problem := name_problem(service_id := parsed["id"] or name):
         raise UsageError(f'-id "{service_id}" {problem}')
     if not re.fullmatch(r"(/[!-~]*)?", parsed["check"]):
         raise UsageError("-check must be a path without spaces, such as /health")
-    upstreams = tuple(
-        DeclaredUpstream.parse(text) for value in parsed["upstream"] for text in value.split(",")
-    )
-    if len({upstream.label.lower() for upstream in upstreams}) < len(upstreams):
-        raise UsageError("Give each -upstream only once")
     if parsed["protocol"] not in ("", *PROTOCOLS):
         raise UsageError(f"-protocol must be one of {', '.join(PROTOCOLS)}")
     if parsed[SHARED] and parsed[SEPARATE]:
         raise UsageError("Give either -shared or -separate")
-    if (bind := _ip_address(parsed, "upstream-bind")) and not upstreams:
+    if (bind := _ip_address(parsed, "upstream-bind")) and not parsed["upstream"]:
         raise UsageError("-upstream-bind needs at least one -upstream")
     return InstanceRequest(
         name=name,
@@ -197,7 +195,6 @@ def _request(parsed: Parsed) -> InstanceRequest:
         port=parsed["port"] if "port" in parsed.given else None,
         address=_ip_address(parsed, "address"),
         check_path=parsed["check"],
-        upstreams=upstreams,
         upstream_bind="" if bind in (LOOPBACK, "::1") else bind,
         tags=tuple(dict.fromkeys(parsed["tag"])),
         meta=_meta(parsed["meta"]),
@@ -208,6 +205,14 @@ def _request(parsed: Parsed) -> InstanceRequest:
     )
 
 
+def _upstreams(parsed: Parsed, domain: str) -> tuple[DeclaredUpstream, ...]:
+    texts = (text for value in parsed["upstream"] for text in value.split(","))
+    upstreams = tuple(DeclaredUpstream.parse(text, domain) for text in texts)
+    if len({upstream.label.lower() for upstream in upstreams}) < len(upstreams):
+        raise UsageError("Give each -upstream only once")
+    return upstreams
+
+
 def _ip_address(parsed: Parsed, flag: str) -> str:
     """Returns the flag's address in its canonical form, or "" if it is not given."""
     if not (text := parsed[flag]):
@@ -216,6 +221,7 @@ def _ip_address(parsed: Parsed, flag: str) -> str:
         address = ip_address(text)
     except ValueError:
         raise UsageError(f'-{flag} "{text}" must be an IP address, without a port') from None
+    address = getattr(address, "ipv4_mapped", None) or address
     if address.is_unspecified or address.is_multicast or "%" in text:
         raise UsageError(f"-{flag} must be one address, such as 172.18.0.1, and not {text}")
     if address in NETWORK:

@@ -98,7 +98,7 @@ class ProxiedInstance(NamedTuple):
 
     def listens(self) -> bool:
         """Returns False if the proxy's port refuses connections."""
-        config = self.proxy.proxy.config
+        config = {} if is_outbound_only(self.proxy.meta) else self.proxy.proxy.config
         host = config.get("bind_address") or self.proxy.address or "127.0.0.1"
         port = config.get("bind_port") or self.proxy.port
         return not _refuses(host, port)

@@ -22,7 +22,6 @@ LOOPBACK = "127.0.0.1"
 CHECK_INTERVAL = "5s"
 RESERVED_META = frozenset({*MANAGED_BY, OUTBOUND_ONLY})
 _HOST_NAMES = "local_names"
-_NAME_SUFFIX = re.compile(r"\.mesh\.(?!peer\b)[\w.-]+")
 
 Document = dict[str, Any]
 """The JSON of a file, or an object in it."""
@@ -46,14 +45,18 @@ class DeclaredUpstream:
     """Only an edit of the file changes it."""
 
     @classmethod
-    def parse(cls, text: str) -> DeclaredUpstream:
-        """Parses NAME[.DATACENTER|.PEER.peer][.mesh.DOMAIN][:PORT]. Raises `CommandError`."""
-        plain, is_host_name = _NAME_SUFFIX.subn("", text)
+    def parse(cls, text: str, domain: str = "consul") -> DeclaredUpstream:
+        """Parses NAME[.DATACENTER|.PEER.peer][.mesh.DOMAIN][:PORT]. Raises `CommandError`.
+
+        DOMAIN is the machine's `domain`, or `consul` as in the examples.
+        """
+        suffix = rf"(?i)\.mesh\.(consul|{re.escape(domain.strip('.'))})\.?(?=:|$)"
+        plain, is_host_name = re.subn(suffix, "", text)
         name = UpstreamName.parse(plain)
         lowest = 1 if is_host_name else 1024
         if name is None or not (name.port is None or lowest <= name.port < 1 << 16):
             raise CommandError(
-                f'-upstream "{text}" must look like api, api.dc2, api.acme.peer, api.mesh.consul:80,'
+                f'-upstream "{text}" must look like api, api.dc2, api.acme.peer, api.dc2.mesh.consul:80,'
                 " or api:5000 with a port from 1024"
             )
         if is_host_name:

@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import fcntl
 import os
+import re
 import time
 from collections.abc import Iterator, Mapping
 from contextlib import contextmanager, suppress
@@ -21,8 +22,8 @@ from proconsul.util.address import host_port
 from proconsul.util.refusal import Refusal
 
 SYSTEM_FILE = Path("/etc/hosts")
-MARK = b" # proconsul"
-"""The package's postrm deletes lines by this, too."""
+_OWN_LINE = re.compile(rb"127\.1[2-9]\d\.\S+\s+\S+\s+# proconsul\s*")
+"""An operator's line may have the same comment, but no such address. The package's postrm has a copy."""
 LOCK_S = 10.0
 POLL_S = 0.05
 
@@ -81,17 +82,19 @@ def publish(directory: Path | None, leaving_id: str = "") -> dict[str, NamedCall
         if directory and not after:
             path.unlink(missing_ok=True)
         elif after != before:
-            _overwrite(path, after)
+            try:
+                _overwrite(path, after)
+            except OSError:
+                _overwrite(path, before)  # A full disk may have cut a name short.
+                raise
     return calls
 
 
 def with_entries(content: bytes, addresses: Mapping[str, str]) -> bytes:
     """Returns the content of a hosts file in which our lines have exactly these addresses, by name."""
     lines = content.splitlines(keepends=True)
-    others = b"".join(line for line in lines if not line.rstrip().endswith(MARK))
-    own = b"".join(
-        f"{addresses[name]} {name}".encode() + MARK + b"\n" for name in sorted(addresses)
-    )
+    others = b"".join(line for line in lines if not _OWN_LINE.fullmatch(line))
+    own = b"".join(f"{addresses[name]} {name} # proconsul\n".encode() for name in sorted(addresses))
     separator = b"\n" if own and others and not others.endswith(b"\n") else b""
     return others + separator + own
 
@@ -103,7 +106,10 @@ def _overwrite(path: Path, content: bytes) -> None:
         path.chmod(0o644)
     with path.open("r+b") as file:
         # The padding hides the rest of an old line, which could read as another address.
-        file.write(content.ljust(path.stat().st_size, b"\n"))
+        padded = content.ljust(path.stat().st_size, b"\n")
+        written = 0
+        while written < len(padded):
+            written += os.pwrite(file.fileno(), padded[written:], written)
         file.truncate(len(content))
         os.fsync(file.fileno())
 

@@ -18,7 +18,7 @@ from proconsul.agent.tokens import AgentTokenKind
 from proconsul.client import ApiError, Client
 from proconsul.host.installed import Installed
 from proconsul.host.progress import Progress
-from proconsul.host.services import definition, ports
+from proconsul.host.services import definition, edits, ports
 from proconsul.host.services.definition import DeclaredUpstream, Definition
 from proconsul.util.address import Address, host_port
 from proconsul.util.command_errors import CommandError
@@ -75,6 +75,9 @@ class _Namer:
         self._report = report
         self._earlier: dict[str, DeclaredUpstream] = {}
         """This instance's present upstreams, by label."""
+        base = definition.read(edits.base_path(machine.folder, service.id))
+        self._generated_ports = {row.label: row.port for row in base.upstreams} if base else {}
+        """Their ports before the operator's edits."""
         self._owners: dict[str, str] = {}
         """The service that has each host name."""
         self._users: dict[Address, str] = {(service.address, service.port): service.id}
@@ -94,19 +97,28 @@ class _Namer:
     def name(self, upstream: DeclaredUpstream, bind: str) -> DeclaredUpstream:
         earlier = self._earlier.get(upstream.label, replace(upstream, port=0))
         address = address_of(earlier) or self._new_address(upstream)
-        kept = earlier.port_at(address)
-        own_port = upstream.name_port or (kept if kept != earlier.port else self._find(upstream))
+        own_port = upstream.name_port or self._kept_port(earlier) or self._find(upstream)
         aliases = []
         for host in filter(None, (address, bind)):
             for port in dict.fromkeys(filter(None, (upstream.port, own_port))):
-                is_own = port == earlier.port or (host, port) in earlier.aliases
-                if is_own or self._admits(upstream, (host, port)):
+                is_own = port == earlier.port and earlier.address in (host, *ports.WILDCARDS)
+                if (
+                    is_own
+                    or (host, port) in earlier.aliases
+                    or self._admits(upstream, (host, port))
+                ):
                     aliases.append((host, port))
         named = replace(
             upstream, name_port=0, aliases=tuple(aliases), host_names=self._host_names(upstream)
         )
         self._reserve(self._service, named)
         return named
+
+    def _kept_port(self, earlier: DeclaredUpstream) -> int:
+        """Returns the service's own port that the name already has, or 0."""
+        plain = (earlier.port, self._generated_ports.get(earlier.label))
+        named = (port for host, port in earlier.aliases if host == address_of(earlier))
+        return next((port for port in named if port not in plain), 0)
 
     def _new_address(self, upstream: DeclaredUpstream) -> str:
         """Hashes the call, so that a cached address is not soon reused for another caller or service."""
@@ -148,6 +160,9 @@ class _Namer:
             reason = f"{host_port(alias)} is in use for {self._users[alias]}"
         elif port != upstream.port and first <= port <= last:
             reason = "that port is reserved for sidecars"
+        elif port == self._machine.config.ports.http:
+            # Commands send no token to a port at which another user listens.
+            reason = "that port is the agent's own"
         elif ports.is_bound(alias) and ip_address(host) in NETWORK:
             return True  # Envoy still drains this call's earlier listener.
         elif ports.is_occupied(alias):

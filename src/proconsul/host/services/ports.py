@@ -17,7 +17,7 @@ from proconsul.util.command_errors import CommandError
 
 UPSTREAM_PORTS = range(20000, 21000)
 CONNECT_S = 1.0
-_WILDCARDS = frozenset({"0.0.0.0", "::"})
+WILDCARDS = frozenset({"0.0.0.0", "::"})
 
 
 def hosts_at(port: int) -> set[str]:
@@ -32,11 +32,11 @@ def is_bound(address: Address) -> bool:
 
 def is_occupied(address: Address) -> bool:
     """Returns True if a program listens at this address, or with its port at all addresses."""
-    return bool(hosts_at(address[1]) & {address[0], *_WILDCARDS})
+    return bool(hosts_at(address[1]) & {address[0], *WILDCARDS})
 
 
 def _is_occupied_on_loopback(port: int) -> bool:
-    return bool(hosts_at(port) & {LOOPBACK, "::1", *_WILDCARDS})
+    return bool(hosts_at(port) & {LOOPBACK, "::1", *WILDCARDS})
 
 
 def with_ports(

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import errno
 import os
 import subprocess
 from ipaddress import ip_address
@@ -20,7 +21,7 @@ from proconsul.runtime.listeners import Listener
 from proconsul.util.command_errors import CommandError
 
 POSTRM = Path(__file__).parents[4] / "packaging/debian/proconsul/postrm"
-FOREIGN = b"127.0.0.1 localhost\r\n# caf\xe9\n10.0.0.1 s1 # proconsul server\n\n"
+FOREIGN = b"127.0.0.1 localhost\r\n# caf\xe9\n10.0.0.1 s1 # proconsul\n127.0.1.1 m1 # proconsul\n\n"
 
 
 class Site:
@@ -36,6 +37,7 @@ class Site:
         self.machine.name = "dc1/m1"
         self.machine.config.domain = "consul."
         self.machine.config.ports.sidecar_range = (21000, 21255)
+        self.machine.config.ports.http = 8500
         client = self.machine.agent()
         client.agent.services = dict
         client.catalog.datacenters = list
@@ -181,3 +183,69 @@ def test_a_removal_deletes_only_our_lines_and_keeps_the_inode(site: Site, by_pac
     else:
         lifecycle.remove(site.machine, "web", print)
     assert mounted.read_bytes() == FOREIGN * 2
+
+
+def test_a_later_bridge_does_not_take_the_port_of_another_caller(site: Site) -> None:
+    site.start(site.add("web", upstream_bind="172.18.0.1"))
+    site.start(site.add("shop", "db:5432"))
+    with pytest.raises(CommandError, match="the calls of web to db"):
+        site.add("shop", "db:5432", upstream_bind="172.18.0.1")
+
+
+def test_a_name_keeps_its_port_if_the_other_port_is_edited(site: Site) -> None:
+    site.start(site.add("web"))
+    path = definition.path_of(site.machine.folder, "web")
+    path.write_text(path.read_text().replace(": 20000", ": 7000"))
+    site.db_ports = []
+    repaired = site.add("web", is_repair=True)
+    assert [port for _, port in repaired.aliases] == [7000, 5432]
+
+
+def test_the_catalog_cannot_give_a_name_the_port_of_the_agent(site: Site) -> None:
+    site.db_ports = [8500]
+    assert names.endpoint_of(site.add("web")) == "db.mesh.consul:20000"
+
+
+@pytest.mark.parametrize("address", ["127.0.0.1", "0.0.0.0", "172.18.0.1"])
+def test_a_running_sidecar_of_an_earlier_release_only_gains_listeners(
+    site: Site, address: str
+) -> None:
+    earlier = definition.Definition(
+        "web", "web", 80, "", (DeclaredUpstream("db", "", 20000),), 21000
+    )
+    edit = f'20000, "local_bind_address": "{address}"'
+    site.machine.folder.mkdir()
+    path = definition.path_of(site.machine.folder, "web")
+    path.write_text(definition.encode(earlier.document()).replace("20000", edit))
+    site.sockets.add((address, 20000))
+    site.start(site.add("web", is_repair=True))
+    upstream = site.add("web", port=80, upstream_bind="172.18.0.1")
+    assert (upstream.address, upstream.port) == (address, 20000)
+    assert names.endpoint_of(upstream) == "db.mesh.consul:5432"
+
+
+def test_a_full_disk_leaves_no_part_of_a_line(site: Site, monkeypatch: pytest.MonkeyPatch) -> None:
+    pwrite = os.pwrite
+
+    def write_what_fits(descriptor: int, content: bytes, offset: int) -> int:
+        if not (space := len(FOREIGN) + 18 - offset):
+            raise OSError(errno.ENOSPC, "No space left on device")
+        return pwrite(descriptor, content[:space], offset)
+
+    monkeypatch.setattr(os, "pwrite", write_what_fits)
+    site.add("web")
+    assert "cannot update the names" in site.messages[-1]
+    assert site.hosts.read_bytes() == FOREIGN
+
+
+@pytest.mark.parametrize("domain", ["consul", "mesh.example"])
+@pytest.mark.parametrize("label", ["db", "mesh", "from.dc2", "db.mesh", "db.mesh.peer", "My_Db"])
+def test_a_host_name_selects_its_own_upstream(label: str, domain: str) -> None:
+    upstream = DeclaredUpstream.parse(f"{label}.mesh.{domain}:80", f"{domain}.")
+    assert (upstream.label, upstream.name_port) == (label, 80)
+
+
+@pytest.mark.parametrize("text", ["db.mesh.dc2.consul", "db.mesh.dc2:80", "db.mesh.consul.dc2"])
+def test_a_misplaced_datacenter_is_not_ignored(text: str) -> None:
+    with pytest.raises(CommandError, match="must look like"):
+        DeclaredUpstream.parse(text)
