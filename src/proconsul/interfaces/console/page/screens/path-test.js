@@ -123,15 +123,15 @@ function result(from, to) {
     const unused = Paths.filter(({ Role }) => UNUSED[Role]);
     return [
       notice(toneOf(Verdict), `${source} ${VERDICTS[Verdict]} ${destination}`, details),
-      Paths.filter(({ Role }) => !UNUSED[Role]).map(pathCard),
+      Paths.filter(({ Role }) => !UNUSED[Role]).map((path, at) => pathCard(path, at, Problem)),
       unused.length > 0 &&
         note(`Not used: ${unused.map(({ Target, Role }) => `${Target} (${UNUSED[Role]})`).join(", ")}.`),
     ];
   });
 }
 
-/** @param {Path} path @param {number} position */
-function pathCard({ Target, Verdict, Role, Hops }, position) {
+/** @param {Path} path @param {number} position @param {Hop | null} problem Its remedy is shown above. */
+function pathCard({ Target, Verdict, Role, Hops }, position, problem) {
   return html`
     <details class="card" open=${position === 0 || (Role === "used" && Verdict !== "works")}>
       <summary>
@@ -139,19 +139,19 @@ function pathCard({ Target, Verdict, Role, Hops }, position) {
         ${ROLES[Role] && html`<span class="chip">${ROLES[Role]}</span>`}
         ${status(toneOf(Verdict), title(Verdict))}
       </summary>
-      <ol class="hops">${Hops.map(hop)}</ol>
+      <ol class="hops">${Hops.map((step) => hop(step, problem))}</ol>
     </details>`;
 }
 
-/** @param {Hop} step */
-function hop({ Hop, Datacenter, Verdict, Reason, Remedy, Details }) {
+/** @param {Hop} step @param {Hop | null} problem */
+function hop({ Hop, Datacenter, Verdict, Reason, Remedy, Details }, problem) {
   return html`
     <li>
       <strong>${marked(Verdict, title(Hop))}</strong>
       <div>
         <p>${prose(Reason)}</p>
         ${Details.map((line) => html`<p class="muted mono">${line}</p>`)}
-        ${remedy(Remedy)}
+        ${Remedy !== problem?.Remedy && remedy(Remedy)}
       </div>
       <span class="muted wide">${Datacenter}</span>
     </li>`;
