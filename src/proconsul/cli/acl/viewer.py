@@ -57,7 +57,7 @@ def create(parsed: Parsed) -> None:
     keys = f"the keys below {', '.join(parsed['kv'])}" if parsed["kv"] else "no keys (see -kv)"
     expires = re.sub(r"\.\d+", "", token.expiration_time or "")
     err(f"==> {name} can sign in to the console with this token, or set CONSUL_HTTP_TOKEN to it.")
-    err(f"==> It reads the reports, the whole catalog, all config entries, and {keys}.")
+    err(f"==> It reads the reports, the whole catalog, the config entries, and {keys}.")
     err(f"==> It expires at {expires}. To revoke it earlier, run:")
     err(f"    proconsul acl token delete -accessor-id {token.accessor_id}")
     if not is_replicated:

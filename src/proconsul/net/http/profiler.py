@@ -11,11 +11,15 @@ from collections.abc import Callable, Mapping
 
 from proconsul.net.http import Response
 from proconsul.net.http.message import text_response
+from proconsul.runtime.scheduler import start_steps
+from proconsul.runtime.single_flight import SingleFlight
 from proconsul.telemetry import profiling
 from proconsul.wire.pprof import Stack, encode_profile
 
 SECONDS = 30
 SECONDS_MAX = 300
+HEAP_FRESH_S = 2.0
+"""A heap profile is reused for this long, since a token that only reads can request it."""
 _BINARY = b"Content-Type: application/octet-stream\r\n"
 _INDEX = """profile    CPU time by stack, of ?seconds=30
 heap       memory by type
@@ -30,6 +34,9 @@ class Profiler:
     def __init__(self) -> None:
         self.is_busy = False
         """True while a CPU profile is being taken."""
+        self._heap = SingleFlight(
+            lambda: start_steps(profiling.heap_samples()), HEAP_FRESH_S, cancels=False
+        )
 
     async def serve(self, name: str, option: Callable[[str], str]) -> Response:
         """Returns the profile `name`. `option` returns a parameter of the URL, or ""."""
@@ -41,7 +48,7 @@ class Profiler:
             case "profile":
                 return await self._cpu(option("seconds") or str(SECONDS))
             case "heap" | "allocs":
-                found = profiling.heap_samples()
+                found = await self._heap
                 return _profile((("inuse_objects", "count"), ("inuse_space", "bytes")), found)
             case "goroutine":
                 return _tasks(option("debug"))

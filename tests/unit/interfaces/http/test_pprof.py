@@ -90,6 +90,21 @@ def test_memory_is_shown_by_type() -> None:
     assert samples["builtins.dict",][0] > 100
 
 
+async def test_simultaneous_heap_profiles_share_one_scan(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    scans = []
+
+    def objects() -> list[object]:
+        scans.append(True)
+        return [None] * 1000
+
+    monkeypatch.setattr(gc, "get_objects", objects)
+    api, _ = make(enable_debug=True)
+    await asyncio.gather(*(send_request(api, "GET", "/debug/pprof/heap") for _ in range(3)))
+    assert len(scans) == 1
+
+
 async def test_tasks_are_shown_with_what_they_wait_for() -> None:
     async def waiting_for_nothing() -> None:
         await asyncio.Event().wait()

@@ -2,16 +2,24 @@
 
 from __future__ import annotations
 
+from base64 import b64encode
+
 import pytest
 from msgspec.structs import replace
 
 from proconsul.app.server import Server
 from proconsul.domain.acl.viewer import viewer_rules
+from proconsul.domain.base import encode
 from proconsul.domain.kv.types import DirEntry
+from proconsul.domain.mesh.config_entries.forms import from_map
+from proconsul.domain.mesh.config_entries.kinds import UPSERT
+from proconsul.domain.mesh.config_entries.messages import ConfigEntryRequest
+from proconsul.domain.mesh.config_entries.opaque import opaque
+from proconsul.mesh.config_entries.intentions import commit_entry
 from proconsul.rpc.methods import METHODS
 from proconsul.util.errors import ProconsulError
 from tests.support.promotion_support import MASTER
-from tests.support.single_server import PRIMARY_ACL, call, leading_server, new_token
+from tests.support.single_server import PRIMARY_ACL, call, error_of, leading_server, new_token
 
 SECRETS = {MASTER, "PRIVATE KEY", "planted"}
 
@@ -48,3 +56,28 @@ async def _writes(server: Server, name: str, token: str) -> bool:
         if server.raft.last_index == before:
             return False
     return True
+
+
+async def test_entries_with_secret_keys_are_hidden_only_from_a_viewer() -> None:
+    certificate = {"Kind": "inline-certificate", "Name": "edge", "PrivateKey": "planted"}
+    entries = [opaque("inline-certificate", encode(certificate), [])]
+    for name, key in {"public": b'"EC","x"', "private": b'"EC","d"', "hmac": b'"oct","k"'}.items():
+        keys = {"Local": {"JWKS": b64encode(b'{"keys":[{"kty":%s:"YQ"}]}' % key).decode()}}
+        entries.append(from_map({"Kind": "jwt-provider", "Name": name, "JSONWebKeySet": keys}))
+    providers = {"public", "private", "hmac"}
+    async with leading_server(acl=PRIMARY_ACL) as server:
+        for entry in entries:
+            await commit_entry(server.context, ConfigEntryRequest(UPSERT, "dc1", entry))
+        for rules, expected in {
+            'operator = "read"': {"edge", *providers},
+            'keyring = "deny"\noperator = "write"': {"edge", *providers},
+            'keyring = "deny"\nservice "web" { policy = "write" }': providers,
+            viewer_rules(): {"public"},
+        }.items():
+            token = await new_token(server, rules)
+            for entry in entries:
+                request = {"kind": entry.KIND, "token": token}
+                listed = await call(server, "ConfigEntry.List", **request)
+                is_listed = any(row.name == entry.name for row in listed.entries)
+                error = await error_of(server, "ConfigEntry.Get", name=entry.name, **request)
+                assert is_listed == (not error) == (entry.name in expected), (rules, entry.name)

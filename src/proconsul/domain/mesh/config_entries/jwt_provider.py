@@ -39,6 +39,14 @@ class LocalJWKS(_Sparse, frozen=True, gc=False):
     jwks: str = field(default="", name="JWKS")
     filename: str = ""
 
+    def has_secret_key(self) -> bool:
+        """Returns True if `jwks` has a symmetric or private key (RFC 7518, section 6), or is invalid."""
+        try:
+            keys = json.loads(_from_base64(self.jwks))["keys"] if self.jwks else ()
+            return any("k" in key or "d" in key for key in keys)
+        except (ValueError, LookupError, TypeError, RecursionError):
+            return True
+
 
 class RetryPolicyBackOff(_Sparse, frozen=True, gc=False):
     base_interval_ns: Int64 = 0
@@ -179,6 +187,9 @@ class JWTProviderConfigEntry(ConfigEntry, frozen=True, gc=False):
 
     @override
     def can_read(self, authorizer: Authorizer) -> bool:
+        local = self.json_web_key_set.local if self.json_web_key_set else None
+        if local and authorizer.denies_secret_keys() and local.has_secret_key():
+            return False
         return authorizer.service_write_any() or authorizer.mesh_read()
 
     @override

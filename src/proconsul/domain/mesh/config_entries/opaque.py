@@ -25,6 +25,7 @@ OPAQUE_KINDS = (
 """The kinds that Consul replicates and we only store."""
 _KINDS_OF_1_16 = set(OPAQUE_KINDS) - {"file-system-certificate"}
 """Any other of the kinds that we lack stops its state machine."""
+_KINDS_WITH_KEYS = {"inline-certificate", "jwt-provider"}
 _DERIVED = {"Hash", "Protocol"}
 """Consul computes these from the other fields."""
 _PER_DATACENTER = (b"CreateIndex", b"ModifyIndex", b"Hash", b"Status")
@@ -50,6 +51,8 @@ class OpaqueEntry(ConfigEntry, frozen=True, gc=False):
 
     @override
     def can_read(self, authorizer: Authorizer) -> bool:
+        if self.kind in _KINDS_WITH_KEYS and authorizer.denies_secret_keys():
+            return False
         if self.kind in ENTRY_TYPES:
             return ENTRY_TYPES[self.kind](name=self.name).can_read(authorizer)
         is_gateway = self.kind.endswith("api-gateway")
