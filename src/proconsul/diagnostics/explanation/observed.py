@@ -17,14 +17,16 @@ from proconsul.diagnostics.explanation.facts import MeshCall
 from proconsul.diagnostics.explanation.report import Hop, Path, Report, Verdict, worst
 from proconsul.domain.diagnosis.causes import traffic
 from proconsul.domain.mesh.discovery_chain.types import DiscoveryTarget
-from proconsul.domain.mesh.traffic import ProxySample, TrafficRequest
-from proconsul.mesh.traffic.rates import CallTally, count_calls
+from proconsul.domain.mesh.traffic import Callee, ProxySample, TrafficRequest
+from proconsul.mesh.traffic.rates import CallTally, count_calls, count_resets
 from proconsul.rpc import methods
 from proconsul.rpc.caller import RpcCaller
 from proconsul.runtime.workers import compute
-from proconsul.util.errors import ProconsulError
+from proconsul.util.errors import ProconsulError, WireError
 
 WATCH_S = 3.0
+WATCHES_MAX = 4
+"""The leader of a large datacenter repeats its samples for up to 10 s."""
 SAMPLES_TIMEOUT_S = 3.5
 FAILING_SHARE = 0.95
 """From this share of errors, calls fail. It is below 1 because the last call may have no outcome yet."""
@@ -33,26 +35,62 @@ FAILING_SHARE = 0.95
 async def with_observed_calls(report: Report, call: MeshCall, token: str, rpc: RpcCaller) -> Report:
     """Adds the hop `traffic` to the paths that have had calls.
 
-    If any call has failed since the proxies started, it watches them for `WATCH_S`, so that earlier errors do
-    not count. A report that fails already, or whose proxies cannot be read, is returned as it is.
+    If any call has not succeeded since the proxies started, it watches them for at least `WATCH_S`, so that
+    earlier errors do not count. A report that fails already, or whose proxies cannot be read, stays as it is.
     """
     if report.verdict is Verdict.FAILS or call.source_peer:
         return report
     request = TrafficRequest(datacenter=call.datacenter, source=call.source, token=token)
     first = await _samples(request, rpc)
-    totals = await compute(_by_target, report, [(ProxySample(), row) for row in first.values()])
-    if not any(tally.errors for tally in totals.values()):
-        return _with_hops(report, call, totals, {}) if totals else report
-    await asyncio.sleep(WATCH_S)
-    last = await _samples(request, rpc)
-    pairs = [
-        (row, last[key]) for key, row in first.items() if key in last and last[key].follows(row)
-    ]
-    if not pairs:
+    try:
+        totals = await compute(_by_target, report, [(ProxySample(), row) for row in first.values()])
+        has_failures = any(tally.errors or tally.rejected for tally in totals.values())
+        if not (has_failures or await compute(_has_resets, report, first.values())):
+            return _with_hops(report, call, totals, {}) if totals else report
+        if pairs := await _watch(first, request, rpc):
+            return _with_hops(report, call, totals, await compute(_by_target, report, pairs))
         reason = "Calls have failed earlier, and the proxies could not be read a second time."
-        hop = Hop("traffic", call.datacenter).unknown(traffic.JUST_CONNECTED.found(reason))
-        return replace(report, verdict=hop.verdict, problem=hop)
-    return _with_hops(report, call, totals, await compute(_by_target, report, pairs))
+        finding = traffic.JUST_CONNECTED.found(reason)
+    except WireError:
+        finding = traffic.UNREADABLE.found("The servers have sent invalid figures.")
+    hop = Hop("traffic", call.datacenter).unknown(finding)
+    return replace(report, verdict=hop.verdict, problem=hop)
+
+
+async def _watch(
+    first: dict[tuple[str, str], ProxySample], request: TrafficRequest, rpc: RpcCaller
+) -> list[tuple[ProxySample, ProxySample]]:
+    """Returns each sample with a later one, if there is one."""
+    pairs = []
+    for _ in range(WATCHES_MAX):
+        await asyncio.sleep(WATCH_S)
+        last = await _samples(request, rpc)
+        pairs = [(row, last[key]) for key, row in first.items() if key in last and not row.gap]
+        if all(earlier.read_at != later.read_at for earlier, later in pairs):
+            break
+    return [(earlier, later) for earlier, later in pairs if later.follows(earlier)]
+
+
+def _has_resets(report: Report, samples: Iterable[ProxySample]) -> bool:
+    """Returns True if callers may have given up. Earlier responses hide that in the totals."""
+    targets = {path.target for path in report.paths}
+    return any(
+        cluster.protocol != "tcp"
+        and count_resets(cluster.counters)
+        and _name(cluster.callee) in targets
+        for sample in samples
+        for cluster in sample.clusters()
+    )
+
+
+def _name(callee: Callee) -> str:
+    target = DiscoveryTarget(
+        service=callee.service,
+        service_subset=callee.subset,
+        datacenter=callee.datacenter,
+        peer=callee.peer,
+    )
+    return target_name(target)
 
 
 async def _samples(request: TrafficRequest, rpc: RpcCaller) -> dict[tuple[str, str], ProxySample]:
@@ -73,13 +111,7 @@ def _by_target(
     tallies = defaultdict[str, CallTally](CallTally)
     for first, last in pairs:
         for callee, _, tally in count_calls(first.clusters(), last.clusters()):
-            target = DiscoveryTarget(
-                service=callee.service,
-                service_subset=callee.subset,
-                datacenter=callee.datacenter,
-                peer=callee.peer,
-            )
-            name = target_name(target)
+            name = _name(callee)
             if tally.calls and name in (targets if tally.is_failover else preferred):
                 tallies[name].add(tally)
     return dict(tallies)
@@ -93,8 +125,8 @@ def _with_hops(
     report = replace(report, paths=tuple(_extend(p, hops.get(p.target)) for p in report.paths))
     errors = sum(tally.errors for tally in recent.values())
     if not errors:
-        doubt = next((hop for hop in hops.values() if hop.cause), None)
-        if doubt is None or recent or report.problem:
+        doubt = next((hops[name] for name in recent or hops if hops[name].cause), None)
+        if doubt is None or report.problem:
             return report
         return replace(report, verdict=doubt.verdict, problem=doubt)
     problem = hops[max(recent, key=lambda name: recent[name].errors)]
@@ -126,8 +158,9 @@ def _earlier_hop(call: MeshCall, tally: CallTally) -> Hop:
 
 def _recent_hop(call: MeshCall, tally: CallTally) -> Hop:
     hop = Hop("traffic", call.datacenter)
-    reason = f"In the last {WATCH_S:g} s, {_outcome(tally)}."
-    if not tally.errors:
+    reason = f"In the last seconds, {_outcome(tally)}."
+    # A 4xx may be the caller's fault, but it is also how a sidecar denies a call.
+    if not tally.errors and tally.rejected < FAILING_SHARE * tally.calls:
         return hop.works(reason)
     conclude = hop.fails if tally.errors >= FAILING_SHARE * tally.calls else hop.depends
     return conclude(traffic.CALLS_FAIL.found(reason, service=call.destination))

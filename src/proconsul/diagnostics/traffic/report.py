@@ -9,13 +9,15 @@ from msgspec.structs import replace
 
 from proconsul.diagnostics.inventory.rows import DatacenterFinding
 from proconsul.domain.base import GoStruct
-from proconsul.domain.diagnosis.catalog import cause_named
 from proconsul.domain.diagnosis.causes import traffic
+from proconsul.domain.diagnosis.findings import declared_in
 from proconsul.domain.mesh.traffic import DatacenterTraffic, MeasuredCall, SampledProxy
 from proconsul.util.gocase import go_lower
 
 NAMES_MAX = 5
 """How many proxies a gap names."""
+_GAPS = {cause.id: cause for cause in declared_in(vars(traffic)) if cause is not traffic.CALLS_FAIL}
+"""Agents choose the cause of a gap, and must not be able to suggest any other remedy."""
 
 
 class MeasuredService(GoStruct, frozen=True):
@@ -76,9 +78,9 @@ def _gaps(datacenter: str, unread: Sequence[SampledProxy]) -> Iterator[Datacente
     by_cause = defaultdict[str, list[str]](list)
     for proxy in unread:
         name = f"{proxy.service} on {proxy.node}" if proxy.node else proxy.service
-        by_cause[proxy.sample.gap].append(name)
+        by_cause[_GAPS.get(proxy.sample.gap, traffic.UNREADABLE).id].append(name)
     for code, names in sorted(by_cause.items()):
-        cause = cause_named(code, traffic)
+        cause = _GAPS[code]
         shown = ", ".join(sorted(names)[:NAMES_MAX])
         more = f" and {len(names) - NAMES_MAX} more" if len(names) > NAMES_MAX else ""
         reason = f"The calls of {shown}{more} are not counted. {cause.description}"

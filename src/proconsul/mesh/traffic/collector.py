@@ -6,7 +6,7 @@ Only a viewer's request starts a round, and all viewers share it. Nothing runs b
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
 from functools import partial
 from typing import NamedTuple
 
@@ -35,8 +35,15 @@ from proconsul.server.context import ServerContext
 from proconsul.util.gocase import go_lower
 
 FRESH_S = 1.5
-"""How long the result of a round is reused."""
+"""How long the result of a round is reused, at least."""
+FRESH_S_MAX = 10.0
+PROXIES_PER_S = 250
+"""A larger datacenter reuses its rounds for longer, because each proxy costs the leader about 1 ms."""
+REPORT_CLUSTERS_MAX = 4096
+"""The work for a report grows with its clusters, and a forged cluster has only a few bytes."""
 REPORTS_TIMEOUT_S = 2.5
+_LATE_S = 4.5
+"""A report stands for its agent for this much longer than a round, so one lost query makes no gap."""
 _QUERY_TIMEOUT_S = 0.001
 """Nobody responds by gossip, and a query still spreads after its timeout."""
 
@@ -58,18 +65,18 @@ class CollectionRound(NamedTuple):
 
 
 class TrafficCollector:
-    """Await `current` for a round that has ended at most `FRESH_S` ago. It may raise `SerfError`."""
+    """Await `current` for a recent round. It may raise `SerfError`."""
 
     def __init__(self, context: ServerContext, lan: GossipPool) -> None:
         self._context = context
         self._lan = lan
         self._loop = asyncio.get_running_loop()
         self._complete = asyncio.Event()
-        self._expiry: asyncio.TimerHandle | None = None
         self._forget()
 
     def _forget(self) -> None:
         self.current = SingleFlight.of_task("traffic", self._collect, self._context.spawn, FRESH_S)
+        self._expiry: asyncio.TimerHandle | None = None
         self._history = SampleHistory()
         self._asked: set[str] = set()
         """The nodes that have not reported since the last query."""
@@ -97,16 +104,17 @@ class TrafficCollector:
         if not self._awaited:
             self._complete.set()
         own = [row for row in samples if self._context.store.catalog.instance(node, row.proxy_id)]
-        for sample in own:
-            sample.clusters()  # an invalid sample must fail its sender, and not a viewer
-        self._history.add(key, own, self._loop.time())
+        self._history.add(key, list(_validated(own)), self._loop.time())
 
     async def _collect(self) -> CollectionRound:
+        is_first = self._expiry is None
         if self._expiry is not None:
             self._expiry.cancel()
         self._expiry = self._loop.call_later(RETENTION_S, self._forget)
         self._history.expire(self._loop.time())
         proxies = await self.catalog_proxies(PROXY_KINDS)
+        if not is_first:  # the first viewer needs a second sample soon
+            self.current.fresh_s = min(max(FRESH_S, len(proxies) / PROXIES_PER_S), FRESH_S_MAX)
         agents = {
             go_lower(member.name): member.status
             for member in self._lan.members()
@@ -128,14 +136,14 @@ class TrafficCollector:
             await wait_for_event(self._complete, REPORTS_TIMEOUT_S)
 
     def _conclude(self, proxies: list[CatalogProxy], agents: set[str]) -> CollectionRound:
-        now = self._loop.time()
+        since = self._loop.time() - self.current.fresh_s - _LATE_S
         sampled = []
         pairs = []
         unread = []
         for service, node, proxy_id, kind in proxies:
             key = go_lower(node)
             absence = traffic.NO_REPORT if key in agents else traffic.NO_AGENT
-            sample = self._history.latest(key, proxy_id, now) or ProxySample(proxy_id, absence.id)
+            sample = self._history.latest(key, proxy_id, since) or ProxySample(proxy_id, absence.id)
             sampled.append(SampledProxy(service, node, sample))
             if kind not in CALLER_KINDS:
                 continue
@@ -147,6 +155,19 @@ class TrafficCollector:
         measure = partial(compute, _rates, pairs, unread)
         rates = SingleFlight.of_task("traffic-rates", measure, self._context.spawn, RETENTION_S)
         return CollectionRound(sampled, rates)
+
+
+def _validated(samples: list[ProxySample]) -> Iterator[ProxySample]:
+    """Yields the samples, with gaps for the largest ones beyond `REPORT_CLUSTERS_MAX`.
+
+    It raises `WireError`, so that an invalid sample fails its sender, and not a viewer.
+    """
+    count = 0
+    for sample in sorted(samples, key=lambda sample: len(sample.encoded)):
+        if count <= REPORT_CLUSTERS_MAX:
+            count += len(sample.clusters())
+        fits = count <= REPORT_CLUSTERS_MAX
+        yield sample if fits else ProxySample(sample.proxy_id, traffic.TOO_LARGE.id)
 
 
 def _rates(pairs: list[SamplePair], unread: list[SampledProxy]) -> DatacenterTraffic:

@@ -30,7 +30,7 @@ from proconsul.server.subsystem import Subsystem
 from proconsul.util.gocase import go_lower
 
 FIRST_WINDOW_S = 2.0
-"""How long the first viewer waits for a second sample. It exceeds the time for which a round is reused."""
+"""How long the first viewer waits for a second sample. The first round is not reused for so long."""
 
 
 def live_traffic(context: ServerContext, lan: GossipPool) -> Subsystem:

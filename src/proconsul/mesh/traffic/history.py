@@ -11,8 +11,6 @@ from proconsul.domain.mesh.traffic import ProxySample
 WINDOW_S = 10.0
 """Rates are averages over this time, once somebody has looked for so long."""
 RETENTION_S = 20.0
-CURRENT_S = 6.0
-"""An older report no longer stands for its agent. So one lost query makes no gap."""
 BYTES_MAX = 64 << 20
 
 
@@ -51,10 +49,10 @@ class SampleHistory:
             if not reports:
                 del self._reports[node]
 
-    def latest(self, node: str, proxy_id: str, now: float) -> ProxySample | None:
-        """Returns the current sample of a proxy, if there is one."""
+    def latest(self, node: str, proxy_id: str, since: float) -> ProxySample | None:
+        """Returns the latest sample of a proxy, unless it was received before `since`."""
         reports = self._reports.get(node)
-        if not reports or now - reports[-1].received_at > CURRENT_S:
+        if not reports or reports[-1].received_at < since:
             return None
         return reports[-1].samples.get(proxy_id)
 

@@ -7,8 +7,8 @@ counts those that it retries under other names. For TCP it is a connection of th
 from __future__ import annotations
 
 from collections import Counter, defaultdict
-from collections.abc import Iterable, Iterator, Sequence
-from typing import NamedTuple
+from collections.abc import Iterable, Iterator, Mapping, Sequence
+from typing import NamedTuple, TypeVar
 
 from msgspec import Struct, field
 from msgspec.structs import replace
@@ -21,6 +21,8 @@ from proconsul.domain.mesh.traffic import (
     MeasuredCall,
     ProxySample,
 )
+
+T = TypeVar("T")
 
 
 class CallTally(Struct):
@@ -123,9 +125,14 @@ def _increase(before: ClusterSample | None, after: ClusterSample) -> ClusterSamp
         return after
     return replace(
         after,
-        counters=Counter(after.counters) - Counter(before.counters),
-        latency_ms=Counter(after.latency_ms) - Counter(before.latency_ms),
+        counters=_subtract(after.counters, before.counters),
+        latency_ms=_subtract(after.latency_ms, before.latency_ms),
     )
+
+
+def _subtract(after: dict[T, int], before: dict[T, int]) -> dict[T, int]:
+    """Returns the positive differences, faster than `Counter` does."""
+    return {key: rise for key, count in after.items() if (rise := count - before.get(key, 0)) > 0}
 
 
 def _connections(change: ClusterSample) -> CallTally:
@@ -147,35 +154,32 @@ def _connections(change: ClusterSample) -> CallTally:
     )
 
 
+def count_resets(counters: Mapping[CounterName, int]) -> int:
+    """Returns the requests that Envoy has cut off. It resets the stream, or closes a connection of HTTP/1."""
+    closed = counters.get("upstream_cx_destroy_local_with_active_rq", 0)
+    return counters.get("upstream_rq_tx_reset") or closed
+
+
 def _requests(requested: Callee, changes: list[ClusterSample]) -> list[tuple[Callee, CallTally]]:
     """Gives each zone its responses. Those that no instance has sent stay with the requested target."""
     total = Counter[CounterName]()
-    latency_ms = Counter[int]()
     for change in changes:
         if change.zone is None:
             total.update(change.counters)
-            latency_ms.update(change.latency_ms)
     if not any(total[name] for name in RESPONSES):
         # If the application hangs, its callers give up before Envoy has any response to count.
-        # Envoy then resets the stream, or for HTTP/1 closes the connection.
-        resets = total["upstream_rq_tx_reset"] or total["upstream_cx_destroy_local_with_active_rq"]
-        abandoned = min(total["upstream_rq_total"], resets)
+        abandoned = min(total["upstream_rq_total"], count_resets(total))
         return [(requested, CallTally(calls=abandoned, errors=abandoned))]
+    with_zones = {change.name for change in changes if change.zone is not None}
     tallies = []
-    rest = total.copy()
     for change in changes:
-        if change.zone is not None:
+        if change.zone is not None or change.name not in with_zones:
             tally = _responses(Counter(change.counters), Counter(change.latency_ms))
             tally.is_failover = change.is_failover
-            tallies.append((change.zone, tally))
-            rest -= Counter(change.counters)
-            latency_ms -= tally.latency_ms
-    unzoned = _responses(rest, latency_ms)
-    if (
-        tallies
-    ):  # only errors lack a zone; other differences arise because counters are read in turn
-        unzoned = CallTally(calls=unzoned.errors, errors=unzoned.errors)
-    tallies.append((requested, unzoned))
+            tallies.append((change.zone or requested, tally))
+    # Only errors lack a zone. Other differences arise because the counters are read in turn.
+    unzoned = max(0, total["upstream_rq_5xx"] - sum(tally.errors for _, tally in tallies))
+    tallies.append((requested, CallTally(calls=unzoned, errors=unzoned)))
     _add_grpc_statuses([tally for _, tally in tallies], total)
     return tallies
 
