@@ -5,6 +5,7 @@ Each subsystem gets the context, and the parts that only it needs.
 
 from __future__ import annotations
 
+from collections.abc import Mapping
 from functools import partial
 
 from proconsul.app.server_parts.cluster import ClusterParts
@@ -40,9 +41,11 @@ from proconsul.peering.endpoints import peering
 from proconsul.server.acl.endpoints import access_control
 from proconsul.server.catalog.coordinates import nearest_datacenters
 from proconsul.server.catalog.endpoints import catalog
+from proconsul.server.context import ServerContext
 from proconsul.server.kv.endpoints import key_value_store
 from proconsul.server.operator.endpoints import operator
 from proconsul.server.queries.endpoints import prepared_queries
+from proconsul.server.replication.replicator import Replicator
 from proconsul.server.sessions.endpoints import sessions
 from proconsul.server.streaming.endpoints import streaming
 from proconsul.server.subsystem import Subsystem, replicators_of
@@ -59,10 +62,56 @@ def subsystems(
     """Returns all subsystems, in the order in which a new leader prepares them."""
     context = consensus.context
     network = cluster.network
+    core = _core_subsystems(consensus, cluster, federation, peers, state)
+    replicators = replicators_of(core)
+    relay = ReportRelay(context, network.router, cluster.routes)
+    return [
+        _promotion(consensus, cluster, federation, replicators),
+        *core,
+        removal(context, network.gossip, federation.role_exchange),
+        relays(context, network.gossip),
+        machines(
+            context,
+            raft=consensus.raft,
+            network=network,
+            resolver=cluster.acl,
+            exchange=federation.membership_exchange,
+        ),
+        _history(context, cluster, federation, peers, relay),
+        peers.reporter.subsystem(),
+        replication(context, replicators),
+        gossip_keys(context, network.gossip.lan, cluster.routes),
+        federation.recovery_gate.subsystem(),
+        generations(context, consensus.raft, cluster.standing, consensus.tls),
+        state.scheduled_snapshots.subsystem(),
+        state.comparison.subsystem(),
+        reports(
+            context,
+            relay=relay,
+            reporter=federation.status_reporter,
+            replicators=replicators,
+            raft=consensus.raft,
+            views=cluster.views,
+            snapshots=state.scheduled_snapshots,
+            undecided=partial(undecided, context),
+        ),
+    ]
+
+
+def _core_subsystems(
+    consensus: ConsensusParts,
+    cluster: ClusterParts,
+    federation: FederationParts,
+    peers: PeeringParts,
+    state: StateParts,
+) -> list[Subsystem]:
+    """Returns the subsystems that serve the datacenter's data. Only these may have replicators."""
+    context = consensus.context
+    network = cluster.network
     wan = network.gossip.wan
     datacenters = partial(nearest_datacenters, network.router, wan)
     locator = cluster.federation.locator if cluster.federation else None
-    found = [
+    return [
         access_control(context, cluster.acl),
         operator(
             context,
@@ -93,12 +142,18 @@ def subsystems(
         prepared_queries(context, cluster.acl, datacenters),
         federation_states(context, cluster.routes, federation.gateway_publisher, locator),
     ]
-    replicators = replicators_of(found)
-    relay = ReportRelay(context, network.router, cluster.routes)
-    status = federation.status_reporter
+
+
+def _promotion(
+    consensus: ConsensusParts,
+    cluster: ClusterParts,
+    federation: FederationParts,
+    replicators: Mapping[str, Replicator],
+) -> Subsystem:
+    context = consensus.context
     planner = Planner(
         context,
-        gossip=network.gossip,
+        gossip=cluster.network.gossip,
         routes=cluster.routes,
         exchange=federation.role_exchange,
         replicators=replicators,
@@ -109,6 +164,17 @@ def subsystems(
         planner,
         partial(catch_up, replicators, cluster.leadership.reassert),
     )
+    return promotion(context, promotions, planner, federation.role_exchange)
+
+
+def _history(
+    context: ServerContext,
+    cluster: ClusterParts,
+    federation: FederationParts,
+    peers: PeeringParts,
+    relay: ReportRelay,
+) -> Subsystem:
+    network = cluster.network
     recorder = Recorder(context, network, cluster.routes)
     peer_recorder = PeerRecorder(context, cluster.routes, peers.reporter)
     names = ServiceNames(
@@ -118,41 +184,11 @@ def subsystems(
         exchange=federation.role_exchange,
         recorder=recorder,
     )
-    return [
-        promotion(context, promotions, planner, federation.role_exchange),
-        *found,
-        removal(context, network.gossip, federation.role_exchange),
-        relays(context, network.gossip),
-        machines(
-            context,
-            raft=consensus.raft,
-            network=network,
-            resolver=cluster.acl,
-            exchange=federation.membership_exchange,
-        ),
-        history(
-            context,
-            relay=relay,
-            tokens=cluster.acl,
-            recorder=recorder,
-            peers=peer_recorder,
-            names=names,
-        ),
-        peers.reporter.subsystem(),
-        replication(context, replicators),
-        gossip_keys(context, network.gossip.lan, cluster.routes),
-        federation.recovery_gate.subsystem(),
-        generations(context, consensus.raft, cluster.standing, consensus.tls),
-        state.scheduled_snapshots.subsystem(),
-        state.comparison.subsystem(),
-        reports(
-            context,
-            relay=relay,
-            reporter=status,
-            replicators=replicators,
-            raft=consensus.raft,
-            views=cluster.views,
-            snapshots=state.scheduled_snapshots,
-            undecided=partial(undecided, context),
-        ),
-    ]
+    return history(
+        context,
+        relay=relay,
+        tokens=cluster.acl,
+        recorder=recorder,
+        peers=peer_recorder,
+        names=names,
+    )

@@ -111,6 +111,59 @@ class ReportRelay:
         )
 
 
+class _ProbeReports:
+    """Shares this server's probe report, and the reports derived from it, among all callers."""
+
+    def __init__(
+        self,
+        context: ServerContext,
+        reporter: StatusReporter,
+        replicators: Mapping[str, Replicator],
+        undecided: Callable[[], Iterable[tuple[str, set[str], bool]]],
+    ) -> None:
+        self._context = context
+        self._reporter = reporter
+        self._replicators = replicators
+        self._undecided = undecided
+        spawn = context.spawn
+        self._report = SingleFlight.of_task("probe-report", self._probe, spawn, FRESH_S)
+        self._choices = SingleFlight.of_task(
+            "open-choices", self._find_choices, spawn, CHOICES_FRESH_S
+        )
+        self.links = SingleFlight.of_task("links", self._extract_links, spawn, FRESH_S)
+
+    async def for_caller(self, call: Call) -> ServerReport:
+        """Returns the probe report, with the open choices of the services that the caller may read."""
+        from proconsul.federation.status import documents
+
+        report = await self._report
+        may_read = call.authorizer.service_read
+        visible = [row for row in await self._choices if not row.service or may_read(row.service)]
+        if not visible:
+            return report
+        return await compute(documents.with_warnings, report, self._context.datacenter, visible)
+
+    async def _probe(self) -> ServerReport:
+        from proconsul.federation.status import documents
+
+        running = {} if self._context.config.identity.is_primary else self._replicators
+        probe = partial(self._reporter.probe, is_quiet=True)
+        found = await documents.probe_report(self._context, probe, running)
+        probes = sum(len(row.servers) + len(row.gateways) for row in found.status.datacenters)
+        self._report.fresh_s = max(FRESH_S, probes / PROBES_PER_S_MAX)
+        return documents.encoded(found)
+
+    async def _find_choices(self) -> list[Finding]:
+        from proconsul.federation.status import documents
+
+        return documents.open_choices(self._context, self._undecided())
+
+    async def _extract_links(self) -> ServerReport:
+        from proconsul.federation.status import documents
+
+        return await compute(documents.only_links, await self._report)
+
+
 def reports(
     context: ServerContext,
     relay: ReportRelay,
@@ -125,41 +178,11 @@ def reports(
 
     `undecided()` yields the fields of a `NamesakeRow` for each service that needs a choice.
     """
+    probes = _ProbeReports(context, reporter, replicators, undecided)
 
-    async def make_probe_report() -> ServerReport:
-        from proconsul.federation.status import documents
-
-        running = {} if context.config.identity.is_primary else replicators
-        found = await documents.probe_report(
-            context, partial(reporter.probe, is_quiet=True), running
-        )
-        probes = sum(len(row.servers) + len(row.gateways) for row in found.status.datacenters)
-        probe_report.fresh_s = max(FRESH_S, probes / PROBES_PER_S_MAX)
-        return documents.encoded(found)
-
-    async def find_choices() -> list[Finding]:  # noqa: ASYNC124 - it runs as a task
-        from proconsul.federation.status import documents
-
-        return documents.open_choices(context, undecided())
-
-    async def survey(request: ServerReportRequest, call: Call) -> ServerReport:
-        async def with_visible_choices() -> ServerReport:
-            from proconsul.federation.status import documents
-
-            report = await probe_report
-            may_read = call.authorizer.service_read
-            visible = [row for row in await choices if not row.service or may_read(row.service)]
-            if not visible:
-                return report
-            return await compute(documents.with_warnings, report, context.datacenter, visible)
-
-        method = methods.INTERNAL_FEDERATION_SURVEY
-        return await relay.answer(method, with_visible_choices, request, call)
-
-    async def make_links() -> ServerReport:
-        from proconsul.federation.status import documents
-
-        return await compute(documents.only_links, await probe_report)
+    async def probe_report(request: ServerReportRequest, call: Call) -> ServerReport:
+        own = partial(probes.for_caller, call)
+        return await relay.answer(methods.INTERNAL_FEDERATION_SURVEY, own, request, call)
 
     async def make_details() -> ServerReport:
         from proconsul.federation.status import documents
@@ -170,12 +193,9 @@ def reports(
     async def clock(_request: DCSpecificRequest, _call: Call) -> ServerClock:  # noqa: ASYNC124 - as all handlers
         return ServerClock(context.config.identity.node_name, context.unix_ns() / 1e9)
 
-    probe_report = SingleFlight.of_task("probe-report", make_probe_report, context.spawn, FRESH_S)
     details = SingleFlight.of_task("server-details", make_details, context.spawn, FRESH_S)
-    links = SingleFlight.of_task("links", make_links, context.spawn, FRESH_S)
-    choices = SingleFlight.of_task("open-choices", find_choices, context.spawn, CHOICES_FRESH_S)
     shared = {
-        methods.INTERNAL_FEDERATION_LINKS: lambda: links,
+        methods.INTERNAL_FEDERATION_LINKS: lambda: probes.links,
         methods.INTERNAL_SERVER_DETAILS: lambda: details,
     }
     return Subsystem(
@@ -184,7 +204,7 @@ def reports(
                 Endpoint(method, Cost.EVERYBODY, partial(relay.answer, method, own))
                 for method, own in shared.items()
             ),
-            Endpoint(methods.INTERNAL_FEDERATION_SURVEY, Cost.EVERYBODY, survey),
+            Endpoint(methods.INTERNAL_FEDERATION_SURVEY, Cost.EVERYBODY, probe_report),
             Endpoint(methods.STATUS_INSPECT, Cost.EVERYBODY, reporter.inspect, needs_token=False),
             # These have to work while tokens do not, and reveal no addresses.
             Endpoint(methods.STATUS_CLOCK, Cost.POINT, clock, needs_token=False),
