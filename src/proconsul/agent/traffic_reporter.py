@@ -37,7 +37,7 @@ REPORT_BYTES_MAX = 800 << 10
 
 
 class TrafficReporter:
-    """The figures go to the leader by RPC, whoever has sent the query."""
+    """Sends samples to the leader by RPC. Another member that sends the query receives nothing."""
 
     def __init__(
         self,

@@ -125,7 +125,7 @@ class Mesh:
         self._envoy_commands: dict[str, Callable[[], list[str]]] = {}
         self.primary = world.api(world.servers()[0])
         self.instances: list[Instance] = []
-        """All that `service` has started, also those that have ended."""
+        """The instances that `service` has started, including stopped ones."""
 
     def service(
         self,

@@ -1,4 +1,4 @@
-"""Tells a failover that an operator should look at from one that is intended. There is no I/O here.
+"""Distinguishes intended failovers from those that a failure has caused. It does no I/O.
 
 Calls reach a service that runs only in another datacenter by the same mechanism as after a failure. The list
 of calls and `mesh why` both use this rule, and the console colours by their results.

@@ -123,11 +123,14 @@ def _upstreams(dump: Any) -> tuple[dict[str, Any], dict[str, Any]]:
             for chain in listener.get("filter_chains", ()):
                 if _clusters(dump, chain):  # the others refuse reserved networks
                     by_ip |= dict.fromkeys(_find(chain, "address_prefix"), chain)
-        elif listener.get("stat_prefix") != "sidecar.liveness" and not name.startswith(
-            ("public_listener", "exposed_path")
-        ):
+        elif not _is_inbound(name, listener):
             by_id[name] = listener
     return by_id, by_ip
+
+
+def _is_inbound(name: str, listener: dict[str, Any]) -> bool:
+    is_liveness = listener.get("stat_prefix") == "sidecar.liveness"
+    return is_liveness or name.startswith(("public_listener", "exposed_path"))
 
 
 def _clusters(dump: Any, upstream: Any) -> set[str]:

@@ -78,12 +78,10 @@ async def find_instances(
     token = _reading_token(context)
 
     def is_leaving(datacenter: str, row: CheckServiceNode) -> bool:
-        if leaving is None or (leaving.datacenter, leaving.node) != (
-            datacenter,
-            row.node.node.lower(),
-        ):
+        if leaving is None or leaving.datacenter != datacenter:
             return False
-        return MANAGED_BY.items() <= (row.service.meta or {}).items()
+        is_added = MANAGED_BY.items() <= (row.service.meta or {}).items()
+        return is_added and leaving.node == row.node.node.lower()
 
     async def read(datacenter: str) -> list[MeshInstance] | None:
         request = ServiceSpecificRequest(
@@ -234,9 +232,8 @@ def _protocol_entry(name: str, protocol: str) -> kinds.ServiceConfigEntry:
 
 
 def _is_unedited(stored: kinds.ServiceConfigEntry) -> bool:
-    return replace(stored, create_index=0, modify_index=0) == _protocol_entry(
-        stored.name, stored.protocol
-    )
+    generated = _protocol_entry(stored.name, stored.protocol)
+    return replace(stored, create_index=0, modify_index=0) == generated
 
 
 async def delete_unused_protocol(
@@ -246,7 +243,7 @@ async def delete_unused_protocol(
     if not (entry := _unused_protocol(context, name)):
         return
     catalogs = await find_instances(context, name, leaving=machine)
-    if any(instances != [] for instances in catalogs.values()):
+    if any(instances != [] for instances in catalogs.values()):  # None is an unread catalog
         return
     request = ConfigEntryRequest(kinds.DELETE, context.datacenter, entry)
     async with lock:
@@ -268,6 +265,5 @@ def _unused_protocol(context: ServerContext, name: str) -> kinds.ServiceConfigEn
             intentions.jwt or intentions.has_permissions
         ):
             return None
-    return (
-        None if entries.router(name) or entries.splitter(name) or entries.resolver(name) else stored
-    )
+    has_routing = entries.router(name) or entries.splitter(name) or entries.resolver(name)
+    return None if has_routing else stored

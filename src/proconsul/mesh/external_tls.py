@@ -1,4 +1,4 @@
-"""Reads the TLS files of an external service, so that its sidecar and its checks verify the same (ADR 41).
+"""Reads the TLS files of an external service for both its sidecar and its checks (ADR 41).
 
 The functions block, and raise `ConfigError`.
 """
@@ -38,7 +38,8 @@ def _read_credentials(target: ExternalTarget, _versions: object) -> ExternalCred
     roots = trust.read_authorities(target.ca_file) or trust.system_authorities()
     if not roots:
         raise ConfigError("this system has no CAs: install ca-certificates, or give a CA file")
-    chain = key = ""
+    chain = ""
+    key = ""
     if target.cert_file or target.key_file:
         chain, key = trust.read_pair(target.cert_file, target.key_file)
     return ExternalCredentials(

@@ -34,6 +34,7 @@ PROXY_REACTION_S = 10.0
 """How long a proxy may take to react. This exceeds its callers' timeouts, so a busy proxy stays in use."""
 REDIRECTS_MAX = 10
 TLS_ALERT_S = 1.0
+"""How long to wait after a handshake for the alert that rejects a client certificate."""
 HTTP_ALPN = "h2,http/1.1"
 _REDIRECTS_AS_IS = frozenset({307, 308})
 USER_AGENT = "Consul Health Check"

@@ -28,7 +28,7 @@ class ConfiguredDefinitions:
         self._services: dict[str, NodeService] = {}
         """The configured services, by ID."""
         self._checks: set[str] = set()
-        """IDs, also of the checks inside services."""
+        """The IDs of the configured checks, including those inside service definitions."""
 
     def services(self) -> list[NodeService]:
         """Returns the services as the files define them, even if a request has replaced one since."""

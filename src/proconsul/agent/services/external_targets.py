@@ -20,7 +20,7 @@ class ConfiguredTargets:
     def __init__(self, state: LocalState) -> None:
         self._state = state
         self._targets: dict[tuple[str, str], ExternalTarget] = {}
-        """By the name and the ID of the service. ACLs protect only the name."""
+        """The key is the service's name and ID, because ACLs protect only the name."""
 
     def replace(self, services: Iterable[NodeService]) -> None:
         """Keeps only the targets of these services, which must come from configuration files."""

@@ -13,7 +13,7 @@ from proconsul.util.address import host_port
 
 
 def describe(machine: Installed, service: Definition) -> Iterator[str]:
-    """Yields the messages."""
+    """Yields the lines to print: first about the upstreams, then about the application."""
     yield from _upstreams(machine, service)
     if bind := names.bind_of(service.upstreams):
         yield from _containers(machine, service, bind)

@@ -44,7 +44,7 @@ def show(parsed: Parsed) -> None:
 
 
 def _job(settings: ConnectionSettings, token_file: str) -> Iterator[str]:
-    """Yields lines of YAML, in which a JSON value is valid, too."""
+    """Yields the lines of the job. Values are quoted as JSON, which is valid YAML."""
     yield "scrape_configs:"
     yield "  - job_name: proconsul-mesh"
     yield "    scrape_interval: 15s"

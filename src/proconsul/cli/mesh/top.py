@@ -63,6 +63,7 @@ def show(parsed: Parsed) -> None:
 
 
 def _measure_once(fetch: Callable[[], object]) -> object:
+    """Polls until the report covers `SINGLE_WINDOW_S`, and returns its JSON."""
     document = fetch()
     for _ in range(_SINGLE_REFRESHES_MAX):
         if not 0 < decode_report(document, TrafficReport).window_seconds < SINGLE_WINDOW_S:
@@ -73,7 +74,7 @@ def _measure_once(fetch: Callable[[], object]) -> object:
 
 
 def _refresh_screen(fetch: Callable[[], object]) -> None:
-    """Only an error of the first request ends the command, so that it outlasts a restart of the agent."""
+    """Redraws until it is interrupted. Only the first request may raise, so the agent can restart."""
 
     def screen() -> str:
         return render(decode_report(fetch(), TrafficReport), shutil.get_terminal_size().lines - 1)

@@ -27,8 +27,8 @@ async def with_contacts(client: InventoryClient, listed: m.MachineList) -> m.Mac
     if not listed.machines:
         return listed
     responses = await client.everywhere(fetch)
-    remembered = await client.last_known()
-    return await compute(_merge, listed, responses, remembered.last_seen)
+    last_known = await client.last_known()
+    return await compute(_merge, listed, responses, last_known.last_seen)
 
 
 def _merge(

@@ -55,7 +55,8 @@ def summarise(
             sidecar = sidecars.get(key, row)
             severity = max(severities[key], severities[row.node.node, sidecar.service.id])
             counts[severity] += 1
-            drained += severity == _SEVERITY[catalog.CRITICAL] and is_drained((row, sidecar))
+            if severity == _SEVERITY[catalog.CRITICAL] and is_drained((row, sidecar)):
+                drained += 1
             tags.update(row.service.tags or ())
             in_mesh |= key in sidecars or row.service.connect.native or bool(row.service.kind)
         rows[name] = ServiceRow(

@@ -19,7 +19,7 @@ from proconsul.util.errors import WireError
 QUERY = "proconsul:traffic"
 """The gossip query with which a leader asks each agent for one `NodeSamples`."""
 CALLER_KINDS = (catalog.CONNECT_PROXY, catalog.INGRESS_GATEWAY)
-"""The other gateways pass on calls that one of these proxies has counted already."""
+"""The proxies at which calls begin. Other gateways only forward calls that these have counted."""
 PROXY_KINDS = (*CALLER_KINDS, catalog.MESH_GATEWAY, catalog.TERMINATING_GATEWAY)
 SAMPLE_BYTES_MAX = 512 << 10
 """The limit for the encoded clusters of one proxy. It is enough for several hundred busy upstreams."""
@@ -55,7 +55,7 @@ RESPONSES: tuple[CounterName, ...] = (
 CallProtocol: TypeAlias = Literal["tcp", "http", "grpc"]
 Count: TypeAlias = Annotated[int, Meta(ge=0)]
 Figure: TypeAlias = Annotated[float, Meta(ge=0, le=1e30)]
-"""The bounds exclude infinity and NaN."""
+"""A measured value. The bounds exclude infinity and NaN."""
 _Name: TypeAlias = Annotated[str, Meta(max_length=1024)]
 
 
@@ -91,7 +91,7 @@ class ClusterSample(Struct, array_like=True):
 
 
 class ProxySample(GoStruct, frozen=True):
-    """One reading of a proxy, or the cause why there is none."""
+    """One reading of a proxy, or the reason why it could not be read."""
 
     proxy_id: str = ""
     gap: _Name = ""
@@ -101,7 +101,7 @@ class ProxySample(GoStruct, frozen=True):
     read_at: Figure = 0.0
     """Seconds on the agent's monotonic clock."""
     encoded: bytes = b""
-    """The clusters stay encoded, so that their memory is small and known."""
+    """A list of `ClusterSample` in MessagePack. It stays encoded, so that its size is small and known."""
 
     def clusters(self) -> list[ClusterSample]:
         """Decodes the clusters. Raises `WireError`."""

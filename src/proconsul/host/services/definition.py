@@ -42,7 +42,7 @@ class DeclaredUpstream:
     host_names: tuple[str, ...] = ()
     """The names for the hosts file, with the shortest first."""
     address: str = LOOPBACK
-    """Only an edit of the file changes it."""
+    """The `local_bind_address`. No flag sets it, but the operator may edit the file."""
 
     @classmethod
     def parse(cls, text: str, domain: str = "consul") -> DeclaredUpstream:

@@ -21,7 +21,7 @@ from proconsul.util.command_errors import CommandError
 
 _IDENTIFYING = ("destination_name", "datacenter", "destination_peer", "name")
 _COLLECTIONS = (".tags", ".config")
-"""The operator's entries in these make sense without ours. A part of a check or an upstream does not."""
+"""When the flags no longer set these fields, the operator's entries in them stay without a conflict."""
 
 
 def base_path(folder: Path, service_id: str) -> Path:
@@ -72,9 +72,8 @@ def with_edits(folder: Path, service: Definition) -> str:
         return definition.encode(service.document())
     merger = _Merger()
     wanted = replace(service, token="").document()
-    merged: Document = merger.merge(
-        "", json.loads(base_of(folder, present)), json.loads(text), wanted
-    )
+    base = json.loads(base_of(folder, present))
+    merged: Document = merger.merge("", base, json.loads(text), wanted)
     if merger.conflicts:
         raise conflict_error(path, merger.conflicts)
     merged["service"]["token"] = service.token
@@ -95,7 +94,7 @@ def conflict_error(path: Path, conflicts: list[str]) -> CommandError:
 
 
 class _Merger:
-    """Merges JSON values, of which None is an absent one, and collects the conflicts."""
+    """Merges JSON values, and collects the conflicts. None stands for an absent value."""
 
     def __init__(self) -> None:
         self.conflicts: list[str] = []

@@ -15,13 +15,15 @@ from proconsul.agent.checks.network import ProbeError, external_probe
 from proconsul.mesh.envoy.external_target import ExternalTarget
 from proconsul.mesh.external_tls import credentials_of
 from proconsul.runtime import atomic_file
+from proconsul.util.address import Address
 from proconsul.util.command_errors import CommandError
 
 DIRECTORY = "external"
 CONNECT_TIMEOUT_S = 3.0
 TLS_TIMEOUT_S = 10.0
 NO_PLAIN_ADDRESS = "needs-tls.invalid."
-"""An older agent ignores the TLS settings. With this address, it sends no password in clear text."""
+"""The `local_service_address` of a target with TLS. It never resolves, so that an older agent, which
+ignores the TLS settings, sends nothing in clear text."""
 
 
 class StoredTarget(NamedTuple):
@@ -85,10 +87,10 @@ def probe_of(target: ExternalTarget, check_path: str) -> dict[str, Any]:
     return {"http": f"{scheme}://{target.address}{check_path}", **header}
 
 
-def accepts_connections(target: ExternalTarget) -> bool:
-    """Returns True if this machine can open a TCP connection to the target."""
+def accepts_connections(address: Address, timeout_s: float = CONNECT_TIMEOUT_S) -> bool:
+    """Returns True if this machine can open a TCP connection to the address."""
     try:
-        socket.create_connection((target.host, target.port), CONNECT_TIMEOUT_S).close()
+        socket.create_connection(address, timeout_s).close()
     except OSError:
         return False
     return True
@@ -96,7 +98,7 @@ def accepts_connections(target: ExternalTarget) -> bool:
 
 def check_tls(target: ExternalTarget) -> None:
     """Raises `CommandError` if the target is up, but the requested TLS connection fails."""
-    if not (target.uses_tls and accepts_connections(target)):
+    if not (target.uses_tls and accepts_connections((target.host, target.port))):
         return
     try:
         asyncio.run(external_probe(target, TLS_TIMEOUT_S))

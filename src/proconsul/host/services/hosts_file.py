@@ -29,7 +29,7 @@ POLL_S = 0.05
 
 
 class NamedCall(NamedTuple):
-    """What a host name stands for."""
+    """The instance and the upstream to which a host name leads."""
 
     caller: Definition
     upstream: DeclaredUpstream

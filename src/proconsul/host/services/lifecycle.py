@@ -65,10 +65,9 @@ def preview(machine: Installed, request: InstanceRequest, report: Progress) -> d
     """Returns what `add` would write to each file, without the token. It changes nothing."""
     service = planning.plan(machine, request, report)
     secret = "<the service's token>"
+    document = edits.with_edits(machine.folder, replace(service, token=secret))
     files = {
-        definition.path_of(machine.folder, service.id): edits.with_edits(
-            machine.folder, replace(service, token=secret)
-        ),
+        definition.path_of(machine.folder, service.id): document,
         sidecar.token_path(machine, service.id): secret + "\n",
     }
     files |= dict.fromkeys(_tls_copies(machine, service, request), "<a copy of your TLS files>\n")
@@ -78,9 +77,8 @@ def preview(machine: Installed, request: InstanceRequest, report: Progress) -> d
         name: names.address_of(row) for row in service.upstreams for name in row.host_names
     }
     if addresses:
-        files[hosts_file.path_of(machine.directory)] = hosts_file.with_entries(
-            b"", addresses
-        ).decode()
+        lines = hosts_file.with_entries(b"", addresses).decode()
+        files[hosts_file.path_of(machine.directory)] = lines
     return files
 
 
@@ -242,9 +240,8 @@ def _wait_for_names(machine: Installed, service: Definition, report: Progress) -
 
 def _check_ready(machine: Installed, service: Definition, report: Progress) -> None:
     """Raises `ServiceNotReadyError`. The application itself may start later."""
-    if not all(
-        map(ports.hosts_at, (service.sidecar_port, *(row.port for row in service.upstreams)))
-    ):
+    sidecar_ports = (service.sidecar_port, *(upstream.port for upstream in service.upstreams))
+    if not all(map(ports.hosts_at, sidecar_ports)):
         raise ServiceNotReadyError("its sidecar does not listen")
     if machine.has_units and units.state(sidecar.unit_of(service.id)) == "activating":
         raise ServiceNotReadyError("its sidecar is still starting")

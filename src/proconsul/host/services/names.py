@@ -57,7 +57,7 @@ def _in_domain(machine: Installed, prefix: str) -> str:
 
 
 def with_names(machine: Installed, service: Definition, bind: str, report: Progress) -> Definition:
-    """Returns the service with the names and aliases of its upstreams. Those that it has stay.
+    """Returns the service with the names and aliases of its upstreams. Existing ones are kept.
 
     The upstreams must have their ports. `bind` is a further IP address for all of them, or "".
     Raises `CommandError` if a requested port is in use.
@@ -67,7 +67,7 @@ def with_names(machine: Installed, service: Definition, bind: str, report: Progr
 
 
 class _Namer:
-    """Chooses for the upstreams of one instance in turn."""
+    """Assigns host names and addresses to the upstreams of one instance, and avoids those in use."""
 
     def __init__(self, machine: Installed, service: Definition, report: Progress) -> None:
         self._machine = machine
@@ -97,7 +97,7 @@ class _Namer:
     def name(self, upstream: DeclaredUpstream, bind: str) -> DeclaredUpstream:
         earlier = self._earlier.get(upstream.label, replace(upstream, port=0))
         address = address_of(earlier) or self._new_address(upstream)
-        own_port = upstream.name_port or self._kept_port(earlier) or self._find(upstream)
+        own_port = upstream.name_port or self._kept_port(earlier) or self._look_up_port(upstream)
         aliases = []
         for host in filter(None, (address, bind)):
             for port in dict.fromkeys(filter(None, (upstream.port, own_port))):
@@ -121,7 +121,7 @@ class _Namer:
         return next((port for port in named if port not in plain), 0)
 
     def _new_address(self, upstream: DeclaredUpstream) -> str:
-        """Hashes the call, so that a cached address is not soon reused for another caller or service."""
+        """Returns a free address. It is a hash of the call, so that a cached one is not soon reused."""
         service = self._service
         call = f"{self._machine.name} {service.name} {service.id} {upstream.label}"
         first = int.from_bytes(hashlib.sha256(call.encode()).digest()[:4], "big")
@@ -141,7 +141,7 @@ class _Namer:
         )
         return (own,)
 
-    def _find(self, upstream: DeclaredUpstream) -> int:
+    def _look_up_port(self, upstream: DeclaredUpstream) -> int:
         port = registered_port(self._machine.agent(AgentTokenKind.DNS, REQUEST_S), upstream)
         if not port:
             repair = self._machine.command(f"services add {self._service.arguments}")

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import socket
 from collections.abc import Collection, Iterable, Sequence
 from dataclasses import replace
 
@@ -10,6 +9,7 @@ from proconsul.client import models
 from proconsul.domain.diagnosis.causes.machine import APPLICATION_EXPOSED
 from proconsul.domain.diagnosis.findings import Finding
 from proconsul.host.services.definition import LOOPBACK, Definition
+from proconsul.host.services.external import accepts_connections
 from proconsul.mesh.envoy.external_target import ExternalTarget
 from proconsul.runtime.listeners import listeners
 from proconsul.util.address import Address
@@ -91,11 +91,8 @@ def is_listening(service: Definition) -> bool:
     """Returns True if the application has opened its port."""
     if service.address == LOOPBACK:
         return _is_occupied_on_loopback(service.port)
-    try:  # The sockets of a container are not in this machine's table.
-        socket.create_connection((service.address, service.port), CONNECT_S).close()
-    except OSError:
-        return False
-    return True
+    # The sockets of a container are not in this machine's table.
+    return accepts_connections((service.address, service.port), CONNECT_S)
 
 
 def outside_addresses(service: Definition, added: Iterable[Definition]) -> list[str]:

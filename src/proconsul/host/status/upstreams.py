@@ -99,9 +99,9 @@ def _takes_calls(target: ObservedTarget) -> bool:
 
 
 def _is_healthy(instance: ServiceEntry) -> bool:
-    return not is_outbound_only(instance.service.meta) and all(
-        check.status != CRITICAL for check in instance.checks
-    )
+    if is_outbound_only(instance.service.meta):
+        return False
+    return all(check.status != CRITICAL for check in instance.checks)
 
 
 def _without_instance(target: ObservedTarget, here: str) -> Finding:

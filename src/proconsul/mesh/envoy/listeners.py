@@ -56,7 +56,7 @@ class Bind(Struct, frozen=True, order=True):
     socket_mode: int = 0
     ipv6_host: str = ""
     """A second address with the same port."""
-    is_free: bool = False
+    freebind: bool = False
     """True binds the address even before the machine has it (IP_FREEBIND in ip(7))."""
 
     @property
@@ -82,7 +82,7 @@ def new_listener(bind: Bind, direction: str) -> Listener:
         address=socket_address(bind.host, bind.port),
         traffic_direction=direction,
     )
-    if bind.is_free:
+    if bind.freebind:
         listener.freebind.value = True
     if bind.ipv6_host:
         listener.additional_addresses.add(address=socket_address(bind.ipv6_host, bind.port))

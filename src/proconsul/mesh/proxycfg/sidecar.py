@@ -128,7 +128,7 @@ def _with_aliases(bind: Bind, upstream: Upstream, inputs: ProxyInputs) -> list[B
         if len(aliases) < len(texts):
             inputs.leave_out(f"a part of {part}", f"give at most {ALIASES_MAX}, each as IP:PORT")
         for alias in aliases:
-            binds.setdefault(alias, Bind(bind.name, *alias, is_free=True))
+            binds.setdefault(alias, Bind(bind.name, *alias, freebind=True))
     return list(binds.values())
 
 

@@ -1,6 +1,6 @@
 """Finds the service behind each cluster of a proxy.
 
-The names of clusters cannot tell: they ignore case, `v1.db` may be a service or a subset, and operators can
+Cluster names are ambiguous: they ignore case, `v1.db` may be a service or a subset, and operators can
 choose their own. So this reads the snapshot from which the clusters were built.
 """
 
@@ -43,14 +43,15 @@ def called_clusters(snapshot: object) -> dict[str, CalledCluster] | None:
     for upstream in upstreams:
         protocol = _PROTOCOLS.get(upstream.chain.protocol, "tcp")
         for key in upstream.targets:
-            callee = zones[key] = _callee(upstream, key)
+            callee = _callee(upstream, key)
+            zones[key] = callee
             for name in _names(upstream, key):
                 clusters[name.replace(":", "_")] = CalledCluster(callee, protocol, zones)
     return clusters
 
 
 def _callee(upstream: ResolvedUpstream, key: str) -> Callee:
-    """A prepared query stands for its present result, whose name is in the identity that has to answer."""
+    """Returns the service of a target. For a prepared query, the expected SPIFFE ID has its name."""
     target = (upstream.chain.targets or {})[key]
     resolved = upstream.targets[key]
     if f".{target.datacenter}.query." in target.name:
@@ -63,6 +64,6 @@ def _names(upstream: ResolvedUpstream, key: str) -> Iterator[str]:
     yield target_cluster(upstream.chain, key)
     settings = Settings(upstream.config)
     if upstream.is_plain and settings.text("envoy_cluster_json"):
-        with suppress(ValueError):  # then Envoy has not got it either
+        with suppress(ValueError):  # an invalid cluster was never sent to Envoy
             custom = parse_resource(settings, "envoy_cluster_json", Cluster)
             yield custom.alt_stat_name or custom.name

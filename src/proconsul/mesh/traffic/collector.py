@@ -43,9 +43,9 @@ REPORT_CLUSTERS_MAX = 4096
 """The work for a report grows with its clusters, and a forged cluster has only a few bytes."""
 REPORTS_TIMEOUT_S = 2.5
 _LATE_S = 4.5
-"""A report stands for its agent for this much longer than a round, so one lost query makes no gap."""
+"""A report stays current for this much longer than a round, so one lost query causes no gap."""
 _QUERY_TIMEOUT_S = 0.001
-"""Nobody responds by gossip, and a query still spreads after its timeout."""
+"""Agents respond by RPC, so the gossip query need not wait. It still spreads after its timeout."""
 
 
 class CatalogProxy(NamedTuple):
@@ -65,23 +65,23 @@ class CollectionRound(NamedTuple):
 
 
 class TrafficCollector:
-    """Await `current` for a recent round. It may raise `SerfError`."""
+    """Collects all samples. Await `current` for a recent round, which may raise `SerfError`."""
 
     def __init__(self, context: ServerContext, lan: GossipPool) -> None:
         self._context = context
         self._lan = lan
         self._loop = asyncio.get_running_loop()
         self._complete = asyncio.Event()
-        self._forget()
+        self._reset()
 
-    def _forget(self) -> None:
+    def _reset(self) -> None:
         self.current = SingleFlight.of_task("traffic", self._collect, self._context.spawn, FRESH_S)
         self._expiry: asyncio.TimerHandle | None = None
         self._history = SampleHistory()
         self._asked: set[str] = set()
         """The nodes that have not reported since the last query."""
         self._awaited: set[str] = set()
-        """Those of them that have answered the query before. A silent agent delays only one round."""
+        """The nodes for which this round waits. One that missed the previous round is left out."""
 
     async def catalog_proxies(self, kinds: Sequence[str]) -> list[CatalogProxy]:
         """Returns the proxies of these kinds."""
@@ -110,7 +110,7 @@ class TrafficCollector:
         is_first = self._expiry is None
         if self._expiry is not None:
             self._expiry.cancel()
-        self._expiry = self._loop.call_later(RETENTION_S, self._forget)
+        self._expiry = self._loop.call_later(RETENTION_S, self._reset)
         self._history.expire(self._loop.time())
         proxies = await self.catalog_proxies(PROXY_KINDS)
         if not is_first:  # the first viewer needs a second sample soon
@@ -121,10 +121,10 @@ class TrafficCollector:
             if capabilities.TAG in member.tags
         }
         nodes = {go_lower(proxy.node) for proxy in proxies}
-        await self._ask({node for node in nodes if agents.get(node) is MemberStatus.ALIVE})
-        return self._conclude(proxies, set(agents))
+        await self._query_agents({node for node in nodes if agents.get(node) is MemberStatus.ALIVE})
+        return self._finish_round(proxies, set(agents))
 
-    async def _ask(self, nodes: set[str]) -> None:
+    async def _query_agents(self, nodes: set[str]) -> None:
         self._awaited = nodes - self._asked
         self._asked = nodes
         self._complete.clear()
@@ -135,7 +135,7 @@ class TrafficCollector:
         if self._awaited:
             await wait_for_event(self._complete, REPORTS_TIMEOUT_S)
 
-    def _conclude(self, proxies: list[CatalogProxy], agents: set[str]) -> CollectionRound:
+    def _finish_round(self, proxies: list[CatalogProxy], agents: set[str]) -> CollectionRound:
         since = self._loop.time() - self.current.fresh_s - _LATE_S
         sampled = []
         pairs = []

@@ -46,7 +46,7 @@ def live_traffic(context: ServerContext, lan: GossipPool) -> Subsystem:
 
 
 def _to_leader(request: QueryT) -> QueryT:
-    """Reports and viewers have to meet at one server."""
+    """Clears `allow_stale`, because only the leader has the samples."""
     return replace(request, allow_stale=False) if request.allow_stale else request
 
 

@@ -9,7 +9,7 @@ from proconsul.domain.diagnosis.causes import traffic
 from proconsul.domain.mesh.traffic import ProxySample
 
 WINDOW_S = 10.0
-"""Rates are averages over this time, once somebody has looked for so long."""
+"""Rates are averages over this time, once the samples cover it."""
 RETENTION_S = 20.0
 BYTES_MAX = 64 << 20
 
@@ -21,7 +21,7 @@ class _Report(NamedTuple):
 
 
 class SampleHistory:
-    """Node names are in lower case. The caller limits how often a node reports."""
+    """Stores reports by node name, in lower case. The caller limits how often a node reports."""
 
     def __init__(self) -> None:
         self._reports: dict[str, list[_Report]] = {}

@@ -120,7 +120,7 @@ def count_calls(
 
 
 def _increase(before: ClusterSample | None, after: ClusterSample) -> ClusterSample:
-    """If a counter has fallen, Envoy has removed the cluster and has begun again at zero."""
+    """Returns the difference of two samples. After a counter reset, that is the later sample."""
     if before is None or not Counter(before.counters) <= Counter(after.counters):
         return after
     return replace(

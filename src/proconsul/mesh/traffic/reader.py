@@ -22,7 +22,7 @@ READ_TIMEOUT_S = 1.5
 
 
 class EnvoyReader:
-    """It lives as long as the Envoy's xDS stream, and keeps no figures."""
+    """Reads one Envoy's counters for as long as its xDS stream lasts. It stores no samples."""
 
     def __init__(self, proxy_id: str, secret: str, snapshot: Callable[[], object]) -> None:
         """`secret` is empty if Envoy has sent none. `snapshot` returns the proxy's current one."""

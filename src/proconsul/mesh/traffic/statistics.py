@@ -91,7 +91,7 @@ async def fetch_statistics(secret: str) -> bytes:
 
 
 def _connect(secret: str) -> socket.socket:
-    """uvloop cannot dial an abstract socket. A Unix socket connects or fails without waiting."""
+    """Connects to the abstract socket, which uvloop cannot do. A Unix socket needs no waiting."""
     sock = socket.socket(socket.AF_UNIX)
     try:
         sock.setblocking(False)
@@ -137,8 +137,8 @@ class _Samples:
             return
         sample, name = found
         if status := _GRPC_STATUS.fullmatch(name):
-            is_servers = status[1] in _GRPC_SERVER_ERRORS
-            name = "grpc.server_errors" if is_servers else "grpc.client_errors"
+            is_server_error = status[1] in _GRPC_SERVER_ERRORS
+            name = "grpc.server_errors" if is_server_error else "grpc.client_errors"
         if name == _OPEN:
             sample.open = value
         elif counter := _COUNTERS.get(name):

@@ -9,7 +9,10 @@
  * @returns {InstanceSummary | undefined}
  */
 export function instanceSummary({ Instances, Drained }, place) {
-  let [passing, warning, critical, drained] = [0, 0, 0, 0];
+  let passing = 0;
+  let warning = 0;
+  let critical = 0;
+  let drained = 0;
   for (const [name, counts] of Object.entries(Instances)) {
     if (place && name !== place) continue;
     const planned = Object.hasOwn(Drained, name) ? Drained[name] : 0;

@@ -12,8 +12,8 @@ import { poll } from "./live.js";
 /** @import {Feed} from "./live.js" */
 
 const EVERY_MS = 10_000;
-/** They pass on calls that the caller's proxy has counted already. */
-const RELAYS = ["mesh-gateway", "terminating-gateway"];
+/** These gateways forward calls that the caller's proxy has counted already. */
+const FORWARDERS = ["mesh-gateway", "terminating-gateway"];
 /** A smaller rate is the rounding error of a subtraction. */
 const RATE_MIN = 1e-6;
 const IDLE = { Rate: 0, Errors: 0, Rejected: 0, Open: 0, Bytes: 0, P50: null, P95: null };
@@ -77,7 +77,7 @@ export function reportOf(samples, { Services }) {
   const kinds = new Map(Services.map(({ Name, Kind }) => [Name.toLowerCase(), Kind]));
   const counted = samples.filter(
     ({ metric: { consul_source_service: source, consul_source_datacenter: datacenter } }) =>
-      source && datacenter && !RELAYS.includes(kinds.get(source.toLowerCase()) ?? ""),
+      source && datacenter && !FORWARDERS.includes(kinds.get(source.toLowerCase()) ?? ""),
   );
   const labels = LABELS.filter((label) => label !== "consul_failover_target");
   const clusters = Map.groupBy(counted, ({ metric }) => labels.map((label) => metric[label]).join(" "));

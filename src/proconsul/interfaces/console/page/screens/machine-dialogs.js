@@ -63,7 +63,7 @@ export function invite() {
 }
 
 /**
- * The secret is not part of the command, where the shell's history and `ps` would show it.
+ * Shows how to join. The secret is not part of the command, where the shell's history and `ps` would show it.
  * @param {Invitation} invitation
  * @param {string[]} roles
  */

@@ -81,9 +81,8 @@ function overview({ Machines, Managed, Complete }) {
 /** @param {Machine} row */
 function searchText(row) {
   const { Status, Address, Version } = row.Contact ?? {};
-  return [nameOf(row), row.State, row.Invitation, Status, Address, Version, row.Roles, row.Services, row.Keys].join(
-    " ",
-  );
+  const fields = [row.State, row.Invitation, Status, Address, Version, row.Roles, row.Services, row.Keys];
+  return [nameOf(row), ...fields].join(" ");
 }
 
 /** @param {Machine} machine */

@@ -88,7 +88,7 @@ function missingParts(gaps) {
 }
 
 /**
- * Returns each gap once. That of an unreachable datacenter explains its others.
+ * Returns each gap once. If a datacenter is unreachable, its other gaps are left out.
  * @param {Remark[]} gaps
  */
 function distinctGaps(gaps) {
@@ -253,9 +253,11 @@ function totals(edges) {
   const http = edges.filter(({ measures }) => measures?.Protocol !== "tcp");
   const tcp = edges.filter(({ measures }) => measures?.Protocol === "tcp");
   const remote = http.filter(({ from, to }) => from.datacenter !== to.datacenter);
-  const [rate, errors] = [sum(http, "Rate"), sum(http, "Errors")];
+  const rate = sum(http, "Rate");
+  const errors = sum(http, "Errors");
   if (!rate && tcp.length) {
-    const [opened, failed] = [sum(tcp, "Rate"), sum(tcp, "Errors")];
+    const opened = sum(tcp, "Rate");
+    const failed = sum(tcp, "Errors");
     return figures([
       ["TCP connections", html`${rounded(opened)}<small>per second</small>`],
       ["Failed connections", percent(failed, opened), opened > 0 && errorTone(failed, opened)],
