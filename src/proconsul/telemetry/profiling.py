@@ -13,12 +13,10 @@ from types import FrameType
 from typing import Any
 
 from proconsul.telemetry.runtime_metrics import resident_bytes
-from proconsul.util.steps import Steps
 from proconsul.wire.pprof import Frame, Stack
 
 PERIOD_S = 0.01
 DEPTH_MAX = 128
-_OBJECTS_PER_STEP = 512
 _TASKS = Path("/proc/self/task")
 
 
@@ -87,13 +85,11 @@ def _shown(frame: FrameType) -> Frame:
     return Frame(f"{module}.{code.co_qualname}", code.co_filename, frame.f_lineno or 0)
 
 
-def heap_samples() -> Steps[dict[Stack, tuple[int, int]]]:
+def heap_samples() -> dict[Stack, tuple[int, int]]:
     """Returns (objects, bytes) by type, and one entry for everything that the garbage collector ignores."""
     counts = Counter[type]()
     sizes = Counter[type]()
-    for number, value in enumerate(gc.get_objects()):  # without the frozen ones
-        if not number % _OBJECTS_PER_STEP:
-            yield
+    for value in gc.get_objects():  # without the frozen ones
         kind = type(value)
         counts[kind] += 1
         sizes[kind] += object.__sizeof__(value)

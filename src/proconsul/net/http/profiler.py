@@ -11,8 +11,6 @@ from collections.abc import Callable, Mapping
 
 from proconsul.net.http import Response
 from proconsul.net.http.message import text_response
-from proconsul.runtime.scheduler import start_steps
-from proconsul.runtime.single_flight import SingleFlight
 from proconsul.telemetry import profiling
 from proconsul.wire.pprof import Stack, encode_profile
 
@@ -34,9 +32,8 @@ class Profiler:
     def __init__(self) -> None:
         self.is_busy = False
         """True while a CPU profile is being taken."""
-        self._heap = SingleFlight(
-            lambda: start_steps(profiling.heap_samples()), HEAP_FRESH_S, cancels=False
-        )
+        self._heap: Mapping[Stack, tuple[int, int]] = {}
+        self._heap_expires = 0.0
 
     async def serve(self, name: str, option: Callable[[str], str]) -> Response:
         """Returns the profile `name`. `option` returns a parameter of the URL, or ""."""
@@ -48,7 +45,7 @@ class Profiler:
             case "profile":
                 return await self._cpu(option("seconds") or str(SECONDS))
             case "heap" | "allocs":
-                found = await self._heap
+                found = self._heap_samples()
                 return _profile((("inuse_objects", "count"), ("inuse_space", "bytes")), found)
             case "goroutine":
                 return _tasks(option("debug"))
@@ -61,6 +58,12 @@ class Profiler:
                 )
             case _:
                 return text_response(404, "Unknown profile\n")
+
+    def _heap_samples(self) -> Mapping[Stack, tuple[int, int]]:
+        if time.monotonic() >= self._heap_expires:
+            self._heap = profiling.heap_samples()
+            self._heap_expires = time.monotonic() + HEAP_FRESH_S
+        return self._heap
 
     async def _cpu(self, raw: str) -> Response:
         """Runs a CPU profile, one at a time. It ends with the request, also if the client disconnects."""
