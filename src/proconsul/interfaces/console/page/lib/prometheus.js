@@ -81,7 +81,15 @@ export function reportOf(samples, { Services }) {
   );
   const labels = LABELS.filter((label) => label !== "consul_failover_target");
   const clusters = Map.groupBy(counted, ({ metric }) => labels.map((label) => metric[label]).join(" "));
-  const calls = [...clusters.values()].flatMap((cluster) => callsOf(cluster, kinds));
+  const pairs = Map.groupBy(
+    [...clusters.values()].flatMap((cluster) => callsOf(cluster, kinds)),
+    (call) => [call.Source, call.SourceDatacenter, call.Destination, call.DestinationDatacenter].join(" "),
+  );
+  // With failover, one cluster counts the requests, and others count the connections that carry them.
+  const calls = [...pairs.values()].flatMap((pair) => {
+    const requests = pair.filter(({ Protocol }) => Protocol === "http");
+    return requests.length ? requests : pair;
+  });
   return {
     Calls: calls.filter(({ Rate, Open, Bytes }) => Rate + Open + Bytes > 0),
     Measured: calls.map((call) => ({ Service: call.Source, Datacenter: call.SourceDatacenter })),
