@@ -22,6 +22,7 @@ SINGLE_WINDOW_S = 5.5
 """A single report covers at least this time, because Envoy updates its latencies every 5 s."""
 _SINGLE_REFRESHES_MAX = 3
 _CLEAR_SCREEN = "\x1b[H\x1b[J"
+_TCP_NOTE = "TCP hides an application's errors. Add web servers with -protocol http."
 _HEAD = ["From", "To", "Rate", "Errors", "4xx", "p50", "p95", "p99", "TCP"]
 
 
@@ -56,10 +57,10 @@ def show(parsed: Parsed) -> None:
         if parsed["json"] or parsed["format"] == "json":
             out(json.dumps(_measure_once(fetch), indent=4))
         elif parsed["once"] or not sys.stdout.isatty():
-            out(render(decode_report(_measure_once(fetch), TrafficReport)))
+            out(render(decode_report(_measure_once(fetch), TrafficReport), parsed["service"]))
         else:
             with suppress(KeyboardInterrupt):
-                _refresh_screen(fetch)
+                _refresh_screen(fetch, parsed["service"])
 
 
 def _measure_once(fetch: Callable[[], object]) -> object:
@@ -73,11 +74,12 @@ def _measure_once(fetch: Callable[[], object]) -> object:
     return document
 
 
-def _refresh_screen(fetch: Callable[[], object]) -> None:
+def _refresh_screen(fetch: Callable[[], object], service: str) -> None:
     """Redraws until it is interrupted. Only the first request may raise, so the agent can restart."""
 
     def screen() -> str:
-        return render(decode_report(fetch(), TrafficReport), shutil.get_terminal_size().lines - 1)
+        report = decode_report(fetch(), TrafficReport)
+        return render(report, service, shutil.get_terminal_size().lines - 1)
 
     out("Measuring...")
     text = screen()
@@ -91,11 +93,21 @@ def _refresh_screen(fetch: Callable[[], object]) -> None:
             text = f"There are no current figures: {error}"
 
 
-def render(report: TrafficReport, lines_max: int = sys.maxsize) -> str:
+def render(report: TrafficReport, service: str = "", lines_max: int = sys.maxsize) -> str:
     """Returns the readable report. To fit into `lines_max`, it leaves out the last calls, but no gap."""
-    gaps = "".join(f"\n\n{paragraph}" for paragraph in findings(report.gaps))
-    rows_max = max(5, lines_max - gaps.count("\n") - 4)
-    return "\n".join(_calls(report, rows_max)) + gaps
+    paragraphs = ["\n".join(_notes(report, service)), *findings(report.gaps)]
+    footer = "".join(f"\n\n{paragraph}" for paragraph in paragraphs if paragraph)
+    rows_max = max(5, lines_max - footer.count("\n") - 4)
+    return "\n".join(_calls(report, rows_max)) + footer
+
+
+def _notes(report: TrafficReport, service: str) -> Iterator[str]:
+    """Yields the reasons why a report without errors may mislead. `service` is the filter, or ""."""
+    measured = {row.service.lower() for row in report.measured}
+    if service and not report.calls and service.lower() not in measured:
+        yield f"No proxy of {service} was measured: check the name with `proconsul catalog services`."
+    if any(call.protocol == "tcp" for call in report.calls):
+        yield _TCP_NOTE
 
 
 def _calls(report: TrafficReport, rows_max: int) -> Iterator[str]:

@@ -10,6 +10,7 @@ import pytest
 from proconsul.cli.main import main
 from proconsul.cli.mesh import top
 from proconsul.client import ApiError
+from proconsul.diagnostics.traffic.report import MeasuredService, TrafficReport
 
 CALL = {
     "Source": "web", "SourceDatacenter": "dc1", "Destination": "db", "DestinationDatacenter": "",
@@ -42,7 +43,8 @@ def test_a_terminal_is_refreshed_and_never_keeps_old_figures(
     assert main(["mesh", "top"]) == 0
     _, first, second = capsys.readouterr().out.split("\x1b[H\x1b[J")
     assert "db (peer bank) 2.0 conn/s 50.0% - - - - 8 open, 41.3 kB/s" in " ".join(first.split())
-    assert (first.count("\n"), "18 more" in first, "dc2: Offline." in first) == (19, True, True)
+    assert (first.count("\n"), "20 more" in first, "dc2: Offline." in first) == (19, True, True)
+    assert "-protocol http" in first
     assert second == "There are no current figures: refused\n"
 
 
@@ -56,3 +58,9 @@ def test_the_scrape_configuration_has_the_connection_but_not_the_token(
     assert 'scheme: https\n    tls_config: {"server_name": "localhost"}' in text
     assert "secret" not in text
     assert main(["mesh", "scrape-config", "-http-addr=unix:///agent.sock"]) == 1
+
+
+@pytest.mark.parametrize(("service", "is_doubted"), [("", False), ("API", False), ("apii", True)])
+def test_a_mistyped_service_does_not_look_idle(service: str, is_doubted: bool) -> None:
+    idle = TrafficReport(6, [], [MeasuredService("api", "dc1")], [])
+    assert ("check the name" in top.render(idle, service)) == is_doubted
