@@ -53,8 +53,9 @@ class Command(NamedTuple):
 
     def help(self, name: str) -> str:
         """Returns the text that -h prints."""
-        api = [f for f in self.flags if f.name in _HTTP_NAMES]
-        own = [f for f in self.flags if f.name not in _HTTP_NAMES]
+        has_api = any(f in API_FLAGS for f in self.flags)
+        api = [f for f in self.flags if has_api and f.name in _HTTP_NAMES]
+        own = [f for f in self.flags if f not in api]
         parts = [self.usage_lines(name), self.description.strip("\n")]
         for title, flags in (("HTTP API Options", api), ("Command Options", own)):
             if flags:

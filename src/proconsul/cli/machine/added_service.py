@@ -60,6 +60,7 @@ def _containers(machine: Installed, service: Definition, bind: str) -> Iterator[
 
 def _application(machine: Installed, service: Definition) -> Iterator[str]:
     added = definition.read_all(machine.folder)
+    is_local = service.address.startswith("127.") or service.address == "::1"
     if not service.upstreams:
         yield f"Other services reach it with `proconsul services add ... -upstream {service.name}`"
     if service.external:
@@ -72,10 +73,12 @@ def _application(machine: Installed, service: Definition) -> Iterator[str]:
             f"Warning: nothing listens at {service.endpoint} yet."
             f" {service.id} gets calls once you start it there"
         )
+        if not is_local:
+            yield "In a container, it must listen at that address or at 0.0.0.0, and not at 127.0.0.1"
         shared = {port for other in added for row in other.upstreams for _, port in row.aliases}
         if service.address == LOOPBACK and service.port in shared:
             yield f"It cannot listen at 0.0.0.0, because an upstream's name has the port {service.port}"
-    if not (service.address.startswith("127.") or service.address == "::1"):
+    if not is_local:
         yield f"Direct calls to {service.endpoint} bypass the intentions: admit only this machine there"
     if warning := ports.exposure(service, ports.outside_addresses(service, added)):
         yield f"Warning: {warning.reason}: {warning.advice}"

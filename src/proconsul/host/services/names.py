@@ -167,6 +167,8 @@ class _Namer:
             return True  # Envoy still drains this call's earlier listener.
         elif ports.is_occupied(alias):
             reason = f"another program would get the calls to {host_port(alias)}"
+            if not ports.is_bound(alias):
+                reason += " (it listens at all addresses, instead of only at 127.0.0.1)"
         else:
             return True
         problem = f"{upstream.label} cannot have the port {port} here, because {reason}"

@@ -76,6 +76,8 @@ def plan(machine: Installed, request: InstanceRequest, report: Progress) -> Defi
     if overridden := list(_overridden(request, service, effective(machine, service))):
         conflicts = [f"The file overrides {flag}" for flag in overridden]
         raise edits.conflict_error(definition.path_of(machine.folder, service_id), conflicts)
+    if old and (dropped := " ".join(_dropped(old, effective(machine, service)))):
+        report(f"==> Warning: {service_id} loses the options that you did not repeat: {dropped}")
     return service
 
 
@@ -139,6 +141,20 @@ def _overridden(request: InstanceRequest, wanted: Definition, merged: Definition
     for row in wanted.upstreams:
         if not {row.port, *row.aliases} <= present.get(row.label, set()):
             yield f"-upstream {row.label}"
+
+
+def _dropped(old: Definition, new: Definition) -> Iterator[str]:
+    """Yields the earlier flags whose absence can break calls."""
+    labels = {row.label for row in new.upstreams}
+    yield from (f"-upstream {row.label}" for row in old.upstreams if row.label not in labels)
+    if (bind := names.bind_of(old.upstreams)) and not names.bind_of(new.upstreams):
+        yield f"-upstream-bind {bind}"
+    if old.address != new.address == LOOPBACK and not old.external:
+        yield f"-address {old.address}"
+    if old.check_path and not new.check_path:
+        yield f"-check {old.check_path}"
+    if old.external and new.external and old.external.uses_tls and not new.external.uses_tls:
+        yield "-tls"
 
 
 def _earlier_definition(machine: Installed, name: str, service_id: str) -> Definition | None:

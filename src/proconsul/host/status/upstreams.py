@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
+from statistics import multimode
 
 from msgspec.structs import replace
 
@@ -12,6 +13,9 @@ from proconsul.domain.diagnosis.causes import calls, intentions, peering
 from proconsul.domain.diagnosis.causes.machine import UPSTREAM_NAME
 from proconsul.domain.diagnosis.findings import Finding
 from proconsul.domain.diagnosis.maintenance import maintenance_cause, maintenance_finding
+from proconsul.domain.error_decoder import is_error
+from proconsul.domain.errors import NoPathToDatacenterError
+from proconsul.domain.federation.remedies import investigate
 from proconsul.domain.mesh.local_listeners import is_outbound_only
 from proconsul.host.services import names, sidecar
 from proconsul.host.services.definition import DeclaredUpstream, Definition
@@ -46,7 +50,18 @@ def upstream_rows(observed: MachineObservations) -> Iterator[StatusRow]:
             if finding:
                 yield StatusRow(subject, f"{address}, but {finding.reason}", finding)
             else:
-                yield StatusRow(subject, address + _reservation(route))
+                summary = address + _reservation(route)
+                if port := _missing_port(upstream, route):
+                    summary += f". The name lacks the port {port}: repeat `services add`"
+                yield StatusRow(subject, summary)
+
+
+def _missing_port(upstream: DeclaredUpstream, route: ObservedUpstream) -> int:
+    """Returns the service's own port if its name has none, as when the caller was added first, or else 0."""
+    if not upstream.host_names or upstream.port_at(names.address_of(upstream)) != upstream.port:
+        return 0
+    ports = [row.service.port for target in route.targets for row in target.instances]
+    return 0 if upstream.port in ports else min(multimode(filter(None, ports)), default=0)
 
 
 def _addresses(upstream: DeclaredUpstream) -> str:
@@ -109,7 +124,11 @@ def _without_instance(target: ObservedTarget, here: str) -> Finding:
     there = target.datacenter
     proxies = target.proxies
     if isinstance(proxies, Unobserved):
-        return _cut_off(proxies.error, here, [there])
+        finding = _cut_off(proxies.error, here, [there])
+        if is_error(proxies.error, NoPathToDatacenterError):
+            check = investigate(f"check that {there} is the name of a datacenter")
+            return replace(finding, remedy=check + finding.remedy)
+        return finding
     if target.peer:
         cause = peering.NO_PEER_GATEWAY if proxies or target.instances else peering.NOT_IMPORTED
         if target.instances and not any(map(_is_healthy, target.instances)):

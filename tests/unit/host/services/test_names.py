@@ -249,3 +249,12 @@ def test_a_host_name_selects_its_own_upstream(label: str, domain: str) -> None:
 def test_a_misplaced_datacenter_is_not_ignored(text: str) -> None:
     with pytest.raises(CommandError, match="must look like"):
         DeclaredUpstream.parse(text)
+
+
+def test_a_change_names_the_options_that_it_drops(site: Site) -> None:
+    for _ in range(2):
+        site.add("web", port=80, check_path="/up", address="172.18.0.2", upstream_bind="172.18.0.1")
+    assert not site.messages
+    site.add("web", "api", port=80, tags=("blue",))
+    dropped = "-upstream db -upstream-bind 172.18.0.1 -address 172.18.0.2 -check /up"
+    assert site.messages[0].endswith(f"did not repeat: {dropped}")

@@ -216,3 +216,24 @@ def test_commands_suit_a_machine_with_a_directory_and_without_systemd() -> None:
         == "on app, run `proconsul services add web -dir '/srv/a b'`"
     )
     assert "systemctl" not in remedy_on(local, local.found(machine.AGENT_STOPPED, "").remedy)
+
+
+@pytest.mark.parametrize(
+    ("name_ports", "own_port", "is_lacking"),
+    [([20000], 8080, True), ([20000, 80], 8080, False), ([20000], 20000, False)],
+)
+def test_a_caller_that_was_added_first_learns_that_its_name_lacks_the_port(
+    name_ports: list[int], own_port: int, is_lacking: bool
+) -> None:
+    aliases = tuple(("127.128.0.1", port) for port in name_ports)
+    named = replace(API, host_names=("api.mesh.consul",), aliases=aliases)
+    instance = ServiceEntry.from_raw({"Service": {"Port": own_port}})
+    route = ObservedUpstream([ObservedTarget("api", "dc1", [proxy(status="passing")], [instance])])
+    rows = diagnose(replace(HEALTHY, services=[ObservedService(WEB, upstreams={named: route})]))
+    assert any(f"lacks the port {own_port}" in str(row) for row in rows) == is_lacking
+
+
+def test_an_upstream_in_an_unknown_datacenter_may_be_a_typo() -> None:
+    changes = upstream(Unobserved("the request to dc1 fails: No path to datacenter"))
+    (advice,) = advise(APP, diagnose(replace(HEALTHY, **changes))).values()
+    assert "that dc1 is the name of a datacenter" in advice
