@@ -65,11 +65,11 @@ def test_removal_keeps_other_settings_other_peers_and_what_another_datacenter_us
 ) -> None:
     s1, _ = servers
     s1.put("/v1/config", {"Kind": "mesh", "AllowEnablingPermissiveMutualTLS": True})
-    s1.run(EXPORT.replace("shop", "other"))
+    assert "no peering other" in s1.try_run(EXPORT.replace("shop", "other")).output
     before = entries(s1)
     for datacenter in ("dc2", "dc1"):
         s1.run(f"{GENERATE} -datacenter {datacenter}")
-        s1.run(f"{EXPORT} -datacenter {datacenter}")
+        assert "no peering" not in s1.run(f"{EXPORT} -datacenter {datacenter}")
     for line in (UNEXPORT, PURGE):
         assert "Kept: peer:shop/web => api, which is still used in dc2" in s1.run(line)
     assert s1.get("/v1/config/mesh/mesh")["Peering"]["PeerThroughMeshGateways"]

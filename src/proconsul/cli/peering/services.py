@@ -65,6 +65,9 @@ def export(flags: Parsed) -> None:
     exports.add(entry, name, peers)
     exports.write(client, entry)
     out(f'Successfully exported service "{name}" to cluster peers "{flags["consumer-peers"]}"')
+    with suppress(ApiError):  # the token need not read peerings
+        for peer in sorted(set(peers) - {peering.name for peering in client.peering.list()}):
+            err(f"Warning: There is no peering {peer} yet: see `proconsul peering list`.")
 
 
 def _peers(flags: Parsed) -> list[str]:
