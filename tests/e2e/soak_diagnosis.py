@@ -71,7 +71,7 @@ def test_the_firewall_stops_a_sidecar_that_dials_the_remote_gateway(site: Site) 
 def test_the_deleted_token_of_a_sidecar_is_named_by_its_agent(site: Site) -> None:
     site.mesh.intention("orphan", "api", "allow")
     orphan = site.mesh.service(site.world.host("dc1-c1"), "orphan", upstream("api", "dc2", "local"))
-    _says(site, "orphan", "Calls work.")
+    _says(site, "orphan", "No fault was found in the mesh.")
     for token in site.mesh.primary.get("/v1/acl/tokens"):
         if "orphan" in str(token.get("ServiceIdentities")):
             site.mesh.primary.delete(f"/v1/acl/token/{token['AccessorID']}")

@@ -287,7 +287,7 @@ def _check_colleague_and_traffic(site: Site) -> None:
         "^true$",
     )
     site.primary.types("touch enough; wait &> /dev/null")
-    eventually(site.primary, "proconsul mesh why -token $VIEWER web db", "Calls work")
+    eventually(site.primary, "proconsul mesh why -token $VIEWER web db", "No fault was found")
 
 
 def _check_failures_outside(site: Site) -> None:

@@ -6,7 +6,7 @@ import asyncio
 
 import msgspec
 
-from proconsul.domain.mesh.traffic import Callee, ClusterSample, ProxySample
+from proconsul.domain.mesh.traffic import Callee, CallProtocol, ClusterSample, ProxySample
 
 RATE = 100
 
@@ -19,6 +19,8 @@ class CountingEnvoy:
         self.callees = callees
         self.rate = RATE
         self.error_share = 0.1
+        self.protocol: CallProtocol = "http"
+        self.in_flight = 0
         self.reads = 0
         self._read_at: float | None = None
         self.restart()
@@ -39,8 +41,12 @@ class CountingEnvoy:
             ClusterSample(
                 callee.service,
                 callee,
-                "http",
-                counters={"upstream_rq_2xx": self._successes, "upstream_rq_5xx": self._errors},
+                self.protocol,
+                counters={
+                    "upstream_rq_2xx": self._successes,
+                    "upstream_rq_5xx": self._errors,
+                    "upstream_rq_total": self._successes + self._errors + self.in_flight,
+                },
                 latency_ms={20: self._successes + self._errors},
             )
             for callee in self.callees

@@ -42,7 +42,7 @@ def explain(parsed: Parsed) -> int:
     """Shows hop by hop how a call from a service or an ingress gateway would travel, where
     it would fail, and what to do about it. It makes TLS handshakes, but no call. It
     also reads how many real calls fail, as counted by the source's proxies. The exit
-    status is 0 if calls work, 1 if they fail, 2 if that is not known, and 3 if it
+    status is 0 without a fault, 1 if calls fail, 2 if that is not known, and 3 if it
     depends on the call. The destination is written like an upstream of "services add".
 
     $ proconsul mesh why web api
@@ -95,7 +95,11 @@ def render_paths(report: Report) -> Iterator[str]:
                 rows.append(["", "", "", f"what to do: {hop.remedy}"])
         yield columnize([[*map(printable, row)] for row in rows])
     yield ""
-    yield _VERDICTS[report.verdict][1]
+    if report.caveat:
+        yield "No fault was found in the mesh."
+        yield printable(f"  {report.caveat}")
+    else:
+        yield _VERDICTS[report.verdict][1]
     if report.problem:
         hop = report.problem
         yield printable(f"  {hop.hop} in {hop.datacenter} ({hop.cause}): {hop.reason}")

@@ -39,6 +39,7 @@ class CallExplanation(Model):
     verdict: str = json_field("Verdict")
     problem: models.Hop | None = json_field("Problem")
     paths: list[models.CallPath] = json_field("Paths")
+    caveat: str = json_field("Caveat")
 
 
 class CallPath(Model):

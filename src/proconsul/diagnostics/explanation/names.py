@@ -6,6 +6,8 @@ service, or if the source has such an upstream.
 
 from __future__ import annotations
 
+import re
+
 from proconsul.diagnostics.explanation.facts import Facts, MeshCall
 from proconsul.diagnostics.explanation.instances import InstanceRows
 from proconsul.domain.mesh.upstream_names import UpstreamName
@@ -43,7 +45,7 @@ def resolve_names(facts: Facts) -> MeshCall | None:
 def resolve_name(facts: Facts, text: str, datacenter: str, caller: str = "") -> UpstreamName:
     """Returns the service and the place that `text` means in a datacenter, or to a `caller` there."""
     whole = UpstreamName(text)
-    if (name := split_name(text)) == whole:
+    if (name := split_name(_without_domain(text, caller))) == whole:
         return whole
     registered = [
         *_instances(facts, text, datacenter, connect=False),
@@ -53,6 +55,11 @@ def resolve_name(facts: Facts, text: str, datacenter: str, caller: str = "") -> 
     upstreams = (each for sidecar in sidecars for each in sidecar.service.proxy.upstreams or ())
     is_upstream = any(go_lower(each.destination_name) == go_lower(text) for each in upstreams)
     return whole if registered or is_upstream else name
+
+
+def _without_domain(text: str, caller: str) -> str:
+    """Turns a host name such as `db.from.web.mesh.consul:5432` into `db`. Its port selects no upstream."""
+    return re.sub(rf"(?i)(\.from\.{re.escape(caller)})?\.mesh\.consul\.?(:\d+)?$", "", text)
 
 
 def split_name(text: str) -> UpstreamName:

@@ -17,12 +17,13 @@ from proconsul.diagnostics.explanation.facts import MeshCall
 from proconsul.diagnostics.explanation.report import Hop, Path, Report, Verdict, worst
 from proconsul.domain.diagnosis.causes import traffic
 from proconsul.domain.mesh.discovery_chain.types import DiscoveryTarget
-from proconsul.domain.mesh.traffic import Callee, ProxySample, TrafficRequest
+from proconsul.domain.mesh.traffic import RESPONSES, Callee, ProxySample, TrafficRequest
 from proconsul.mesh.traffic.rates import CallTally, count_calls, count_resets
 from proconsul.rpc import methods
 from proconsul.rpc.caller import RpcCaller
 from proconsul.runtime.workers import compute
 from proconsul.util.errors import ProconsulError, WireError
+from proconsul.util.refusal import Refusal
 
 WATCH_S = 3.0
 WATCHES_MAX = 4
@@ -36,25 +37,53 @@ async def with_observed_calls(report: Report, call: MeshCall, token: str, rpc: R
     """Adds the hop `traffic` to the paths that have had calls.
 
     If any call has not succeeded since the proxies started, it watches them for at least `WATCH_S`, so that
-    earlier errors do not count. A report that fails already, or whose proxies cannot be read, stays as it is.
+    earlier errors do not count. If real calls cannot confirm the verdict `works`, the report gets a caveat.
     """
     if report.verdict is Verdict.FAILS or call.source_peer:
-        return report
+        return _with_caveat(report, Refusal("Only the peer can measure its calls."))
     request = TrafficRequest(datacenter=call.datacenter, source=call.source, token=token)
     first = await _samples(request, rpc)
     try:
         totals = await compute(_by_target, report, [(ProxySample(), row) for row in first.values()])
         has_failures = any(tally.errors or tally.rejected for tally in totals.values())
-        if not (has_failures or await compute(_has_resets, report, first.values())):
-            return _with_hops(report, call, totals, {}) if totals else report
+        if not (has_failures or await compute(_has_unanswered, report, first.values())):
+            caveat = await compute(_caveat, call, list(first.values()), totals)
+            return _with_caveat(_with_hops(report, call, totals, {}), caveat)
         if pairs := await _watch(first, request, rpc):
-            return _with_hops(report, call, totals, await compute(_by_target, report, pairs))
+            recent = await compute(_by_target, report, pairs)
+            caveat = await compute(_caveat, call, list(first.values()), recent)
+            return _with_caveat(_with_hops(report, call, totals, recent), caveat)
         reason = "Calls have failed earlier, and the proxies could not be read a second time."
         finding = traffic.JUST_CONNECTED.found(reason)
     except WireError:
         finding = traffic.UNREADABLE.found("The servers have sent invalid figures.")
     hop = Hop("traffic", call.datacenter).unknown(finding)
     return replace(report, verdict=hop.verdict, problem=hop)
+
+
+def _with_caveat(report: Report, caveat: Refusal | None) -> Report:
+    if caveat and report.verdict is Verdict.WORKS:
+        return replace(report, caveat=caveat.reason)
+    return report
+
+
+def _caveat(
+    call: MeshCall, samples: list[ProxySample], seen: dict[str, CallTally]
+) -> Refusal | None:
+    """Returns why the calls that were `seen` cannot show that the application responds well, or None."""
+    if not samples or any(sample.gap for sample in samples):
+        return Refusal(f"A proxy of {call.source} could not be measured: see `proconsul mesh top`.")
+    if not seen:
+        return Refusal(
+            f"No recent call has ended. If {call.source} is making calls, they may be hanging."
+        )
+    clusters = (cluster for sample in samples for cluster in sample.clusters())
+    if any(cluster.protocol == "tcp" and _name(cluster.callee) in seen for cluster in clusters):
+        return Refusal(
+            f"Connections succeed, but TCP hides the errors of {call.destination}."
+            " If it is a web server, add it with -protocol http."
+        )
+    return None
 
 
 async def _watch(
@@ -71,12 +100,16 @@ async def _watch(
     return [(earlier, later) for earlier, later in pairs if later.follows(earlier)]
 
 
-def _has_resets(report: Report, samples: Iterable[ProxySample]) -> bool:
-    """Returns True if callers may have given up. Earlier responses hide that in the totals."""
+def _has_unanswered(report: Report, samples: Iterable[ProxySample]) -> bool:
+    """Returns True if callers wait or may have given up. Earlier responses hide that in the totals."""
     targets = {path.target for path in report.paths}
     return any(
         cluster.protocol != "tcp"
-        and count_resets(cluster.counters)
+        and (
+            count_resets(cluster.counters)
+            or cluster.counters.get("upstream_rq_total", 0)
+            > sum(cluster.counters.get(name, 0) for name in RESPONSES)
+        )
         and _name(cluster.callee) in targets
         for sample in samples
         for cluster in sample.clusters()
@@ -148,7 +181,7 @@ def _extend(path: Path, hop: Hop | None) -> Path:
 def _earlier_hop(call: MeshCall, tally: CallTally) -> Hop:
     reason = f"Since the proxies started, {_outcome(tally)}."
     if tally.errors:
-        reason += f" None was made in the last {WATCH_S:g} s, so ask again while calls are made."
+        reason += f" None has ended in the last {WATCH_S:g} s, so ask again while calls are made."
     hop = Hop("traffic", call.datacenter)
     # Only responses of the destination have a latency. The other hops have checked all other causes anew.
     if tally.errors == tally.calls and tally.latency_ms:

@@ -89,6 +89,8 @@ class Report(Struct, frozen=True, rename="pascal"):
     verdict: Verdict
     problem: Hop | None
     paths: tuple[Path, ...]
+    caveat: str = ""
+    """Why real calls do not confirm the verdict `works`. It is empty for the other verdicts."""
 
 
 def worst(verdicts: Iterable[Verdict]) -> Verdict:

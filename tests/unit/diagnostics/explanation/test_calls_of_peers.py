@@ -244,6 +244,8 @@ def test_an_upstream_is_found_by_the_spelling_that_added_it(
     mesh.imports("api")
     mesh.server.sidecar("web", to_api(added.datacenter, destination_peer=added.peer))
     assert mesh.why(destination=spelling).paths == mesh.why().paths
+    for host in (f"api{place}.mesh.consul:80", f"api{place}.from.web.mesh.consul"):
+        assert mesh.why(destination=host).paths == mesh.why().paths
     for other in (f"api{place}:9001", f"api.dc3{port}", f"api.bank.peer{port}"):
         assert mesh.outcome(destination=other) == "fails at source: no-upstream"
 

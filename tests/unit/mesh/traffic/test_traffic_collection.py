@@ -8,6 +8,7 @@ from types import SimpleNamespace
 import pytest
 
 from proconsul.agent.traffic_reporter import within_limits
+from proconsul.cli.mesh.why import render
 from proconsul.diagnostics.traffic.exposition import expose_samples
 from proconsul.domain.errors import PermissionDeniedError
 from proconsul.domain.mesh.traffic import QUERY, Callee, NodeSamples, ProxySample
@@ -158,3 +159,26 @@ async def test_mesh_why_follows_the_present_calls(
         fleet.web.rate = 100
         fleet.web.error_share = 0
         assert (await fleet.why()).verdict == "works"
+
+
+async def test_mesh_why_says_that_calls_work_only_if_it_has_seen_that() -> None:
+    async with running_fleet() as fleet:
+
+        async def conclusion() -> str:
+            text = "\n".join(render(await fleet.why()))
+            assert ("Calls work" in text) != ("No fault was found" in text)
+            return text.splitlines()[-1]
+
+        fleet.web.rate = 0
+        assert "No recent call" in await conclusion()
+        fleet.web.rate = 100
+        fleet.web.error_share = 0
+        assert await conclusion() == "Calls work."
+        fleet.web.protocol = "tcp"
+        assert "-protocol http" in await conclusion()
+        fleet.web.protocol = "http"
+        fleet.web.rate = 0
+        fleet.web.in_flight = 1
+        assert "hanging" in await conclusion()
+        await fleet.register("pod", "web")
+        assert "could not be measured" in await conclusion()

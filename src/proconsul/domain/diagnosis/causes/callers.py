@@ -42,7 +42,10 @@ NO_UPSTREAM = Cause(
     Component.CONFIGURATION,
     Severity.CRITICAL,
     "The source's sidecar has no upstream for the destination.",
-    investigate("add it to proxy.upstreams of the sidecar, with a local_bind_port"),
+    investigate(
+        "check the name. Repeat the source's `services add` with a further -upstream, or add it to"
+        " proxy.upstreams of the sidecar, with a local_bind_port"
+    ),
 )
 NO_PEER_UPSTREAM = Cause(
     "no-peer-upstream",

@@ -99,6 +99,7 @@ export interface PathReport {
   Verdict: string;
   Problem: Hop | null;
   Paths: Path[];
+  Caveat: string;
 }
 
 export interface Metric {

@@ -115,11 +115,11 @@ function suggestions({ kind, name, datacenter }) {
 /** @param {string} from @param {string} to */
 function result(from, to) {
   const feed = poll("internal/federation/test", { from, to }, { everyMs: Infinity });
-  return answered(feed, OPERATOR_READ, (/** @type {PathReport} */ { Verdict, Problem, Paths }) => {
+  return answered(feed, OPERATOR_READ, (/** @type {PathReport} */ { Verdict, Problem, Paths, Caveat }) => {
     const [source, destination] = [from, to].map(parseEnd).map((end) => end.name || end.datacenter);
     const details = Problem
       ? [prose(Problem.Reason), remedy(Problem.Remedy)]
-      : `Tested ${relative(feed.answeredAtMs)}.`;
+      : [`Tested ${relative(feed.answeredAtMs)}. `, prose(Caveat)];
     const unused = Paths.filter(({ Role }) => UNUSED[Role]);
     return [
       notice(toneOf(Verdict), `${source} ${VERDICTS[Verdict]} ${destination}`, details),
