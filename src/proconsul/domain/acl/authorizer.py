@@ -201,14 +201,14 @@ class Authorizer:
     def keyring_write(self) -> bool:
         return self._keyring == MAY_WRITE if self._keyring else self._default
 
-    def denies_secret_keys(self) -> bool:
-        """Returns True if config entries that hold a secret key are hidden from the token.
+    def secret_keys_read(self) -> bool:
+        """Returns False if config entries that hold a secret key are hidden from the token.
 
         That takes an explicit `keyring = "deny"`. Proxies and replication need those entries, so a token that
         writes a service or the mesh is exempt.
         """
         is_denied = self._keyring == level_of(DENY)
-        return is_denied and not (self.service_write_any() or self.mesh_write())
+        return not is_denied or self.service_write_any() or self.mesh_write()
 
     def mesh_read(self) -> bool:
         return self._mesh >= MAY_READ if self._mesh else self.operator_read()

@@ -188,7 +188,7 @@ class JWTProviderConfigEntry(ConfigEntry, frozen=True, gc=False):
     @override
     def can_read(self, authorizer: Authorizer) -> bool:
         local = self.json_web_key_set.local if self.json_web_key_set else None
-        if local and authorizer.denies_secret_keys() and local.has_secret_key():
+        if local and not authorizer.secret_keys_read() and local.has_secret_key():
             return False
         return authorizer.service_write_any() or authorizer.mesh_read()
 

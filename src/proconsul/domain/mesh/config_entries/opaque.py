@@ -51,7 +51,7 @@ class OpaqueEntry(ConfigEntry, frozen=True, gc=False):
 
     @override
     def can_read(self, authorizer: Authorizer) -> bool:
-        if self.kind in _KINDS_WITH_KEYS and authorizer.denies_secret_keys():
+        if self.kind in _KINDS_WITH_KEYS and not authorizer.secret_keys_read():
             return False
         if self.kind in ENTRY_TYPES:
             return ENTRY_TYPES[self.kind](name=self.name).can_read(authorizer)
