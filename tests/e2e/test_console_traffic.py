@@ -221,7 +221,7 @@ def test_a_caller_without_a_port_and_an_external_service_are_healthy(
 
 @pytest.mark.extended
 def test_a_failure_and_a_loss_are_coloured_but_a_drain_is_not(console: Console, mesh: Mesh) -> None:
-    remote, web = mesh.instances[:2]
+    remote, web = mesh.all_instances[:2]
     local = mesh.service(web.host, "api", instance="api-here")
     web.reaches("api", local.id)
     agent = mesh.world.api(web.host, WAIT_TIMEOUT_S)

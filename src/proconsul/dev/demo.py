@@ -106,11 +106,11 @@ class Demo:
 
 def _revive_services(mesh: Mesh) -> list[SteadyCalls]:
     """Starts what the checks have killed, and returns a light load for all upstreams."""
-    if mesh.instances:  # Only HTTP has a latency and status codes to show.
+    if mesh.all_instances:  # Only HTTP has a latency and status codes to show.
         mesh.configure("service-defaults", "api", Protocol="http")
-    for instance in mesh.instances:
+    for instance in mesh.all_instances:
         instance.start()
-    upstreams = (api for instance in mesh.instances for api in instance.upstreams.values())
+    upstreams = (api for instance in mesh.all_instances for api in instance.upstreams.values())
     return [SteadyCalls(api, CALLS_PER_SECOND) for api in upstreams]
 
 
@@ -175,8 +175,8 @@ def _suggestions(mesh: Mesh, command: str) -> str:
     lines.append(f"    tail -f {world.directory}/*/*.log")
     if not world.programs.consul:
         lines += ["The console, which needs no token here:", f"    {world.url(first)}/ui/"]
-    if mesh.instances:
-        called = mesh.instances[0]
+    if mesh.all_instances:
+        called = mesh.all_instances[0]
         lines += [
             f"web calls api {CALLS_PER_SECOND} times a second. Watch the traffic:",
             f"    {world.url(first)}/ui/#/traffic",

@@ -124,7 +124,7 @@ class Mesh:
         self._ports = itertools.count(_FIRST_PORT)
         self._envoy_commands: dict[str, Callable[[], list[str]]] = {}
         self.primary = world.api(world.servers()[0])
-        self.instances: list[Instance] = []
+        self.all_instances: list[Instance] = []
         """The instances that `service` has started, including stopped ones."""
 
     def service(
@@ -169,7 +169,7 @@ class Mesh:
         ports: Any = {wanted["DestinationName"]: wanted["LocalBindPort"] for wanted in bound}
         clients = {destination: self.client(host, port) for destination, port in ports.items()}
         started = Instance(name, instance, host, program, envoy, admin, public_port, ports, clients)
-        self.instances.append(started)
+        self.all_instances.append(started)
         return started
 
     def remove(self, instance: Instance) -> None:
