@@ -104,7 +104,7 @@ FIELDS: dict[type, str] = {
     connect.SignedResponse: "*issued_cert",
     AutoConfigRequest: "node",
     InitialRequest: "node",
-    invitations.InviteRequest: "target roles uses services spoke",
+    invitations.InviteRequest: "target roles uses services spoke branch",
     invitations.InviteResponse: "invitation=invitation.id invitation.expires",
     invitations.RedeemRequest: "applicant.node applicant.roles applicant.address applicant.start",
     invitations.RevokeInvitationRequest: "",

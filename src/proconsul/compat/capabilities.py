@@ -86,6 +86,8 @@ class Capability(Flag):
     """Waits for an agent that has stopped while its proxies run (ADR 52)."""
     FAILOVER_LISTS = 1 << 28
     """Stores `Datacenters` and `Separate` of `service-failover` entries (ADR 53)."""
+    BRANCHES = 1 << 29
+    """Confines branches, and ties the identity of a service to its datacenter (ADR 61)."""
 
     @property
     def names(self) -> list[str]:

@@ -58,7 +58,9 @@ async def create(
     servers = (request.servers or 1) if SERVER in roles and not site.has_started else 0
     usual_uses = max(servers, USUAL_SERVERS) + USUAL_GATEWAYS if SERVER in roles else 1
     admitting = context.membership.refresh().roles.with_removal(site.datacenter, removed=False)
-    if request.spoke:
+    if request.branch:
+        admitting = admitting.with_branch(site.datacenter)
+    if request.spoke or request.branch:
         admitting = admitting.with_topology(
             _with_spoke(context, admitting.topology, site.datacenter)
         )

@@ -164,6 +164,8 @@ class Call(Struct, frozen=True):
     authorizer: Authorizer
     source: tuple[str, int] | None
     """The caller's address; None if the call came from this agent."""
+    branch: str = ""
+    """The other datacenter that has sent the call, if it is a branch (ADR 61)."""
 
 
 class Endpoint:

@@ -142,6 +142,11 @@ class ServerContext:
         """The source of replication in a secondary datacenter."""
 
     @property
+    def is_branch(self) -> bool:
+        """True if this datacenter is confined (ADR 61). An operator can confine it while it runs."""
+        return self.membership.roles.is_branch(self.datacenter)
+
+    @property
     def is_leader(self) -> bool:
         """True if this server leads, as far as it knows."""
         return self._raft.is_leader

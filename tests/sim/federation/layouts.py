@@ -42,3 +42,10 @@ def client_in_secondary(federation: Federation) -> None:
 def clients_in_both(federation: Federation) -> None:
     federation.add_datacenter("dc1", s1="server,gateway", c1="client")
     federation.add_datacenter("dc2", t1="server,gateway", c2="client")
+
+
+def hub_and_branch(federation: Federation) -> None:
+    """The primary dc1, which relays, and the branch dc2. Each is one machine."""
+    federation.add_datacenter("dc1", s1="server,gateway")
+    federation.set_relays("dc1")
+    federation.add_branch("dc2", t1="server,gateway")

@@ -72,6 +72,7 @@ class Federation:
         self.relays: set[str] = set()
         self.spokes: set[str] = set()
         """Their firewalls let only `relays` through, in both directions."""
+        self.branches: set[str] = set()
         self.broken_links: set[tuple[str, str]] = set()
         """No machine of the first datacenter can dial the second one."""
         self.lan_ports = set(LAN_PORTS)
@@ -184,6 +185,17 @@ class Federation:
             self.join(machine, self.invite(datacenter, f"-spoke -uses 1 -role {role}"))
         self.until(lambda: self.has_all_voters(datacenter))
         self.until(self.is_connected)
+        return self.of(datacenter)
+
+    def add_branch(self, datacenter: str, **roles: str) -> list[Machine]:
+        """Invites a branch, and waits until the primary can write to it."""
+        self.spokes.add(datacenter)
+        self.branches.add(datacenter)
+        for name, role in roles.items():
+            machine = self.machine(datacenter, name, role)
+            self.join(machine, self.invite(datacenter, f"-branch -uses 1 -role {role}"))
+        self.until(lambda: self.has_all_voters(datacenter))
+        self.until(lambda: self.server().put(f"/v1/kv/probe?dc={datacenter}"))
         return self.of(datacenter)
 
     def is_connected(self) -> bool:

@@ -34,6 +34,7 @@ from proconsul.util.command_errors import UsageError, error_prefix
     ),
     strings_flag("service", "A service name that its machines may use. May be repeated."),
     bool_flag("spoke", "Declares the datacenter a spoke, which dials only the relays."),
+    bool_flag("branch", "Declares the datacenter a branch: a spoke that can harm only itself."),
     uint_flag("uses", "How many machines may join. Default: 5 if servers may join, else 1."),
     string_flag("ttl", "How long the invitation is valid. Default: 1h."),
     uint_flag(
@@ -76,6 +77,7 @@ def invite(parsed: Parsed) -> None:
         servers=parsed.given.get("servers"),
         ttl=parsed.given.get("ttl"),
         spoke=parsed["spoke"] or None,
+        branch=parsed["branch"] or None,
         services=services or None,
     )
     with error_prefix("Error creating the invitation"):

@@ -31,6 +31,7 @@ class FederationOperations(ApiGroup[ClientT]):
         ttl: str | None = None,
         services: Sequence[str] | None = None,
         spoke: bool | None = None,
+        branch: bool | None = None,
         body: models.InvitationOptions | Mapping[str, Any] | None = None,
     ) -> ApiCall[models.CreatedInvitation]:
         """Creates an invitation.
@@ -53,6 +54,7 @@ class FederationOperations(ApiGroup[ClientT]):
                     "TTL": ttl,
                     "Services": services,
                     "Spoke": spoke,
+                    "Branch": branch,
                 },
             ),
             returns="CreatedInvitation",

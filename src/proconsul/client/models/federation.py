@@ -438,6 +438,7 @@ class InvitationOptions(Model):
     ttl: str | None = json_field("TTL")
     services: list[str] = json_field("Services")
     spoke: bool = json_field("Spoke")
+    branch: bool = json_field("Branch")
 
 
 class InvitationSummary(Model):

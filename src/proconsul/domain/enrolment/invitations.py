@@ -153,6 +153,8 @@ class InviteRequest(WriteRequest, frozen=True, gc=False):
     services: tuple[str, ...] = ()
     spoke: Annotated[bool, Capability.RELAYS] = False
     """Also declares `target` a spoke."""
+    branch: Annotated[bool, Capability.BRANCHES] = False
+    """Also declares `target` a branch, which is a confined spoke."""
 
     def validate(self) -> None:
         """Raises `DomainError` for a value that no invitation may have."""

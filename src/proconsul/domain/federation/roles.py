@@ -45,6 +45,23 @@ class Roles(Struct, frozen=True):
     """How often each datacenter was removed or admitted again. It is removed while the count is odd."""
     relaying: Annotated[Topology | UnsetType, Capability.RELAYS] = UNSET
     """Unset until an operator names a relay, so that older builds encode the roles alike. Read `topology`."""
+    confined: Annotated[dict[str, int] | UnsetType, Capability.BRANCHES] = UNSET
+    """The last incarnation of each datacenter that was confined. Read `branches` or `is_branch`."""
+
+    @property
+    def branches(self) -> frozenset[str]:
+        """The branches that are members."""
+        return frozenset(filter(self.is_branch, self.confined or ())) - self.removed
+
+    def is_branch(self, datacenter: str) -> bool:
+        """Returns True if a datacenter is confined (ADR 61). Only a new incarnation ends that."""
+        if not self.confined:
+            return False
+        return self.confined.get(datacenter, -1) >= self.incarnation(datacenter)
+
+    def with_branch(self, datacenter: str) -> Roles:
+        """Returns the roles after the present incarnation of a datacenter was confined."""
+        return self.merged(Roles(confined={datacenter: self.incarnation(datacenter)}))
 
     @property
     def topology(self) -> Topology:
@@ -101,6 +118,7 @@ class Roles(Struct, frozen=True):
 
     def merged(self, other: Roles) -> Roles:
         """Returns what follows from both copies."""
+        confined = [*(self.confined or {}).items(), *(other.confined or {}).items()]
         return Roles(
             max(self.history, other.history),
             tuple(sorted({*self.primaries, *other.primaries})),
@@ -108,6 +126,7 @@ class Roles(Struct, frozen=True):
             max(self.relaying, other.relaying)
             if self.relaying and other.relaying
             else self.relaying or other.relaying,
+            dict(sorted(confined)) or UNSET,
         )
 
     def is_void(self, promotion: Promotion) -> bool:

@@ -32,6 +32,7 @@ class InvitationOptions(GoStruct, frozen=True, gc=False, forbid_unknown_fields=T
     ttl: str | None = None
     services: tuple[str, ...] = ()
     spoke: bool = False
+    branch: bool = False
 
 
 async def create(api: HttpApi, req: ApiRequest) -> Response:
@@ -47,6 +48,7 @@ async def create(api: HttpApi, req: ApiRequest) -> Response:
             servers=body.servers,
             services=body.services,
             spoke=body.spoke,
+            branch=body.branch,
             ttl_ns=None if body.ttl is None else parse_duration_ns(body.ttl),
             **api.write_options(req),
         )
