@@ -53,6 +53,10 @@ def test_a_secondary_shares_a_service_with_the_least_permissions_and_leaves_noth
     callers = ("peer:shop/web", "peer:shop/cart", "peer:shop/db", "peer:other/web", "web")
     assert [is_allowed(s1, caller) for caller in callers] == [True, True, False, False, False]
     assert len(entries(s1)) == 3
+    assert 'operator = "read"' in t1.try_run(PURGE, token=token).output
+    assert is_allowed(s1, "peer:shop/web")
+    token = token_with(s1, "purging", f'{SHARING}\noperator = "read"')
+    federation.sleep(2)
     assert t1.try_run(PURGE, token=token)
     assert entries(s1) == []
     s1.run("intention create peer:shop/web db")

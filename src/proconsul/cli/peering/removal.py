@@ -134,10 +134,14 @@ def _exporters(client: Client, service: str, peer: str) -> list[str]:
 
 def _datacenters(client: Client) -> list[str]:
     """Returns all datacenters. After a restart, a server's catalog lacks those that are offline."""
-    names = set(client.catalog.datacenters())
-    with suppress(PermissionDeniedError):  # it needs `operator:read`
-        names.update(state.datacenter for state in client.federation.states())
-    return sorted(names)
+    try:
+        states = client.federation.states()
+    except PermissionDeniedError:
+        raise CommandError(
+            "the peer's intentions stay, because this token cannot list the datacenters that may"
+            ' still use them: repeat this with operator = "read"'
+        ) from None
+    return sorted({*client.catalog.datacenters(), *(state.datacenter for state in states)})
 
 
 def _peers_by_datacenter(client: Client) -> dict[str, set[str]]:
