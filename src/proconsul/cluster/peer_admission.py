@@ -65,9 +65,27 @@ class PeerAdmission:
         problem = self.key_problem(datacenter, node, peer.key_id, is_server=is_server)
         if {*map(str.lower, peer.dns_names)} - {*map(str.lower, names), "localhost"}:
             problem = Refusal("claims the name of another")
+        if not (problem or is_server) and self._is_other_branch(datacenter):
+            problem = Refusal("belongs to a branch and is not one of its servers")
         return problem and Refusal(
             f"a machine that {problem}: node={node[:255]!r} datacenter={datacenter[:63]!r}"
         )
+
+    def _is_other_branch(self, datacenter: str) -> bool:
+        return datacenter != self.identity.datacenter and self.record.roles.is_branch(datacenter)
+
+    def branch_of(self, peer: PeerInfo) -> str:
+        """Returns the branch of an admitted peer; "" for a full member and for this datacenter.
+
+        A key from before a branch was invited again as a full member stays confined until it is disconnected.
+        """
+        roles = self.record.roles
+        if not (roles.confined and peer.uris and (uri := _AGENT_URI.fullmatch(peer.uris[0]))):
+            return ""
+        name = uri[1].lower()
+        if name == self.identity.datacenter or name not in roles.confined:
+            return ""
+        return name if roles.is_branch(name) or self.refusal(peer) else ""
 
     def key_problem(
         self, datacenter: str, node: str, key_id: str, *, is_server: bool

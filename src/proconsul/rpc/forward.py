@@ -26,8 +26,9 @@ from msgspec import Struct
 from proconsul.domain import errors
 from proconsul.domain.acl.authorizer import EVERYTHING, NOBODY, Authorizer
 from proconsul.domain.base import encode
-from proconsul.domain.federation.server_names import is_server_name
+from proconsul.domain.federation.server_names import is_server_name, server_name
 from proconsul.rpc.admission import Admission, Respond, decode_response
+from proconsul.rpc.branches import rules
 from proconsul.rpc.dependencies import Dependencies, current
 from proconsul.rpc.dialer import Destination, HopError
 from proconsul.rpc.encoding import CACHE_S, encode_response
@@ -37,6 +38,7 @@ from proconsul.rpc.limits import RequestLimits
 from proconsul.rpc.routing.cross_dc import CrossDatacenter, Peers, deadline_of
 from proconsul.rpc.routing.outcome import error_for_caller, may_repeat
 from proconsul.rpc.table import (
+    BRANCH_MARK,
     Access,
     Call,
     Endpoint,
@@ -161,12 +163,17 @@ class Forwarder:
         check_write: Callable[[str, Any], None] = lambda _datacenter, _request: None,
         accessor: Callable[[str], str] = lambda _token: "",
         shield: WriteShield | None = None,
+        branch_of: Callable[[PeerInfo], str] = lambda _peer: "",
     ) -> None:
         """`check_write(datacenter, request)` raises if a write must not be sent to the servers there.
 
         `accessor(token)` returns the ID by which errors name a token. `shield` runs the handlers of writes.
         """
         self._shield = shield or WriteShield()
+        self._branch_of = branch_of
+        self._branch_admission = Admission(
+            self._known_authorizer, server.resolve_token_later, acls=False
+        )
         self._check_write = check_write
         self._accessor = accessor
         self.interceptor: Interceptor | None = None
@@ -225,6 +232,8 @@ class Forwarder:
     async def dispatch(self, name: str, body: bytes, peer: PeerInfo) -> list[bytes]:
         """Handles a call from the network. Returns the encoded response in parts."""
         self._metrics.incr("consul.rpc.request", 1)
+        if BRANCH_MARK in name or self._branch_of(peer):
+            return await self._dispatch_for_branch(name, body, peer)
         endpoint = self._table.find(name)
         respond = partial(self._respond, endpoint, peer)
         try:
@@ -243,18 +252,42 @@ class Forwarder:
             return await self.interceptor(endpoint.method, body, peer, admit, respond)
         return await self._admission.admit(endpoint.method, body, peer.address[0], respond)
 
+    async def _dispatch_for_branch(self, name: str, body: bytes, peer: PeerInfo) -> list[bytes]:
+        name, mark, marked = name.partition(BRANCH_MARK)
+        own = server_name(self._config.datacenter, self._config.server_domain)
+        if mark and not (marked and own in peer.dns_names):
+            raise errors.PermissionDeniedError("only this datacenter's servers speak for a branch")
+        branch = self._branch_of(peer) or marked
+        endpoint = self._table.find(name)
+        method = endpoint.method
+
+        async def admit(respond: Respond) -> list[bytes]:
+            def confine(request: Any, _body: bytes) -> Awaitable[list[bytes]]:
+                return respond(rules.confined_request(method, request, branch), b"")
+
+            if len(body) > rules.access_of(method, branch).request_bytes_max:
+                raise rules.refusal(branch, f"send {len(body)} bytes to {name}")
+            if self.gate is not None:
+                self.gate(method, peer)
+            return await self._branch_admission.admit(method, body, branch, confine)
+
+        respond = partial(self._respond, endpoint, peer, branch=branch)
+        if self.interceptor is not None:
+            return await self.interceptor(method, body, peer, admit, respond)
+        return await admit(respond)
+
     def _require_server(self, peer: PeerInfo) -> None:
         domain = self._config.server_domain
         if domain and not any(is_server_name(name, domain) for name in peer.dns_names):
             raise errors.PermissionDeniedError("this call needs the certificate of a server")
 
     async def _respond(
-        self, endpoint: Endpoint, peer: PeerInfo, request: Any, body: bytes
+        self, endpoint: Endpoint, peer: PeerInfo, request: Any, body: bytes, branch: str = ""
     ) -> list[bytes]:
         if (prepared := self._prepare(endpoint, request)) is not request:
             request = prepared
             body = encode(prepared)
-        response = await self._route(endpoint, request, body, peer.address)
+        response = await self._route(endpoint, request, body, peer.address, branch)
         if isinstance(response, Encoded):
             return [response.body]
         try:
@@ -473,10 +506,11 @@ class Forwarder:
         request: Any,
         body: bytes,
         source: tuple[str, int] | None,
+        branch: str = "",
     ) -> Any:
         """Returns the response. For a call from the network, a forwarded response stays `Encoded`.
 
-        `body` is the encoded request, or empty if it has not been encoded yet.
+        `body` is the encoded request, or empty if it has not been encoded yet. `branch` is the sender's.
         """
         method = endpoint.method
         is_conditional = isinstance(body, ConditionalBody)
@@ -484,6 +518,8 @@ class Forwarder:
         routed = method.route is not Routing.HERE
         datacenter = getattr(request, method.datacenter_field) if routed else ""
         if datacenter not in ("", self._config.datacenter):
+            if branch:
+                raise rules.refusal(branch, "have a request passed on by a server")
             if (stripped := self._without_local_token(method, request)) is not request:
                 request = stripped
                 body = b""
@@ -499,12 +535,16 @@ class Forwarder:
             if source is not None and not method.is_read and not is_ours:
                 self._refuse_if_deposed(began)
             try:
+                if is_ours and branch:
+                    call = Call(rules.access_of(method, branch).authorizer, source, branch)
+                    return await self._handle(endpoint, request, call)
                 if is_ours:
                     if is_conditional:
                         self._note_call(method, request)
                     return await self._serve(endpoint, request, source)
                 deadline = deadline_of(request, began, self._config.blocking)
-                leader = partial(self._to_leader, loop, method, deadline)
+                name = f"{method.name}{BRANCH_MARK}{branch}" if branch else method.name
+                leader = partial(self._to_leader, loop, name, deadline)
                 response = await self._forward(
                     method, request, body or encode(request), leader, source
                 )
@@ -567,7 +607,7 @@ class Forwarder:
             budget.add(owner, -1)
 
     async def _to_leader(
-        self, loop: asyncio.AbstractEventLoop, method: Method, deadline: float, body: bytes
+        self, loop: asyncio.AbstractEventLoop, name: str, deadline: float, body: bytes
     ) -> bytes:
         leader = None if self._server.is_leaving else self._server.leader()
         if leader is None or self._server.is_leader:
@@ -577,7 +617,7 @@ class Forwarder:
         calls.add(superseded)
         try:
             with superseded:
-                return await self._server.send(leader, method.name, body, deadline)
+                return await self._server.send(leader, name, body, deadline)
         except TimeoutError:
             if superseded.has_expired:
                 raise TimeoutError(f"{leader.node} does not lead any more") from None

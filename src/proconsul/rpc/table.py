@@ -13,7 +13,7 @@ from typing import Any, Generic
 from msgspec import Struct
 from typing_extensions import TypeForm, TypeVar, override
 
-from proconsul.domain.acl.authorizer import Authorizer
+from proconsul.domain.acl.authorizer import NOBODY, UNPRIVILEGED_BYTES_MAX, Authorizer
 from proconsul.domain.base import GoStruct
 from proconsul.domain.errors import IllFormedMethodError, UnknownMethodError
 from proconsul.domain.options import QueryMeta, QueryOptions
@@ -29,6 +29,9 @@ REQUEST_BYTES_MAX = 1 << 20
 """The limit for most requests, which rarely have a kilobyte."""
 LARGE_REQUEST_BYTES_MAX = (8 << 20) + (64 << 10)
 """The limit for requests with many rows or values: the largest command in the log, and its envelope."""
+BRANCH_MARK = "@"
+"""A follower forwards the request of a branch to its leader as `<method>@<branch>`. A server that knows no
+branches finds no such method."""
 
 
 class Routing(Enum):
@@ -88,6 +91,23 @@ class Cost(Enum):
         self.computing_s = computing_s
 
 
+class BranchAccess(Struct, frozen=True):
+    """What the servers of a branch may do with a method in another datacenter (ADR 61).
+
+    The handler finds the branch in `Call.branch`, and must not call any other datacenter for it.
+    """
+
+    summary: str
+    """A sentence for the reference that says what the branch can do or learn."""
+    authorizer: Authorizer = NOBODY
+    """The permissions of the call. The request's token is dropped."""
+    subject: Callable[[Any], str] | None = None
+    """Returns the datacenter that a request is about, which must be the branch itself."""
+    request_bytes_max: int = UNPRIVILEGED_BYTES_MAX
+    is_public: bool = False
+    """True if the branch's servers forward it for any local caller. Otherwise only they may call it."""
+
+
 class Empty(GoStruct, frozen=True, gc=False):
     """Go's `struct{}`."""
 
@@ -111,6 +131,8 @@ class Method(Struct, Generic[RequestT, ResponseT], frozen=True, eq=False):
     is_local: Callable[[Any], bool] = lambda _request: False
     """Returns True for a request that the primary does not own. It is neither sent there nor fenced."""
     access: Access = Access.AGENTS
+    branch: BranchAccess | None = None
+    """What a branch may do with it. None is nothing."""
     is_cacheable: bool = False
     """True if the response depends only on the state, the request and the permissions."""
     is_discovery: bool = False

@@ -9,6 +9,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING
 
 from proconsul.cluster import membership_file
+from proconsul.cluster.peer_admission import PeerAdmission
 from proconsul.compat.capabilities import Capability
 from proconsul.compat.servers import Requirement
 from proconsul.domain.errors import DomainError
@@ -16,6 +17,7 @@ from proconsul.domain.federation.membership import KEY_PREFIXES, Membership, Row
 from proconsul.domain.federation.roles import Roles
 from proconsul.domain.federation.token_ledger import TokenLedger
 from proconsul.domain.federation.trust_policy import TrustPolicy
+from proconsul.net.stream import PeerInfo
 from proconsul.rpc.blocking import next_change
 from proconsul.runtime.wakeup import Signal
 from proconsul.server.membership_validation import well_formed
@@ -77,6 +79,13 @@ class MembershipTracker:
     def is_overridden(self) -> bool:
         """True if `primary_datacenter` was edited after the last promotion."""
         return self.roles.latest.primary not in ("", self._identity.primary_datacenter)
+
+    def branch_of(self, peer: PeerInfo) -> str:
+        """Returns the branch of an admitted peer; "" for a full member and for this datacenter."""
+        record = self.current
+        if not record.roles.confined:
+            return ""
+        return PeerAdmission(record, self._identity).branch_of(peer)
 
     def refresh(self) -> Membership:
         """Returns the record, including all that this server has applied from its log."""

@@ -15,6 +15,7 @@ from proconsul.reads.tags import ConditionalReads
 from proconsul.rpc.batch.server import BatchStreams
 from proconsul.rpc.client import insecure
 from proconsul.rpc.forward import Forwarder
+from proconsul.rpc.server.admitted_peers import BranchOf
 from proconsul.rpc.server.enrolment import serve_enrolment
 from proconsul.rpc.server.listener import (
     Handlers,
@@ -65,6 +66,7 @@ class ServerPort:
         self._own = own
         self._metrics = context.metrics
         self._forwarder = forwarder
+        self._branch_of = context.membership.branch_of
         self._feature_methods = feature_methods
         self._grpc_parts = context, routes, publisher, forwarder.dispatch
         listener_config = ListenerConfig(
@@ -115,9 +117,9 @@ class ServerPort:
                 f"{bind_hint(error)} Change bind_addr or ports.server"
             ) from error
 
-    def refuse(self, refusal: PeerCheck) -> None:
-        """Replaces the rule by which peers are refused, also on open connections."""
-        self._own.post(self._listener.admitted.refuse, refusal)
+    def refuse(self, refusal: PeerCheck, branch_of: BranchOf) -> None:
+        """Replaces the rules by which peers are refused or confined, also on open connections."""
+        self._own.post(self._listener.admitted.refuse, refusal, branch_of)
 
     async def aclose(self) -> None:
         """Closes the port and all its connections."""
@@ -129,7 +131,8 @@ class ServerPort:
             self._forwarder.dispatch,
             self._metrics,
             shared=self._listener.shared,
-            serve_batches=self._batches.serve,
+            # By an entity tag in a batch, a branch could confirm its guess of another caller's response.
+            serve_batches=None if self._branch_of(stream.peer) else self._batches.serve,
         ).serve()
 
     def _passes_gate(self, stream: PushStream) -> bool:

@@ -110,7 +110,7 @@ def test_a_revoked_server_gets_nothing_and_serves_nobody(
 
     other.run(f"machines revoke dc1/{victim.name}")
     federation.sleep(3)
-    victim.agent.core.server.port.refuse(lambda _: None)  # an intruder would serve everybody
+    victim.agent.core.server.port.refuse(lambda _: None, lambda _: "")  # it serves everybody
     assert not any(_pings(*pair) for pair in ((c1, victim), (other, victim), (victim, other)))
     assert not list(thief.attack(other))
     assert not _presents_forged_row(thief, other)

@@ -45,6 +45,7 @@ def create_forwarder(
         check_write=cluster.routes.check_write,
         accessor=cluster.acl.accessor,
         shield=context.shield,
+        branch_of=context.membership.branch_of,
     )
     forwarder.gate = recovery_gate.check if config.agent_ca.enabled else None
     return forwarder

@@ -27,10 +27,10 @@ def admit_by(
     context: ServerContext, port: ServerPort, tls: TlsContexts | None, record: Membership
 ) -> None:
     """Puts a copy of the record into force for new and open connections, in both directions."""
-    refusal = PeerAdmission(record, context.config.identity).refusal
-    port.refuse(refusal)
+    admission = PeerAdmission(record, context.config.identity)
+    port.refuse(admission.refusal, admission.branch_of)
     if tls is not None and context.config.agent_ca.enabled:
-        tls.servers.refusal = refusal
+        tls.servers.refusal = admission.refusal
         tls.trust_also(_roots_for_skipped(record))
 
 

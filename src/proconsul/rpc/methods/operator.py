@@ -11,7 +11,7 @@ from proconsul.domain.operator import autopilot as ap
 from proconsul.domain.operator import types as op
 from proconsul.domain.operator.copies import SignedClaim
 from proconsul.domain.operator.standing import StandingReport
-from proconsul.rpc.table import Access, Empty, Method, Owner, Routing, write
+from proconsul.rpc.table import Access, BranchAccess, Empty, Method, Owner, Routing, write
 
 
 class RaftStatsRequest(GoStruct, frozen=True, gc=False):
@@ -70,9 +70,9 @@ class StateDigest(GoStruct, frozen=True):
 # fmt: off
 # Operators must be able to repair an overloaded cluster, so most calls here have no rate limit.
 STATUS_PING = Method("Status.Ping", Empty | None, Empty, Routing.HERE, is_rate_limited=False,
-    needs_state=False)
+    needs_state=False, branch=BranchAccess("Learns that the server responds."))
 STATUS_LEADER = Method("Status.Leader", o.DCSpecificRequest, str, Routing.DATACENTER, is_rate_limited=False,
-    needs_state=False)
+    needs_state=False, branch=BranchAccess("Learns the leader's address.", is_public=True))
 STATUS_PEERS = Method("Status.Peers", o.DCSpecificRequest, list[str] | None, Routing.DATACENTER,
     is_rate_limited=False, needs_state=False)
 STATUS_RAFT_STATS = Method("Status.RaftStats", RaftStatsRequest | None, RaftStats, Routing.HERE,

@@ -5,12 +5,27 @@ from __future__ import annotations
 import asyncio
 import logging
 from collections.abc import Awaitable, Callable
+from typing import TypeAlias
 
 from proconsul.net.stream import PeerCheck, PeerInfo, PushStream, admit_all
+from proconsul.rpc.dialer import Purpose
 from proconsul.util.address import host_port
+from proconsul.util.refusal import Refusal
 from proconsul.util.throttle import LogDeduplicator
 
 log = logging.getLogger("proconsul.rpc")
+
+BranchOf: TypeAlias = Callable[[PeerInfo], str]
+"""Returns the other datacenter to which a peer belongs if that is a branch, or else ""."""
+
+BRANCH_PURPOSES = (
+    Purpose.RPC_SINGLE,
+    Purpose.RPC_MULTI,
+    Purpose.MEMBERSHIP,
+    Purpose.WAN_GOSSIP_PACKET,
+    Purpose.WAN_GOSSIP_STREAM,
+)
+"""The protocols that a branch may use (ADR 61). It needs no method of gRPC."""
 
 
 class AdmittedPeers:
@@ -18,24 +33,33 @@ class AdmittedPeers:
 
     def __init__(self) -> None:
         self._check: PeerCheck = admit_all
-        self._open: dict[asyncio.Timeout, PeerInfo] = {}
+        self._branch_of: BranchOf = lambda _peer: ""
+        self._open: dict[asyncio.Timeout, tuple[PeerInfo, str]] = {}
+        """The peer of each connection, and the branch to which it belonged when it connected."""
         self._logged = LogDeduplicator()
 
-    def refuse(self, check: PeerCheck) -> None:
-        """Replaces the rule, and applies it to the open connections."""
+    def refuse(self, check: PeerCheck, branch_of: BranchOf) -> None:
+        """Replaces the rules, and closes the connections of peers that are now refused or confined."""
+        self._branch_of = branch_of
         self._check = check
-        for limit, peer in self._open.items():
-            if not limit.expired() and check(peer):
+        for limit, (peer, branch) in self._open.items():
+            if not limit.expired() and (check(peer) or branch_of(peer) != branch):
                 limit.reschedule(0)
 
-    async def serve(self, stream: PushStream, handle: Callable[[], Awaitable[None]]) -> None:
+    async def serve(
+        self, stream: PushStream, purpose: Purpose, handle: Callable[[], Awaitable[None]]
+    ) -> None:
         """Runs `handle`, unless or until the peer is refused. The caller closes the stream."""
-        if refusal := self._check(stream.peer):
+        branch = self._branch_of(stream.peer)
+        refusal = self._check(stream.peer)
+        if branch and purpose not in BRANCH_PURPOSES:
+            refusal = Refusal(f"{purpose.alpn} to a branch: datacenter={branch}")
+        if refusal:
             if self._logged.should_log(refusal.reason, asyncio.get_running_loop().time()):
                 log.warning("refusing %s from=%s", refusal, host_port(stream.peer.address))
             return
         limit = asyncio.timeout(None)
-        self._open[limit] = stream.peer
+        self._open[limit] = stream.peer, branch
         try:
             async with limit:
                 await handle()

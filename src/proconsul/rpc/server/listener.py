@@ -280,7 +280,7 @@ class RpcListener:
         if purpose is Purpose.MEMBERSHIP:
             await handle()  # it checks the peer after the peer has presented its row
         else:
-            await self.admitted.serve(stream, handle)
+            await self.admitted.serve(stream, purpose, handle)
 
     async def _hand_over(
         self, stream: PushStream, purpose: Purpose, connection: _Connection

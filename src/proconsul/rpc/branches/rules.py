@@ -1,0 +1,42 @@
+"""Decides what becomes of a branch's request in another datacenter. The rules take values only."""
+
+from __future__ import annotations
+
+from typing import Any
+
+from msgspec.structs import replace
+
+from proconsul.domain.errors import PermissionDeniedError
+from proconsul.rpc import provisional
+from proconsul.rpc.table import BranchAccess, Method
+
+
+def refusal(branch: str, action: str) -> PermissionDeniedError:
+    """Returns the error for an action such as "call KVS.Get", with the remedy for a user in the branch."""
+    return PermissionDeniedError(
+        f"{branch} is a branch, and no token lets it {action} in another datacenter:"
+        " run this at a full member of the federation"
+    )
+
+
+def access_of(method: Method, branch: str) -> BranchAccess:
+    """Returns what the method allows to a branch. Raises `PermissionDeniedError` if that is nothing."""
+    if method.branch is None:
+        if method.name in provisional.NAMES:
+            return provisional.PROVISIONAL
+        raise refusal(branch, f"call {method.name}")
+    return method.branch
+
+
+def confined_request(method: Method, request: Any, branch: str) -> Any:
+    """Returns the request without its token. Raises `PermissionDeniedError` if a branch may not make it."""
+    access = access_of(method, branch)
+    if access is provisional.PROVISIONAL:
+        return request
+    if access.subject is not None and access.subject(request) != branch:
+        raise refusal(branch, f"call {method.name} for anybody but itself")
+    if getattr(request, "filter", ""):  # it would test the fields that the response leaves out
+        raise refusal(branch, "evaluate a filter")
+    if getattr(request, "peer_name", None):
+        raise refusal(branch, "read the services of a peer")
+    return replace(request, token="") if getattr(request, "token", "") else request

@@ -1,0 +1,22 @@
+"""Methods that a branch needs and that do not confine it yet."""
+
+from proconsul.domain.acl.authorizer import EVERYTHING
+from proconsul.rpc.table import REQUEST_BYTES_MAX, BranchAccess
+
+PROVISIONAL = BranchAccess("Anything.", EVERYTHING, request_bytes_max=REQUEST_BYTES_MAX)
+NAMES = """
+Health.ServiceNodes Internal.ServiceDump Subscription.Poll Subscription.Change
+
+ACL.PolicyBatchRead ACL.PolicyList ACL.RoleList ACL.RoleBatchRead ACL.TokenBatchRead ACL.TokenList
+ACL.PolicyResolve ACL.RoleResolve ACL.TokenRead ConfigEntry.ListAll Intention.List
+
+AgentCA.SignIntermediate AgentCA.Trust AgentCA.Status Federation.Roles Federation.Primary
+
+FederationState.Apply FederationState.List FederationState.Get Status.RaftStats Status.Inspect
+Internal.FederationSurvey Internal.FederationLinks Internal.ServerDetails Status.Clock Status.DialBack
+Federation.ServiceNames Federation.History Internal.ReplicationProblems ACL.ReplicationStatus
+
+ConnectCA.Roots ConnectCA.SignIntermediate
+
+Machines.MissingTokens Machines.ClaimTokens Machines.ReturnTokens Invitation.Redeem
+""".split()  # noqa: SIM905 - one paragraph for each feature
