@@ -7,7 +7,7 @@ neither, and closes no connection. Unlike Consul 1.8, a caller checks which serv
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Sequence
+from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
 
 from envoy.config.core.v3.base_pb2 import DataSource, TransportSocket
@@ -44,6 +44,8 @@ class ProxyTrust:
     roots_pem: str
     other_domains: tuple[str, ...] = ()
     """The trust domains of further roots. Peers use them while the datacenter moves to another mesh."""
+    branches: Mapping[str, str] = field(default_factory=dict, hash=False)
+    """The roots of each branch (ADR 61), including ours. They are empty until it has published them."""
 
     @property
     def domains(self) -> tuple[str, ...]:
