@@ -26,7 +26,9 @@ class AgentMembership:
         """Returns the members that the caller may see. An agent without a WAN pool has no WAN members."""
         authorizer = await self._access.authorizer(token)
         pool = self._core.wan if wan else self._core.lan
-        members = pool.members() if pool is not None else ()
+        members = pool.members() if pool is not None else []
+        if wan and self._core.federation is not None:
+            members = [*members, *self._core.federation.listed_members()]
         shown = [member for member in members if authorizer.node_read(member.name)]
         return Visible(shown, len(shown) < len(members) and authorizer.reports_filtering(token))
 

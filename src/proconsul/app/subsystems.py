@@ -108,8 +108,7 @@ def _core_subsystems(
     """Returns the subsystems that serve the datacenter's data. Only these may have replicators."""
     context = consensus.context
     network = cluster.network
-    wan = network.gossip.wan
-    datacenters = partial(nearest_datacenters, network.router, wan)
+    datacenters = partial(nearest_datacenters, network.router, network.gossip)
     locator = cluster.federation.locator if cluster.federation else None
     return [
         access_control(context, cluster.acl),
@@ -129,7 +128,7 @@ def _core_subsystems(
         datacenter_ranking(context, network.router, network.connections.ping),
         intentions(context),
         live_traffic(context, network.gossip.lan),
-        catalog(context, wan, datacenters),
+        catalog(context, network.gossip, datacenters),
         peering(context, peers.streams, consensus.raft),
         key_value_store(context),
         sessions(context),

@@ -26,6 +26,8 @@ log = logging.getLogger("proconsul.router")
 
 AREA_LAN = "lan"
 AREA_WAN = "wan"
+AREA_LISTED = "listed"
+"""On a server: those that only the membership record names, since branches share no gossip (ADR 61)."""
 AREA_HINTS = "hints"
 """On a server: all that gossip claims. It gives a call somebody to dial in a datacenter of which no server is
 verified yet, and makes no datacenter known (ADR 39)."""
@@ -254,8 +256,8 @@ class Router:
         return [name for name in measured if self.has_datacenter(name)] + others
 
     async def rebalance(self, ping: PingServer) -> None:
-        """Shuffles every list."""
-        for lists in self._known_areas():
+        """Shuffles the lists of the gossip pools. Otherwise each branch would ping all others."""
+        for lists in (self._areas.get(AREA_LAN, {}), self._areas.get(AREA_WAN, {})):
             for servers in list(lists.values()):
                 await servers.rebalance(ping)
                 await asyncio.sleep(0)  # pings may fail without suspending

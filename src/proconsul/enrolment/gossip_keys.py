@@ -10,6 +10,7 @@ from proconsul.domain.enrolment.agent_ca import UnmanagedError
 from proconsul.domain.federation.recovery import GOSSIP_KEYS, GossipKeys
 from proconsul.gossip.core.serf import MemberStatus
 from proconsul.gossip.pool import GossipPool
+from proconsul.pki.gossip_keys import new_gossip_key
 from proconsul.rpc import methods
 from proconsul.rpc.table import Call, Cost, Empty, Endpoint
 from proconsul.server.context import ServerContext
@@ -22,6 +23,18 @@ SAVE_S = 2.0
 def keys_of(pool: GossipPool) -> tuple[str, ...]:
     """Returns the pool's keys in base64. The first one encrypts."""
     return tuple(b64encode(key).decode() for key in pool.keyring.keys) if pool.keyring else ()
+
+
+async def first_keys_of_branch(context: ServerContext, datacenter: str) -> tuple[str, ...]:
+    """Returns the key that the primary's leader gives to machines of a branch that does not respond.
+
+    It is stored, because all founders need the same one. If the branch has changed its keys since, a machine
+    gets them from its own leader. Raises Raft's errors.
+    """
+    record_id = f"{datacenter}/{context.membership.roles.incarnation(datacenter)}"
+    new = GossipKeys((new_gossip_key(),))
+    stored = await context.update_record(GOSSIP_KEYS, lambda keys: keys or new, record_id)
+    return (stored or new).keys
 
 
 def _current(context: ServerContext, lan: GossipPool, stored: GossipKeys | None) -> GossipKeys:

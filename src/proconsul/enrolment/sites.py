@@ -5,6 +5,8 @@ from __future__ import annotations
 import asyncio
 from typing import TYPE_CHECKING
 
+from msgspec.structs import replace
+
 from proconsul.cluster.server_members import server_of
 from proconsul.domain.catalog.types import CRITICAL, SERF_CHECK_ID
 from proconsul.domain.enrolment.agent_ca import AGENTS
@@ -13,7 +15,7 @@ from proconsul.domain.enrolment.syntax import is_address
 from proconsul.domain.federation import states
 from proconsul.domain.federation.recovery import RECOVERY
 from proconsul.domain.federation.topology import Topology
-from proconsul.enrolment.gossip_keys import keys_of
+from proconsul.enrolment.gossip_keys import first_keys_of_branch, keys_of
 from proconsul.gossip.core.serf.member import MemberStatus
 from proconsul.rpc import methods
 from proconsul.util.address import Address
@@ -54,6 +56,7 @@ class Sites:
         self._router = router
         self._verified = gossip.verified_lan
         self._wan = gossip.wan
+        self._listed = gossip.listed
 
     def local(self, node: str) -> Site:
         """Describes this datacenter, and the nodes that have the lower-case name `node`."""
@@ -106,14 +109,17 @@ class Sites:
         )
         try:
             async with asyncio.timeout(LOOKUP_S):
-                return await context.call(methods.ENROLMENT_SITE, request)
+                site = await context.call(methods.ENROLMENT_SITE, request)
         except (ProconsulError, TimeoutError) as error:
             problem = str(error) or "timeout"
-        servers = self._router.servers(datacenter)
+        else:
+            return replace(site, datacenter=datacenter)  # A branch could name any other.
+        is_branch = context.membership.roles.is_branch(datacenter)
+        servers = [] if is_branch else self._router.servers(datacenter)
         listed = context.membership.current.datacenter(datacenter)
         return Site(
             datacenter,
-            keys_of(self._lan),
+            await first_keys_of_branch(context, datacenter) if is_branch else keys_of(self._lan),
             rpc_addresses=tuple(server.address for server in servers),
             gossip_addresses=tuple(
                 (server.address[0], self._lan.local().address[1]) for server in servers
@@ -128,7 +134,9 @@ class Sites:
 
     def _remote_holders(self, datacenter: str, node: str) -> tuple[NameHolder, ...]:
         """Evaluates a server as `members -wan` does, and a gateway by its datacenter's last report."""
-        if member := self._wan and self._wan.member(f"{node}.{datacenter}"):
+        name = f"{node}.{datacenter}"
+        listed = next((row for row in self._listed.members() if row.name == name), None)
+        if member := listed or (self._wan and self._wan.member(name)):
             return (NameHolder(member.tags.get("id", ""), member.status not in _GONE, True),)
         if any(
             machine.is_server

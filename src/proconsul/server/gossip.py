@@ -25,6 +25,7 @@ from proconsul.runtime.loops import EventLoop
 from proconsul.runtime.scope import run_concurrently
 from proconsul.runtime.time_limit import wait_for_event
 from proconsul.server.context import ServerContext
+from proconsul.server.listed_servers import ListedServers
 from proconsul.server.tags import server_tags
 from proconsul.server.verification.members import VerifiedMembers
 from proconsul.server.verification.verifier import VerifiedServer, Verifier
@@ -108,6 +109,7 @@ class ServerGossip:
             self._verified_wan = VerifiedMembers(
                 self.wan, verifier, self._is_other_datacenter, partial(self._route, AREA_WAN)
             )
+        self.listed = ListedServers(context, router, connections)
         self._lan_changed = asyncio.Event()
         self._cluster = ""
         self._context = context
@@ -159,7 +161,7 @@ class ServerGossip:
     def servers(self) -> dict[str, VerifiedServer]:
         """Returns the servers of all datacenters that have not left, by `node.datacenter`.
 
-        Those of this datacenter have their LAN addresses.
+        Those of this datacenter have their LAN addresses. Those in `listed` are missing.
         """
         return {
             f"{server.meta.node}.{server.meta.datacenter}": server
@@ -192,7 +194,9 @@ class ServerGossip:
         return list(filter(None, (self.verified_lan, self._verified_wan)))
 
     def _is_other_datacenter(self, name: str) -> bool:
-        return name != self._datacenter and name not in self._context.membership.roles.removed
+        roles = self._context.membership.roles
+        own = self._datacenter
+        return name != own and name not in roles.removed and not roles.separates(own, name)
 
     def lan_servers(self) -> list[ServerMeta] | None:
         """Returns the servers of this datacenter, alive or not; None if there are more than `SERVERS_MAX`."""

@@ -91,6 +91,7 @@ class ServerNetwork:
         """Joins both gossip pools. Raises `ProconsulError`, `OSError`."""
         await self.gossip.start()
         _ = scope.supervise("flood-join", self.gossip.fill_wan_pool)
+        _ = scope.supervise("listed-servers", self.gossip.listed.run)
         _ = scope.supervise("router", self._rebalance)
 
     async def aclose(self) -> None:

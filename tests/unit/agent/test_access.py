@@ -202,7 +202,7 @@ async def test_only_what_may_be_read_is_shown() -> None:
 
 async def test_only_members_that_may_be_read_are_shown() -> None:
     members = [Member(name, ("10.0.0.1", 1), {}, MemberStatus.ALIVE) for name in ("me", "you")]
-    core = SimpleNamespace(lan=SimpleNamespace(members=lambda: members), wan=None)
+    core = SimpleNamespace(lan=SimpleNamespace(members=lambda: members), wan=None, federation=None)
     membership = AgentMembership("dc1", core, world())
     assert (await membership.members(False, "reader")).rows == members
     assert (await membership.members(False, "node")).rows == members[:1]

@@ -321,6 +321,7 @@ class FederationStatus(Model):
     primary_datacenter: str = json_field("PrimaryDatacenter")
     relays: list[str] = json_field("Relays")
     spokes: list[str] = json_field("Spokes")
+    branches: list[str] = json_field("Branches")
     datacenters: list[models.DatacenterRow] = json_field("Datacenters")
     datacenter: str = json_field("Datacenter")
     leader: bool = json_field("Leader")
@@ -712,6 +713,7 @@ class ProbeSummary(Model):
     datacenters: list[models.DatacenterProbe] = json_field("Datacenters")
     relays: list[str] = json_field("Relays")
     spokes: list[str] = json_field("Spokes")
+    branches: list[str] = json_field("Branches")
 
 
 class Problem(Model):

@@ -59,6 +59,14 @@ class Roles(Struct, frozen=True):
             return False
         return self.confined.get(datacenter, -1) >= self.incarnation(datacenter)
 
+    def separates(self, first: str, second: str) -> bool:
+        """Returns True for two datacenters that share no gossip, because one of them is a branch."""
+        return first != second and (self.is_branch(first) or self.is_branch(second))
+
+    def are_branches(self, first: str, second: str) -> bool:
+        """Returns True for two different branches. They contact each other only for calls."""
+        return first != second and self.is_branch(first) and self.is_branch(second)
+
     def with_branch(self, datacenter: str) -> Roles:
         """Returns the roles after the present incarnation of a datacenter was confined."""
         return self.merged(Roles(confined={datacenter: self.incarnation(datacenter)}))

@@ -1,6 +1,7 @@
 """Keeps revoked machines and removed datacenters out of one server's connections and gossip pools.
 
 The leader removes an excluded member from Raft and from the catalog, like any that gossip has reaped.
+Branches are excluded from the WAN pool, and their own one has only their servers.
 """
 
 from __future__ import annotations
@@ -10,6 +11,7 @@ from typing import TYPE_CHECKING
 
 from proconsul.cluster.peer_admission import PeerAdmission
 from proconsul.domain.federation.membership import Membership
+from proconsul.domain.federation.roles import Roles
 
 if TYPE_CHECKING:
     from proconsul.federation.transport.gateway_federation import Federation
@@ -50,7 +52,7 @@ async def keep_out(
     context: ServerContext, network: ServerNetwork, federation: Federation | None
 ) -> None:
     """Excludes members from gossip, and closes idle connections to them. Runs on every server."""
-    applied = frozenset[str](), _Names(), _Names()
+    applied = frozenset[str](), _Names(), _Names(), frozenset[str]()
     while True:
         record = context.membership.current
         admission = PeerAdmission(record, context.config.identity)
@@ -59,11 +61,11 @@ async def keep_out(
         no_servers = admission.revoked_nodes(as_servers=True)
         if removed != applied[0]:
             log.info("datacenters that are removed from the federation: %s", sorted(removed))
-        if (removed, revoked, no_servers) != applied:
+        if (removed, revoked, no_servers, record.roles.branches) != applied:
             await _exclude(
                 network=network,
                 own=context.datacenter,
-                removed=removed,
+                roles=record.roles,
                 revoked=revoked,
                 no_servers=no_servers,
             )
@@ -72,16 +74,19 @@ async def keep_out(
             network.connections.disconnect(name)
             if federation is not None and federation.transport is not None:
                 federation.transport.retire(name)
-        applied = removed, revoked, no_servers
+        applied = removed, revoked, no_servers, record.roles.branches
         await context.membership.next_change(record)
 
 
 async def _exclude(
-    network: ServerNetwork, own: str, removed: frozenset[str], revoked: _Names, no_servers: _Names
+    network: ServerNetwork, own: str, roles: Roles, revoked: _Names, no_servers: _Names
 ) -> None:
+    removed = roles.removed - {own}
+
     def is_out_of_wan(name: str) -> bool:
         node, _, datacenter = name.rpartition(".")
-        return datacenter in removed or (datacenter, node.lower()) in no_servers
+        is_out = datacenter in removed or roles.separates(own, datacenter)
+        return is_out or (datacenter, node.lower()) in no_servers
 
     await network.gossip.lan.exclude(lambda name: (own, name.lower()) in revoked)
     if network.gossip.wan is not None:

@@ -42,7 +42,8 @@ async def gather(
     names |= set(server.applicants) - {member.datacenter for member in servers}
     members = _by_datacenter(servers, names)
     parts = {
-        name: DatacenterStatus(server, prober, name, members[name]) for name in sorted(members)
+        name: DatacenterStatus(server, prober, name, members[name])
+        for name in sorted(filter(server.covers, members))
     }
     home = parts[server.datacenter]  # it gets the first slots, because all diagnoses depend on it
     others = (part.probe() for part in parts.values() if part is not home)
@@ -56,7 +57,8 @@ async def gather(
         primary_datacenter=server.primary_datacenter,
         datacenters=tuple(relays.with_return_routes(rows)),
         relays=server.topology.relays,
-        spokes=server.topology.spokes,
+        spokes=tuple(filter(server.covers, server.topology.spokes)),
+        branches=tuple(sorted(filter(server.covers, server.branches))),
         datacenter=server.datacenter,
         leader=server.is_leader,
         healthy=all(row.reachable and not (row.problems or row.findings) for row in rows),

@@ -27,6 +27,7 @@ from proconsul.domain.federation.states import addresses, usable
 from proconsul.domain.options import DCSpecificRequest
 from proconsul.federation.status import faults
 from proconsul.federation.status.blame import attribute_fault, cuts_calls
+from proconsul.federation.status.branch_reports import checked_inspection
 from proconsul.federation.status.diagnosis import (
     Diagnosis,
     delayed_by,
@@ -52,7 +53,6 @@ from proconsul.federation.transport.locator import Gateway, GatewaySource
 from proconsul.rpc import methods
 from proconsul.rpc.dialer import Destination, DialStage
 from proconsul.runtime.scope import gather_in_order, run_concurrently
-from proconsul.util.address import host_port
 
 RowT = TypeVar("RowT", bound=WarningRow | MemberRow | GatewayRow | DatacenterRow)
 
@@ -126,6 +126,8 @@ class DatacenterStatus:
         """Returns the row, after the probes that depend on the first results."""
         members = self._members
         server = self._server
+        if not server.inspects(self._name):
+            return await self._routes_row(home, relays)
         reached = [m for m, outcome in zip(members, self._servers, strict=True) if outcome.is_ok]
         gateway = next((g for g, o in self._through.items() if o.is_ok and o.banner), None)
         row, results = await gather_in_order(
@@ -133,7 +135,10 @@ class DatacenterStatus:
             inspect_all(server, self._prober, self._name, reached, gateway),
         )
         are_current = bool(members) and all(member.serves_inspections for member in members)
-        return with_findings(row, server.beliefs(), results, expects_leader=are_current)
+        ours = server.beliefs()
+        if self._name in server.branches and not self._is_own:
+            results = [checked_inspection(result, self._name, ours) for result in results]
+        return with_findings(row, ours, results, expects_leader=are_current)
 
     async def _routes_row(self, home: DatacenterStatus, relays: RelayDiagnosis) -> DatacenterRow:
         calls: list[Coroutine[Any, Any, Any]] = [
@@ -168,9 +173,7 @@ class DatacenterStatus:
         """Returns the row with its servers and gateways, but without a verdict."""
         describe = partial(self._describe, home)
         members = self._members
-        rows = (
-            MemberRow(node=m.node, address=host_port(m.address), status=m.status) for m in members
-        )
+        rows = (MemberRow(node=m.node, address=m.shown_address, status=m.status) for m in members)
         gateways = (gateway_row(self._server, self._name, g, self._used) for g in self._gateways)
         return DatacenterRow(
             datacenter=self._name,

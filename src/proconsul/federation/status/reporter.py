@@ -122,30 +122,37 @@ class StatusReporter:
         locator = self._federation.locator if self._federation else None
         return Inspector(self._context, self._network, locator, self._replicators, self.standing)
 
-    async def dial_back(self, request: DialBackRequest, _call: Call) -> str:
+    async def dial_back(self, request: DialBackRequest, call: Call) -> str:
         """Returns the cause for which our gateways do not lead to the requesting server, or "".
 
-        Callers need no token. Only members of the WAN pool are dialled, each at most once a second.
+        Callers need no token. Only known servers are dialled, each at most once a second. A branch can
+        name only its own.
         """
         await load("proconsul.federation.status.collector")
         from proconsul.federation.status.collector import dial_back
 
-        datacenter, node = key = request.source_datacenter, request.source_node
-        wan = self._network.gossip.wan
+        datacenter = call.branch or request.source_datacenter
+        key = datacenter, request.source_node
         federation = self._federation
         join_error = federation.join_errors.get(datacenter, "") if federation else ""
         if is_error(join_error, GossipEncryptionError):
             return GOSSIP_KEY.code
-        if wan is None or wan.member(f"{node}.{datacenter}") is None:
+        if not self._is_known(*key):
             return UNKNOWN_DATACENTER.code
         if key not in self._dial_backs:
             known = self._dial_backs.items()
             spawn = self._context.spawn
-            self._dial_backs = {(dc, n): work for (dc, n), work in known if wan.member(f"{n}.{dc}")}
+            self._dial_backs = {name: work for name, work in known if self._is_known(*name)}
             self._dial_backs[key] = SingleFlight.of_task(
                 "dial-back", lambda: dial_back(self._vantage(), *key), spawn, DIAL_BACK_FRESH_S
             )
         return await self._dial_backs[key]
+
+    def _is_known(self, datacenter: str, node: str) -> bool:
+        wan = self._network.gossip.wan
+        if wan is not None and wan.member(f"{node}.{datacenter}"):
+            return True
+        return any(row.node == node.lower() for row in self._network.router.servers(datacenter))
 
     def _vantage(self, *, is_quiet: bool = False) -> Vantage:
         context = self._context
@@ -169,7 +176,11 @@ class StatusReporter:
             connect=self._connect,
             is_silent=lambda datacenter: self._routes.outages.error(datacenter) is not None,
             join_errors=federation.join_errors if federation else {},
-            with_other_gossip_key=self._with_other_gossip_key(),
+            with_other_gossip_key={
+                name
+                for name in self._with_other_gossip_key()
+                if not context.membership.roles.separates(identity.datacenter, name)
+            },
             applicants=federation.applicants() if federation else (),
             replication=None if identity.is_primary else replicator.status,
             replication_token=context.config.replication_token(),
@@ -181,6 +192,7 @@ class StatusReporter:
             topology=context.membership.current.roles.topology,
             runs_consul=self._routes.runs_consul,
             has_retired_root=bool(roots) and roots[0].generation > 1,
+            branches=context.membership.roles.branches,
         )
 
     def _servers(self) -> Iterator[WanServer]:
@@ -199,6 +211,7 @@ class StatusReporter:
                     found[name] = verified[name].meta, member.status
                 elif gossip.may_exist(meta.datacenter):
                     found.setdefault(name, (meta, member.status))
+        found |= {meta.name: (meta, status) for meta, status in gossip.listed.statuses().items()}
         for meta, status in found.values():
             reports = meta.has(Capability.REPORTS)
             yield WanServer(

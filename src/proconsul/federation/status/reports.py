@@ -157,6 +157,7 @@ class ProbeSummary(ReportRecord, frozen=True):
     datacenters: tuple[DatacenterProbe, ...]
     relays: tuple[str, ...] = ()
     spokes: tuple[str, ...] = ()
+    branches: tuple[str, ...] = ()
 
     def towards(self, datacenter: str) -> DatacenterProbe | None:
         """Returns None if the server does not know the datacenter."""

@@ -33,7 +33,7 @@ _FIRST = ("datacenter", "node", "address")
 _OPTIONAL = frozenset(
     {*Probe.__struct_fields__, "gateway_of", "remote_gateways", "via", "has_peers", "lineage"}
 )
-_IF_USED = "relays", "spokes", "peering", "peer", "namesakes"
+_IF_USED = "relays", "spokes", "branches", "peering", "peer", "namesakes"
 
 
 class WarningRow(Probe, frozen=True):

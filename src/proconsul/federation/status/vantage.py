@@ -15,7 +15,9 @@ from proconsul.federation.transport.dialer import TlsConnect
 from proconsul.federation.transport.locator import Gateway, GatewayLocator, GatewaySource
 from proconsul.rpc.caller import RpcCaller
 from proconsul.rpc.dialer import Destination, Dialer
+from proconsul.server.listed_servers import NO_ADDRESS
 from proconsul.server.replication.replicator import ReplicationStatus
+from proconsul.util.address import host_port
 
 
 class WanServer(Struct, frozen=True):
@@ -27,6 +29,11 @@ class WanServer(Struct, frozen=True):
     status: str
     serves_reports: bool = False
     serves_inspections: bool = False
+
+    @property
+    def shown_address(self) -> str:
+        """It is empty for a server that only the membership record names."""
+        return "" if self.address == NO_ADDRESS else host_port(self.address)
 
 
 @dataclass(frozen=True, slots=True)
@@ -69,6 +76,20 @@ class Vantage:
     runs_consul: Callable[[str], bool]
     has_retired_root: bool = False
     """True if a rotation of the agents' CA has ended the trust in an earlier root."""
+    branches: frozenset[str] = frozenset()
+
+    @property
+    def is_branch(self) -> bool:
+        return self.datacenter in self.branches
+
+    def covers(self, datacenter: str) -> bool:
+        """Returns True if the report has a row for it. A branch reports only on itself and its links."""
+        linked = self.datacenter, self.primary_datacenter, *self.topology.relays
+        return not self.is_branch or datacenter in linked
+
+    def inspects(self, datacenter: str) -> bool:
+        """Returns True if its servers report their health to us."""
+        return not self.is_branch or datacenter == self.datacenter
 
     def gateways_to(self, datacenter: str) -> list[Gateway]:
         """Returns the gateways to probe. Those of relays have their own rows, unless we have no others."""

@@ -22,9 +22,9 @@ from proconsul.federation.transport.routed import RoutedDatacenters
 from proconsul.federation.transport.routes import RouteMonitor
 from proconsul.federation.transport.source_addresses import SourceAddresses
 from proconsul.federation.transport.wan_transport import WanTransport
-from proconsul.gossip.core.serf import MemberStatus
+from proconsul.gossip.core.serf import Member, MemberStatus
 from proconsul.rpc.blocking import next_change
-from proconsul.rpc.dialer import Destination
+from proconsul.rpc.dialer import Destination, Dialer, DialStage, HopError, Purpose
 from proconsul.runtime.loops import EventLoop
 from proconsul.runtime.scope import TaskScope
 from proconsul.runtime.wakeup import Signal
@@ -45,6 +45,20 @@ log = logging.getLogger("proconsul.server")
 METRICS_S = 10.0
 APPLICANT_S = 15.0
 """A datacenter that cannot join tries again several times within this time."""
+
+
+class _GossipDialer:
+    """Refuses gossip from or to a branch, whether an old snapshot or an operator asks for it."""
+
+    def __init__(self, context: ServerContext, dialer: Dialer) -> None:
+        self._context = context
+        self._dialer = dialer
+
+    async def dial(self, to: Destination, purpose: Purpose, deadline: float) -> PushStream:
+        if self._context.membership.roles.separates(self._context.datacenter, to.datacenter):
+            reason = "a branch takes no part in WAN gossip, and needs no join"
+            raise HopError(DialStage.ALPN, to.datacenter, reason)
+        return await self._dialer.dial(to, purpose, deadline)
 
 
 class Federation:
@@ -97,7 +111,7 @@ class Federation:
         self.transport = WanTransport(
             inner=plain,
             datacenter=context.datacenter,
-            dialer=self.dialer,
+            dialer=_GossipDialer(context, self.dialer),
             metrics=context.metrics,
             on_recovered=lambda node: home.post(self._greet, node),
             routed=self.routed,
@@ -166,7 +180,9 @@ class Federation:
 
     def _needs_help(self) -> bool:
         primary = self._context.config.identity.primary_datacenter
-        return not (self.locator.in_normal_state and self._gossip().wan_index.has_alive(primary))
+        gossip = self._gossip()
+        is_alive = gossip.wan_index.has_alive(primary) or gossip.listed.has_alive(primary)
+        return not (self.locator.in_normal_state and is_alive)
 
     def reconnected(self, to: Destination) -> None:
         """Greets a server after its connection was lost and restored, since it may have restarted."""
@@ -178,6 +194,10 @@ class Federation:
         member = wan.member(node) if wan is not None else None
         if member is not None and member.status is MemberStatus.ALIVE:
             self._greeter.missed(f"{member.name}/{host_port(member.address)}")
+
+    def listed_members(self) -> list[Member]:
+        """Returns the servers that `members -wan` shows in addition to those of the WAN pool."""
+        return self._gossip().listed.members()
 
     def _has_host(self, datacenter: str, host: str) -> bool:
         return self._gossip().wan_index.has_host(datacenter, host)
@@ -255,11 +275,11 @@ class Federation:
         }
         if not identity.is_primary:
             wanted.add(identity.primary_datacenter)
+        roles = self._context.membership.roles
         return [
             datacenter
-            for datacenter in sorted(
-                wanted - {identity.datacenter} - self._context.membership.roles.removed
-            )
+            for datacenter in sorted(wanted - {identity.datacenter} - roles.removed)
+            if not roles.separates(identity.datacenter, datacenter)
             if self.locator.known(datacenter) and not gossip.wan_index.has_alive(datacenter)
         ]
 

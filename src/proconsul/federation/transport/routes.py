@@ -108,6 +108,7 @@ class RouteMonitor:
             (name, gateway.address)
             for name in sorted(names)
             if topology.next_hops(here, name) != (name,)
+            if not context.membership.roles.are_branches(here, name)
             for gateway in self._locator.known(name)
             if gateway.source is GatewaySource.CATALOG
         ]

@@ -83,7 +83,11 @@ class Ranking:
             name for name in ranked if name in known or context.store.federation.get(name).value
         ]
         names = dict.fromkeys([*kept, *known])
-        return [name for name in names if name != context.datacenter][:PROBED_MAX]
+        here = context.datacenter
+        roles = context.membership.roles
+        return [name for name in names if name != here and not roles.are_branches(here, name)][
+            :PROBED_MAX
+        ]
 
     async def _round_trip_ms(self, datacenter: str) -> int | None:
         """Returns the time until the first server responds, or None if none does."""

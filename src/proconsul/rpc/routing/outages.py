@@ -95,10 +95,14 @@ class Outages:
                 del self._awaited[to]
 
     async def _probe(self, datacenter: str, error: Exception) -> None:
+        skipped = 0
         try:
-            while (servers := self._servers(datacenter)) and not await self._probe_servers(
-                servers[:SERVERS_MAX], all_of_them=datacenter not in self._silent
-            ):
+            while servers := self._servers(datacenter):
+                skipped = skipped if skipped < len(servers) else 0
+                batch = servers[skipped : skipped + SERVERS_MAX]
+                if await self._probe_servers(batch, all_of_them=datacenter not in self._silent):
+                    break
+                skipped += SERVERS_MAX  # The record lists dead servers until they are revoked.
                 if datacenter not in self._silent:
                     self._silent[datacenter] = _skipped(datacenter, error)
                     log.warning(

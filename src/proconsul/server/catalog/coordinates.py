@@ -19,6 +19,7 @@ from proconsul.gossip.pool import GossipPool
 from proconsul.rpc import methods
 from proconsul.rpc.table import Call, Cost, Empty, Endpoint
 from proconsul.server.context import ServerContext
+from proconsul.server.gossip import ServerGossip
 from proconsul.server.reads import RequestError, Scanner, read, refuse, select_rows
 from proconsul.state.coordinates import is_valid
 from proconsul.util.errors import ProconsulError
@@ -40,10 +41,14 @@ class Coordinates:
     """The network coordinates of the LAN. Updates are collected and committed in batches."""
 
     def __init__(
-        self, context: ServerContext, wan: GossipPool | None, datacenters: Callable[[], list[str]]
+        self,
+        context: ServerContext,
+        gossip: ServerGossip | None,
+        datacenters: Callable[[], list[str]],
     ) -> None:
         self._context = context
-        self._wan = wan
+        self._gossip = gossip
+        self._wan = gossip.wan if gossip else None
         self._datacenters = datacenters
         self._pending: dict[tuple[str, str], co.NodeCoordinate] = {}
         self._discarded = 0
@@ -105,7 +110,7 @@ class Coordinates:
         """Returns the steps for the timeouts of proxies. Like the coordinates, they need no permission."""
         now = asyncio.get_running_loop().time()
         if now >= self._steps_expire_at:
-            times_s = _round_trips_s(self._wan)
+            times_s = _round_trips_s(self._gossip) if self._gossip else {}
             measured = {name: 1000 * statistics.median(times) for name, times in times_s.items()}
             self._steps_ms = next_steps(self._steps_ms, measured)
             self._steps_expire_at = now + STEPS_CACHE_S
@@ -176,14 +181,15 @@ def wan_maps(wan: GossipPool) -> list[co.DatacenterMap]:
     return datacenter_maps(filter(None, map(wan.member, positions)), positions)
 
 
-def nearest_datacenters(router: Router, wan: GossipPool | None) -> list[str]:
+def nearest_datacenters(router: Router, gossip: ServerGossip) -> list[str]:
     """Returns all known datacenters, the nearest first."""
-    return router.datacenters_by_distance(_round_trips_s(wan))
+    return router.datacenters_by_distance(_round_trips_s(gossip))
 
 
-def _round_trips_s(wan: GossipPool | None) -> dict[str, list[float]]:
+def _round_trips_s(gossip: ServerGossip) -> dict[str, list[float]]:
     """Returns the estimated round-trip time to each server, by datacenter."""
-    round_trips_s: dict[str, list[float]] = {}
+    wan = gossip.wan
+    round_trips_s = gossip.listed.round_trips_s()
     if wan is not None and (here := wan.coordinate()) is not None:
         # Only members that have answered a probe have a coordinate, so invented ones cost nothing here.
         for name, there in wan.coordinates().items():

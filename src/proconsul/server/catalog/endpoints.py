@@ -19,7 +19,6 @@ from proconsul.domain.filters.filter import Filter
 from proconsul.domain.kv.txn import TxnCheckOp, TxnOp, TxnRequest
 from proconsul.domain.log.messages import MessageType
 from proconsul.domain.mesh import virtual_ips
-from proconsul.gossip.pool import GossipPool
 from proconsul.rpc import methods
 from proconsul.rpc.filters import load_filter
 from proconsul.rpc.table import Call, Cost, Empty, Endpoint
@@ -33,6 +32,7 @@ from proconsul.server.catalog.near import near
 from proconsul.server.catalog.registration import prepared_registration, refuse_repeated_tags
 from proconsul.server.catalog.write_permissions import authorize_deregister, authorize_register
 from proconsul.server.context import ServerContext
+from proconsul.server.gossip import ServerGossip
 from proconsul.server.reads import RequestError, Scanner, count_query, refuse, select_rows
 from proconsul.server.subsystem import Subsystem
 from proconsul.state.catalog.checks import MisspelledCheckError
@@ -320,10 +320,10 @@ def refuse_surplus_gateway(node: str, service: c.NodeService, stored: CatalogQue
 
 
 def catalog(
-    context: ServerContext, wan: GossipPool | None, datacenters: Callable[[], list[str]]
+    context: ServerContext, gossip: ServerGossip | None, datacenters: Callable[[], list[str]]
 ) -> Subsystem:
     """All of `Catalog`, `Health`, `Coordinate`, and the dumps of `Internal`."""
-    coordinates = Coordinates(context, wan, datacenters)
+    coordinates = Coordinates(context, gossip, datacenters)
     endpoints = [
         *Catalog(context, datacenters).endpoints(),
         *HealthEndpoints(context).endpoints(),

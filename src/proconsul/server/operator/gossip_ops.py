@@ -77,8 +77,12 @@ class GossipOps:
         )
 
     async def _remote(self, request: ops.KeyringRequest) -> list[ops.KeyringResponse]:
-        """Asks the LAN pools of all other datacenters. Raises `RequestError` if one cannot be asked."""
-        others = sorted(set(self._datacenters()) - {self._context.datacenter})
+        """Asks the datacenters that share our keys. Raises `RequestError` if one cannot be asked."""
+        own = self._context.datacenter
+        roles = self._context.membership.roles
+        others = sorted(
+            name for name in {*self._datacenters()} - {own} if not roles.separates(own, name)
+        )
         query = partial(self._context.call_datacenter, methods.INTERNAL_KEYRING_OPERATION)
         try:
             results = await gather_in_order(*(query(name, request) for name in others))

@@ -1,0 +1,153 @@
+"""Finds and watches the servers with which this one shares no gossip (ADR 61).
+
+These are the servers of branches, and in a branch those of all other datacenters. The membership record has
+their names, gateways route by these names, and TLS verifies them. No server is asked to describe itself, so
+a branch supplies no address, version or capability.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections import defaultdict, deque
+from collections.abc import Iterator
+from dataclasses import dataclass, field
+
+from proconsul.cluster.identity import Identity
+from proconsul.cluster.router import AREA_LISTED, Router
+from proconsul.cluster.server_meta import ServerMeta
+from proconsul.compat.releases import THIS_BUILD
+from proconsul.domain.federation.membership import Membership
+from proconsul.gossip.core.serf import Member, MemberStatus
+from proconsul.rpc.client.pool import ConnectionPool
+from proconsul.runtime.backoff import Backoff
+from proconsul.runtime.scope import TaskScope
+from proconsul.server.context import ServerContext
+
+NO_ADDRESS = ("0.0.0.0", 0)
+SERVERS_MAX = 9
+"""How many servers of one datacenter are used. Those that were enrolled last count."""
+PING_INTERVAL_S = 20.0
+"""It is shorter than the pool's idle timeout, so that pings need no new connections."""
+PING_TIMEOUT_S = 6.0
+RETRY_S_MIN = 0.5
+ROUND_TRIPS_KEPT = 3
+
+
+def listed_servers(record: Membership, identity: Identity) -> Iterator[ServerMeta]:
+    """Yields the active servers of the datacenters that share no gossip with ours."""
+    if not record.roles.confined:
+        return
+    nodes = defaultdict[str, dict[str, None]](dict)
+    servers = (row for row in record.machines.values() if row.is_server and record.is_active(row))
+    for machine in sorted(servers, key=lambda row: (-row.enrolled_s, row.node)):
+        if record.roles.separates(identity.datacenter, machine.datacenter):
+            nodes[machine.datacenter][machine.node] = None
+    for datacenter, names in nodes.items():
+        for node in list(names)[:SERVERS_MAX]:
+            yield ServerMeta(
+                name=f"{node}.{datacenter}",
+                node=node,
+                datacenter=datacenter,
+                address=NO_ADDRESS,
+                build=identity.build,
+                use_tls=True,
+                is_proconsul=True,
+                announced=THIS_BUILD.capabilities,
+            )
+
+
+@dataclass(slots=True)
+class _Liveness:
+    status: MemberStatus = MemberStatus.NONE
+    round_trips_s: deque[float] = field(default_factory=lambda: deque(maxlen=ROUND_TRIPS_KEPT))
+
+
+class ListedServers:
+    """Keeps them in the router, and pings them. A branch does not ping other branches."""
+
+    def __init__(self, context: ServerContext, router: Router, connections: ConnectionPool) -> None:
+        self._context = context
+        self._router = router
+        self._connections = connections
+        self._routed: set[ServerMeta] = set()
+        self._watched: dict[ServerMeta, _Liveness] = {}
+
+    def statuses(self) -> dict[ServerMeta, MemberStatus]:
+        """Returns the servers that are pinged. The status is `NONE` until the first result."""
+        return {server: liveness.status for server, liveness in self._watched.items()}
+
+    def members(self) -> list[Member]:
+        """Returns the same servers as `members -wan` shows them."""
+        members = []
+        for server, status in self.statuses().items():
+            tags = {"role": "consul", "dc": server.datacenter, "vsn": "2", "build": "unknown"}
+            if self._context.membership.roles.is_branch(server.datacenter):
+                tags["branch"] = "1"
+            members.append(Member(server.name, server.address, tags, status))
+        return members
+
+    def has_alive(self, datacenter: str) -> bool:
+        """Returns True if a server of the datacenter responds to pings."""
+        return any(
+            server.datacenter == datacenter and liveness.status is MemberStatus.ALIVE
+            for server, liveness in self._watched.items()
+        )
+
+    def round_trips_s(self) -> dict[str, list[float]]:
+        """Returns the shortest recent round-trip time to each server, by datacenter."""
+        found: dict[str, list[float]] = {}
+        for server, liveness in self._watched.items():
+            if liveness.round_trips_s:
+                found.setdefault(server.datacenter, []).append(min(liveness.round_trips_s))
+        return found
+
+    async def run(self) -> None:
+        """Follows the record until it is cancelled."""
+        context = self._context
+        tasks: dict[ServerMeta, asyncio.Task[None]] = {}
+        async with TaskScope("listed-servers") as scope:
+            while True:
+                record = context.membership.current
+                servers = list(listed_servers(record, context.config.identity))
+                self._route(servers)
+                self._watched = {
+                    server: self._watched.get(server) or _Liveness()
+                    for server in servers
+                    if not record.roles.are_branches(context.datacenter, server.datacenter)
+                }
+                for gone in tasks.keys() - self._watched.keys():
+                    tasks.pop(gone).cancel()
+                for server, liveness in self._watched.items():
+                    if server not in tasks:
+                        tasks[server] = scope.spawn(server.name, self._watch(server, liveness))
+                await context.membership.next_change(record)
+
+    def _route(self, servers: list[ServerMeta]) -> None:
+        for gone in self._routed.difference(servers):
+            self._router.remove_server(AREA_LISTED, gone)
+        added = [server for server in servers if server not in self._routed]
+        self._context.rng.shuffle(added)  # This spreads the branches over the centre's servers.
+        for server in added:
+            self._router.add_server(AREA_LISTED, server)
+        self._routed = set(servers)
+
+    async def _watch(self, server: ServerMeta, liveness: _Liveness) -> None:
+        clock = asyncio.get_running_loop().time
+        to = server.destination
+        backoff = Backoff(RETRY_S_MIN, PING_INTERVAL_S)
+        while True:
+            if not await self._connections.is_responsive(to, clock() + PING_TIMEOUT_S):
+                if backoff.failures:  # One failure may be only the end of an old connection.
+                    liveness.status = MemberStatus.FAILED
+                self._router.failed(server)
+                await asyncio.sleep(backoff.fail())
+                continue
+            is_primary = server.datacenter == self._context.config.identity.primary_datacenter
+            if is_primary and liveness.status is not MemberStatus.ALIVE:
+                self._context.primary_appeared.fire()
+            liveness.status = MemberStatus.ALIVE
+            backoff.reset()
+            started = clock()  # The first ping may have included a handshake.
+            if await self._connections.ping(to, started + PING_TIMEOUT_S):
+                liveness.round_trips_s.append(clock() - started)
+            await asyncio.sleep(PING_INTERVAL_S)
