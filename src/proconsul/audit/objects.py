@@ -73,7 +73,7 @@ FIELDS: dict[type, str] = {
     ManualVIPsRequest: "service manual_vips",
     PreparedQueryRequest: "op query.name query.service.service",
     ConfigEntryRequest: "op kind=entry.KIND entry.name entry.sources",
-    SourceIntention: "name peer action",
+    SourceIntention: "name peer datacenter action",
     IntentionRequest: "op *intention",
     Intention: "id source=source_name destination=destination_name action",
     acl.ACLBootstrapRequest: "",

@@ -77,6 +77,8 @@ class DCSpecificRequest(QueryOptions, frozen=True, gc=False):
     legacy: bool | UnsetType = UNSET
     """Asks `Intention.List` for rows only. Consul's secondaries migrate once there are none.
     With False, the response also has the sources in cluster peers."""
+    with_datacenters: bool | UnsetType = UNSET
+    """Asks `Intention.List` for the sources that name a datacenter. Others get `without_datacenters`."""
     kinds: list[str] | UnsetType | None = UNSET
     """`ConfigEntry.ListAll` of Consul 1.9 and later returns newer kinds only if they are named here."""
     peer_name: str | UnsetType = UNSET

@@ -15,6 +15,7 @@ from proconsul.domain.errors import MissingPermissionError
 from proconsul.domain.mesh import requests as mr
 from proconsul.domain.mesh.ca import spiffe
 from proconsul.domain.mesh.intentions import types as ixn
+from proconsul.domain.mesh.intentions.datacenters import CallerSite
 from proconsul.domain.options import DCSpecificRequest
 from proconsul.mesh.ca.leaf import CachedLeaf, LeafManager
 from proconsul.mesh.ca.leaf_request import LeafRequest
@@ -98,7 +99,10 @@ class AgentConnect:
         if refusal := await self._refusal(client, found):
             return False, refusal.reason, meta
         matching = (found.matches or [])[0] or ()
-        if intention := ixn.deciding(matching, client.namespace, client.service):
+        site = CallerSite.of(client.datacenter, self._identity.datacenter, found.branches or ())
+        if site.is_confined:  # We cannot know which root the application has trusted.
+            return False, f"Only Envoy can verify callers from the branch {site.datacenter}", meta
+        if intention := site.deciding(matching, client.service):
             layer = "L7" if intention.permissions else "L4"
             reason = f"Matched {layer} intention: {intention.summary}"
             if condition := intention.unsupported_condition:
@@ -137,6 +141,7 @@ class AgentConnect:
             match=mr.IntentionQueryMatch(type=ixn.MATCH_DESTINATION, entries=entries),
             token=token,
             with_peers=True,
+            with_datacenters=True,
         )
         found: ixn.IndexedIntentionMatches
         found, meta = await self._cache.get(INTENTION_MATCH, request)

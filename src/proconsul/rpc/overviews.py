@@ -14,6 +14,7 @@ from msgspec.structs import replace
 
 from proconsul.domain.catalog import types as c
 from proconsul.domain.mesh import requests as mesh
+from proconsul.domain.mesh.intentions.datacenters import CallerSite
 from proconsul.domain.mesh.intentions.types import WILDCARD, IndexedIntentions, Intention
 from proconsul.domain.options import DCSpecificRequest, ServiceDumpRequest, ServiceSpecificRequest
 from proconsul.rpc import methods
@@ -62,7 +63,7 @@ async def intentions_behind(
     call: RpcCaller, gateway: str, options: dict[str, Any]
 ) -> IndexedIntentions:
     """Returns the intentions for the services behind a gateway. `options` are those of a query."""
-    out = await call(methods.INTENTION_LIST, DCSpecificRequest(**options))
+    out = await call(methods.INTENTION_LIST, DCSpecificRequest(with_datacenters=True, **options))
     behind = await _behind(call, gateway, options | {"min_query_index": 0})
     wanted = behind and behind | {WILDCARD}
     rows = filter_rows(out.intentions or (), lambda row: row.destination_name in wanted)
@@ -166,12 +167,13 @@ async def _intentions(
 ) -> dict[str, Intention]:
     """Returns the intentions that decide for a service on one side, by the name on their other side."""
     match = mesh.IntentionQueryMatch(side, [mesh.IntentionMatchEntry("default", name)])
-    request = mesh.IntentionQueryRequest(match=match, **where)
+    request = mesh.IntentionQueryRequest(match=match, with_datacenters=True, **where)
     out = await call(methods.INTENTION_MATCH, request)
     deciding: dict[str, Intention] = {}
-    for row in (out.matches and out.matches[0]) or ():
+    site = CallerSite.of(where["datacenter"], where["datacenter"], out.branches or ())
+    for row in site.select((out.matches and out.matches[0]) or ()):
         # A wildcard hides all of lower precedence.
-        if WILDCARD not in deciding and not row.is_foreign:
+        if WILDCARD not in deciding:
             deciding.setdefault(row.destination_name if side == "source" else row.source_name, row)
     return deciding
 

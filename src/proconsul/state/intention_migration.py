@@ -111,10 +111,9 @@ def adapt_records(
 ) -> list[Iterator[tuple[MessageType, bytes]]]:
     """Returns the records of a snapshot. If Consul would misread the intentions, it gets substitutes."""
     if not _looks_migrated(tables) and not any(
-        has_later_matchers(source.permissions)
+        source.datacenter or has_later_matchers(source.permissions or ())
         for entry in tables.intention_entries()
         for source in entry.sources or ()
-        if source.permissions
     ):
         return groups
     structs = (encode_whole(for_consul(e), {b"IsSubstitute": True}) for e in _merged(tables))

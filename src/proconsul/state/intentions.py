@@ -17,6 +17,7 @@ from proconsul.domain.mesh.config_entries.kinds import (
 )
 from proconsul.domain.mesh.config_entries.messages import ConfigEntryRequest
 from proconsul.domain.mesh.intentions import types as ixn
+from proconsul.domain.mesh.intentions.datacenters import admits_branch
 from proconsul.domain.mesh.intentions.entries import intention_of, intentions_of, merged
 from proconsul.domain.mesh.intentions.mutation import mutated
 from proconsul.domain.mesh.intentions.types import Intention, Ranked
@@ -36,7 +37,7 @@ from proconsul.state.tables import (
 from proconsul.state.transaction import Transaction
 from proconsul.state.watch import QueryResult, Watch, WatchRegistry
 from proconsul.util.gocase import go_lower
-from proconsul.util.steps import Steps
+from proconsul.util.steps import Steps, run_to_completion
 
 T = TypeVar("T")
 
@@ -164,6 +165,12 @@ class IntentionQueries:
             keys += ((INTENTIONS_TO, name) for name in destinations())
         return self._result(sorted(rows, key=ixn.rank), (*keys, (METADATA.index, ixn.FORMAT_KEY)))
 
+    def admits_branch(self, branch: str, service: str) -> QueryResult[bool]:
+        """Returns whether some service of a branch may call a service outside that branch."""
+        entry = IntentionMatchEntry(ixn.DEFAULT_NAMESPACE, service)
+        index, intentions, watch = run_to_completion(self.matching(ixn.MATCH_DESTINATION, entry))
+        return QueryResult(index, admits_branch(intentions, branch), watch)
+
     def to(self, destination: str) -> Ranked:
         """Returns the intentions for all spellings of a name in lower case, without those for `*`."""
         t = self._tables()
@@ -234,6 +241,7 @@ class IntentionQueries:
             for row in ranked.matching(ixn.MATCH_DESTINATION, to)
             if (row.source_name, row.destination_name) == (names.source_name, to.name)
             and (row.source_peer or "") == names.source_peer
+            and not row.source_datacenter
         )
         return QueryResult(index, next(found, None), watch)
 

@@ -286,6 +286,7 @@ def _intentions() -> list[Change]:
         {"Name": "intruder", "Action": "deny"},
         {"Name": "new", "Peer": PEER, "Action": "allow"},
     ]
+    located = [*sources(Action="allow"), {"Name": "new", "Datacenter": "dc2", "Action": "allow"}]
     contains = {"HTTP": {"Header": [{"Name": "x", "Contains": "a", "IgnoreCase": True}]}}
     return [
         Change(
@@ -294,6 +295,7 @@ def _intentions() -> list[Change]:
             {"Sources": sources(Action="allow", Description="a"), **_META},
         ),
         Change("Sources", ALL_SERVICES, {"Sources": sources(Action="allow") + more}),
+        Change("Datacenter", ALL_SERVICES, {"Sources": located}, ours_only=True),
         Change("Permissions", HTTP, _permissions(*({"HTTP": match} for match in _MATCHES))),
         Change("Contains", HTTP, _permissions(contains), ours_only=True),
         Change("Permissions.JWT", HTTP, _JWT_FOR_ADMIN),

@@ -11,6 +11,7 @@ from proconsul.cli.command import err
 from proconsul.cli.mesh.primary import changed_meanwhile, in_primary
 from proconsul.client import Client
 from proconsul.client.models import MeshConfigEntry, ServiceIntentionsConfigEntry
+from proconsul.domain.mesh.source_names import with_datacenter
 from proconsul.util.command_errors import CommandError
 
 
@@ -58,7 +59,9 @@ def _rules(entry: ServiceIntentionsConfigEntry) -> dict[str, object]:
     """Returns "allow", "deny" or the conditions of each source, by its name on the command line."""
     rules: dict[str, object] = {}
     for source in entry.sources:
-        name = (f"peer:{source.peer}/" if source.peer else "") + source.name
+        name = (f"peer:{source.peer}/" if source.peer else "") + with_datacenter(
+            source.datacenter, source.name
+        )
         conditions = source.permissions, entry.jwt.providers if entry.jwt else []
         is_plain = source.action == "deny" or not any(conditions)
         rules[name] = source.action if is_plain else conditions

@@ -7,7 +7,7 @@ from contextlib import suppress
 from datetime import UTC, datetime
 
 from proconsul.cli.command import NAMESPACED_FLAGS, columnize, command, connect, err, out, pairs
-from proconsul.cli.mesh import peer_sources
+from proconsul.cli.mesh import entry_sources
 from proconsul.cli.mesh.disconnect import note_spared, request_disconnect
 from proconsul.cli.mesh.intention_names import (
     Finder,
@@ -21,6 +21,7 @@ from proconsul.client import ApiError, Client, calls
 from proconsul.client.call import required
 from proconsul.client.models import Intention
 from proconsul.config.goflags import Parsed, bool_flag, strings_flag
+from proconsul.domain.mesh.source_names import ALL_BRANCHES, with_datacenter
 from proconsul.util.command_errors import CommandError, error_prefix, file_errors
 from proconsul.util.gocase import go_lower
 
@@ -55,9 +56,13 @@ def _read(client: Client, located: Intention) -> Intention:
 def create(parsed: Parsed) -> None:
     """Allows or denies connections from the service SRC to the service DST. Either may
     be * for all services. A service of a cluster peer is written as peer:PEER/SRC.
+    A service of one datacenter is dc:DATACENTER/SRC, and of any branch branches:SRC.
+    Only these two forms let a branch call other datacenters.
 
     $ proconsul intention create web db
     $ proconsul intention create peer:acme/web db
+    $ proconsul intention create dc:shop7/till orders
+    $ proconsul intention create branches:till orders
     $ proconsul intention create -deny '*' db
     $ proconsul intention create -file one.json two.json
     """
@@ -67,17 +72,27 @@ def create(parsed: Parsed) -> None:
     client = connect(parsed)
     finder = Finder(client)
     for intention in wanted:
-        if parsed["replace"] and not intention.source_peer and _replaced(client, finder, intention):
+        needs_entry = intention.source_peer or intention.source_datacenter
+        if parsed["replace"] and not needs_entry and _replaced(client, finder, intention):
             continue
         with error_prefix(f"Error creating intention {json.dumps(_describe(intention))}"):
-            if intention.source_peer:
-                peer_sources.add(in_primary(client), intention, may_replace=parsed["replace"])
+            if needs_entry:
+                entry_sources.add(in_primary(client), intention, may_replace=parsed["replace"])
             else:
                 client.intention.create(body=intention)
         out(f"Created: {_describe(intention)}")
+        _warn_of_unknown(client, intention.source_datacenter)
     for intention in wanted:
         if _action(intention) != "allow":
             note_spared([source_of(intention)], destination_of(intention))
+
+
+def _warn_of_unknown(client: Client, datacenter: str) -> None:
+    with suppress(CommandError):  # The intention exists, so the command has succeeded.
+        if datacenter not in ("", ALL_BRANCHES) and datacenter not in client.catalog.datacenters():
+            err(
+                f"Warning: No datacenter {datacenter} is known. The intention applies once it joins."
+            )
 
 
 def _from_args(parsed: Parsed) -> Intention:
@@ -202,6 +217,7 @@ def match(parsed: Parsed) -> None:
     $ proconsul intention match db
     $ proconsul intention match -source web
     $ proconsul intention match -source peer:acme/web
+    $ proconsul intention match -source dc:shop7/till
     """
     if len(parsed.args) != 1:
         raise CommandError("Error: command requires exactly one argument: src or dst")
@@ -213,7 +229,7 @@ def match(parsed: Parsed) -> None:
     with error_prefix("Error matching the connection"):
         client = connect(parsed)
         if sides:  # the API matches only our own services
-            of_peer = peer_sources.of_peer(client.intention.list(), sides.source_peer)
+            of_peer = entry_sources.of_peer(client.intention.list(), sides.source_peer)
             names = ("*", go_lower(sides.source_name))
             matches = [each for each in of_peer if go_lower(each.source_name) in names]
         else:
@@ -225,10 +241,11 @@ def match(parsed: Parsed) -> None:
 @command(*NAMESPACED_FLAGS, usage="[options] SRC DST")
 def check(parsed: Parsed) -> int:
     """Says whether SRC may connect to DST. The exit status is 0 if it may, 1 if not, and
-    2 if the command failed.
+    2 if the command failed. A service is in this datacenter unless it names another.
 
     $ proconsul intention check web db
     $ proconsul intention check peer:acme/web db
+    $ proconsul intention check dc:shop7/till dc:dc1/orders
     """
     if len(parsed.args) != 2:
         err("Error: command requires exactly two arguments: src and dst")
@@ -258,10 +275,10 @@ def delete(parsed: Parsed) -> None:
     """
     client = connect(parsed)
     intention = None
-    if len(parsed.args) == 2 and parsed.args[0].startswith("peer:"):
+    if len(parsed.args) == 2 and parsed.args[0].startswith(("peer:", "dc:", "branches:")):
         intention = parse_sides(*parsed.args)
         with error_prefix("Error deleting the intention"):
-            peer_sources.remove(in_primary(client), intention)
+            entry_sources.remove(in_primary(client), intention)
     else:
         located = Finder(client).locate(parsed.args)
         with suppress(CommandError):  # the deletion reports its own errors
@@ -282,8 +299,8 @@ def delete(parsed: Parsed) -> None:
 def disconnect(parsed: Parsed) -> None:
     """Closes the open connections from SRC to DST in all datacenters. Connections of other
     callers to DST close too if Envoy cannot tell them apart. SRC and DST may be * for all
-    services, which does not include those of peers. Allowed callers can connect again
-    immediately, so deny SRC first. The token needs mesh = "write".
+    services, which does not include those of peers or branches. Allowed callers can
+    connect again immediately, so deny SRC first. The token needs mesh = "write".
 
     $ proconsul intention disconnect web db
     $ proconsul intention disconnect 'peer:acme/*' db
@@ -298,7 +315,8 @@ def disconnect(parsed: Parsed) -> None:
     if not all(name == "*" or (name and "*" not in name) for name in names):
         raise CommandError("Error: Give the whole name of a service, or * for all.")
     with error_prefix("Error requesting the disconnection"):
-        request_disconnect(connect(parsed), intention.source_peer, *names)
+        place = intention.source_peer or with_datacenter(intention.source_datacenter, "")
+        request_disconnect(connect(parsed), place, *names)
     out(
         f"Requested: the proxies of {parsed.args[1]} close the connections from {parsed.args[0]}"
         " as soon as they get this change."

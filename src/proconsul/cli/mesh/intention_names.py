@@ -7,6 +7,7 @@ import re
 
 from proconsul.client import Client
 from proconsul.client.models import Intention
+from proconsul.domain.mesh.source_names import split_datacenter, with_datacenter
 from proconsul.domain.peering.report_names import split_imported_name
 from proconsul.util.command_errors import CommandError, error_prefix
 
@@ -14,9 +15,10 @@ _DEFAULT_NAMESPACE = re.compile(r"^(peer:[^/]+/)?default/")
 
 
 def source_of(intention: Intention) -> str:
-    """Returns the source as `[peer:PEER/][namespace/]name`, without the default namespace."""
+    """Returns the source with its peer or datacenter, and without the default namespace."""
     peer = f"peer:{intention.source_peer}/" if intention.source_peer else ""
-    return peer + _qualified(intention.source_namespace, intention.source_name)
+    name = _qualified(intention.source_namespace, intention.source_name)
+    return peer + with_datacenter(intention.source_datacenter, name)
 
 
 def destination_of(intention: Intention) -> str:
@@ -32,6 +34,12 @@ def parse_sides(source: str, destination: str) -> Intention:
     """Returns an intention that only names its services. Raises `CommandError`."""
     peer, source = _split_peer(source)
     intention = Intention(source_peer=peer) if peer else Intention()
+    with error_prefix("Error: Invalid intention source", ValueError):
+        datacenter, source = split_datacenter(source)
+    if datacenter:
+        intention.source_datacenter = datacenter
+    if destination.startswith(("dc:", "branches:")):
+        raise CommandError("Error: Only the source of an intention can name a datacenter.")
     intention.source_namespace, intention.source_name = _target(source, "source")
     intention.destination_namespace, intention.destination_name = _target(
         destination, "destination"

@@ -11,7 +11,7 @@ from contextlib import suppress
 from http import HTTPStatus
 
 from proconsul.cli.command import err, out
-from proconsul.cli.mesh import peer_sources
+from proconsul.cli.mesh import entry_sources
 from proconsul.cli.mesh.intention_names import destination_of, source_of
 from proconsul.cli.mesh.primary import in_primary
 from proconsul.cli.peering import exports, gateways
@@ -44,7 +44,7 @@ def unexport(client: Client, service: str, peer: str) -> None:
     matching = primary.intention.match(by="destination", name=[service]).get(service) or []
     allowing = [
         intention
-        for intention in peer_sources.of_peer(matching, peer)
+        for intention in entry_sources.of_peer(matching, peer)
         if go_lower(intention.destination_name) == go_lower(service) and intention.action == "allow"
     ]
     if allowing:
@@ -62,7 +62,7 @@ def purge(client: Client, peer: str) -> None:
         out(f"Unexported: {', '.join(names)} from {peer}")
     primary = in_primary(client)
     listing = primary.send(calls.intention.list())
-    intentions = peer_sources.of_peer(listing.result(), peer)
+    intentions = entry_sources.of_peer(listing.result(), peer)
     has_setting = gateways.is_set_by_flag(primary)
     peers = _peers_by_datacenter(client) if intentions or has_setting else {}
     _delete_unless_used(primary, intentions, [name for name in peers if peer in peers[name]])
@@ -94,7 +94,7 @@ def note_grants(client: Client, peer: str, headline: str) -> None:
             f"the export of {name}" for name in exports.names_for(exports.read(client), peer)
         ]
     with suppress(CommandError):
-        for intention in peer_sources.of_peer(client.intention.list(), peer):
+        for intention in entry_sources.of_peer(client.intention.list(), peer):
             if intention.action == "allow" or intention.permissions:
                 grants.append(f"the intention {_sides(intention)}")
     if not grants:
@@ -117,7 +117,7 @@ def _delete_unless_used(primary: Client, intentions: list[Intention], users: lis
             out(f"Kept: {_sides(intention)}, which is still used in {', '.join(users)}")
             continue
         with error_prefix(f"cannot delete the intention {_sides(intention)}"):
-            peer_sources.remove(primary, intention)
+            entry_sources.remove(primary, intention)
         out(f"Deleted: {_sides(intention)}")
 
 

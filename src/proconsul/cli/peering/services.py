@@ -15,7 +15,7 @@ from proconsul.cli.command import (
     out,
     wants_json,
 )
-from proconsul.cli.mesh import peer_sources
+from proconsul.cli.mesh import entry_sources
 from proconsul.cli.mesh.intention_names import source_of
 from proconsul.cli.mesh.primary import in_primary
 from proconsul.cli.peering import exports, removal
@@ -98,7 +98,7 @@ def _allow(primary: Client, service: str, peers: list[str], callers: list[str]) 
         for caller in callers
     ]
     with error_prefix(f"Error allowing calls to {service}"):
-        peer_sources.allow(primary, intentions)
+        entry_sources.allow(primary, intentions)
     for intention in intentions:
         out(f"Allowed: {source_of(intention)} => {service}")
     if "*" in callers:

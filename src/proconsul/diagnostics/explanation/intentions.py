@@ -21,7 +21,9 @@ from proconsul.domain.mesh.config_entries.intention_permissions import (
 )
 from proconsul.domain.mesh.discovery_chain.graph import HTTP_PROTOCOLS
 from proconsul.domain.mesh.intentions import types as ixn
+from proconsul.domain.mesh.intentions.datacenters import CallerSite
 from proconsul.domain.mesh.rules import REQUIRE_JWT, by_cluster, grant_of
+from proconsul.domain.mesh.source_names import with_datacenter
 from proconsul.domain.peering import remedies
 from proconsul.domain.peering.report_names import imported_name
 from proconsul.mesh.envoy.settings import Settings
@@ -41,21 +43,31 @@ def intention_hop(facts: Facts, service: str, datacenter: str, proxies: Instance
     found = facts.get(
         methods.INTENTION_MATCH,
         mesh_requests.IntentionQueryRequest(
-            datacenter=datacenter, match=match, with_peers=bool(peer) or UNSET
+            datacenter=datacenter,
+            match=match,
+            with_peers=bool(peer) or UNSET,
+            with_datacenters=True,
         ),
     )
     if found.error:
         return found.unknown_hop(hop, f'intentions:read on the service "{service}"')
     matching = by_cluster(found.response.matches[0] or ()).get(go_lower(peer), ())
-    deciding = ixn.BySource(matching).deciding(source)
-    remedy = intentions.DENIED.remedy_for(source=source, service=service)
+    site = CallerSite.of(facts.call.datacenter, datacenter, found.response.branches or ())
+    deciding = ixn.BySource(matching).deciding(source) if peer else site.deciding(matching, source)
+    needs_datacenter = site.is_confined or (deciding and deciding.source_datacenter)
+    caller = with_datacenter(site.datacenter if needs_datacenter else "", source)
+    remedy = intentions.DENIED.remedy_for(source=caller, service=service)
     if peer:
         remedy = remedies.allow(datacenter, source, peer, service)
+    if deciding is None and site.is_confined:
+        reason = f"{site.datacenter} is a branch, and no intention for {service} names it or all branches."
+        return hop.fails(intentions.DENIED.found(reason, remedy=remedy))
     if deciding is None:
-        return _by_default(facts, hop, service, remedy)
-    name = (
-        f"The intention {imported_name(deciding.source_name, peer)} => {deciding.destination_name}"
-    )
+        # The servers answer for their own service of that name, which may have other intentions.
+        is_comparable = not (peer or any(row.source_datacenter for row in matching))
+        return _by_default(facts, hop, service, remedy, is_comparable=is_comparable)
+    named = with_datacenter(deciding.source_datacenter or "", deciding.source_name)
+    name = f"The intention {imported_name(named, peer)} => {deciding.destination_name}"
     if deciding.source_name not in (source, ixn.WILDCARD):
         reason = f"{name} denies the call, because it restricts another spelling of {source}."
         return hop.fails(intentions.OTHER_SPELLING.found(reason))
@@ -66,7 +78,10 @@ def intention_hop(facts: Facts, service: str, datacenter: str, proxies: Instance
     if (needed := provider_names(deciding.jwt)) and needed.isdisjoint(providers):
         reason = f"{name} denies the call, because its jwt-provider is missing in {datacenter}."
         return hop.fails(intentions.NO_JWT_PROVIDER.found(reason, values={"provider": min(needed)}))
-    grant = grant_of(deciding, default_allows=facts.default_allows, providers=providers)
+    if site.is_confined and proxies and not any(row.service.kind for row in proxies):
+        return hop.fails(intentions.BRANCH_NEEDS_ENVOY.found())
+    default_allows = site.allows_by_default(facts.default_allows)
+    grant = grant_of(deciding, default_allows=default_allows, providers=providers)
     if grant is True:
         return hop.works(f"{name} allows the call.")
     if grant is False:
@@ -75,7 +90,9 @@ def intention_hop(facts: Facts, service: str, datacenter: str, proxies: Instance
     return hop if hop.verdict is Verdict.FAILS else _if_http(facts, hop, service, proxies)
 
 
-def _by_default(facts: Facts, hop: Hop, service: str, remedy: Remedy) -> Hop:
+def _by_default(
+    facts: Facts, hop: Hop, service: str, remedy: Remedy, *, is_comparable: bool
+) -> Hop:
     """The policy of the destination's agent decides. It cannot be asked, so two others have to agree."""
     check = mesh_requests.IntentionQueryCheck(
         ixn.DEFAULT_NAMESPACE, facts.call.source, ixn.DEFAULT_NAMESPACE, service, ixn.SOURCE_CONSUL
@@ -86,8 +103,7 @@ def _by_default(facts: Facts, hop: Hop, service: str, remedy: Remedy) -> Hop:
     )
     if found.error:
         return found.unknown_hop(hop, f'service:read on "{service}"')
-    # The servers answer for our own service of that name, whose intentions are not a peer's.
-    if found.response.allowed != facts.default_allows and not facts.call.source_peer:
+    if found.response.allowed != facts.default_allows and is_comparable:
         return hop.unknown(intentions.DEFAULT_DIFFERS.found())
     if facts.default_allows:
         return hop.works("No intention matches, and the default policy allows the call.")

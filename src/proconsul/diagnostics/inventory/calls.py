@@ -8,6 +8,7 @@ from proconsul.diagnostics.inventory.routes import CallRoute, Routes, source_of
 from proconsul.diagnostics.inventory.rows import DatacenterFinding
 from proconsul.diagnostics.inventory.situation import Loss, Place, Situation
 from proconsul.domain.base import GoStruct
+from proconsul.domain.mesh.source_names import with_datacenter
 from proconsul.util.gocase import go_lower
 
 
@@ -53,7 +54,9 @@ def calls(inventory: Inventory, service: str = "") -> CallsReport:
             called = {go_lower(route.wanted.label), *(go_lower(place.service) for place in roles)}
             for source in set(map(source_of, route.callers)):
                 if not service or go_lower(service) in {go_lower(source), *called}:
-                    targets = _targets(inventory, source, roles, preferred)
+                    targets = _targets(
+                        inventory, source, origin.name, roles=roles, preferred=preferred
+                    )
                     found[
                         ListedCall(source, origin.name, route.wanted.label, route.via, targets)
                     ] = None
@@ -80,13 +83,14 @@ def _roles(now: Situation, route: CallRoute) -> tuple[dict[Place, str], set[Plac
 
 
 def _targets(
-    inventory: Inventory, source: str, roles: dict[Place, str], preferred: set[Place]
+    inventory: Inventory, source: str, origin: str, roles: dict[Place, str], preferred: set[Place]
 ) -> tuple[CallTarget, ...]:
     def target(place: Place) -> CallTarget:
-        decision, rule = inventory.decision(source, place.service, place.datacenter)
-        shown = (
-            DecidingIntention(rule.id, rule.source_name, rule.destination_name) if rule else None
-        )
+        decision, rule = inventory.decision(source, origin, place.service, place.datacenter)
+        shown = None
+        if rule:
+            caller = with_datacenter(rule.source_datacenter or "", rule.source_name)
+            shown = DecidingIntention(rule.id, caller, rule.destination_name)
         return CallTarget(
             place.service,
             place.subset,

@@ -44,7 +44,10 @@ async def collect(
         if any(entry.KIND == SERVICE_FAILOVER for entry in entries):
             found.ranking = await client.call(methods.INTERNAL_NEAREST_DATACENTERS, request)
         queries = (await client.call(methods.PREPARED_QUERY_LIST, request)).queries
-        intentions = (await client.call(methods.INTENTION_LIST, request)).intentions
+        with_datacenters = DCSpecificRequest(datacenter=name, with_datacenters=True)
+        listed = await client.call(methods.INTENTION_LIST, with_datacenters)
+        intentions = listed.intentions
+        found.branches = frozenset(listed.branches or ())
         await client.check_read_permissions(name, "service", "node", "query")
         with suppress(*FAILURES):  # there are no federation states
             gateways = await client.call(methods.FEDERATION_STATE_LIST_MESH_GATEWAYS, request)

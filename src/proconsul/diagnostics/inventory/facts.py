@@ -18,6 +18,7 @@ from proconsul.domain.errors import OverBudgetError
 from proconsul.domain.mesh.config_entries.kinds import WILDCARD, ConfigEntry
 from proconsul.domain.mesh.gateways import services_behind
 from proconsul.domain.mesh.intentions import types as ixn
+from proconsul.domain.mesh.intentions.datacenters import CallerSite
 from proconsul.domain.mesh.rules import grant_of
 from proconsul.domain.operator.types import RaftServer
 from proconsul.domain.queries.types import PreparedQuery
@@ -55,6 +56,8 @@ class DatacenterFacts:
     """By name, and also by ID."""
     templates: dict[str, PreparedQuery] = field(default_factory=dict)
     intentions: dict[tuple[str, str], list[ixn.Intention]] = field(default_factory=dict)
+    branches: frozenset[str] = frozenset()
+    """The datacenters that it knows to be branches."""
     lacks_token_replication: bool = False
     """True if its leader says that it replicates only policies and roles."""
     next_hops: dict[str, tuple[str, ...]] = field(default_factory=dict)
@@ -153,8 +156,10 @@ class Inventory:
         """The datacenters whose facts are known."""
         return [found for found in self.datacenters.values() if found is not None]
 
-    def decision(self, source: str, service: str, where: str) -> tuple[str, ixn.Intention | None]:
-        """Returns `allow`, `deny`, `depends` or `unknown`, and the intention that decides there."""
+    def decision(
+        self, source: str, origin: str, service: str, where: str
+    ) -> tuple[str, ixn.Intention | None]:
+        """Returns `allow`, `deny`, `depends` or `unknown`, and the intention that decides in `where`."""
         self.check_budget()
         datacenter = self.datacenters.get(where)
         if datacenter is None or not self.authorizer.intention_read(service):
@@ -165,9 +170,10 @@ class Inventory:
             for destination in (go_lower(service), WILDCARD)
             for intention in datacenter.intentions.get((caller, destination), ())
         ]
-        matching.sort(key=ixn.precedence, reverse=True)
-        deciding = ixn.deciding(matching, ixn.DEFAULT_NAMESPACE, source)
-        default = self.default_allows
+        matching.sort(key=ixn.rank)
+        site = CallerSite.of(origin, where, datacenter.branches)
+        deciding = site.deciding(matching, source)
+        default = site.allows_by_default(self.default_allows)
         grant = default if deciding is None else grant_of(deciding, default_allows=default)
         if isinstance(grant, bool):
             return ixn.ALLOW if grant else ixn.DENY, deciding

@@ -22,7 +22,8 @@ from proconsul.domain.mesh.discovery_chain.types import (
     DiscoveryTarget,
 )
 from proconsul.domain.mesh.gateways import services_behind
-from proconsul.domain.mesh.intentions.types import folded
+from proconsul.domain.mesh.intentions.datacenters import CallerSite
+from proconsul.domain.mesh.intentions.types import folded, rank
 from proconsul.domain.mesh.rules import (
     allowed_destinations,
     failover_order,
@@ -130,7 +131,8 @@ class Routes:
         keys = (folded(source), WILDCARD)
         stored = (row for key, rows in origin.intentions.items() if key[0] in keys for row in rows)
         matching = (row for row in stored if row.source_name in (source, WILDCARD))
-        intentions = sorted(matching, key=lambda row: -row.precedence)
+        site = CallerSite.of(origin.name, origin.name, origin.branches)
+        intentions = sorted(site.select(matching), key=rank)
         services = {*origin.proxies, *origin.terminating} - {WILDCARD, go_lower(source)}
         allowed = allowed_destinations(
             intentions, services, default_allows=self._inventory.default_allows

@@ -164,7 +164,10 @@ class _Comparison:
         """Groups the callers by where they arrive. Those that are lost or already denied are left out."""
 
         def admits(place: Place, source: str) -> bool:
-            return self._inventory.decision(source, place.service, place.datacenter)[0] != DENY
+            return (
+                self._inventory.decision(source, route.origin, place.service, place.datacenter)[0]
+                != DENY
+            )
 
         groups: dict[Place | None, set[str]] = {} if route.callers else {after: set()}
         for row in route.callers:

@@ -91,6 +91,8 @@ class IntentionQueryRequest(QueryOptions, frozen=True, gc=False):
     """Consul 1.9 and later always send this field, and our agents never do."""
     with_peers: bool | UnsetType = UNSET
     """Also returns the sources in cluster peers, which Consul 1.8 would take for local services."""
+    with_datacenters: bool | UnsetType = UNSET
+    """Returns the sources that name a datacenter. Other callers get `without_datacenters`."""
 
 
 class DiscoveryChainRequest(QueryOptions, frozen=True, gc=False):

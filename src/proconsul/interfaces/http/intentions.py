@@ -18,7 +18,9 @@ from proconsul.domain.golang.parse import GoDecodeError, parse_json, type_mismat
 from proconsul.domain.mesh import requests as m
 from proconsul.domain.mesh.config_entries.intention_permissions import EVERY_REQUEST
 from proconsul.domain.mesh.intentions import types as ixn
+from proconsul.domain.mesh.intentions.datacenters import CallerSite
 from proconsul.domain.mesh.rules import by_cluster
+from proconsul.domain.mesh.source_names import split_datacenter
 from proconsul.domain.options import DCSpecificRequest
 from proconsul.interfaces.http.api import HandlerResult, HttpApi
 from proconsul.interfaces.http.errors import (
@@ -64,7 +66,9 @@ def list_all(api: HttpApi, req: ApiRequest) -> HandlerResult:
     def render(out: ixn.IndexedIntentions) -> Response:
         return api.json(req, Rows(out.intentions or [], view), api.meta(out), cache=True)
 
-    request = DCSpecificRequest(legacy=False, **query_options(req, api.config))
+    request = DCSpecificRequest(
+        legacy=False, with_datacenters=True, **query_options(req, api.config)
+    )
     return api.query(methods.INTENTION_LIST, request, render)
 
 
@@ -133,9 +137,12 @@ async def get(api: HttpApi, req: ApiRequest) -> Response:
 
 async def get_exact(api: HttpApi, req: ApiRequest) -> Response:
     """Returns the intention between two services, or 404."""
-    peer, source = _source_with_peer(_required(req, "source"))
+    datacenter, name = _with_datacenter("source", _required(req, "source"))
+    peer, source = _source_with_peer(name)
     to = _side(req, "destination")
-    found = await _find(api, query_options(req, api.config), source, to, peer=peer)
+    found = await _find(
+        api, query_options(req, api.config), source, to, peer=peer, datacenter=datacenter
+    )
     if found is None:
         raise HttpError(404, IntentionNotFoundError.MESSAGE)
     return api.json(req, view(found))
@@ -207,29 +214,34 @@ async def _find(
     source: m.IntentionMatchEntry,
     to: m.IntentionMatchEntry,
     peer: str = "",
+    datacenter: str = "",
 ) -> ixn.Intention | None:
     """Returns the intention between exactly these two services, or None."""
     wanted = (source.namespace, source.name, to.namespace, to.name)
-    for row in await _for_destination(api, options, to):
+    rows, _ = await _for_destination(api, options, to)
+    for row in rows:
         names = (
             row.source_namespace,
             row.source_name,
             row.destination_namespace,
             row.destination_name,
         )
-        if names == wanted and (row.source_peer or "") == peer and not row.names_partition:
+        place = (row.source_peer or "", row.source_datacenter or "")
+        if names == wanted and place == (peer, datacenter) and not row.names_partition:
             return row
     return None
 
 
 async def _for_destination(
     api: HttpApi, options: dict[str, Any], to: m.IntentionMatchEntry
-) -> list[ixn.Intention]:
-    """Returns the intentions for calls to a service, also from peers, in the order of precedence."""
+) -> tuple[list[ixn.Intention], tuple[str, ...]]:
+    """Returns all intentions for calls to a service in the order of precedence, and the branches."""
     query = m.IntentionQueryMatch(ixn.MATCH_DESTINATION, [to])
-    request = m.IntentionQueryRequest(match=query, with_peers=True, **options)
+    request = m.IntentionQueryRequest(
+        match=query, with_peers=True, with_datacenters=True, **options
+    )
     out = await api.agent.rpc(methods.INTENTION_MATCH, request)
-    return (out.matches or [None])[0] or []
+    return (out.matches or [None])[0] or [], out.branches or ()
 
 
 def match(api: HttpApi, req: ApiRequest) -> HandlerResult:
@@ -243,17 +255,27 @@ def match(api: HttpApi, req: ApiRequest) -> HandlerResult:
     names = req.params.get("name")
     if not names:
         raise HttpError(500, "required query parameter 'name' not set")
-    entries = [_match_entry("name", name) for name in names]
+    is_source = by[0] == ixn.MATCH_SOURCE
+    split = {name: _with_datacenter("name", name) if is_source else ("", name) for name in names}
+    entries = [_match_entry("name", split[name][1]) for name in names]
     request = m.IntentionQueryRequest(
-        match=m.IntentionQueryMatch(by[0], entries), with_peers=True, **options
+        match=m.IntentionQueryMatch(by[0], entries),
+        with_peers=True,
+        with_datacenters=True,
+        **options,
     )
 
     def render(out: ixn.IndexedIntentionMatches) -> Response:
         matches = out.matches or []
         if len(matches) != len(names):
             raise HttpError(500, "internal error: match response count didn't match input count")
+
+        def applying(name: str, rows: list[ixn.Intention]) -> list[ixn.Intention]:
+            site = CallerSite.of(split[name][0], request.datacenter, out.branches or ())
+            return site.select(rows) if site.datacenter else rows
+
         found = {
-            name: None if rows is None else Rows(rows, view)
+            name: None if rows is None else Rows(applying(name, rows), view)
             for name, rows in zip(names, matches, strict=True)
         }
         return api.json(req, dict(sorted(found.items())), api.meta(out))
@@ -271,6 +293,8 @@ async def check(api: HttpApi, req: ApiRequest) -> Response:
         if len(values) != 1:
             raise HttpError(500, f"required query parameter '{side}' not set")
         sides.append(values[0])
+    if kind == ixn.SOURCE_CONSUL and any(side.startswith(("dc:", "branches:")) for side in sides):
+        return api.json(req, IntentionCheckResult(await _allows_between(api, options, *sides)))
     source = m.IntentionMatchEntry("", sides[0])
     peer = ""
     if kind == ixn.SOURCE_CONSUL:
@@ -279,7 +303,7 @@ async def check(api: HttpApi, req: ApiRequest) -> Response:
     if peer:  # the servers' check takes no peer
         if not source.name or source.namespace != "default":
             raise refused(f"source {go_quote(sides[0])} is invalid: write peer:PEER/SERVICE")
-        rows = await _for_destination(api, options | {"min_query_index": 0}, to)
+        rows, _ = await _for_destination(api, options | {"min_query_index": 0}, to)
         row = ixn.BySource(by_cluster(rows).get(go_lower(peer), ())).deciding(source.name)
         is_allowed = row.allows_everything if row else api.config.acl.allows_calls_by_default
         return api.json(req, IntentionCheckResult(is_allowed))
@@ -290,18 +314,40 @@ async def check(api: HttpApi, req: ApiRequest) -> Response:
     return api.json(req, IntentionCheckResult(is_allowed))
 
 
+async def _allows_between(
+    api: HttpApi, options: dict[str, Any], source: str, destination: str
+) -> bool:
+    """Checks a call between datacenters. A service without one is in the datacenter that is asked."""
+    origin, source = _with_datacenter("source", source)
+    target, destination = _with_datacenter("destination", destination)
+    to = _match_entry("destination", destination)
+    rows, branches = await _for_destination(api, options | {"min_query_index": 0}, to)
+    here = options["datacenter"]
+    site = CallerSite.of(origin or here, target or here, branches)
+    if row := site.deciding(rows, _match_entry("source", source).name):
+        return row.allows_everything
+    return site.allows_by_default(api.config.acl.allows_calls_by_default)
+
+
 async def _is_denied_here(
     api: HttpApi, options: dict[str, Any], source: m.IntentionMatchEntry, to: m.IntentionMatchEntry
 ) -> bool:
     """Returns True if our proxies deny the call. Servers of later Consul ignore JWT in their check."""
-    query = m.IntentionQueryMatch(ixn.MATCH_DESTINATION, [to])
-    request = replace(m.IntentionQueryRequest(match=query, **options), min_query_index=0)
     try:
-        out = await api.agent.rpc(methods.INTENTION_MATCH, request)
+        rows, branches = await _for_destination(api, options | {"min_query_index": 0}, to)
     except PermissionDeniedError:  # a check needs only `service:read`
         return False
-    row = ixn.deciding((out.matches or [None])[0] or (), source.namespace, source.name)
+    site = CallerSite.of(options["datacenter"], options["datacenter"], branches)
+    row = ixn.deciding(site.select(rows), source.namespace, source.name)
     return row is not None and not row.allows_everything
+
+
+def _with_datacenter(parameter: str, text: str) -> tuple[str, str]:
+    """Returns the datacenter, which may be empty, and the rest of a service's name."""
+    try:
+        return split_datacenter(text)
+    except ValueError as error:
+        raise refused(f"{parameter} {go_quote(text)} is invalid: {error}") from None
 
 
 def _source_with_peer(text: str) -> tuple[str, m.IntentionMatchEntry]:
@@ -317,6 +363,11 @@ def _match_entry(parameter: str, text: str) -> m.IntentionMatchEntry:
     first, slash, rest = text.partition("/")
     if slash and first.startswith("peer:"):
         raise refused(f"{parameter} {go_quote(text)} is invalid: cannot specify a peer here")
+    if _with_datacenter(parameter, text)[0]:
+        raise refused(
+            f"{parameter} {go_quote(text)} is invalid: cannot specify a datacenter here."
+            " Set Datacenter in a source of the service-intentions entry"
+        )
     if "/" in rest:
         raise HttpError(
             500, f"{parameter} {go_quote(text)} is invalid: input can contain at most one '/'"

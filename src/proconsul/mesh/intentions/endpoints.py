@@ -25,7 +25,12 @@ from proconsul.domain.kv.session import id_problem
 from proconsul.domain.log.messages import MessageType
 from proconsul.domain.mesh import requests as m
 from proconsul.domain.mesh.intentions import types as ixn
-from proconsul.domain.mesh.intentions.entries import has_later_matchers, source_id
+from proconsul.domain.mesh.intentions.datacenters import CallerSite
+from proconsul.domain.mesh.intentions.entries import (
+    has_later_matchers,
+    source_id,
+    without_datacenters,
+)
 from proconsul.mesh.config_entries.intentions import change_source
 from proconsul.mesh.config_entries.jwt_providers import providers_for
 from proconsul.mesh.intentions.replication import replicator, write_datacenter
@@ -231,10 +236,15 @@ class Intentions:
             index, found, watch = yield from self._context.store.intentions.all()
             # Consul 1.8 does not send `legacy`, and would take a peer's service for the local one.
             known = [row for row in found.all if request.legacy is not UNSET or not row.source_peer]
+            if not request.with_datacenters:
+                known = without_datacenters(known, self._other_branches())
             shown = yield from acl.rows(
                 known, lambda intention: ixn.can_read(intention, authorizer)
             )
             response = ixn.IndexedIntentions(intentions=(yield from wanted.select(shown)))
+            if request.with_datacenters and (branches := self._context.membership.roles.branches):
+                response = replace(response, branches=tuple(sorted(branches)))
+                watch = watch.merged(self._context.store.metadata.watch(ROLES))
             # A server of Consul that forwards our secondary's request drops `stored_intentions` and adds
             # `legacy`. Consul's own replication of rows sends neither, and would stop at this origin.
             if request.legacy is not UNSET and self._context.store.intentions.is_migrated:
@@ -284,6 +294,8 @@ class Intentions:
                     )
                 _, matching, of_name = yield from store.intentions.matching(match.type, entry)
                 watches.append(of_name)
+                if not request.with_datacenters:
+                    matching = without_datacenters(matching, self._other_branches())
                 if request.exact is None:
                     matching = list(map(_for_consul, matching))
                 elif not request.with_peers:
@@ -296,10 +308,12 @@ class Intentions:
             response = ixn.IndexedIntentionMatches(
                 matches=matches, jwt_providers=providers or UNSET
             )
-            if (roles := store.metadata.get(ROLES).value) and roles.removals:
+            if (roles := store.metadata.get(ROLES).value) and (roles.removals or roles.confined):
                 index = max(index, store.metadata.row(ROLES.key()).modify_index)
                 removed = tuple(sorted(roles.removed - {self._context.datacenter}))
                 response = replace(response, removed_datacenters=removed)
+                if request.with_datacenters and roles.branches:
+                    response = replace(response, branches=tuple(sorted(roles.branches)))
             if request.with_peers:
                 peers_index, peerings, of_peerings = store.peerings.all()
                 index = max(index, peers_index)
@@ -310,10 +324,13 @@ class Intentions:
 
         return await self._scanner.scan("Match", request, call, query, until_changed=True)
 
+    def _other_branches(self) -> frozenset[str]:
+        return self._context.membership.roles.branches - {self._context.datacenter}
+
     async def check(
         self, request: m.IntentionQueryRequest, call: Call
     ) -> ixn.IntentionQueryCheckResponse:
-        """Answers whether a connection is allowed. The caller must be allowed to read the destination."""
+        """Answers whether a service of this datacenter may connect. It needs to read the destination."""
         query = request.check
         if query is None:
             raise RequestError("Check must be specified on args")
@@ -323,7 +340,8 @@ class Intentions:
         call.authorizer.require("service:read", to)
         entry = m.IntentionMatchEntry(query.destination_namespace or "default", to)
         matching = self._context.store.intentions.matching(ixn.MATCH_DESTINATION, entry)
-        rows = (await run_steps(matching)).value
+        site = CallerSite(self._context.datacenter, self._context.is_branch)
+        rows = site.select((await run_steps(matching)).value)
         if intention := ixn.deciding(rows, query.source_namespace, query.source_name):
             return ixn.IntentionQueryCheckResponse(intention.allows_everything)
         return ixn.IntentionQueryCheckResponse(self._context.config.acl.allows_calls_by_default)

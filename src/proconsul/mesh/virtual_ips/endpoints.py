@@ -13,10 +13,12 @@ from proconsul.acl.filtering import AclFilter
 from proconsul.cluster.server_meta import ServerMeta
 from proconsul.domain.catalog.bounds import long_name
 from proconsul.domain.catalog.types import IndexedServiceList, ServiceName, mesh_name
+from proconsul.domain.federation.roles import ROLES
 from proconsul.domain.mesh import virtual_ips as v
 from proconsul.domain.mesh.config_entries import kinds as c
 from proconsul.domain.mesh.config_entries.resolve import Find, central_upstreams, resolve
 from proconsul.domain.mesh.intentions import types as ixn
+from proconsul.domain.mesh.intentions.datacenters import CallerSite
 from proconsul.domain.mesh.requests import IntentionMatchEntry, ServiceConfigRequest
 from proconsul.domain.mesh.rules import allowed_destinations
 from proconsul.domain.options import ServiceSpecificRequest
@@ -111,6 +113,12 @@ class VirtualIPs:
         index, intentions, watch = yield from store.intentions.matching(
             ixn.MATCH_SOURCE, entry, only_verdicts=True
         )
+        if any(row.source_datacenter for row in intentions):
+            roles = store.metadata.get(ROLES)
+            index = max(index, roles.index)
+            watch = watch.merged(roles.watch)
+            site = CallerSite(self._context.datacenter, self._context.is_branch)
+            intentions = site.select(intentions)
 
         def all_services() -> Iterator[str]:
             nonlocal watch

@@ -126,7 +126,7 @@ PREPARED_QUERY = CacheType(
 INTENTION_MATCH = CacheType(
     "intention-match",
     methods.INTENTION_MATCH,
-    ("match", "with_peers"),
+    ("match", "with_peers", "with_datacenters"),
     allow_stale=False,
     may_read=_may_read_intentions,
 )

@@ -5,6 +5,8 @@ from __future__ import annotations
 from typing import Any
 
 from proconsul.domain.base import encode
+from proconsul.domain.mesh.config_entries.kinds import SERVICE_INTENTIONS
+from proconsul.domain.mesh.intentions.entries import entry_without_datacenters
 from proconsul.proto import subscribe_pb2, valid_utf8
 from proconsul.proto.config_entries_pb2 import ConfigEntry, Permission
 from proconsul.rpc.grpc.call import GrpcError, Status
@@ -111,6 +113,8 @@ def encode_update(subject: Subject, row: Any, index: int = 0, *, is_delete: bool
         fill(event.health.instance, unpack_text(encode(row)))
     else:
         event.config_entry.is_delete = is_delete
+        if subject.kind == SERVICE_INTENTIONS:
+            row = entry_without_datacenters(row)
         _fill_entry(event.config_entry.entry, subject.kind, unpack_text(encode(row)))
     return event.SerializeToString()
 

@@ -54,6 +54,14 @@ UNSUPPORTED = Cause(
     investigate("remove {condition} from the service-intentions entry"),
     reported_as="denied",
 )
+BRANCH_NEEDS_ENVOY = Cause(
+    "branch-needs-envoy",
+    Component.INTENTIONS,
+    Severity.CRITICAL,
+    "The destination is a native application, which does not trust the root of a branch.",
+    investigate("give the destination an Envoy sidecar"),
+    reported_as="denied",
+)
 NO_JWT_PROVIDER = Cause(
     "no-jwt-provider",
     Component.INTENTIONS,

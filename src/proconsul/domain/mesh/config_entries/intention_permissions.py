@@ -13,10 +13,13 @@ from msgspec import UnsetType, field
 from proconsul.compat.capabilities import Capability
 from proconsul.domain.base import GoStruct
 from proconsul.domain.fields import Tag
+from proconsul.domain.mesh.source_names import ALL_BRANCHES
 
 ALLOW = "allow"
 DENY = "deny"
 SOURCE_CONSUL = "consul"
+SOURCE_DATACENTER = "datacenter"
+"""The type of a source with a `Datacenter`. It shows when a reader without that field has dropped it."""
 
 
 class IntentionHTTPHeaderPermission(GoStruct, frozen=True, gc=False):
@@ -118,6 +121,16 @@ def provider_names(
 def precedence_of(source: tuple[str, str], destination: tuple[str, str]) -> int:
     """Returns 1 to 9. Each side is (namespace, name). An exact destination outranks an exact source."""
     return 1 + 3 * _exact(*destination) + _exact(*source)
+
+
+def shuts_out(datacenter: str, name: str, *, denies_everything: bool) -> bool:
+    """Returns True for a denial of all services of one datacenter. It has an exact source's precedence."""
+    return denies_everything and name == "*" and datacenter not in ("", ALL_BRANCHES)
+
+
+def breadth_of(datacenter: str, name: str) -> tuple[int, bool]:
+    """Returns the key that orders sources of equal precedence. The narrowest one is the lowest."""
+    return {"": 2, ALL_BRANCHES: 1}.get(datacenter, 0), bool(datacenter) and name == "*"
 
 
 def _exact(namespace: str, name: str) -> int:

@@ -9,7 +9,7 @@ import re
 from collections.abc import Iterable, Iterator
 from typing import Annotated, Self
 
-from msgspec import Raw, field
+from msgspec import UNSET, Raw, field
 from msgspec.structs import replace
 from typing_extensions import override
 
@@ -18,7 +18,7 @@ from proconsul.domain.acl.authorizer import Authorizer
 from proconsul.domain.base import NIL, GoStruct, Int64
 from proconsul.domain.catalog.bounds import size_of
 from proconsul.domain.catalog.definitions import multierror
-from proconsul.domain.fields import Alias, Tag
+from proconsul.domain.fields import Alias, Later, Tag
 from proconsul.domain.golang.regexp import RegexpError, check_for_envoy
 from proconsul.domain.mesh.config_entries.entry import (
     DEFAULT_NAMESPACE,
@@ -31,12 +31,16 @@ from proconsul.domain.mesh.config_entries.intention_permissions import (
     ALLOW,
     DENY,
     SOURCE_CONSUL,
+    SOURCE_DATACENTER,
     IntentionHTTPHeaderPermission,
     IntentionJWTRequirement,
     IntentionPermission,
+    breadth_of,
     precedence_of,
     provider_names,
+    shuts_out,
 )
+from proconsul.domain.mesh.source_names import ALL_BRANCHES, is_source_datacenter, with_datacenter
 from proconsul.util.gocase import go_lower
 from proconsul.util.goquote import go_quote as quote
 
@@ -74,11 +78,13 @@ class SourceIntention(GoStruct, frozen=True, gc=False):
     partition: str = ""
     peer: str = ""
     sameness_group: str = ""
+    datacenter: Annotated[Later[str], Capability.BRANCHES] = UNSET
 
     @property
     def is_local(self) -> bool:
-        """False if it is in a cluster peer, a sameness group or a partition."""
-        return not (self.peer or self.sameness_group or _unless_default(self.partition))
+        """False if it names a datacenter, a cluster peer, a sameness group or a partition."""
+        place = self.datacenter or self.peer or self.sameness_group
+        return not (place or _unless_default(self.partition))
 
     def without_id(self) -> SourceIntention:
         """Returns the source without its legacy ID and times."""
@@ -122,7 +128,7 @@ class ServiceIntentionsConfigEntry(ConfigEntry, frozen=True, gc=False):
         sources = [_normal_source(source, self.name) for source in given]
         return replace(
             super().normalize(),
-            sources=sorted(sources, key=lambda source: -source.precedence),
+            sources=sorted(sources, key=_rank),
             namespace=_unless_default(self.namespace),
             partition=_unless_default(self.partition),
         )
@@ -137,9 +143,10 @@ class ServiceIntentionsConfigEntry(ConfigEntry, frozen=True, gc=False):
         for at, source in enumerate(self.sources or ()):
             where = f"Sources[{at}]"
             yield from _source_problems(where, source)
-            if (key := (go_lower(source.peer), go_lower(source.name))) in seen:
+            name = with_datacenter(source.datacenter or "", source.name)
+            if (key := (go_lower(source.peer), go_lower(name))) in seen:
                 peer = f"peer({quote(source.peer)}) " if source.peer else ""
-                yield f"{where} defines {peer}{quote(source.name)} more than once"
+                yield f"{where} defines {peer}{quote(name)} more than once"
             seen.add(key)
             if source.permissions and self.name == WILDCARD:
                 yield f"{where}.Permissions cannot be specified on intentions with wildcarded destinations"
@@ -164,13 +171,21 @@ def _unless_default(name: str) -> str:
     return "" if name == DEFAULT_NAMESPACE else name
 
 
+def _rank(source: SourceIntention) -> tuple[int, tuple[int, bool]]:
+    return -source.precedence, breadth_of(source.datacenter or "", source.name)
+
+
 def _normal_source(source: SourceIntention, destination: str) -> SourceIntention:
     namespace = DEFAULT_NAMESPACE
+    datacenter = go_lower(source.datacenter or "")
+    is_raised = shuts_out(datacenter, source.name, denies_everything=source.action == DENY)
+    kind = source.type or SOURCE_CONSUL
     return replace(
         source,
         permissions=list(map(_normal_permission, source.permissions or ())) or None,
-        precedence=precedence_of((namespace, source.name), (namespace, destination)),
-        type=source.type or SOURCE_CONSUL,
+        precedence=precedence_of((namespace, source.name), (namespace, destination)) + is_raised,
+        type=SOURCE_DATACENTER if datacenter and kind == SOURCE_CONSUL else kind,
+        datacenter=datacenter or UNSET,
         namespace=_unless_default(source.namespace),
         partition=_unless_default(source.partition),
     )
@@ -217,7 +232,13 @@ def _source_problems(where: str, source: SourceIntention) -> Iterator[str]:
         yield f"{where}.Peer: cannot use wildcard '*' in peer"
     if source.sameness_group:
         yield f"{where}.SamenessGroup is a consul enterprise feature: name each Peer instead"
-    if source.type != SOURCE_CONSUL:
+    if source.datacenter and not is_source_datacenter(source.datacenter):
+        yield f'{where}.Datacenter must be the name of one datacenter, or "{ALL_BRANCHES}"'
+    if source.datacenter and source.peer:
+        yield f"{where} cannot have both a Peer and a Datacenter"
+    if source.type == SOURCE_DATACENTER and not source.datacenter:
+        yield f"{where}.Datacenter is required for its Type: an older client or agent may have dropped it"
+    if source.type not in (SOURCE_CONSUL, SOURCE_DATACENTER):
         yield f"{where}.Type must be set to 'consul'"
     if len(source.description.encode("utf-8", "surrogateescape")) > _STRING_BYTES_MAX:
         yield f"{where}.Description exceeds maximum length {_STRING_BYTES_MAX}"

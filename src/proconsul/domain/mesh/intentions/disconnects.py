@@ -26,7 +26,7 @@ class Disconnect(Struct, frozen=True, order=True):
     generation: int
     """It is higher than that of all earlier requests, and at least the Unix time in seconds."""
     peer: str
-    """The cluster peer of the source in lower case, or ""."""
+    """The cluster peer of the source in lower case, its prefix `dc:NAME/` or `branches:`, or ""."""
     source: str
     destination: str
 

@@ -7,7 +7,7 @@ get both as `Intention`.
 from __future__ import annotations
 
 import uuid
-from collections.abc import Iterable, Iterator
+from collections.abc import Container, Iterable, Iterator
 
 from msgspec import UNSET
 from msgspec.structs import replace
@@ -22,6 +22,7 @@ from proconsul.domain.mesh.config_entries.intention_permissions import (
 from proconsul.domain.mesh.config_entries.kinds import ServiceIntentionsConfigEntry, SourceIntention
 from proconsul.domain.mesh.intentions import types as ixn
 from proconsul.domain.mesh.intentions.types import Intention
+from proconsul.domain.mesh.source_names import ALL_BRANCHES
 from proconsul.util.gocase import go_lower
 
 _ID_NAMESPACE = uuid.UUID("5f0c1e52-7b0d-4c56-9a53-1d6f3b8e2a47")
@@ -36,7 +37,9 @@ def intention_of(entry: ServiceIntentionsConfigEntry, source: SourceIntention) -
     """Returns a source as an intention. With permissions its action is `deny`, for readers that skip them."""
     intention = Intention(
         # Without an ID, a write by ID cannot mistake it for the local source of that name.
-        id="" if source.peer else source.legacy_id or source_id(source.name, entry.name),
+        id=""
+        if source.peer or source.datacenter
+        else source.legacy_id or source_id(source.name, entry.name),
         description=source.description,
         source_name=source.name,
         destination_name=entry.name,
@@ -49,6 +52,7 @@ def intention_of(entry: ServiceIntentionsConfigEntry, source: SourceIntention) -
         destination_namespace=entry.namespace,
         source_type=source.type,
         source_peer=source.peer or UNSET,
+        source_datacenter=source.datacenter or UNSET,
         source_sameness_group=source.sameness_group or UNSET,
         source_partition=source.partition or UNSET,
         destination_partition=entry.partition or UNSET,
@@ -104,7 +108,9 @@ def merged(rows: Iterable[Intention], sources: list[Intention]) -> list[Intentio
         for row in rows
     )
     sources = [source for source in sources if not source.names_partition]
-    hidden = {source.sides for source in sources if not source.source_peer}
+    hidden = {
+        source.sides for source in sources if not (source.source_peer or source.source_datacenter)
+    }
     return [*(row for row in rows if not row.is_foreign and row.sides not in hidden), *sources]
 
 
@@ -114,7 +120,7 @@ def as_rows(
     """Returns both forms as rows that Consul 1.8 can store. Sources with permissions become denials."""
     sources = [source for entry in entries for source in intentions_of(entry)]
     # Consul's entries may spell a source in two ways, but only one row can be stored. A denial wins.
-    local = (row for row in merged(rows, sources) if not row.source_peer)
+    local = (row for row in without_datacenters(merged(rows, sources)) if not row.source_peer)
     ordered = sorted(local, key=lambda row: row.action == ixn.DENY)
     return [
         replace(row, permissions=UNSET, jwt=UNSET) if row.action == ixn.DENY else row
@@ -151,7 +157,9 @@ def _with_rows(
     entry: ServiceIntentionsConfigEntry, rows: list[Intention]
 ) -> ServiceIntentionsConfigEntry:
     """Adds rows that are sorted by precedence, except for those that decide no call."""
-    hidden = {intention.sides for intention in intentions_of(entry) if not intention.is_foreign}
+    hidden = {
+        row.sides for row in intentions_of(entry) if not (row.is_foreign or row.source_datacenter)
+    }
     local = {source.name: source for source in entry.sources or () if source.is_local}
     for row in rows:
         if row.destination_name != entry.name:
@@ -173,8 +181,57 @@ def has_later_matchers(permissions: Iterable[IntentionPermission]) -> bool:
     return any(header.contains or header.ignore_case for header in headers)
 
 
+def without_datacenters(
+    intentions: list[Intention], branches: Container[str] = ()
+) -> list[Intention]:
+    """Returns intentions that allow no further call, for a reader that lacks `SourceDatacenter`.
+
+    An allowance for a datacenter is left out, and a restriction denies its service everywhere. Those for
+    `branches` are left out too, since such a reader trusts no branch's root.
+    """
+    if not any(row.source_datacenter for row in intentions):
+        return intentions
+    restrictions = [row for row in intentions if _restricts_member(row, branches)]
+    closed = {row.destination_name for row in restrictions if row.shuts_out_datacenter}
+    denials = {row.sides: _denial_everywhere(row) for row in restrictions}
+    kept = (
+        row
+        for row in intentions
+        if row.source_peer
+        or not (row.source_datacenter or row.sides in denials or row.destination_name in closed)
+    )
+    return sorted((*kept, *denials.values()), key=ixn.rank)
+
+
+def _restricts_member(intention: Intention, branches: Container[str]) -> bool:
+    name = intention.source_datacenter or ALL_BRANCHES
+    return not (name == ALL_BRANCHES or name in branches or intention.allows_everything)
+
+
+def _denial_everywhere(intention: Intention) -> Intention:
+    entry = ServiceIntentionsConfigEntry(
+        name=intention.destination_name,
+        create_index=intention.create_index,
+        modify_index=intention.modify_index,
+    )
+    return intention_of(entry, SourceIntention(intention.source_name, ixn.DENY))
+
+
+def entry_without_datacenters(entry: ServiceIntentionsConfigEntry) -> ServiceIntentionsConfigEntry:
+    """Returns an entry whose sources, if any remain, name no datacenter and allow no further call."""
+    if not any(source.datacenter for source in entry.sources or ()):
+        return entry
+    intentions = intentions_of(entry)
+    stored = dict(zip(map(id, intentions), entry.sources or (), strict=True))
+    return entry.with_sources(
+        stored.get(id(row)) or SourceIntention(row.source_name, ixn.DENY)
+        for row in without_datacenters(intentions)
+    )
+
+
 def for_consul(entry: ServiceIntentionsConfigEntry) -> ServiceIntentionsConfigEntry:
     """Returns the entry with denials in place of the sources that Consul 1.16 would misread."""
+    entry = entry_without_datacenters(entry)
     sources = [
         _denied(source) if has_later_matchers(source.permissions or ()) else source
         for source in entry.sources or ()

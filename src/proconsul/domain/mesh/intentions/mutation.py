@@ -60,7 +60,9 @@ def written_over(
 
     A source keeps its time of creation, and cannot get another ID.
     """
-    ids = {(old.peer, old.name): old.legacy_id for old in stored.sources or ()}
+    ids = {
+        (old.peer, old.name): old.legacy_id for old in stored.sources or () if not old.datacenter
+    }
     times = {
         old.legacy_id: old.raw_legacy_create_time
         for old in stored.sources or ()

@@ -14,6 +14,7 @@ from typing import Annotated
 from msgspec import UNSET, Raw, UnsetType, field
 from msgspec.structs import replace
 
+from proconsul.compat.capabilities import Capability
 from proconsul.domain.acl.authorizer import Authorizer
 from proconsul.domain.base import NIL, GoStruct, Int64, Uint64, bytes_of, raw_bytes
 from proconsul.domain.catalog.definitions import multierror
@@ -62,8 +63,9 @@ LATER_FIELDS = (
     "source_partition",
     "destination_partition",
     "jwt",
+    "source_datacenter",
 )
-"""Fields with which later versions of Consul narrow an intention. Only config entries can set them."""
+"""Fields that narrow an intention, and that Consul 1.8 lacks. Only config entries can set them."""
 _LOWER = str.maketrans(string.ascii_uppercase, string.ascii_lowercase)
 _ANY_SPELLING = "any spelling of the destination"
 _ZERO_TIME = raw_bytes(encode_time(ZERO_TIME_NS))
@@ -104,6 +106,10 @@ class Intention(GoStruct, frozen=True, gc=False):
     jwt: Annotated[IntentionJWTRequirement | UnsetType | None, Tag.OMIT_EMPTY | Tag.NO_FILTER] = (
         field(default=UNSET, name="JWT")
     )
+    source_datacenter: Annotated[
+        str | UnsetType, Tag.OMIT_EMPTY | Tag.NO_FILTER, Capability.BRANCHES
+    ] = UNSET
+    """One datacenter, or `ALL_BRANCHES`. Readers must apply it with `CallerSite`."""
 
     @property
     def is_foreign(self) -> bool:
@@ -121,7 +127,20 @@ class Intention(GoStruct, frozen=True, gc=False):
         """The field that cannot be evaluated here, or "". With one, the intention denies its source."""
         if self.source_sameness_group:
             return "SamenessGroup"
-        return "" if self.source_type in ("", SOURCE_CONSUL) else "SourceType"
+        known = intention_permissions.SOURCE_DATACENTER if self.source_datacenter else SOURCE_CONSUL
+        return "" if self.source_type in ("", known) else "SourceType"
+
+    @property
+    def denies_everything(self) -> bool:
+        """True for a denial without permissions."""
+        return self.action == DENY and not self.permissions
+
+    @property
+    def shuts_out_datacenter(self) -> bool:
+        """True if it denies all services of one datacenter."""
+        return intention_permissions.shuts_out(
+            self.source_datacenter or "", self.source_name, denies_everything=self.denies_everything
+        )
 
     @property
     def allows_everything(self) -> bool:
@@ -182,6 +201,8 @@ class IndexedIntentions(QueryMeta, frozen=True, gc=False):
     """Set if the request asks for `stored_intentions`. Their sources are then not in `intentions`."""
     data_origin: str | UnsetType = UNSET
     """`ORIGIN_ENTRIES` if the datacenter is migrated."""
+    branches: tuple[str, ...] | UnsetType = UNSET
+    """With `with_datacenters`: the datacenters that are branches. Consul does not have this field."""
 
 
 class IndexedIntentionMatches(QueryMeta, frozen=True, gc=False):
@@ -190,6 +211,8 @@ class IndexedIntentionMatches(QueryMeta, frozen=True, gc=False):
     matches: list[list[Intention] | None] | None = None
     removed_datacenters: tuple[str, ...] | UnsetType = UNSET
     """Their services are denied regardless of the intentions. Consul does not have this field."""
+    branches: tuple[str, ...] | UnsetType = UNSET
+    """With `with_datacenters`: the datacenters that are branches. Consul does not have this field."""
     has_peers: bool | UnsetType = UNSET
     """With `with_peers`: whether this datacenter has a peering. Consul does not have this field."""
     jwt_providers: list[JWTProviderConfigEntry] | UnsetType = UNSET
@@ -219,9 +242,10 @@ class IntentionQueryCheckResponse(GoStruct, frozen=True, gc=False):
 
 def without_later_fields(intention: Intention) -> Intention:
     """Drops the empty `LATER_FIELDS` of a write. Raises `InvalidIntentionError` if one is set."""
-    if intention.source_peer:
+    if intention.source_peer or intention.source_datacenter:
+        name = "SourcePeer" if intention.source_peer else "SourceDatacenter"
         raise InvalidIntentionError(
-            "SourcePeer field is not supported on this endpoint. Use config entries instead"
+            f"{name} field is not supported on this endpoint. Use config entries instead"
         )
     if intention.is_foreign or intention.source_sameness_group or intention.jwt:
         raise InvalidIntentionError(
@@ -245,7 +269,7 @@ def completed(intention: Intention) -> Intention:
 
 def precedence(intention: Intention) -> int:
     """Returns the precedence. The highest one decides."""
-    return intention_permissions.precedence_of(
+    return intention.shuts_out_datacenter + intention_permissions.precedence_of(
         (intention.source_namespace, intention.source_name),
         (intention.destination_namespace, intention.destination_name),
     )
@@ -341,7 +365,7 @@ class Ranked:
             ):
                 if key[0] == MATCH_DESTINATION or not intention.source_peer:
                     self._places.setdefault(key, []).append(place)
-            if is_migrated and intention.action == DENY and not intention.permissions:
+            if is_migrated and intention.denies_everything:
                 key = (
                     _ANY_SPELLING,
                     intention.destination_namespace,
@@ -362,11 +386,12 @@ class Ranked:
         return [self.all[place] for place in sorted(places)]
 
 
-def rank(intention: Intention) -> tuple[int, str, str, str, str, str]:
+def rank(intention: Intention) -> tuple[int, tuple[int, bool], str, str, str, str, str]:
     """Returns the key by which intentions are sorted. The lowest one decides."""
     return (
         -intention.precedence,
-        intention.source_peer or "",
+        intention_permissions.breadth_of(intention.source_datacenter or "", intention.source_name),
+        intention.source_peer or intention.source_datacenter or "",
         intention.source_namespace,
         intention.source_name,
         intention.destination_namespace,
@@ -389,7 +414,7 @@ class BySource:
     __slots__ = ("_restricting", "named")
 
     def __init__(self, intentions: Iterable[Intention] = ()) -> None:
-        """The intentions must have sources in one cluster, and be in the order of precedence."""
+        """The intentions must be those for one peer or `CallerSite`, and be in the order of precedence."""
         self.named: dict[str, Intention] = {}
         """By the exact name of the source, or `*`. Intentions that decide no call are left out."""
         self._restricting: dict[str, Intention] = {}
@@ -397,7 +422,10 @@ class BySource:
             name = intention.source_name
             other = self._restricting.get(folded(name))
             # Consul's entries may have two spellings for one destination. Each keeps its intention.
-            is_outranked = other and other.destination_name != intention.destination_name
+            is_outranked = other and (
+                other.destination_name != intention.destination_name
+                or other.source_datacenter != intention.source_datacenter
+            )
             if is_outranked or name in self.named:
                 continue
             self.named[name] = intention

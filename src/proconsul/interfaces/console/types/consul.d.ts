@@ -68,6 +68,7 @@ export interface Intention {
   ID: string;
   SourceName: string;
   SourcePeer?: string;
+  SourceDatacenter?: string;
   DestinationName: string;
   Action?: string;
   Permissions?: object[];

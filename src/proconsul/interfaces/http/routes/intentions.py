@@ -86,7 +86,8 @@ OPERATIONS = (
         cost=Cost.ROWS,
         description=(
             "Says whether intentions allow a connection. The response has `Allowed`. An intention "
-            "with `Permissions` counts as a denial. The source may be `peer:PEER/SERVICE`. That needs "
+            "with `Permissions` counts as a denial. The source may be `peer:PEER/SERVICE` or "
+            "`branches:SERVICE`, and either side may be `dc:DATACENTER/SERVICE`. That needs "
             "`intention:read`, and uses this agent's default policy."
         ),
         needs=["service:read on the destination"],

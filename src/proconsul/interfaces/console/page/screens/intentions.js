@@ -28,7 +28,7 @@ export function intentions() {
     answered(intentionsFeed(), READ, (all) => {
       if (!all.length) return empty("intentions", "The default policy decides all calls.", READ);
       const rows = searched(all, (row) =>
-        [row.SourceName, row.SourcePeer, row.DestinationName, row.Description].join(" "),
+        [row.SourceName, row.SourcePeer, row.SourceDatacenter, row.DestinationName, row.Description].join(" "),
       );
       return html`
         <section class="card">
@@ -60,10 +60,10 @@ function verdict(source, destination) {
     link("path-test", { from: `service:${source}`, to: `service:${destination}` }),
     "Test the whole path",
   );
-  const match = intentionsFeed().value?.find(
-    (row) =>
-      !row.SourcePeer && [source, "*"].includes(row.SourceName) && [destination, "*"].includes(row.DestinationName),
-  );
+  const [, place, name] = /^dc:([^/]+)\/(.*)/.exec(source.replace(/^branches:/, "dc:@branches/")) ?? ["", "", source];
+  const match = intentionsFeed()
+    .value?.filter((row) => !row.SourcePeer && [place, undefined].includes(row.SourceDatacenter))
+    .find((row) => [name, "*"].includes(row.SourceName) && [destination, "*"].includes(row.DestinationName));
   return answered(feed, "`service:read` for the destination", ({ Allowed }) => {
     if (Allowed) return notice("good", `${source} may call ${destination}`, test);
     // The API answers for connections, and so it denies where rules for requests decide.
@@ -92,11 +92,11 @@ export function intentionTable(rows) {
 }
 
 /**
- * Only a config entry can change an intention for a peer.
+ * Only a config entry can change an intention for a peer or a datacenter.
  * @param {Intention} row
  */
 function actions(row) {
-  if (row.SourcePeer)
+  if (row.SourcePeer || row.SourceDatacenter)
     return anchor(link("config-entries", { kind: "service-intentions", name: row.DestinationName }), "Config entry");
   if (!may("intention:write", row.DestinationName, primary())) {
     const rules = () => html`<pre>${JSON.stringify(row.Permissions, null, 2)}</pre>`;
@@ -106,7 +106,9 @@ function actions(row) {
 }
 
 /** @param {Intention} row */
-function sourceLink({ SourceName, SourcePeer }) {
+function sourceLink({ SourceName, SourcePeer, SourceDatacenter }) {
+  const place = SourceDatacenter === "@branches" ? "any branch" : SourceDatacenter;
+  if (place) return html`${serviceLink(SourceName)} in ${place}`;
   if (!SourcePeer) return serviceLink(SourceName);
   const peer = anchor(link("peers", { peer: SourcePeer }), `peer ${SourcePeer}`);
   return html`${SourceName === "*" ? "All services" : SourceName} of ${peer}`;

@@ -1,6 +1,6 @@
-"""Changes the intention for a peer's service in its `service-intentions` entry, with check-and-set.
+"""Changes a source with a peer or a datacenter in its `service-intentions` entry, with check-and-set.
 
-The API for single intentions takes no peer. `primary` is a client for the primary datacenter.
+The API for single intentions takes neither. `primary` is a client for the primary datacenter.
 """
 
 from __future__ import annotations
@@ -21,7 +21,8 @@ _KIND = "service-intentions"
 def add(primary: Client, intention: Intention, *, may_replace: bool) -> None:
     """Adds the source, and keeps all others. Raises `CommandError`."""
     if intention.meta:
-        raise CommandError("an intention for a peer cannot have metadata")
+        place = "peer" if intention.source_peer else "datacenter"
+        raise CommandError(f"an intention for a {place} cannot have metadata")
     entry, others = _read(primary, intention)
     if others != entry.sources and not may_replace:
         raise CommandError("it exists already: use -replace")
@@ -45,10 +46,10 @@ def allow(primary: Client, intentions: list[Intention]) -> None:
     A source may exist already, but a denial or a source with permissions is never overwritten.
     """
     entry, _ = _read(primary, intentions[0])
-    known = {_key(source.peer, source.name): source for source in entry.sources}
+    known = {_key(source): source for source in entry.sources}
     added = []
     for intention in intentions:
-        old = known.get(_key(intention.source_peer, intention.source_name))
+        old = known.get(_key(_source(intention)))
         if old is None:
             added.append(_source(intention))
         elif old.action != "allow":
@@ -66,8 +67,8 @@ def of_peer(intentions: list[Intention], peer: str) -> list[Intention]:
     return [each for each in intentions if go_lower(each.source_peer) == go_lower(peer)]
 
 
-def _key(peer: str, name: str) -> tuple[str, str]:
-    return go_lower(peer), name
+def _key(source: SourceIntention) -> tuple[str, str, str]:
+    return go_lower(source.peer), source.datacenter, source.name
 
 
 def _source(intention: Intention) -> SourceIntention:
@@ -77,6 +78,8 @@ def _source(intention: Intention) -> SourceIntention:
         action=intention.action,
         description=intention.description,
     )
+    if intention.source_datacenter:
+        source.datacenter = intention.source_datacenter
     if intention.permissions:
         source.permissions = intention.permissions
     return source
@@ -93,8 +96,8 @@ def _read(
     entry.raw.update(primary.config.get(_KIND, name) or {})
     if entry.name != name:
         raise CommandError(f"spell the destination {json.dumps(entry.name)}, as its entry does")
-    key = _key(intention.source_peer, intention.source_name)
-    return entry, [other for other in entry.sources if _key(other.peer, other.name) != key]
+    key = _key(_source(intention))
+    return entry, [other for other in entry.sources if _key(other) != key]
 
 
 def _write(

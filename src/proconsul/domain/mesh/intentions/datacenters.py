@@ -1,0 +1,57 @@
+"""Selects the intentions that apply to the callers from one datacenter (ADR 63).
+
+A source may name a datacenter, or all branches. Outside its own datacenter, a branch's service is allowed
+only by such a source. Consul has nothing like this, so `entries` has views for readers without the field.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Container, Iterable
+
+from msgspec import Struct
+
+from proconsul.domain.mesh.intentions import types as ixn
+from proconsul.domain.mesh.intentions.types import Intention
+from proconsul.domain.mesh.rules import allows_something, grant_of
+from proconsul.domain.mesh.source_names import ALL_BRANCHES
+
+
+class CallerSite(Struct, frozen=True):
+    """The datacenter of a caller. The default is a full member that no intention names."""
+
+    datacenter: str = ""
+    is_branch: bool = False
+    is_confined: bool = False
+    """True if it is a branch, and the call goes to another datacenter."""
+
+    @classmethod
+    def of(cls, datacenter: str, destination: str, branches: Container[str]) -> CallerSite:
+        """Describes a call between two datacenters. `ALL_BRANCHES` is a branch that no intention names."""
+        is_branch = datacenter in branches or datacenter == ALL_BRANCHES
+        return cls(datacenter, is_branch, is_branch and datacenter != destination)
+
+    def select(self, intentions: Iterable[Intention]) -> list[Intention]:
+        """Returns the intentions that apply to these callers, in the given order."""
+        return [row for row in intentions if not row.is_foreign and self._is_matched_by(row)]
+
+    def deciding(self, intentions: Iterable[Intention], service: str) -> Intention | None:
+        """Returns which of a destination's sorted intentions decides for a caller, or None."""
+        return ixn.deciding(self.select(intentions), ixn.DEFAULT_NAMESPACE, service)
+
+    def allows_by_default(self, policy_allows: bool) -> bool:
+        """Returns True if calls and requests pass when no intention or permission matches them."""
+        return policy_allows and not self.is_confined
+
+    def _is_matched_by(self, intention: Intention) -> bool:
+        if not intention.source_datacenter:
+            return not self.is_confined or intention.denies_everything
+        if intention.source_datacenter == ALL_BRANCHES:
+            return self.is_branch
+        return intention.source_datacenter == self.datacenter
+
+
+def admits_branch(intentions: Iterable[Intention], branch: str) -> bool:
+    """Returns True if a destination's sorted intentions allow some request from a branch elsewhere."""
+    site = CallerSite(branch, is_branch=True, is_confined=True)
+    deciding = ixn.BySource(ixn.of_local_sources(site.select(intentions))).named.values()
+    return any(allows_something(grant_of(row, default_allows=False)) for row in deciding)
