@@ -78,6 +78,7 @@ class IntentionOperations(ApiGroup[ClientT]):
         source_partition: str | None = None,
         destination_partition: str | None = None,
         jwt: models.IntentionJWTRequirement | None = None,
+        source_datacenter: str | None = None,
         body: models.Intention | Mapping[str, Any] | None = None,
     ) -> ApiCall[models.WrittenID]:
         """Creates an intention with an ID, as older clients do.
@@ -115,6 +116,7 @@ class IntentionOperations(ApiGroup[ClientT]):
                     "SourcePartition": source_partition,
                     "DestinationPartition": destination_partition,
                     "JWT": jwt,
+                    "SourceDatacenter": source_datacenter,
                 },
             ),
             returns="WrittenID",
@@ -149,6 +151,7 @@ class IntentionOperations(ApiGroup[ClientT]):
         source_partition: str | None = None,
         destination_partition: str | None = None,
         jwt: models.IntentionJWTRequirement | None = None,
+        source_datacenter: str | None = None,
         body: models.Intention | Mapping[str, Any] | None = None,
     ) -> ApiCall[bool]:
         """Creates or replaces the intention between two services.
@@ -191,6 +194,7 @@ class IntentionOperations(ApiGroup[ClientT]):
                     "SourcePartition": source_partition,
                     "DestinationPartition": destination_partition,
                     "JWT": jwt,
+                    "SourceDatacenter": source_datacenter,
                 },
             ),
             returns="bool",
@@ -265,8 +269,8 @@ class IntentionOperations(ApiGroup[ClientT]):
         """Says whether intentions allow a connection.
 
         The response has `Allowed`. An intention with `Permissions` counts as a denial. The source
-        may be `peer:PEER/SERVICE`. That needs `intention:read`, and uses this agent's default
-        policy.
+        may be `peer:PEER/SERVICE` or `branches:SERVICE`, and either side may be
+        `dc:DATACENTER/SERVICE`. That needs `intention:read`, and uses this agent's default policy.
 
         Permissions: service:read on the destination.
 
@@ -388,6 +392,7 @@ class IntentionOperations(ApiGroup[ClientT]):
         source_partition: str | None = None,
         destination_partition: str | None = None,
         jwt: models.IntentionJWTRequirement | None = None,
+        source_datacenter: str | None = None,
         body: models.Intention | Mapping[str, Any] | None = None,
     ) -> ApiCall[models.WrittenID]:
         """Replaces an intention by its ID.
@@ -423,6 +428,7 @@ class IntentionOperations(ApiGroup[ClientT]):
                     "SourcePartition": source_partition,
                     "DestinationPartition": destination_partition,
                     "JWT": jwt,
+                    "SourceDatacenter": source_datacenter,
                 },
             ),
             returns="WrittenID",

@@ -583,6 +583,7 @@ class SourceIntention(Model):
     partition: str = json_field("Partition")
     peer: str = json_field("Peer")
     sameness_group: str = json_field("SamenessGroup")
+    datacenter: str | None = json_field("Datacenter")
 
 
 class TerminatingGatewayConfigEntry(Model):

@@ -37,6 +37,7 @@ class Intention(Model):
     source_partition: str = json_field("SourcePartition")
     destination_partition: str = json_field("DestinationPartition")
     jwt: models.IntentionJWTRequirement | None = json_field("JWT")
+    source_datacenter: str = json_field("SourceDatacenter")
 
 
 class IntentionCheckResult(Model):
