@@ -16,6 +16,7 @@ from proconsul.enrolment.agent_ca.endpoints import agent_ca
 from proconsul.enrolment.endpoints import enrolment
 from proconsul.enrolment.failover import undecided
 from proconsul.enrolment.gossip_keys import gossip_keys
+from proconsul.federation.lookups.endpoint import lookups_of_branches
 from proconsul.federation.membership.generations import generations
 from proconsul.federation.membership.machines import machines
 from proconsul.federation.primary.following import replication
@@ -130,6 +131,7 @@ def _core_subsystems(
         live_traffic(context, network.gossip.lan),
         catalog(context, network.gossip, datacenters),
         peering(context, peers.streams, consensus.raft),
+        lookups_of_branches(context),
         key_value_store(context),
         sessions(context),
         streaming(

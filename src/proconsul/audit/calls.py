@@ -22,6 +22,7 @@ from proconsul.domain.operator.types import SnapshotOp, SnapshotRequest, Snapsho
 from proconsul.net.stream import PeerInfo
 from proconsul.rpc import methods
 from proconsul.rpc.admission import Respond, decode_response
+from proconsul.rpc.branches.quota import BranchQuotas
 from proconsul.rpc.snapshot_stream import SnapshotBody, SnapshotCaller
 from proconsul.rpc.table import REQUEST_BYTES_MAX, Method
 from proconsul.util.address import host_port
@@ -73,8 +74,12 @@ class RpcAudit:
         peer: PeerInfo,
         admit: Callable[[Respond], Awaitable[list[bytes]]],
         respond: Respond,
+        quotas: BranchQuotas | None = None,
     ) -> list[bytes]:
-        """Returns or raises what `admit(respond)` does, and records the call."""
+        """Returns or raises what `admit(respond)` does, and records the call.
+
+        The reads and refused calls of a branch are recorded within its `quotas`, and its writes always.
+        """
         event = AuditEvent("RPCEvent", time.time_ns(), is_routine=method.is_routine)
         request = None
 
@@ -100,13 +105,16 @@ class RpcAudit:
             event.outcome = outcomes.of_error(error)
             raise
         finally:
-            if event.is_wanted:
+            may_have_written = request is not None and not method.is_read
+            if event.is_wanted and (quotas is None or may_have_written or quotas.take_audit_line()):
                 if request is None:
                     event.object = {"rpc": method.name}
                     self._note_undecoded(event, body)
                 elif event.is_routine:
                     event.principal = self.log.identify(getattr(request, "token", ""))
                     event.object = objects.of_request(method, request)
+                if quotas is not None:
+                    event.object["from_branch"] = quotas.branch
                 self.record(event, method.name, peer)
 
     def _note_undecoded(self, event: AuditEvent, body: bytes) -> None:

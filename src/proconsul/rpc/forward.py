@@ -16,7 +16,7 @@ import asyncio
 import math
 import sys
 import time
-from collections.abc import Awaitable, Callable, Coroutine, Hashable
+from collections.abc import Awaitable, Callable, Coroutine, Hashable, Iterable
 from functools import partial
 from typing import TYPE_CHECKING, Any, NoReturn, Protocol, TypeAlias, cast
 
@@ -26,9 +26,11 @@ from msgspec import Struct
 from proconsul.domain import errors
 from proconsul.domain.acl.authorizer import EVERYTHING, NOBODY, Authorizer
 from proconsul.domain.base import encode
-from proconsul.domain.federation.server_names import is_server_name, server_name
+from proconsul.domain.federation.server_names import is_server_name
 from proconsul.rpc.admission import Admission, Respond, decode_response
 from proconsul.rpc.branches import rules
+from proconsul.rpc.branches.gate import BranchGate
+from proconsul.rpc.branches.quota import BranchQuotas
 from proconsul.rpc.dependencies import Dependencies, current
 from proconsul.rpc.dialer import Destination, HopError
 from proconsul.rpc.encoding import CACHE_S, encode_response
@@ -66,10 +68,18 @@ if TYPE_CHECKING:
 
 SendBody: TypeAlias = Callable[[bytes], Awaitable[bytes]]
 Interceptor: TypeAlias = Callable[
-    [Method, bytes, "PeerInfo", Callable[[Respond], Awaitable[list[bytes]]], Respond],
+    [
+        Method,
+        bytes,
+        "PeerInfo",
+        Callable[[Respond], Awaitable[list[bytes]]],
+        Respond,
+        BranchQuotas | None,
+    ],
     Awaitable[list[bytes]],
 ]
-"""`(method, body, peer, admit, respond)` observes a call from the network, and returns `admit(respond)`."""
+"""`(method, body, peer, admit, respond, quotas)` observes a call from the network, and returns
+`admit(respond)`. Only the calls of branches have `quotas`."""
 
 HOLD_STEP_FRACTION = 16
 SUPERSEDED_S = 0.5
@@ -163,17 +173,19 @@ class Forwarder:
         check_write: Callable[[str, Any], None] = lambda _datacenter, _request: None,
         accessor: Callable[[str], str] = lambda _token: "",
         shield: WriteShield | None = None,
-        branch_of: Callable[[PeerInfo], str] = lambda _peer: "",
+        branches: BranchGate | None = None,
+        is_branch: Callable[[], bool] = lambda: False,
+        remote_catalog: Iterable[Endpoint] = (),
     ) -> None:
         """`check_write(datacenter, request)` raises if a write must not be sent to the servers there.
 
         `accessor(token)` returns the ID by which errors name a token. `shield` runs the handlers of writes.
+        While `is_branch()`, the endpoints of `remote_catalog` answer for other datacenters.
         """
         self._shield = shield or WriteShield()
-        self._branch_of = branch_of
-        self._branch_admission = Admission(
-            self._known_authorizer, server.resolve_token_later, acls=False
-        )
+        self._branches = branches or BranchGate(metrics)
+        self._is_branch = is_branch
+        self._remote_catalog = {endpoint.method: endpoint for endpoint in remote_catalog}
         self._check_write = check_write
         self._accessor = accessor
         self.interceptor: Interceptor | None = None
@@ -232,8 +244,8 @@ class Forwarder:
     async def dispatch(self, name: str, body: bytes, peer: PeerInfo) -> list[bytes]:
         """Handles a call from the network. Returns the encoded response in parts."""
         self._metrics.incr("consul.rpc.request", 1)
-        if BRANCH_MARK in name or self._branch_of(peer):
-            return await self._dispatch_for_branch(name, body, peer)
+        if (quotas := self._branches.sender(name, peer)) is not None:
+            return await self._dispatch_for_branch(quotas, name, body, peer)
         endpoint = self._table.find(name)
         respond = partial(self._respond, endpoint, peer)
         try:
@@ -245,36 +257,28 @@ class Forwarder:
             if self.interceptor is None:
                 raise
             refuse = partial(_refuse, error)  # the audit log records refused peers, too
-            return await self.interceptor(endpoint.method, body, peer, refuse, respond)
+            return await self.interceptor(endpoint.method, body, peer, refuse, respond, None)
         self._server.request_limits.admit(endpoint.method, peer.address)
         if self.interceptor is not None:
             admit = partial(self._admission.admit, endpoint.method, body, peer.address[0])
-            return await self.interceptor(endpoint.method, body, peer, admit, respond)
+            return await self.interceptor(endpoint.method, body, peer, admit, respond, None)
         return await self._admission.admit(endpoint.method, body, peer.address[0], respond)
 
-    async def _dispatch_for_branch(self, name: str, body: bytes, peer: PeerInfo) -> list[bytes]:
-        name, mark, marked = name.partition(BRANCH_MARK)
-        own = server_name(self._config.datacenter, self._config.server_domain)
-        if mark and not (marked and own in peer.dns_names):
-            raise errors.PermissionDeniedError("only this datacenter's servers speak for a branch")
-        branch = self._branch_of(peer) or marked
-        endpoint = self._table.find(name)
+    def _dispatch_for_branch(
+        self, quotas: BranchQuotas, name: str, body: bytes, peer: PeerInfo
+    ) -> Awaitable[list[bytes]]:
+        endpoint = self._table.find(name.partition(BRANCH_MARK)[0])
         method = endpoint.method
 
-        async def admit(respond: Respond) -> list[bytes]:
-            def confine(request: Any, _body: bytes) -> Awaitable[list[bytes]]:
-                return respond(rules.confined_request(method, request, branch), b"")
-
-            if len(body) > rules.access_of(method, branch).request_bytes_max:
-                raise rules.refusal(branch, f"send {len(body)} bytes to {name}")
+        def respond(request: Any, encoded: bytes) -> Awaitable[list[bytes]]:
             if self.gate is not None:
                 self.gate(method, peer)
-            return await self._branch_admission.admit(method, body, branch, confine)
+            return self._respond(endpoint, peer, request, encoded, quotas.branch)
 
-        respond = partial(self._respond, endpoint, peer, branch=branch)
+        admit = partial(self._branches.admit, quotas, method, body)
         if self.interceptor is not None:
-            return await self.interceptor(method, body, peer, admit, respond)
-        return await admit(respond)
+            return self.interceptor(method, body, peer, admit, respond, quotas)
+        return admit(respond)
 
     def _require_server(self, peer: PeerInfo) -> None:
         domain = self._config.server_domain
@@ -287,7 +291,7 @@ class Forwarder:
         if (prepared := self._prepare(endpoint, request)) is not request:
             request = prepared
             body = encode(prepared)
-        response = await self._route(endpoint, request, body, peer.address, branch)
+        response = await self._route(endpoint, request, body, peer.address, branch=branch)
         if isinstance(response, Encoded):
             return [response.body]
         try:
@@ -298,11 +302,14 @@ class Forwarder:
             raise errors.OutcomeUnknownError(str(error)) from error
 
     def call(
-        self, method: Method[RequestT, ResponseT], request: RequestT
+        self, method: Method[RequestT, ResponseT], request: RequestT, *, is_own: bool = False
     ) -> Coroutine[Any, Any, ResponseT]:
-        """Handles a call from this process. Returns the decoded response. Raises `ProconsulError`."""
+        """Handles a call from this process. Returns the decoded response. Raises `ProconsulError`.
+
+        `is_own` is True if the server itself needs the call, and not its agent or a user.
+        """
         endpoint = self._table[method]
-        return self._route(endpoint, self._prepare(endpoint, request), b"", None)
+        return self._route(endpoint, self._prepare(endpoint, request), b"", None, is_own=is_own)
 
     def read(self, method: Method, request: Any, body: ConditionalBody) -> Awaitable[Any]:
         """Handles a conditional read from this process. A forwarded response stays `Encoded`."""
@@ -388,11 +395,25 @@ class Forwarder:
         """Sends the request to a server of `datacenter`, regardless of the method's route."""
         if self._is_trying:
             raise WouldWait
+        if (substitute := self._instead_of_sending(method, is_own=True)) is not None:
+            return cast("ResponseT", await self._serve(substitute, request, None))
         if not method.is_read:
             self._check_write(datacenter, request)
         request = self._without_local_token(method, request)
         response = await self._cross_dc.send(method, datacenter, request, encode(request))
         return await decode_response(method, response, request)
+
+    def _instead_of_sending(self, method: Method, *, is_own: bool) -> Endpoint | None:
+        """Returns the endpoint with which a branch answers for another datacenter, or None to send the call.
+
+        Raises `PermissionDeniedError` if a branch may do neither.
+        """
+        if not self._is_branch():
+            return None
+        if method not in self._remote_catalog:
+            own = self._config.datacenter
+            rules.check_outgoing(method, own, self.primary_datacenter, is_own=is_own)
+        return self._remote_catalog.get(method)
 
     def _without_local_token(self, method: Method, request: Any) -> Any:
         """Another datacenter would not know a local token. Without it, the anonymous policy applies."""
@@ -506,7 +527,9 @@ class Forwarder:
         request: Any,
         body: bytes,
         source: tuple[str, int] | None,
+        *,
         branch: str = "",
+        is_own: bool = False,
     ) -> Any:
         """Returns the response. For a call from the network, a forwarded response stays `Encoded`.
 
@@ -520,6 +543,8 @@ class Forwarder:
         if datacenter not in ("", self._config.datacenter):
             if branch:
                 raise rules.refusal(branch, "have a request passed on by a server")
+            if (substitute := self._instead_of_sending(method, is_own=is_own)) is not None:
+                return await self._serve(substitute, request, source)
             if (stripped := self._without_local_token(method, request)) is not request:
                 request = stripped
                 body = b""

@@ -5,7 +5,6 @@ from proconsul.rpc.table import REQUEST_BYTES_MAX, BranchAccess
 
 PROVISIONAL = BranchAccess("Anything.", EVERYTHING, request_bytes_max=REQUEST_BYTES_MAX)
 NAMES = """
-Health.ServiceNodes Internal.ServiceDump Subscription.Poll Subscription.Change
 
 ACL.PolicyBatchRead ACL.PolicyList ACL.RoleList ACL.RoleBatchRead ACL.TokenBatchRead ACL.TokenList
 ACL.PolicyResolve ACL.RoleResolve ACL.TokenRead ConfigEntry.ListAll Intention.List

@@ -25,6 +25,7 @@ from proconsul.rpc.server.listener import (
     StreamSlot,
 )
 from proconsul.rpc.server.session import RpcServerSession
+from proconsul.rpc.table import LARGE_REQUEST_BYTES_MAX, REQUEST_BYTES_MAX
 from proconsul.runtime.loops import EventLoop, LoopThread
 from proconsul.runtime.workers import load
 from proconsul.server.context import ServerContext
@@ -126,13 +127,15 @@ class ServerPort:
         await self._own.run(self._listener.aclose())
 
     async def _serve_rpc(self, stream: PushStream) -> None:
+        is_branch = bool(self._branch_of(stream.peer))
         await RpcServerSession(
             stream,
             self._forwarder.dispatch,
             self._metrics,
+            REQUEST_BYTES_MAX if is_branch else LARGE_REQUEST_BYTES_MAX,
             shared=self._listener.shared,
             # By an entity tag in a batch, a branch could confirm its guess of another caller's response.
-            serve_batches=None if self._branch_of(stream.peer) else self._batches.serve,
+            serve_batches=None if is_branch else self._batches.serve,
         ).serve()
 
     def _passes_gate(self, stream: PushStream) -> bool:

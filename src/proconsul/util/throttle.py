@@ -75,3 +75,8 @@ class TokenBucket:
             return False
         self._left -= count
         return True
+
+    def overdraw(self, now: float, count: int) -> None:
+        """Counts events that have happened already. `take` fails until the bucket has made up for them."""
+        if not self.take(now, count):
+            self._left -= count

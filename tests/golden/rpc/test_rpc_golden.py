@@ -43,6 +43,7 @@ ELSEWHERE = {
     "Internal.ServerDetails",
     "Internal.NearestDatacenters",
     "Internal.RoundTrips",
+    "Catalog.BranchLookup",
     "Traffic.Rates",
     "Traffic.Report",
     "Traffic.Samples",

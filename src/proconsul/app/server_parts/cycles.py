@@ -32,7 +32,7 @@ class Cycles:
         self, method: Method[RequestT, ResponseT], request: RequestT
     ) -> Coroutine[Any, Any, ResponseT]:
         """Returns the response of the responsible server, which may be this one. Raises `ProconsulError`."""
-        return self.forwarder.get().call(method, request)
+        return self.forwarder.get().call(method, request, is_own=True)
 
     def call_datacenter(
         self, method: Method[RequestT, ResponseT], datacenter: str, request: RequestT

@@ -5,8 +5,11 @@ from __future__ import annotations
 from proconsul.app.server_parts.cluster import ClusterParts
 from proconsul.app.server_parts.consensus import ConsensusParts
 from proconsul.app.server_parts.features import FederationParts, PeeringParts, StateParts
+from proconsul.domain.federation.server_names import server_name
+from proconsul.federation.lookups.remote_catalog import RemoteCatalog
 from proconsul.federation.membership.recovery import RecoveryGate
 from proconsul.reads.tags import ConditionalReads
+from proconsul.rpc.branches.gate import BranchGate
 from proconsul.rpc.forward import ForwardConfig, Forwarder
 from proconsul.rpc.table import EndpointTable
 from proconsul.server.context import ServerContext
@@ -45,7 +48,13 @@ def create_forwarder(
         check_write=cluster.routes.check_write,
         accessor=cluster.acl.accessor,
         shield=context.shield,
-        branch_of=context.membership.branch_of,
+        branches=BranchGate(
+            context.metrics,
+            server_name(identity.datacenter, identity.domain),
+            context.membership.branch_of,
+        ),
+        is_branch=lambda: context.is_branch,
+        remote_catalog=RemoteCatalog(context, cluster.acl).endpoints(),
     )
     forwarder.gate = recovery_gate.check if config.agent_ca.enabled else None
     return forwarder

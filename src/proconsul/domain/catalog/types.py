@@ -608,6 +608,8 @@ class IndexedCheckServiceNodes(QueryMeta, frozen=True, gc=False):
     nodes: list[CheckServiceNode] | None = None
     failover: list[Neighbor] | UnsetType = UNSET
     """For `with_failover`, unless an instance is passing: the datacenters to ask next."""
+    is_complete: bool | UnsetType = UNSET
+    """Set by a branch's server if it has checked the token for another datacenter, and hides no row."""
 
 
 class ServiceDump(IndexedCheckServiceNodes, frozen=True, gc=False):

@@ -265,7 +265,7 @@ async def instances(
     response = await query.next(methods.HEALTH_SERVICE_NODES, request)
     nodes = response.nodes or ()
     if (
-        not nodes
+        not (nodes or response.is_complete)
         and datacenter != query.datacenter
         and (not response.index or await _has_local_token(query))
     ):

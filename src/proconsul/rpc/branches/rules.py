@@ -11,11 +11,12 @@ from proconsul.rpc import provisional
 from proconsul.rpc.table import BranchAccess, Method
 
 
-def refusal(branch: str, action: str) -> PermissionDeniedError:
+def refusal(branch: str, action: str, primary: str = "") -> PermissionDeniedError:
     """Returns the error for an action such as "call KVS.Get", with the remedy for a user in the branch."""
+    example = f", such as {primary}" if primary else ""
     return PermissionDeniedError(
         f"{branch} is a branch, and no token lets it {action} in another datacenter:"
-        " run this at a full member of the federation"
+        f" run this at a full member of the federation{example}"
     )
 
 
@@ -40,3 +41,15 @@ def confined_request(method: Method, request: Any, branch: str) -> Any:
     if getattr(request, "peer_name", None):
         raise refusal(branch, "read the services of a peer")
     return replace(request, token="") if getattr(request, "token", "") else request
+
+
+def check_outgoing(method: Method, branch: str, primary: str, *, is_own: bool) -> None:
+    """Raises `PermissionDeniedError` unless a server of the branch may send the method elsewhere.
+
+    `is_own` is False if it would do so for a user or an agent. The other side sees only the server's
+    certificate, and would give any such caller what replication gets.
+    """
+    if method.branch is None and method.name in provisional.NAMES:
+        return
+    if method.branch is None or not (is_own or method.branch.is_public):
+        raise refusal(branch, f"call {method.name}", primary)

@@ -8,9 +8,18 @@ from proconsul.domain import options as o
 from proconsul.domain.catalog import coordinate as co
 from proconsul.domain.catalog import subscriptions as sub
 from proconsul.domain.catalog import types as c
+from proconsul.domain.catalog.branch_view import BranchLookupRequest
 from proconsul.domain.mesh import gateways as gw
 from proconsul.domain.queries import types as q
-from proconsul.rpc.table import LARGE_REQUEST_BYTES_MAX, Empty, Method, Owner, Routing, write
+from proconsul.rpc.table import (
+    LARGE_REQUEST_BYTES_MAX,
+    BranchAccess,
+    Empty,
+    Method,
+    Owner,
+    Routing,
+    write,
+)
 
 # fmt: off
 CATALOG_REGISTER = write("Catalog.Register", c.RegisterRequest, Empty,
@@ -35,6 +44,10 @@ CATALOG_GATEWAY_SERVICES = Method("Catalog.GatewayServices",
     o.ServiceSpecificRequest, gw.IndexedGatewayServices, is_cacheable=True)
 CATALOG_VIRTUAL_IP = Method("Catalog.VirtualIPForService", o.ServiceSpecificRequest, str, is_cacheable=True,
     accepts_peer=True)
+CATALOG_BRANCH_LOOKUP = Method("Catalog.BranchLookup", BranchLookupRequest, c.IndexedCheckServiceNodes,
+    is_discovery=True, branch=BranchAccess(
+        "Learns the mesh gateways, and the instances of services that an intention lets it call.",
+        request_bytes_max=2048))
 
 HEALTH_CHECKS_IN_STATE = Method("Health.ChecksInState", o.ChecksInStateRequest, c.IndexedHealthChecks,
     is_cacheable=True, accepts_peer=True)

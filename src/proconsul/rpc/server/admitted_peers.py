@@ -33,14 +33,14 @@ class AdmittedPeers:
 
     def __init__(self) -> None:
         self._check: PeerCheck = admit_all
-        self._branch_of: BranchOf = lambda _peer: ""
+        self.branch_of: BranchOf = lambda _peer: ""
         self._open: dict[asyncio.Timeout, tuple[PeerInfo, str]] = {}
         """The peer of each connection, and the branch to which it belonged when it connected."""
         self._logged = LogDeduplicator()
 
     def refuse(self, check: PeerCheck, branch_of: BranchOf) -> None:
         """Replaces the rules, and closes the connections of peers that are now refused or confined."""
-        self._branch_of = branch_of
+        self.branch_of = branch_of
         self._check = check
         for limit, (peer, branch) in self._open.items():
             if not limit.expired() and (check(peer) or branch_of(peer) != branch):
@@ -50,7 +50,7 @@ class AdmittedPeers:
         self, stream: PushStream, purpose: Purpose, handle: Callable[[], Awaitable[None]]
     ) -> None:
         """Runs `handle`, unless or until the peer is refused. The caller closes the stream."""
-        branch = self._branch_of(stream.peer)
+        branch = self.branch_of(stream.peer)
         refusal = self._check(stream.peer)
         if branch and purpose not in BRANCH_PURPOSES:
             refusal = Refusal(f"{purpose.alpn} to a branch: datacenter={branch}")

@@ -54,6 +54,8 @@ BUDGET = Budget(96 << 20, 96 << 20)
 """For one multiplexed connection: a few requests of the largest size, and many normal ones beside them."""
 STREAMS_PER_CONNECTION = 200
 """A client's limit of streams, on all its connections together, is this times its limit of connections."""
+BRANCH_STREAMS_MAX = 4096
+"""It is above a branch's quotas of concurrent calls, whose errors say more than a reset."""
 MOVES_MAX = 6
 """How many connections move to the main loop concurrently. Each costs it a third of a millisecond."""
 DRAIN_S = 10.0
@@ -207,7 +209,10 @@ class RpcListener:
         secure = await server_handshake(connection.tcp, context, deadline=deadline, alpn=True)
         async with _established(secure):
             # Clients of other datacenters share a gateway's address, so count them by certificate.
-            if not connection.become(f"certificate {secure.peer.certificate_id}"):
+            # A branch issues as many certificates as it likes.
+            branch = self.admitted.branch_of(secure.peer)
+            key = f"branch {branch}" if branch else f"certificate {secure.peer.certificate_id}"
+            if not connection.become(key):
                 self._too_many(secure.peer)
                 return
             purpose = _BY_ALPN[secure.peer.alpn or ""]
@@ -368,6 +373,9 @@ class RpcListener:
         """Counts a stream, since even an idle one needs memory. Raises `StreamError` beyond the limit."""
         self._streams.limit = self.limiter.limit * STREAMS_PER_CONNECTION
         self._streams.gateways = self.limiter.gateways
+        if self._streams.held(client) >= BRANCH_STREAMS_MAX and self.admitted.branch_of(peer):
+            log.error("rejecting RPC stream beyond the quota of the %s", client)
+            raise StreamError("too many streams")
         if not self._streams.acquire(client):
             log.error(
                 "rejecting RPC stream because its client has too many, raise "

@@ -24,6 +24,7 @@ from proconsul.net.stream import PushStream
 from proconsul.raft.core.types import LeadershipLost
 from proconsul.raft.node import RaftNode, RestoreUndecided
 from proconsul.raft.snapshots import Snapshot
+from proconsul.rpc.branches.rules import refusal
 from proconsul.rpc.dialer import Dialer, HopError
 from proconsul.rpc.snapshot_stream import SnapshotBody, SnapshotRelay, serve
 from proconsul.runtime.workers import WorkerPool, load
@@ -98,6 +99,8 @@ class Snapshots:
         """Returns the response and the archive, which the caller must read to the end or close."""
         routes = self._routes
         if request.datacenter not in ("", self._context.datacenter):
+            if self._context.is_branch:
+                raise refusal(self._context.datacenter, "save or restore a snapshot")
             return await self._to_datacenter(request, body)
         if not routes.is_leader and (not request.allow_stale or self._raft.is_rebuilding):
             leader = routes.leader()

@@ -335,7 +335,7 @@ def streaming(
     def prepare(request: s.ChannelRequest) -> s.ChannelRequest:
         if request.datacenter in {"", context.datacenter}:
             return request
-        if not has_channels(request.datacenter):
+        if context.is_branch or not has_channels(request.datacenter):
             raise DomainError(s.UNSUPPORTED)
         return forwarded.prepare(request)
 

@@ -23,6 +23,7 @@ from proconsul.enrolment.client import enrol
 from proconsul.gossip.core.serf import MemberStatus
 from proconsul.mesh.envoy.rbac import ServiceAccess, allowed_identities
 from proconsul.net.stream import PeerInfo
+from proconsul.rpc.dialer import Purpose
 from proconsul.rpc.methods import FEDERATION_REMOVE, STATUS_LEADER
 from proconsul.rpc.server.admitted_peers import AdmittedPeers
 from proconsul.server.verification.verifier import VerifiedServer
@@ -192,13 +193,14 @@ async def test_a_peer_is_cut_off_if_all_its_datacenters_are_removed(
     async def handle() -> None:
         steps.append("begun")
         record = Membership(Roles(removals={"dc3": 1, "dc4": 1}))
-        peers.refuse(PeerAdmission(record, identity("s1")).refusal)
+        admission = PeerAdmission(record, identity("s1"))
+        peers.refuse(admission.refusal, admission.branch_of)
         for _ in range(3):
             await asyncio.sleep(0)
         steps.append("ended")
 
-    await peers.serve(stream, handle)
-    await peers.serve(stream, handle)
+    await peers.serve(stream, Purpose.RPC_MULTI, handle)
+    await peers.serve(stream, Purpose.RPC_MULTI, handle)
     assert steps == (["begun"] if is_refused else ["begun", "ended"] * 2)
 
 

@@ -1,0 +1,52 @@
+"""`Catalog.BranchLookup`, the only method by which a branch reads another datacenter's catalog."""
+
+from __future__ import annotations
+
+from functools import partial
+
+from proconsul.acl.filtering import AclFilter
+from proconsul.domain.catalog import types as c
+from proconsul.domain.catalog.branch_view import BranchLookupRequest, view_of
+from proconsul.domain.errors import PermissionDeniedError
+from proconsul.rpc import methods
+from proconsul.rpc.table import Call, Cost, Endpoint
+from proconsul.server.context import ServerContext
+from proconsul.server.reads import Scanner
+from proconsul.server.subsystem import Subsystem
+from proconsul.state.store import Store
+from proconsul.state.watch import QueryResult
+from proconsul.util.steps import Steps, map_rows
+
+
+def lookups_of_branches(context: ServerContext) -> Subsystem:
+    """Shows a branch the mesh gateways, and the services that an intention lets it call."""
+    scanner = Scanner(context)
+
+    async def look_up(request: BranchLookupRequest, call: Call) -> c.IndexedCheckServiceNodes:
+        if not call.branch:
+            raise PermissionDeniedError("this call needs the certificate of a branch's server")
+        query = partial(_instances, context.store, call.branch, request)
+        # The branch takes the place of the method in the key of shared results.
+        return await scanner.scan(call.branch, request, call, query, until_changed=True)
+
+    return Subsystem([Endpoint(methods.CATALOG_BRANCH_LOOKUP, Cost.ROWS, look_up)])
+
+
+def _instances(
+    store: Store, branch: str, request: BranchLookupRequest, _acl: AclFilter
+) -> Steps[QueryResult[c.IndexedCheckServiceNodes]]:
+    """A hidden service looks like one that does not exist, and has the index of its intentions."""
+    if request.service:
+        admission = store.intentions.admits_branch(branch, request.service)
+        if not admission.value:
+            nothing = c.IndexedCheckServiceNodes(nodes=[])
+            return QueryResult(max(admission.index, 1), nothing, admission.watch)
+        index, rows, watch = yield from store.catalog.check_service_nodes(
+            request.service, connect=request.connect
+        )
+        index = max(index, admission.index)
+        watch = watch.merged(admission.watch)
+    else:
+        index, rows, watch = yield from store.catalog.service_dump(c.MESH_GATEWAY)
+    rows = yield from map_rows(rows, view_of)
+    return QueryResult(max(index, 1), c.IndexedCheckServiceNodes(nodes=rows), watch)

@@ -1,0 +1,95 @@
+"""Admits the calls of branches on one server: it identifies the branch, and applies rules and quotas."""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+from collections.abc import Awaitable, Callable
+from functools import partial
+from typing import Any, NoReturn
+
+from proconsul.domain.errors import PermissionDeniedError, RateExceededError
+from proconsul.net.stream import PeerInfo
+from proconsul.rpc.admission import Admission, Respond
+from proconsul.rpc.branches import rules
+from proconsul.rpc.branches.quota import BranchQuotas
+from proconsul.rpc.table import BRANCH_MARK, Method
+from proconsul.telemetry.metrics import Metrics
+from proconsul.util.throttle import LogDeduplicator
+
+log = logging.getLogger("proconsul.rpc")
+
+
+class BranchGate:
+    """Branches have a budget of memory of their own, and each counts as one client of the scheduler."""
+
+    def __init__(
+        self,
+        metrics: Metrics,
+        own_server_name: str = "",
+        branch_of: Callable[[PeerInfo], str] = lambda _peer: "",
+    ) -> None:
+        """`branch_of(peer)` returns the peer's datacenter if that is another one and a branch."""
+        self._metrics = metrics
+        self._own_server_name = own_server_name
+        self._branch_of = branch_of
+        self._quotas: dict[str, BranchQuotas] = {}
+        self._admission = Admission(_refuse_token, _refuse_token, acls=False)
+        self._logged = LogDeduplicator()
+
+    def sender(self, name: str, peer: PeerInfo) -> BranchQuotas | None:
+        """Returns the quotas of the branch from which a call comes, or None for all other calls.
+
+        `name` is the method on the wire. Raises `PermissionDeniedError` if the peer may not mark it.
+        """
+        branch = self._branch_of(peer)
+        if BRANCH_MARK in name:
+            marked = name.partition(BRANCH_MARK)[2]
+            if branch or not marked or self._own_server_name not in peer.dns_names:
+                raise PermissionDeniedError("only this datacenter's servers speak for a branch")
+            branch = marked
+        if branch and branch not in self._quotas:
+            self._quotas[branch] = BranchQuotas(branch, asyncio.get_running_loop().time)
+        return self._quotas.get(branch)
+
+    async def admit(
+        self, quotas: BranchQuotas, method: Method, body: bytes, respond: Respond
+    ) -> list[bytes]:
+        """Returns what `respond` does with the confined request.
+
+        Raises `PermissionDeniedError`, `RateExceededError`, and the errors of decoding.
+        """
+        branch = quotas.branch
+        try:
+            size_max = rules.access_of(method, branch).request_bytes_max
+            if len(body) > size_max:
+                raise rules.refusal(branch, f"send over {size_max} bytes to {method.name}")
+            with quotas.admit(method, len(body)):
+                confine = partial(_confine, method, branch, respond)
+                parts = await self._admission.admit(method, body, branch, confine)
+        except (PermissionDeniedError, RateExceededError) as error:
+            reason = "quota" if isinstance(error, RateExceededError) else "forbidden"
+            self._report(branch, method, reason)
+            raise
+        quotas.count_response(sum(map(len, parts)))
+        return parts
+
+    def _report(self, branch: str, method: Method, reason: str) -> None:
+        labels = (("datacenter", branch), ("reason", reason))
+        self._metrics.incr("consul.rpc.branch_refused", 1, labels)
+        if self._logged.should_log(f"{branch} {reason}", asyncio.get_running_loop().time()):
+            log.warning(
+                "refusing requests of a branch: datacenter=%s reason=%s method=%s",
+                branch, reason, method.name,
+            )  # fmt: skip
+
+
+def _confine(
+    method: Method, branch: str, respond: Respond, request: Any, _body: bytes
+) -> Awaitable[list[bytes]]:
+    """Drops the body, so that only the fields that were checked can reach the leader."""
+    return respond(rules.confined_request(method, request, branch), b"")
+
+
+def _refuse_token(_token: str) -> NoReturn:
+    raise PermissionDeniedError
