@@ -41,6 +41,7 @@ class Datacenter:
 
     def __init__(self, name: str = "dc1", *, is_primary: bool = True, **initial: Any) -> None:
         self.datacenter = name
+        self.is_branch = False
         self.index = 0
         self.config = SimpleNamespace(
             identity=Identity("s1", "i", name, name if is_primary else "dc1"),

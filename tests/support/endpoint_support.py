@@ -117,6 +117,7 @@ class ServerInMemory:
         self.spawn: Any = lambda _name, work: asyncio.ensure_future(work)
         self.consistent = 0
         self.is_empty = False
+        self.is_branch = False
         self.refuses = 0
         self.raft: Any = RaftInMemory()
         context: Any = self

@@ -28,6 +28,7 @@ class Secondary:
     """A leader with a real state and a made-up primary."""
 
     is_primary: bool = False
+    is_branch = False
     connect: bool = True
     beside_consul: bool = False
     responses: dict[str, Any] = field(default_factory=dict)

@@ -16,6 +16,7 @@ from proconsul.enrolment.agent_ca.endpoints import agent_ca
 from proconsul.enrolment.endpoints import enrolment
 from proconsul.enrolment.failover import undecided
 from proconsul.enrolment.gossip_keys import gossip_keys
+from proconsul.federation.branch_copies.endpoints import branch_copies
 from proconsul.federation.lookups.endpoint import lookups_of_branches
 from proconsul.federation.membership.generations import generations
 from proconsul.federation.membership.machines import machines
@@ -80,6 +81,7 @@ def subsystems(
         ),
         _history(context, cluster, federation, peers, relay),
         peers.reporter.subsystem(),
+        branch_copies(context),
         replication(context, replicators),
         gossip_keys(context, network.gossip.lan, cluster.routes),
         federation.recovery_gate.subsystem(),

@@ -137,6 +137,11 @@ def is_error(message: str, kind: type[ProconsulError]) -> bool:
     return any(issubclass(found, kind) for found in _classes(message))
 
 
+def is_only(message: str, kinds: tuple[type[ProconsulError], ...]) -> bool:
+    """Returns True if a message names no class of error other than these."""
+    return all(issubclass(found, kinds) for found in _classes(message))
+
+
 def wrap_error(prefix: str, cause: Exception, origin: type[ErrorT]) -> ErrorT:
     """Returns an `origin` with the message "prefix: cause" and the classes of `cause`, like Go's `%w`."""
     kept = (kind for kind in (*CAUSES, *_TRAITS) if isinstance(cause, kind))

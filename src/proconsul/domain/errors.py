@@ -53,6 +53,17 @@ class DeposedError(NoLeaderError):
     MESSAGE = "No cluster leader: this server has just lost its leadership, send the write again"
 
 
+class LeaderlessBranchError(NoLeaderError):
+    """A server of a branch knows no leader. The message is free, so only this process sees the class."""
+
+    MESSAGE = ""
+    SEPARATOR = ""
+
+
+class DeposedInBranchError(LeaderlessBranchError):
+    """Another server of the branch may accept the write."""
+
+
 class OutcomeUnknownError(DomainError):
     """A write failed, and it is unknown whether it happened. Check before you repeat it."""
 

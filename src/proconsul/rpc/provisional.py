@@ -6,8 +6,6 @@ from proconsul.rpc.table import REQUEST_BYTES_MAX, BranchAccess
 PROVISIONAL = BranchAccess("Anything.", EVERYTHING, request_bytes_max=REQUEST_BYTES_MAX)
 NAMES = """
 
-ACL.PolicyBatchRead ACL.PolicyList ACL.RoleList ACL.RoleBatchRead ACL.TokenBatchRead ACL.TokenList
-ACL.PolicyResolve ACL.RoleResolve ACL.TokenRead ConfigEntry.ListAll Intention.List
 
 AgentCA.SignIntermediate AgentCA.Trust AgentCA.Status Federation.Roles Federation.Primary
 

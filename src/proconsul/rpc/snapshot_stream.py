@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import AsyncIterator, Awaitable, Callable
-from contextlib import AsyncExitStack, aclosing
+from contextlib import AsyncExitStack, aclosing, suppress
 from typing import Protocol
 
 from proconsul.domain.base import decode, encode
@@ -59,6 +59,25 @@ class SnapshotBody:
             self._close()
             raise StopAsyncIteration
         return data
+
+    def limited(self, bytes_max: int, timeout_s: float) -> SnapshotBody:
+        """Returns the same bytes. Reading them raises `StreamError` beyond this size or total time."""
+        deadline = asyncio.get_running_loop().time() + timeout_s
+        size = 0
+
+        async def read() -> bytes:
+            nonlocal size
+            with suppress(TimeoutError):
+                async with asyncio.timeout_at(deadline):
+                    data = await self._read()
+                size += len(data)
+                if size <= bytes_max:
+                    return data
+            raise StreamError(
+                f"the snapshot exceeds {bytes_max} bytes or {timeout_s:g}s: save it in its datacenter"
+            )
+
+        return SnapshotBody(read, self._close)
 
     async def aclose(self) -> None:
         """Releases the source if the bytes are not read to the end."""

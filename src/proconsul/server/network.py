@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable
+from functools import partial
 from typing import Protocol
 
 from proconsul.cluster.copies.exchange import ClaimExchange
@@ -15,6 +16,7 @@ from proconsul.rpc.client.pool import ConnectionPool
 from proconsul.rpc.dialer import Destination, Dialer
 from proconsul.runtime.loops import EventLoop
 from proconsul.runtime.scope import TaskScope
+from proconsul.server.acl.branch_view import translation_for
 from proconsul.server.context import ServerContext
 from proconsul.server.gossip import ServerGossip
 from proconsul.server.verification.verifier import Verifier
@@ -73,6 +75,7 @@ class ServerNetwork:
             on_reconnected=tunnel.reconnected if tunnel else None,
             is_remote=lambda to: to.datacenter != context.datacenter,
             consul_version=router.consul_version,
+            translation_for=partial(translation_for, context),
         )
         self.gossip = ServerGossip(
             context,

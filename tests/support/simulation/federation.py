@@ -20,13 +20,14 @@ import sys
 import tempfile
 import warnings
 from collections.abc import Callable, Iterable, Iterator
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from functools import partial
 from itertools import count, permutations, product
 from pathlib import Path
 from typing import Any
 from unittest import mock
 
+from proconsul.domain.acl.branch_secrets import derive_secret
 from proconsul.util.address import Address
 from tests.support.simulation.commands import Result
 from tests.support.simulation.journal import Journal
@@ -73,6 +74,7 @@ class Federation:
         self.spokes: set[str] = set()
         """Their firewalls let only `relays` through, in both directions."""
         self.branches: set[str] = set()
+        self._incarnations: dict[str, int] = {}
         self.broken_links: set[tuple[str, str]] = set()
         """No machine of the first datacenter can dial the second one."""
         self.lan_ports = set(LAN_PORTS)
@@ -197,6 +199,16 @@ class Federation:
         self.until(lambda: self.has_all_voters(datacenter))
         self.until(lambda: self.server().put(f"/v1/kv/probe?dc={datacenter}"))
         return self.of(datacenter)
+
+    def secret_in(self, datacenter: str, secret: str) -> str:
+        """Returns the secret by which a datacenter knows a global token."""
+        if datacenter not in self.branches:
+            return secret
+        for machine in self.of(datacenter):
+            with suppress(KeyError, AttributeError):  # only running servers know the incarnation
+                roles = machine.agent.core.server.context.membership.roles
+                self._incarnations[datacenter] = roles.incarnation(datacenter)
+        return derive_secret(secret, datacenter, self._incarnations.get(datacenter, 0))
 
     def is_connected(self) -> bool:
         """Returns True if each datacenter can write to every other. Raises `AssertionError` otherwise."""

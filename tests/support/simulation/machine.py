@@ -173,7 +173,9 @@ class Machine(Host):
         return self.running["agent"].program._agent
 
     def _token(self, token: str | None) -> str:
-        return self.federation.token if token is None else token
+        if token is not None:
+            return token
+        return self.federation.secret_in(self.datacenter, self.federation.token)
 
     # -- setting it up
 

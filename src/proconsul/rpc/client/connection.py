@@ -15,6 +15,7 @@ from proconsul.net.buffer import StreamError
 from proconsul.net.stream import PushStream
 from proconsul.rpc.admission import charge_response
 from proconsul.rpc.batch.client import BatchClient, Outcome
+from proconsul.rpc.branch_link.link import Meter
 from proconsul.rpc.errors import ConnectionReplacedError, TransportError
 from proconsul.rpc.methods import policy_of
 from proconsul.rpc.routing.cross_dc import CALL_S
@@ -48,7 +49,7 @@ class RpcClientStream(Generic[S]):
         self.limit = TimeLimit()
         """The pool uses it for all calls on this stream."""
 
-    async def call(self, method: str, body: bytes) -> bytes:
+    async def call(self, method: str, body: bytes, meter: Meter | None = None) -> bytes:
         """Returns the body of the response.
 
         Raises `RemoteError`, `TransportError`, or `BusyError` if there is no memory for a long response. Do
@@ -73,9 +74,9 @@ class RpcClientStream(Generic[S]):
             raise TransportError(
                 f"rpc error making call: {error}", safe_to_retry=not sent
             ) from error
-        return await self.receive(method)
+        return await self.receive(method, meter)
 
-    async def receive(self, method: str) -> bytes:
+    async def receive(self, method: str, meter: Meter | None = None) -> bytes:
         """Returns the body of the next response. Raises `RemoteError`, `TransportError`, `BusyError`."""
         decoder = self._decoder
         uncounted = 0
@@ -85,6 +86,8 @@ class RpcClientStream(Generic[S]):
                 if not data:
                     raise StreamError("EOF")
                 if (uncounted := uncounted + len(data)) > BATCH_BYTES:
+                    if meter is not None:
+                        meter(uncounted)
                     charge_response(method, uncounted)
                     uncounted = 0
                 decoder.feed(data)
@@ -170,18 +173,25 @@ class PooledConnection:
                 client.stream.close_nowait()
 
     async def call(
-        self, method: str, body: bytes, deadline: float, outcome: Outcome | None = None
+        self,
+        method: str,
+        body: bytes,
+        deadline: float,
+        outcome: Outcome | None = None,
+        *,
+        meter: Meter | None = None,
     ) -> bytes:
         """Makes one call, or finishes the batched call that had this `outcome`. Returns the response's body.
 
         Raises `RemoteError`, `TransportError`, or `TimeoutError` at `deadline` (event loop's clock).
+        A call with a `meter` is never batched.
         """
         self.calls += 1
         self.called.set()
         client: RpcClientStream[YamuxStream] | None = None
         healthy = False
         try:
-            is_short = deadline <= self.loop.time() + BATCHED_S_MAX
+            is_short = meter is None and deadline <= self.loop.time() + BATCHED_S_MAX
             if outcome is None and is_short and self.batch and self.batch.accepts(body):
                 outcome = await self.batch.call(method, body, deadline)
             if isinstance(outcome, bytes):
@@ -196,7 +206,7 @@ class PooledConnection:
             with client.limit.until(deadline):
                 if outcome is not None:
                     return await client.receive(method)
-                response = await client.call(method, body)
+                response = await client.call(method, body, meter)
                 healthy = True
                 return response
         except TransportError as error:

@@ -19,6 +19,8 @@ from proconsul.domain.errors import UnknownMethodError
 from proconsul.net.stream import PeerCheck, PeerInfo
 from proconsul.net.tls_errors import TlsExpiredError, TlsUnknownAuthorityError, TlsUnlistedError
 from proconsul.rpc.batch.client import Outcome
+from proconsul.rpc.branch_link.link import BranchLink, Meter
+from proconsul.rpc.branch_link.requests import Translation
 from proconsul.rpc.client import liveness
 from proconsul.rpc.client.connection import PooledConnection, RpcClientStream
 from proconsul.rpc.dialer import Destination, Dialer, Purpose
@@ -81,13 +83,17 @@ class ConnectionPool:
         on_reconnected: Callable[[Destination], None] | None = None,
         is_remote: Callable[[Destination], bool] = lambda _: False,
         consul_version: Callable[[Destination], str] = lambda _: "",
+        translation_for: Callable[[str], Translation | None] = lambda _: None,
     ) -> None:
         """`on_reconnected` is called after a server whose connection broke has been dialled again.
 
         `is_remote` selects the servers behind a WAN. Their connections have growing receive windows, and
         are replaced if they fall silent. With `batches`, a connection offers batches at its second use.
         `consul_version` is "" for our servers. Consul has the methods `Peering.*` only by gRPC, if at all.
+        `translation_for(datacenter)` is None unless the calls there enter or leave a branch (ADR 61).
         """
+        self._translation_for = translation_for
+        self._branch_link = BranchLink()
         self._is_remote = is_remote
         self._batches = batches
         self._windows = ByteBudget[object](WINDOWS_BYTES_MAX)
@@ -118,6 +124,9 @@ class ConnectionPool:
         """
         if len(body) > (size_max := policy_of(method).request_bytes_max):  # servers would refuse it
             raise RemoteError(str(TooLargeError(method, 0, size_max)))
+        if translation := self._translation_for(to.datacenter):
+            transmit = partial(self._call_unbatched, to, method, deadline)
+            return await self._branch_link.call(translation, method, body, transmit)
         try:
             if method in PEERING_METHODS and (version := self._consul_version(to)):
                 if not has_peering_service(version):  # it would log each call as an error
@@ -138,6 +147,8 @@ class ConnectionPool:
                         body = with_remaining_wait(body, deadline - connection.loop.time())
             while True:
                 connection = await self._with_capacity(to, deadline)
+                if self._translation_for(to.datacenter):  # it was confined during the dial
+                    return await self.rpc(to, method, body, deadline)
                 with suppress(ConnectionReplacedError):
                     return await connection.call(method, body, deadline)
                 body = with_remaining_wait(body, deadline - connection.loop.time())
@@ -262,6 +273,24 @@ class ConnectionPool:
             connection.session.abort()
 
     # -- inner workings
+
+    async def _call_unbatched(
+        self, to: Destination, method: str, deadline: float, body: bytes, meter: Meter | None
+    ) -> bytes:
+        """Repeats a call at most once, because a branch could otherwise keep this server dialling."""
+        try:
+            connection = await self._with_capacity(to, deadline)
+            try:
+                return await connection.call(method, body, deadline, meter=meter)
+            except TransportError as error:
+                if not error.safe_to_retry:
+                    raise
+            body = with_remaining_wait(body, deadline - connection.loop.time())
+            connection = await self._with_capacity(to, deadline)
+            return await connection.call(method, body, deadline, meter=meter)
+        except (ProconsulError, TimeoutError) as error:
+            self._count_failure(to, method, error)
+            raise
 
     async def _by_grpc(self) -> ConsulServers:
         if self._consul_servers is None:

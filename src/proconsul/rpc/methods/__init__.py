@@ -5,6 +5,7 @@ Each feature has a module. As on the wire, they share one namespace: callers wri
 
 # ruff: noqa: F403 - the modules are tables of constants with unique names
 from proconsul.rpc.methods.acl import *
+from proconsul.rpc.methods.branches import *
 from proconsul.rpc.methods.catalog import *
 from proconsul.rpc.methods.enrolment import *
 from proconsul.rpc.methods.federation import *

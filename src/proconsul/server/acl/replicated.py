@@ -235,6 +235,7 @@ class ReplicatedTokens:
         return (
             bytes_of(row.raw_hash),
             created_ns,
+            row.secret_id if self._context.is_branch else None,  # confinement replaces the secrets
             _identities(row),
             _ids(row.policies),
             _ids(row.roles),

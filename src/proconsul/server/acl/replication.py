@@ -101,7 +101,7 @@ class AclReplica:
     async def fetch(self, min_index: int, token: str) -> tuple[int, AclChanges]:
         """Returns the primary's index and what differs. Its lists are denied rather than filtered."""
         kind = self._kind
-        if not token:
+        if not (token or self._context.is_branch):
             raise PermissionDeniedError("no replication token is set")
         with _naming(f"retrieve remote ACL {kind.plural}"), self._timed("fetch"):
             index, listed = await kind.listed(min_index, token)

@@ -24,10 +24,12 @@ from proconsul.net.stream import PushStream
 from proconsul.raft.core.types import LeadershipLost
 from proconsul.raft.node import RaftNode, RestoreUndecided
 from proconsul.raft.snapshots import Snapshot
+from proconsul.rpc.branch_link.snapshots import save_branch
 from proconsul.rpc.branches.rules import refusal
 from proconsul.rpc.dialer import Dialer, HopError
 from proconsul.rpc.snapshot_stream import SnapshotBody, SnapshotRelay, serve
 from proconsul.runtime.workers import WorkerPool, load
+from proconsul.server.acl.branch_view import translation_for
 from proconsul.state.amendment import Amendment, amend
 from proconsul.state.errors import FsmError
 from proconsul.state.portability import Ineffective, examine, unshareable
@@ -83,6 +85,7 @@ class Snapshots:
         # With common slots, two followers that pass requests to each other would wait for each other.
         self._to_leader = SnapshotRelay(dialer)
         self._to_others = SnapshotRelay(dialer)
+        self._to_branches = SnapshotRelay(dialer)
         self._saves = asyncio.Semaphore(SAVES_MAX)
         self._scratch = WorkerPool("snapshot-scratch", SAVES_MAX, calls_max=SAVES_MAX)
         self.restores = 0
@@ -126,7 +129,10 @@ class Snapshots:
     ) -> tuple[SnapshotResponse, SnapshotBody]:
         failure: ProconsulError = errors.NoPathToDatacenterError()
         for to in self._routes.servers(request.datacenter):
+            translation = translation_for(self._context, to.datacenter)
             try:
+                if translation:
+                    return await save_branch(self._to_branches, to, request, translation)
                 return await self._to_others.call(to, request, body)
             except HopError as error:
                 # Nothing of the body was read yet, so another server can be asked.

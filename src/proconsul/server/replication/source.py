@@ -13,7 +13,7 @@ from proconsul.domain.federation.generations import latest_lineage, superseding
 from proconsul.rpc import methods
 from proconsul.rpc.caller import with_options
 from proconsul.rpc.methods.operator import RaftStatsRequest
-from proconsul.rpc.table import Method, RequestT, ResponseT
+from proconsul.rpc.table import Empty, Method, RequestT, ResponseT
 from proconsul.runtime.scope import gather_in_order
 from proconsul.server.replication.fingerprint import (
     FINGERPRINT,
@@ -51,13 +51,19 @@ class Primary:
     async def read(self, method: Method[RequestT, ResponseT], request: RequestT) -> ResponseT:
         """Makes a consistent read. A server that is still catching up would report rows as missing."""
         request = with_options(request, datacenter=self.datacenter, require_consistent=True)
+        if self._context.is_branch:
+            method = methods.BRANCH_VIEWS.get(method, method)
         return await self._context.call_datacenter(method, self.datacenter, request)
 
     def source(self, filtered_by: FilteredResource | None = None) -> ReplicationSource:
         """Returns the source for a replicator. `filtered_by` is the ACL resource that filters its list."""
         context = self._context
         verify = partial(self.verify, filtered_by=filtered_by)
-        return ReplicationSource(context.config.replication_token, context.primary_appeared, verify)
+        return ReplicationSource(self._token, context.primary_appeared, verify)
+
+    def _token(self) -> str:
+        """A branch has none. Confining a datacenter therefore starts a full comparison there."""
+        return "" if self._context.is_branch else self._context.config.replication_token()
 
     async def verify(self, token: str, filtered_by: FilteredResource | None = None) -> object:
         """Does the same as `check`, and returns only once our rows may be replaced."""
@@ -81,7 +87,7 @@ class Primary:
 
         Raises `ForeignPrimaryError`, other `ProconsulError`s, or `TimeoutError`.
         """
-        if filtered_by is None:
+        if filtered_by is None or self._context.is_branch:
             return await self._verify_cluster(token)
         return await gather_in_order(
             self._verify_cluster(token),
@@ -95,8 +101,12 @@ class Primary:
         record = context.membership.current
         if not latest_lineage(record, name).generation:
             return
-        request = RaftStatsRequest(report=True)
-        report = (await context.call_datacenter(methods.STATUS_RAFT_STATS, name, request)).report
+        call = context.call_datacenter
+        report = (
+            await call(methods.BRANCH_GENERATION, name, Empty())
+            if context.is_branch
+            else (await call(methods.STATUS_RAFT_STATS, name, RaftStatsRequest(report=True))).report
+        )
         if (
             report
             and report.lineage

@@ -22,6 +22,7 @@ from proconsul.domain.errors import (
     NoPathToDatacenterError,
     PermissionDeniedError,
 )
+from proconsul.domain.federation.membership import Membership
 from proconsul.domain.kv import types as kv
 from proconsul.domain.log.messages import MessageType
 from proconsul.domain.operator.types import SnapshotOp, SnapshotRequest
@@ -48,6 +49,7 @@ class _Server:
 
     def __init__(self) -> None:
         self.datacenter = "dc1"
+        self.membership = Membership()
         self.is_leader = False
         self.is_rebuilding = False
         self.known_leader: Destination | None = S1

@@ -54,6 +54,8 @@ async def reconcile(context: ServerContext, token: str) -> None:
 
     Raises `ProconsulError` or `TimeoutError`. Nothing may be copied then.
     """
+    if context.is_branch:  # those from before its confinement have real secrets
+        await discard(context)
     roles = context.membership.roles
     known = context.store.metadata.get(RECONCILED).value or Promotion()
     if known == roles.latest or context.membership.is_overridden:
@@ -62,7 +64,8 @@ async def reconcile(context: ServerContext, token: str) -> None:
     if context.membership.configured_primary == roles.latest.primary and not can_store:
         return  # it joined after the promotion, and cannot store records
     await context.primary.expect_promoted()
-    if not roles.is_lossless_since(known):
+    # The rows of a branch are neither trusted nor complete, so nobody could write them back.
+    if not (roles.is_lossless_since(known) or context.is_branch):
         await context.shared_writes.drain()
         comparisons = await _read_both(context, token)
         was_primary = context.datacenter in roles.primaries and _has_history(context.store)

@@ -1,0 +1,1 @@
+"""What the primary lets a branch replicate (ADR 61)."""

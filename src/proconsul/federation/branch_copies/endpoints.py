@@ -1,0 +1,195 @@
+"""`Branch.*`: the reads by which a branch replicates, with its certificate as the only credential.
+
+They are separate from the reads of full members, so that no option of a request can widen what they return.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable, Callable
+from functools import partial
+from operator import attrgetter
+from typing import Any
+
+from msgspec import UNSET
+
+from proconsul.domain.acl import requests as r
+from proconsul.domain.acl import types as t
+from proconsul.domain.errors import AclDisabledError, PermissionDeniedError
+from proconsul.domain.mesh.config_entries.messages import IndexedGenericConfigEntries
+from proconsul.domain.mesh.intentions import types as ixn
+from proconsul.domain.options import DCSpecificRequest, QueryOptions
+from proconsul.federation.branch_copies.entries import entry_for, intention_for
+from proconsul.rpc import methods
+from proconsul.rpc.methods.branches import ServerGeneration
+from proconsul.rpc.methods.operator import RaftStatsRequest
+from proconsul.rpc.table import Call, Cost, Empty, Endpoint, ResultT
+from proconsul.runtime.scheduler import run_steps
+from proconsul.server.acl.branch_view import BranchAcls
+from proconsul.server.context import ServerContext
+from proconsul.server.reads import read, scan
+from proconsul.server.subsystem import Subsystem
+from proconsul.state.table import POLICIES, ROLES, TOKENS
+from proconsul.state.watch import QueryResult
+from proconsul.util.defaults import ANONYMOUS_SECRET
+from proconsul.util.steps import Steps, map_rows
+
+
+class BranchCopies:
+    """Serves each branch its view of the shared data."""
+
+    def __init__(self, context: ServerContext) -> None:
+        self._context = context
+        self._store = context.store
+        self._acl = context.store.acl
+
+    async def anonymous(self, request: r.ACLTokenGetRequest, call: Call) -> r.ACLTokenResponse:
+        """Ignores which token the request names, so that a branch cannot test secrets with it."""
+        view = self._view(call)
+        return await read(
+            self._context,
+            request,
+            partial(self._acl.token_by_secret, ANONYMOUS_SECRET),
+            lambda token: r.ACLTokenResponse(token=token and view.token(token)),
+        )
+
+    async def token_list(
+        self, request: r.ACLTokenListRequest, call: Call
+    ) -> r.ACLTokenListResponse:
+        def stub(view: BranchAcls, token: t.ACLToken) -> t.ACLTokenListStub | None:
+            copy = None if token.is_expired(self._context.unix_ns()) else view.token(token)
+            return t.stub_of(copy, t.ACLTokenListStub) if copy else None
+
+        def build(stubs: list[t.ACLTokenListStub]) -> r.ACLTokenListResponse:
+            # The state sorts tokens by their secrets, and that order would reveal their first digits.
+            return r.ACLTokenListResponse(tokens=sorted(stubs, key=attrgetter("accessor_id")))
+
+        rows = partial(self._acl.all, TOKENS)
+        return await self._acl_rows(request, call, rows=rows, copy=stub, build=build)
+
+    async def tokens(
+        self, request: r.ACLTokenBatchGetRequest, call: Call
+    ) -> r.ACLTokenBatchResponse:
+        return await self._acl_rows(
+            request,
+            call,
+            rows=partial(self._acl.by_ids, TOKENS, request.accessor_ids or ()),
+            copy=BranchAcls.token,
+            build=lambda tokens: r.ACLTokenBatchResponse(tokens=tokens),
+        )
+
+    async def policy_list(
+        self, request: r.ACLPolicyListRequest, call: Call
+    ) -> r.ACLPolicyListResponse:
+        return await self._acl_rows(
+            request,
+            call,
+            rows=partial(self._acl.all, POLICIES),
+            copy=lambda view, row: view.policy(row) and t.stub_of(row, t.ACLPolicyListStub),
+            build=lambda stubs: r.ACLPolicyListResponse(policies=stubs),
+        )
+
+    async def policies(
+        self, request: r.ACLPolicyBatchGetRequest, call: Call
+    ) -> r.ACLPolicyBatchResponse:
+        return await self._acl_rows(
+            request,
+            call,
+            rows=partial(self._acl.by_ids, POLICIES, request.policy_ids or ()),
+            copy=BranchAcls.policy,
+            build=lambda policies: r.ACLPolicyBatchResponse(policies=policies),
+        )
+
+    async def roles(self, request: r.ACLRoleListRequest, call: Call) -> r.ACLRoleListResponse:
+        return await self._acl_rows(
+            request,
+            call,
+            rows=partial(self._acl.all, ROLES),
+            copy=BranchAcls.role,
+            build=lambda roles: r.ACLRoleListResponse(roles=roles),
+        )
+
+    async def config_entries(
+        self, request: DCSpecificRequest, call: Call
+    ) -> IndexedGenericConfigEntries:
+        """Leaves out the kinds and fields that we only store, such as inline certificates."""
+        copy = partial(entry_for, branch=self._branch(call))
+
+        def query() -> Steps[QueryResult[IndexedGenericConfigEntries]]:
+            index, entries, watch = self._store.config_entries.all()
+            named = [entry for entry in entries if entry.KIND in kinds]
+            copies = tuple((yield from _copies(named, copy)))
+            return QueryResult(index, IndexedGenericConfigEntries(entries=copies), watch)
+
+        kinds = set(request.kinds or ())
+        return await scan(self._context, request, lambda: run_steps(query()))
+
+    async def intentions(self, request: DCSpecificRequest, call: Call) -> ixn.IndexedIntentions:
+        copy = partial(entry_for, branch=self._branch(call))
+
+        def query() -> Steps[QueryResult[ixn.IndexedIntentions]]:
+            index, stored, watch = self._store.intentions.stored()
+            response = ixn.IndexedIntentions(
+                data_origin=ixn.ORIGIN_ENTRIES if self._store.intentions.is_migrated else UNSET,
+                intentions=(yield from _copies(stored.rows, intention_for)),
+                entries=(yield from _copies(stored.entries, copy)),
+            )
+            return QueryResult(index, response, watch)
+
+        return await scan(self._context, request, lambda: run_steps(query()))
+
+    async def generation(self, _request: Empty, call: Call) -> ServerGeneration:
+        self._branch(call)
+        stats = await self._context.call(methods.STATUS_RAFT_STATS, RaftStatsRequest(report=True))
+        if not (report := stats.report):
+            return ServerGeneration()
+        return ServerGeneration(report.name, report.lineage or None, report.last_term)
+
+    def _acl_rows(
+        self,
+        request: QueryOptions,
+        call: Call,
+        *,
+        rows: Callable[[], Steps[QueryResult[list[Any]]]],
+        copy: Callable[[BranchAcls, Any], object],
+        build: Callable[[list[Any]], ResultT],
+    ) -> Awaitable[ResultT]:
+        def query() -> Steps[QueryResult[ResultT]]:
+            view = self._view(call)
+            index, found, watch = yield from rows()
+            copies = yield from _copies(found, partial(copy, view))
+            return QueryResult(index, build(copies), watch)
+
+        return scan(self._context, request, lambda: run_steps(query()))
+
+    def _view(self, call: Call) -> BranchAcls:
+        branch = self._branch(call)
+        if not self._context.config.acl.enabled:
+            raise AclDisabledError
+        return BranchAcls(self._acl, self._context.membership.ledger, branch)
+
+    def _branch(self, call: Call) -> str:
+        if not call.branch or self._context.is_branch:
+            raise PermissionDeniedError("only a branch may call this, and only at a full member")
+        return call.branch
+
+
+def _copies(rows: Any, copy: Callable[[Any], object]) -> Steps[list[Any]]:
+    return list(filter(None, (yield from map_rows(rows, copy))))
+
+
+def branch_copies(context: ServerContext) -> Subsystem:
+    """All of `Branch`."""
+    copies = BranchCopies(context)
+    return Subsystem(
+        [
+            Endpoint(methods.BRANCH_ANONYMOUS_TOKEN, Cost.POINT, copies.anonymous),
+            Endpoint(methods.BRANCH_TOKEN_LIST, Cost.ROWS, copies.token_list),
+            Endpoint(methods.BRANCH_TOKENS, Cost.ROWS, copies.tokens),
+            Endpoint(methods.BRANCH_POLICY_LIST, Cost.ROWS, copies.policy_list),
+            Endpoint(methods.BRANCH_POLICIES, Cost.ROWS, copies.policies),
+            Endpoint(methods.BRANCH_ROLES, Cost.ROWS, copies.roles),
+            Endpoint(methods.BRANCH_CONFIG_ENTRIES, Cost.ROWS, copies.config_entries),
+            Endpoint(methods.BRANCH_INTENTIONS, Cost.ROWS, copies.intentions),
+            Endpoint(methods.BRANCH_GENERATION, Cost.POINT, copies.generation),
+        ]
+    )

@@ -1,0 +1,159 @@
+"""Decides which config entries and intentions a branch gets, and which of their fields.
+
+Any service may run in a branch, so it gets the protocols, routes and intentions of all. It does not get the
+fields in which operators keep credentials, unless the entry's `Meta` names it. A kind or a field that is not
+listed here is withheld. The result depends on nothing but the entry, so it needs no index of its own.
+"""
+
+from __future__ import annotations
+
+from typing import Any, TypeVar
+
+from msgspec import UNSET, Struct
+from msgspec.structs import asdict, replace
+
+from proconsul.domain.mesh.config_entries import kinds as c
+from proconsul.domain.mesh.config_entries.service_intentions import SourceIntention
+from proconsul.domain.mesh.config_entries.service_router import ServiceRoute
+from proconsul.domain.mesh.config_entries.upstream_config import UpstreamSettings
+from proconsul.domain.mesh.intentions import types as ixn
+from proconsul.domain.mesh.intentions.entries import denying_all
+
+StructT = TypeVar("StructT", bound=Struct)
+
+SHARED_WITH = "branches"
+"""The key in `Meta` whose value lists the branches that get the whole entry: "shop7,shop8", or "*"."""
+WITHHELD = "withheld-from-branch"
+"""The key in the `Meta` of a copy that lists the fields in which it behaves differently."""
+
+_COMMON = "kind name create_index modify_index"
+_PROXIES = "mode transparent_proxy mutual_tls_mode mesh_gateway expose"
+_FIELDS = {
+    c.MESH: "transparent_proxy allow_enabling_permissive_mutual_tls validate_clusters tls http peering",
+    c.PROXY_DEFAULTS: f"{_PROXIES} config access_logs",
+    c.SERVICE_DEFAULTS: f"{_PROXIES} protocol external_sni upstream_config destination"
+    " max_inbound_connections local_connect_timeout_ms local_request_timeout_ms"
+    " balance_inbound_connections max_request_headers_kb",
+    c.SERVICE_RESOLVER: "default_subset subsets redirect failover connect_timeout_ns"
+    " request_timeout_ns load_balancer",
+    c.SERVICE_SPLITTER: "splits",
+    c.SERVICE_ROUTER: "routes",
+    c.SERVICE_FAILOVER: "mode mesh_only datacenters separate",
+    c.SERVICE_INTENTIONS: "sources namespace partition",
+}
+_TEXT_SETTINGS = {
+    "protocol", "bind_address", "balance_inbound_connections", "envoy_dns_discovery_type",
+    "envoy_prometheus_bind_addr", "envoy_stats_bind_addr", "envoy_stats_flush_interval",
+    "envoy_stats_tags", "envoy_statsd_url", "envoy_dogstatsd_url",
+}  # fmt: skip
+"""What is kept of the free-form `Config` of `proxy-defaults`, besides numbers and switches."""
+
+
+def entry_for(entry: c.ConfigEntry, branch: str) -> c.ConfigEntry | None:
+    """Returns the branch's copy of an entry, or None if it gets none."""
+    if entry.KIND in c.LOCAL_KINDS or _has_private_key(entry):
+        return None
+    named = {name.strip().lower() for name in (entry.meta or {}).get(SHARED_WITH, "").split(",")}
+    if named & {branch, c.WILDCARD}:
+        return entry
+    if entry.KIND not in _FIELDS:
+        return None
+    entry = _without_notes(entry)
+    copy = _only(_without_credentials(entry), f"{_COMMON} {_FIELDS[entry.KIND]}")
+    names = zip(entry.__struct_fields__, entry.__struct_encode_fields__, strict=True)
+    changed = [
+        shown
+        for name, shown in names
+        if getattr(entry, name) and getattr(entry, name) != getattr(copy, name)
+    ]
+    return replace(copy, meta={WITHHELD: ",".join(changed)} if changed else None)
+
+
+def intention_for(intention: ixn.Intention) -> ixn.Intention:
+    """Returns a branch's copy of an intention in the form of Consul 1.8, which has no conditions."""
+    return ixn.with_hash(replace(intention, description="", meta={}))
+
+
+def _has_private_key(entry: c.ConfigEntry) -> bool:
+    keys = entry.json_web_key_set if isinstance(entry, c.JWTProviderConfigEntry) else None
+    return bool(keys and keys.local and keys.local.has_secret_key())
+
+
+def _only(struct: StructT, names: str) -> StructT:
+    values = asdict(struct)
+    return type(struct)(**{name: values[name] for name in names.split()})
+
+
+def _without_notes(entry: c.ConfigEntry) -> c.ConfigEntry:
+    if isinstance(entry, c.ServiceIntentionsConfigEntry):
+        sources = [
+            replace(source, description="", legacy_meta=source.legacy_meta and {})
+            for source in entry.sources or ()
+        ]
+        entry = replace(entry, sources=sources)
+    return replace(entry, meta=None)
+
+
+def _without_credentials(entry: c.ConfigEntry) -> c.ConfigEntry:
+    """Removes the values of headers, raw Envoy configuration and JWT requirements."""
+    match entry:
+        case c.ProxyConfigEntry(config=config) if config:
+            kept = {key: value for key, value in config.items() if _is_plain_setting(key, value)}
+            return replace(entry, config=kept)
+        case c.ServiceConfigEntry(upstream_config=upstreams) if upstreams:
+            defaults = upstreams.defaults and _without_raw(upstreams.defaults)
+            overrides = upstreams.overrides and list(map(_without_raw, upstreams.overrides))
+            return replace(
+                entry, upstream_config=replace(upstreams, defaults=defaults, overrides=overrides)
+            )
+        case c.ServiceSplitterConfigEntry():
+            return replace(entry, splits=list(map(_without_headers, entry.splits or ())))
+        case c.ServiceRouterConfigEntry():
+            return replace(entry, routes=list(filter(None, map(_route, entry.routes or ()))))
+        case c.ServiceIntentionsConfigEntry() if entry.jwt and entry.jwt.providers:
+            return denying_all(entry)
+        case c.ServiceIntentionsConfigEntry():
+            return replace(entry, sources=list(map(_source, entry.sources or ())))
+        case _:
+            return entry
+
+
+def _is_plain_setting(key: str, value: object) -> bool:
+    if str(key).lower() in _TEXT_SETTINGS or isinstance(value, int | float):
+        return True
+    return value in ("true", "false") or (str(key).endswith("_ms") and str(value).isdecimal())
+
+
+def _without_raw(settings: UpstreamSettings) -> UpstreamSettings:
+    return replace(settings, envoy_listener_json="", envoy_cluster_json="")
+
+
+def _without_headers(target: Any) -> Any:
+    """Takes a split, or the destination of a route."""
+    if target and (target.request_headers or target.response_headers):
+        return replace(target, request_headers=UNSET, response_headers=UNSET)
+    return target
+
+
+def _route(route: ServiceRoute) -> ServiceRoute | None:
+    http = route.match.http if route.match else None
+    if http and (_compares_values(http.header) or _compares_values(http.query_param)):
+        return None
+    return replace(route, destination=_without_headers(route.destination))
+
+
+def _source(source: SourceIntention) -> SourceIntention:
+    """Denies a source with a withheld condition, since leaving the condition out could allow a call."""
+    for permission in source.permissions or ():
+        if permission.jwt or (permission.http and _compares_values(permission.http.header)):
+            return replace(source, action=ixn.DENY, permissions=None)
+    return source
+
+
+def _compares_values(matchers: list[Any] | None) -> bool:
+    """Returns False if the matchers only test whether headers or parameters are present."""
+    return any(
+        isinstance(value, str) and value and field != "name"
+        for matcher in matchers or ()
+        for field, value in asdict(matcher).items()
+    )

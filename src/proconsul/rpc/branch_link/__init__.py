@@ -1,0 +1,1 @@
+"""The calls of a server to a branch: no secret goes there, and no response is trusted (ADR 61)."""

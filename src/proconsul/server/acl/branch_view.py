@@ -1,0 +1,127 @@
+"""The ACLs that a branch gets: those that grant something there, with derived secrets (ADR 61)."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from typing import TYPE_CHECKING, TypeVar
+
+from msgspec import UNSET
+from msgspec.structs import replace
+
+from proconsul.domain.acl import types as t
+from proconsul.domain.acl.branch_secrets import PUBLIC_SECRETS, derive_secret
+from proconsul.domain.acl.identities import embedded_policy, has_links
+from proconsul.domain.catalog.validate import is_uuid
+from proconsul.domain.errors import PermissionDeniedError
+from proconsul.rpc.branch_link.requests import Translation
+from proconsul.state.table import POLICIES, ROLES
+
+if TYPE_CHECKING:
+    from proconsul.domain.federation.token_ledger import TokenLedger
+    from proconsul.server.context import ServerContext
+    from proconsul.state.acl_queries import AclQueries
+
+GranteeT = TypeVar("GranteeT", t.ACLToken, t.ACLRole)
+ScopedT = TypeVar("ScopedT", t.ACLPolicy, t.ACLServiceIdentity, t.ACLTemplatedPolicy)
+
+
+class BranchAcls:
+    """A full member's ACLs as one branch sees them. Replication and forwarded requests both follow it."""
+
+    def __init__(self, rows: AclQueries, ledger: TokenLedger, branch: str) -> None:
+        self._rows = rows
+        self._ledger = ledger
+        self._branch = branch
+        self._incarnation = ledger.record.roles.incarnation(branch)
+
+    def policy(self, policy: t.ACLPolicy | None) -> t.ACLPolicy | None:
+        """Returns the policy if it is valid in the branch."""
+        return policy if policy and self._in_scope([policy]) else None
+
+    def role(self, role: t.ACLRole | None) -> t.ACLRole | None:
+        """Returns the part of a role that is valid in the branch, or None if there is none."""
+        if role is None:
+            return None
+        copy = self._narrowed(role)
+        has_identities = copy.service_identities or copy.node_identities or copy.templated_policies
+        return copy.hashed() if copy.policies or has_identities else None
+
+    def token(self, token: t.ACLToken) -> t.ACLToken | None:
+        """Returns the branch's copy of a token, or None if it gets none."""
+        if token.local or not token.accessor_id or self._ledger.is_revoked(token):
+            return None
+        listed = self._ledger.row_of(token)
+        if listed and listed.datacenter == self._branch:
+            return token
+        if listed:
+            token = replace(token, description=f"derived {token.description}")
+        if has_links(token):  # its legacy rules must not take effect once the links are gone
+            token = replace(token, type="", rules="")
+        stored = self._rows.stored
+        roles = [link for link in token.roles or () if self.role(stored(ROLES, link.id))]
+        copy = replace(self._narrowed(token), roles=roles or None)
+        if token.secret_id in PUBLIC_SECRETS:
+            return copy.hashed()
+        if _is_exposed(token) or not (has_links(copy) or embedded_policy(copy)):
+            return None
+        return replace(copy, secret_id=self._derived(token.secret_id)).hashed()
+
+    def secret(self, secret: str) -> str:
+        """Returns what replaces a token in a request to the branch. One without a copy becomes anonymous.
+
+        Raises `PermissionDeniedError` if the branch could recover the secret from its derived form.
+        """
+        if secret in PUBLIC_SECRETS:
+            return secret
+        token = self._rows.token_by_secret(secret).value
+        if _is_exposed(token or t.ACLToken(secret_id=secret)):
+            raise PermissionDeniedError(
+                f"the branch {self._branch} could guess the secret of this token:"
+                " use one whose secret `proconsul acl token create` has generated"
+            )
+        if token is None:  # replication may reach the branch before it reaches this server
+            return self._derived(secret)
+        copy = self.token(token)
+        return copy.secret_id if copy else ""
+
+    def is_secret(self, text: str) -> bool:
+        """Returns True if a token of this datacenter has this secret."""
+        return text not in PUBLIC_SECRETS and self._rows.token_by_secret(text).value is not None
+
+    def _derived(self, secret: str) -> str:
+        return derive_secret(secret, self._branch, self._incarnation)
+
+    def _narrowed(self, grantee: GranteeT) -> GranteeT:
+        links = grantee.policies or ()
+        policies = [link for link in links if self.policy(self._rows.stored(POLICIES, link.id))]
+        nodes = [node for node in grantee.node_identities or () if node.datacenter == self._branch]
+        return replace(
+            grantee,
+            policies=policies or None,
+            service_identities=self._in_scope(grantee.service_identities or ()) or None,
+            node_identities=nodes or None,
+            templated_policies=self._in_scope(grantee.templated_policies or ()) or UNSET,
+        )
+
+    def _in_scope(self, rows: Iterable[ScopedT]) -> list[ScopedT]:
+        return [row for row in rows if not row.datacenters or self._branch in row.datacenters]
+
+
+def translation_for(context: ServerContext, datacenter: str) -> Translation | None:
+    """Returns what becomes of the tokens on the way to a datacenter; None if they stay as they are."""
+    roles = context.membership.roles
+    if not roles.confined or datacenter == context.datacenter:
+        return None
+    branch = datacenter if roles.is_branch(datacenter) else ""
+    if context.is_branch:
+        return Translation(branch, token=lambda _: "", is_secret=lambda _: True)
+    if not branch:
+        return None
+    view = BranchAcls(context.store.acl, context.membership.ledger, branch)
+    return Translation(branch, view.secret, view.is_secret)
+
+
+def _is_exposed(token: t.ACLToken) -> bool:
+    """Returns True if the secret may be a word, or is repeated in a field that is not secret."""
+    public = f"{token.accessor_id} {token.description}".lower()
+    return not is_uuid(token.secret_id) or token.secret_id.lower() in public
