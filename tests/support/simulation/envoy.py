@@ -275,6 +275,7 @@ class Envoy:
         if accepts:
             stream = await server_handshake(stream, context, deadline=deadline)
         else:
+            context.set_alpn_protocols(list(common.alpn_protocols))
             stream = await client_handshake(
                 stream, context, deadline=deadline, server_name=settings.sni, needed_name=None
             )

@@ -15,7 +15,8 @@ from msgspec.structs import replace
 from proconsul.domain.mesh.intentions.disconnects import Disconnect
 from proconsul.domain.mesh.intentions.types import WILDCARD, folded
 from proconsul.domain.mesh.rules import allows_something
-from proconsul.mesh.envoy.leases import ANY, Leases, lease_name
+from proconsul.domain.mesh.source_names import with_datacenter
+from proconsul.mesh.envoy.leases import ANY, OTHERWISE, Leases, lease_name
 from proconsul.mesh.envoy.rbac import ServiceAccess
 
 
@@ -31,6 +32,16 @@ class CallerLeases(Struct, frozen=True):
     def of_sources(self, sources: Iterable[str]) -> Leases:
         """Returns the leases of a chain that admits only these callers."""
         return Leases({self._caller(name): self._generation(name) for name in sources})
+
+    def of_sources_in(self, datacenter: str, sources: Iterable[str]) -> Leases:
+        """Returns the leases of a chain for one datacenter. Without its own intentions, the others decide."""
+        own = replace(self, access=self.access.datacenters[datacenter])
+        held = {
+            lease + OTHERWISE + self._caller(name): generation
+            for name in sources
+            for lease, generation in own.of_sources([name]).held.items()
+        }
+        return Leases(held)
 
     def of_shared_chain(self) -> Leases:
         """Returns the leases of the chain for all callers.
@@ -67,12 +78,12 @@ class CallerLeases(Struct, frozen=True):
     def _forwarded_generation(self, peer: str) -> int | None:
         """Returns None if no service of the peer may call."""
         access = self.access.peers.get(peer)
-        if not (_admits_anybody(access) if access else self.access.other_peers):
+        if not (access.admits_anybody if access else self.access.other_peers):
             return None
         return max((row.generation for row in self.disconnects if row.peer == peer), default=0)
 
     def _shared(self, kind: str = "") -> dict[str, int]:
-        kind = kind or ("shared" if _admits_anybody(self.access) else "closed")
+        kind = kind or ("shared" if self.access.admits_anybody else "closed")
         return {self._name(kind): max((row.generation for row in self._disconnects()), default=0)}
 
     def renewed(self) -> dict[str, int | None]:
@@ -82,11 +93,15 @@ class CallerLeases(Struct, frozen=True):
             renewed[f"{self._name('caller')}/{ANY}"] = self._generation(WILDCARD)
             for row in self._disconnects():
                 renewed[self._spellings(row.source)] = self._generation(row.source)
+        elif self.access.datacenter:
+            renewed[f"{self._name('caller')}/{ANY}"] = None
         for name, grant in self.access.sources.items():
             if self.access.others and grant is not True:
                 renewed[self._spellings(name)] = None
             if allows_something(grant):
                 renewed[self._caller(name)] = self._generation(name)
+        for access in self.access.datacenters.values():
+            renewed |= replace(self, access=access).renewed()
         return renewed
 
     def _disconnects(self) -> list[Disconnect]:
@@ -104,10 +119,5 @@ class CallerLeases(Struct, frozen=True):
         return f"{self._name('caller', folded(source))}/{ANY}"
 
     def _name(self, *parts: str) -> str:
-        return lease_name(self.service, self.peer, "http" if self.is_http else "tcp", *parts)
-
-
-def _admits_anybody(access: ServiceAccess) -> bool:
-    forwarded = access.peers.values() if access.gateway_datacenter else ()
-    grants = (access.others, *access.sources.values())
-    return any(map(allows_something, grants)) or any(map(_admits_anybody, forwarded))
+        place = self.peer or with_datacenter(self.access.datacenter, "")
+        return lease_name(self.service, place, "http" if self.is_http else "tcp", *parts)

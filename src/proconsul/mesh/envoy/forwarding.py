@@ -39,6 +39,13 @@ def describes(header: str, identity: str) -> HeaderMatcher:
     return header_matcher(header, string_matcher(regex=_BEFORE_URI + identity + _AFTER_URI))
 
 
+def has_single_uri(identity: str) -> HeaderMatcher:
+    """Matches if Envoy has described the caller by one URI that fits `identity`, and by no other name."""
+    return header_matcher(
+        CLIENT_CERT, string_matcher(regex=f"By=[^;,]+;Hash=[0-9a-f]+;URI={identity}")
+    )
+
+
 def gateway_pattern(datacenter: str) -> str:
     """Returns a regular expression for our mesh gateways. The handshake has checked the trust domain."""
     return f"spiffe://[^/;,]+/gateway/mesh/dc/{re.escape(datacenter)}"

@@ -35,8 +35,8 @@ from proconsul.mesh.envoy.http import RBAC_FILTER, http_filter, routes_resource,
 from proconsul.mesh.envoy.jwt import keys_cluster
 from proconsul.mesh.envoy.leases import Leases, holding, set_leases
 from proconsul.mesh.envoy.listeners import connect_after_handshake, network_filter, tcp_filter
-from proconsul.mesh.envoy.names import source_hint
-from proconsul.mesh.envoy.rbac import ServiceAccess, allowed_identities, rules
+from proconsul.mesh.envoy.names import datacenter_hint, source_hint
+from proconsul.mesh.envoy.rbac import ServiceAccess, allowed_identities, any_service, rules
 from proconsul.mesh.envoy.resources import (
     RESOURCE_BYTES_MAX,
     ResourceTooLargeError,
@@ -73,6 +73,8 @@ class Inbound(Struct, frozen=True):
     """True if the header `Host` becomes the name of the endpoint, in clusters that Envoy resolves by DNS."""
     peer: str = ""
     """The cluster peer whose roots verify the callers, instead of ours."""
+    branch: str = ""
+    """The branch whose roots verify the callers, instead of ours."""
     full_access: ServiceAccess | None = None
     """The access of all peers, if `access` has only those to which the service is exported."""
     variant: str = ""
@@ -108,6 +110,8 @@ class _Guard(Struct, frozen=True):
     """The callers, unless the chain is shared by all."""
     peer: str = ""
     """The peer whose requests our gateways forward on this chain."""
+    datacenter: str = ""
+    """The key in `ServiceAccess.datacenters`, if the chain is only for the `sources` from there."""
 
 
 def add_inbound(assembly: Assembly, inbound: Inbound) -> list[bytes]:
@@ -120,14 +124,17 @@ def add_inbound(assembly: Assembly, inbound: Inbound) -> list[bytes]:
         assembly.add(f"the jwt-provider {provider.name}", keys_cluster, provider)
     if chains := _add_chains(assembly, f"the access to {inbound.key}", inbound):
         return chains
-    closed = replace(inbound, access=ServiceAccess({}, others=False), bytes_max=RESOURCE_BYTES_MAX)
+    nobody = ServiceAccess({}, others=False, datacenter=inbound.branch)
+    closed = replace(inbound, access=nobody, bytes_max=RESOURCE_BYTES_MAX)
     return _add_chains(assembly, f"the denial for {inbound.key}", closed)
 
 
 def _add_chains(assembly: Assembly, name: str, inbound: Inbound) -> list[bytes]:
     access = inbound.access
     is_http = inbound.protocol in HTTP_PROTOCOLS
-    found = assembly.share(name, (is_http, *access.sources), _guards, access, is_http)
+    found = assembly.share(
+        name, (is_http, inbound.branch, *access.sources), _guards, access, is_http
+    )
     if found is None:
         return []
     key = (inbound.service, name)
@@ -160,8 +167,9 @@ def connection_guard(access: ServiceAccess) -> Filter:
 
 def caller_check(access: ServiceAccess, *, is_http: bool = False) -> CertificateValidationContext:
     """Returns the check of a caller's certificate. HTTP callers are authorized per request."""
-    identities = [] if is_http else allowed_identities(access)
-    return tls.validation(identities)
+    if is_http and access.datacenter:
+        return tls.validation([StringMatcher(safe_regex={"regex": any_service(access)})])
+    return tls.validation([] if is_http else allowed_identities(access))
 
 
 def _rbac_filter(allowed: RBAC) -> Filter:
@@ -174,14 +182,18 @@ def _guards(access: ServiceAccess, is_http: bool) -> tuple[bytes, list[_Guard]]:
     allowed = rules(access)
     # A denied HTTP caller gets 403, which says more than a closed connection.
     filters = () if is_http else (encode(_rbac_filter(allowed)),)
-    guards = [_Guard((), filters, encode(caller_check(access, is_http=is_http)))]
+    hints = (datacenter_hint(access.datacenter),) if access.datacenter else ()
+    guards = [_Guard(hints, filters, encode(caller_check(access, is_http=is_http)))]
     if access.gateway_datacenter:
         return encode(allowed), [*guards, *_gateway_guards(access)]
-    for hint, names in _sources_by_hint(access).items():
-        own = replace(access, sources={name: access.sources[name] for name in names}, others=False)
-        only_these = connection_guard(replace(own, sources=dict.fromkeys(names, True)))
-        check = caller_check(own, is_http=is_http)
-        guards.append(_Guard((hint,), (encode(only_these),), encode(check), tuple(names)))
+    for datacenter, part in {"": access, **access.datacenters}.items():
+        for hint, names in _sources_by_hint(part).items():
+            if datacenter and any(map(access.admits, names)):
+                continue  # The chain for all datacenters serves them.
+            own = part.only(names)
+            only_these = (encode(connection_guard(own)),)
+            check = encode(caller_check(own, is_http=is_http))
+            guards.append(_Guard((hint,), only_these, check, tuple(names), datacenter=datacenter))
     return encode(allowed), guards
 
 
@@ -200,7 +212,9 @@ def _sources_by_hint(access: ServiceAccess) -> dict[str, list[str]]:
     sources: dict[str, list[str]] = {}
     for name in () if access.others else sorted(access.sources):
         if allows_something(access.sources[name]):
-            sources.setdefault(source_hint(name), []).append(name)
+            place = access.datacenter
+            hint = datacenter_hint(place, name) if place else source_hint(name)
+            sources.setdefault(hint, []).append(name)
     return sources
 
 
@@ -240,8 +254,10 @@ def _guarded_filter(inbound: Inbound) -> Filter:
         inbound.name, inbound.protocol, inbound.routes, is_guarded=True, providers=access.providers
     )
     for manager in edit_configs([proxy] if inbound.variant else [], HttpConnectionManager):
-        if inbound.peer:  # the application gets no names that a peer's CA has chosen freely
-            details = manager.set_current_client_cert_details
+        details = manager.set_current_client_cert_details
+        if inbound.branch:  # Only the URI is verified, so the application gets no other name.
+            details.subject.value = details.dns = details.cert = details.chain = False
+        elif inbound.peer:  # the application gets no names that a peer's CA has chosen freely
             details.subject.value = details.dns = details.uri = False
         else:
             forwarding.set_early(
@@ -253,6 +269,8 @@ def _guarded_filter(inbound: Inbound) -> Filter:
 def _leases(callers: CallerLeases, guard: _Guard, inbound: Inbound) -> Leases:
     if guard.peer:
         return callers.of_forwarded(guard.peer)
+    if guard.datacenter:
+        return callers.of_sources_in(guard.datacenter, guard.sources)
     leases = callers.of_sources(guard.sources) if guard.sources else callers.of_shared_chain()
     if callers.peer:
         return leases | holding(inbound.variant)  # the variant names the export
@@ -271,7 +289,11 @@ def _chain(inbound: Inbound, guard: _Guard, proxy: Filter, leases: Leases) -> by
         },
         transport_socket_connect_timeout=duration(10),
         transport_socket=tls.accepting(
-            inbound.service, inbound.protocol, callers=callers, peer=inbound.peer
+            inbound.service,
+            inbound.protocol,
+            callers=callers,
+            peer=inbound.peer,
+            branch=inbound.branch,
         ),
         filters=[*map(Filter.FromString, guard.filters), proxy],
     )
@@ -290,5 +312,9 @@ def _guarded_routes(inbound: Inbound, allowed: bytes) -> XdsResource:
     if datacenter := inbound.access.gateway_datacenter:
         forwarding.pass_on(host, datacenter)
     guard = http_rbac_pb2.RBACPerRoute(rbac={"rules": RBAC.FromString(allowed)})
+    if inbound.branch:  # Envoy accepts a certificate if any one of its names matches.
+        single_name = forwarding.has_single_uri(any_service(inbound.access))
+        for policy in guard.rbac.rules.policies.values():
+            policy.principals[0].and_ids.ids.add(header=single_name)
     host.typed_per_filter_config[RBAC_FILTER].CopyFrom(pack(guard))
     return routes_resource(inbound.routes, [host])

@@ -6,7 +6,7 @@ listener renews them all. The builders note leases in a chain's metadata, and `x
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Iterator, Mapping
 from urllib.parse import quote
 
 from envoy.config.listener.v3.listener_components_pb2 import FilterChain
@@ -15,6 +15,8 @@ from msgspec import Struct, json
 
 ANY = "*"
 """As the last part of a name in `Leases.renewed`, it stands for all further parts."""
+OTHERWISE = "|"
+"""It joins two names in `Leases.held`. The second counts if `renewed` says nothing about the first."""
 _KEY = "proconsul"
 _PARTS_MAX = 8
 
@@ -77,9 +79,14 @@ def pop_allows_earlier_inspection(listener: Listener) -> bool:
 def are_renewed(held: Mapping[str, int], renewed: Mapping[str, int | None]) -> bool:
     """Returns True if none of the leases has ended. The most specific name in `renewed` decides."""
     for name, generation in held.items():
-        parts = name.split("/", _PARTS_MAX)
-        patterns = ("/".join((*parts[:count], ANY)) for count in range(len(parts) - 1, 0, -1))
-        current = next((renewed[key] for key in (name, *patterns) if key in renewed), None)
+        current = next((renewed[key] for key in _keys_for(name) if key in renewed), None)
         if current is None or current > generation:
             return False
     return True
+
+
+def _keys_for(lease: str) -> Iterator[str]:
+    for name in lease.split(OTHERWISE, 1):
+        yield name
+        parts = name.split("/", _PARTS_MAX)
+        yield from ("/".join((*parts[:count], ANY)) for count in range(len(parts) - 1, 0, -1))

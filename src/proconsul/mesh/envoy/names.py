@@ -77,9 +77,24 @@ def entry_cluster(chain: CompiledDiscoveryChain, node: str) -> str:
 
 def source_hint(service: str) -> str:
     """Returns the ALPN name by which a caller selects its filter chain."""
-    return (
-        "proconsul-" + hashlib.blake2b(service.encode(errors="replace"), digest_size=8).hexdigest()
-    )
+    return f"proconsul-{_digest(service)}"
+
+
+def datacenter_hint(datacenter: str, service: str = "") -> str:
+    """Returns the ALPN name that selects the filter chain of a datacenter, or of one of its services."""
+    hint = f"proconsul-dc-{_digest(datacenter)}"
+    return f"{hint}-{_digest(service)}" if service else hint
+
+
+def caller_hints(service: str, datacenter: str) -> tuple[str, ...]:
+    """Returns the ALPN names that a caller offers. A more specific one comes earlier, and is longer."""
+    if not datacenter:
+        return (source_hint(service),)
+    return datacenter_hint(datacenter, service), datacenter_hint(datacenter), source_hint(service)
+
+
+def _digest(name: str) -> str:
+    return hashlib.blake2b(name.encode(errors="replace"), digest_size=8).hexdigest()
 
 
 def service_statistics(service: str, datacenter: str) -> str:

@@ -11,7 +11,7 @@ rules for a peer name its trust domain. For our own services, `tls.callers_secre
 from __future__ import annotations
 
 import re
-from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
 
 from envoy.config.rbac.v3.rbac_pb2 import RBAC, Permission, Policy, Principal
 from envoy.type.matcher.v3.string_pb2 import StringMatcher
@@ -24,8 +24,10 @@ from proconsul.domain.mesh.config_entries.intention_permissions import (
     IntentionPermission,
 )
 from proconsul.domain.mesh.config_entries.kinds import JWTProviderConfigEntry
+from proconsul.domain.mesh.intentions.datacenters import CallerSite
 from proconsul.domain.mesh.intentions.types import ALLOW, WILDCARD, BySource, Intention, folded
-from proconsul.domain.mesh.rules import REQUIRE_JWT, Grant, by_cluster, grant_of
+from proconsul.domain.mesh.rules import REQUIRE_JWT, Grant, allows_something, by_cluster, grant_of
+from proconsul.domain.mesh.source_names import ALL_BRANCHES
 from proconsul.mesh.envoy import forwarding
 from proconsul.mesh.envoy.jwt import token_condition
 from proconsul.mesh.envoy.paths import path_conditions
@@ -64,6 +66,40 @@ class ServiceAccess(Struct, frozen=True):
     """If the sources belong to a peer: how their SPIFFE IDs begin."""
     gateway_datacenter: str = ""
     """If it is set, the mesh gateways of this datacenter may forward the requests of `peers`."""
+    datacenters: Mapping[str, ServiceAccess] = {}
+    """For the datacenters with intentions of their own, this replaces `sources` and `others`."""
+    branches: Mapping[str, ServiceAccess] = {}
+    """The access for each branch except ours. Only `branch_callers` reads it."""
+    datacenter: str = ""
+    """If it is set, only the services of this datacenter are meant."""
+
+    @property
+    def admits_anybody(self) -> bool:
+        """True if the rules allow some request."""
+        forwarded = self.peers.values() if self.gateway_datacenter else ()
+        parts = (*forwarded, *self.datacenters.values())
+        grants = (self.others, *self.sources.values())
+        return any(map(allows_something, grants)) or any(part.admits_anybody for part in parts)
+
+    def admits(self, service: str) -> bool:
+        """Returns True if `sources` and `others` allow some request of a service."""
+        if service in self.sources:
+            return allows_something(self.sources[service])
+        restricted = (folded(name) for name, grant in self.sources.items() if grant is not True)
+        return allows_something(self.others) and folded(service) not in restricted
+
+    def only(self, services: Sequence[str]) -> ServiceAccess:
+        """Returns the access that lets only these services connect, wherever they may send some request."""
+        return replace(
+            self,
+            sources=dict.fromkeys(filter(self.admits, services), True),
+            others=False,
+            datacenters={
+                name: own.only(services)
+                for name, own in self.datacenters.items()
+                if any(own.admits(service) != self.admits(service) for service in services)
+            },
+        )
 
     def of_peer(self, peer: PeerTrust) -> ServiceAccess:
         """Returns the access for the services of a peer."""
@@ -79,6 +115,8 @@ class ServiceAccess(Struct, frozen=True):
             others,
             self.removed_datacenters,
             origin=self.origin,
+            datacenters={name: own.without_permissions() for name, own in self.datacenters.items()},
+            datacenter=self.datacenter,
         )
 
 
@@ -88,12 +126,46 @@ def access_of(
     default_allows: bool,
     providers: Iterable[JWTProviderConfigEntry] = (),
 ) -> ServiceAccess:
-    """Returns what the intentions for a service amount to. They must be in the order of precedence."""
+    """Returns what a service's sorted intentions amount to, except for those that name a datacenter."""
     usable = {entry.name: entry for entry in providers if entry.json_web_key_set}
-    by_peer = by_cluster(intentions)
+    by_peer = by_cluster(row for row in intentions if not row.source_datacenter)
     peers = {peer: _of_cluster(rows, default_allows, usable) for peer, rows in by_peer.items()}
     local = peers.pop("")
     return replace(local, peers=peers, other_peers=default_allows)
+
+
+def with_datacenters(
+    access: ServiceAccess,
+    intentions: Iterable[Intention],
+    here: str,
+    branches: Collection[str],
+    *,
+    default_allows: bool,
+) -> ServiceAccess:
+    """Adds the branches, and the datacenters that intentions name, to the result of `access_of`."""
+    ours = by_cluster(intentions)[""]
+    named = {row.source_datacenter for row in ours if row.source_datacenter}
+    if not (named or branches):
+        return access
+    usable = {entry.name: entry for entry in access.providers}
+
+    def access_from(datacenter: str) -> ServiceAccess:
+        site = CallerSite.of(datacenter, here, branches)
+        return _of_cluster(site.select(ours), site.allows_by_default(default_allows), usable)
+
+    confined = set(branches) - {here}
+    members = {*named, here} - {*confined, *access.removed_datacenters, ALL_BRANCHES}
+    general = access_from("")
+    group = access_from(ALL_BRANCHES)
+    return replace(
+        access,
+        datacenters={
+            name: replace(own, datacenter=name)
+            for name in sorted(members)
+            if (own := access_from(name)) != general
+        },
+        branches={name: access_from(name) if name in named else group for name in confined},
+    )
 
 
 def _of_cluster(
@@ -129,8 +201,10 @@ def rules(access: ServiceAccess) -> RBAC:
 
 def _policies(access: ServiceAccess) -> Iterator[RBAC.PoliciesEntry]:
     # Agents have certificates from the same authority, and must not pass for services.
-    is_service = _principal(regex=f"{_before_name(access)}[^/?#]+")
-    yield from _by_source("", access, [is_service], _has_name)
+    for part in (access, *access.datacenters.values()):
+        is_service = _principal(regex=f"{_before_name(part)}[^/?#]+")
+        prefix = f"/dc/{part.datacenter}:" if part.datacenter else ""
+        yield from _by_source(prefix, part, [is_service], _has_name)
     for peer, own in access.peers.items() if access.gateway_datacenter else ():
         yield from _forwarded(peer, own, access.gateway_datacenter)
 
@@ -179,16 +253,26 @@ def _by_source(
 def allowed_identities(access: ServiceAccess) -> list[StringMatcher]:
     """Returns at least one matcher of text. The SPIFFE ID of each service that may connect fits one."""
     access = access.without_permissions()
+    parts = (access, *access.datacenters.values())
+    matchers = [matcher for part in parts for matcher in _identities(part)]
+    return matchers or [StringMatcher(safe_regex={"regex": _NOBODY})]
+
+
+def any_service(access: ServiceAccess) -> str:
+    """Returns a regular expression for the SPIFFE IDs of all callers, which is also safe in a header."""
+    return _before_name(access) + forwarding.SEGMENT
+
+
+def _identities(access: ServiceAccess) -> list[StringMatcher]:
     names = [_in_uri(name) for name in sorted(access.sources) if access.sources[name]]
     if access.others:
         denied = {_in_uri(name).lower() for name, grant in access.sources.items() if not grant}
         patterns = _all_except(sorted(name for name in denied if len(name) <= DENIED_NAME_MAX))
         patterns += (f"(?-i:{re.escape(name)})" for name in names)
-    elif names and (access.removed_datacenters or access.origin):
+    elif access.removed_datacenters or access.origin or access.datacenters or access.datacenter:
         patterns = [re.escape(name) for name in names]
     else:
-        suffixes = [StringMatcher(suffix=f"/svc/{name}") for name in names]
-        return suffixes or [StringMatcher(safe_regex={"regex": _NOBODY})]
+        return [StringMatcher(suffix=f"/svc/{name}") for name in names]
     matchers = []
     before_name = _before_name(access)
     flags = "i" if access.others and access.sources else ""
@@ -200,8 +284,9 @@ def allowed_identities(access: ServiceAccess) -> list[StringMatcher]:
 
 def _before_name(access: ServiceAccess) -> str:
     """Returns a regular expression for the SPIFFE IDs of the remaining datacenters, up to the name."""
-    removed = list(access.removed_datacenters)
-    datacenter = f"(?:{'|'.join(_all_except(removed))})" if removed else "[^/]+"
+    excluded = [*access.removed_datacenters, *access.datacenters]
+    remaining = f"(?:{'|'.join(_all_except(excluded))})" if excluded else "[^/]+"
+    datacenter = re.escape(access.datacenter) or remaining
     return f"{re.escape(access.origin) or 'spiffe://[^/]+'}/ns/default/dc/{datacenter}/svc/"
 
 

@@ -25,6 +25,7 @@ from proconsul.domain.mesh.discovery_chain.types import CompiledDiscoveryChain
 from proconsul.domain.mesh.intentions.disconnects import Disconnect
 from proconsul.mesh.envoy import clusters, tls
 from proconsul.mesh.envoy.assembly import Assembly, Part
+from proconsul.mesh.envoy.branch_callers import add_branches, fit_branches, without_branches
 from proconsul.mesh.envoy.endpoints import ClusterEndpoint
 from proconsul.mesh.envoy.escape_hatches import parse_resource
 from proconsul.mesh.envoy.external_target import ExternalCredentials
@@ -122,11 +123,15 @@ def sidecar_resources(snapshot: SidecarSnapshot, assembly: Assembly) -> Resource
     if snapshot.is_outbound_only:
         assembly.add(LIVENESS_LISTENER, gateway_listeners, (snapshot.public,), "sidecar", ())
     elif settings.text("envoy_public_listener_json"):
-        assembly.add(PUBLIC_LISTENER, _custom_public_listener, inbound, config)
+        assembly.add(PUBLIC_LISTENER, _custom_public_listener, without_branches(inbound), config)
         if snapshot.interception and snapshot.interception.is_permissive:
             assembly.leave_out("permissive mode", "remove envoy_public_listener_json to use it")
         if snapshot.peers:
             assembly.leave_out("access for peers", "remove envoy_public_listener_json to allow it")
+        if any(own.admits_anybody for own in snapshot.access.branches.values()):
+            assembly.leave_out(
+                "access for branches", "remove envoy_public_listener_json to allow it"
+            )
     elif chains := _add_callers(assembly, inbound, snapshot):
         is_balanced = _is_balanced(assembly, config, "balance_inbound_connections")
         limit = settings.number("max_inbound_connections")
@@ -164,7 +169,7 @@ def sidecar_resources(snapshot: SidecarSnapshot, assembly: Assembly) -> Resource
 
 def _add_callers(assembly: Assembly, inbound: Inbound, snapshot: SidecarSnapshot) -> list[bytes]:
     """Envoy counts connections for each filter chain, so with a limit each cluster has only its first."""
-    groups = [add_local(assembly, inbound, snapshot.peers, snapshot.datacenter)]
+    groups = [add_local(assembly, without_branches(inbound), snapshot.peers, snapshot.datacenter)]
     groups += (
         add_peer(
             assembly=assembly,
@@ -176,7 +181,9 @@ def _add_callers(assembly: Assembly, inbound: Inbound, snapshot: SidecarSnapshot
         for peer in snapshot.peers
     )
     count = 1 if Settings(snapshot.config).number("max_inbound_connections") else None
-    return [chain for chains in groups for chain in chains[:count]]
+    of_branches = add_branches(assembly, inbound, snapshot.trust)
+    needed = [chain for chains in groups for chain in chains[:count]]
+    return needed + fit_branches(assembly, [chains[:count] for chains in of_branches], needed)
 
 
 def _is_balanced(assembly: Assembly, config: Mapping[str, Any] | None, key: str) -> bool:

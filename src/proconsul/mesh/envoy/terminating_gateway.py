@@ -17,6 +17,7 @@ from proconsul.domain.peering.service_names import exported_sni
 from proconsul.mesh.envoy import clusters, tls
 from proconsul.mesh.envoy.assembly import Assembly, Part
 from proconsul.mesh.envoy.balancing import balance_cluster
+from proconsul.mesh.envoy.branch_callers import add_branches, fit_branches, without_branches
 from proconsul.mesh.envoy.endpoints import ClusterEndpoint, preferring_healthy
 from proconsul.mesh.envoy.inbound import Inbound
 from proconsul.mesh.envoy.jwt import with_keyless_fallback
@@ -91,6 +92,12 @@ def terminating_gateway_resources(
                 disconnects=service.disconnects,
             )
     chains = _fit(assembly, _add_inbounds(assembly, inbounds, snapshot))
+    of_branches = [
+        group
+        for inbound in inbounds.values()
+        for group in add_branches(assembly, inbound, snapshot.trust)
+    ]
+    chains += fit_branches(assembly, of_branches, chains)
     assembly.add("the listener", _listeners, snapshot.binds, chains)
     return assembly.finish()
 
@@ -107,7 +114,8 @@ def _add_inbounds(
     domains = snapshot.trust.domains
     services = {service.leaf.service: service for service in snapshot.services}
     for inbound in inbounds.values():
-        yield inbound.service, add_local(assembly, inbound, services[inbound.service].peers, here)
+        peers = services[inbound.service].peers
+        yield inbound.service, add_local(assembly, without_branches(inbound), peers, here)
     exported = {name: row for row in snapshot.services for name in row.exported_as}
     for name, service in sorted(exported.items()):
         own = service.leaf.service

@@ -33,6 +33,7 @@ TlsContext = tls_pb2.DownstreamTlsContext | tls_pb2.UpstreamTlsContext
 ROOTS_SECRET = "roots"
 CALLERS_SECRET = "callers"
 _PEER_ROOTS = "roots:"
+_BRANCH_ROOTS = "branch:"
 _SOCKET = "envoy.transport_sockets.tls"
 
 
@@ -124,18 +125,31 @@ def called_peer_secret(peer: PeerTrust) -> Part:
     yield XdsResource.of(secret.name, secret)
 
 
+def branch_secret(branch: str, roots_pem: str) -> Part:
+    """Yields the secret that verifies the services of one branch, both as callers and when called."""
+    secret = secret_pb2.Secret(name=_BRANCH_ROOTS + branch)
+    secret.validation_context.trusted_ca.inline_string = roots_pem
+    yield XdsResource.of(secret.name, secret)
+
+
 def accepting(
-    service: str, protocol: str, *, callers: CertificateValidationContext, peer: str = ""
+    service: str,
+    protocol: str,
+    *,
+    callers: CertificateValidationContext,
+    peer: str = "",
+    branch: str = "",
 ) -> TransportSocket:
     """Returns the transport socket of a listener that shows the certificate of `service`.
 
-    It trusts the roots of the cluster `peer`, or ours. `callers` is the `validation` of the certificates.
+    It trusts the roots of `peer` or `branch`, or ours. `callers` is the `validation` of the certificates.
     Native gRPC clients insist on the ALPN name `h2`.
     `http/1.1` is never selected, because a calling TCP proxy offers it for any protocol.
     """
     context = tls_pb2.DownstreamTlsContext(require_client_certificate={"value": True})
     alpn = ("h2",) if protocol in HTTP2_PROTOCOLS else ()
-    return _socket(context, _common(service, alpn), callers, _callers_secret(peer))
+    roots = _BRANCH_ROOTS + branch if branch else _callers_secret(peer)
+    return _socket(context, _common(service, alpn), callers, roots)
 
 
 def accepting_external(
@@ -165,10 +179,11 @@ def calling(
     *,
     awaits_application: bool = False,
     peer: str = "",
+    branch: str = "",
 ) -> TransportSocket:
     """Returns the socket by which `service` calls one of the SPIFFE `identities`, or anybody.
 
-    With `peer`, only the roots of its `called_peer_secret` are trusted.
+    With `peer` or `branch`, only the roots of its `called_peer_secret` or `branch_secret` are trusted.
 
     With `awaits_application`, the handshake fails if the called Envoy cannot connect to its TCP application.
     That Envoy answers the first message immediately, but reads no second one before it has connected. So the
@@ -180,6 +195,7 @@ def calling(
     if awaits_application:
         common.tls_params.ecdh_curves.extend(("P-256", "X25519"))
     roots = _PEER_ROOTS + peer if peer else ROOTS_SECRET
+    roots = _BRANCH_ROOTS + branch if branch else roots
     return _socket(tls_pb2.UpstreamTlsContext(sni=sni), common, called, roots)
 
 

@@ -35,7 +35,7 @@ from proconsul.mesh.envoy.ejection import Ejection, default_ejection, outlier_de
 from proconsul.mesh.envoy.endpoints import ClusterEndpoint, Priority, assignment
 from proconsul.mesh.envoy.escape_hatches import parse_resource
 from proconsul.mesh.envoy.leases import ANY, Leases, lease_name
-from proconsul.mesh.envoy.names import entry_cluster, source_hint, target_cluster
+from proconsul.mesh.envoy.names import caller_hints, entry_cluster, target_cluster
 from proconsul.mesh.envoy.resources import XdsResource, pack
 from proconsul.mesh.envoy.settings import Settings
 
@@ -68,6 +68,10 @@ class UpstreamTarget(Struct, frozen=True):
     """True if it is in another datacenter than the proxy."""
     has_local_endpoints: bool = False
     """True if the endpoints come from our own catalog, so that no outage elsewhere withholds them."""
+    branch_roots: str = ""
+    """If it is in another datacenter that is a branch, these roots replace ours. It is routed by SNI."""
+    caller_datacenter: str = ""
+    """The datacenter of the proxy, for its hints. It is empty for a peer."""
 
     @property
     def is_healthy(self) -> bool:
@@ -123,6 +127,8 @@ class _Cluster(Struct, frozen=True):
     is_plain: bool
     balancer: LoadBalancer | None
     peer: str
+    branch: str
+    caller_datacenter: str
 
 
 def add_clusters(assembly: Assembly, source: str, upstream: ResolvedUpstream) -> None:
@@ -131,6 +137,10 @@ def add_clusters(assembly: Assembly, source: str, upstream: ResolvedUpstream) ->
     for target in upstream.targets.values():
         if target.roots:
             assembly.add(target.peer, tls.called_peer_secret, target.roots)
+        if target.branch_roots:
+            assembly.add(
+                target.datacenter, tls.branch_secret, target.datacenter, target.branch_roots
+            )
     for key, node in sorted((chain.nodes or {}).items()):
         if node.resolver is None:
             continue
@@ -219,6 +229,8 @@ def _add_stage(
         is_plain=upstream.is_plain,
         balancer=node.load_balancer or None,
         peer=targets[0].peer if targets[0].roots else "",
+        branch=targets[0].datacenter if targets[0].branch_roots else "",
+        caller_datacenter=targets[0].caller_datacenter,
     )
     # Endpoints change often. If they are a part of their own, the cluster is not computed again.
     are_separate = assembly.add(name, _separate_endpoints, cluster, targets)
@@ -271,10 +283,20 @@ def _cluster(wanted: _Cluster, targets: Sequence[UpstreamTarget]) -> Part:
     settings = Settings(wanted.config)
     priorities = _priorities(targets)
     # Servers in Go refuse a handshake that offers no protocol that they know.
-    alpn = (source_hint(wanted.source), *clusters.alpn_of(wanted.protocol))
+    alpn = (
+        *caller_hints(wanted.source, wanted.caller_datacenter),
+        *clusters.alpn_of(wanted.protocol),
+    )
     if wanted.is_plain and settings.text("envoy_cluster_json"):
         cluster = parse_resource(settings, "envoy_cluster_json", Cluster)
-        socket = tls.calling(wanted.source, wanted.sni, wanted.identities, alpn, peer=wanted.peer)
+        socket = tls.calling(
+            wanted.source,
+            wanted.sni,
+            wanted.identities,
+            alpn,
+            peer=wanted.peer,
+            branch=wanted.branch,
+        )
         cluster.transport_socket.CopyFrom(socket)
         yield XdsResource.of(cluster.name, cluster)
         if cluster.type == Cluster.EDS:
@@ -292,6 +314,7 @@ def _cluster(wanted: _Cluster, targets: Sequence[UpstreamTarget]) -> Part:
         alpn,
         awaits_application=awaits,
         peer=wanted.peer,
+        branch=wanted.branch,
     )
     cluster.transport_socket.CopyFrom(socket)
     cluster.common_lb_config.healthy_panic_threshold.value = 0  # critical instances get no calls

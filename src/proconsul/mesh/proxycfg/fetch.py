@@ -40,7 +40,7 @@ from proconsul.mesh.ca.leaf_request import LeafRequest
 from proconsul.mesh.envoy.endpoints import ClusterEndpoint
 from proconsul.mesh.envoy.mesh_gateway import LocalServer, RemoteDatacenter
 from proconsul.mesh.envoy.names import is_valid_sni
-from proconsul.mesh.envoy.rbac import ServiceAccess, access_of
+from proconsul.mesh.envoy.rbac import ServiceAccess, access_of, with_datacenters
 from proconsul.mesh.envoy.registrations import endpoint_of, endpoints_of, exposes_servers
 from proconsul.mesh.envoy.settings import Settings
 from proconsul.mesh.envoy.tls import Leaf, ProxyTrust
@@ -106,7 +106,9 @@ async def access(query: ProxyQuery, service: str, default_allows: bool) -> Servi
     """
     entry = mesh_requests.IntentionMatchEntry(kinds.DEFAULT_NAMESPACE, service)
     match = mesh_requests.IntentionQueryMatch(MATCH_DESTINATION, [entry])
-    request = mesh_requests.IntentionQueryRequest(match=match, with_peers=True)
+    request = mesh_requests.IntentionQueryRequest(
+        match=match, with_peers=True, with_datacenters=True
+    )
     response = await query.next(methods.INTENTION_MATCH, request, allow_stale=query.value is None)
     if not response.matches:
         raise ProconsulError("the response has no list of intentions")
@@ -126,7 +128,11 @@ async def access(query: ProxyQuery, service: str, default_allows: bool) -> Servi
     allowed = access_of(intentions, default_allows=default_allows, providers=providers)
     removed = response.removed_datacenters or ()
     may_have_peers = response.has_peers is not False
-    return replace(allowed, removed_datacenters=removed, may_have_peers=may_have_peers)
+    allowed = replace(allowed, removed_datacenters=removed, may_have_peers=may_have_peers)
+    branches = frozenset(response.branches or ())
+    return with_datacenters(
+        allowed, intentions, query.datacenter, branches, default_allows=default_allows
+    )
 
 
 async def protocol(query: ProxyQuery, service: str) -> str:

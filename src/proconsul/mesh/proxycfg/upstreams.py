@@ -16,7 +16,7 @@ from proconsul.domain.mesh.discovery_chain.compile import CONNECT_TIMEOUT_NS, cu
 from proconsul.domain.mesh.requests import DiscoveryChainRequest
 from proconsul.domain.mesh.rules import first_gateways, gateway_mode_entries
 from proconsul.mesh.envoy.endpoints import ClusterEndpoint
-from proconsul.mesh.envoy.names import peer_cluster, service_sni, trust_domain_of
+from proconsul.mesh.envoy.names import is_valid_sni, peer_cluster, service_sni, trust_domain_of
 from proconsul.mesh.envoy.resources import digest_of
 from proconsul.mesh.envoy.timeouts import UNMEASURED_ROUND_TRIP_MS
 from proconsul.mesh.envoy.tls import ProxyTrust
@@ -51,6 +51,7 @@ class Upstreams:
         self._trust_domain = trust.domain
         self.peers = PeerTargets(inputs, agent, trust, permitted)
         self._other_domains = trust.other_domains
+        self._branches = trust.branches
         self._naming_domain = inputs.naming_domain(trust.domain)
         self._owners: dict[str, str] = {}
         """The service that each cluster leads to, or its settings if that is in a peer, by its name."""
@@ -182,6 +183,11 @@ class Upstreams:
             digest = customization_hash(mode, overrides.override_protocol, timeout_ns)
         chain = replace(_chain_to(target, overrides), customization_hash=digest)
         found = self._inputs.get(fetch.prepared_query, name, datacenter)
+        if found is not None and self._is_other_branch(datacenter):
+            # A branch's own query may lead only to that branch.
+            is_valid = is_valid_sni(service_sni(found.service, datacenter, self._trust_domain))
+            if found.peer or found.datacenter != datacenter or not is_valid:
+                found = fetch.Instances(name, datacenter)
         if found is not None and found.peer:
             selected = {(row.host, row.port) for row in found.endpoints}
             imported = self.peers.service(found.peer, found.service)
@@ -197,6 +203,9 @@ class Upstreams:
             )
         targets = {name: self._target(target, found)}
         return ResolvedUpstream(chain, targets, wanted.config)
+
+    def _is_other_branch(self, datacenter: str) -> bool:
+        return datacenter in self._branches and datacenter != self._datacenter
 
     def _round_trip_ms(self, target: chains.DiscoveryTarget) -> int:
         """The ranking for `service-failover` has a time, too, which follows a change sooner."""
@@ -234,7 +243,9 @@ class Upstreams:
         self, target: chains.DiscoveryTarget, found: fetch.Instances | None
     ) -> UpstreamTarget:
         datacenter = target.datacenter
-        through = first_gateways(target, self._datacenter)
+        # A branch chooses the addresses of its instances and gateways, so we dial neither.
+        is_branch = self._is_other_branch(datacenter)
+        through = self._datacenter if is_branch else first_gateways(target, self._datacenter)
         identity = (
             "" if target.external else _identity(self._trust_domain, datacenter, target.service)
         )
@@ -254,9 +265,13 @@ class Upstreams:
                 round_trip_ms=UNMEASURED_ROUND_TRIP_MS if is_remote else 0,
                 has_local_endpoints=not is_remote and not target.subset.filter,
                 is_remote=is_remote,
+                caller_datacenter=self._datacenter,
             )
         if gateways := self._gateways(through):
             gateways = self._permitted(GATEWAYS, gateways)
+        branch_roots = self._branches[datacenter] if is_branch else ""
+        if is_branch and (target.external or not branch_roots):
+            gateways = ()
         # If only the servers of a datacenter are silent, its services may still work, so they are tried.
         if gateways and found is not None and not found.is_healthy:
             gateways = tuple(replace(gateway, healthy=False) for gateway in gateways)
@@ -270,6 +285,8 @@ class Upstreams:
             round_trip_ms=self._round_trip_ms(target),
             has_local_endpoints=through == self._datacenter,
             is_remote=is_remote,
+            branch_roots=branch_roots,
+            caller_datacenter=self._datacenter,
         )
 
     def _gateways(self, datacenter: str) -> tuple[ClusterEndpoint, ...] | None:

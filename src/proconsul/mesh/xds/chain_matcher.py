@@ -2,7 +2,8 @@
 
 Only with a matcher can a listener have chains that no new connection reaches. The result follows Envoy's
 documentation of `FilterChainMatch`: each property in turn selects the most specific chains, without
-backtracking. If a client offers the protocols of several chains, the first chain wins.
+backtracking. If a client offers the protocols of several chains, the longest name wins, and then the
+first chain. Without a matcher the client's order decides, so our proxies offer their longest hint first.
 """
 
 from __future__ import annotations
@@ -104,7 +105,7 @@ def _by_protocol(
     source: TypedExtensionConfig, branches: _Branches, others: Matcher.OnMatch
 ) -> Matcher:
     """Envoy presents the offered protocols as one string, such as `'h2','http/1.1'`."""
-    quoted = {f"'{protocol}'": branch for protocol, branch in branches.items()}
+    quoted = {f"'{name}'": branches[name] for name in sorted(branches, key=len, reverse=True)}
     return _in_order(source, "contains", quoted, others)
 
 

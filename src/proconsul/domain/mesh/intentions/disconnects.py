@@ -13,6 +13,7 @@ from contextlib import suppress
 from msgspec import DecodeError, Struct, json
 
 from proconsul.domain.mesh.intentions.types import WILDCARD, folded
+from proconsul.domain.mesh.source_names import split_datacenter
 
 KEPT_MAX = 32
 """A proxy misses a request if this many follow while it is cut off. An entry may have 64 keys."""
@@ -29,6 +30,13 @@ class Disconnect(Struct, frozen=True, order=True):
     """The cluster peer of the source in lower case, its prefix `dc:NAME/` or `branches:`, or ""."""
     source: str
     destination: str
+
+    @property
+    def datacenter(self) -> str:
+        """The datacenter of the source, `ALL_BRANCHES`, or ""."""
+        with suppress(ValueError):
+            return split_datacenter(self.peer + WILDCARD)[0]
+        return ""
 
 
 def disconnects_of(meta: Mapping[str, str] | None, service: str) -> tuple[Disconnect, ...]:
