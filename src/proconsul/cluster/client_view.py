@@ -8,7 +8,7 @@ from msgspec import json
 from msgspec.structs import replace
 
 from proconsul.domain.enrolment.machines import REPLICATION
-from proconsul.domain.federation.membership import UNLISTED_KEYS, Membership, Revoked
+from proconsul.domain.federation.membership import SCOPE_END, UNLISTED_KEYS, Membership, Revoked
 
 SERVERS_TAG = "keys"
 """On a server with the managed CA: the `digest_of` its view. A change makes the clients ask for it."""
@@ -31,7 +31,7 @@ def client_view(record: Membership, datacenter: str) -> Membership:
     revocations = (
         replace(row, reason="")
         for row in record.revocations.values()
-        if row.kind is Revoked.SIGNER or row.subject in subjects
+        if (row.kind is Revoked.SIGNER and SCOPE_END not in row.subject) or row.subject in subjects
     )
     trust = record.trust.pruned()
     endorsements = record.latest_endorsements()

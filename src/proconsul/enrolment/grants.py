@@ -42,7 +42,10 @@ def select_machines(record: Membership, request: GrantRequest) -> list[ListedMac
     if not holders:
         raise GrantRefusedError(f"no machine {name!r} is active: see `proconsul machines list`")
     for service in request.services if request.withdraw else ():
-        if not any(record.grant(machine.enrolment_id, service).changes for machine in holders):
+        if not any(
+            record.grant(machine.enrolment_id, service, machine.datacenter).changes
+            for machine in holders
+        ):
             raise GrantRefusedError(
                 f"{service} was not granted to {name}: see `proconsul machines list`"
             )
@@ -59,7 +62,7 @@ async def change(context: ServerContext, request: GrantRequest, call: Call) -> l
     for machine in holders:
         await _commit(context, machine, request.services, is_active=not request.withdraw)
     await tokens.reconcile(context)
-    return context.membership.current.granted().get(holders[0].enrolment_id, [])
+    return context.membership.current.granted(request.target).get(holders[0].enrolment_id, [])
 
 
 async def redeem(context: ServerContext, invitation: Invitation, machine: Machine) -> None:
@@ -67,7 +70,9 @@ async def redeem(context: ServerContext, invitation: Invitation, machine: Machin
     record = context.membership.refresh()
     listed = record.machine(invitation.datacenter, machine.node, machine.key_hash)
     new = [
-        name for name in invitation.services if not record.grant(machine.accessor_id, name).changes
+        name
+        for name in invitation.services
+        if not record.grant(machine.accessor_id, name, invitation.datacenter).changes
     ]
     if listed and new:
         await _commit(context, listed, new, is_active=True)
@@ -86,10 +91,13 @@ def grant_updates(
     owner = machine.enrolment_id
     if is_active:
         try:
-            check_names({*services, *record.granted().get(owner, ())})
+            check_names({*services, *record.granted(machine.datacenter).get(owner, ())})
         except DomainError as error:
             raise GrantRefusedError(str(error)) from None
-    grants = [record.grant(owner, name).switched(is_active=is_active) for name in services]
+    grants = [
+        record.grant(owner, name, machine.datacenter).switched(is_active=is_active)
+        for name in services
+    ]
     # A later grant must not make these secrets valid again.
     revocations = [
         Revocation(Revoked.TOKEN, token.id, now_s, "withdrawn")
@@ -107,7 +115,7 @@ async def _commit(
     membership.refresh()
     now_s = context.unix_ns() // 10**9
     updates = grant_updates(membership.ledger, machine, services, is_active=is_active, now_s=now_s)
-    await membership.commit(*updates)
+    await membership.commit(*updates, about=machine.datacenter)
     log.info(
         "%s service names: datacenter=%s node=%s services=%s",
         "granted" if is_active else "withdrew", machine.datacenter, machine.node, ",".join(services),

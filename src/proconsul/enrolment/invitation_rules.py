@@ -33,7 +33,7 @@ def find_invalidity(
         return Invalidity(
             inv.REVOKED, f"was revoked, because {datacenter} was removed from the federation"
         )
-    if invitation.is_revoked or record.revocation(Revoked.INVITATION, invitation.id):
+    if invitation.is_revoked or record.revocation(Revoked.INVITATION, invitation.id, datacenter):
         return Invalidity(inv.REVOKED, "was revoked")
     if now_ns >= invitation.expires_ns:
         return Invalidity(inv.EXPIRED, f"expired at {format_expiry(invitation)}")
@@ -56,9 +56,12 @@ def users_of(record: Membership, invitation: inv.Invitation) -> list[tuple[str, 
         machine.enrolment_id: (machine.node, machine.key_id)
         for machine in record.machines.values()
         if machine.enrolment_id not in planned
+        and machine.datacenter == invitation.datacenter
         and (
             machine.invitation == invitation.id
-            or record.revocation(Revoked.INVITATION, f"{invitation.id}/{machine.enrolment_id}")
+            or record.revocation(
+                Revoked.INVITATION, f"{invitation.id}/{machine.enrolment_id}", machine.datacenter
+            )
         )
     }
     return list(

@@ -83,7 +83,7 @@ def sign(context: ServerContext, datacenter: str, applicant: Applicant) -> tuple
     except SigningRequestError as error:
         raise EnrolmentRefusedError(f"the certificate cannot be signed: {error}") from None
     key_id = key_id_of(load_certificate(chain))
-    if is_key_revoked(context.membership.refresh(), key_id):
+    if is_key_revoked(context.membership.refresh(), key_id, datacenter):
         raise EnrolmentRefusedError(
             f"the key of {applicant.node} was revoked: delete join-key.pem in its configuration"
             " directory, and repeat this command"
@@ -91,9 +91,9 @@ def sign(context: ServerContext, datacenter: str, applicant: Applicant) -> tuple
     return chain, key_id
 
 
-def is_key_revoked(record: Membership, key_id: str) -> bool:
+def is_key_revoked(record: Membership, key_id: str, datacenter: str = "") -> bool:
     """Returns True if a key must not be enrolled again, under any name."""
-    earlier = (machine for machine in record.machines.values() if machine.key_id == key_id)
+    earlier = record.holders_of(key_id, datacenter)
     return bool(record.revocation(Revoked.KEY, key_id) or not all(map(record.is_active, earlier)))
 
 
@@ -238,7 +238,9 @@ async def _add_to_record(
     )
     replaced = {holder.enrolment_id for holder in holders} - {listed.enrolment_id}
     await context.membership.commit(
-        listed, *(Revocation(Revoked.MACHINE, old, listed.enrolled_s, REPLACED) for old in replaced)
+        listed,
+        *(Revocation(Revoked.MACHINE, old, listed.enrolled_s, REPLACED) for old in replaced),
+        about=datacenter,
     )
     if replaced:
         await reconcile(context)

@@ -102,5 +102,6 @@ async def commit(
         )
         spent = f"{invitation}/{machine.enrolment_id}"
         await membership.commit(
-            Revocation(Revoked.INVITATION, spent, machine.enrolled_s, "changed roles")
+            Revocation(Revoked.INVITATION, spent, machine.enrolled_s, "changed roles"),
+            about=datacenter,
         )

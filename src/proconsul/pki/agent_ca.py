@@ -8,6 +8,7 @@ from __future__ import annotations
 import ipaddress
 import re
 from datetime import UTC, datetime, timedelta
+from urllib.parse import urlsplit
 
 from cryptography import x509
 from cryptography.hazmat.primitives import hashes
@@ -17,7 +18,7 @@ from msgspec.structs import replace
 
 from proconsul.domain.diagnosis.held_certificates import MANAGED_CA_NAME
 from proconsul.domain.enrolment.agent_ca import AgentName, Root, Signer
-from proconsul.domain.federation.server_names import agent_uri, server_name
+from proconsul.domain.federation.server_names import URI_PREFIX, agent_uri, server_name
 from proconsul.pki.ca import key_usage, new_builder
 from proconsul.pki.certificates import (
     PublicKey,
@@ -42,6 +43,7 @@ CHAIN_MAX = 8
 """The certificates that a new root inherits. Each rotation adds one, or two after a promotion."""
 ADDRESSES_MAX = 16
 
+_LOOPBACK = ("127.0.0.1", "::1")
 _LABEL = r"[A-Za-z0-9_-]{1,63}"
 
 
@@ -95,20 +97,45 @@ def oldest_generation(bundle: str) -> int:
     return int(found[0].value) if found else 0
 
 
-def sign_intermediate(signer: Signer, datacenter: str, request: str, now: datetime) -> str:
+def sign_intermediate(
+    signer: Signer,
+    datacenter: str,
+    request: str,
+    now: datetime,
+    *,
+    constraints: x509.NameConstraints | None = None,
+) -> str:
     """Returns the chain of a datacenter's new signer. Raises `SigningRequestError`."""
     public = _requested_key(request)
     subject = common_name(f"{MANAGED_CA_NAME} {key_id(public).hex()[:16]} {datacenter}"[:64])
-    return _sign_ca(signer, subject, public, now)
+    return _sign_ca(signer, subject, public, now, constraints=constraints)
+
+
+def branch_constraints(datacenter: str, domain: str) -> x509.NameConstraints:
+    """Returns the names for which a branch can sign: those of its own agents, and loopback.
+
+    Every verifier of the chain enforces them, also below further signers (RFC 5280, section 4.2.1.10).
+    """
+    domain = domain.rstrip(".")
+    hosts = server_name(datacenter, domain), f"client.{datacenter}.{domain}", "localhost"
+    permitted = [
+        *map(x509.DNSName, hosts),
+        *(x509.IPAddress(ipaddress.ip_network(address)) for address in _LOOPBACK),
+        x509.UniformResourceIdentifier(urlsplit(URI_PREFIX).netloc),
+    ]
+    return x509.NameConstraints(permitted, None)
 
 
 def sign_agent(
     signer: Signer, name: AgentName, domain: str, request: str, now: datetime, ttl_s: float
 ) -> str:
     """Returns an agent's certificate chain. Raises `SigningRequestError` for a bad name or request."""
+    authority = load_certificate(signer.certificate)
+    if any(extension.oid == x509.NameConstraints.oid for extension in authority.extensions):
+        name = replace(name, addresses=())
     names = _alternative_names(name, domain.rstrip("."))
     subject = common_name(names[0].value[:64])
-    issuer = load_certificate(signer.certificate).subject
+    issuer = authority.subject
     end = now + timedelta(seconds=ttl_s)
     usages = [ExtendedKeyUsageOID.SERVER_AUTH, ExtendedKeyUsageOID.CLIENT_AUTH]
     builder = (
@@ -136,7 +163,7 @@ def _alternative_names(name: AgentName, domain: str) -> list[x509.GeneralName]:
     if name.is_server and not re.fullmatch(rf"{_LABEL}(\.{_LABEL})*", node):
         raise SigningRequestError(f"server name {node!r}: use letters, digits, - and _")
     try:
-        addresses = dict.fromkeys(map(ipaddress.ip_address, (*name.addresses, "127.0.0.1", "::1")))
+        addresses = dict.fromkeys(map(ipaddress.ip_address, (*name.addresses, *_LOOPBACK)))
     except ValueError as error:
         raise SigningRequestError(str(error)) from None
     if len(addresses) > ADDRESSES_MAX:
@@ -158,12 +185,21 @@ def _requested_key(request: str) -> PublicKey:
     return public
 
 
-def _sign_ca(signer: Signer, subject: x509.Name, public: PublicKey, now: datetime) -> str:
-    # There are no name constraints and no path length: any datacenter may become the primary.
+def _sign_ca(
+    signer: Signer,
+    subject: x509.Name,
+    public: PublicKey,
+    now: datetime,
+    *,
+    constraints: x509.NameConstraints | None = None,
+) -> str:
+    # There is no path length, because every signer certifies its successor, also while it is cut off.
     issuer = load_certificate(signer.certificate).subject
     builder = _builder(
         subject=subject, issuer=issuer, public=public, now=now, end=_end(now, signer), is_ca=True
     )
+    if constraints is not None:
+        builder = builder.add_extension(constraints, critical=True)
     return _sign(builder, signer.key) + signer.chain
 
 

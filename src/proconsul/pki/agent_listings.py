@@ -9,7 +9,7 @@ from cryptography.exceptions import InvalidSignature
 from cryptography.hazmat.primitives import hashes
 from cryptography.hazmat.primitives.asymmetric import ec
 from cryptography.hazmat.primitives.serialization import Encoding, PublicFormat
-from msgspec import json
+from msgspec import UNSET, json
 from msgspec.structs import replace
 
 from proconsul.domain.enrolment.agent_ca import Signer
@@ -68,7 +68,7 @@ def verify_signatures(
 ) -> Membership:
     """Returns the trust and the machines in `rows` that a valid signer of `record` has signed.
 
-    Only the signers of the datacenters in `issuers` count, or all if that is None. Endorsements lead from
+    Only the signers of the full members in `issuers` count, or of all if that is None. Endorsements lead from
     the signers that `record` knows to their successors.
     """
 
@@ -76,7 +76,9 @@ def verify_signatures(
         return {
             signer.key_id
             for signer in known.valid_signers()
-            if signer.key_id and (issuers is None or signer.datacenter in issuers)
+            if signer.key_id
+            and not known.roles.is_branch(signer.datacenter)
+            and (issuers is None or signer.datacenter in issuers)
         }
 
     found = Membership()
@@ -84,6 +86,7 @@ def verify_signatures(
     while ready := pending.keys() & (valid := keys(record.merged(found))):
         for endorsement in map(pending.pop, ready):
             found = found.merged(Membership.of(endorsement, endorsement.trust))
+            found = found.merged(Membership.decode(endorsement.rows or {}))
     new = (
         machine for machine in rows.machines.values() if record.machines.get(machine.id) != machine
     )
@@ -94,7 +97,25 @@ def verify_signatures(
         for row in machines
         if row.incarnation > 0
     )
-    return found.merged(Membership.of(*machines, *roles))
+    marks = {(row.datacenter, row.incarnation) for row in machines if row.branch}
+    marked = Roles(confined=dict(sorted(marks)))
+    return found.merged(Membership.of(*machines, *roles, marked))
+
+
+def listed_by_branch(record: Membership, rows: Membership, datacenter: str) -> Membership:
+    """Returns the machines in `rows` that a branch has signed for itself. A full member yields none."""
+    if not record.roles.is_branch(datacenter):
+        return Membership()
+    keys = {row.key_id for row in record.valid_signers() if row.datacenter == datacenter} - {""}
+    return Membership.of(
+        *(
+            machine
+            for machine in rows.machines.values()
+            if machine.datacenter == datacenter
+            and record.roles.admits(datacenter, machine.incarnation)
+            and signer_of(machine) in keys
+        )
+    )
 
 
 def _signed_bytes(row: ListedMachine | Endorsement | Generation) -> bytes:
@@ -103,7 +124,9 @@ def _signed_bytes(row: ListedMachine | Endorsement | Generation) -> bytes:
         fields = lineage.cluster, lineage.generation, lineage.history, lineage.first_term
         return json.encode(("proconsul generation 1", row.datacenter, row.node, row.at_ns, *fields))
     if isinstance(row, Endorsement):
-        return json.encode(("proconsul endorsed trust 1", row.trust))
+        added = (value for value in (row.rows, row.version) if value is not UNSET)
+        return json.encode(("proconsul endorsed trust 1", row.trust, *added))
     identity = row.datacenter, row.incarnation, row.node, row.roles, row.key_id
     enrolment = row.enrolment_id, row.invitation, row.enrolled_s
-    return json.encode(("proconsul listed machine 1", *identity, *enrolment))
+    mark = () if row.branch is UNSET else (row.branch,)
+    return json.encode(("proconsul listed machine 1", *identity, *enrolment, *mark))

@@ -95,7 +95,7 @@ def verify_request(
         public.verify(signature, _signed_bytes(request), ec.ECDSA(hashes.SHA256()))
     except (InvalidSignature, ValueError):
         raise CertificateError("the request is not signed by the key of its certificate") from None
-    signer = _nearest_signer(chain, trust)
+    signer = _nearest_signer(chain, trust, claims.name.datacenter)
     return claims, None if signer is None or signer.revoked else signer
 
 
@@ -122,12 +122,16 @@ def _load_chain(pem: str) -> list[x509.Certificate]:
     return [load_certificate(block + _END) for block in pem.split(_END)[:-1]]
 
 
-def _nearest_signer(chain: list[x509.Certificate], trust: Trust) -> KnownSigner | None:
+def _nearest_signer(
+    chain: list[x509.Certificate], trust: Trust, datacenter: str
+) -> KnownSigner | None:
     """Returns the first known signer on the path from the leaf to a root.
 
     A path to the root is not enough, because the intermediate of a removed datacenter still has one.
     """
     known = {signer.key_id: signer for signer in trust.signers}
+    # Another datacenter may have announced the same key.
+    known |= {signer.key_id: signer for signer in trust.signers if signer.datacenter == datacenter}
     for certificate, issuer in pairwise(chain):
         if not _is_issued_by(certificate, issuer):
             return None

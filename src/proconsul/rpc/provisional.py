@@ -7,8 +7,6 @@ PROVISIONAL = BranchAccess("Anything.", EVERYTHING, request_bytes_max=REQUEST_BY
 NAMES = """
 
 
-AgentCA.SignIntermediate AgentCA.Trust AgentCA.Status Federation.Roles Federation.Primary
-
 FederationState.Apply FederationState.List FederationState.Get Status.RaftStats Status.Inspect
 Internal.FederationSurvey Internal.FederationLinks Internal.ServerDetails Status.Clock Status.DialBack
 Federation.ServiceNames Federation.History Internal.ReplicationProblems ACL.ReplicationStatus

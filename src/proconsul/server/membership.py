@@ -12,8 +12,9 @@ from proconsul.cluster import membership_file
 from proconsul.cluster.peer_admission import PeerAdmission
 from proconsul.compat.capabilities import Capability
 from proconsul.compat.servers import Requirement
+from proconsul.domain.enrolment.grants import Grant
 from proconsul.domain.errors import DomainError
-from proconsul.domain.federation.membership import KEY_PREFIXES, Membership, Row
+from proconsul.domain.federation.membership import KEY_PREFIXES, Membership, Revocation, Row
 from proconsul.domain.federation.roles import Roles
 from proconsul.domain.federation.token_ledger import TokenLedger
 from proconsul.domain.federation.trust_policy import TrustPolicy
@@ -140,13 +141,20 @@ class MembershipTracker:
         is_managed = self._context.config.agent_ca.enabled
         return (record if is_managed else Membership(record.roles)).encode()
 
-    async def commit(self, *rows: Row) -> Membership:
+    async def commit(self, *rows: Row, about: str = "") -> Membership:
         """Merges rows into the record on the leader, and returns the result.
 
         It also commits all that was learned from others. Each row is one entry of the log, in the order of
         `Membership.encode`. Raises Raft's errors, and `DomainError` beside a server of Consul.
+
+        `about` is the datacenter whose machines the revocations and grants concern. If that is a branch, they
+        count only there, because it has chosen their IDs.
         """
         context = self._context
+        if about != context.datacenter and (scope := self.current.scope(about)):
+            rows = tuple(
+                row.scoped(scope) if isinstance(row, Revocation | Grant) else row for row in rows
+            )
         added = Membership.of(*rows)
         if rows and not self.storable(added):
             self.learn(added)

@@ -118,6 +118,7 @@ class _Validator:
     def _are_valid_roles(self, roles: Roles) -> bool:
         topology = roles.relaying or Topology()
         counts = [*roles.removals.values(), topology.version]
+        counts += (roles.confined or {}).values()
         numbers: list[int] = []
         for row in roles.history:
             counts += row.epoch, row.removals
@@ -126,6 +127,7 @@ class _Validator:
             all(map(self._is_count, counts))
             and len(topology.relays) <= RELAYS_MAX
             and all(map(_DATACENTER.fullmatch, (*topology.relays, *topology.spokes)))
+            and all(map(_DATACENTER.fullmatch, roles.confined or ()))
             and all(0 <= number < 1 << 63 for number in numbers)
             and self._fits(self.record.roles, self.record.roles.merged(roles), ROLES_BYTES_MAX)
         )
@@ -157,7 +159,13 @@ class _Validator:
         return _is_id(row.id) and not name_problem(row.service) and self._is_count(row.changes)
 
     def _is_valid_endorsement(self, row: Endorsement) -> bool:
-        return _is_id(row.signer) and _is_id(row.signature) and self._is_valid_trust(row.trust)
+        return (
+            _is_id(row.signer)
+            and _is_id(row.signature)
+            and self._is_valid_trust(row.trust)
+            and self._is_count(row.version or 0)
+            and self._fits({}, row.rows or {}, TRUST_BYTES_MAX)
+        )
 
 
 def _where(rows: Mapping[str, T], is_valid: Callable[[T], bool]) -> dict[str, T]:
@@ -180,9 +188,11 @@ def _has_existed(datacenter: str, incarnation: int, roles: Roles) -> bool:
 
 
 def _is_valid_machine(machine: ListedMachine, roles: Roles) -> bool:
+    last_confined = (roles.confined or {}).get(machine.datacenter, -1)
     return (
         _is_storable(machine)
         and _has_existed(machine.datacenter, machine.incarnation, roles)
+        and (not machine.branch or last_confined >= machine.incarnation)
         and all(
             map(
                 _is_id,

@@ -44,6 +44,10 @@ class Grant(Struct, frozen=True, order=True):
         """Returns the row that grants or withdraws the name."""
         return Grant(self.enrolment_id, self.service, self.changes + (is_active != self.is_active))
 
+    def scoped(self, scope: str) -> Grant:
+        """Returns the row that counts only for the machines in a `Membership.scope`."""
+        return Grant(scope + self.enrolment_id, self.service, self.changes)
+
     def merged(self, other: Grant) -> Grant:
         """Returns the later row."""
         return max(self, other)

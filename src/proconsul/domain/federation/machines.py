@@ -113,11 +113,12 @@ def enrolments(record: Membership) -> list[list[ListedMachine]]:
 
 def summarize_all(record: Membership) -> tuple[MachineSummary, ...]:
     """Describes all enrolments, with their service names."""
-    granted = record.granted()
-    return tuple(
-        summarize(record, machines, granted.get(machines[0].enrolment_id, ()))
-        for machines in enrolments(record)
-    )
+    granted = {name: record.granted(name) for name in ("", *record.roles.branches)}
+    summaries = []
+    for machines in enrolments(record):
+        names = granted.get(machines[0].datacenter, granted[""])
+        summaries.append(summarize(record, machines, names.get(machines[0].enrolment_id, ())))
+    return tuple(summaries)
 
 
 def summarize(
@@ -126,8 +127,10 @@ def summarize(
     """Describes one result of `enrolments`."""
     valid = list(filter(record.is_active, machines))
     machine = (valid or machines)[0]
-    key_revocation = record.revocation(Revoked.KEY, machine.key_id)
-    revocation = key_revocation or record.revocation(Revoked.MACHINE, machine.enrolment_id)
+    key_revocation = record.revocation(Revoked.KEY, machine.key_id, machine.datacenter)
+    revocation = key_revocation or record.revocation(
+        Revoked.MACHINE, machine.enrolment_id, machine.datacenter
+    )
     inactive_state = REVOKED if key_revocation else REPLACED if revocation else REMOVED
     return MachineSummary(
         datacenter=machine.datacenter,

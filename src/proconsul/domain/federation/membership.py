@@ -8,11 +8,12 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Mapping
 from enum import StrEnum
-from typing import Any, Protocol, Self, TypeAlias, TypeVar
+from typing import Annotated, Any, Protocol, Self, TypeAlias, TypeVar
 
-from msgspec import Struct, field, json
+from msgspec import UNSET, Struct, UnsetType, field, json
 from msgspec.structs import replace
 
+from proconsul.compat.capabilities import Capability
 from proconsul.domain.enrolment.agent_ca import KnownSigner, Trust
 from proconsul.domain.enrolment.grants import Grant
 from proconsul.domain.enrolment.machines import SERVER
@@ -63,6 +64,8 @@ class ListedMachine(Struct, frozen=True, order=True):
     signer: str = ""
     """The public key that made `signature`. Both are empty for a machine that an older build enrolled."""
     signature: str = ""
+    branch: Annotated[bool | UnsetType, Capability.BRANCHES] = UNSET
+    """True if its datacenter was a branch then. The signature covers it, so the row proves the mark."""
 
     @property
     def id(self) -> str:
@@ -79,7 +82,12 @@ class ListedMachine(Struct, frozen=True, order=True):
 
     def merged(self, other: ListedMachine) -> ListedMachine:
         """Chooses between two enrolments of the same key."""
-        return max(self, other, key=lambda row: (row.incarnation, row.enrolled_s, row))
+
+        def rank(row: ListedMachine) -> tuple[int, int, ListedMachine, bool]:
+            comparable = replace(row, branch=bool(row.branch))
+            return row.incarnation, row.enrolled_s, comparable, row.branch is UNSET
+
+        return max(self, other, key=rank)
 
 
 class ListedToken(Struct, frozen=True, order=True):
@@ -137,11 +145,16 @@ class Revocation(Struct, frozen=True, order=True):
     def id(self) -> str:
         return f"{self.kind}/{self.subject}"
 
+    def scoped(self, scope: str) -> Revocation:
+        """Returns the row that counts only for the things in a `Membership.scope`."""
+        return replace(self, subject=scope + self.subject)
+
     def merged(self, other: Revocation) -> Revocation:
         """Returns the earlier one."""
         return min(self, other)
 
 
+SCOPE_END = ":"
 REPLACED = "replaced"
 """The reason of a revocation that a successor under the same name has caused."""
 ENDORSEMENTS_SHOWN = 6
@@ -157,6 +170,10 @@ class Endorsement(Struct, frozen=True):
     signer: str = ""
     """The public key that made `signature`."""
     signature: str = ""
+    rows: Annotated[dict[str, str] | UnsetType, Capability.BRANCHES] = UNSET
+    """Further encoded rows, once there is a branch: nobody accepts those from it without a signature."""
+    version: Annotated[int | UnsetType, Capability.BRANCHES] = UNSET
+    """Grows with each change of `rows`."""
 
     @property
     def id(self) -> str:
@@ -166,7 +183,7 @@ class Endorsement(Struct, frozen=True):
     def rank(self) -> tuple[int, ...]:
         """Grows with each change of the trust."""
         signers = sum(1 + signer.revoked for signer in self.trust.signers)
-        return *self.trust.progress, signers + len(self.trust.skipped)
+        return *self.trust.progress, signers + len(self.trust.skipped), self.version or 0
 
     def merged(self, other: Endorsement) -> Endorsement:
         """Returns the later one."""
@@ -326,7 +343,8 @@ class Membership(Struct, frozen=True):
         return [
             signer
             for signer in signers
-            if not (signer.revoked or self.revocation(Revoked.SIGNER, signer.key_id))
+            if not signer.revoked
+            and not self.revocation(Revoked.SIGNER, signer.key_id, signer.datacenter)
         ]
 
     def latest_endorsements(self) -> tuple[Endorsement, ...]:
@@ -338,26 +356,52 @@ class Membership(Struct, frozen=True):
         """Returns the row of a key under a name, whether or not it is still active."""
         return self.machines.get(f"{datacenter}/{node.lower()}/{key_id}")
 
-    def revocation(self, kind: Revoked, subject: str) -> Revocation | None:
-        """Returns the revocation of something, if there is one."""
-        return self.revocations.get(f"{kind}/{subject}")
+    def holders_of(self, key_id: str, datacenter: str) -> list[ListedMachine]:
+        """Returns the rows of a key that `datacenter` presents. A branch could list anybody's key."""
+        others = set(self.roles.confined or ()) - {datacenter}
+        return [
+            machine
+            for machine in self.machines.values()
+            if machine.key_id == key_id and machine.datacenter not in others
+        ]
+
+    def scope(self, datacenter: str) -> str:
+        """Returns the prefix that limits an ID to one branch, such as `shop7@0:`; "" for a full member."""
+        if not self.roles.is_branch(datacenter):
+            return ""
+        return f"{datacenter}@{self.roles.incarnation(datacenter)}{SCOPE_END}"
+
+    def revocation(self, kind: Revoked, subject: str, datacenter: str = "") -> Revocation | None:
+        """Returns the revocation of something, if any. Outside a branch, its things need `datacenter`."""
+        found = self.revocations.get(f"{kind}/{subject}")
+        scope = self.scope(datacenter)
+        if scope and (scoped := self.revocations.get(f"{kind}/{scope}{subject}")):
+            return min(filter(None, (found, replace(scoped, subject=subject))))
+        return found
 
     def invitations_of(self, machine: ListedMachine) -> set[str]:
         """Returns the IDs of the invitations with which a machine has joined or changed its roles."""
+        scope = self.scope(machine.datacenter)
         spent = (
-            row.subject.partition("/")
+            row.subject.removeprefix(scope).partition("/")
             for row in self.revocations.values()
             if row.kind is Revoked.INVITATION
         )
         return {
             machine.invitation,
-            *(used for used, _, by in spent if by == machine.enrolment_id),
+            *(
+                used
+                for used, _, by in spent
+                if by == machine.enrolment_id and SCOPE_END not in used
+            ),
         } - {""}
 
     def replacement(self, datacenter: str, node: str, key_id: str) -> Revocation | None:
         """Returns the revocation of a machine if a successor has taken its name."""
         machine = self.machine(datacenter, node, key_id)
-        revocation = self.revocation(Revoked.MACHINE, machine.enrolment_id) if machine else None
+        revocation = (
+            self.revocation(Revoked.MACHINE, machine.enrolment_id, datacenter) if machine else None
+        )
         return (
             revocation
             if revocation
@@ -365,23 +409,31 @@ class Membership(Struct, frozen=True):
             else None
         )
 
-    def notice_for(self, key_id: str) -> Revocation | None:
+    def notice_for(self, key_id: str, datacenter: str = "") -> Revocation | None:
         """Returns the revocation to show to the holder of a key. It lacks the operator's private text."""
-        for machine in (machine for machine in self.machines.values() if machine.key_id == key_id):
-            if revocation := self.revocation(Revoked.MACHINE, machine.enrolment_id):
+        for machine in self.holders_of(key_id, datacenter):
+            if revocation := self.revocation(Revoked.MACHINE, machine.enrolment_id, datacenter):
                 is_replaced = self.replacement(machine.datacenter, machine.node, key_id)
                 return replace(revocation, reason=REPLACED if is_replaced else "revoked")
         return None
 
-    def grant(self, enrolment_id: str, service: str) -> Grant:
+    def grant(self, enrolment_id: str, service: str, datacenter: str = "") -> Grant:
         """Returns the row of a machine's service name. It has no changes if the name was never granted."""
         blank = Grant(enrolment_id, service)
-        return self.grants.get(blank.id, blank)
+        rows = (self.grants.get(scope + blank.id, blank) for scope in {"", self.scope(datacenter)})
+        return replace(blank, changes=max(row.changes for row in rows))
 
-    def granted(self) -> dict[str, list[str]]:
-        """Returns the sorted service names by enrolment ID."""
+    def granted(self, datacenter: str = "") -> dict[str, list[str]]:
+        """Returns the sorted service names by enrolment ID. Outside a branch, its names need `datacenter`."""
+        grants = self.grants
+        if scope := self.scope(datacenter):
+            own = (row for key, row in grants.items() if key.startswith(scope))
+            grants = _union(
+                grants,
+                (replace(row, enrolment_id=row.enrolment_id.removeprefix(scope)) for row in own),
+            )
         names: dict[str, list[str]] = {}
-        for row in sorted(row for row in self.grants.values() if row.is_active):
+        for row in sorted(row for row in grants.values() if row.is_active):
             names.setdefault(row.enrolment_id, []).append(row.service)
         return names
 
@@ -400,8 +452,8 @@ class Membership(Struct, frozen=True):
         return (
             machine.incarnation == roles.incarnation(name)
             and (name == within or roles.admits(name, machine.incarnation))
-            and not self.revocation(Revoked.MACHINE, machine.enrolment_id)
-            and not self.revocation(Revoked.KEY, machine.key_id)
+            and not self.revocation(Revoked.MACHINE, machine.enrolment_id, name)
+            and not self.revocation(Revoked.KEY, machine.key_id, name)
         )
 
     def members(self, datacenter: str = "", node: str = "") -> list[ListedMachine]:

@@ -6,6 +6,7 @@ in whatever order they meet (a state-based CRDT; Shapiro et al., 2011).
 
 from __future__ import annotations
 
+from itertools import dropwhile, filterfalse
 from typing import Annotated
 
 from msgspec import UNSET, Struct, UnsetType, field
@@ -73,8 +74,12 @@ class Roles(Struct, frozen=True):
 
     @property
     def topology(self) -> Topology:
-        """The relays and spokes in force."""
-        return self.relaying.without(self.removed) if self.relaying else Topology()
+        """The relays and spokes in force. A branch is a spoke, whatever a concurrent change has declared."""
+        declared = self.relaying.without(self.removed) if self.relaying else Topology()
+        if not (branches := self.branches):
+            return declared
+        relays = (name for name in declared.relays if name not in branches)
+        return declared.changed(relays, branches.union(declared.spokes))
 
     @property
     def latest(self) -> Promotion:
@@ -98,13 +103,18 @@ class Roles(Struct, frozen=True):
 
         The name of a former primary is outdated. Any other name was set by hand since, and is obeyed.
         """
-        return self.latest.primary if self.history and configured in self.primaries else configured
+        if self.history and (configured in self.primaries or self.is_branch(configured)):
+            return self.latest.primary
+        if self.is_branch(configured):  # The first promotion was that of a branch.
+            return next(filterfalse(self.is_branch, self.primaries), configured)
+        return configured
 
     def issuers(self, primary: str) -> set[str]:
-        """Returns `primary`, and the datacenters that were the primary in their present incarnation."""
+        """Returns `primary`, and the full members that were the primary in their present incarnation."""
         terms = [(row.primary, row.removals) for row in self.history]
         terms += [(name, 0) for name in self.primaries if self.history]
-        return {primary} | {name for name, count in terms if self.removals.get(name, 0) == count}
+        names = {primary} | {name for name, count in terms if self.removals.get(name, 0) == count}
+        return set(filterfalse(self.is_branch, names))
 
     def promoted(self, promotion: Promotion) -> Roles:
         """Returns the roles after a promotion."""
@@ -125,10 +135,17 @@ class Roles(Struct, frozen=True):
         return replace(self, relaying=topology) if topology.version else self
 
     def merged(self, other: Roles) -> Roles:
-        """Returns what follows from both copies."""
+        """Returns what follows from both copies.
+
+        If a datacenter was both promoted and confined during a split, its promotion is void.
+        """
         confined = [*(self.confined or {}).items(), *(other.confined or {}).items()]
+
+        def is_of_branch(row: Promotion) -> bool:
+            return any(name == row.primary and last >= row.removals // 2 for name, last in confined)
+
         return Roles(
-            max(self.history, other.history),
+            max(tuple(dropwhile(is_of_branch, copy.history)) for copy in (self, other)),
             tuple(sorted({*self.primaries, *other.primaries})),
             dict(sorted([*self.removals.items(), *other.removals.items()])),
             max(self.relaying, other.relaying)

@@ -175,7 +175,7 @@ class TrustFollower:
         holders = {
             signer.datacenter for signer in record.trust.signers if signer.root_id == root.key_id
         }
-        holders -= {context.datacenter, *record.roles.removed}
+        holders -= {context.datacenter, *record.roles.removed, *record.roles.branches}
         request = sign_request(
             SignedRequest(csr=csr, root_id=root.key_id),
             self._tls.certificate_pem + self._tls.key_pem,

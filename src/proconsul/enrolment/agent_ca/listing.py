@@ -4,11 +4,14 @@ from __future__ import annotations
 
 import logging
 
+from msgspec import UNSET
+
 from proconsul.cluster.client_view import client_view
 from proconsul.cluster.peer_admission import PeerAdmission
 from proconsul.domain.enrolment.agent_ca import KnownSigner, SignedRequest
 from proconsul.domain.enrolment.machines import token_kinds
 from proconsul.domain.errors import DomainError, ReplacedError
+from proconsul.domain.federation.branch_rows import view_for
 from proconsul.domain.federation.membership import (
     MACHINES,
     ListedMachine,
@@ -16,10 +19,11 @@ from proconsul.domain.federation.membership import (
     Revocation,
     Revoked,
 )
+from proconsul.domain.federation.roles import Roles
 from proconsul.domain.federation.token_ledger import TokenLedger
 from proconsul.enrolment.agent_ca import upgrade
 from proconsul.enrolment.agent_ca.signing import NoSignerError, ca_state, valid_signer
-from proconsul.pki.agent_listings import sign_listing, verify_signatures
+from proconsul.pki.agent_listings import listed_by_branch, sign_listing, verify_signatures
 from proconsul.pki.agent_proofs import AgentCertificate, verify_request
 from proconsul.runtime.workers import compute
 from proconsul.server.context import ServerContext
@@ -54,12 +58,15 @@ def new_listing(
         incarnation=context.membership.roles.incarnation(datacenter),
         invitation=invitation,
         enrolled_s=max(context.unix_ns() // 10**9, earliest_s),
+        branch=context.membership.roles.is_branch(datacenter) or UNSET,
     )
     return sign_listing(signer, machine)
 
 
 def first_copy(record: Membership, machine: ListedMachine) -> dict[str, str]:
-    """Returns the encoded rows that a new machine starts with. Only a server gets the whole record."""
+    """Returns the encoded rows that a new machine starts with. A full member's server gets all."""
+    if record.roles.is_branch(machine.datacenter):
+        record = view_for(record, machine.datacenter)
     view = record if machine.is_server else client_view(record, machine.datacenter)
     return view.merged(Membership.of(machine)).encode()
 
@@ -78,7 +85,7 @@ async def recognise(
     """Returns the row of a key whose possession is proved. Raises `DomainError` unless it is active.
 
     If the record lacks the row or has earlier roles, the leader commits the one in `listing`, provided a
-    primary has signed it.
+    primary or this branch has signed it.
     """
     membership = context.membership
     identity = context.config.identity
@@ -89,7 +96,8 @@ async def recognise(
     known = record.machine(*key)
     shown = rows.machine(*key)
     if known is None or (shown and known.merged(shown) != known):
-        rows = verify_signatures(record, rows, record.roles.issuers(identity.primary_datacenter))
+        signed = verify_signatures(record, rows, record.roles.issuers(identity.primary_datacenter))
+        rows = signed.merged(listed_by_branch(record, rows, context.datacenter))
         rows = well_formed(
             record, membership.policy, name.datacenter, rows, now_ns=context.unix_ns()
         )
@@ -102,7 +110,9 @@ async def recognise(
             machine = await upgrade.earlier_listing(context, held)
         if machine is not None:
             await membership.commit(
-                machine, *(token_revocations(membership.ledger, known, machine) if known else ())
+                Roles(confined=rows.roles.confined),
+                machine,
+                *(token_revocations(membership.ledger, known, machine) if known else ()),
             )
             log.info(
                 "listed a machine that the record lacked: node=%s datacenter=%s",
@@ -145,7 +155,10 @@ def revocations_of(
     # The key comes first: if the leader fails after that row, the next one revokes the signers.
     subjects = [(Revoked.KEY, machine.key_id), (Revoked.MACHINE, machine.enrolment_id)]
     # The mark that its signers were replaced is not enough, since the server itself could have written it.
-    is_done = all(record.revocation(kind, machine.key_id) for kind in (Revoked.KEY, Revoked.SIGNER))
+    is_done = all(
+        record.revocation(kind, machine.key_id, machine.datacenter)
+        for kind in (Revoked.KEY, Revoked.SIGNER)
+    )
     if machine.is_server and not is_done:
         held = (
             signer for signer in record.valid_signers() if signer.datacenter == machine.datacenter

@@ -59,6 +59,8 @@ def listed_server(record: Membership, held: AgentCertificate) -> ListedMachine:
 
 def check_readmission(record: Membership, policy: TrustPolicy, machine: ListedMachine) -> None:
     """Raises `DomainError` unless a listed server may get a current certificate."""
+    if record.roles.is_branch(policy.datacenter) and machine.datacenter != policy.datacenter:
+        raise DomainError(f"{policy.datacenter} is a branch, and readmits only its own servers")
     # A rotation voids the enrolments of a datacenter that has never started.
     started = {signer.datacenter for signer in record.trust.signers if not signer.revoked}
     if not (record.is_active(machine, policy.datacenter) and machine.datacenter in started):
@@ -72,7 +74,7 @@ async def readmit(context: ServerContext, request: SignedRequest, _call: Call) -
     name = held.name
     machine = listed_server(record, held)
     await compute(verify_request, request, Trust())
-    if revocation := record.notice_for(held.key_id):
+    if revocation := record.notice_for(held.key_id, name.datacenter):
         return Readmission(Membership.of(revocation).encode())
     check_readmission(record, context.membership.policy, machine)
     rows = Membership.of(*record.latest_endorsements(), *attested(record, name.datacenter)).encode()
@@ -84,6 +86,8 @@ async def readmit(context: ServerContext, request: SignedRequest, _call: Call) -
     if claims_of(chain).key_id != held.key_id:
         raise DomainError("a server is readmitted only with its listed key")
     log.info("readmitted a server: node=%s datacenter=%s", name.node, name.datacenter)
+    if record.roles.is_branch(name.datacenter):
+        return Readmission(rows, chain)
     return Readmission(rows, chain, {key: row.enrolled_s for key, row in record.machines.items()})
 
 
@@ -131,6 +135,8 @@ class ReadmissionClient:
         """Uses the response of a listed server in `sender`. Raises `ProconsulError`, `OSError`."""
         context = self._context
         record = context.membership.current
+        if sender != context.datacenter and record.roles.is_branch(sender):
+            raise DomainError("it is a branch")
         rows = Membership.decode(response.rows or {})
         issuers = record.roles.issuers(context.config.identity.primary_datacenter)
         # Revocations grant nothing, and `well_formed` checks the signatures of generations.
@@ -140,7 +146,8 @@ class ReadmissionClient:
         if not response.certificate:
             raise DomainError("our key is revoked" if rows.revocations else "it has no signer")
         # The thief of a retired signer may have listed a key here, which the others would then trust.
-        for machine in context.membership.current.members():
+        # They trust no branch, which also enrols machines while it is cut off.
+        for machine in () if context.is_branch else context.membership.current.members():
             if machine.enrolled_s > (response.enrolled_s or {}).get(machine.id, -1):
                 raise DomainError(
                     f"it does not know the enrolment of {machine.datacenter}/{machine.node}. Check `proconsul"

@@ -37,6 +37,8 @@ log = logging.getLogger("proconsul.agent_ca")
 
 POLL_S = 1.0
 PROGRESS_S = 5.0
+BRANCH_GRACE_S = 20.0
+"""How long branches alone may hold a phase back. They are then skipped, and catch up by themselves."""
 
 
 class Rotation:
@@ -45,6 +47,8 @@ class Rotation:
     def __init__(self, context: ServerContext, follower: TrustFollower) -> None:
         self._context = context
         self._follower = follower
+        self._grace: tuple[tuple[int, ...], float] = (), 0.0
+        """The `Trust.progress` at which only branches were awaited, and the loop's time when that ends."""
 
     def _trust(self) -> Trust:
         state = ca_state(self._context)
@@ -80,9 +84,9 @@ class Rotation:
     async def _has_lost_root(self, trust: Trust) -> bool:
         if ca_state(self._context).signer(trust.roots[-1]):
             return False
-        return not any(
-            _can_sign(trust, report) for report in (await self._progress(trust)).values()
-        )
+        reports = await self._progress(trust)
+        certifiers = reports.keys() - self._context.membership.roles.branches
+        return not any(_can_sign(trust, reports[name]) for name in certifiers)
 
     async def _check_names(self, skip: set[str]) -> None:
         trust = self._trust()
@@ -122,14 +126,30 @@ class Rotation:
                 await asyncio.sleep(POLL_S)
 
     async def _advance(self, trust: Trust) -> None:
-        if _evaluate(trust, await self._progress(trust)).waiting:
+        branches = self._context.membership.roles.branches
+        left_behind = branches.intersection(trust.skipped)
+        waiting = _evaluate(trust, await self._progress(trust, left_behind)).waiting
+        awaited = {row.name.partition("/")[0] for row in waiting}
+        if not awaited <= branches or (awaited and not self._has_grace_ended(trust)):
             return
         async with self._follower.lock:
-            if self._trust() == trust:
+            # A branch could announce one signer after another.
+            if _without_signers(self._trust(), branches) == _without_signers(trust, branches):
+                if awaited:
+                    log.warning("the rotation goes on without these branches: %s", sorted(awaited))
+                    trust = replace(trust, skipped=(*trust.skipped, *awaited))
                 await commit_trust(self._context, trust.advanced())
                 log.info("rotation of the agents' CA: phase=%s", trust.advanced().phase)
 
-    async def _progress(self, trust: Trust) -> dict[str, Progress | Refusal]:
+    def _has_grace_ended(self, trust: Trust) -> bool:
+        now = asyncio.get_running_loop().time()
+        if self._grace[0] != trust.progress:
+            self._grace = trust.progress, now + BRANCH_GRACE_S
+        return now >= self._grace[1]
+
+    async def _progress(
+        self, trust: Trust, ignored: frozenset[str] = frozenset()
+    ) -> dict[str, Progress | Refusal]:
         """Returns the report of each datacenter, or the reason why it gave none."""
 
         async def query(datacenter: str) -> Progress | Refusal:
@@ -147,8 +167,13 @@ class Rotation:
             *(signer.datacenter for signer in trust.signers if not signer.revoked),
         }
         known |= set(filter(record.datacenter, record.datacenters))
-        names = sorted(known - record.roles.removed)
+        names = sorted(known - record.roles.removed - ignored)
         return dict(zip(names, await run_concurrently("progress", map(query, names)), strict=True))
+
+
+def _without_signers(trust: Trust, datacenters: frozenset[str]) -> Trust:
+    kept = (signer for signer in trust.signers if signer.datacenter not in datacenters)
+    return replace(trust, signers=tuple(kept))
 
 
 def _can_sign(trust: Trust, report: Progress | Refusal) -> bool:

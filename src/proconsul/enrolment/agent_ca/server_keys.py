@@ -22,7 +22,7 @@ from proconsul.domain.federation.membership import Membership
 from proconsul.net.stream import PeerInfo
 from proconsul.net.tls_config import TlsContexts
 from proconsul.net.tls_errors import TlsUnlistedError
-from proconsul.pki.agent_listings import verify_signatures
+from proconsul.pki.agent_listings import listed_by_branch, verify_signatures
 from proconsul.rpc import methods
 from proconsul.rpc.client.insecure import InsecureCaller
 from proconsul.rpc.client.pool import ConnectionPool
@@ -112,6 +112,9 @@ class ServerKeys:
         async with self._learning:
             # Any datacenter may have been promoted while this client had no server.
             proved = await compute(verify_signatures, self._record, view, None)
+            proved = proved.merged(
+                listed_by_branch(self._record.merged(proved), view, self._identity.datacenter)
+            )
             if refusal := PeerAdmission(self._record.merged(proved), self._identity).refusal(peer):
                 raise TlsUnlistedError(refusal.reason)
             await self._learn(view)

@@ -19,6 +19,7 @@ from proconsul.domain.enrolment.agent_ca import (
     TrustResponse,
 )
 from proconsul.domain.errors import DomainError
+from proconsul.domain.federation.branch_rows import SIGNERS_MAX, accepts_signer
 from proconsul.domain.options import DCSpecificRequest
 from proconsul.enrolment.agent_ca import listing, upgrade
 from proconsul.enrolment.agent_ca.signing import (
@@ -48,7 +49,11 @@ def certify(context: ServerContext, root_id: str, datacenter: str, csr: str) -> 
     if not (held := [own for own in ca_state(context).signers if own.root.key_id == root_id]):
         raise NoSignerError(context.datacenter)
     issuer = min(held, key=lambda own: len(own.chain))
-    return agent_ca.sign_intermediate(issuer, datacenter, csr, utc(context.unix_ns()))
+    constraints = None
+    if context.membership.roles.is_branch(datacenter):
+        constraints = agent_ca.branch_constraints(datacenter, context.config.identity.domain)
+    now = utc(context.unix_ns())
+    return agent_ca.sign_intermediate(issuer, datacenter, csr, now, constraints=constraints)
 
 
 class Signers:
@@ -58,6 +63,7 @@ class Signers:
         self._context = context
         self._data_dir = data_dir
         self._changed = asyncio.Event()
+        self._recording = asyncio.Lock()
 
     async def prepare(self) -> None:
         """Imports the signer that `setup` has left, and the state of an older build."""
@@ -105,12 +111,14 @@ class Signers:
             await wait_for_event(self._changed, wait_s)
         return TrustResponse(index=state_index(context), trust=ca_state(context).trust)
 
-    async def sign_intermediate(self, request: SignedRequest, _call: Call) -> TrustResponse:
+    async def sign_intermediate(self, request: SignedRequest, call: Call) -> TrustResponse:
         """Signs a key for the datacenter of the listed server that asks."""
         context = self._context
         record = self._context.membership.refresh()
         held, issuer = await compute(verify_request, request, record.trust.pruned())
         datacenter = held.name.datacenter
+        if context.is_branch or call.branch not in ("", datacenter):
+            raise DomainError("a branch neither certifies nor requests the signers of others")
         is_upgrading = not upgrade.has_listed(record, datacenter)
         is_listed = record.machine(datacenter, held.name.node, held.key_id)
         if is_listed or not (is_upgrading and upgrade.is_earlier(context, held, issuer)):
@@ -120,7 +128,18 @@ class Signers:
         chain = certify(context, request.root_id, datacenter, request.csr)
         new = KnownSigner(datacenter, agent_ca.key_id_of(load_certificate(chain)), request.root_id)
         if context.config.identity.is_primary:  # a removal must find it, and older builds expect it
-            await commit_trust(context, Trust(signers=(new,)))
+            async with self._recording:
+                self._check_quota(new)
+                await commit_trust(context, Trust(signers=(new,)))
             await update_state(context, lambda old: replace(old, trust=old.trust.with_signers(new)))
         log.info("signed an intermediate: datacenter=%s key=%s", datacenter, new.key_id[:16])
         return TrustResponse(trust=ca_state(context).trust, certificate=chain)
+
+    def _check_quota(self, new: KnownSigner) -> None:
+        record = self._context.membership.refresh()
+        is_limited = record.roles.is_branch(new.datacenter) and new not in record.trust.signers
+        if is_limited and not accepts_signer(record.trust, new):
+            raise DomainError(
+                f"the branch {new.datacenter} has had {SIGNERS_MAX} signers under this root, or the"
+                " key is not new: run `proconsul tls ca rotate` in the primary"
+            )

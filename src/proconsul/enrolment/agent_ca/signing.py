@@ -4,6 +4,8 @@ from __future__ import annotations
 
 from collections.abc import Callable
 
+from msgspec.structs import replace
+
 from proconsul.domain.enrolment.agent_ca import (
     AGENT_CA,
     AgentCaState,
@@ -15,6 +17,7 @@ from proconsul.domain.enrolment.agent_ca import (
     UnmanagedError,
 )
 from proconsul.domain.errors import DomainError
+from proconsul.domain.federation.branch_rows import endorsed_rows
 from proconsul.domain.federation.membership import Endorsement, Membership
 from proconsul.pki import agent_ca
 from proconsul.pki.agent_listings import sign_listing
@@ -70,11 +73,16 @@ async def commit_trust(context: ServerContext, change: Trust) -> None:
     """
     record = context.membership.refresh()
     trust = record.trust.merged(change)
+    endorsed = endorsed_rows(record).encode() if record.roles.confined else {}
     rows = []
     for signer in ca_state(context).signers if context.config.identity.is_primary else ():
         if signer.root in trust.roots:
             row = sign_listing(signer, Endorsement(trust.pruned()))
-            if row.id not in record.endorsements or record.endorsements[row.id].rank < row.rank:
+            known = record.endorsements.get(row.id)
+            if endorsed:
+                version = (known.version or 0) + (known.rows != endorsed) if known else 1
+                row = sign_listing(signer, replace(row, rows=endorsed, version=version))
+            if known is None or known.rank < row.rank:
                 rows.append(row)
     if rows or trust != record.trust:
         await context.membership.commit(trust, *rows)
@@ -92,6 +100,8 @@ def issue(
     state = state or ca_state(context)
     if (signer := state.signer(state.trust.signing_root)) is None:
         raise NoSignerError(context.datacenter)
+    if context.membership.roles.is_branch(name.datacenter):
+        name = replace(name, addresses=())  # It could claim those of any other datacenter.
     domain = config.identity.domain
     now = utc(context.unix_ns())
     ttl_s = config.agent_ca.cert_ttl_s

@@ -32,7 +32,7 @@ def proven_updates(
 
     Its row may be from a primary whose promotion has not arrived here. It then counts only together with
     that promotion, so that no secondary's signer lists a machine unnoticed. Anybody can replay the rows of
-    others, so they prove no promotion.
+    others, so they prove no promotion. A branch proves one only by the new primary's endorsement.
     """
     from proconsul.pki.agent_listings import verify_signatures  # it loads the X.509 library
 
@@ -53,6 +53,9 @@ def proven_updates(
     promoted = verify_signatures(record, rows, roles.issuers(primary))
     own = promoted.machine(hello.datacenter, hello.node, peer.key_id)
     is_proved = own is not None and own.is_server and record.merged(promoted).is_active(own)
+    if record.roles.merged(found.roles).merged(promoted.roles).is_branch(hello.datacenter):
+        is_endorsed = promoted.roles.latest.primary == claimed.latest.primary
+        return promoted if is_proved and is_endorsed else found
     return promoted.merged(Membership(roles)) if is_proved else found
 
 
@@ -66,7 +69,10 @@ def authorized_updates(
     for the rest. Revocations and the hashes of new tokens grant nothing, and always count. So do grants of
     service names and the mesh's roots, which every server could also change with its replication token.
     A generation needs the signature of its own datacenter from every sender, which `well_formed` checks.
+    None of this applies to a branch, whose rows pass `branch_border` instead.
     """
+    if sender != policy.datacenter and record.roles.is_branch(sender):
+        return Membership()
     if not policy.has_managed_ca:
         return Membership(datacenters=updates.datacenters)
     from proconsul.pki.agent_listings import verify_signatures  # it loads the X.509 library

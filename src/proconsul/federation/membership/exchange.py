@@ -2,6 +2,7 @@
 
 A leader calls every other datacenter, and a follower calls its leader. A server without a leader calls
 everybody, since it may lack the very rows that an election needs. Contact in one direction is enough.
+A branch shares only its view, and only with full members.
 """
 
 from __future__ import annotations
@@ -14,14 +15,21 @@ from functools import partial
 
 from msgspec.structs import replace
 
-from proconsul.cluster.peer_admission import PeerAdmission
+from proconsul.cluster.peer_admission import PeerAdmission, datacenters_of
 from proconsul.cluster.router import Router
 from proconsul.compat.capabilities import Capability
 from proconsul.domain.errors import DomainError
+from proconsul.domain.federation.branch_rows import view_for
 from proconsul.domain.federation.membership import Membership
 from proconsul.domain.federation.roles import Roles
 from proconsul.federation.membership import authority
-from proconsul.federation.membership.protocol import ExchangeSession, Hello, Summary
+from proconsul.federation.membership.branch_border import BRANCH_BYTES_MAX, BranchBorder
+from proconsul.federation.membership.protocol import (
+    MESSAGE_BYTES_MAX,
+    ExchangeSession,
+    Hello,
+    Summary,
+)
 from proconsul.federation.primary.exchange import RoleExchange
 from proconsul.federation.states.recorded import is_plausible
 from proconsul.federation.transport.names import ANY_NODE, PLACEHOLDER_ADDRESS
@@ -78,6 +86,7 @@ class MembershipExchange:
         self._is_managed = context.config.agent_ca.enabled
         self._is_enabled = self._is_managed or context.config.federates_through_gateways
         self._summary = Summary(Membership())
+        self._border = BranchBorder(self._membership)
         self._refusals = LogDeduplicator()
         self.exchanged_at: dict[str, float] = {}
         """By datacenter: the loop's time of the last exchange in either direction."""
@@ -106,10 +115,12 @@ class MembershipExchange:
         """Calls all other datacenters now. Returns the failure of each, or None if it has our rows."""
 
         async def attempt(to: Destination) -> tuple[str, Refusal | None]:
+            is_branch = self._membership.roles.is_branch(to.datacenter)
             try:
-                await self.exchange_with(to)
-            except ExchangeError as error:
-                return to.datacenter, Refusal(str(error))
+                async with asyncio.timeout(GREETING_S if is_branch else None):
+                    await self.exchange_with(to)
+            except (ExchangeError, TimeoutError) as error:
+                return to.datacenter, Refusal(str(error) or "timeout")
             return to.datacenter, None
 
         partners = sorted(self._remote_partners(), key=lambda to: to.datacenter)
@@ -123,7 +134,9 @@ class MembershipExchange:
                 await self._exchange(stream, is_caller=True)
         except (ProconsulError, TimeoutError) as error:
             log.debug("failed to exchange the membership record with %s: %s", to.datacenter, error)
-            if self.on_unknown_root and isinstance(error, TlsOwnAuthorityError):
+            branches = self._membership.roles.branches - {self._context.datacenter}
+            may_readmit = to.datacenter not in branches
+            if self.on_unknown_root and may_readmit and isinstance(error, TlsOwnAuthorityError):
                 await self.on_unknown_root(to)  # noqa: ASYNC120 - a cancelled call needs no error
             raise ExchangeError(str(error) or "timeout") from error
 
@@ -163,6 +176,8 @@ class MembershipExchange:
         if record.is_strict:  # the primary admits no other protocol until it has our row
             recorded.add(context.config.identity.primary_datacenter)
         names = recorded.union(self._router.datacenters()) - record.roles.removed
+        if context.is_branch:
+            names -= record.roles.branches
         partners = set()
         for name in names - {context.datacenter}:
             known = self._router.candidates(name)
@@ -194,22 +209,29 @@ class MembershipExchange:
     async def _exchange(self, stream: Stream, *, is_caller: bool) -> None:
         identity = self._context.config.identity
         record = self._membership.refresh()
+        branch = self._membership.branch_of(stream.peer)
+        viewer = self._viewer(stream.peer)
         if self._summary.record is not record:
             self._summary = Summary(record)
         summary = self._summary
-        session = ExchangeSession(stream, is_caller=is_caller)
+        bytes_max = BRANCH_BYTES_MAX if branch else MESSAGE_BYTES_MAX
+        session = ExchangeSession(stream, is_caller=is_caller, bytes_max=bytes_max)
         name = identity.datacenter, identity.node_name.lower()
         own = Hello(
             *name,
             self._roles.describe(),
             tuple(record.members(*name)),
-            summary.digest,
+            self._border.digest(record, viewer) if viewer else summary.digest,
             record.latest_endorsements(),
-            self._keyring.fingerprints if self._keyring else (),
+            self._keyring.fingerprints if self._keyring and not viewer else (),
         )
         async with asyncio.timeout(GREETING_S):
             hello = await self._greet(session, own, stream.peer)
         if hello.digest != own.digest:
+            if branch and not is_caller:
+                self._border.admit_transfer(branch)
+            if viewer := self._viewer(stream.peer):  # The greeting may have brought the mark.
+                summary = Summary(view_for(self._membership.current, viewer))
             async with asyncio.timeout(TRANSFER_S):
                 await session.reconcile(summary, partial(self._learn, stream.peer, hello))
         self.exchanged_at[hello.datacenter] = asyncio.get_running_loop().time()
@@ -220,14 +242,26 @@ class MembershipExchange:
         else:
             self._with_other_key.discard(hello.datacenter)
 
+    def _viewer(self, peer: PeerInfo) -> str:
+        """Returns the branch whose view is exchanged with a peer; "" for the whole record."""
+        context = self._context
+        branch = self._membership.branch_of(peer)
+        if not context.is_branch:
+            return branch
+        if branch:
+            raise DomainError("branches do not exchange the membership record with each other")
+        is_local = datacenters_of(peer, context.config.identity.domain) == {context.datacenter}
+        return "" if is_local else context.datacenter
+
     async def _greet(self, session: ExchangeSession, own: Hello, peer: PeerInfo) -> Hello:
         """Notifies a server that it was replaced or revoked. It may reach none of its own datacenter."""
-        if revocation := self._membership.current.notice_for(peer.key_id):
+        claimed = min(datacenters_of(peer, self._membership.policy.domain), default="")
+        if revocation := self._membership.current.notice_for(peer.key_id, claimed):
             await session.greet(replace(own, gossip_keys=(), revocation=revocation), lambda _: None)
             raise DomainError(f"that server was {revocation.reason}")
         hello = await session.greet(own, partial(self._authenticate, peer))
         if hello.revocation:
-            self._learn(peer, hello, Membership.of(hello.revocation))
+            self._learn(peer, hello, Membership.of(hello.revocation, *hello.endorsements))
         return hello
 
     def _authenticate(self, peer: PeerInfo, hello: Hello) -> None:
@@ -255,9 +289,21 @@ class MembershipExchange:
         if known is None or not known.is_server:  # it may have become a server since
             updates = authority.proven_updates(record, membership.policy, peer, hello)
             membership.learn_from(hello.datacenter, updates)
+            self._learn_local_enrolment(hello)
         admission = PeerAdmission(membership.current, self._context.config.identity)
         if refusal := admission.refusal(peer):
             raise DomainError(f"it comes from {refusal}")
+
+    def _learn_local_enrolment(self, hello: Hello) -> None:
+        """Lists a server that its own branch has enrolled."""
+        from proconsul.pki.agent_listings import listed_by_branch  # it loads the X.509 library
+
+        sender = hello.datacenter
+        rows = listed_by_branch(self._membership.current, Membership.of(*hello.machines), sender)
+        if sender == self._context.datacenter:
+            self._membership.learn_from(sender, rows)
+        elif rows.machines:
+            self._border.learn(sender, rows)
 
     def _learn(self, peer: PeerInfo, sender: Hello, rows: Membership) -> None:
         self._authenticate(peer, sender)  # it may have been revoked since its hello
@@ -265,6 +311,9 @@ class MembershipExchange:
         now_ns = self._context.unix_ns()
         sound = {name: row for name, row in rows.datacenters.items() if is_plausible(row, now_ns)}
         updates = replace(rows, roles=Roles(), datacenters=sound)
+        if branch := membership.branch_of(peer):
+            self._border.learn(branch, updates)
+            return
         authorized = authority.authorized_updates(
             membership.current, membership.policy, sender.datacenter, updates
         )

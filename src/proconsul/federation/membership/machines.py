@@ -189,15 +189,15 @@ class _Machines:
             machine
             for machine in rows
             if not (
-                record.revocation(Revoked.KEY, machine.key_id)
-                and record.revocation(Revoked.MACHINE, machine.enrolment_id)
+                record.revocation(Revoked.KEY, machine.key_id, machine.datacenter)
+                and record.revocation(Revoked.MACHINE, machine.enrolment_id, machine.datacenter)
             )
         ]
         revocations = [
             new for machine in pending for new in revocations_of(record, machine, now_s, m.REVOKED)
         ]
         revocations += (Revocation(Revoked.INVITATION, used, now_s) for used in invitations)
-        await self._membership.commit(*revocations)
+        await self._membership.commit(*revocations, about=rows[0].datacenter)
         await tokens.reconcile(self._context)
         if pending:
             log.warning(
@@ -210,7 +210,9 @@ class _Machines:
         """Returns for each datacenter why it does not enforce the record yet, or None if it does."""
         errors = {self._context.datacenter: None, **await self._exchange.spread()}
         listed = {machine.datacenter for machine in self._membership.current.members()}
-        for name in listed.union(self._router.datacenters()):
+        # Other branches hear of a branch's revocation from the full members.
+        unasked = self._membership.roles.branches if self._context.is_branch else ()
+        for name in listed.union(self._router.datacenters()).difference(unasked):
             if not all(row.has(Capability.MEMBERSHIP) for row in self._router.servers(name)):
                 errors[name] = Refusal("some of its servers have to be upgraded")
             errors.setdefault(name, Refusal("none of its servers is known"))

@@ -65,9 +65,12 @@ def _hash(text: str) -> str:
 class ExchangeSession:
     """Its methods raise `ProconsulError`. The caller sets the deadline and closes the stream."""
 
-    def __init__(self, stream: Stream, *, is_caller: bool) -> None:
+    def __init__(
+        self, stream: Stream, *, is_caller: bool, bytes_max: int = MESSAGE_BYTES_MAX
+    ) -> None:
         self._stream = stream
         self._is_caller = is_caller
+        self._bytes_max = bytes_max
 
     async def greet(self, own: Hello, authenticate: Callable[[Hello], None]) -> Hello:
         """Returns the other side's hello. `authenticate` raises if that side is not a member."""
@@ -90,7 +93,7 @@ class ExchangeSession:
         if self._is_caller:
             await self._send(own)
         size = int.from_bytes(await self._stream.read_exactly(4))
-        if size > bytes_max:
+        if size > min(bytes_max, self._bytes_max):
             raise WireError(f"a message of {size} bytes is too large for the membership exchange")
         try:
             theirs: T = msgspec.json.decode(

@@ -198,7 +198,8 @@ class RecoveryGate:
             if machine.enrolled_s < recovery.started_ns // 10**9
         }
         earlier.discard(self._context.datacenter)
-        return bool(earlier) and earlier <= self._exchange.exchanged_at.keys()
+        unheard = earlier - self._exchange.exchanged_at.keys()
+        return unheard != earlier and unheard <= self._context.membership.roles.branches
 
     def _unheard(self) -> str:
         recovery = self._context.store.metadata.get(RECOVERY).value

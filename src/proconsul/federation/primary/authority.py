@@ -36,6 +36,8 @@ def authorized_roles(
         return roles
     if sender in ours.removed or not _is_same_federation(ours, policy, fingerprint, theirs):
         return None
+    if ours.is_branch(sender):
+        return Roles()
     if ours.is_void(roles.latest):
         log.error(
             "ignoring a promotion of a removed datacenter whose name was admitted again; stop its"

@@ -59,10 +59,10 @@ class RoleExchange:
         body = await self._routes.send(to, method.name, encode(request), deadline)
         return await decode_response(method, body)
 
-    async def respond(self, request: RolesRequest, _call: Call) -> RolesResponse:
+    async def respond(self, request: RolesRequest, call: Call) -> RolesResponse:
         """`Federation.Roles`. Like the list of datacenters, it needs no token."""
         for server in self._routes.servers(request.source_datacenter):
-            if server.node == request.source_node:
+            if server.node == request.source_node and not call.branch:
                 await self.fetch(server)
         return self.describe()
 

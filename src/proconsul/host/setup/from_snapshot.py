@@ -38,7 +38,13 @@ from proconsul.host.setup.rebuild_rules import RebuildFacts, check_rebuild, invi
 from proconsul.host.setup.saved_state import SavedState
 from proconsul.host.setup.server_identity import ServerIdentity
 from proconsul.host.setup.spec import MachineSpec
-from proconsul.host.setup.survivors import Search, Survivor, SurvivorRoute, trusted_survivors
+from proconsul.host.setup.survivors import (
+    Search,
+    Survivor,
+    SurvivorRoute,
+    confine_branches,
+    trusted_survivors,
+)
 from proconsul.host.texts import GATEWAY_TOKEN_FILE, SECRETS_FILE, DatacenterSettings
 from proconsul.mesh.ca.restore import recorded_commands
 from proconsul.pki.gossip_keys import new_gossip_key
@@ -185,6 +191,14 @@ class Rebuild:
         for route, reason in sorted(search.failures.items()):
             if route.datacenter not in reached:
                 self._report(f"==> Did not reach {route.describe()}: {reason}")
+        found = confine_branches(found, record, spec.datacenter)
+        refusing = {row.route.datacenter for row in found if row.is_branch and not row.record}
+        if refusing and not record.roles.is_branch(spec.datacenter):
+            self._report(
+                f"==> Warning: these branches do not accept this server: {', '.join(sorted(refusing))}."
+                " If the CA was rotated or a server was revoked since the snapshot, use a later one, or"
+                " remove them and invite them again"
+            )
         return trusted_survivors(found, record)
 
     def _routes(self, record: Membership) -> set[SurvivorRoute]:

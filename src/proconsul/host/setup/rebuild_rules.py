@@ -27,6 +27,7 @@ def check_rebuild(spec: MachineSpec, facts: RebuildFacts, survivors: Sequence[Su
     """Raises `CommandError` if the server would supersede later data, or would be locked out."""
     name = spec.datacenter
     primary = facts.primary
+    survivors = [server for server in survivors if not server.is_branch]  # They have no say.
     for server in survivors:
         if server.route.datacenter == name and server.has_state:
             raise CommandError(

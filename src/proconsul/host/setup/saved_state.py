@@ -74,7 +74,8 @@ class SavedState:
         """Returns the primary according to `record`. Before any promotion, that is the root key's holder."""
         trust = record.merged(self.record).trust
         founders = (row.datacenter for row in trust.signers if row.key_id == trust.roots[-1].key_id)
-        return record.roles.latest.primary or next(founders, self.datacenter())
+        members = (name for name in founders if not record.roles.is_branch(name))
+        return record.roles.latest.primary or next(members, self.datacenter())
 
     def servers(self) -> list[Address]:
         """Returns the RPC addresses of the lost servers."""

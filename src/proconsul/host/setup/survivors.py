@@ -10,19 +10,25 @@ import time
 from collections.abc import Iterable, Sequence
 from contextlib import aclosing, suppress
 from dataclasses import dataclass, field
+from functools import reduce
 from typing import Any, NamedTuple
 
 from msgspec.structs import replace
 
 from proconsul.domain.base import encode
+from proconsul.domain.federation.branch_rows import reported_by
 from proconsul.domain.federation.membership import Membership
 from proconsul.domain.federation.recovery import GossipKeys
+from proconsul.domain.federation.roles import Roles
 from proconsul.domain.federation.server_names import server_name
+from proconsul.federation.membership.branch_authority import VERIFIED_ROWS_MAX, signed_updates
 from proconsul.federation.membership.protocol import ExchangeSession, Hello, Summary
+from proconsul.federation.states.recorded import is_plausible
 from proconsul.federation.transport.gateway_connect import GatewayConnect, GatewayTraffic
 from proconsul.net.stream import PushStream
 from proconsul.net.tls_config import TlsContexts
 from proconsul.net.tls_errors import TlsUnknownAuthorityError
+from proconsul.pki.agent_listings import signer_of
 from proconsul.rpc import methods
 from proconsul.rpc.admission import decode_response
 from proconsul.rpc.client.connection import RpcClientStream
@@ -59,10 +65,12 @@ class Survivor:
     """None if it has refused this machine."""
     keys: GossipKeys = field(default_factory=GossipKeys)
     has_state: bool = False
+    is_branch: bool = False
+    """True for a server of another datacenter that is not proved to be a full member."""
 
     def is_excluded_by(self, record: Membership) -> bool:
         """Returns True if a copy says that this server was revoked, or that its datacenter was removed."""
-        rows = [row for row in record.machines.values() if row.key_id == self.key_id]
+        rows = record.holders_of(self.key_id, self.route.datacenter)
         return bool(rows) and not any(map(record.is_active, rows))
 
 
@@ -71,6 +79,56 @@ def trusted_survivors(survivors: Sequence[Survivor], known: Membership) -> list[
     left = [survivor for survivor in survivors if not survivor.is_excluded_by(known)]
     copies = [survivor.record for survivor in left if survivor.record]
     return [survivor for survivor in left if not any(map(survivor.is_excluded_by, copies))]
+
+
+def confine_branches(survivors: Sequence[Survivor], known: Membership, own: str) -> list[Survivor]:
+    """Returns the survivors, with only the signed and the own rows of each branch, and without its keys.
+
+    `known` may be older than a branch, so a datacenter that it lacks has to show a full member's signed row.
+    """
+    if not known.is_strict:
+        return list(survivors)
+    signed = [
+        signed_updates(known, row.route.datacenter, row.record or Membership(), None)
+        for row in survivors
+    ]
+    proved = reduce(Membership.merged, signed, known)
+    full = [row for row in survivors if row.route.datacenter == own or _is_full(row, proved)]
+    roles = reduce(Roles.merged, (row.record.roles for row in full if row.record), proved.roles)
+    result = []
+    for survivor, rows in zip(survivors, signed, strict=True):
+        name = survivor.route.datacenter
+        if survivor in full and (name == own or not roles.is_branch(name)):
+            result.append(survivor)
+            continue
+        copy = survivor.record and rows.merged(_gateways_of(survivor, proved))
+        result.append(Survivor(survivor.route, survivor.key_id, copy, is_branch=True))
+    return result
+
+
+def _is_full(survivor: Survivor, proved: Membership) -> bool:
+    name = survivor.route.datacenter
+    if proved.roles.is_branch(name):
+        return False
+    if survivor.record is None or proved.members(name):
+        return True
+    confined = proved.roles.confined or {}
+    # A rotation may have retired the signer since.
+    signers = {row.key_id for row in proved.trust.signers if row.datacenter not in confined} - {""}
+    rows = survivor.record.members(name)[:VERIFIED_ROWS_MAX]
+    return any(
+        not row.branch and row.incarnation > confined.get(name, -1) and signer_of(row) in signers
+        for row in rows
+    )
+
+
+def _gateways_of(survivor: Survivor, proved: Membership) -> Membership:
+    """Returns the route to a branch. Its other rows arrive once the server runs."""
+    name = survivor.route.datacenter
+    site = survivor.record.datacenters.get(name) if survivor.record else None
+    if site is None or not is_plausible(site, time.time_ns()):
+        return Membership()
+    return Membership.of(*reported_by(proved, name, Membership.of(site), is_primary=False))
 
 
 def _verified(copy: Membership) -> Membership:

@@ -14,7 +14,7 @@ from proconsul.domain.enrolment.initial_config import InitialRequest, InitialRes
 from proconsul.domain.federation import machines as ma
 from proconsul.domain.federation.recovery import GossipKeys
 from proconsul.domain.mesh.ca import types as ca
-from proconsul.rpc.table import Access, Empty, Method, Owner, Routing, write
+from proconsul.rpc.table import Access, BranchAccess, Empty, Method, Owner, Routing, write
 
 # fmt: off
 INTERNAL_CERTIFICATES = Method("Internal.Certificates", o.DCSpecificRequest, Census, Routing.DATACENTER,
@@ -64,4 +64,5 @@ AGENT_CA_READMIT = write("AgentCA.Readmit", ac.SignedRequest, ac.Readmission, Ro
     owner=Owner.DATACENTER, access=Access.ENROLMENT)
 AGENT_CA_ROTATE = write("AgentCA.Rotate", ac.RotateRequest, bool, Routing.PRIMARY, owner=Owner.PRIMARY)
 AGENT_CA_SIGN_INTERMEDIATE = write("AgentCA.SignIntermediate",
-    ac.SignedRequest, ac.TrustResponse, owner=Owner.DATACENTER)
+    ac.SignedRequest, ac.TrustResponse, owner=Owner.DATACENTER,
+    branch=BranchAccess("Gets a signer that can certify only the names of its own agents."))

@@ -9,7 +9,15 @@ from proconsul.domain.federation import promotion as p
 from proconsul.domain.federation import states as f
 from proconsul.domain.federation.removal import Removal, RemovalRequest
 from proconsul.domain.federation.topology import RelaysRequest, RelaysResponse
-from proconsul.rpc.table import LARGE_REQUEST_BYTES_MAX, Access, Method, Owner, Routing, write
+from proconsul.rpc.table import (
+    LARGE_REQUEST_BYTES_MAX,
+    Access,
+    BranchAccess,
+    Method,
+    Owner,
+    Routing,
+    write,
+)
 
 # fmt: off
 # Each datacenter publishes its state again after a promotion.
@@ -37,7 +45,8 @@ STATUS_INSPECT = Method("Status.Inspect", f.InspectRequest, f.ServerReport, Rout
 # Not a read, because only the leader replicates. A stale response would be wrong.
 INTERNAL_REPLICATION_PROBLEMS = write("Internal.ReplicationProblems", o.DCSpecificRequest, dict[str, str],
     owner=Owner.DATACENTER, is_routine=True)
-FEDERATION_ROLES = Method("Federation.Roles", p.RolesRequest, p.RolesResponse, Routing.HERE)
+FEDERATION_ROLES = Method("Federation.Roles", p.RolesRequest, p.RolesResponse, Routing.HERE,
+    branch=BranchAccess("Learns the primary, the relays, the branches and the removed datacenters."))
 FEDERATION_INSPECT = Method("Federation.Inspect", p.PromoteRequest, p.ServerFacts, Routing.HERE)
 FEDERATION_PROMOTE = write("Federation.Promote", p.PromoteRequest, p.PromotionPlan, owner=Owner.DATACENTER)
 # The handler enters the fence itself, after it has asked the other servers.

@@ -1,0 +1,227 @@
+"""The rows of the membership record that a branch receives, and those that it may report (ADR 61).
+
+Both functions are allow-lists, so a new kind of row crosses in neither direction. A branch chooses the IDs in
+its rows, and could choose those of others. Its revocations and grants are therefore stored with its scope
+outside of it, and return to it without that. The hashes of its tokens never leave it.
+"""
+
+from __future__ import annotations
+
+import re
+from collections import Counter
+from collections.abc import Iterable, Iterator
+
+from msgspec.structs import replace
+
+from proconsul.domain.enrolment.agent_ca import KnownSigner, Trust
+from proconsul.domain.enrolment.grants import Grant
+from proconsul.domain.enrolment.machines import NODE_NAME, ROLES
+from proconsul.domain.federation.membership import (
+    REPLACED,
+    SCOPE_END,
+    UNLISTED_KEYS,
+    ListedMachine,
+    Membership,
+    Revocation,
+    Revoked,
+    Row,
+)
+
+# No row is ever deleted, so these count all that one incarnation of a branch has had.
+MACHINES_MAX = 1000
+SERVERS_MAX = 50
+SCOPED_ROWS_MAX = 6000
+"""Revocations and grants together."""
+SIGNERS_MAX = 16
+"""Under one root. Each revoked server costs one."""
+GATEWAYS_BYTES_MAX = 64 << 10
+ENDORSED_REVOCATIONS_MAX = 128
+_ID = re.compile(r"[a-z0-9-]{1,64}")
+
+
+def view_for(record: Membership, branch: str) -> Membership:
+    """Returns the part of the record that a branch shares with full members.
+
+    It is the same for the branch's copy and for a full one once they agree, so their digests match.
+    """
+    scope = record.scope(branch)
+    revocations = [
+        replace(_without_reason(row), subject=row.subject.removeprefix(scope))
+        for row in record.revocations.values()
+    ]
+    # The row of a former server has to replace the one that the branch has.
+    with_new_roles = {
+        row.subject.partition("/")[2] for row in revocations if row.kind is Revoked.INVITATION
+    }
+    machines = [
+        machine
+        for machine in record.machines.values()
+        if machine.datacenter == branch
+        or machine.is_server
+        or machine.enrolment_id in with_new_roles
+    ]
+    subjects = _subjects(machines, record.trust.signers) | {_subject_of(UNLISTED_KEYS)}
+    own = {machine.enrolment_id for machine in machines if machine.datacenter == branch}
+    grants = (
+        replace(row, enrolment_id=row.enrolment_id.removeprefix(scope))
+        for row in record.grants.values()
+    )
+    shown = {machine.id for machine in machines}
+    return Membership.of(
+        record.roles,
+        record.trust,
+        record.mesh,
+        *record.endorsements.values(),
+        *record.datacenters.values(),
+        *machines,
+        *(row for row in record.generations.values() if row.id in shown),
+        *(row for row in revocations if _subject_of(row) in subjects),
+        *(row for row in grants if row.enrolment_id in own),
+    )
+
+
+def endorsed_rows(record: Membership) -> Membership:
+    """Returns the rows that the primary signs, so that branches can bring them back after its loss."""
+    revocations = [
+        _without_reason(row)
+        for row in record.revocations.values()
+        if row.kind is not Revoked.TOKEN and SCOPE_END not in row.subject
+    ]
+    revocations.sort(key=lambda row: (row.at_s, row.id))
+    return Membership.of(record.roles, record.mesh, *revocations[-ENDORSED_REVOCATIONS_MAX:])
+
+
+def reported_by(
+    record: Membership, branch: str, updates: Membership, *, is_primary: bool
+) -> Iterator[Row]:
+    """Yields the new rows about a branch that fit its quotas. A row follows those on which it depends.
+
+    Only the primary accepts signers, since it has to know them all to revoke them at a removal.
+    """
+    site = updates.datacenters.get(branch)
+    if (
+        site
+        and record.roles.admits(branch, site.incarnation)
+        and site.version_ns >= 0
+        and len(site.gateways) <= GATEWAYS_BYTES_MAX
+        and _is_news(record, site)
+    ):
+        yield site
+    trust = record.trust
+    offered = {row for row in updates.trust.pruned().signers if row.datacenter == branch}
+    for signer in sorted(offered.difference(trust.signers))[:SIGNERS_MAX]:
+        if is_primary and accepts_signer(trust, signer):
+            trust = trust.with_signers(signer)
+            yield Trust(signers=(signer,))
+    new = list(_new_machines(record, branch, updates))
+    yield from new
+    machines = [row for row in (*record.machines.values(), *new) if row.datacenter == branch]
+    signers = [signer for signer in trust.signers if signer.datacenter == branch]
+    yield from _scoped_rows(record, branch, updates, _subjects(machines, signers))
+    for machine in machines:
+        generation = updates.generations.get(machine.id)
+        if generation and machine.is_server and _is_news(record, generation):
+            yield generation
+
+
+def accepts_signer(trust: Trust, signer: KnownSigner) -> bool:
+    """Returns True if a branch's signer has a new key, is under a current root, and fits the quota."""
+    place = signer.datacenter, signer.root_id
+    held = sum((row.datacenter, row.root_id) == place and not row.revoked for row in trust.signers)
+    return (
+        held < SIGNERS_MAX
+        and not signer.revoked
+        and _is_plain_id(signer.key_id)
+        and any(root.key_id == signer.root_id for root in trust.roots)
+        and all(row.key_id != signer.key_id for row in trust.signers)
+    )
+
+
+def _new_machines(record: Membership, branch: str, updates: Membership) -> Iterator[ListedMachine]:
+    roles = record.roles
+    place = branch, roles.incarnation(branch)
+    listed = record.machines.values()
+    # Those of other branches are not reserved, or one branch could keep the machine of another out.
+    taken = _subjects([row for row in listed if not roles.is_branch(row.datacenter)], ())
+    counts = Counter(row.is_server for row in listed if row.place[:2] == place)
+    for machine in updates.machines.values():
+        if machine.place[:2] != place or not _is_plain(machine):
+            continue
+        known = record.machines.get(machine.id)
+        if (known and known.merged(machine) == known) or _subjects([machine], ()) & taken:
+            continue
+        if not known or (known.place, known.is_server) != (machine.place, machine.is_server):
+            limit = SERVERS_MAX if machine.is_server else MACHINES_MAX - SERVERS_MAX
+            if counts[machine.is_server] >= limit:
+                continue
+            counts[machine.is_server] += 1
+        yield machine
+
+
+def _scoped_rows(
+    record: Membership, branch: str, updates: Membership, subjects: set[tuple[Revoked, str]]
+) -> Iterator[Revocation | Grant]:
+    scope = record.scope(branch)
+    new: list[Revocation | Grant] = []
+    for row in map(_without_reason, updates.revocations.values()):
+        is_own = _subject_of(row) in subjects and all(map(_is_plain_id, row.subject.split("/", 1)))
+        known = record.revocation(row.kind, row.subject, branch)
+        if is_own and (known is None or row < _without_reason(known)):
+            new.append(row.scoped(scope))
+    new += (
+        grant.scoped(scope)
+        for grant in updates.grants.values()
+        if (Revoked.MACHINE, grant.enrolment_id) in subjects
+        and grant > record.grant(grant.enrolment_id, grant.service, branch)
+    )
+    used = {key for key, row in record.revocations.items() if row.subject.startswith(scope)}
+    used |= {key for key in record.grants if key.startswith(scope)}
+    for scoped in new:
+        if scoped.id in used or len(used) < SCOPED_ROWS_MAX:
+            used.add(scoped.id)
+            yield scoped
+
+
+def _subjects(
+    machines: Iterable[ListedMachine], signers: Iterable[KnownSigner]
+) -> set[tuple[Revoked, str]]:
+    """Returns the `_subject_of` each revocation that can concern these machines and signers."""
+    found = {(Revoked.SIGNER, signer.key_id) for signer in signers}
+    for machine in machines:
+        found.add((Revoked.MACHINE, machine.enrolment_id))
+        found.add((Revoked.KEY, machine.key_id))
+        found.add((Revoked.SIGNER, machine.key_id))
+        if machine.invitation:
+            found.add((Revoked.INVITATION, machine.invitation))
+    return found
+
+
+def _subject_of(row: Revocation) -> tuple[Revoked, str]:
+    """Returns what a revocation is about, in any scope. A spent use of an invitation is about its machine."""
+    subject = row.subject.rpartition(SCOPE_END)[2]
+    if row.kind is Revoked.INVITATION and "/" in subject:
+        return Revoked.MACHINE, subject.partition("/")[2]
+    return row.kind, subject
+
+
+def _without_reason(row: Revocation) -> Revocation:
+    return row if row.reason == REPLACED else replace(row, reason="revoked")
+
+
+def _is_news(record: Membership, row: Row) -> bool:
+    return record.merged(Membership.of(row)) != record
+
+
+def _is_plain(machine: ListedMachine) -> bool:
+    """Returns True for names and IDs that an enrolment could have produced."""
+    return (
+        NODE_NAME.fullmatch(machine.node) is not None
+        and machine.roles == tuple(sorted(set(machine.roles).intersection(ROLES)))
+        and _is_plain_id(machine.key_id)
+        and _is_plain_id(machine.enrolment_id)
+        and (not machine.invitation or _is_plain_id(machine.invitation))
+    )
+
+
+def _is_plain_id(value: str) -> bool:
+    return _ID.fullmatch(value) is not None

@@ -1,0 +1,76 @@
+"""One server's state for its exchanges with branches: the digests of their views, and their rate limits."""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+from collections import defaultdict
+from itertools import takewhile
+
+from proconsul.domain.errors import DomainError
+from proconsul.domain.federation.branch_rows import reported_by, view_for
+from proconsul.domain.federation.membership import Membership
+from proconsul.federation.membership.branch_authority import signed_updates
+from proconsul.federation.membership.protocol import Summary
+from proconsul.server.membership import MembershipTracker
+from proconsul.util.throttle import LogDeduplicator, TokenBucket
+
+log = logging.getLogger("proconsul.federation")
+
+BRANCH_BYTES_MAX = 4 << 20
+"""One message of a branch. It is enough for all of its quotas."""
+ROWS_PER_S = 1.0
+"""Each row costs a write in every datacenter."""
+ROWS_BURST = 100
+TRANSFERS_PER_S = 2.0
+TRANSFERS_BURST = 40
+
+
+class BranchBorder:
+    """Applies `branch_rows` and `branch_authority` to a server's copy of the record."""
+
+    def __init__(self, membership: MembershipTracker) -> None:
+        self._membership = membership
+        self._digested = Membership()
+        self._digests: dict[str, str] = {}
+        """By branch, for `_digested`. The views themselves would need too much memory."""
+        self._rows = defaultdict[str, TokenBucket](lambda: TokenBucket(ROWS_PER_S, ROWS_BURST))
+        self._transfers = defaultdict[str, TokenBucket](
+            lambda: TokenBucket(TRANSFERS_PER_S, TRANSFERS_BURST)
+        )
+        self._warnings = LogDeduplicator()
+
+    def digest(self, record: Membership, branch: str) -> str:
+        """Returns the digest of a branch's view."""
+        if self._digested is not record:
+            self._digested = record
+            self._digests = {}
+        if branch not in self._digests:
+            self._digests[branch] = Summary(view_for(record, branch)).digest
+        return self._digests[branch]
+
+    def admit_transfer(self, branch: str) -> None:
+        """Counts a transfer of rows that a branch has begun. Raises `DomainError` for too many."""
+        if not self._transfers[branch].take(asyncio.get_running_loop().time()):
+            raise DomainError(f"the branch {branch} exchanges the membership record too often")
+
+    def learn(self, branch: str, updates: Membership) -> None:
+        """Merges the rows that a branch may report. Those above its rate arrive with later exchanges."""
+        membership = self._membership
+        policy = membership.policy
+        issuers = membership.roles.issuers(policy.primary_datacenter)
+        membership.learn_from(branch, signed_updates(membership.current, branch, updates, issuers))
+        is_primary = policy.datacenter == policy.primary_datacenter
+        own = reported_by(membership.current, branch, updates, is_primary=is_primary)
+        now = asyncio.get_running_loop().time()
+        admitted = takewhile(lambda _: self._rows[branch].take(now), own)
+        membership.learn_from(branch, Membership.of(*admitted))
+        missing = sum(
+            row.datacenter == branch and key not in membership.current.machines
+            for key, row in updates.machines.items()
+        )
+        if missing and self._warnings.should_log(branch, now):
+            log.warning(
+                "machines of a branch are invalid, or exceed its rate or its quota; see"
+                " docs/how-to/branches.md: datacenter=%s machines=%d", branch, missing,
+            )  # fmt: skip
