@@ -62,7 +62,7 @@ def check_ready(policy: TrustPolicy, *, has_acls: bool, records_deletions: bool)
 
 def is_entitled(record: Membership, machine: ListedMachine, kind: str) -> bool:
     """Returns True if a machine's roles or grants give it a token of this kind."""
-    grant = record.grant(machine.enrolment_id, service_of(kind))
+    grant = record.grant(machine.enrolment_id, service_of(kind), machine.datacenter)
     return grant.is_active or kind in token_kinds(machine.roles)
 
 
