@@ -77,7 +77,7 @@ async def enrol(
     `DomainError` for an invalid response.
     """
     applicant.validate()
-    request = RedeemRequest(line.secret, applicant)
+    request = RedeemRequest(line.secret, applicant, line.primary_datacenter)
     failures = dict.fromkeys(_contacts(line, via), _EXPLANATIONS[TimeoutError])
     outcome: asyncio.Future[Enrolment] = asyncio.get_running_loop().create_future()
     may_be_used = False

@@ -3,41 +3,35 @@
 from __future__ import annotations
 
 import asyncio
-import logging
 from functools import partial
 from typing import TYPE_CHECKING
 
-from proconsul.domain.catalog.kubernetes import CLUSTER
 from proconsul.domain.enrolment import invitations as inv
 from proconsul.domain.enrolment.auto_config import AutoConfigRequest, ClientSettings
 from proconsul.domain.enrolment.initial_config import InitialRequest, InitialResponse
-from proconsul.domain.enrolment.machines import Enrolment, Site, SiteRequest
-from proconsul.domain.errors import DomainError, EnrolmentRefusedError
+from proconsul.domain.enrolment.machines import Site, SiteRequest
+from proconsul.domain.errors import DomainError
 from proconsul.domain.mesh.ca.types import CASignRequest
 from proconsul.domain.options import DCSpecificRequest
 from proconsul.enrolment import (
     failover,
     grants,
-    invitation_rules,
     invitations,
-    provisioning,
-    roles,
+    issuer,
     tokens,
 )
+from proconsul.enrolment.redemption import Redemption
 from proconsul.enrolment.sites import Sites
 from proconsul.enrolment.token_recovery.claims import TokenClaims
 from proconsul.rpc import methods
 from proconsul.rpc.table import Call, Cost, Empty, Endpoint
 from proconsul.server.context import ServerContext
 from proconsul.server.subsystem import Subsystem
-from proconsul.util.throttle import Throttle
 
 if TYPE_CHECKING:
     from proconsul.cluster.router import Router
     from proconsul.net.tls_config import TlsContexts
     from proconsul.server.gossip import ServerGossip
-
-log = logging.getLogger("proconsul.enrolment")
 
 
 class _Endpoints:
@@ -48,8 +42,6 @@ class _Endpoints:
         self._sites = sites
         self._tls = tls
         self._lock = lock
-        """Serialises enrolments, since machines with different invitations may compete for a name."""
-        self._refusals = Throttle()
         self._auto_config = None
         if rules := context.config.auto_config.rules:
             from proconsul.enrolment.auto_config import (
@@ -114,6 +106,7 @@ class _Endpoints:
         self._require_acl_write(call)
         call.authorizer.require("operator:write")
         request.validate()
+        issuer.check_target(self._context, request.target)
         if request.services:
             grants.check_servers(self._context)
         site = await self._sites.look_up(request.target)
@@ -131,71 +124,6 @@ class _Endpoints:
         async with self._lock:
             return await invitations.revoke(self._context, request.id)
 
-    async def redeem(self, request: inv.RedeemRequest, _call: Call) -> Enrolment:
-        try:
-            request.applicant.validate()
-            invitation = invitations.authorize(self._context, request)
-            site = await self._sites.look_up(invitation.datacenter, request.applicant.node)
-            async with self._lock:
-                # The writes of an abandoned enrolment may still be in flight.
-                await self._context.barrier()
-                return await self._enrol(request, site)
-        except EnrolmentRefusedError as error:
-            if self._refusals.take(asyncio.get_running_loop().time()) is not None:
-                log.warning("%s", error)
-            raise
-
-    async def _enrol(self, request: inv.RedeemRequest, site: Site) -> Enrolment:
-        """Makes all checks before the first write, and counts the use before any token exists."""
-        context = self._context
-        applicant = request.applicant
-        datacenter = site.datacenter
-        invitation = invitations.authorize(context, request)
-        listed = await roles.proven_machine(context, request)
-        invitation_rules.check_roles(invitation, applicant.roles, roles.held_roles(listed))
-        certificate, key_hash = provisioning.sign(context, datacenter, applicant)
-        if listed and listed != context.membership.current.machine(
-            datacenter, applicant.node, key_hash
-        ):
-            raise EnrolmentRefusedError("a machine can change only its own roles")
-        invitation_rules.check_uses(
-            context.membership.refresh(), invitation, applicant.node, key_hash
-        )
-        roster = provisioning.Roster(
-            context.membership.current.members(datacenter),
-            [use for row in invitations.invitations_to(context, datacenter) for use in row.uses],
-        )
-        machine = provisioning.plan(
-            applicant,
-            key_hash,
-            site,
-            roster,
-            permitted_roles=invitation.roles,
-            founders=invitation.servers,
-            now_ns=context.unix_ns(),
-        )
-        if listed and listed.roles != machine.roles:
-            invitation_rules.check_reuse(context.membership.refresh(), invitation, listed)
-            await roles.release(context, listed, machine.roles)
-        await invitations.count_use(context, request, machine)
-        result = await provisioning.provision(
-            context,
-            machine=machine,
-            site=site,
-            roster=roster,
-            certificate=certificate,
-            invitation=invitation.id,
-        )
-        await grants.redeem(context, invitation, machine)
-        if applicant.cluster_token:
-            await tokens.create_cluster_token(context, datacenter, applicant.cluster_token)
-            result.tokens[CLUSTER] = applicant.cluster_token
-        log.info(
-            "enrolled a machine: node=%s datacenter=%s roles=%s address=%s invitation=%s",
-            machine.node, datacenter, ",".join(machine.roles), machine.address[0], invitation.id,
-        )  # fmt: skip
-        return result
-
     def _require_acl_write(self, call: Call) -> None:
         """Without ACLs, every client could invite a server."""
         if not self._context.config.acl.enabled:
@@ -211,7 +139,10 @@ def enrolment(
 ) -> Subsystem:
     """Returns the subsystem."""
     lock = asyncio.Lock()
-    handlers = _Endpoints(context, Sites(context, gossip, router), tls, lock)
+    sites = Sites(context, gossip, router)
+    handlers = _Endpoints(context, sites, tls, lock)
+    to_issuer = partial(issuer.to_issuer, context)
+    to_named_issuer = partial(issuer.to_named_issuer, context)
     claims = TokenClaims(context, lock)
     routines = {
         "invitation-reaping": partial(invitations.reap_forever, context),
@@ -238,10 +169,16 @@ def enrolment(
             ),
             Endpoint(methods.ENROLMENT_ROOTS, Cost.POINT, handlers.roots, needs_token=False),
             Endpoint(methods.ENROLMENT_SITE, Cost.ROWS, handlers.site),
-            Endpoint(methods.INVITATION_CREATE, Cost.WRITE, handlers.create),
-            Endpoint(methods.INVITATION_LIST, Cost.ROWS, handlers.list_all),
-            Endpoint(methods.INVITATION_REDEEM, Cost.WRITE, handlers.redeem, needs_token=False),
-            Endpoint(methods.INVITATION_REVOKE, Cost.WRITE, handlers.revoke),
+            Endpoint(methods.INVITATION_CREATE, Cost.WRITE, handlers.create, to_issuer),
+            Endpoint(methods.INVITATION_LIST, Cost.ROWS, handlers.list_all, to_named_issuer),
+            Endpoint(
+                methods.INVITATION_REDEEM,
+                Cost.WRITE,
+                Redemption(context, sites, lock).redeem,
+                partial(issuer.to_inviter, context),
+                needs_token=False,
+            ),
+            Endpoint(methods.INVITATION_REVOKE, Cost.WRITE, handlers.revoke, to_named_issuer),
             Endpoint(
                 methods.MACHINES_MISSING_TOKENS,
                 Cost.POINT,
@@ -249,8 +186,16 @@ def enrolment(
                 claims.to_tokens,
                 needs_token=False,
             ),
-            Endpoint(methods.MACHINES_CLAIM_TOKENS, Cost.SIGNING, claims.claim, needs_token=False),
-            Endpoint(methods.MACHINES_GRANT, Cost.WRITE, partial(grants.change, context)),
+            Endpoint(
+                methods.MACHINES_CLAIM_TOKENS,
+                Cost.SIGNING,
+                claims.claim,
+                to_issuer,
+                needs_token=False,
+            ),
+            Endpoint(
+                methods.MACHINES_GRANT, Cost.WRITE, partial(grants.change, context), to_issuer
+            ),
             Endpoint(methods.MACHINES_RETURN_TOKENS, Cost.WRITE, claims.restore),
         ],
         prepare=partial(tokens.create_initial_tokens, context),

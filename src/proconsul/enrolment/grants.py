@@ -2,8 +2,10 @@
 
 from __future__ import annotations
 
+import asyncio
 import logging
 from collections.abc import Collection
+from contextlib import suppress
 
 from proconsul.compat.capabilities import Capability
 from proconsul.domain.enrolment.agent_ca import UnmanagedError
@@ -18,11 +20,15 @@ from proconsul.domain.enrolment.machines import Machine
 from proconsul.domain.errors import DomainError, GrantRefusedError
 from proconsul.domain.federation.membership import ListedMachine, Membership, Revocation, Revoked
 from proconsul.domain.federation.token_ledger import TokenLedger
-from proconsul.enrolment import tokens
+from proconsul.enrolment import issuer, tokens
+from proconsul.rpc import methods
 from proconsul.rpc.table import Call
 from proconsul.server.context import ServerContext
+from proconsul.util.errors import ProconsulError
 
 log = logging.getLogger("proconsul.enrolment")
+
+BRANCH_S = 3.0
 
 
 def check_servers(context: ServerContext) -> None:
@@ -55,6 +61,7 @@ def select_machines(record: Membership, request: GrantRequest) -> list[ListedMac
 async def change(context: ServerContext, request: GrantRequest, call: Call) -> list[str]:
     """`Machines.Grant`. Returns the names that the machine has afterwards."""
     call.authorizer.require("acl:write")
+    issuer.check_target(context, request.target)
     if not request.withdraw:
         check_servers(context)
     check_names(request.services)
@@ -62,7 +69,16 @@ async def change(context: ServerContext, request: GrantRequest, call: Call) -> l
     for machine in holders:
         await _commit(context, machine, request.services, is_active=not request.withdraw)
     await tokens.reconcile(context)
+    if issuer.is_other_branch(context, request.target):
+        await _repeat_in_branch(context, request)
     return context.membership.current.granted(request.target).get(holders[0].enrolment_id, [])
+
+
+async def _repeat_in_branch(context: ServerContext, request: GrantRequest) -> None:
+    """Lets `services add` follow immediately. An unreachable branch learns of it from the record."""
+    with suppress(ProconsulError, TimeoutError):
+        async with asyncio.timeout(BRANCH_S):
+            await context.call_datacenter(methods.MACHINES_GRANT, request.target, request)
 
 
 async def redeem(context: ServerContext, invitation: Invitation, machine: Machine) -> None:
@@ -110,7 +126,7 @@ def grant_updates(
 async def _commit(
     context: ServerContext, machine: ListedMachine, services: Collection[str], *, is_active: bool
 ) -> None:
-    """Grants or withdraws names, on the primary's leader. Raises `GrantRefusedError` for too many."""
+    """Grants or withdraws names, on the leader. Raises `GrantRefusedError` for too many."""
     membership = context.membership
     membership.refresh()
     now_s = context.unix_ns() // 10**9

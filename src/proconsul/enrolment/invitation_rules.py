@@ -6,8 +6,10 @@ from collections.abc import Collection, Iterable
 from typing import NamedTuple
 
 from proconsul.domain.enrolment import invitations as inv
+from proconsul.domain.enrolment.machines import Applicant
 from proconsul.domain.errors import EnrolmentRefusedError
 from proconsul.domain.federation.membership import ListedMachine, Membership, Revoked
+from proconsul.domain.federation.roles import Roles
 from proconsul.wire.gotime import format_time
 
 REMEDY = "create a new one with `proconsul federation invite`"
@@ -77,6 +79,23 @@ def check_roles(invitation: inv.Invitation, roles: Collection[str], held: Collec
                 f"the invitation {invitation.id} is for a {' or '.join(invitation.roles)}, not for"
                 f" a {role}: change -role, or {REMEDY}"
             )
+
+
+def check_branch(
+    roles: Roles, invitation: inv.Invitation, applicant: Applicant, sender: str
+) -> None:
+    """Raises `EnrolmentRefusedError` for what a branch must not get. `sender` is a branch, or ""."""
+    name = invitation.datacenter
+    if sender not in ("", name):
+        raise EnrolmentRefusedError(
+            f"the invitation {invitation.id} is for another datacenter, and the branch {sender} has"
+            f" seen it: revoke it, and {REMEDY}"
+        )
+    if applicant.cluster_token and roles.is_branch(name):
+        raise EnrolmentRefusedError(
+            f"{name} is a branch, and the Helm chart needs a token that writes policies in the"
+            " primary: invite the cluster under another name, without -branch"
+        )
 
 
 def check_uses(record: Membership, invitation: inv.Invitation, node: str, key_id: str) -> None:

@@ -1,4 +1,4 @@
-"""Creates and stores invitations in the primary, and applies `invitation_rules` to them (ADR 20)."""
+"""Creates and stores invitations, and applies `invitation_rules` to them (ADR 20)."""
 
 from __future__ import annotations
 
@@ -64,6 +64,7 @@ async def create(
         admitting = admitting.with_topology(
             _with_spoke(context, admitting.topology, site.datacenter)
         )
+    gateways = primary_gateways(context, site.datacenter, admitting.topology)
     line = inv.InvitationLine(
         secret=secrets.token_urlsafe(SECRET_BYTES),
         pins=pins,
@@ -71,7 +72,7 @@ async def create(
         domain=context.config.identity.domain.rstrip("."),
         roles=roles,
         primary_datacenter=context.datacenter,
-        gateways=primary_gateways(context, site.datacenter, admitting.topology),
+        gateways=() if context.is_branch else gateways,
         servers=site.rpc_addresses,
     )
     invitation = inv.Invitation(
@@ -216,8 +217,9 @@ def authorize(context: ServerContext, request: inv.RedeemRequest) -> inv.Invitat
     digest = inv.hash_secret(request.secret)
     invitation = context.store.metadata.get(INVITATIONS, digest[: inv.ID_CHARS]).value
     if invitation is None or not hmac.compare_digest(invitation.secret_hash, digest):
+        role = "branch" if context.is_branch else "primary"
         raise EnrolmentRefusedError(
-            f"the primary, {context.datacenter}, does not know this invitation. It has expired, or"
+            f"the {role}, {context.datacenter}, does not know this invitation. It has expired, or"
             f" was created before the primary changed: {rules.REMEDY}"
         )
     if invalidity := _invalidity(context, invitation):

@@ -1,4 +1,4 @@
-"""Equips a machine with a certificate, tokens, gossip keys and addresses, on the primary's leader.
+"""Equips a machine with a certificate, tokens, gossip keys and addresses, on the inviter's leader.
 
 This module does not decide whether a machine may join. Its caller has done that, and records the result of
 `plan` before it calls `provision`. The caller also runs one enrolment at a time.
@@ -83,11 +83,17 @@ def sign(context: ServerContext, datacenter: str, applicant: Applicant) -> tuple
     except SigningRequestError as error:
         raise EnrolmentRefusedError(f"the certificate cannot be signed: {error}") from None
     key_id = key_id_of(load_certificate(chain))
-    if is_key_revoked(context.membership.refresh(), key_id, datacenter):
+    record = context.membership.refresh()
+    if is_key_revoked(record, key_id, datacenter):
         raise EnrolmentRefusedError(
             f"the key of {applicant.node} was revoked: delete join-key.pem in its configuration"
             " directory, and repeat this command"
         )
+    if record.roles.is_branch(datacenter) and any(
+        row.key_id == key_id and not record.roles.is_branch(row.datacenter)
+        for row in record.machines.values()
+    ):  # A signing request can be replayed.
+        raise EnrolmentRefusedError(f"the key of {applicant.node} belongs to another datacenter")
     return chain, key_id
 
 
@@ -265,7 +271,7 @@ async def provision(
     return Enrolment(
         datacenter=site.datacenter,
         domain=context.config.identity.domain.rstrip("."),
-        primary_datacenter=context.datacenter,
+        primary_datacenter=context.config.identity.primary_datacenter,
         primary_gateways=tuple(map(host_port, primary_gateways(context, site.datacenter))),
         certificate=certificate,
         roots=trusted_roots(context),

@@ -1,4 +1,4 @@
-"""Changes the roles of a listed machine, on the primary's leader (ADR 42).
+"""Changes the roles of a listed machine, on the inviter's leader (ADR 42).
 
 The machine redeems an invitation with the key that it has. It keeps its enrolment, and so its service names
 and their tokens.
@@ -14,10 +14,12 @@ from proconsul.domain.errors import EnrolmentRefusedError
 from proconsul.domain.federation.machines import RevokeRequest
 from proconsul.domain.federation.membership import ListedMachine, Membership, Revocation, Revoked
 from proconsul.enrolment.agent_ca import listing
+from proconsul.enrolment.sites import PROBLEM_CHARS_MAX
 from proconsul.enrolment.token_recovery.claims import authenticate
 from proconsul.rpc import methods
 from proconsul.server.context import ServerContext
 from proconsul.util.errors import ProconsulError
+from proconsul.util.printable import printable
 
 WITHDRAW_S = 5.0
 
@@ -62,12 +64,8 @@ def check_dropped_roles(record: Membership, machine: ListedMachine, roles: tuple
             )
 
 
-async def release(context: ServerContext, machine: ListedMachine, roles: tuple[str, ...]) -> None:
-    """Frees the vote of a server that stops being one.
-
-    Raises `EnrolmentRefusedError` if its datacenter needs a role that is not in `roles`.
-    """
-    check_dropped_roles(context.membership.refresh(), machine, roles)
+async def free_vote(context: ServerContext, machine: ListedMachine, roles: tuple[str, ...]) -> None:
+    """Frees the vote of a server that stops being one. Raises `EnrolmentRefusedError` if it is needed."""
     if machine.is_server and SERVER not in roles:
         name = machine.datacenter
         token = context.config.replication_token()
@@ -76,7 +74,7 @@ async def release(context: ServerContext, machine: ListedMachine, roles: tuple[s
                 methods.MACHINES_WITHDRAW, RevokeRequest(token, name, name, machine.node)
             )
         if objection:
-            raise EnrolmentRefusedError(objection)
+            raise EnrolmentRefusedError(printable(objection[:PROBLEM_CHARS_MAX]))
 
 
 async def commit(

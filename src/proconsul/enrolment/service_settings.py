@@ -1,7 +1,8 @@
-"""Applies `-shared`, `-separate` and `-protocol` of `services add`, on the primary's leader (ADR 53).
+"""Applies `-shared`, `-separate` and `-protocol` of `services add`, on the issuer's leader (ADR 53).
 
 A machine's tokens cannot write config entries. With a granted name, it may choose for its own datacenter, and
 set the protocol of a service that has no other instance. It never changes an operator's entry.
+A branch makes no choice, and keeps the protocol to itself (ADR 61).
 """
 
 from __future__ import annotations
@@ -14,7 +15,7 @@ from typing import NamedTuple
 from msgspec.structs import replace
 
 from proconsul.domain.catalog.types import CheckServiceNode
-from proconsul.domain.enrolment.grants import MANAGED_BY
+from proconsul.domain.enrolment.grants import MANAGED_BY, branch_mark
 from proconsul.domain.enrolment.machines import DNS
 from proconsul.domain.enrolment.namesakes import SEPARATE, SHARED, Choices, listing
 from proconsul.domain.enrolment.token_claims import PROTOCOLS, ServiceSettings
@@ -103,7 +104,9 @@ async def find_instances(
             if not is_leaving(datacenter, row)
         ]
 
-    names = {context.datacenter, *(row.datacenter for row in context.store.federation.all().value)}
+    names = {context.datacenter}
+    if not context.is_branch:
+        names.update(row.datacenter for row in context.store.federation.all().value)
     return dict(zip(names, await run_concurrently("catalogs", map(read, names)), strict=True))
 
 
@@ -117,6 +120,8 @@ async def apply(
     if settings.choice not in ("", SHARED, SEPARATE) or settings.protocol not in ("", *PROTOCOLS):
         raise SettingsRefusedError("The primary does not know these options: upgrade its servers")
     tokens = failover.service_tokens(context).get(settings.name, ())
+    if context.is_branch:  # It may have rows of others from before its confinement.
+        tokens = [row for row in tokens if row.datacenter == context.datacenter]
     holders = {row.datacenter for row in tokens}
     instances = [row for rows in catalogs.values() for row in rows or ()]
     unread = {datacenter for datacenter, rows in catalogs.items() if rows is None}
@@ -124,15 +129,28 @@ async def apply(
     own = MeshInstance(machine.datacenter, machine.node, settings.id)
     others = {f"{row.datacenter}/{row.node}" for row in tokens if not row.is_of(machine)}
     others |= {f"{row.datacenter}/{row.node}" for row in instances if row != own}
-    chosen = _failover_entry(
-        context, settings=settings, here=machine.datacenter, holders=holders, by_hand=by_hand
-    )
+    chosen = None
+    if context.is_branch:
+        _check_branch_choice(context, settings)
+    else:
+        chosen = _failover_entry(
+            context, settings=settings, here=machine.datacenter, holders=holders, by_hand=by_hand
+        )
     defaults = _defaults(context, settings, others, unread)
     entries: Iterable[kinds.ConfigEntry | None] = defaults, chosen
     requests = [failover.upsert(context, entry) for entry in entries if entry]
     for request in filter(None, requests):
         if await commit_entry(context, request) is False:
             raise SettingsRefusedError(f"An entry of {settings.name} has just changed: try again")
+
+
+def _check_branch_choice(context: ServerContext, settings: ServiceSettings) -> None:
+    if settings.choice:
+        raise SettingsRefusedError(
+            f"{context.datacenter} is a branch, so the centre decides whether calls fail over: leave"
+            f" -{settings.choice} out, and write a service-failover entry for {settings.name} in"
+            f" {context.config.identity.primary_datacenter} if they should"
+        )
 
 
 def _failover_entry(
@@ -213,26 +231,28 @@ def _defaults(
     present = protocol_of(stored, entries.proxy)
     if settings.protocol in ("", present):
         return None
-    if stored and not _is_unedited(stored):
-        reason = "an operator has written its service-defaults"
+    if stored and not _is_unedited(context, stored):
+        author = "the centre" if context.is_branch else "an operator"
+        reason = f"{author} has written its service-defaults"
     elif other_machines:
         reason = f"a change would also affect the instances on {listing(other_machines)}"
     elif unread:
         reason = f"the primary cannot check for other instances in {listing(unread)}"
     else:
-        return _protocol_entry(name, settings.protocol)
+        return _protocol_entry(context, name, settings.protocol)
     raise SettingsRefusedError(
         f"The protocol of {name} is {present}, and {reason}. Leave -protocol out, or set Protocol ="
         f' "{settings.protocol}" in the service-defaults of {name} with `proconsul config write`'
     )
 
 
-def _protocol_entry(name: str, protocol: str) -> kinds.ServiceConfigEntry:
-    return kinds.ServiceConfigEntry(kinds.SERVICE_DEFAULTS, name, protocol, meta=MANAGED_BY)
+def _protocol_entry(context: ServerContext, name: str, protocol: str) -> kinds.ServiceConfigEntry:
+    meta = branch_mark(context.datacenter) if context.is_branch else MANAGED_BY
+    return kinds.ServiceConfigEntry(kinds.SERVICE_DEFAULTS, name, protocol, meta=meta)
 
 
-def _is_unedited(stored: kinds.ServiceConfigEntry) -> bool:
-    generated = _protocol_entry(stored.name, stored.protocol)
+def _is_unedited(context: ServerContext, stored: kinds.ServiceConfigEntry) -> bool:
+    generated = _protocol_entry(context, stored.name, stored.protocol)
     return replace(stored, create_index=0, modify_index=0) == generated
 
 
@@ -258,7 +278,7 @@ def _unused_protocol(context: ServerContext, name: str) -> kinds.ServiceConfigEn
     find = context.store.config_entries.find
     entries = ChainEntries.of(find)
     stored = entries.service(name)
-    if not (stored and _is_unedited(stored)) or name in failover.service_tokens(context):
+    if not (stored and _is_unedited(context, stored)) or name in failover.service_tokens(context):
         return None
     for intentions in (find(kinds.SERVICE_INTENTIONS, key) for key in (name, kinds.WILDCARD)):
         if isinstance(intentions, kinds.ServiceIntentionsConfigEntry) and (

@@ -5,8 +5,6 @@ from __future__ import annotations
 import asyncio
 from typing import TYPE_CHECKING
 
-from msgspec.structs import replace
-
 from proconsul.cluster.server_members import server_of
 from proconsul.domain.catalog.types import CRITICAL, SERF_CHECK_ID
 from proconsul.domain.enrolment.agent_ca import AGENTS
@@ -16,10 +14,12 @@ from proconsul.domain.federation import states
 from proconsul.domain.federation.recovery import RECOVERY
 from proconsul.domain.federation.topology import Topology
 from proconsul.enrolment.gossip_keys import first_keys_of_branch, keys_of
+from proconsul.enrolment.validation import checked_site
 from proconsul.gossip.core.serf.member import MemberStatus
 from proconsul.rpc import methods
 from proconsul.util.address import Address
 from proconsul.util.errors import ProconsulError
+from proconsul.util.printable import printable
 
 if TYPE_CHECKING:
     from proconsul.cluster.router import Router
@@ -27,19 +27,20 @@ if TYPE_CHECKING:
     from proconsul.server.gossip import ServerGossip
 
 LOOKUP_S = 3.0
+PROBLEM_CHARS_MAX = 500
 _GONE = (MemberStatus.LEFT, MemberStatus.FAILED)
 
 
 def primary_gateways(
     context: ServerContext, caller: str, topology: Topology | None = None
 ) -> tuple[Address, ...]:
-    """Returns the WAN addresses at which the datacenter `caller` reaches our servers, healthy or not.
+    """Returns the WAN addresses at which the datacenter `caller` reaches the primary, healthy or not.
 
-    They are those of our gateways and of relays, in the order of `topology`, by default the present one.
+    They are those of its gateways and of relays, in the order of `topology`, by default the present one.
     """
     found: list[Address] = []
     for name in (topology or context.membership.refresh().roles.topology).next_hops(
-        caller, context.datacenter
+        caller, context.config.identity.primary_datacenter
     ):
         state = context.store.federation.get(name).value
         found += states.addresses(states.exposed((state and state.mesh_gateways) or ()), wan=True)
@@ -104,17 +105,16 @@ class Sites:
         context = self._context
         if datacenter == context.datacenter:
             return self.local(node)
+        is_branch = context.membership.roles.is_branch(datacenter)
         request = SiteRequest(
             token=context.config.replication_token(), datacenter=datacenter, node=node
         )
         try:
             async with asyncio.timeout(LOOKUP_S):
                 site = await context.call(methods.ENROLMENT_SITE, request)
+            return checked_site(site, datacenter) if is_branch else site
         except (ProconsulError, TimeoutError) as error:
-            problem = str(error) or "timeout"
-        else:
-            return replace(site, datacenter=datacenter)  # A branch could name any other.
-        is_branch = context.membership.roles.is_branch(datacenter)
+            problem = printable(str(error)[:PROBLEM_CHARS_MAX]) or "timeout"
         servers = [] if is_branch else self._router.servers(datacenter)
         listed = context.membership.current.datacenter(datacenter)
         return Site(

@@ -1,6 +1,7 @@
 """Creates the tokens of enrolled machines, and deletes those that the membership record has revoked.
 
-They are ordinary global tokens. `domain.federation.token_ledger` decides which of them are valid.
+They are ordinary global tokens, or local ones in a branch. `domain.federation.token_ledger` decides which
+of them are valid.
 """
 
 from __future__ import annotations
@@ -19,12 +20,23 @@ from proconsul.domain.base import raw_time
 from proconsul.domain.catalog.kubernetes import ANY_NODE, CLUSTER
 from proconsul.domain.catalog.validate import is_uuid
 from proconsul.domain.enrolment.grants import service_of
-from proconsul.domain.enrolment.machines import AGENT, POLICY_RULES, REPLICATION, token_kinds
-from proconsul.domain.enrolment.token_owners import TokenOwner
-from proconsul.domain.federation.membership import ListedMachine, ListedToken
-from proconsul.domain.federation.token_ledger import token_hash, token_row
+from proconsul.domain.enrolment.machines import (
+    AGENT,
+    DNS,
+    GATEWAY,
+    MANAGEMENT,
+    POLICY_RULES,
+    REPLICATION,
+    permitted_kinds,
+    token_kinds,
+)
+from proconsul.domain.enrolment.token_owners import TokenOwner, as_local
+from proconsul.domain.errors import DomainError
+from proconsul.domain.federation.membership import ListedMachine, ListedToken, Revocation, Revoked
+from proconsul.domain.federation.token_ledger import TokenLedger, token_hash, token_row
 from proconsul.domain.log.messages import MessageType
 from proconsul.domain.system_metadata import Record
+from proconsul.enrolment.issuer import is_other_branch
 from proconsul.runtime.scheduler import run_steps
 from proconsul.server.acl.machine_tokens import token_of
 from proconsul.server.context import ServerContext
@@ -40,7 +52,14 @@ UPGRADE_POLL_S = 5.0
 
 
 async def issue_tokens(context: ServerContext, machine: ListedMachine) -> dict[str, str]:
-    """Returns the secrets of the machine's roles by kind. Creates missing tokens, on the primary's leader."""
+    """Returns the secrets of the machine's roles by kind. Creates missing tokens, on the leader.
+
+    The primary stores nothing of a branch's secrets. The machine claims them from its own leader.
+    """
+    if is_other_branch(context, machine.datacenter):
+        for kind in DNS, REPLICATION, GATEWAY:
+            await _ensure_policy(context, kind)
+        return {kind: str(uuid.uuid4()) for kind in token_kinds(machine.roles)}
     ledger = context.membership.ledger
     secrets: dict[str, str] = {}
     earlier = ledger.rows_of(machine)
@@ -87,8 +106,13 @@ async def create_tokens(context: ServerContext, rows: Mapping[str, ListedToken])
     """Lists tokens, given by their secrets, and then creates the missing ones in one commit."""
     if not rows:
         return
-    await context.membership.commit(*rows.values())
     acl = context.store.acl
+    if context.is_branch and not acl.was_written(POLICIES):
+        raise DomainError(
+            f"{context.datacenter} has not yet received the ACL policies: its servers must reach a"
+            f" gateway of {context.config.identity.primary_datacenter} once"
+        )
+    await context.membership.commit(*rows.values())
     tokens = []
     for secret, row in rows.items():
         if acl.token_by_secret(secret).value is not None:
@@ -110,20 +134,25 @@ async def create_tokens(context: ServerContext, rows: Mapping[str, ListedToken])
             token = replace(
                 token, description=f"token of the Helm chart in {row.datacenter}", policies=links
             )
-        tokens.append(token.hashed())
+        tokens.append(as_local(token) if context.is_branch else token.hashed())
     if tokens:
-        await context.apply(MessageType.ACL_TOKEN_SET, r.ACLTokenBatchSetRequest(tokens))
+        command = r.ACLTokenBatchSetRequest(tokens, allow_missing_links=context.is_branch)
+        await context.apply(MessageType.ACL_TOKEN_SET, command)
     for token in tokens:
         log.info("created the %s: accessorID=%s", token.description, token.accessor_id)
 
 
 async def _ensure_policy(context: ServerContext, kind: str) -> t.ACLLink:
     """Returns a link to the policy of a kind of token. Rules that an operator has changed are kept."""
+    if kind == MANAGEMENT:
+        return t.ACLLink(t.POLICY_MANAGEMENT_ID)
     name = f"proconsul-{kind}"
     acl = context.store.acl
     # With a fixed ID, the tokens in secondaries keep their link if a restore has lost the policy.
     policy_id = str(uuid.uuid5(uuid.NAMESPACE_URL, f"proconsul://policy/{kind}"))
     policy = acl.stored_by_name(POLICIES, name) or acl.stored(POLICIES, policy_id)
+    if policy is None and context.is_branch:  # Replication brings it.
+        return t.ACLLink(policy_id)
     if policy is None:
         policy = t.ACLPolicy(
             id=policy_id,
@@ -177,6 +206,8 @@ async def reconcile(context: ServerContext) -> None:
     It needs no fence during a promotion, since all datacenters reach the same result.
     """
     rows = await stored_rows(context)
+    if context.is_branch:
+        await _reconcile_own(context, rows)
     ledger = context.membership.ledger
     listed = ledger.record.tokens
     is_primary = context.config.identity.is_primary
@@ -191,6 +222,39 @@ async def reconcile(context: ServerContext) -> None:
     unlisted = [row for row in rows.values() if row.id not in listed and ledger.is_valid(row)]
     if unlisted and is_primary and records_deletions(context):
         await context.membership.commit(*unlisted)
+
+
+async def _reconcile_own(context: ServerContext, rows: Mapping[str, ListedToken]) -> None:
+    """Makes the tokens of this branch local, and revokes those whose role or grant the primary has ended.
+
+    The secrets stay, so the agents and proxies of a newly confined datacenter notice nothing.
+    """
+    own = {key: row for key, row in rows.items() if row.datacenter == context.datacenter}
+    ledger = context.membership.ledger
+    now_s = context.unix_ns() // 10**9
+    updates: list[ListedToken | Revocation] = [
+        Revocation(Revoked.TOKEN, row.id, now_s, "its role or grant has ended")
+        for row in own.values()
+        if has_lost_purpose(ledger, row)
+    ]
+    updates += (row for row in own.values() if row.id not in ledger.record.tokens)
+    if updates:
+        await context.membership.commit(*updates)
+    stored = (context.store.acl.token_by_accessor(accessor).value for accessor in own)
+    if changed := [as_local(token) for token in stored if token and not token.local]:
+        command = r.ACLTokenBatchSetRequest(changed, cas=True, allow_missing_links=True)
+        await context.apply(MessageType.ACL_TOKEN_SET, command)
+        log.info("made the tokens of this branch's machines local: count=%d", len(changed))
+
+
+def has_lost_purpose(ledger: TokenLedger, token: ListedToken) -> bool:
+    """Returns True if a branch's machine no longer has the role or the name for which it got a token."""
+    if service := service_of(token.kind):
+        return ledger.record.grant(token.enrolment_id, service).is_withdrawn
+    return bool(token.kind) and any(
+        token.kind not in permitted_kinds(machine.roles, is_branch=True)
+        for machine in ledger.owners_of(token)
+    )
 
 
 async def reconcile_forever(context: ServerContext) -> None:

@@ -1,4 +1,4 @@
-"""Checks a server's response to an enrolment, before the new machine writes any of it (ADR 47)."""
+"""Checks the untrusted responses of an enrolment: a server's (ADR 47), and a branch's (ADR 61)."""
 
 from __future__ import annotations
 
@@ -8,10 +8,12 @@ import re
 from proconsul.domain.catalog.kubernetes import CLUSTER
 from proconsul.domain.enrolment import syntax
 from proconsul.domain.enrolment.invitations import SERVERS_MAX, InvitationLine
-from proconsul.domain.enrolment.machines import TOKEN_KINDS, Applicant, Enrolment, token_kinds
+from proconsul.domain.enrolment.machines import TOKEN_KINDS, Applicant, Enrolment, Site, token_kinds
 from proconsul.domain.errors import DomainError
 from proconsul.domain.federation.membership import Membership
 
+SITE_ITEMS_MAX = 32
+ID_CHARS_MAX = 64
 _CERTIFICATES = re.compile(
     r"(?:-----BEGIN CERTIFICATE-----\n[A-Za-z0-9+/=\n]+-----END CERTIFICATE-----\n)+"
 )
@@ -35,6 +37,25 @@ def check_enrolment(enrolment: Enrolment, line: InvitationLine, applicant: Appli
         "Membership": _is_record(enrolment.membership or {}),
     }
     syntax.require_valid("the enrolment", fields)
+
+
+def checked_site(site: Site, branch: str) -> Site:
+    """Returns a branch's description of itself. Raises `DomainError` if no honest leader sends it.
+
+    The name decides for which datacenter a certificate is signed. Other fields are stored or passed on.
+    """
+    addresses = (*site.rpc_addresses, *site.gossip_addresses)
+    lists = (addresses, site.gossip_keys, site.holders, site.seen_keys)
+    fields = {
+        "Datacenter": site.datacenter == branch,
+        "length": max(map(len, lists)) <= SITE_ITEMS_MAX,
+        "state": site.has_started and not site.problem,
+        "address": all(map(syntax.is_address, addresses[:SITE_ITEMS_MAX])),
+        "GossipKeys": all(map(is_gossip_key, site.gossip_keys[:SITE_ITEMS_MAX])),
+        "Holders": all(len(row.node_id) <= ID_CHARS_MAX for row in site.holders[:SITE_ITEMS_MAX]),
+    }
+    syntax.require_valid(f"the response of {branch}", fields)
+    return site
 
 
 def is_gossip_key(text: str) -> bool:

@@ -5,9 +5,10 @@ from __future__ import annotations
 import re
 import uuid
 from collections.abc import Callable, Mapping, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from pathlib import Path
 
+from proconsul.domain.enrolment.machines import MANAGEMENT
 from proconsul.host.texts import DatacenterSettings
 from proconsul.pki.certificates import key_pem_of, load_key
 from proconsul.runtime import regular_file
@@ -26,9 +27,13 @@ class Credentials:
     write_certificate: Callable[[Path], object]
     """Takes the data directory."""
     management_token: str = ""
-    """Only for the first server of a primary."""
+    """Only for the first server of a primary, and for the founders of a branch."""
     write_state: Callable[[], None] | None = None
     """Writes Raft's directory. Only a server that is rebuilt from a snapshot has it."""
+
+    def with_administrator(self, secret: str) -> Credentials:
+        """Adds the secret that a branch's server claims as its local management token."""
+        return replace(self, tokens={**self.tokens, MANAGEMENT: secret}, management_token=secret)
 
 
 def new_token() -> str:

@@ -13,5 +13,4 @@ Federation.ServiceNames Federation.History Internal.ReplicationProblems ACL.Repl
 
 ConnectCA.Roots ConnectCA.SignIntermediate
 
-Machines.MissingTokens Machines.ClaimTokens Machines.ReturnTokens Invitation.Redeem
 """.split()  # noqa: SIM905 - one paragraph for each feature

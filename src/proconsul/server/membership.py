@@ -53,7 +53,7 @@ class MembershipTracker:
         """The rows in Raft at `_stored_version`."""
         self._stored_version: object = None
         self._committing = asyncio.Lock()
-        self._ledger = TokenLedger(self.current)
+        self._ledger = TokenLedger(self.current, self._identity.datacenter)
 
     @property
     def roles(self) -> Roles:
@@ -73,7 +73,7 @@ class MembershipTracker:
     def ledger(self) -> TokenLedger:
         """The tokens of machines in `current`."""
         if self._ledger.record is not self.current:
-            self._ledger = TokenLedger(self.current)
+            self._ledger = TokenLedger(self.current, self._identity.datacenter)
         return self._ledger
 
     @property

@@ -27,6 +27,10 @@ from proconsul.domain.enrolment.invitations import (
 from proconsul.domain.errors import DomainError
 from proconsul.util.command_errors import UsageError, error_prefix
 
+_MADE_BY = string_flag(
+    "datacenter", "The branch that has made the invitation. Default: the primary, or this branch."
+)
+
 
 @command(
     strings_flag(
@@ -69,6 +73,8 @@ def invite(parsed: Parsed) -> None:
             raise UsageError(
                 "Pods log in with their service accounts: leave -role and -service out"
             )
+        if parsed["branch"]:
+            raise UsageError("The Helm chart writes policies in the primary: leave -branch out")
         roles = ["server"]
     call = calls.federation.invite(
         datacenter,
@@ -117,7 +123,7 @@ def _print_for_cluster(parsed: Parsed, created: CreatedInvitation, namespace: st
         )
 
 
-@command(bool_flag("json", "Print the list as JSON."), *CLIENT_FLAGS)
+@command(bool_flag("json", "Print the list as JSON."), _MADE_BY, *CLIENT_FLAGS)
 def list_all(parsed: Parsed) -> None:
     """Lists the invitations, and the nodes that have joined with each. It needs acl:read.
 
@@ -151,7 +157,7 @@ def _row(row: InvitationSummary) -> list[str]:
     ]
 
 
-@command(*CLIENT_FLAGS, usage="[options] ID")
+@command(_MADE_BY, *CLIENT_FLAGS, usage="[options] ID")
 def revoke(parsed: Parsed) -> None:
     """Revokes an invitation. Machines that have joined keep their access. It needs acl:write.
 

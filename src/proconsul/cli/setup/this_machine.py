@@ -78,6 +78,7 @@ def _print_commands(result: SetupResult) -> None:
 
 def _print_next_steps(result: SetupResult) -> None:
     spec = result.spec
+    token = spec.config / MANAGEMENT_TOKEN_FILE
     if spec.invitation and spec.invitation.domain != defaults.DOMAIN and HOST_DNS in spec.declined:
         out(f"==> To let the agent resolve all of {spec.invitation.domain} here, add -host-dns")
     if spec.snapshot:
@@ -86,8 +87,9 @@ def _print_next_steps(result: SetupResult) -> None:
             f" {spec.datacenter}, invite\nthose that have lost their files, and check the result with"
             " `proconsul federation status`."
         )
+    elif result.is_first_run and spec.invitation and token.exists():
+        out(f"\nThe token in {token} may do everything in {spec.datacenter}.")
     elif result.is_first_run and not spec.invitation:
-        token = spec.config / MANAGEMENT_TOKEN_FILE
         export = (
             f"    export CONSUL_HTTP_TOKEN=$(cat {shlex.quote(str(token))})\n"
             if spec.directory

@@ -61,7 +61,7 @@ class FederationOperations(ApiGroup[ClientT]):
         )
 
     @operation
-    def invitations(self) -> ApiCall[list[models.InvitationSummary]]:
+    def invitations(self, *, dc: str | None = None) -> ApiCall[list[models.InvitationSummary]]:
         """Lists the invitations.
 
         Each has `ID`, `Datacenter`, `Roles`, `Uses` (the limit), `Servers` (how many a new
@@ -70,11 +70,14 @@ class FederationOperations(ApiGroup[ClientT]):
         Permissions: acl:read.
         """
         return ApiCall(
-            "GET", "/v1/operator/federation/invitations", returns="list[InvitationSummary]"
+            "GET",
+            "/v1/operator/federation/invitations",
+            query={"dc": dc or None},
+            returns="list[InvitationSummary]",
         )
 
     @operation
-    def revoke_invitation(self, invitation_id: str) -> ApiCall[bool]:
+    def revoke_invitation(self, invitation_id: str, *, dc: str | None = None) -> ApiCall[bool]:
         """Revokes an invitation.
 
         An unknown ID gets 404.
@@ -82,7 +85,10 @@ class FederationOperations(ApiGroup[ClientT]):
         Permissions: acl:write.
         """
         return ApiCall(
-            "DELETE", f"/v1/operator/federation/invitation/{invitation_id}", returns="bool"
+            "DELETE",
+            f"/v1/operator/federation/invitation/{invitation_id}",
+            query={"dc": dc or None},
+            returns="bool",
         )
 
     @operation

@@ -63,6 +63,11 @@ class GrantRequest(WriteRequest, frozen=True):
     withdraw: bool = False
 
 
+def branch_mark(branch: str) -> dict[str, str]:
+    """Returns the metadata of a config entry that `services add` causes in a branch, for it alone."""
+    return {**MANAGED_BY, "branch": branch}
+
+
 def service_kind(service: str) -> str:
     """Returns the kind of a machine's token for a service."""
     return _KIND_PREFIX + service

@@ -47,6 +47,7 @@ class InvitationLine(msgspec.Struct, frozen=True, array_like=True):
     domain: str
     roles: tuple[str, ...]
     primary_datacenter: str
+    """The datacenter that has made the invitation: the primary, or a branch for itself."""
     gateways: tuple[Address, ...]
     """The WAN addresses of the primary's gateways."""
     servers: tuple[Address, ...]

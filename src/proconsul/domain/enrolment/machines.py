@@ -23,7 +23,9 @@ SERVER, GATEWAY, CLIENT = ROLES = ("server", "gateway", "client")
 AGENT = "agent"
 DNS = "dns"
 REPLICATION = "replication"
-TOKEN_KINDS = (AGENT, DNS, REPLICATION, GATEWAY)
+MANAGEMENT = "management"
+"""The local administrator's token, which only a server of a branch may have (ADR 61)."""
+TOKEN_KINDS = (AGENT, DNS, REPLICATION, GATEWAY, MANAGEMENT)
 GATEWAY_SERVICE = "mesh-gateway"
 """The service that a gateway's token may register."""
 
@@ -129,6 +131,17 @@ def token_kinds(roles: Collection[str]) -> list[str]:
     """Returns the kinds of tokens that a machine with these roles gets."""
     by_role = {SERVER: REPLICATION, GATEWAY: GATEWAY}
     return [AGENT, DNS, *(kind for role, kind in by_role.items() if role in roles)]
+
+
+def permitted_kinds(roles: Collection[str], *, is_branch: bool) -> list[str]:
+    """Returns the kinds of tokens that a machine with these roles gets or may ask for."""
+    kinds = token_kinds(roles)
+    return [*kinds, MANAGEMENT] if is_branch and SERVER in roles else kinds
+
+
+def is_replaceable(kind: str) -> bool:
+    """Returns True if an agent replaces a deleted token of this kind. The others are in root's files."""
+    return kind in (AGENT, DNS, REPLICATION, GATEWAY)
 
 
 class Machine(GoStruct, frozen=True, gc=False):

@@ -51,7 +51,7 @@ class ServiceSettings(GoStruct, frozen=True):
 
 
 class TokenClaim(WriteRequest, frozen=True):
-    """Asks the primary to make secrets valid. It is signed with the key of `certificate`."""
+    """Asks the issuer to make secrets valid. It is signed with the key of `certificate`."""
 
     datacenter: str = ""
     held: tuple[HeldToken, ...] = ()

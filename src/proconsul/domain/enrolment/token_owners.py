@@ -10,6 +10,7 @@ from __future__ import annotations
 import re
 from typing import NamedTuple
 
+from msgspec.structs import replace
 from typing_extensions import override
 
 from proconsul.domain.acl.authorizer import Authorizer, Permission
@@ -20,6 +21,8 @@ from proconsul.domain.enrolment.machines import GATEWAY, GATEWAY_SERVICE, TOKEN_
 from proconsul.domain.errors import PermissionDeniedError
 from proconsul.util.gocase import go_lower
 
+LOCAL_PREFIX = "local "
+"""Precedes the description of a branch's tokens. No other local token belongs to a machine."""
 _KINDS = "|".join((*TOKEN_KINDS, service_kind(r"\S+")))
 _DESCRIPTION = re.compile(rf"({_KINDS}) token of enrolled node (\S+) in (\S+)")
 
@@ -46,8 +49,15 @@ class TokenOwner(NamedTuple):
 
 def owner_of(token: ACLToken) -> TokenOwner | None:
     """Returns None unless the token belongs to an enrolled machine. The node's name is in lower case."""
-    label = None if token.local else _DESCRIPTION.match(token.description)
+    if token.local != token.description.startswith(LOCAL_PREFIX):
+        return None
+    label = _DESCRIPTION.match(token.description.removeprefix(LOCAL_PREFIX))
     return TokenOwner(label[1], go_lower(label[2]), label[3]) if label else None
+
+
+def as_local(token: ACLToken) -> ACLToken:
+    """Returns a machine's global token as a local one, with the same secret, permissions and owner."""
+    return replace(token, local=True, description=LOCAL_PREFIX + token.description).hashed()
 
 
 def confined_to(token: ACLToken) -> TokenOwner | None:

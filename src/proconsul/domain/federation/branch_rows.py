@@ -74,7 +74,6 @@ def view_for(record: Membership, branch: str) -> Membership:
         *record.endorsements.values(),
         *record.datacenters.values(),
         *machines,
-        *record.tokens.values(),
         *(row for row in record.generations.values() if row.id in shown),
         *(row for row in revocations if _subject_of(row) in subjects),
         *(row for row in grants if row.enrolment_id in own),

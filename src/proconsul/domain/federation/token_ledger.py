@@ -1,7 +1,7 @@
 """Decides from the membership record which tokens belong to machines, and which are revoked (ADR 38).
 
 The record lists the hash of each secret. A description counts only for a token that it does not list yet,
-which is how the tokens of older builds enter it.
+which is how the tokens of older builds enter it. The tokens of a branch's machines count only there (ADR 61).
 """
 
 from __future__ import annotations
@@ -30,8 +30,11 @@ def token_row(machine: ListedMachine, kind: str, secret: str, accessor_id: str) 
 class TokenLedger:
     """An index of one version of the record."""
 
-    def __init__(self, record: Membership) -> None:
+    def __init__(self, record: Membership, datacenter: str = "") -> None:
+        """`datacenter` is where the tokens are used."""
         self.record = record
+        self._datacenter = datacenter
+        self._is_branch = record.roles.is_branch(datacenter)
         self._by_name = defaultdict[tuple[str, str], list[ListedMachine]](list)
         for machine in record.machines.values():
             self._by_name[machine.datacenter, machine.node].append(machine)
@@ -45,15 +48,29 @@ class TokenLedger:
         secret_hash = token_hash(token.secret_id)
         if (listed := self.record.tokens.get(secret_hash)) or (owner := owner_of(token)) is None:
             return listed
+        # A branch has others' tokens only with derived secrets, and replication deletes those.
+        if token.local or (self._is_branch and owner.datacenter != self._datacenter):
+            return None
         place = owner.datacenter, self.record.roles.incarnation(owner.datacenter), owner.node
         return ListedToken(secret_hash, "", *place, owner.kind, token.accessor_id)
+
+    def is_issued_here(self, token: ACLToken) -> bool:
+        """Returns True in a branch for a token of its own machines, even if it is not yet a local one."""
+        listed = self.row_of(token) if self._is_branch else None
+        return listed is not None and listed.datacenter == self._datacenter
+
+    def owners_of(self, token: ListedToken) -> list[ListedMachine]:
+        """Returns the keys of the machine to which a token belongs, active or not."""
+        named = self._by_name.get((token.datacenter, token.node), ())
+        return [machine for machine in named if token.is_of(machine)]
 
     def is_valid(self, token: ListedToken) -> bool:
         """Returns False if the token was deleted, or revoked with its grant, machine or datacenter."""
         record = self.record
+        if token.datacenter != self._datacenter and record.roles.is_branch(token.datacenter):
+            return False
         named = self._by_name.get((token.datacenter, token.node), ())
-        owners = [machine for machine in named if token.is_of(machine)]
-        if owners:
+        if owners := self.owners_of(token):
             has_owner = any(map(record.is_active, owners))
         elif token.enrolment_id:  # the machine's row may arrive later
             has_owner = not record.revocation(Revoked.MACHINE, token.enrolment_id)

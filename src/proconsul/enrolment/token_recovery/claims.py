@@ -1,7 +1,7 @@
 """Gives machines their tokens back after a restore or a forced promotion has lost them (ADR 20).
 
 The machine supplies the secrets, so its files and a running Envoy stay as they are. The record decides the
-permissions.
+permissions. A branch's machines also get their first tokens in this way, from their own leader (ADR 61).
 """
 
 from __future__ import annotations
@@ -16,7 +16,12 @@ from proconsul.domain.catalog.validate import is_uuid
 from proconsul.domain.enrolment import token_claims as c
 from proconsul.domain.enrolment.agent_ca import UnmanagedError
 from proconsul.domain.enrolment.grants import SERVICES_MAX, service_kind, service_of
-from proconsul.domain.enrolment.machines import REPLICATION, TOKEN_KINDS, token_kinds
+from proconsul.domain.enrolment.machines import (
+    REPLICATION,
+    TOKEN_KINDS,
+    is_replaceable,
+    permitted_kinds,
+)
 from proconsul.domain.errors import AclDisabledError, DomainError, PermissionDeniedError
 from proconsul.domain.federation.membership import (
     ListedMachine,
@@ -27,7 +32,7 @@ from proconsul.domain.federation.membership import (
 )
 from proconsul.domain.federation.token_ledger import TokenLedger, token_row
 from proconsul.domain.federation.trust_policy import TrustPolicy
-from proconsul.enrolment import service_settings, tokens
+from proconsul.enrolment import issuer, service_settings, tokens
 from proconsul.pki.token_claims import verify_claim
 from proconsul.rpc.table import Call
 from proconsul.runtime.workers import compute
@@ -63,7 +68,8 @@ def check_ready(policy: TrustPolicy, *, has_acls: bool, records_deletions: bool)
 def is_entitled(record: Membership, machine: ListedMachine, kind: str) -> bool:
     """Returns True if a machine's roles or grants give it a token of this kind."""
     grant = record.grant(machine.enrolment_id, service_of(kind), machine.datacenter)
-    return grant.is_active or kind in token_kinds(machine.roles)
+    is_branch = record.roles.is_branch(machine.datacenter)
+    return grant.is_active or kind in permitted_kinds(machine.roles, is_branch=is_branch)
 
 
 def claimable_token(
@@ -106,6 +112,8 @@ class TokenClaims:
 
     def to_tokens(self, request: c.TokenWatch) -> c.TokenWatch:
         """Sends a server's watch to the primary, since nothing is replicated once its token is lost there."""
+        if self._context.is_branch:
+            return request
         config = self._context.config
         is_server = any(token.kind == REPLICATION for token in request.held)
         if is_server or not config.acl.enable_token_replication:
@@ -131,9 +139,9 @@ class TokenClaims:
         )
 
     def _is_missing(self, held: c.HeldToken) -> bool:
-        """A service's revoked token does not count, because only `services add` can replace it."""
+        """A revoked token counts only if the agent can replace it."""
         ledger = self._context.membership.ledger
-        token = ledger.listed(held.secret) if service_of(held.kind) else None
+        token = None if is_replaceable(held.kind) else ledger.listed(held.secret)
         return not self._exists(held.secret) and (token is None or ledger.is_valid(token))
 
     def _exists(self, secret: str) -> bool:
@@ -148,6 +156,9 @@ class TokenClaims:
             records_deletions=tokens.records_deletions(self._context),
         )
         machine = await authenticate(self._context, request)
+        issuer.check_target(self._context, machine.datacenter)
+        if issuer.is_other_branch(self._context, machine.datacenter):
+            raise PermissionDeniedError(f"only the branch {machine.datacenter} issues its tokens")
         machine_name = f"{machine.datacenter}/{machine.node}"
         membership = self._context.membership
         settings = request.service

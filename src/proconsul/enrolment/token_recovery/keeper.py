@@ -2,7 +2,8 @@
 
 A lost token comes back with the same secret. A deleted one is replaced by a new secret, which is on disk
 before any server sees it. A token that an operator has set instead is left alone. The tokens of
-`services add` come back too, but are not replaced, since they are in files that the agent may not write.
+`services add` and a branch's management token come back too, but are not replaced, since they are in files
+that the agent may not write.
 """
 
 from __future__ import annotations
@@ -16,8 +17,8 @@ from collections.abc import Awaitable, Callable, Mapping
 from dataclasses import dataclass
 from pathlib import Path
 
-from proconsul.domain.enrolment.grants import service_kind, service_of
-from proconsul.domain.enrolment.machines import GATEWAY, TOKEN_KINDS
+from proconsul.domain.enrolment.grants import service_kind
+from proconsul.domain.enrolment.machines import GATEWAY, TOKEN_KINDS, is_replaceable
 from proconsul.domain.enrolment.token_claims import HeldToken, TokenClaim, TokenWatch
 from proconsul.domain.errors import UnknownMethodError
 from proconsul.domain.federation.token_ledger import token_hash
@@ -143,7 +144,7 @@ class TokenKeeper:
         claim = sign_claim(claim, self._tls.certificate_pem, self._tls.key_pem)
         async with asyncio.timeout(CALL_S):
             result = await self._call(methods.MACHINES_CLAIM_TOKENS, claim)
-        for row in (row for row in held if not service_of(row.kind)):
+        for row in (row for row in held if is_replaceable(row.kind)):
             if row.kind in result.accessors:
                 secrets[row.kind] = row.secret
             elif row.kind in result.refused and secrets.get(row.kind, row.secret) == row.secret:

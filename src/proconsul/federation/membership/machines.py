@@ -19,7 +19,7 @@ from proconsul.domain.enrolment.machines import GATEWAY
 from proconsul.domain.federation import machines as m
 from proconsul.domain.federation.membership import ListedMachine, Revocation, Revoked
 from proconsul.domain.options import DCSpecificRequest
-from proconsul.enrolment import tokens
+from proconsul.enrolment import issuer, tokens
 from proconsul.enrolment.agent_ca.listing import revocations_of
 from proconsul.federation.membership import withdrawal
 from proconsul.federation.membership.contacts import list_contacts
@@ -100,6 +100,7 @@ class _Machines:
     async def _authorize(self, request: m.RevokeRequest, call: Call) -> None:
         """A local token, or a policy for this datacenter only, gives no power over another one."""
         context = self._context
+        issuer.check_target(context, request.target)
         authorizers = [call.authorizer]
         if request.target != context.datacenter:
             authorizers.append(

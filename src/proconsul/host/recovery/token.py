@@ -39,11 +39,15 @@ def recover_management_token(machine: Installed, report: Progress) -> str:
 
 
 def _token(client: Client, actor: str, report: Progress) -> models.ACLToken:
-    """Creates a token. If that fails, returns this server's copy of the oldest permanent global one."""
+    """Creates a token. If that fails, returns this server's copy of the oldest permanent global one.
+
+    In a branch, the server's own token is local, and so is the new one.
+    """
     try:
         return client.acl.create_token(
             description=f"Management token, recovered by {actor}",
             policies=[models.ACLLink(id=POLICY_MANAGEMENT_ID)],
+            local=client.using(stale=True).acl.own_token().local or None,
         )
     except ApiError as error:
         replica = client.using(stale=True)

@@ -12,6 +12,7 @@ from proconsul.cluster import membership_file, tls_files
 from proconsul.domain.enrolment.agent_ca import AgentName
 from proconsul.domain.enrolment.invitations import InvitationLine
 from proconsul.domain.enrolment.machines import (
+    MANAGEMENT,
     NEEDS_STATE,
     STARTS_EMPTY,
     Applicant,
@@ -22,6 +23,7 @@ from proconsul.domain.enrolment.syntax import require_valid
 from proconsul.domain.errors import EnrolmentRefusedError
 from proconsul.domain.federation.membership import Membership
 from proconsul.enrolment.client import NoServerReachedError, enrol
+from proconsul.enrolment.token_recovery import token_file
 from proconsul.host import system as host
 from proconsul.host.credentials import Credentials, new_token, read_identity
 from proconsul.host.setup.spec import MachineSpec
@@ -65,7 +67,11 @@ def redeem(spec: MachineSpec, invitation: InvitationLine, gossip_port: int) -> C
             f"The new certificate {fault}: correct the clock of this machine or of the servers of"
             f" {enrolment.primary_datacenter}, and repeat the command"
         )
-    return _enrolled(spec, key, enrolment)
+    credentials = _enrolled(spec, key, enrolment)
+    is_branch = Membership.decode(enrolment.membership or {}).roles.is_branch(spec.datacenter)
+    if is_branch and enrolment.bootstrap_expect:
+        return credentials.with_administrator(new_token())
+    return credentials
 
 
 def change_roles(spec: MachineSpec, invitation: InvitationLine, gossip_port: int) -> Credentials:
@@ -73,6 +79,7 @@ def change_roles(spec: MachineSpec, invitation: InvitationLine, gossip_port: int
     with host.as_owner(spec.directory):
         certificate, key = read_identity(spec.data)
         known = membership_file.read(spec.data)
+        administrator = token_file.read(spec.data).secrets.get(MANAGEMENT)
     applicant = _applicant(spec, key, gossip_port)
     proof = sign_claim(applicant.role_claim(invitation.secret), certificate, key)
     enrolment = asyncio.run(enrol(invitation, replace(applicant, proof=proof), spec.via))
@@ -82,9 +89,12 @@ def change_roles(spec: MachineSpec, invitation: InvitationLine, gossip_port: int
         else enrolment.bootstrap_expect
     )
     record = known.merged(Membership.decode(enrolment.membership or {}))
-    return _enrolled(
+    credentials = _enrolled(
         spec, key, replace(enrolment, membership=record.encode(), bootstrap_expect=founders)
     )
+    if administrator and spec.machine.is_server:
+        return credentials.with_administrator(administrator)
+    return credentials
 
 
 def _applicant(spec: MachineSpec, key: str, gossip_port: int) -> Applicant:

@@ -15,7 +15,7 @@ from typing_extensions import override
 
 from proconsul.agent.services.persisted import delete_service
 from proconsul.cluster import membership_file
-from proconsul.domain.enrolment.machines import GATEWAY, GATEWAY_SERVICE
+from proconsul.domain.enrolment.machines import GATEWAY, GATEWAY_SERVICE, MANAGEMENT
 from proconsul.domain.federation.generations import latest_lineage
 from proconsul.domain.federation.token_ledger import token_hash
 from proconsul.enrolment.token_recovery import token_file
@@ -165,8 +165,10 @@ class WriteSecret(HostAction):
     def describe(self) -> str:
         step = f"Write {self.spec.config / self.file.value}"
         if self.file is SecretFile.MANAGEMENT_TOKEN and self.spec.snapshot:
-            in_primary = "" if self.spec.is_forced else " and is that of the primary"
+            in_primary = "" if self.spec.is_forced else " and is that of the primary or a branch"
             return f"{step}, if the snapshot has such a token{in_primary}"
+        if self.file is SecretFile.MANAGEMENT_TOKEN and self.spec.invitation:
+            return f"{step}, if this server founds a branch"
         return step
 
     @override
@@ -186,7 +188,11 @@ class WriteSecret(HostAction):
             case SecretFile.FIRST_START:
                 return texts.first_start_config(obtained.management_token, obtained.tokens)
             case SecretFile.AGENT_SECRETS:
-                tokens = {kind: token for kind, token in obtained.tokens.items() if kind != GATEWAY}
+                tokens = {
+                    kind: token
+                    for kind, token in obtained.tokens.items()
+                    if kind not in (GATEWAY, MANAGEMENT)
+                }
                 recovery = host.read(self.spec.config / texts.RECOVERY_TOKEN_FILE)
                 tokens["agent_recovery"] = recovery.strip()
                 return texts.secrets_config(obtained.gossip_keys[0], tokens)

@@ -20,7 +20,7 @@ from proconsul.config.node_id import resolve_node_id
 from proconsul.config.sources import read_paths
 from proconsul.domain.enrolment import syntax
 from proconsul.domain.enrolment.agent_ca import AgentCaState
-from proconsul.domain.enrolment.machines import GATEWAY, token_kinds
+from proconsul.domain.enrolment.machines import GATEWAY, MANAGEMENT, token_kinds
 from proconsul.domain.federation.generations import latest_lineage
 from proconsul.domain.federation.membership import Membership
 from proconsul.domain.federation.promotion import RolesResponse
@@ -128,7 +128,7 @@ class Rebuild:
         )
         if enrolled:
             datacenter = replace(enrolled.datacenter, retry_join=(), bootstrap_expect=0)
-        return Credentials(
+        credentials = Credentials(
             datacenter=datacenter,
             is_first_server=False,
             gossip_keys=keys.keys,
@@ -139,6 +139,18 @@ class Rebuild:
             else "",
             write_state=partial(self._write_state, identity.record),
         )
+        if identity.record.roles.is_branch(name):
+            return credentials.with_administrator(
+                self._own_secrets().get(MANAGEMENT) or new_token()
+            )
+        return credentials
+
+    def _own_secrets(self) -> dict[str, str]:
+        """Returns the secrets that were issued to this machine's key, if it keeps that."""
+        if not self._has_key:
+            return {}
+        with host.as_owner(self._spec.directory):
+            return token_file.read(self._spec.data).secrets
 
     def identity(self, enrolled: Credentials | None) -> ServerIdentity:
         """Returns the key and the certificate of the server. It contacts nobody, and changes nothing."""
@@ -263,9 +275,7 @@ class Rebuild:
             kept = {kind: secrets.get(f"acl.tokens.{kind}") for kind in kinds if kind != GATEWAY}
         if self._has_key and (file := Path(config, GATEWAY_TOKEN_FILE)).exists():
             kept[GATEWAY] = file.read_text(encoding="utf-8").strip()
-        if self._has_key:
-            with host.as_owner(self._spec.directory):
-                kept |= token_file.read(self._spec.data).secrets
+        kept |= self._own_secrets()
         return {kind: kept.get(kind) or new_token() for kind in kinds}
 
     def _amend(self, record: Membership, keys: GossipKeys, awaited: Sequence[str]) -> None:

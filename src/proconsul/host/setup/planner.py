@@ -94,7 +94,7 @@ def _install(installed: MachineState, desired: MachineSpec) -> Iterator[HostActi
     yield from _write_identity(installed, desired, keeps_key=keeps_key)
     yield CreateTokenDirectory(desired.config)
     is_founder = not (desired.invitation or desired.snapshot)
-    if is_founder or desired.snapshot:
+    if SERVER in desired.roles:
         yield WriteSecret(desired, SecretFile.MANAGEMENT_TOKEN)
     yield from _write_secrets(installed, desired, keeps_key=keeps_key, is_founder=is_founder)
     yield WriteSettings(desired)

@@ -1,4 +1,4 @@
-"""`/v1/operator/federation/invitations`. The primary answers, whichever agent is asked."""
+"""`/v1/operator/federation/invitations`. The primary answers, or a branch for its own."""
 
 from __future__ import annotations
 

@@ -12,6 +12,9 @@ from collections.abc import Iterable, Sequence
 from functools import partial
 from itertools import islice
 
+from msgspec.structs import replace
+
+from proconsul.domain.enrolment.grants import branch_mark
 from proconsul.domain.log.commands import check_command
 from proconsul.domain.log.messages import MessageType
 from proconsul.domain.mesh.config_entries import kinds as c
@@ -74,6 +77,8 @@ class ConfigEntryReplica:
         Raises `IncompleteCopyError` if all are stored, but some use features that we lack.
         """
         stored = self._context.store.config_entries
+        if self._context.is_branch:
+            rows = self._with_own_protocols(rows)
         wanted = rows.whole()
         problems = await self._write_difference(wanted, progress)
         if problems:
@@ -106,6 +111,14 @@ class ConfigEntryReplica:
                 f"proconsul stores but {CANNOT_APPLY} {len(lacking)} of the config entries or their "
                 f"fields: {'; '.join(lacking[:NAMES_PER_LINE])}"
             )
+
+    def _with_own_protocols(self, rows: IndexedGenericConfigEntries) -> IndexedGenericConfigEntries:
+        """Adds the entries of this branch's `services add -protocol` that the primary does not override."""
+        mark = branch_mark(self._context.datacenter)
+        central = set(map(key_of, rows.entries))
+        stored = self._context.store.config_entries.all(c.SERVICE_DEFAULTS).value
+        own = (entry for entry in stored if entry.meta == mark and key_of(entry) not in central)
+        return replace(rows, entries=(*rows.entries, *own))
 
     async def _write_difference(
         self, wanted: list[c.ConfigEntry], progress: RoundProgress

@@ -35,21 +35,23 @@ ENROLMENT_ROOTS = Method("Enrolment.Roots", Empty, str, Routing.HERE, access=Acc
 ENROLMENT_GOSSIP_KEYS = write("Enrolment.GossipKeys", Empty, GossipKeys, Routing.HERE, owner=Owner.DATACENTER)
 ENROLMENT_SITE = Method("Enrolment.Site", en.SiteRequest, en.Site)
 
-INVITATION_CREATE = write("Invitation.Create", inv.InviteRequest, inv.InviteResponse, Routing.PRIMARY,
+# `enrolment.issuer` routes invitations, grants and claims: to the primary, or within a branch.
+INVITATION_CREATE = write("Invitation.Create", inv.InviteRequest, inv.InviteResponse,
     owner=Owner.PRIMARY)
-INVITATION_LIST = Method("Invitation.List", o.DCSpecificRequest, inv.InvitationList, Routing.PRIMARY)
-INVITATION_REDEEM = write("Invitation.Redeem", inv.RedeemRequest, en.Enrolment, Routing.PRIMARY,
-    owner=Owner.PRIMARY, access=Access.ENROLMENT)
-INVITATION_REVOKE = write("Invitation.Revoke", inv.RevokeInvitationRequest, bool, Routing.PRIMARY,
+INVITATION_LIST = Method("Invitation.List", o.DCSpecificRequest, inv.InvitationList)
+INVITATION_REDEEM = write("Invitation.Redeem", inv.RedeemRequest, en.Enrolment,
+    owner=Owner.PRIMARY, access=Access.ENROLMENT,
+    branch=BranchAccess("Enrols a machine with an invitation that was made for the branch.", is_public=True))
+INVITATION_REVOKE = write("Invitation.Revoke", inv.RevokeInvitationRequest, bool,
     owner=Owner.PRIMARY)
 
 MACHINES_LIST = Method("Machines.List", o.DCSpecificRequest, ma.MachineList, is_synchronous=False)
 MACHINES_CONTACTS = Method("Machines.Contacts", o.DCSpecificRequest, ma.MachineContacts, is_synchronous=False)
-MACHINES_GRANT = write("Machines.Grant", GrantRequest, list[str], Routing.PRIMARY, owner=Owner.PRIMARY)
+MACHINES_GRANT = write("Machines.Grant", GrantRequest, list[str], owner=Owner.PRIMARY)
 MACHINES_REVOKE = write("Machines.Revoke", ma.RevokeRequest, ma.RevocationReport, owner=Owner.DATACENTER)
 MACHINES_WITHDRAW = write("Machines.Withdraw", ma.RevokeRequest, str, owner=Owner.DATACENTER)
 MACHINES_MISSING_TOKENS = Method("Machines.MissingTokens", tc.TokenWatch, tc.MissingTokens)
-MACHINES_CLAIM_TOKENS = write("Machines.ClaimTokens", tc.TokenClaim, tc.ClaimResult, Routing.PRIMARY,
+MACHINES_CLAIM_TOKENS = write("Machines.ClaimTokens", tc.TokenClaim, tc.ClaimResult,
     owner=Owner.PRIMARY)
 MACHINES_RETURN_TOKENS = write("Machines.ReturnTokens", tc.LostTokens, bool, Routing.PRIMARY,
     owner=Owner.PRIMARY)

@@ -50,11 +50,6 @@ class BranchAcls:
         """Returns the branch's copy of a token, or None if it gets none."""
         if token.local or not token.accessor_id or self._ledger.is_revoked(token):
             return None
-        listed = self._ledger.row_of(token)
-        if listed and listed.datacenter == self._branch:
-            return token
-        if listed:
-            token = replace(token, description=f"derived {token.description}")
         if has_links(token):  # its legacy rules must not take effect once the links are gone
             token = replace(token, type="", rules="")
         stored = self._rows.stored

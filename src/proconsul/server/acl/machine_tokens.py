@@ -92,7 +92,7 @@ async def return_lost(
     Deleting them would interrupt DNS, and might stop the gateway through which machines reach the primary.
     """
     ledger = context.membership.ledger
-    if not ledger.record.tokens:
+    if context.is_branch or not ledger.record.tokens:
         return False
     in_primary = {stub.accessor_id for stub in listed}
     lost = (entry for entry in ledger.record.tokens.values() if entry.accessor_id not in in_primary)

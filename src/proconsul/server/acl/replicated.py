@@ -225,7 +225,10 @@ class ReplicatedTokens:
         return tokens
 
     async def mine(self) -> list[Any]:
-        return (await run_steps(self._rows.tokens(local=False, global_=True), internal=True)).value
+        """Omits the tokens that a newly confined datacenter is about to turn into local ones."""
+        stored = await run_steps(self._rows.tokens(local=False, global_=True), internal=True)
+        ledger = self._context.membership.ledger
+        return [token for token in stored.value if not ledger.is_issued_here(token)]
 
     def key(self, row: t.ACLTokenListStub) -> str:
         return row.accessor_id

@@ -252,7 +252,7 @@ def test_a_server_that_returns_loses_its_tokens_only_with_its_key(
     always = {"bootstrap-once", "proconsul/first-start.hcl", "proconsul/join-key.pem"}
     assert removed(plan) == expected | always
     assert ("tokens/recovery" in secrets(plan)) == ("acl-tokens.json" in expected)
-    assert ("tokens/management" in secrets(plan)) == ("raft" in expected)
+    assert secrets(plan)["tokens/management"] == 0o600  # An invited server may found a branch.
     state_steps = "SetRaftStateAside WriteRaftState " * ("raft" in expected)
     assert f"WriteSettings {state_steps}DeleteFile" in kinds(plan)
 

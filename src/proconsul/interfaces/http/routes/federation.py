@@ -52,6 +52,7 @@ OPERATIONS = (
             "`Status`."
         ),
         needs=["acl:read"],
+        supports=Supports.DC,
         returns=list[InvitationSummary],
     ),
     ApiOperation(
@@ -61,6 +62,7 @@ OPERATIONS = (
         cost=Cost.WRITE,
         description="Revokes an invitation. An unknown ID gets 404.",
         needs=["acl:write"],
+        supports=Supports.DC,
         returns=bool,
         statuses=[NOT_FOUND],
     ),

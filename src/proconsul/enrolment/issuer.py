@@ -1,0 +1,60 @@
+"""Decides which datacenter invites a machine, grants it names and issues its tokens (ADR 61).
+
+That is the primary, except that a branch does all three for itself. The primary also invites and grants for a
+branch, so that it never depends on one, but it issues none of its tokens.
+"""
+
+from __future__ import annotations
+
+from typing import TypeVar
+
+from msgspec.structs import replace
+
+from proconsul.domain.base import GoStruct
+from proconsul.domain.enrolment.invitations import RedeemRequest, RevokeInvitationRequest
+from proconsul.domain.errors import PermissionDeniedError
+from proconsul.domain.options import DCSpecificRequest
+from proconsul.server.context import ServerContext
+
+RequestT = TypeVar("RequestT", bound=GoStruct)
+AddressedT = TypeVar("AddressedT", DCSpecificRequest, RevokeInvitationRequest)
+
+
+def to_issuer(context: ServerContext, request: RequestT) -> RequestT:
+    """Routes a request to the primary, or keeps it in this branch."""
+    identity = context.config.identity
+    return _routed(
+        request, identity.datacenter if context.is_branch else identity.primary_datacenter
+    )
+
+
+def to_named_issuer(context: ServerContext, request: AddressedT) -> AddressedT:
+    """Routes like `to_issuer`, but lets an operator address the invitations that a branch has made."""
+    is_addressed = context.is_branch or context.membership.roles.is_branch(request.datacenter)
+    return request if is_addressed else to_issuer(context, request)
+
+
+def to_inviter(context: ServerContext, request: RedeemRequest) -> RedeemRequest:
+    """Routes to the primary, unless this branch has made the invitation. No server sends one to a branch."""
+    if context.is_branch and request.datacenter == context.datacenter:
+        return request
+    return _routed(request, context.config.identity.primary_datacenter)
+
+
+def _routed(request: RequestT, datacenter: str) -> RequestT:
+    routed = replace(request, **{"datacenter": datacenter})
+    return request if routed == request else routed
+
+
+def is_other_branch(context: ServerContext, datacenter: str) -> bool:
+    """Returns True for a branch to which this server does not belong."""
+    return datacenter != context.datacenter and context.membership.roles.is_branch(datacenter)
+
+
+def check_target(context: ServerContext, datacenter: str) -> None:
+    """Raises `PermissionDeniedError` if a branch is asked to manage another datacenter's machines."""
+    if context.is_branch and datacenter != context.datacenter:
+        raise PermissionDeniedError(
+            f"{context.datacenter} is a branch, and manages only its own machines: run this in"
+            f" {context.config.identity.primary_datacenter}"
+        )

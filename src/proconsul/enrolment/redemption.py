@@ -1,0 +1,163 @@
+"""`Invitation.Redeem`: admits a machine by its invitation, and equips it (ADR 20).
+
+The holder of an invitation to a branch may be hostile, and so may that branch's servers (ADR 61).
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+from collections import defaultdict
+from functools import partial
+from typing import NamedTuple
+
+from proconsul.domain.catalog.kubernetes import CLUSTER
+from proconsul.domain.enrolment import invitations as inv
+from proconsul.domain.enrolment.machines import Enrolment, Machine, Site
+from proconsul.domain.errors import DomainError, EnrolmentRefusedError
+from proconsul.domain.federation.membership import ListedMachine
+from proconsul.enrolment import (
+    grants,
+    invitation_rules,
+    invitations,
+    issuer,
+    provisioning,
+    roles,
+    tokens,
+)
+from proconsul.enrolment.sites import Sites
+from proconsul.rpc.table import Call
+from proconsul.server.context import ServerContext
+from proconsul.util.throttle import Throttle, TokenBucket
+
+log = logging.getLogger("proconsul.enrolment")
+
+BRANCH_ATTEMPTS_PER_S = 1.0
+BRANCH_ATTEMPTS_BURST = 30
+BRANCH_S = 5.0
+"""How long an enrolment waits for a branch in total. A promotion has to wait for the enrolment."""
+
+
+class _Approval(NamedTuple):
+    """The result of all checks."""
+
+    invitation: inv.Invitation
+    machine: Machine
+    roster: provisioning.Roster
+    certificate: str
+    former: ListedMachine | None
+    """The machine's present row, if it changes its roles."""
+
+
+class Redemption:
+    """The endpoint. `lock` serialises enrolments, since machines may compete for a name."""
+
+    def __init__(self, context: ServerContext, sites: Sites, lock: asyncio.Lock) -> None:
+        self._context = context
+        self._sites = sites
+        self._lock = lock
+        self._refusals = Throttle()
+        self._attempts = defaultdict[str, TokenBucket](
+            partial(TokenBucket, BRANCH_ATTEMPTS_PER_S, BRANCH_ATTEMPTS_BURST)
+        )
+        """By branch. Repeating an enrolment costs no use of the invitation, but causes writes."""
+
+    async def redeem(self, request: inv.RedeemRequest, call: Call) -> Enrolment:
+        """Enrols a machine. Raises `EnrolmentRefusedError`, or `DomainError` if it should try again."""
+        try:
+            request.applicant.validate()
+            invitation = invitations.authorize(self._context, request)
+            sender = self._context.datacenter if self._context.is_branch else call.branch
+            invitation_rules.check_branch(
+                self._context.membership.roles, invitation, request.applicant, sender
+            )
+            if issuer.is_other_branch(self._context, invitation.datacenter):
+                site = await self._consult_branch(invitation.datacenter, request)
+            else:
+                site = await self._sites.look_up(invitation.datacenter, request.applicant.node)
+            async with self._lock:
+                # The writes of an abandoned enrolment may still be in flight.
+                await self._context.barrier()
+                return await self._enrol(request, site)
+        except EnrolmentRefusedError as error:
+            if self._refusals.take(asyncio.get_running_loop().time()) is not None:
+                log.warning("%s", error)
+            raise
+
+    async def _consult_branch(self, branch: str, request: inv.RedeemRequest) -> Site:
+        """Makes all calls to a branch before the lock is taken, so that it cannot delay other machines."""
+        if not self._attempts[branch].take(asyncio.get_running_loop().time()):
+            raise DomainError(f"too many machines are joining {branch}: try again")
+        async with asyncio.timeout(BRANCH_S):
+            site = await self._sites.look_up(branch, request.applicant.node)
+            if request.applicant.proof and (former := (await self._approve(request, site)).former):
+                await roles.free_vote(self._context, former, request.applicant.roles)
+        return site
+
+    async def _approve(self, request: inv.RedeemRequest, site: Site) -> _Approval:
+        """Makes all checks, and writes nothing."""
+        context = self._context
+        applicant = request.applicant
+        datacenter = site.datacenter
+        invitation = invitations.authorize(context, request)
+        listed = await roles.proven_machine(context, request)
+        invitation_rules.check_roles(invitation, applicant.roles, roles.held_roles(listed))
+        certificate, key_hash = provisioning.sign(context, datacenter, applicant)
+        if listed and listed != context.membership.current.machine(
+            datacenter, applicant.node, key_hash
+        ):
+            raise EnrolmentRefusedError("a machine can change only its own roles")
+        invitation_rules.check_uses(
+            context.membership.refresh(), invitation, applicant.node, key_hash
+        )
+        roster = provisioning.Roster(
+            context.membership.current.members(datacenter),
+            [use for row in invitations.invitations_to(context, datacenter) for use in row.uses],
+        )
+        machine = provisioning.plan(
+            applicant,
+            key_hash,
+            site,
+            roster,
+            permitted_roles=invitation.roles,
+            founders=invitation.servers,
+            now_ns=context.unix_ns(),
+        )
+        former = listed if listed and listed.roles != machine.roles else None
+        if former:
+            invitation_rules.check_reuse(context.membership.refresh(), invitation, former)
+            roles.check_dropped_roles(context.membership.current, former, machine.roles)
+        return _Approval(
+            invitation=invitation,
+            machine=machine,
+            roster=roster,
+            certificate=certificate,
+            former=former,
+        )
+
+    async def _enrol(self, request: inv.RedeemRequest, site: Site) -> Enrolment:
+        """Counts the use before any token exists."""
+        context = self._context
+        applicant = request.applicant
+        datacenter = site.datacenter
+        invitation, machine, roster, certificate, former = await self._approve(request, site)
+        if former and not issuer.is_other_branch(context, datacenter):
+            await roles.free_vote(context, former, machine.roles)
+        await invitations.count_use(context, request, machine)
+        result = await provisioning.provision(
+            context,
+            machine=machine,
+            site=site,
+            roster=roster,
+            certificate=certificate,
+            invitation=invitation.id,
+        )
+        await grants.redeem(context, invitation, machine)
+        if applicant.cluster_token:
+            await tokens.create_cluster_token(context, datacenter, applicant.cluster_token)
+            result.tokens[CLUSTER] = applicant.cluster_token
+        log.info(
+            "enrolled a machine: node=%s datacenter=%s roles=%s address=%s invitation=%s",
+            machine.node, datacenter, ",".join(machine.roles), machine.address[0], invitation.id,
+        )  # fmt: skip
+        return result
