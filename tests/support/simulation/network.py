@@ -12,7 +12,7 @@ import os
 import socket
 import time
 from collections import deque
-from collections.abc import Callable, Iterable
+from collections.abc import Awaitable, Callable, Iterable
 from contextvars import copy_context
 from itertools import count
 from typing import Any, NamedTuple
@@ -60,6 +60,8 @@ class Network:
         """Datagrams from the first to the second host are lost, and connections that it dials stall."""
         self.trails: dict[Trail, float] = {}
         """When each was last seen, by the kernel's clock."""
+        self.wiretaps: dict[str, dict[object, bytearray]] = {}
+        """By datacenter: the streams of its `Wiretap`."""
         self.wire = Process(Host(self, "network", "", ""))
         """Runs the timers that outlive a sender."""
 
@@ -87,6 +89,8 @@ class Host:
         """If set, connections to other hosts come from this address, as with a second interface."""
         self.clock_offset_s = 0.0
         """How far the wall clock is ahead."""
+        self.tamper: Callable[[str, bytes], Awaitable[bytes]] | None = None
+        """Gets the method and the body of each RPC response to another datacenter, and replaces the body."""
         self.processes: list[Process] = []
         self.ports: dict[tuple[str, str, int], Port] = {}
         self._ephemeral = count(32768)

@@ -33,10 +33,12 @@ from cryptography.hazmat.primitives.asymmetric import ec
 from proconsul.agent.services import resumption
 from proconsul.app import agent
 from proconsul.app.invitation import enrol_once
+from proconsul.cluster.peer_admission import datacenters_of
 from proconsul.config import sockaddr
 from proconsul.mesh.xds.server import XdsServer
 from proconsul.net import tls
 from proconsul.raft.store import DiskFull, LmdbStore
+from proconsul.rpc.forward import Forwarder
 from proconsul.runtime.loops import EventLoop, LoopThread
 from tests.support.simulation.commands import BlockingSocket, block_on
 from tests.support.simulation.envoy import Envoy
@@ -54,6 +56,7 @@ def simulated_system(rng: random.Random) -> Iterator[None]:
                 patch.delenv(name)
         for replace in (_clocks, _certificate_clock, _threads, _sockets, _disks, _programs):
             replace(patch)
+        _intruders(patch)
         _randomness(patch, rng)
         with _calendar(), _async_generators():
             yield
@@ -271,6 +274,28 @@ def _disks(patch: pytest.MonkeyPatch) -> None:
     _replace(patch, os, "fsync", sync)
     _replace(patch, os, "fdatasync", _nothing)
     _replace(patch, os, "statvfs", usage)
+
+
+def _intruders(patch: pytest.MonkeyPatch) -> None:
+    """Lets root on a machine read what its processes decrypt, and change what its server responds."""
+    decrypt = ssl.SSLObject.read
+    dispatch = Forwarder.dispatch
+
+    def read(process: Process, connection: ssl.SSLObject, size: int, buffer: Any = None) -> Any:
+        result = decrypt(connection, size, buffer)
+        if (streams := process.host.network.wiretaps.get(process.host.datacenter)) is not None:
+            streams[id(connection)] += result if buffer is None else buffer[:result]
+        return result
+
+    async def respond(forwarder: Forwarder, name: str, body: bytes, peer: Any) -> list[bytes]:
+        parts = await dispatch(forwarder, name, body, peer)
+        host = current().host
+        if host.tamper and datacenters_of(peer, "consul") - {host.datacenter}:
+            return [await host.tamper(name, b"".join(parts))]
+        return parts
+
+    _replace(patch, ssl.SSLObject, "read", read)
+    patch.setattr(Forwarder, "dispatch", respond)
 
 
 def _programs(patch: pytest.MonkeyPatch) -> None:

@@ -35,7 +35,7 @@ class Thief:
         self.tokens = dict(re.findall(r'\b(agent|dns|replication) = "(.*)"', secrets))
         if victim.is_gateway:
             self.tokens["gateway"] = (victim.config / "tokens/gateway").read_text().strip()
-        state = _ca_state(victim)
+        state = ca_state(victim)
         self.signers = state.signers if state else ()
         """Those of a server that was running."""
 
@@ -93,7 +93,7 @@ class Thief:
         return bool(response and response.certificate)
 
     def _gets_signer(self, server: Machine, identity: str) -> bool:
-        if (state := _ca_state(server)) is None:
+        if (state := ca_state(server)) is None:
             return False
         csr = agent_ca.signing_request(agent_ca.new_key())
         root = state.trust.roots[-1]
@@ -102,7 +102,8 @@ class Thief:
         return bool(response and response.certificate)
 
 
-def _ca_state(machine: Machine) -> Any:
+def ca_state(machine: Machine) -> Any:
+    """Returns the state of the agents' CA, or None unless the machine is a running server."""
     program = getattr(machine.running.get("agent"), "program", None)
     if not (machine.is_server and hasattr(program, "_agent")):
         return None
