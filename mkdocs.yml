@@ -119,6 +119,7 @@ nav:
           - ACL rules: reference/acl-rules.md
           - Metrics: reference/metrics.md
           - Causes: reference/causes.md
+          - Requests of a branch: reference/branch-requests.md
           - Ports, files and limits: reference/ports-files-limits.md
       - HTTP API:
           - Conventions and all routes: reference/http-api.md

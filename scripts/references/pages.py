@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from pathlib import Path
 
-from scripts.references import causes, commands, entries, metrics, routes, settings
+from scripts.references import branches, causes, commands, entries, metrics, routes, settings
 from scripts.references.markdown import ROOT
 
 FOLDER = ROOT / "docs/reference"
@@ -19,6 +19,7 @@ def pages() -> dict[Path, str]:
         "services": entries.render_services(),
         "config-entries": entries.render_kinds(),
         "commands": commands.render(),
+        "branch-requests": branches.render(),
         "causes": causes.render(),
         "metrics": metrics.render(),
         "http-api": routes.render_index(),

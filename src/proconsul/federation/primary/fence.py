@@ -88,6 +88,8 @@ class WriteFence:
             async with self.admit():
                 if not self._has_moved(endpoint, request):
                     return await handler(request, call)
+            if call.branch:  # the new primary would take the request for ours
+                raise DomainError("nothing was written, because the primary has changed: try again")
             return await self._context.call(method, request)
 
         if method.is_fenced:

@@ -18,13 +18,7 @@ log = logging.getLogger("proconsul.rpc")
 BranchOf: TypeAlias = Callable[[PeerInfo], str]
 """Returns the other datacenter to which a peer belongs if that is a branch, or else ""."""
 
-BRANCH_PURPOSES = (
-    Purpose.RPC_SINGLE,
-    Purpose.RPC_MULTI,
-    Purpose.MEMBERSHIP,
-    Purpose.WAN_GOSSIP_PACKET,
-    Purpose.WAN_GOSSIP_STREAM,
-)
+BRANCH_PURPOSES = (Purpose.RPC_SINGLE, Purpose.RPC_MULTI, Purpose.MEMBERSHIP)
 """The protocols that a branch may use (ADR 61). It needs no method of gRPC."""
 
 

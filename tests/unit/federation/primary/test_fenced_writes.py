@@ -10,6 +10,7 @@ import pytest
 from msgspec.structs import replace
 
 from proconsul.app.server import Server
+from proconsul.domain.acl.authorizer import NOBODY
 from proconsul.domain.acl.requests import ACLLoginParams
 from proconsul.domain.acl.types import ACLAuthMethod, ACLPolicy, ACLRole, ACLToken
 from proconsul.domain.errors import DomainError
@@ -18,6 +19,7 @@ from proconsul.domain.federation.states import FederationState
 from proconsul.domain.mesh.config_entries.kinds import ExportedServicesConfigEntry
 from proconsul.federation.primary.promotion import handover
 from proconsul.rpc.methods import METHODS
+from proconsul.rpc.table import Call
 from proconsul.runtime.wakeup import Signal
 from proconsul.server.replication.replicator import ReplicationStatus
 from tests.support.issuer_support import Issuer
@@ -61,6 +63,16 @@ async def test_every_write_of_shared_data_is_refused_during_a_handover() -> None
         for op in ("update", "upsert", "delete"):
             assert FENCED in await error_of(server, "Intention.Apply", op=op), op
         assert not (await call(server, "Intention.List")).intentions
+
+
+async def test_a_former_primary_does_not_pass_on_the_write_of_a_branch() -> None:
+    async with leading_server() as server:
+        method = METHODS["Federation.Relays"]
+        server.config.identity.primary_datacenter = "dc2"
+        with pytest.raises(DomainError, match="the primary has changed"):
+            await server.forwarder._table[method].handler(
+                method.request(), Call(NOBODY, None, "shop7")
+            )
 
 
 async def test_reads_and_local_writes_continue_during_a_handover() -> None:
