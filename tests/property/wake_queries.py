@@ -18,12 +18,14 @@ NEVER_BLOCK = frozenset({
     methods.PREPARED_QUERY_EXPLAIN, methods.PREPARED_QUERY_EXECUTE, methods.PREPARED_QUERY_EXECUTE_REMOTE,
 })  # fmt: skip
 """Their responses have the field for an index, but they ignore that of the request, as in Consul."""
+ONLY_FOR_BRANCHES = frozenset({methods.CATALOG_BRANCH_LOOKUP, *methods.BRANCH_VIEWS.values()})
+"""No local caller can watch them. The simulations of branches do."""
 BLOCKING = [
     method
     for method in METHODS.values()
     if method.is_read
     and QueryMeta in getattr(method.response, "__mro__", ())
-    and method not in NEVER_BLOCK
+    and method not in NEVER_BLOCK | ONLY_FOR_BRANCHES
 ]
 
 

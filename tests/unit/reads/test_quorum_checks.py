@@ -8,6 +8,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import AsyncExitStack, asynccontextmanager
+from functools import partial
 from itertools import product
 
 import pytest
@@ -26,7 +27,8 @@ from proconsul.domain.operator.types import SnapshotRequest
 from proconsul.raft.core.machine import Raft
 from proconsul.raft.core.types import NotLeader, Verified
 from proconsul.raft.errors import ApplyTimeout
-from proconsul.rpc.methods import METHODS
+from proconsul.rpc.methods import BRANCH_VIEWS, CATALOG_BRANCH_LOOKUP, METHODS
+from proconsul.rpc.table import Call
 from proconsul.runtime.scope import TaskScope
 from proconsul.telemetry.metrics import Metrics
 from proconsul.util.address import host_port
@@ -53,6 +55,10 @@ def _refuse(raft: Raft, token: object, _now: float) -> None:
     raft.state.out.events.append(Verified(token, ok=False))
 
 
+def _as_branch(handler: Callable[..., object], request: object, call: Call) -> object:
+    return handler(request, Call(call.authorizer, call.source, "shop7"))
+
+
 def _time_out(_raft: Raft, _token: object, _now: float) -> None:
     raise ApplyTimeout("leader verification")
 
@@ -62,6 +68,9 @@ async def test_every_consistent_rpc_fails_with_the_quorum_check(
     monkeypatch: pytest.MonkeyPatch, failure: Callable[..., None]
 ) -> None:
     async with leading_server() as server:
+        for method in (CATALOG_BRANCH_LOOKUP, *BRANCH_VIEWS.values()):
+            endpoint = server.forwarder._table[method]
+            endpoint.handler = partial(_as_branch, endpoint.handler)
         for name in READS:
             assert "leader" not in await error_of(server, name, require_consistent=True), name
         monkeypatch.setattr(Raft, "verify", failure)

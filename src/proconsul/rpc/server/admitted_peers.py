@@ -40,6 +40,17 @@ class AdmittedPeers:
             if not limit.expired() and (check(peer) or branch_of(peer) != branch):
                 limit.reschedule(0)
 
+    def limiter_key(self, peer: PeerInfo) -> str:
+        """Returns the name under which a peer's connections count, instead of the gateway's address.
+
+        A branch issues any number of certificates, so they count together. A refused certificate may claim to
+        be another branch's, and gets no name.
+        """
+        if self._check(peer):
+            return ""
+        branch = self.branch_of(peer)
+        return f"branch {branch}" if branch else f"certificate {peer.certificate_id}"
+
     async def serve(
         self, stream: PushStream, purpose: Purpose, handle: Callable[[], Awaitable[None]]
     ) -> None:

@@ -208,11 +208,8 @@ class RpcListener:
         context = tls.server(client_certificate=True, alpn=ALPN_NAMES)
         secure = await server_handshake(connection.tcp, context, deadline=deadline, alpn=True)
         async with _established(secure):
-            # Clients of other datacenters share a gateway's address, so count them by certificate.
-            # A branch issues as many certificates as it likes.
-            branch = self.admitted.branch_of(secure.peer)
-            key = f"branch {branch}" if branch else f"certificate {secure.peer.certificate_id}"
-            if not connection.become(key):
+            key = self.admitted.limiter_key(secure.peer)
+            if key and not connection.become(key):
                 self._too_many(secure.peer)
                 return
             purpose = _BY_ALPN[secure.peer.alpn or ""]

@@ -52,6 +52,7 @@ class _Server:
         self.membership = Membership()
         self.is_leader = False
         self.is_rebuilding = False
+        self.is_branch = False
         self.known_leader: Destination | None = S1
         self.failed: list[Destination] = []
         self.authorizer: Any = AllowAll()
