@@ -147,9 +147,9 @@ async def apply(
 def _check_branch_choice(context: ServerContext, settings: ServiceSettings) -> None:
     if settings.choice:
         raise SettingsRefusedError(
-            f"{context.datacenter} is a branch, so the centre decides whether calls fail over: leave"
-            f" -{settings.choice} out, and write a service-failover entry for {settings.name} in"
-            f" {context.config.identity.primary_datacenter} if they should"
+            f"{context.datacenter} is a branch, whose services are separate unless the centre shares them:"
+            f" leave -{settings.choice} out. To share this one, run `proconsul machines grant -branch"
+            f" {context.datacenter} {settings.name}` in {context.config.identity.primary_datacenter}"
         )
 
 

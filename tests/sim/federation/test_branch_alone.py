@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import re
+from unittest import mock
 
 import pytest
 
@@ -28,6 +29,10 @@ def administrator(server: Machine) -> str:
 
 def secrets_of(*machines: Machine) -> list[str]:
     return [secret for each in machines for secret in token_file.read(each.data).secrets.values()]
+
+
+def certificates_of(*machines: Machine) -> set[str]:
+    return {(machine.data / AGENT_CERT_FILE).read_text() for machine in machines}
 
 
 def accepts(machine: Machine, secret: str) -> bool:
@@ -102,20 +107,22 @@ def test_a_branch_works_for_weeks_without_the_centre(federation: Federation) -> 
     s1 = federation["s1"]
     t1 = federation["t1"]
     local = administrator(t1)
-    s1.run("intention create dc:dc2/till scanner")
-    s1.run("intention create dc:dc2/till stock")
-    till = AddedService(t1, "till", ["stock.dc2", "scanner.dc2"])
+    s1.run("intention create till scanner")
+    s1.run("intention create till stock")
+    c1 = federation.add("dc2", "c1", "client")
+    till = AddedService(c1, "till", ["stock.dc2", "scanner.dc2"])
     stock = AddedService(t1, "stock")
     federation.until(lambda: till.calls(stock))
-    certificate = (t1.data / AGENT_CERT_FILE).read_text()
+    certificates = certificates_of(t1, c1)
 
     federation.cut_link("dc1", "dc2")
-    for days in 7, 21:  # Leaves last for 3 days, and the certificates of agents for 30.
-        t1.power_off()
-        federation.network.started_at += days * DAY_S
-        t1.power_on()
+    for _ in range(4):  # Leaves last for 3 days, and the certificates of agents for 30.
+        federation.network.started_at += 6 * DAY_S
+        for machine in t1, c1:
+            machine.power_off()
+            machine.power_on()
         federation.until(lambda: till.calls(stock))
-    federation.until(lambda: (t1.data / AGENT_CERT_FILE).read_text() != certificate)
+    federation.until(lambda: certificates.isdisjoint(certificates_of(t1, c1)))
     c2 = join_locally(t1, "c2", "client")
     t1.run("machines grant c2 scanner", token=local)
     scanner = AddedService(c2, "scanner")
@@ -141,8 +148,10 @@ def test_the_local_administrator_works_without_the_centre(federation: Federation
     local = administrator(t1)
     c2 = join_locally(t1, "c2", "client", "-service scanner")
     scanner = AddedService(c2, "scanner", options="-protocol http")
-    for command in "services drain scanner", "services undrain scanner":
-        result = c2.as_root(command)
+    for command in "services drain -force scanner", "services undrain scanner":
+        # Simulated proxies have no admin interface.
+        with mock.patch("proconsul.host.drain.maintenance._running_envoy", return_value=None):
+            result = c2.as_root(command)
         assert result, result.output
     assert "dc1" in t1.as_root("status").output
     snapshot = federation.directory / "dc2.snap"
@@ -183,6 +192,29 @@ def test_the_local_administrator_works_without_the_centre(federation: Federation
     federation.heal()
     federation.until(s1.status)
     assert states_at(s1) == dict.fromkeys(("s1", "t1", "t2", "t3"), "active") | {"c2": "revoked"}
+
+
+@pytest.mark.extended
+@starts_from(hub_and_branch)
+def test_a_branch_can_allow_calls_that_the_centre_has_not_foreseen(federation: Federation) -> None:
+    s1 = federation["s1"]
+    t1 = federation["t1"]
+    central = AddedService(s1, "stock")
+    federation.until(s1.status)
+    federation.cut_link("dc1", "dc2")
+    till = AddedService(t1, "till", ["stock.dc2", "stock.dc1"])
+    stock = AddedService(t1, "stock")
+    federation.sleep(15)
+    assert not till.calls(stock)
+    (t1.config / "local.hcl").write_text('default_intention_policy = "allow"')
+    t1.restart()
+    federation.until(lambda: till.calls(stock))
+    federation.heal()
+    report = federation.until(s1.status).output
+    assert "-separate" not in report
+    assert not till.calls(central)
+    s1.run("intention create -deny till stock")
+    federation.until(lambda: not till.calls(stock))
 
 
 @pytest.mark.extended
