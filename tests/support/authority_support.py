@@ -12,6 +12,7 @@ from typing import Any
 from proconsul.cluster.identity import Identity
 from proconsul.compat.releases import CONSUL_1_8, THIS_BUILD
 from proconsul.compat.servers import ServerRelease, ServerSet
+from proconsul.domain.federation.roles import Roles
 from proconsul.domain.log.messages import MessageType, encode_command
 from proconsul.domain.mesh.ca import types as ca
 from proconsul.domain.mesh.ca.spiffe import AgentId, SpiffeServiceId
@@ -47,7 +48,10 @@ class Datacenter:
             identity=Identity("s1", "i", name, name if is_primary else "dc1"),
             connect=Connect(ca_provider="consul", ca_config=initial),
             replication_token=str,
+            agent_ca=SimpleNamespace(enabled=False),
         )
+        self.is_branch = False
+        self.membership = SimpleNamespace(roles=Roles())
         self.remote: Datacenter = self
         self.metrics = Metrics()
         self.primary = SimpleNamespace(
@@ -103,7 +107,7 @@ class Datacenter:
         assert method == methods.CONNECT_CA_SIGN_INTERMEDIATE
         if primary.refusal is not None:
             raise primary.refusal
-        return await primary.ca.provider().sign_intermediate(request.csr)
+        return await primary.ca.provider().sign_intermediate(request.csr, f"{self.datacenter}.0")
 
     def secondary_of(self, primary: Datacenter) -> SecondaryCa:
         self.remote = primary

@@ -14,7 +14,7 @@ from proconsul.agent.local_state import LocalState
 from proconsul.domain.acl.authorizer import EVERYTHING
 from proconsul.domain.acl.requests import ACLTokenResponse
 from proconsul.domain.catalog import types as c
-from proconsul.domain.errors import AclNotFoundError
+from proconsul.domain.errors import AclNotFoundError, UnknownMethodError
 from proconsul.domain.federation.round_trips import RoundTrips
 from proconsul.domain.mesh.ca.types import IndexedCARoots, IssuedCert
 from proconsul.domain.mesh.config_entries.messages import (
@@ -71,6 +71,7 @@ class Servers:
         """The errors of services that get no certificate."""
         self._changed = asyncio.Event()
         self.index = 10
+        self.set(methods.CONNECT_CA_ANCHORS, UnknownMethodError("method ConnectCA.Anchors"))
         self.set(methods.CONNECT_CA_ROOTS, IndexedCARoots(trust_domain="t.consul"))
         self.set(
             methods.FEDERATION_STATE_LIST_MESH_GATEWAYS, c.DatacenterIndexedCheckServiceNodes()

@@ -11,7 +11,7 @@ from dataclasses import dataclass
 from urllib.parse import unquote
 
 from proconsul.cluster.identity import Identity
-from proconsul.domain.federation.membership import Membership, Revoked
+from proconsul.domain.federation.membership import ListedMachine, Membership, Revoked
 from proconsul.domain.federation.server_names import URI_PREFIX, server_name
 from proconsul.net.stream import PeerInfo
 from proconsul.util.refusal import Refusal
@@ -34,6 +34,12 @@ def datacenters_of(peer: PeerInfo, domain: str) -> set[str]:
         if found := {match[1] for name in names if (match := pattern.fullmatch(name.lower()))}:
             return found
     return set()
+
+
+def machine_of(record: Membership, peer: PeerInfo) -> ListedMachine | None:
+    """Returns the row of a verified certificate's key, if the record lists it."""
+    uri = _AGENT_URI.fullmatch(peer.uris[0]) if peer.uris else None
+    return record.machine(uri[1], unquote(uri[3]), peer.key_id) if uri else None
 
 
 @dataclass(frozen=True)

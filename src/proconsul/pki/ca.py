@@ -12,9 +12,9 @@ from ipaddress import IPv4Address, IPv6Address
 
 from cryptography import x509
 from cryptography.hazmat.primitives import hashes
-from cryptography.x509.oid import ExtendedKeyUsageOID
+from cryptography.x509.oid import ExtendedKeyUsageOID, NameOID
 
-from proconsul.domain.mesh.ca.spiffe import SigningId
+from proconsul.domain.mesh.ca.spiffe import SigningId, authority_common_name
 from proconsul.pki.certificates import (
     CertificateError,
     PrivateKey,
@@ -55,11 +55,14 @@ class LeafSubject:
     uri: str
     dns_names: tuple[str, ...] = ()
     addresses: tuple[IPv4Address | IPv6Address, ...] = ()
+    markers: tuple[str, ...] = ()
+    """Email addresses that name the requesting machines (ADR 62)."""
 
     def names(self) -> x509.SubjectAlternativeName:
         return x509.SubjectAlternativeName(
             [
                 *map(x509.DNSName, self.dns_names),
+                *map(x509.RFC822Name, self.markers),
                 *map(x509.IPAddress, self.addresses),
                 x509.UniformResourceIdentifier(self.uri),
             ]
@@ -103,17 +106,23 @@ def sign_intermediate(
     serial: int,
     now: datetime,
     valid: timedelta,
+    holder: str = "",
 ) -> str:
     """Returns the certificate (PEM) of a datacenter's own CA, which signs only leaves.
 
+    If the `holder` is known, the subject names it, whatever the request asks for.
     Raises `SigningRequestError` for a request that is malformed, not signed by its own key, or for another
     trust domain, and `CertificateError` if the authority's PEM cannot be used.
     """
     request, public = load_authority_request(request_pem, trust)
     issuer = load_certificate(authority.certificate_pem)
+    name = authority_common_name(key_id(public).hex()[:8], trust.cluster_id, primary=False)
+    subject = (
+        x509.Name([*holder_subject(holder), *common_name(name)]) if holder else request.subject
+    )
     builder = (
         _builder_for_issuer(
-            subject=request.subject,
+            subject=subject,
             public=public,
             issuer=issuer,
             serial=serial,
@@ -126,6 +135,17 @@ def sign_intermediate(
     if uris_of(request):
         builder = builder.add_extension(_uri_names([trust.uri]), critical=False)
     return pem_of(builder.sign(load_key(authority.key_pem), hashes.SHA256()))
+
+
+def holder_subject(holder: str) -> x509.Name:
+    """Returns how the subjects of all intermediates of one incarnation of a datacenter begin."""
+    return x509.Name([x509.NameAttribute(NameOID.ORGANIZATIONAL_UNIT_NAME, holder)])
+
+
+def holder_of(pem: str) -> str:
+    """Returns the holder that an intermediate names, or "". Raises `CertificateError`."""
+    units = load_certificate(pem).subject.get_attributes_for_oid(NameOID.ORGANIZATIONAL_UNIT_NAME)
+    return str(units[0].value) if units else ""
 
 
 def load_authority_request(

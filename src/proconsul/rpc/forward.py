@@ -288,7 +288,7 @@ class Forwarder:
     async def _respond(
         self, endpoint: Endpoint, peer: PeerInfo, request: Any, body: bytes, branch: str = ""
     ) -> list[bytes]:
-        if (prepared := self._prepare(endpoint, request)) is not request:
+        if (prepared := self._prepare(endpoint, request, peer)) is not request:
             request = prepared
             body = encode(prepared)
         response = await self._route(endpoint, request, body, peer.address, branch=branch)
@@ -423,8 +423,10 @@ class Forwarder:
             return msgspec.structs.replace(request, token=lent)
         return request
 
-    def _prepare(self, endpoint: Endpoint, request: Any) -> Any:
+    def _prepare(self, endpoint: Endpoint, request: Any, peer: PeerInfo | None = None) -> Any:
         """Returns the request with the endpoint's changes; the same object if there are none."""
+        if endpoint.attribute is not None:
+            request = endpoint.attribute(request, peer)
         if endpoint.prepare is not None:
             request = endpoint.prepare(request)
         method = endpoint.method

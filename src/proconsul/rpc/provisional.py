@@ -11,6 +11,5 @@ FederationState.Apply FederationState.List FederationState.Get Status.RaftStats 
 Internal.FederationSurvey Internal.FederationLinks Internal.ServerDetails Status.Clock Status.DialBack
 Federation.ServiceNames Federation.History Internal.ReplicationProblems ACL.ReplicationStatus
 
-ConnectCA.Roots ConnectCA.SignIntermediate
 
 """.split()  # noqa: SIM905 - one paragraph for each feature

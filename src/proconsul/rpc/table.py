@@ -17,6 +17,7 @@ from proconsul.domain.acl.authorizer import NOBODY, UNPRIVILEGED_BYTES_MAX, Auth
 from proconsul.domain.base import GoStruct
 from proconsul.domain.errors import IllFormedMethodError, UnknownMethodError
 from proconsul.domain.options import QueryMeta, QueryOptions
+from proconsul.net.stream import PeerInfo
 
 RequestT = TypeVar("RequestT", default=Any)
 ResponseT = TypeVar("ResponseT", default=Any)
@@ -203,6 +204,7 @@ class Endpoint:
         handler: Callable[[RequestT, Call], Awaitable[ResponseT]],
         prepare: Callable[[RequestT], RequestT] | None = None,
         *,
+        attribute: Callable[[RequestT, PeerInfo | None], RequestT] | None = None,
         resolves: Callable[[RequestT], bool] | None = None,
         needs_token: bool = True,
         token_last: bool = False,
@@ -214,6 +216,8 @@ class Endpoint:
         self.prepare: Callable[[Any], Any] | None = prepare
         """Changes the request before it is handled or forwarded, if its route depends on its content.
         Runs on every server that the call passes. May raise an error to refuse the request."""
+        self.attribute: Callable[[Any, PeerInfo | None], Any] | None = attribute
+        """Like `prepare`, but notes the sender in a write. The peer is None for this process."""
         self.resolves: Callable[[Any], bool] | None = resolves
         """Returns True if this request's token must be resolved; None means always. Some calls must work
         with tokens that do not exist yet, or are about another token."""

@@ -24,7 +24,12 @@ from proconsul.domain.federation.membership import (
     Membership,
     Revocation,
 )
-from proconsul.domain.federation.mesh_trust import MeshTrust
+from proconsul.domain.federation.mesh_trust import (
+    BRANCH_ROOT_CHARS_MAX,
+    BRANCH_ROOTS_MAX,
+    BranchRoots,
+    MeshTrust,
+)
 from proconsul.domain.federation.roles import Roles
 from proconsul.domain.federation.topology import RELAYS_MAX, Topology
 from proconsul.domain.federation.trust_policy import TrustPolicy
@@ -105,6 +110,7 @@ class _Validator:
             grants=_where(rows.grants, self._is_valid_grant),
             mesh=rows.mesh if self._is_valid_mesh(rows.mesh) else MeshTrust(),
             generations=valid_generations(self.record, rows, self.now_ns),
+            branch_roots=_where(rows.branch_roots, lambda row: self._are_valid_roots(row, merged)),
         )
 
     def _is_count(self, number: int) -> bool:
@@ -153,6 +159,17 @@ class _Validator:
                 root.id and 0 <= root.rotated_out_ns < 1 << 63 and _is_certificate(root.certificate)
                 for root in mesh.roots
             )
+        )
+
+    def _are_valid_roots(self, row: BranchRoots, roles: Roles) -> bool:
+        from proconsul.pki.anchors import is_safe_anchor  # it loads the X.509 library
+
+        pems = row.certificates
+        return (
+            _has_existed(row.datacenter, row.incarnation, roles)
+            and self._is_count(row.version)
+            and len(pems) <= BRANCH_ROOTS_MAX
+            and all(len(pem) <= BRANCH_ROOT_CHARS_MAX and is_safe_anchor(pem) for pem in pems)
         )
 
     def _is_valid_grant(self, row: Grant) -> bool:

@@ -14,7 +14,6 @@ def test_the_centre_and_a_branch_call_each_other_and_are_green(federation: Feder
     orders = AddedService(s1, "orders", ["till.dc2"])
     till = AddedService(t1, "till", ["orders.dc1"])
     s1.run("intention create orders till")
-    s1.run("intention create till orders")
     s1.run("intention create dc:dc2/till orders")
     federation.until(lambda: orders.calls(till))
     federation.until(lambda: till.calls(orders))

@@ -16,6 +16,7 @@ from msgspec.structs import replace
 from proconsul.domain.enrolment.agent_ca import KnownSigner, Trust
 from proconsul.domain.enrolment.grants import Grant
 from proconsul.domain.enrolment.machines import NODE_NAME, ROLES
+from proconsul.domain.federation.exclusions import sparing
 from proconsul.domain.federation.membership import (
     REPLACED,
     SCOPE_END,
@@ -74,6 +75,7 @@ def view_for(record: Membership, branch: str) -> Membership:
         *record.endorsements.values(),
         *record.datacenters.values(),
         *machines,
+        *(row for row in record.branch_roots.values() if row.datacenter == branch),
         *(row for row in record.generations.values() if row.id in shown),
         *(row for row in revocations if _subject_of(row) in subjects),
         *(row for row in grants if row.enrolment_id in own),
@@ -107,6 +109,9 @@ def reported_by(
         and _is_news(record, site)
     ):
         yield site
+    roots = updates.branch_roots.get(branch)
+    if roots and record.roles.admits(branch, roots.incarnation) and _is_news(record, roots):
+        yield roots
     trust = record.trust
     offered = {row for row in updates.trust.pruned().signers if row.datacenter == branch}
     for signer in sorted(offered.difference(trust.signers))[:SIGNERS_MAX]:
@@ -189,6 +194,7 @@ def _subjects(
     found = {(Revoked.SIGNER, signer.key_id) for signer in signers}
     for machine in machines:
         found.add((Revoked.MACHINE, machine.enrolment_id))
+        found.add((Revoked.MACHINE, sparing(machine).subject))
         found.add((Revoked.KEY, machine.key_id))
         found.add((Revoked.SIGNER, machine.key_id))
         if machine.invitation:

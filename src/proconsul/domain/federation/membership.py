@@ -17,7 +17,7 @@ from proconsul.compat.capabilities import Capability
 from proconsul.domain.enrolment.agent_ca import KnownSigner, Trust
 from proconsul.domain.enrolment.grants import Grant
 from proconsul.domain.enrolment.machines import SERVER
-from proconsul.domain.federation.mesh_trust import MeshTrust
+from proconsul.domain.federation.mesh_trust import BranchRoots, MeshTrust
 from proconsul.domain.federation.roles import ROLES, Roles
 from proconsul.domain.operator.lineage import Lineage
 from proconsul.domain.system_metadata import Record
@@ -229,6 +229,7 @@ Row: TypeAlias = (
     | Revocation
     | MeshTrust
     | Generation
+    | BranchRoots
 )
 
 TRUST = Record("trust", Trust)
@@ -240,6 +241,7 @@ GRANTS = Record("grant", Grant)
 REVOCATIONS = Record("revocation", Revocation)
 MESH_TRUST = Record("mesh-trust", MeshTrust)
 GENERATIONS = Record("generation", Generation)
+BRANCH_ROOTS = Record("branch-roots", BranchRoots)
 _RECORDS: tuple[Record[Any], ...] = (
     ROLES,
     TRUST,
@@ -251,6 +253,7 @@ _RECORDS: tuple[Record[Any], ...] = (
     REVOCATIONS,
     MESH_TRUST,
     GENERATIONS,
+    BRANCH_ROOTS,
 )
 KEY_PREFIXES = tuple(record.key() for record in _RECORDS)
 """Each row of the record is a row of the system metadata, whose key begins with one of these."""
@@ -269,6 +272,7 @@ class Membership(Struct, frozen=True):
     grants: Mapping[str, Grant] = field(default_factory=dict)
     mesh: MeshTrust = field(default_factory=MeshTrust)
     generations: Mapping[str, Generation] = field(default_factory=dict)
+    branch_roots: Mapping[str, BranchRoots] = field(default_factory=dict)
 
     @classmethod
     def of(cls, *rows: Row) -> Membership:
@@ -291,6 +295,7 @@ class Membership(Struct, frozen=True):
             grants=_union({}, (row for row in rows if isinstance(row, Grant))),
             mesh=max((row for row in rows if isinstance(row, MeshTrust)), default=MeshTrust()),
             generations=_union({}, (row for row in rows if isinstance(row, Generation))),
+            branch_roots=_union({}, (row for row in rows if isinstance(row, BranchRoots))),
         )
 
     @classmethod
@@ -314,7 +319,7 @@ class Membership(Struct, frozen=True):
         if self.mesh.roots:
             rows[MESH_TRUST.key()] = MESH_TRUST.encode(self.mesh)
         rows |= _encode(MACHINES, self.machines) | _encode(TOKENS, self.tokens)
-        rows |= _encode(GENERATIONS, self.generations)
+        rows |= _encode(GENERATIONS, self.generations) | _encode(BRANCH_ROOTS, self.branch_roots)
         return rows | _encode(GRANTS, self.grants) | _encode(DATACENTERS, self.datacenters)
 
     def merged(self, other: Membership) -> Membership:
@@ -330,6 +335,7 @@ class Membership(Struct, frozen=True):
             grants=_union(self.grants, other.grants.values()),
             mesh=max(self.mesh, other.mesh),
             generations=_union(self.generations, other.generations.values()),
+            branch_roots=_union(self.branch_roots, other.branch_roots.values()),
         )
 
     @property

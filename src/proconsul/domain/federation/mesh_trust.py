@@ -1,8 +1,11 @@
-"""The mesh's roots as a row of the membership record. Only a recovery reads it (ADR 23)."""
+"""The mesh's roots in the membership record: the primary's for a recovery (ADR 23), and each branch's."""
 
 from __future__ import annotations
 
 from msgspec import Struct
+
+BRANCH_ROOTS_MAX = 8
+BRANCH_ROOT_CHARS_MAX = 4096
 
 
 class MeshRoot(Struct, frozen=True, order=True):
@@ -23,3 +26,20 @@ class MeshTrust(Struct, frozen=True, order=True):
     cluster_id: str = ""
     active_id: str = ""
     roots: tuple[MeshRoot, ...] = ()
+
+
+class BranchRoots(Struct, frozen=True, order=True):
+    """The certificates (PEM) under which a branch signs. It refutes a wrong row with a later one."""
+
+    datacenter: str
+    incarnation: int = 0
+    version: int = 0
+    certificates: tuple[str, ...] = ()
+
+    @property
+    def id(self) -> str:
+        return self.datacenter
+
+    def merged(self, other: BranchRoots) -> BranchRoots:
+        """Returns the later row."""
+        return max(self, other)

@@ -19,6 +19,11 @@ from proconsul.domain.system_metadata import Record
 HISTORY_MAX = 64
 
 
+def holder_name(datacenter: str, incarnation: int) -> str:
+    """Returns the name of one incarnation of a datacenter in the mesh's certificates (ADR 62)."""
+    return f"{datacenter}.{incarnation}"
+
+
 class Promotion(Struct, frozen=True, order=True):
     """One change of the primary. The greater of two wins: the higher epoch, and then the later one."""
 
@@ -48,6 +53,8 @@ class Roles(Struct, frozen=True):
     """Unset until an operator names a relay, so that older builds encode the roles alike. Read `topology`."""
     confined: Annotated[dict[str, int] | UnsetType, Capability.BRANCHES] = UNSET
     """The last incarnation of each datacenter that was confined. Read `branches` or `is_branch`."""
+    cutoffs: Annotated[tuple[str, ...] | UnsetType, Capability.BRANCHES] = UNSET
+    """The sorted holders whose open connections are ended, since they are no longer full members."""
 
     @property
     def branches(self) -> frozenset[str]:
@@ -93,6 +100,14 @@ class Roles(Struct, frozen=True):
     def incarnation(self, datacenter: str) -> int:
         """Returns how often a datacenter's name was admitted again after a removal."""
         return self.removals.get(datacenter, 0) // 2
+
+    def holder(self, datacenter: str) -> str:
+        """Returns the `holder_name` of a datacenter's present incarnation."""
+        return holder_name(datacenter, self.incarnation(datacenter))
+
+    def with_cutoff(self, datacenter: str) -> Roles:
+        """Returns the roles that make proxies end all connections which may be a datacenter's."""
+        return self.merged(Roles(cutoffs=(self.holder(datacenter),)))
 
     def admits(self, datacenter: str, incarnation: int) -> bool:
         """Returns True if this is the present incarnation of a datacenter, and was not removed."""
@@ -152,6 +167,7 @@ class Roles(Struct, frozen=True):
             if self.relaying and other.relaying
             else self.relaying or other.relaying,
             dict(sorted(confined)) or UNSET,
+            tuple(sorted({*(self.cutoffs or ()), *(other.cutoffs or ())})) or UNSET,
         )
 
     def is_void(self, promotion: Promotion) -> bool:

@@ -61,6 +61,11 @@ class CertificateAuthority:
         return self.context.config.identity.is_primary
 
     @property
+    def has_own_root(self) -> bool:
+        """True in the primary and in a branch. Other datacenters sign with an intermediate."""
+        return self.is_primary or self.context.is_branch
+
+    @property
     def config(self) -> ca.CAConfiguration | None:
         """The current settings; None before there are any."""
         return self.context.store.connect.config().value
@@ -72,7 +77,7 @@ class CertificateAuthority:
             raise UninitializedCaError(NO_PROVIDER)
         settings = ca_config.parse_lenient(config.config)
         trust = SigningId(config.cluster_id)
-        common = (self.context, settings, trust, self.is_primary, self.vault_keys)
+        common = (self.context, settings, trust, self.has_own_root, self.vault_keys)
         if config.provider != VAULT:
             return CaProvider(*common)
         root = self.context.store.connect.active_root().value or ca.CARoot()
@@ -109,7 +114,7 @@ class CertificateAuthority:
             return None
         if signer.is_retired:
             return signer
-        if self.is_primary and (signer.is_delegated or not signer.in_vault):
+        if self.has_own_root and (signer.is_delegated or not signer.in_vault):
             return signer if signer.is_delegated else None
         root = self.context.store.connect.active_root().value
         return signer if root and not signer.root_in([root]) else None
@@ -147,6 +152,13 @@ class CertificateAuthority:
                 config = replace(config, config={**(config.config or {}), **added}, modify_index=0)
                 await self.set_config(config)
             await ensure_root(self)
+
+    async def adopt_trust_domain(self, cluster_id: str) -> None:
+        """Makes sure that there are settings with the primary's cluster ID. The caller holds `changing`."""
+        if self.config is None or self.config.cluster_id != cluster_id:
+            config = self.config or self.first_config(cluster_id)
+            await self.set_config(replace(config, cluster_id=cluster_id, modify_index=0))
+            log.info("adopted the primary datacenter's trust domain %s.consul", cluster_id)
 
     # -- settings and rotation ---------------------------------------------------------------
 

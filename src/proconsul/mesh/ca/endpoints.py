@@ -17,16 +17,21 @@ from proconsul.domain.acl.gateways import require_gateway_certificate
 from proconsul.domain.enrolment.auto_config import introduced_node
 from proconsul.domain.errors import ConnectDisabledError
 from proconsul.domain.mesh.ca import types as ca
+from proconsul.domain.mesh.ca.anchors import GATEWAY_NAME, MeshAnchors
 from proconsul.domain.mesh.ca.spiffe import AgentId, GatewayId, SpiffeServiceId
 from proconsul.domain.system_metadata import SERVER_TOKEN
+from proconsul.mesh.ca.anchors import AnchorView
 from proconsul.mesh.ca.authority import CertificateAuthority
+from proconsul.mesh.ca.branch import run_outside_primary
 from proconsul.mesh.ca.handover import hand_over_forever
 from proconsul.mesh.ca.primary import sign_with_root
 from proconsul.mesh.ca.provider import CaError
 from proconsul.mesh.ca.recorded import record_roots_forever
 from proconsul.mesh.ca.renewal import renew_forever, renew_root
+from proconsul.mesh.ca.requesters import attribute, publish_revoked_forever, record_leaf
 from proconsul.mesh.ca.secondary import SecondaryCa
 from proconsul.mesh.ca.signing import LeafSigner
+from proconsul.mesh.ca.suspects import replace_suspects_forever
 from proconsul.mesh.ca.trust import trust_mesh_roots
 from proconsul.mesh.ca.vault_upkeep import maintain_keys, renew_tokens, repeat
 from proconsul.net.tls_config import TlsContexts
@@ -52,6 +57,7 @@ class ConnectCa:
         self._context = context
         self._authority = authority
         self._signer = signer
+        self._anchors = AnchorView(context)
 
     def _enabled(self) -> None:
         if not self._context.config.connect.enabled:
@@ -74,6 +80,11 @@ class ConnectCa:
             self._context, request, self._context.store.connect.roots_and_config, build
         )
 
+    async def anchors(self, request: o.DCSpecificRequest, _call: Call) -> MeshAnchors:
+        """Returns what our proxies trust."""
+        self._enabled()
+        return await read(self._context, request, self._anchors.query, lambda found: found)
+
     async def get_configuration(
         self, _request: o.DCSpecificRequest, call: Call
     ) -> ca.CAConfiguration:
@@ -93,26 +104,31 @@ class ConnectCa:
         authorizer = call.authorizer
         require(authorizer.writes_anything())  # before the work of reading the request
         identity = await self._signer.identify(request.csr)
+        markers: tuple[str, ...] = ()
         if isinstance(identity, SpiffeServiceId):
             authorizer.for_certificates().require("service:write", identity.service)
+            markers = await record_leaf(self._context, request, identity.service)
         elif isinstance(identity, AgentId):
             authorizer.require("node:write", identity.agent)
         elif isinstance(identity, GatewayId):
             require_gateway_certificate(
                 authorizer, has_managed_ca=self._context.config.agent_ca.enabled
             )
+            markers = await record_leaf(self._context, request, GATEWAY_NAME)
         elif self._context.config.acl.enabled:  # Consul accepts any token with `acl:write`
             of_servers = self._context.store.metadata.row(SERVER_TOKEN).value
             shown = request.token.encode(errors="replace")
             require(bool(of_servers) and hmac.compare_digest(of_servers.encode(), shown))
-        return await self._signer.sign(request.csr, identity)
+        return await self._signer.sign(request.csr, identity, markers)
 
     async def sign_intermediate(self, request: ca.CASignRequest, call: Call) -> str:
         self._enabled()
         if not self._authority.is_primary:
             raise RequestError(NOT_PRIMARY)
         call.authorizer.require("operator:write")
-        signed = await self._authority.provider().sign_intermediate(request.csr)
+        requester = request.requester
+        holder = self._context.membership.roles.holder(requester.datacenter) if requester else ""
+        signed = await self._authority.provider().sign_intermediate(request.csr, holder)
         log.info("signed the intermediate CA certificate of another datacenter")
         return signed
 
@@ -170,6 +186,7 @@ class AutoEncryptEndpoints:
         roots = await context.call(
             methods.CONNECT_CA_ROOTS, o.DCSpecificRequest(datacenter=context.datacenter)
         )
+        request = replace(request, requester=ca.Requester(context.datacenter))
         issued = await context.call(methods.CONNECT_CA_SIGN, request)
         if not issued.agent_uri:  # callers of this method need no certificate of their own
             raise RequestError(
@@ -188,12 +205,19 @@ def certificate_authority(context: ServerContext, tls: TlsContexts | None) -> Su
     """All of `ConnectCA` and `AutoEncrypt`. The leader keeps the certificates of the CA valid."""
     authority = CertificateAuthority(context)
     ca = ConnectCa(context, authority, LeafSigner(authority))
+    by_sender = partial(attribute, context)
     endpoints = [
+        Endpoint(methods.CONNECT_CA_ANCHORS, Cost.POINT, ca.anchors, needs_token=False),
         Endpoint(methods.CONNECT_CA_ROOTS, Cost.POINT, ca.roots, needs_token=False),
         Endpoint(methods.CONNECT_CA_CONFIGURATION_GET, Cost.POINT, ca.get_configuration),
         Endpoint(methods.CONNECT_CA_CONFIGURATION_SET, Cost.WRITE, ca.set_configuration),
-        Endpoint(methods.CONNECT_CA_SIGN, Cost.SIGNING, ca.sign),
-        Endpoint(methods.CONNECT_CA_SIGN_INTERMEDIATE, Cost.SIGNING, ca.sign_intermediate),
+        Endpoint(methods.CONNECT_CA_SIGN, Cost.SIGNING, ca.sign, attribute=by_sender),
+        Endpoint(
+            methods.CONNECT_CA_SIGN_INTERMEDIATE,
+            Cost.SIGNING,
+            ca.sign_intermediate,
+            attribute=by_sender,
+        ),
         Endpoint(methods.AUTO_ENCRYPT_SIGN, Cost.SIGNING, AutoEncryptEndpoints(context, tls).sign),
     ]
     if not context.config.connect.enabled:
@@ -212,11 +236,13 @@ def certificate_authority(context: ServerContext, tls: TlsContexts | None) -> Su
         loops["auto-encrypt"] = partial(trust_mesh_roots, context.store, tls)
     routines: dict[str, Work] = {
         "ca-pruning": authority.prune_forever,
+        "ca-suspects": partial(replace_suspects_forever, context),
         "ca-vault-tokens": partial(repeat, authority, renew_tokens),
         "ca-vault-keys": partial(repeat, authority, maintain_keys),
     }
     if context.config.agent_ca.enabled:
         routines["ca-record"] = partial(record_roots_forever, authority)
+        routines["ca-revoked"] = partial(publish_revoked_forever, context)
     return Subsystem(
         endpoints,
         prepare=prepare,
@@ -225,11 +251,7 @@ def certificate_authority(context: ServerContext, tls: TlsContexts | None) -> Su
             "ca-renewal": partial(renew_forever, authority, partial(renew_root, authority)),
             "ca-handover": partial(hand_over, partial(sign_with_root, authority)),
         },
-        secondary_routines={
-            "ca": secondary.follow,
-            "ca-renewal": partial(renew_forever, authority, secondary.renew),
-            "ca-handover": partial(hand_over, secondary.finish_handover),
-        },
+        secondary_routines={"ca": partial(run_outside_primary, authority, secondary)},
         loops=loops,
         replicators={"ca-roots": secondary.replicator},
     )

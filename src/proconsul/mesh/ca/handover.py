@@ -64,11 +64,8 @@ async def awaited_datacenters(
 ) -> list[str]:
     """Returns the datacenters that have to trust `root` before it replaces the `previous` signer."""
     context = authority.context
-    names = await _other_datacenters(context)
-    responses = await gather_in_order(*(_roots_in(context, name) for name in names))
-    trusted: dict[str, list[ca.CARoot]] = {
-        name: roots for name, roots in zip(names, responses, strict=True) if roots
-    }
+    responses = await roots_elsewhere(context)
+    trusted = {name: roots for name, roots in responses.items() if roots}
     old_roots = [
         previous.root_in(roots)
         for roots in (context.store.connect.roots().value, *trusted.values())
@@ -88,15 +85,23 @@ async def awaited_datacenters(
     # Proxies outlive their servers, so silent datacenters count, too. They do not if waiting costs calls
     # elsewhere, or if an operator has since rotated the root, which cross-signs it.
     is_urgent = accept_new - accept_old or cross_signed(root)
-    silent = {name for name, roots in zip(names, responses, strict=True) if roots is None}
+    silent = {name for name, roots in responses.items() if roots is None}
     return sorted((accept_old - accept_new) | (set() if is_urgent else silent))
 
 
-async def _other_datacenters(context: ServerContext) -> list[str]:
-    """A server that has just started knows the others only by their federation states."""
+async def roots_elsewhere(context: ServerContext) -> dict[str, list[ca.CARoot] | None]:
+    """Returns the roots of the other full members, with None for silent ones. A branch asks nobody."""
+    if context.is_branch:
+        return {}
+    # A server that has just started knows the others only by their federation states.
     names = {state.datacenter for state in context.store.federation.all().value}
     routed = await context.call(methods.CATALOG_LIST_DATACENTERS, DatacentersRequest())
-    return sorted({*names, *(routed or ())} - {context.datacenter})
+    roles = context.membership.roles
+    others = sorted(
+        names.union(routed or ()) - {context.datacenter, *roles.branches, *roles.removed}
+    )
+    responses = await gather_in_order(*(_roots_in(context, name) for name in others))
+    return dict(zip(others, responses, strict=True))
 
 
 async def _roots_in(context: ServerContext, datacenter: str) -> list[ca.CARoot] | None:

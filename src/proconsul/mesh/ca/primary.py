@@ -27,9 +27,10 @@ async def ensure_root(authority: CertificateAuthority) -> None:
     """
     connect = authority.context.store.connect
     has_followed = authority.context.store.metadata.get(FINGERPRINT).value is not None
+    is_promoted = has_followed and authority.is_primary  # A branch goes on following.
     if authority.config and authority.config.provider == VAULT:
         # `vault_upkeep` does the rest, because a server must be able to lead without Vault.
-        if has_followed:
+        if is_promoted:
             await authority.context.put_record(FINGERPRINT, None)
         return
     provider = authority.provider()
@@ -49,7 +50,7 @@ async def ensure_root(authority: CertificateAuthority) -> None:
                 f'stored CA root "{active.id}" is not the active root: the key of the '
                 "active root is not in the state, restore a snapshot that has it"
             )
-    if has_followed:
+    if is_promoted:
         # It would be stale at the next demotion.
         await authority.context.put_record(FINGERPRINT, None)
     if authority.previous_signer() is None:

@@ -21,6 +21,7 @@ from proconsul.domain.base import raw_time
 from proconsul.domain.errors import CaNotReadyError, DomainError
 from proconsul.domain.log.messages import MessageType
 from proconsul.domain.mesh.ca import types as ca
+from proconsul.domain.mesh.ca.anchors import marked_serial
 from proconsul.domain.mesh.ca.config import AuthorityConfig
 from proconsul.domain.mesh.ca.spiffe import SigningId, authority_common_name
 from proconsul.pki.ca import (
@@ -71,6 +72,7 @@ class CaProvider(Struct, frozen=True):
     config: AuthorityConfig
     trust: SigningId
     is_primary: bool
+    """True if the datacenter has a root of its own, as a branch does, too."""
     vault_keys: VaultKeys
     """Every provider needs them, because the previous signer may be in Vault."""
 
@@ -256,18 +258,20 @@ class CaProvider(Struct, frozen=True):
             return await self.vault_keys.sign_leaf(request_pem, subject, state, ttl_ns)
         signer = Authority(state.signing_cert, state.private_key)
         serial = await self.next_serial()
+        if subject.markers:
+            serial = marked_serial(subject.markers[0], serial)
         now = self.now()
         valid = timedelta(microseconds=self.config.leaf_ttl_ns // 1000)
         return await asyncio.to_thread(sign_leaf, request_pem, subject, signer, serial, now, valid)
 
-    async def sign_intermediate(self, request_pem: str) -> str:
+    async def sign_intermediate(self, request_pem: str, holder: str = "") -> str:
         """Returns the intermediate of another datacenter (PEM). Raises `CaError`, `SigningRequestError`."""
         signer = self._root()
         serial = await self.next_serial()
         now = self.now()
         valid = timedelta(microseconds=self.config.intermediate_ttl_ns // 1000)
         return await asyncio.to_thread(
-            sign_intermediate, request_pem, signer, self.trust, serial, now, valid
+            sign_intermediate, request_pem, signer, self.trust, serial, now, valid, holder
         )
 
     async def cross_sign(self, new_root_pem: str) -> str:

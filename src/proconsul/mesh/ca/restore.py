@@ -9,6 +9,7 @@ from __future__ import annotations
 import logging
 from collections.abc import Iterator
 from dataclasses import dataclass
+from itertools import chain
 
 from msgspec.structs import replace
 
@@ -17,6 +18,8 @@ from proconsul.domain.federation.membership import MESH_TRUST
 from proconsul.domain.federation.mesh_trust import MeshRoot, MeshTrust
 from proconsul.domain.log.messages import MessageType, encode_command
 from proconsul.domain.mesh.ca import types as ca
+from proconsul.domain.mesh.ca.anchors import CERTIFIED_NAMES, FEDERATION_ANCHORS, SUSPECT_ROOTS
+from proconsul.domain.system_metadata import UPSERT, SystemMetadataEntry, SystemMetadataRequest
 from proconsul.mesh.ca.provider import read_root
 from proconsul.server.context import ServerContext
 from proconsul.server.replication.fingerprint import federation_fingerprint
@@ -25,6 +28,8 @@ from proconsul.state.store import Store
 from proconsul.state.tables import CA_PROVIDER_SERIAL
 
 log = logging.getLogger("proconsul.connect.ca")
+
+_KEPT_RECORDS = (CERTIFIED_NAMES.key(), FEDERATION_ANCHORS.key(), SUSPECT_ROOTS.key())
 
 
 def mesh_amendment(context: ServerContext) -> Amendment | None:
@@ -45,6 +50,7 @@ def mesh_amendment(context: ServerContext) -> Amendment | None:
         acls_created_ns=federation_fingerprint(store).acls_created_ns,
         has_fixed_cluster_id=bool(context.config.connect.ca_config.get("ClusterID")),
         recorded=recorded,
+        records=store.metadata.with_prefix(_KEPT_RECORDS),
     ).amend
 
 
@@ -59,13 +65,19 @@ class _PresentCa:
     acls_created_ns: int
     has_fixed_cluster_id: bool
     recorded: MeshTrust
+    records: dict[str, str]
 
     def amend(self, restored: Store) -> Iterator[bytes]:
         can_sign = any(key.root_in(self.roots) for key in self.keys)
         if not (can_sign and self._is_same_mesh(restored)):
             return recorded_commands(self.recorded, restored)
         restored.write(self.serial, lambda tx: tx.raise_to(CA_PROVIDER_SERIAL, tx.index))
-        return map(_command, self._requests(restored))
+        return chain(map(_command, self._requests(restored)), self._record_commands())
+
+    def _record_commands(self) -> Iterator[bytes]:
+        for key, value in self.records.items():
+            request = SystemMetadataRequest(op=UPSERT, entry=SystemMetadataEntry(key, value))
+            yield encode_command(MessageType.SYSTEM_METADATA, request)
 
     def _is_same_mesh(self, restored: Store) -> bool:
         """A cluster that was started empty for the restore may have the trust domain from its settings."""
@@ -118,6 +130,8 @@ def catch_up_requests(
     active = connect.active_root().value
     if not (config and active and config.cluster_id == recorded.cluster_id):
         return
+    if store.metadata.get(FEDERATION_ANCHORS).value:
+        return  # A branch has roots of its own.
     known = {root.id: root for root in roots}
     if recorded.active_id in known and not replacing:
         return
@@ -139,7 +153,7 @@ def catch_up_requests(
 
 
 def _row(root: MeshRoot) -> ca.CARoot:
-    return replace(read_root(root.certificate, root.cluster_id), id=root.id)
+    return replace(read_root(root.certificate, root.cluster_id), id=root.id, signing_key_id="")
 
 
 def _inactive(root: ca.CARoot, since_ns: int) -> ca.CARoot:

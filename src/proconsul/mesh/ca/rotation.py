@@ -59,13 +59,13 @@ async def reconfigure(authority: CertificateAuthority, given: ca.CAConfiguration
     try:
         settings = ca_config.parse(config.config)
         if config.provider == VAULT:
-            parse_vault(config.config, needs_root=authority.is_primary)
+            parse_vault(config.config, needs_root=authority.has_own_root)
             _require_vault_support(authority.context.raft_servers(), config, old)
             _refuse_new_key_type(authority, config)
         new = await authority.provider(config).prepared()
     except ProconsulError as error:
         raise wrap_error("error configuring provider", error, CaError) from error
-    if authority.is_primary:
+    if authority.has_own_root:
         if _needs_new_key(authority.provider(old), new) and config.provider == PROVIDER:
             await replace_root(authority, config, old)
         else:

@@ -15,13 +15,16 @@ from msgspec.structs import replace
 
 from proconsul.domain.base import raw_time
 from proconsul.domain.error_decoder import wrap_error
+from proconsul.domain.errors import UnknownMethodError
 from proconsul.domain.mesh.ca import types as ca
+from proconsul.domain.mesh.ca.anchors import FEDERATION_ANCHORS
 from proconsul.domain.mesh.ca.spiffe import SigningId
 from proconsul.domain.options import DCSpecificRequest
 from proconsul.mesh.ca.authority import CertificateAuthority
 from proconsul.mesh.ca.provider import CaError, CaProvider, UninitializedCaError, cross_signed
 from proconsul.mesh.ca.renewal import LOOK_S
 from proconsul.mesh.ca.vault_client import VaultError
+from proconsul.pki.ca import holder_of
 from proconsul.pki.certificates import facts_of
 from proconsul.rpc import methods
 from proconsul.server.replication.replicator import RateLimits, Replicator, RoundProgress
@@ -39,6 +42,8 @@ class SecondaryCa:
         self._authority = authority
         self._context = authority.context
         self._seen: ca.IndexedCARoots | None = None
+        self._renewed_as = ""
+        """The holder at the last renewal. It ends the attempts if the primary sees another name."""
         source = self._context.primary.source()
         metrics = self._context.metrics
         self.replicator = Replicator(
@@ -57,6 +62,8 @@ class SecondaryCa:
     async def follow(self) -> None:
         """Follows the primary's roots, until cancelled."""
         self._seen = None
+        if self._context.store.metadata.get(FEDERATION_ANCHORS).value:  # The state is a branch's.
+            await self._context.put_record(FEDERATION_ANCHORS, None)
         await self.replicator.run()
 
     async def fetch(self, min_index: int, _token: str) -> tuple[int, ca.IndexedCARoots]:
@@ -101,7 +108,7 @@ class SecondaryCa:
                 return LOOK_S
             left_s = await provider.renewal_due_s()
             has_key = await provider.has_key()
-            if left_s > 0 and has_key:
+            if left_s > 0 and has_key and not await self._needs_new_holder(provider):
                 return min(left_s, LOOK_S)
             root = authority.active_root()
             signed = await provider.new_intermediate(root.root_cert, self._sign)
@@ -114,8 +121,32 @@ class SecondaryCa:
                     f"the intermediate from {self._primary} is not valid here: compare the clocks"
                 )
             await self._keep(provider, root, signed, None)
+            self._renewed_as = self._holder
         log.info("received new intermediate certificate from primary datacenter")
         return 0.0
+
+    @property
+    def _holder(self) -> str:
+        return self._context.membership.roles.holder(self._context.datacenter)
+
+    async def _needs_new_holder(self, provider: CaProvider) -> bool:
+        """Returns True if the intermediate does not name this incarnation, but a new one would (ADR 62)."""
+        if self._holder in (holder_of(provider.signing_pem), self._renewed_as):
+            return False
+        try:
+            await self._context.primary.read(methods.CONNECT_CA_ANCHORS, DCSpecificRequest())
+        except UnknownMethodError:
+            return False
+        return True
+
+    async def follow_incarnation(self) -> None:
+        """Triggers a renewal when this datacenter is admitted again, since others refuse its intermediate."""
+        membership = self._context.membership
+        while True:
+            holder = self._holder
+            await membership.next_change(membership.current)
+            if holder != self._holder:
+                self._authority.reconfigured.fire()
 
     # -- adopting --------------------------------------------------------------------------
 
@@ -132,11 +163,11 @@ class SecondaryCa:
             cluster_id = response.trust_domain.split(".")[0]
             signer = authority.signer()
             if signer is None or authority.config is None:
-                await self._config(cluster_id)
+                await authority.adopt_trust_domain(cluster_id)
             provider = replace(authority.provider(), trust=SigningId(cluster_id))
             known = authority.context.store.connect.active_root().value
             if not self._needs_intermediate(provider, active, known):
-                await self._config(cluster_id)
+                await authority.adopt_trust_domain(cluster_id)
                 await self._trust(response, None, None)
                 await provider.forget_previous()
                 return
@@ -156,22 +187,11 @@ class SecondaryCa:
                     raise
                 failure = "Primary datacenter refused to sign our intermediate CA certificate"
                 raise wrap_error(failure, error, CaError) from error
-            await self._config(cluster_id)
+            await authority.adopt_trust_domain(cluster_id)
             await self._keep(provider, active, signed, response)
             await provider.forget_previous()
         self._authority.reconfigured.fire()
         log.info("received new intermediate certificate from primary datacenter")
-
-    async def _config(self, cluster_id: str) -> None:
-        authority = self._authority
-        config = authority.config
-        if config is not None and config.cluster_id == cluster_id:
-            return
-        if config is None:
-            config = authority.first_config(cluster_id)
-        config = replace(config, cluster_id=cluster_id, modify_index=0)
-        await authority.set_config(config)
-        log.info("adopted the primary datacenter's trust domain %s.consul", cluster_id)
 
     @staticmethod
     def _needs_intermediate(
@@ -191,7 +211,12 @@ class SecondaryCa:
         return await self._context.call_datacenter(
             methods.CONNECT_CA_SIGN_INTERMEDIATE,
             self._primary,
-            ca.CASignRequest(datacenter=self._primary, csr=request, token=token),
+            ca.CASignRequest(
+                datacenter=self._primary,
+                csr=request,
+                token=token,
+                requester=ca.Requester(self._context.datacenter),
+            ),
         )
 
     async def _keep(
@@ -238,7 +263,8 @@ class SecondaryCa:
         known = {root.id for root in connect.roots().value}
         roots = response.roots or () if response is not None else ()
         return [
-            replace(root, raw_rotated_out_at=raw_time(now))
+            # This datacenter has never signed under them, and `anchors.signers_under` relies on that.
+            replace(root, raw_rotated_out_at=raw_time(now), signing_key_id="")
             for root in roots
             if not root.active and root.id not in known
         ]

@@ -93,7 +93,9 @@ class LeafSigner:
         links = (link for link in services_behind(entry) if link.port in ports)
         return {_plain_host(host) for link in links for host in link.hosts or ()}
 
-    async def sign(self, request_pem: str, identity: LeafId) -> ca.IssuedCert:
+    async def sign(
+        self, request_pem: str, identity: LeafId, markers: tuple[str, ...] = ()
+    ) -> ca.IssuedCert:
         """Returns a certificate for `identity`, with the chain to its root. Raises `ProconsulError`."""
         _, names = await self._read(request_pem)
         authority = self._authority
@@ -116,7 +118,9 @@ class LeafSigner:
             if not root.id and authority.previous_signer():
                 # The key is from a snapshot, and its root was pruned since. Agents keep their leaves.
                 raise UninitializedCaError(NOT_INITIALIZED)
-            subject = LeafSubject(identity.common_name, identity.uri, names.dns, names.addresses)
+            subject = LeafSubject(
+                identity.common_name, identity.uri, names.dns, names.addresses, markers=markers
+            )
             leaf = await provider.sign_leaf(request_pem, subject, signer)
 
         def read() -> tuple[str, str, int, int]:

@@ -104,7 +104,7 @@ class VaultKeys:
         body = {
             "csr": request_pem,
             "uri_sans": [subject.uri],
-            "alt_names": ",".join(subject.dns_names),
+            "alt_names": ",".join((*subject.dns_names, *subject.markers)),
             "ip_sans": [str(address) for address in subject.addresses],
             "ttl": self.ttl(ttl_ns, state.signing_cert),
         }

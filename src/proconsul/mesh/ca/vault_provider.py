@@ -8,6 +8,7 @@ from __future__ import annotations
 import asyncio
 import hashlib
 import logging
+from functools import partial
 from typing import Self
 
 from msgspec.structs import replace
@@ -91,15 +92,19 @@ class VaultProvider(CaProvider, frozen=True):
     async def make_root(self) -> None:
         """Makes sure that there is an intermediate under `root` in the first half of its life."""
         if not await self.has_key() or await self.renewal_due_s() <= 0:
-            await self.save(await self.new_intermediate(self.root, self.sign_intermediate))
+            holder = self.context.membership.roles.holder(self.context.datacenter)
+            sign = partial(self.sign_intermediate, holder=holder)
+            await self.save(await self.new_intermediate(self.root, sign))
 
     @override
-    async def sign_intermediate(self, request_pem: str) -> str:
+    async def sign_intermediate(self, request_pem: str, holder: str = "") -> str:
         if not self.root or not self.vault.root.path:
             raise UninitializedCaError(NOT_INITIALIZED)
         await asyncio.to_thread(load_authority_request, request_pem, self.trust)
         ttl = self.vault_keys.ttl(self.config.intermediate_ttl_ns, self.root)
         body = {**self._names(), "csr": request_pem, "max_path_length": 0, "ttl": ttl}
+        if holder:
+            body["ou"] = holder
         return await self._signed_by_root("root/sign-intermediate", body)
 
     @override

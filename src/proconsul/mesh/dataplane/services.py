@@ -17,7 +17,7 @@ from google.protobuf.message import Message
 from proconsul.domain import errors
 from proconsul.domain.acl.requests import ACLLoginParams, ACLLoginRequest, ACLLogoutRequest
 from proconsul.domain.catalog import types as c
-from proconsul.domain.mesh.ca.types import CASignRequest, IndexedCARoots
+from proconsul.domain.mesh.ca.types import CASignRequest, IndexedCARoots, Requester
 from proconsul.domain.options import DCSpecificRequest
 from proconsul.mesh.dataplane.balancing import Balancer
 from proconsul.mesh.dataplane.calls import PublicCalls, grpc_error
@@ -206,7 +206,11 @@ class PublicServices:
     async def _sign(self, call: GrpcCall, request: pb.SignRequest) -> Message:
         if not request.csr:
             raise WireError("CSR is required")
-        sign = CASignRequest(datacenter=self._context.datacenter, token=call.token, csr=request.csr)
+        here = self._context.datacenter
+        # The key is not on this server, so the leaf must not name it.
+        sign = CASignRequest(
+            datacenter=here, token=call.token, csr=request.csr, requester=Requester(here)
+        )
         try:
             issued = await self._calls.rpc(call, methods.CONNECT_CA_SIGN, sign)
         except ProconsulError as error:

@@ -32,6 +32,7 @@ def add_branches(
             inbound,
             access=replace(access, origin=f"spiffe://{trust.domain}", datacenter=name),
             branch=name,
+            cutoffs=trust.cutoffs.of_branch(name),
             variant=f"branch:{name}",
             disconnects=_disconnects(inbound, {name, ALL_BRANCHES}.__contains__),
         )

@@ -1,4 +1,4 @@
-"""Derives the leases of inbound filter chains from intentions, and from `intention disconnect` (ADR 49).
+"""Derives the leases of inbound filter chains from intentions, disconnects and cutoffs (ADR 49, 62).
 
 A caller's own chain lasts while the caller may send any request. The chain that callers share lasts while
 any of them may, because Envoy cannot close only some of its connections. A TCP chain cannot enforce
@@ -12,12 +12,16 @@ from collections.abc import Iterable
 from msgspec import Struct
 from msgspec.structs import replace
 
+from proconsul.domain.mesh.ca.anchors import GATEWAY_NAME, Cutoffs
 from proconsul.domain.mesh.intentions.disconnects import Disconnect
 from proconsul.domain.mesh.intentions.types import WILDCARD, folded
 from proconsul.domain.mesh.rules import allows_something
 from proconsul.domain.mesh.source_names import with_datacenter
 from proconsul.mesh.envoy.leases import ANY, OTHERWISE, Leases, lease_name
 from proconsul.mesh.envoy.rbac import ServiceAccess
+
+_CUTOFF_STEP = 1 << 40
+"""It exceeds the generations of disconnects, so a cutoff counts even after those were forgotten."""
 
 
 class CallerLeases(Struct, frozen=True):
@@ -28,6 +32,7 @@ class CallerLeases(Struct, frozen=True):
     access: ServiceAccess
     disconnects: tuple[Disconnect, ...]
     is_http: bool
+    cutoffs: Cutoffs = Cutoffs()
 
     def of_sources(self, sources: Iterable[str]) -> Leases:
         """Returns the leases of a chain that admits only these callers."""
@@ -72,7 +77,9 @@ class CallerLeases(Struct, frozen=True):
             self._name("forwarded", peer): self._forwarded_generation(peer) for peer in named
         }
         if self.access.other_peers:
-            renewed[f"{self._name('forwarded')}/{ANY}"] = 0
+            renewed[f"{self._name('forwarded')}/{ANY}"] = _generation(
+                (), self.cutoffs.of_source(GATEWAY_NAME)
+            )
         return Leases(renewed=renewed)
 
     def _forwarded_generation(self, peer: str) -> int | None:
@@ -80,19 +87,20 @@ class CallerLeases(Struct, frozen=True):
         access = self.access.peers.get(peer)
         if not (access.admits_anybody if access else self.access.other_peers):
             return None
-        return max((row.generation for row in self.disconnects if row.peer == peer), default=0)
+        matching = (row for row in self.disconnects if row.peer == peer)
+        return _generation(matching, self.cutoffs.of_source(GATEWAY_NAME))
 
     def _shared(self, kind: str = "") -> dict[str, int]:
         kind = kind or ("shared" if self.access.admits_anybody else "closed")
-        return {self._name(kind): max((row.generation for row in self._disconnects()), default=0)}
+        return {self._name(kind): _generation(self._disconnects(), self.cutoffs.of_any_source())}
 
     def renewed(self) -> dict[str, int | None]:
         """Returns the leases of this protocol that earlier chains may go on holding."""
         renewed: dict[str, int | None] = {**self._shared(), **self._shared("closed")}
         if allows_something(self.access.others):
             renewed[f"{self._name('caller')}/{ANY}"] = self._generation(WILDCARD)
-            for row in self._disconnects():
-                renewed[self._spellings(row.source)] = self._generation(row.source)
+            for name in (*(row.source for row in self._disconnects()), *self.cutoffs.services):
+                renewed[self._spellings(name)] = self._generation(name)
         elif self.access.datacenter:
             renewed[f"{self._name('caller')}/{ANY}"] = None
         for name, grant in self.access.sources.items():
@@ -110,7 +118,7 @@ class CallerLeases(Struct, frozen=True):
     def _generation(self, source: str) -> int:
         names = (WILDCARD, folded(source))
         matching = (row for row in self._disconnects() if folded(row.source) in names)
-        return max((row.generation for row in matching), default=0)
+        return _generation(matching, self.cutoffs.of_source(source))
 
     def _caller(self, source: str) -> str:
         return self._name("caller", folded(source), source)
@@ -121,3 +129,7 @@ class CallerLeases(Struct, frozen=True):
     def _name(self, *parts: str) -> str:
         place = self.peer or with_datacenter(self.access.datacenter, "")
         return lease_name(self.service, place, "http" if self.is_http else "tcp", *parts)
+
+
+def _generation(disconnects: Iterable[Disconnect], cutoffs: int) -> int:
+    return cutoffs * _CUTOFF_STEP + max((row.generation for row in disconnects), default=0)

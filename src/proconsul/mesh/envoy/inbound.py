@@ -22,6 +22,7 @@ from envoy.type.matcher.v3.string_pb2 import StringMatcher
 from msgspec import Struct
 from msgspec.structs import replace
 
+from proconsul.domain.mesh.ca.anchors import Cutoffs
 from proconsul.domain.mesh.config_entries.load_balancer import LoadBalancer
 from proconsul.domain.mesh.discovery_chain.graph import HTTP_PROTOCOLS
 from proconsul.domain.mesh.intentions.disconnects import Disconnect
@@ -80,6 +81,7 @@ class Inbound(Struct, frozen=True):
     variant: str = ""
     """Tells apart the filter chains and routes of several inbounds with one cluster."""
     disconnects: tuple[Disconnect, ...] = ()
+    cutoffs: Cutoffs = Cutoffs()
     is_application_down: bool = False
     """If True, a TCP proxy connects first. The handshake then fails, and the caller tries elsewhere."""
 
@@ -157,6 +159,7 @@ def caller_leases(inbound: Inbound) -> CallerLeases:
         access=access,
         disconnects=inbound.disconnects,
         is_http=is_http,
+        cutoffs=inbound.cutoffs,
     )
 
 

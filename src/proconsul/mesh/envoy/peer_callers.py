@@ -15,6 +15,7 @@ from envoy.config.listener.v3.listener_components_pb2 import FilterChain
 from envoy.extensions.filters.network.rbac.v3.rbac_pb2 import RBAC
 from msgspec.structs import replace
 
+from proconsul.domain.mesh.ca.anchors import Cutoffs
 from proconsul.domain.mesh.discovery_chain.graph import HTTP_PROTOCOLS
 from proconsul.domain.peering.service_names import exported_sni
 from proconsul.mesh.envoy import tls
@@ -84,6 +85,7 @@ def add_peer(
         access=inbound.access.of_peer(peer),
         server_names=tuple(names),
         peer=peer.name,
+        cutoffs=Cutoffs(),
         variant=f"{service}@{peer.name}",
     )
     return add_inbound(assembly, own)

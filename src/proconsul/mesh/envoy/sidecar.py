@@ -114,6 +114,7 @@ def sidecar_resources(snapshot: SidecarSnapshot, assembly: Assembly) -> Resource
         rewrites_host=snapshot.is_external,
         idle_timeout_ms=settings.number("local_idle_timeout_ms"),
         disconnects=snapshot.disconnects,
+        cutoffs=snapshot.trust.cutoffs,
         is_application_down=snapshot.is_application_down,
     )
     assembly.add(service, tls.secrets, snapshot.trust, snapshot.leaf)

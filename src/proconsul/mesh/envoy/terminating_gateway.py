@@ -90,6 +90,7 @@ def terminating_gateway_resources(
                 balancer=service.balancer,
                 rewrites_host=service.rewrites_host,
                 disconnects=service.disconnects,
+                cutoffs=snapshot.trust.cutoffs,
             )
     chains = _fit(assembly, _add_inbounds(assembly, inbounds, snapshot))
     of_branches = [

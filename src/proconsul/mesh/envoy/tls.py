@@ -19,6 +19,7 @@ from envoy.extensions.transport_sockets.tls.v3.tls_spiffe_validator_config_pb2 i
 )
 from envoy.type.matcher.v3.string_pb2 import StringMatcher
 
+from proconsul.domain.mesh.ca.anchors import Cutoffs
 from proconsul.domain.mesh.config_entries.ingress_tls import GatewayTLSConfig
 from proconsul.domain.mesh.config_entries.terminating_gateway import LinkedService
 from proconsul.domain.mesh.config_entries.tls_options import CIPHER_SUITES, TLS_VERSIONS, TlsOptions
@@ -46,7 +47,8 @@ class ProxyTrust:
     other_domains: tuple[str, ...] = ()
     """The trust domains of further roots. Peers use them while the datacenter moves to another mesh."""
     branches: Mapping[str, str] = field(default_factory=dict, hash=False)
-    """The roots of each branch (ADR 61), including ours. They are empty until it has published them."""
+    """The roots of each other branch (ADR 61). They are empty until it has published them."""
+    cutoffs: Cutoffs = field(default=Cutoffs(), hash=False)
 
     @property
     def domains(self) -> tuple[str, ...]:

@@ -17,9 +17,10 @@ from proconsul.domain.acl.requests import ACLTokenGetRequest
 from proconsul.domain.acl.types import ID_SECRET
 from proconsul.domain.catalog import types as catalog
 from proconsul.domain.catalog.kubernetes import HOST_TAG
-from proconsul.domain.errors import QueryNotFoundError, UnknownKindError
+from proconsul.domain.errors import QueryNotFoundError, UnknownKindError, UnknownMethodError
 from proconsul.domain.federation.states import SOURCES_TAG
 from proconsul.domain.mesh import requests as mesh_requests
+from proconsul.domain.mesh.ca.anchors import MeshAnchors
 from proconsul.domain.mesh.config_entries import kinds
 from proconsul.domain.mesh.config_entries.destination import DestinationConfig
 from proconsul.domain.mesh.config_entries.intention_permissions import provider_names
@@ -47,6 +48,7 @@ from proconsul.mesh.envoy.tls import Leaf, ProxyTrust
 from proconsul.mesh.proxycfg.deleted_subsets import GRACE_S, with_deleted_subsets
 from proconsul.mesh.proxycfg.patterns import usable_chain
 from proconsul.mesh.proxycfg.queries import WAIT_NS, ProxyQuery
+from proconsul.pki.anchors import bundle, local_bundle
 from proconsul.rpc import methods
 from proconsul.runtime.workers import compute
 from proconsul.util.errors import ProconsulError
@@ -82,12 +84,26 @@ class Instances(Struct, frozen=True):
 
 
 async def trust(query: ProxyQuery) -> ProxyTrust | None:
-    """Returns the roots of the mesh, or None while this datacenter has none."""
-    response = await query.next(methods.CONNECT_CA_ROOTS, DCSpecificRequest())
-    roots = sorted(f"{root.root_cert.strip()}\n" for root in response.roots or ())
-    others = tuple(sorted(response.trust_domains - {response.trust_domain}))
-    return (
-        ProxyTrust(response.trust_domain, "".join(roots), others) if response.trust_domain else None
+    """Returns the trust anchors of the mesh, or None while this datacenter has none.
+
+    As with intentions, changes come from the leader, so that a revocation always arrives.
+    """
+    request = DCSpecificRequest()
+    is_stale = query.value is None or query.is_common
+    try:
+        anchors = await query.next(methods.CONNECT_CA_ANCHORS, request, allow_stale=is_stale)
+    except UnknownMethodError:  # The servers are Consul's, or older.
+        anchors = MeshAnchors.of_roots(await query.next(methods.CONNECT_CA_ROOTS, request))
+    return await compute(_proxy_trust, anchors) if anchors.trust_domain else None
+
+
+def _proxy_trust(anchors: MeshAnchors) -> ProxyTrust:
+    return ProxyTrust(
+        domain=anchors.trust_domain,
+        roots_pem=local_bundle(anchors),
+        other_domains=anchors.other_domains,
+        branches={name: bundle(own) for name, own in anchors.branches.items()},
+        cutoffs=anchors.cutoffs,
     )
 
 

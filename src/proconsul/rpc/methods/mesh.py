@@ -13,10 +13,19 @@ from proconsul.domain.mesh import requests as mr
 from proconsul.domain.mesh import traffic
 from proconsul.domain.mesh import virtual_ips as vip
 from proconsul.domain.mesh.ca import types as ca
+from proconsul.domain.mesh.ca.anchors import MeshAnchors
 from proconsul.domain.mesh.config_entries import messages as ce
 from proconsul.domain.mesh.discovery_chain import types as dc
 from proconsul.domain.mesh.intentions import types as ixn
-from proconsul.rpc.table import LARGE_REQUEST_BYTES_MAX, Empty, Method, Owner, Routing, write
+from proconsul.rpc.table import (
+    LARGE_REQUEST_BYTES_MAX,
+    BranchAccess,
+    Empty,
+    Method,
+    Owner,
+    Routing,
+    write,
+)
 
 # fmt: off
 # Only the agents of Consul read these two responses, for their user interface.
@@ -44,7 +53,10 @@ TRAFFIC_SAMPLES = Method("Traffic.Samples", traffic.TrafficRequest, list[traffic
 # A report counts as a read, because it stores nothing durable and may be repeated.
 TRAFFIC_REPORT = Method("Traffic.Report", traffic.NodeSamples, Empty, is_synchronous=False)
 
-CONNECT_CA_ROOTS = Method("ConnectCA.Roots", o.DCSpecificRequest, ca.IndexedCARoots)
+CONNECT_CA_ROOTS = Method("ConnectCA.Roots", o.DCSpecificRequest, ca.IndexedCARoots,
+    branch=BranchAccess("It reads the public roots of the mesh.", is_public=True))
+CONNECT_CA_ANCHORS = Method("ConnectCA.Anchors", o.DCSpecificRequest, MeshAnchors,
+    branch=BranchAccess("It reads the mesh's trust anchors, and the names of revoked machines' services."))
 CONNECT_CA_CONFIGURATION_GET = Method("ConnectCA.ConfigurationGet", o.DCSpecificRequest, ca.CAConfiguration)
 CONNECT_CA_CONFIGURATION_SET = write("ConnectCA.ConfigurationSet", ca.CARequest, None, owner=Owner.PRIMARY)
 CONNECT_CA_SIGN = write("ConnectCA.Sign", ca.CASignRequest, ca.IssuedCert, owner=Owner.DATACENTER)

@@ -193,8 +193,11 @@ class Replicator:
         self._verified: tuple[str, object] = ("", None)
         """The token and the result of the last check. It is valid while `status.remote_index` is not 0."""
 
-    async def run(self) -> None:
-        """Replicates until it is cancelled. Each term of leadership starts with a full comparison."""
+    async def run(self, replica: Replica[Rows] | None = None) -> None:
+        """Replicates until it is cancelled. Each term of leadership starts with a full comparison.
+
+        `replica` replaces the usual one during this run.
+        """
         backoff = remote_backoff()
         status = self.status = ReplicationStatus(running=True)
         try:
@@ -202,7 +205,7 @@ class Replicator:
                 await self._limiter.wait()
                 token = self._source.token()
                 try:
-                    await self._round_once(token)
+                    await (self._round(replica, token) if replica else self._round_once(token))
                 except (ProconsulError, TimeoutError) as error:
                     self._failed(error)
                     async with self._until_token_changes(token):

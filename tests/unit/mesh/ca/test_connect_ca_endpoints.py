@@ -7,6 +7,7 @@ from types import SimpleNamespace
 from typing import Any
 
 import pytest
+from msgspec.structs import replace
 
 from proconsul.domain.acl.authorizer import AllowAll
 from proconsul.domain.log.messages import MessageType
@@ -49,7 +50,7 @@ class Authority:
     async def update_configuration(self, given: ca.CAConfiguration) -> None:
         self.given = given
 
-    async def sign_intermediate(self, _request_pem: str) -> str:
+    async def sign_intermediate(self, _request_pem: str, _holder: str) -> str:
         return "intermediate"
 
     async def identify(self, request_pem: str) -> SpiffeServiceId | AgentId:
@@ -57,7 +58,7 @@ class Authority:
             return SpiffeServiceId("x.consul", "default", "dc1", "web")
         return AgentId("x.consul", "dc1", "node")
 
-    async def sign(self, _request_pem: str, _identity: SpiffeServiceId | AgentId) -> ca.IssuedCert:
+    async def sign(self, _request_pem: str, *_names: object) -> ca.IssuedCert:
         return SIGNED
 
 
@@ -175,7 +176,7 @@ async def test_auto_encrypt_queries_the_leader_with_the_callers_token() -> None:
     assert response.issued_cert == SIGNED
     assert response.connect_ca_roots.trust_domain == "x.consul"
     assert response.manual_ca_roots == ["CA"]
-    assert (methods.CONNECT_CA_SIGN, request) in requested
+    assert (methods.CONNECT_CA_SIGN, replace(request, requester=ca.Requester("dc1"))) in requested
     elsewhere = await _outcome(endpoints.sign(ca.CASignRequest(datacenter="dc2"), _call("")))
     assert "mismatched datacenter (client_dc=" in elsewhere  # Consul #14832
     off = auto_encrypt(allow_tls=False)

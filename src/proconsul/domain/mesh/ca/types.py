@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Annotated, Any
 
-from msgspec import Raw, field
+from msgspec import UNSET, Raw, UnsetType, field
 
 from proconsul.domain.base import ZERO_TIME, GoStruct, Int64, Uint64, bytes_of
 from proconsul.domain.fields import Tag
@@ -133,9 +133,18 @@ class CALeafRequest(WriteRequest, frozen=True, gc=False):
     datacenter: str = ""
 
 
+class Requester(GoStruct, frozen=True, gc=False):
+    """The datacenter, and if it is known the machine, from which a signing request comes (ADR 62)."""
+
+    datacenter: str = ""
+    enrolment_id: str = ""
+
+
 class CASignRequest(WriteRequest, frozen=True, gc=False):
     datacenter: str = ""
     csr: str = field(default="", name="CSR")
+    requester: Requester | UnsetType = UNSET
+    """Consul lacks it. Each server on the way checks it against the sender's certificate."""
 
 
 class IssuedCert(GoStruct, frozen=True, gc=False):

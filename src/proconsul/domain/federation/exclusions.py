@@ -1,0 +1,84 @@
+"""Derives from the membership record whose mesh certificates are refused (ADR 62)."""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Iterable
+from urllib.parse import quote, unquote
+
+from proconsul.domain.federation.membership import ListedMachine, Membership, Revocation, Revoked
+from proconsul.domain.federation.roles import Roles, holder_name
+from proconsul.domain.mesh.ca.anchors import machine_marker
+from proconsul.domain.mesh.intentions.types import folded
+
+MARKERS_MAX = 1024
+"""How many of the latest revoked machines an anchor excludes. Each takes about 50 bytes in a proxy."""
+BRANCH_MARKERS_MAX = 128
+INCARNATIONS_MAX = 64
+"""How many incarnations of one name are excluded. An intruder may have raised the count at will."""
+_SPARED = "spared"
+
+
+def removed_holders(roles: Roles) -> set[str]:
+    """Returns the incarnations of datacenters that were removed."""
+    return {
+        holder_name(name, incarnation)
+        for name, count in roles.removals.items()
+        for removed in [range((count + 1) // 2)]
+        for incarnation in (*removed[: INCARNATIONS_MAX // 2], *removed[-INCARNATIONS_MAX // 2 :])
+    }
+
+
+def expelled_holders(roles: Roles) -> set[str]:
+    """Returns the incarnations that were full members, and were removed or confined since."""
+    confined = {holder_name(*row) for row in (roles.confined or {}).items()}
+    return (removed_holders(roles) - confined).union(roles.cutoffs or ())
+
+
+def marker_of(machine: ListedMachine) -> str:
+    """Returns the name that all leaves of a machine carry."""
+    holder = holder_name(machine.datacenter, machine.incarnation)
+    return machine_marker(holder, machine.enrolment_id)
+
+
+def revoked_machines(record: Membership) -> list[ListedMachine]:
+    """Returns one row of each revoked enrolment, the latest last. A mere replacement does not count."""
+    rows = sorted(
+        (revocation.at_s, machine)
+        for machine in record.machines.values()
+        if (revocation := record.revocation(Revoked.KEY, machine.key_id, machine.datacenter))
+        and record.revocation(Revoked.MACHINE, machine.enrolment_id, machine.datacenter)
+    )
+    return list({(row.datacenter, row.enrolment_id): row for _, row in rows}.values())
+
+
+def sparing(machine: ListedMachine) -> Revocation:
+    """Returns the row that keeps a machine's revocation from ending open connections."""
+    return Revocation(Revoked.MACHINE, f"{_SPARED}/{machine.enrolment_id}")
+
+
+def cut_machines(record: Membership, machines: Iterable[ListedMachine]) -> list[ListedMachine]:
+    """Returns those of the revoked `machines` whose open connections are to be ended."""
+    return [
+        machine
+        for machine in machines
+        if not record.revocation(Revoked.MACHINE, sparing(machine).subject, machine.datacenter)
+    ]
+
+
+def service_revocations(enrolment_id: str, services: Iterable[str], at_s: int) -> list[Revocation]:
+    """Returns the rows that end the open connections of a revoked machine's services."""
+    names = (quote(folded(name), safe="", errors="replace").lower() for name in services)
+    return [Revocation(Revoked.MACHINE, f"{enrolment_id}/{name}", at_s) for name in names]
+
+
+def revoked_services(record: Membership, machines: Iterable[ListedMachine]) -> Counter[str]:
+    """Counts the results of `service_revocations` for these machines by the name of the service.
+
+    Such rows never cross the border of a branch.
+    """
+    enrolments = {machine.enrolment_id for machine in cut_machines(record, machines)}
+    enrolments.discard(_SPARED)  # A branch chooses the IDs of its machines.
+    rows = (row for row in record.revocations.values() if row.kind is Revoked.MACHINE)
+    subjects = (row.subject.rpartition("/") for row in rows)
+    return Counter(unquote(name) for enrolment, _, name in subjects if enrolment in enrolments)

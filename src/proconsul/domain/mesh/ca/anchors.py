@@ -1,0 +1,129 @@
+"""What our proxies trust, and which open connections they end (ADR 62). Consul has only the roots."""
+
+from __future__ import annotations
+
+import hashlib
+
+from msgspec import Struct, field
+
+from proconsul.domain.base import GoStruct
+from proconsul.domain.mesh.ca.types import IndexedCARoots
+from proconsul.domain.mesh.intentions.types import WILDCARD, folded
+from proconsul.domain.options import QueryMeta
+from proconsul.domain.system_metadata import Record
+
+GATEWAY_NAME = "/gateway"
+"""Stands for the leaf of a mesh gateway among the names of services."""
+_TAG_DIGITS = 16
+_COUNTER_BITS = 64
+
+
+def holder_domain(holder: str) -> str:
+    """Returns the domain of the markers of one incarnation of a datacenter."""
+    return f"{holder}.invalid"
+
+
+def machine_marker(holder: str, enrolment_id: str) -> str:
+    """Returns the email address by which a leaf names the machine that has requested it."""
+    digest = hashlib.sha256(f"{holder}/{enrolment_id}".encode(errors="replace")).hexdigest()
+    return f"{digest[:_TAG_DIGITS]}@{holder_domain(holder)}"
+
+
+def marked_serial(marker: str, counter: int) -> int:
+    """Returns a serial number that names the machine, too. Native applications report nothing else."""
+    return int(marker[:_TAG_DIGITS], 16) << _COUNTER_BITS | counter
+
+
+def serial_tag(serial: str) -> str:
+    """Returns how the marker in a serial number (hex, with colons) begins, or "" if it has none."""
+    digits = serial.replace(":", "").lower().lstrip("0")[: -_COUNTER_BITS // 4]
+    return f"{digits:0>{_TAG_DIGITS}}@" if digits else ""
+
+
+class TrustAnchor(GoStruct, frozen=True, order=True):
+    """A root or an intermediate (PEM) whose key is trusted."""
+
+    certificate: str
+    signs_only_leaves: bool = False
+
+
+class AnchorSet(GoStruct, frozen=True):
+    """Anchors, and the certificates under them that are refused."""
+
+    anchors: tuple[TrustAnchor, ...] = ()
+    excluded_holders: tuple[str, ...] = ()
+    """Incarnations of datacenters, as `Roles.holder` names them."""
+    excluded_markers: tuple[str, ...] = ()
+
+
+class Cutoffs(GoStruct, frozen=True):
+    """Counts the events that end open connections. Only a rise of a count has an effect."""
+
+    datacenters: int = 0
+    """Removals and confinements of full members, which can forge any name."""
+    at_gateways: bool = False
+    """True if other datacenters call through mesh gateways, which then end their connections alone."""
+    services: dict[str, int] = field(default_factory=dict)
+    """The revoked machines that had a leaf of each service, by its folded name or `*`."""
+    branches: dict[str, int] = field(default_factory=dict)
+    """The revoked machines of each other branch."""
+
+    @property
+    def _of_everybody(self) -> int:
+        return 0 if self.at_gateways else self.datacenters
+
+    def of_source(self, service: str) -> int:
+        """Returns the count for the connections of one calling service."""
+        named = sum(self.services.get(name, 0) for name in {WILDCARD, folded(service)})
+        return self._of_everybody + named
+
+    def of_any_source(self) -> int:
+        """Returns the count for connections that may be of any service."""
+        return self._of_everybody + sum(self.services.values())
+
+    def of_branch(self, datacenter: str) -> Cutoffs:
+        """Returns the counts for the callers from a branch."""
+        return Cutoffs(services={WILDCARD: self.branches.get(datacenter, 0)})
+
+
+class MeshAnchors(QueryMeta, frozen=True):
+    """The response of `ConnectCA.Anchors`. `trust_domain` is empty until the datacenter has a CA."""
+
+    trust_domain: str = ""
+    other_domains: tuple[str, ...] = ()
+    federation: AnchorSet = AnchorSet()
+    own: AnchorSet = AnchorSet()
+    """Only a branch has these."""
+    branches: dict[str, AnchorSet] = field(default_factory=dict)
+    """All other branches. One that has not published its roots yet has no anchors."""
+    cutoffs: Cutoffs = Cutoffs()
+
+    @classmethod
+    def of_roots(cls, roots: IndexedCARoots) -> MeshAnchors:
+        """Returns the roots as anchors without any exclusions."""
+        anchors = sorted(TrustAnchor(f"{root.root_cert.strip()}\n") for root in roots.roots or ())
+        return cls(
+            trust_domain=roots.trust_domain,
+            other_domains=tuple(sorted(roots.trust_domains - {roots.trust_domain})),
+            federation=AnchorSet(tuple(anchors)),
+        )
+
+
+class SuspectRoots(Struct, frozen=True):
+    """The roots that existed when a full member was expelled, and the signers that replace them."""
+
+    holders: tuple[str, ...] = ()
+    """The expelled datacenters that are accounted for."""
+    settled: tuple[str, ...] = ()
+    """The former primaries among them whose roots are replaced."""
+    is_key_exposed: dict[str, bool] = {}
+    """By the ID of each suspect root: True if an expelled datacenter may have its key."""
+    signers: dict[str, dict[str, tuple[TrustAnchor, ...]]] = {}
+    """By the ID of each replaced root, and then by holder: the signers of the remaining datacenters."""
+
+
+SUSPECT_ROOTS = Record("suspect-roots", SuspectRoots)
+FEDERATION_ANCHORS = Record("federation-anchors", MeshAnchors)
+"""A branch's copy of the primary's anchors."""
+CERTIFIED_NAMES = Record("certified-names", tuple[str, ...])
+"""By enrolment ID: the folded names of the services for which this datacenter has given a machine leaves."""

@@ -1,0 +1,203 @@
+"""Computes the trust anchors of a datacenter's proxies from its roots and the membership record (ADR 62)."""
+
+from __future__ import annotations
+
+from collections import Counter, defaultdict
+from collections.abc import Collection, Iterator, Sequence
+
+from msgspec import Struct
+from msgspec.structs import replace
+
+from proconsul.domain.federation import exclusions
+from proconsul.domain.federation.membership import ListedMachine, Membership
+from proconsul.domain.mesh.ca import types as ca
+from proconsul.domain.mesh.ca.anchors import (
+    FEDERATION_ANCHORS,
+    SUSPECT_ROOTS,
+    AnchorSet,
+    Cutoffs,
+    MeshAnchors,
+    SuspectRoots,
+    TrustAnchor,
+)
+from proconsul.pki.ca import holder_of
+from proconsul.pki.certificates import facts_of
+from proconsul.server.context import ServerContext
+from proconsul.state.store import Store
+from proconsul.state.watch import QueryResult
+
+
+class AnchorSources(Struct, frozen=True):
+    """Everything that the anchors of `datacenter` depend on."""
+
+    datacenter: str
+    record: Membership
+    roots: ca.IndexedCARoots
+    own: tuple[str, ...] = ()
+    """The result of `own_certificates`."""
+    suspects: SuspectRoots = SuspectRoots()
+    copied: MeshAnchors | None = None
+    """The primary's anchors, if this is a branch that has got them."""
+    has_gateways: bool = False
+
+
+class AnchorView:
+    """One server's anchors. Their index rises only when they change."""
+
+    def __init__(self, context: ServerContext) -> None:
+        self._context = context
+        self._version: object = None
+        self._generation = 0
+        self._index = 0
+        self._anchors = MeshAnchors()
+
+    def query(self) -> QueryResult[MeshAnchors]:
+        """Returns the present anchors. The record's changes wake the watch once they are in Raft."""
+        store = self._context.store
+        roots = store.connect.roots_and_config()
+        records = store.metadata.version()
+        watch = roots.watch.merged(records.watch)
+        index = max(roots.index, records.index)
+        record = self._context.membership.refresh()
+        if self._version != (version := (watch.generation, index, record)):
+            anchors = anchors_of(self._sources(record, *roots.value))
+            if anchors != self._anchors or watch.generation != self._generation:
+                self._index = max(index, self._index + 1)
+            self._anchors = anchors
+            self._generation = watch.generation
+            self._version = version
+        return QueryResult(max(self._index, 1), self._anchors, watch)
+
+    def _sources(
+        self, record: Membership, roots: list[ca.CARoot], config: ca.CAConfiguration | None
+    ) -> AnchorSources:
+        context = self._context
+        metadata = context.store.metadata
+        domain = f"{config.cluster_id}.consul" if config and config.cluster_id else ""
+        return AnchorSources(
+            datacenter=context.datacenter,
+            record=record,
+            roots=ca.IndexedCARoots(trust_domain=domain, roots=roots),
+            own=own_certificates(context.store) if context.is_branch else (),
+            suspects=metadata.get(SUSPECT_ROOTS).value or SuspectRoots(),
+            copied=metadata.get(FEDERATION_ANCHORS).value if context.is_branch else None,
+            has_gateways=context.config.federates_through_gateways,
+        )
+
+
+def anchors_of(sources: AnchorSources) -> MeshAnchors:
+    """Returns the anchors. What a branch has published or revoked affects only its own set."""
+    here = sources.datacenter
+    record = sources.record
+    roles = record.roles
+    by_branch = defaultdict[str, list[ListedMachine]](list)
+    revoked = exclusions.revoked_machines(record)
+    for machine in revoked:
+        name = machine.datacenter
+        has_been_confined = (roles.confined or {}).get(name, -1) >= machine.incarnation
+        by_branch[name if has_been_confined else ""].append(machine)
+    tolerated = _own_holders(sources)
+    removed = exclusions.removed_holders(roles) - tolerated
+    excluded = removed.union(map(roles.holder, roles.branches - {here}))
+
+    def of_branch(name: str, certificates: Sequence[str]) -> AnchorSet:
+        markers = map(exclusions.marker_of, by_branch[name][-exclusions.BRANCH_MARKERS_MAX :])
+        anchors = map(TrustAnchor, certificates)
+        return AnchorSet(tuple(anchors), tuple(sorted(removed)), tuple(markers))
+
+    others = sorted(roles.branches - {here})
+    markers = map(exclusions.marker_of, by_branch[""][-exclusions.MARKERS_MAX :])
+    cut_off = {holder for holder in roles.cutoffs or () if holder.rpartition(".")[0] != here}
+    found = replace(
+        MeshAnchors.of_roots(sources.roots),
+        federation=AnchorSet(
+            tuple(sorted(set(_federation_anchors(sources, excluded)))),
+            tuple(sorted(excluded)),
+            tuple(markers),
+        ),
+        own=of_branch(here, sources.own) if sources.own else AnchorSet(),
+        branches={name: of_branch(name, _published(record, name)) for name in others},
+        cutoffs=Cutoffs(
+            # A former primary can connect again until its roots are replaced, so it counts twice.
+            datacenters=len(cut_off) + len(cut_off.intersection(sources.suspects.settled)),
+            services=dict(exclusions.revoked_services(record, revoked)),
+            branches={
+                name: len(exclusions.cut_machines(record, by_branch[name])) for name in others
+            },
+            at_gateways=sources.has_gateways,
+        ),
+    )
+    return _with_copy(found, sources.copied) if sources.copied else found
+
+
+def _with_copy(own: MeshAnchors, copied: MeshAnchors) -> MeshAnchors:
+    """A branch has neither the federation's roots nor the whole record, so it relies on the primary."""
+    holders = {*own.federation.excluded_holders, *copied.federation.excluded_holders}
+    cutoffs = replace(
+        copied.cutoffs,
+        datacenters=max(own.cutoffs.datacenters, copied.cutoffs.datacenters),
+        services=dict(Counter(own.cutoffs.services) + Counter(copied.cutoffs.services)),
+    )
+    return replace(
+        own,
+        other_domains=copied.other_domains,
+        federation=replace(copied.federation, excluded_holders=tuple(sorted(holders))),
+        branches={name: copied.branches.get(name, AnchorSet()) for name in own.branches},
+        cutoffs=cutoffs,
+    )
+
+
+def _published(record: Membership, branch: str) -> tuple[str, ...]:
+    row = record.branch_roots.get(branch)
+    return row.certificates if row and record.roles.admits(branch, row.incarnation) else ()
+
+
+def _own_holders(sources: AnchorSources) -> set[str]:
+    """Returns the incarnations whose leaves this datacenter's own proxies may have."""
+    roles = sources.record.roles
+    here = sources.datacenter
+    if not sources.record.machines:  # `remove -undo` admits the same running datacenter again.
+        return {name for name in exclusions.removed_holders(roles) if name.startswith(f"{here}.")}
+    return {roles.holder(here)}
+
+
+def _federation_anchors(sources: AnchorSources, excluded: Collection[str]) -> Iterator[TrustAnchor]:
+    suspects = sources.suspects
+    roots = sources.roots.roots or []
+    for root in roots:
+        pem = f"{root.root_cert.strip()}\n"
+        if root.active or root.id not in suspects.signers:
+            yield TrustAnchor(pem)
+            continue
+        if not suspects.is_key_exposed[root.id]:
+            yield TrustAnchor(pem, signs_only_leaves=True)
+        yield from signers_under(root, roots)
+        for holder, signers in suspects.signers[root.id].items():
+            if holder not in excluded:
+                yield from (row for row in signers if holder_of(row.certificate) not in excluded)
+
+
+def signers_under(root: ca.CARoot, roots: Sequence[ca.CARoot]) -> list[TrustAnchor]:
+    """Returns the certificates with which the datacenter that has `roots` signs, or last signed, under one.
+
+    Raises `CertificateError`.
+    """
+    wanted = {row.signing_key_id for row in roots if row.active or row is root} - {""}
+    pems = (*(root.intermediate_certs or ()), root.root_cert)
+    by_key = {facts_of(pem).subject_key_id: f"{pem.strip()}\n" for pem in pems}
+    return [
+        TrustAnchor(by_key[key], signs_only_leaves=True) for key in sorted(wanted & set(by_key))
+    ]
+
+
+def own_certificates(store: Store) -> tuple[str, ...]:
+    """Returns a branch's root and its earlier signers, the latest first.
+
+    They include its last intermediate as a full member, but not the federation's root above that.
+    """
+    roots = store.connect.roots().value
+    keys = (key for key in store.connect.signing_states() if not key.is_delegated)
+    pems = [f"{key.root_cert.strip()}\n" for key in keys if key.root_in(roots)]
+    for root in sorted(roots, key=lambda row: (not row.active, -row.rotated_out_ns)):
+        pems += (signer.certificate for signer in signers_under(root, roots))
+    return tuple(dict.fromkeys(pems))

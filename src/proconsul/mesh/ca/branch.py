@@ -1,0 +1,143 @@
+"""The CA of a branch: a root of its own in the federation's trust domain (ADR 61).
+
+The branch renews and rotates it as a primary does, and publishes it in the membership record. It copies the
+primary's anchors, with which its proxies verify all other datacenters.
+"""
+
+from __future__ import annotations
+
+import logging
+from collections.abc import Iterator
+from functools import partial
+
+from msgspec.structs import replace
+
+from proconsul.domain.federation.mesh_trust import (
+    BRANCH_ROOT_CHARS_MAX,
+    BRANCH_ROOTS_MAX,
+    BranchRoots,
+)
+from proconsul.domain.mesh.ca import types as ca
+from proconsul.domain.mesh.ca.anchors import FEDERATION_ANCHORS, MeshAnchors
+from proconsul.domain.options import DCSpecificRequest
+from proconsul.mesh.ca.anchors import own_certificates
+from proconsul.mesh.ca.authority import CertificateAuthority
+from proconsul.mesh.ca.handover import hand_over_forever
+from proconsul.mesh.ca.primary import ensure_root, sign_with_root
+from proconsul.mesh.ca.provider import CaError
+from proconsul.mesh.ca.renewal import renew_forever, renew_root
+from proconsul.mesh.ca.secondary import SecondaryCa
+from proconsul.pki.anchors import is_safe_anchor
+from proconsul.pki.certificates import load_certificate, pem_of
+from proconsul.rpc import methods
+from proconsul.rpc.blocking import next_change
+from proconsul.runtime.scope import TaskScope
+from proconsul.server.replication.replicator import RoundProgress
+from proconsul.server.subsystem import Work
+
+log = logging.getLogger("proconsul.connect.ca")
+
+
+async def run_outside_primary(authority: CertificateAuthority, secondary: SecondaryCa) -> None:
+    """Runs the routines of a secondary or of a branch, and switches when the datacenter is confined."""
+    context = authority.context
+    while True:
+        is_branch = context.is_branch
+        async with TaskScope("ca") as scope:
+            for name, routine in _routines(authority, secondary).items():
+                _ = scope.supervise(name, routine)
+            while context.is_branch == is_branch:
+                await context.membership.next_change(context.membership.current)
+
+
+def _routines(authority: CertificateAuthority, secondary: SecondaryCa) -> dict[str, Work]:
+    if not authority.context.is_branch:
+        return {
+            "ca-roots": secondary.follow,
+            "ca-incarnation": secondary.follow_incarnation,
+            "ca-renewal": partial(renew_forever, authority, secondary.renew),
+            "ca-handover": partial(hand_over_forever, authority, secondary.finish_handover),
+        }
+    branch = BranchCa(authority)
+    return {
+        "ca-anchors": partial(secondary.replicator.run, branch),
+        "ca-renewal": partial(renew_forever, authority, branch.renew),
+        "ca-handover": partial(hand_over_forever, authority, partial(sign_with_root, authority)),
+        "ca-publication": branch.publish_forever,
+    }
+
+
+class BranchCa:
+    """The loops of the leader in a branch."""
+
+    def __init__(self, authority: CertificateAuthority) -> None:
+        self._authority = authority
+        self._context = authority.context
+
+    async def fetch(self, min_index: int, _token: str) -> tuple[int, MeshAnchors]:
+        """Returns the primary's index and anchors."""
+        primary = self._context.primary
+        request = DCSpecificRequest(min_query_index=min_index)
+        response = await primary.read(methods.CONNECT_CA_ANCHORS, request)
+        if not (response.trust_domain and response.federation.anchors):
+            raise CaError(f"primary datacenter {primary.datacenter} has no CA roots yet")
+        return max(response.index, 1), replace(response, index=0)
+
+    async def commit(self, rows: MeshAnchors, _last_index: int, _progress: RoundProgress) -> None:
+        """Stores anchors that come from the known primary."""
+        async with self._authority.changing:
+            stored = self._context.store.metadata.get(FEDERATION_ANCHORS).value
+            if stored is None:
+                await self._retire_root_key()
+            if stored != rows:
+                await self._context.put_record(FEDERATION_ANCHORS, rows)
+        await self._ensure_root()
+
+    async def renew(self) -> float:
+        """Creates or replaces the root if necessary. Returns the seconds until the next check."""
+        await self._ensure_root()
+        return await renew_root(self._authority)
+
+    async def _retire_root_key(self) -> None:
+        """A former primary must not go on with the root that it had for the whole federation."""
+        if self._authority.config and (state := (provider := self._authority.provider()).state):
+            retired_id = f"{ca.RETIRED_STATE}{state.modify_index}:{state.id}"
+            await provider.save(replace(state, id=retired_id))
+            await provider.forget()
+
+    async def _ensure_root(self) -> None:
+        """Does nothing until the trust domain is known."""
+        authority = self._authority
+        async with authority.changing:
+            if (copied := self._context.store.metadata.get(FEDERATION_ANCHORS).value) is None:
+                return
+            await authority.adopt_trust_domain(copied.trust_domain.split(".")[0])
+            await ensure_root(authority)
+
+    async def publish_forever(self) -> None:
+        """Keeps this branch's row in the record equal to its roots."""
+        context = self._context
+        store = context.store
+        while True:
+            watches = [store.connect.roots().watch, store.metadata.version().watch]
+            record = context.membership.refresh()
+            known = record.branch_roots.get(context.datacenter, BranchRoots(context.datacenter))
+            own = replace(
+                known,
+                incarnation=record.roles.incarnation(context.datacenter),
+                certificates=tuple(self._publishable())[:BRANCH_ROOTS_MAX],
+            )
+            if own.certificates and own != known:
+                await context.membership.commit(replace(own, version=known.version + 1))
+            await next_change(watches)
+
+    def _publishable(self) -> Iterator[str]:
+        for chain in own_certificates(self._context.store):
+            pem = pem_of(load_certificate(chain))
+            if len(pem) <= BRANCH_ROOT_CHARS_MAX and is_safe_anchor(pem):
+                yield pem
+            else:
+                log.error(
+                    "other datacenters refuse a root of this branch because of its size, key or"
+                    " subject: replace it with `proconsul connect ca set-config`"
+                )

@@ -1,0 +1,109 @@
+"""Finds out who requests a certificate, so that it can be refused once they are expelled (ADR 62)."""
+
+from __future__ import annotations
+
+from msgspec import UNSET, UnsetType
+from msgspec.structs import replace
+
+from proconsul.cluster.peer_admission import datacenters_of, machine_of
+from proconsul.domain.errors import PermissionDeniedError
+from proconsul.domain.federation.exclusions import revoked_machines, service_revocations
+from proconsul.domain.federation.membership import Membership
+from proconsul.domain.federation.server_names import is_server_name
+from proconsul.domain.federation.trust_policy import TrustPolicy
+from proconsul.domain.mesh.ca.anchors import CERTIFIED_NAMES, machine_marker
+from proconsul.domain.mesh.ca.types import CASignRequest, Requester
+from proconsul.domain.mesh.intentions.types import WILDCARD, folded
+from proconsul.net.stream import PeerInfo
+from proconsul.rpc.blocking import next_change
+from proconsul.server.context import ServerContext
+
+NAMES_MAX = 256
+NAME_CHARS_MAX = 128
+"""Beyond either limit, the revocation of a machine ends the open connections of all services."""
+
+
+def attribute(
+    context: ServerContext, request: CASignRequest, peer: PeerInfo | None
+) -> CASignRequest:
+    """Returns the request with its requester. `peer` is None for this process. Raises like `requester_of`."""
+    membership = context.membership
+    if peer is not None:
+        if not context.config.rpc_tls.verify_server_hostname:
+            return request  # The names in certificates mean nothing.
+        found = requester_of(membership.current, membership.policy, peer, request.requester)
+        return replace(request, requester=found)
+    if request.requester:
+        return request
+    rows = membership.current.members(context.datacenter, context.config.identity.node_name.lower())
+    own = {row.enrolment_id for row in rows}
+    return (
+        replace(request, requester=Requester(context.datacenter, min(own)))
+        if len(own) == 1
+        else request
+    )
+
+
+def requester_of(
+    record: Membership, policy: TrustPolicy, peer: PeerInfo, claimed: Requester | UnsetType
+) -> Requester | UnsetType:
+    """Returns who is behind a peer's request. Only servers speak for others, and only ours for any.
+
+    Raises `PermissionDeniedError` for a detour through a third datacenter, which would hide the requester.
+    """
+    names = datacenters_of(peer, policy.domain)
+    if not names:
+        return claimed
+    if not any(is_server_name(name, policy.domain) for name in peer.dns_names):
+        machine = machine_of(record, peer)
+        return Requester(min(names), machine.enrolment_id if machine else "")
+    if policy.datacenter in names or (claimed and claimed.datacenter in names):
+        return claimed
+    if claimed and policy.has_managed_ca:
+        raise PermissionDeniedError(
+            f"{min(names)} may not request certificates for {claimed.datacenter[:64]!r}: ask directly"
+        )
+    return Requester(min(names)) if len(names) == 1 else UNSET
+
+
+async def record_leaf(
+    context: ServerContext, request: CASignRequest, service: str
+) -> tuple[str, ...]:
+    """Notes that machines get a leaf of `service`, and returns their markers. Raises Raft's errors.
+
+    These are the machine that asks, and the one to which the token was issued.
+    """
+    if not context.config.agent_ca.enabled:
+        return ()
+    token = context.membership.ledger.listed(request.token)
+    owner = token and Requester(token.datacenter, token.enrolment_id)
+    known = dict.fromkeys(row for row in (request.requester, owner) if row)
+    requesters = sorted(known, key=lambda row: not row.enrolment_id)
+    name = folded(service)
+
+    def with_name(earlier: tuple[str, ...] | None) -> tuple[str, ...]:
+        names = {name, *(earlier or ())}
+        fits = WILDCARD not in names and len(names) <= NAMES_MAX and len(name) <= NAME_CHARS_MAX
+        return tuple(sorted(names)) if fits else (WILDCARD,)
+
+    for requester in requesters:
+        if requester.enrolment_id:
+            await context.update_record(CERTIFIED_NAMES, with_name, requester.enrolment_id)
+    holder = context.membership.roles.holder
+    return tuple(machine_marker(holder(row.datacenter), row.enrolment_id) for row in requesters)
+
+
+async def publish_revoked_forever(context: ServerContext) -> None:
+    """Moves the certified names of revoked machines into the record, which ends their connections."""
+    metadata = context.store.metadata
+    while True:
+        watch = metadata.version().watch
+        for machine in revoked_machines(context.membership.refresh()):
+            # A branch chooses the IDs of its machines, and could name another site's.
+            if context.membership.roles.separates(context.datacenter, machine.datacenter):
+                continue
+            if names := metadata.get(CERTIFIED_NAMES, machine.enrolment_id).value:
+                rows = service_revocations(machine.enrolment_id, names, context.unix_ns() // 10**9)
+                await context.membership.commit(*rows)
+                await context.put_record(CERTIFIED_NAMES, None, machine.enrolment_id)
+        await next_change([watch])
