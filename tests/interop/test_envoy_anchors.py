@@ -11,7 +11,13 @@ from typing import Any
 
 import pytest
 
-from proconsul.domain.mesh.ca.anchors import AnchorSet, Cutoffs, MeshAnchors, TrustAnchor, machine_marker
+from proconsul.domain.mesh.ca.anchors import (
+    AnchorSet,
+    Cutoffs,
+    MeshAnchors,
+    TrustAnchor,
+    machine_marker,
+)
 from proconsul.domain.mesh.ca.types import IssuedCert
 from proconsul.mesh.envoy.names import service_sni, source_hint
 from proconsul.mesh.proxycfg import mesh_gateway
@@ -88,7 +94,9 @@ async def test_the_handshake_refuses_exactly_the_excluded_chains(tmp_path: Path)
     }
     before = AnchorSet(plain(root, exposed, earlier))
     anchors = (*plain(root), TrustAnchor(remaining.pem, True), TrustAnchor(earlier.pem, True))
-    async with exporting(tmp_path, prepare=lambda new: trust(new, before), proxies=["db"]) as cluster:
+    async with exporting(
+        tmp_path, prepare=lambda new: trust(new, before), proxies=["db"]
+    ) as cluster:
 
         async def admitted() -> set[str]:
             leaves = (kept | ended).items()
@@ -114,10 +122,14 @@ async def test_a_cutoff_closes_only_the_connections_that_may_be_the_culprits(
     monkeypatch.setattr(mesh_gateway, "CUTOFF_DELAY_S", 0.01)
     root = Signer.root()
     anchors = AnchorSet(plain(root))
-    async with exporting(tmp_path, prepare=lambda new: trust(new, anchors), proxies=["gateway", "db"]) as cluster:
+    async with exporting(
+        tmp_path, prepare=lambda new: trust(new, anchors), proxies=["gateway", "db"]
+    ) as cluster:
         await cluster.until(lambda: cluster.hears(root.leaf("web"), DB))
         clients = {
-            (service, via): await cluster.connect(root.leaf(service), DB, via, [source_hint(service)])
+            (service, via): await cluster.connect(
+                root.leaf(service), DB, via, [source_hint(service)]
+            )
             for service, via in (("web", "db"), ("web", "gateway"), ("payments", "db"))
         }
         clients["payments", "no hint"] = await cluster.connect(root.leaf("payments"), DB, "db")

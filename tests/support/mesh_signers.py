@@ -49,5 +49,7 @@ class Signer:
         key = generate()
         uri = f"{self.trust.uri}/ns/default/dc/{datacenter}/svc/{service}"
         subject = ca.LeafSubject(service, uri, markers=markers)
-        pem = ca.sign_leaf(ca.leaf_request(subject, key), subject, self._authority, 4, self.now, DAY)
+        pem = ca.sign_leaf(
+            ca.leaf_request(subject, key), subject, self._authority, 4, self.now, DAY
+        )
         return IssuedCert(cert_pem=pem + self.pem + self.issuers, private_key_pem=key_pem_of(key))

@@ -78,10 +78,9 @@ def _is_plain_string(attribute: x509.NameAttribute[str | bytes]) -> bool:
 
 
 def _excluded_names(anchors: AnchorSet) -> Iterator[x509.GeneralName]:
-    for holder in filter(str.isascii, anchors.excluded_holders):
+    for holder in anchors.excluded_holders:
         yield x509.DirectoryName(holder_subject(holder))
-        with suppress(ValueError):  # An intruder may have invented the name.
-            yield x509.RFC822Name(holder_domain(holder))
+        yield x509.RFC822Name(holder_domain(holder))
     yield from map(x509.RFC822Name, anchors.excluded_markers)
 
 
@@ -91,7 +90,6 @@ def _constrained(
     """Keeps the constraints that the original has. Raises one of `_UNUSABLE`."""
     extensions = original.extensions
     basic = extensions.get_extension_for_class(x509.BasicConstraints).value
-    path_length = 0 if signs_only_leaves else basic.path_length
     builder = (
         new_builder(
             subject=original.subject,
@@ -101,7 +99,7 @@ def _constrained(
             not_before=original.not_valid_before_utc,
             not_after=original.not_valid_after_utc,
         )
-        .add_extension(x509.BasicConstraints(basic.ca, path_length), critical=True)
+        .add_extension(basic, critical=True)
         .add_extension(key_usage(is_ca=True), critical=True)
     )
     permitted = None
@@ -111,6 +109,9 @@ def _constrained(
         elif isinstance(value, x509.NameConstraints):
             permitted = value.permitted_subtrees
             excluded = [*excluded, *(value.excluded_subtrees or ())]
+    if signs_only_leaves and basic.path_length != 0:
+        # Envoy ignores an anchor's path length. This excludes every subject, and leaves have none.
+        excluded = [*excluded, x509.DirectoryName(x509.Name([]))]
     if permitted or excluded:
         constraints = x509.NameConstraints(permitted, excluded or None)
         builder = builder.add_extension(constraints, critical=True)

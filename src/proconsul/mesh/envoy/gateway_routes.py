@@ -29,6 +29,7 @@ from proconsul.domain.federation.server_names import LOCAL_PROTOCOLS
 from proconsul.mesh.envoy import clusters, listeners, relays
 from proconsul.mesh.envoy.assembly import Assembly, Part
 from proconsul.mesh.envoy.endpoints import ClusterEndpoint, Priority
+from proconsul.mesh.envoy.leases import Leases, set_leases
 from proconsul.mesh.envoy.listeners import Bind
 from proconsul.mesh.envoy.resources import encode
 from proconsul.mesh.envoy.settings import Settings
@@ -160,16 +161,22 @@ def route_listeners(
     banner: tuple[str, str] | None,
     exported: tuple[Sequence[bytes], Sequence[str]],
     to_peers: Sequence[bytes],
+    cutoffs: int,
 ) -> Part:
     """All local services share one chain, so that the listener stays as it is when they come and go.
 
     It leads to the cluster that has the server name. Unlike in Consul, it takes only names of services, so
     that a client cannot reach the gateway's other clusters, such as its agent. `exported` has the chains
-    for calls from peers, and their server names.
+    for calls from peers, and their server names. A rise of `cutoffs` ends the shared chain (ADR 62).
     """
     by_name = listeners.network_filter("sni_cluster", sni_cluster_pb2.SniCluster())
     proxy = listeners.tcp_filter("mesh_gateway.services", "unknown", listeners.SERVICE_ATTEMPTS_MAX)
-    chains = [_chain("services", [local_names], by_name, proxy), *exported[0], *to_peers]
+    services = listener_components_pb2.FilterChain.FromString(
+        _chain("services", [local_names], by_name, proxy)
+    )
+    if cutoffs:
+        set_leases(services, Leases({services.name: cutoffs}))
+    chains = [encode(services), *exported[0], *to_peers]
     for route in routes:
         chains += _route_chains(route)
     if banner is not None and any(route.is_remote for route in routes):

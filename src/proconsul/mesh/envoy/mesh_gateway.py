@@ -124,6 +124,8 @@ class MeshGatewaySnapshot:
     peer_routes: PeerRoutes | None = None
     sources: Sources = _NOBODY
     """The callers of the routes to other datacenters."""
+    cutoffs: int = 0
+    """A rise ends the open connections from other datacenters to our services."""
 
 
 def mesh_gateway_resources(snapshot: MeshGatewaySnapshot, assembly: Assembly) -> ResourceSet:
@@ -166,6 +168,7 @@ def mesh_gateway_resources(snapshot: MeshGatewaySnapshot, assembly: Assembly) ->
         banner,
         exported,
         to_peers,
+        snapshot.cutoffs,
     )
     if snapshot.binds and (relayed := [route for route in routes.values() if route.has_transit]):
         assembly.add(

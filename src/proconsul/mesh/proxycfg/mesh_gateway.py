@@ -61,6 +61,8 @@ from proconsul.util.gocase import go_lower
 from proconsul.util.steps import Steps
 
 T = TypeVar("T")
+CUTOFF_DELAY_S = 2.0
+"""The sidecars get this long to distrust a removed datacenter, or it would just connect again."""
 _ALL = ServiceResolverSubset()
 
 
@@ -101,6 +103,7 @@ def mesh_gateway_snapshot(
     sources = (yield from federation_sources(gateway, agent, inputs)) if datacenters else Sources()
     steps_ms = inputs.get_section("the round trips", round_trips_ms) if datacenters else None
     timeout_s = Settings(gateway.proxy.config).seconds("connect_timeout_ms")
+    counts = frozenset({str(trust.cutoffs.datacenters)})
     return MeshGatewaySnapshot(
         datacenter=agent.datacenter,
         domain=agent.domains[0],
@@ -117,6 +120,7 @@ def mesh_gateway_snapshot(
         stream_servers=stream_servers(servers, inputs),
         peer_routes=to_peers.value,
         sources=sources,
+        cutoffs=min(map(int, inputs.linger("cutoffs", counts, CUTOFF_DELAY_S))),
     )
 
 

@@ -19,14 +19,20 @@ _COUNTER_BITS = 64
 
 
 def holder_domain(holder: str) -> str:
-    """Returns the domain of the markers of one incarnation of a datacenter."""
-    return f"{holder}.invalid"
+    """Returns the domain of the markers of one incarnation of a datacenter.
+
+    It is a hash, because Envoy refuses all markers if one constraint is not a strict host name.
+    """
+    return f"{_tag(holder)}.invalid"
 
 
 def machine_marker(holder: str, enrolment_id: str) -> str:
     """Returns the email address by which a leaf names the machine that has requested it."""
-    digest = hashlib.sha256(f"{holder}/{enrolment_id}".encode(errors="replace")).hexdigest()
-    return f"{digest[:_TAG_DIGITS]}@{holder_domain(holder)}"
+    return f"{_tag(f'{holder}/{enrolment_id}')}@{holder_domain(holder)}"
+
+
+def _tag(name: str) -> str:
+    return hashlib.sha256(name.encode(errors="replace")).hexdigest()[:_TAG_DIGITS]
 
 
 def marked_serial(marker: str, counter: int) -> int:
