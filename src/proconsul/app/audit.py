@@ -3,12 +3,14 @@
 from __future__ import annotations
 
 import time
+from functools import partial
 from typing import TYPE_CHECKING, cast
 
 from proconsul.agent.agent import Agent
 from proconsul.audit import outcomes
 from proconsul.audit.calls import RpcAudit
 from proconsul.audit.log import AuditEvent, AuditLog
+from proconsul.domain.federation.membership_changes import MembershipChange
 from proconsul.settings.agent import AgentConfig
 from proconsul.util.address import host_port
 
@@ -24,9 +26,15 @@ def attach_audit(agent: Agent, config: AgentConfig) -> RpcAudit:
         return RpcAudit(log, None)
     server = cast("ServerCore", agent.core).server
     audit = RpcAudit(log, server.store)
+    server.context.membership.audit = partial(_record_membership, log)
     if config.audit.rpc_enabled:
         server.audit_with(audit)
     return audit
+
+
+def _record_membership(log: AuditLog, change: MembershipChange, sender: str) -> None:
+    request = {"operation": "exchange", "sender": sender} if sender else {"operation": "commit"}
+    log.record(AuditEvent("MembershipEvent", time.time_ns(), request, object=change))
 
 
 def record_proxy(log: AuditLog, call: GrpcCall, denial: str) -> None:

@@ -128,7 +128,7 @@ class Server:
         membership = self.context.membership
         membership.on_change = partial(admit_by, self.context, self.port, self.tls)
         if data_dir and self.config.agent_ca.enabled:
-            membership.learn(await asyncio.to_thread(membership_file.read, data_dir))
+            membership.learn(await asyncio.to_thread(membership_file.read, data_dir), is_news=False)
             _ = self._scope.supervise("membership-file", partial(membership.keep_file, data_dir))
         await self.port.start()
         known = latest_lineage(membership.current, self.context.datacenter)

@@ -20,6 +20,7 @@ from proconsul.federation.branch_copies.endpoints import branch_copies
 from proconsul.federation.lookups.endpoint import lookups_of_branches
 from proconsul.federation.membership.generations import generations
 from proconsul.federation.membership.machines import machines
+from proconsul.federation.primary.confinement import confinement
 from proconsul.federation.primary.following import replication
 from proconsul.federation.primary.promotion.endpoints import Promotions, promotion
 from proconsul.federation.primary.promotion.handover import catch_up
@@ -71,6 +72,7 @@ def subsystems(
         _promotion(consensus, cluster, federation, replicators),
         *core,
         removal(context, network.gossip, federation.role_exchange),
+        confinement(context, network.gossip, federation.membership_exchange),
         relays(context, network.gossip),
         machines(
             context,

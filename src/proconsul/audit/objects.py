@@ -22,6 +22,7 @@ from proconsul.domain.enrolment.grants import GrantRequest
 from proconsul.domain.enrolment.initial_config import InitialRequest
 from proconsul.domain.enrolment.machines import Enrolment
 from proconsul.domain.federation import machines
+from proconsul.domain.federation.confinement import ConfineRequest
 from proconsul.domain.federation.promotion import PromoteRequest, PromotionPlan
 from proconsul.domain.federation.removal import RemovalRequest
 from proconsul.domain.federation.states import FederationStateRequest
@@ -104,7 +105,7 @@ FIELDS: dict[type, str] = {
     connect.SignedResponse: "*issued_cert",
     AutoConfigRequest: "node",
     InitialRequest: "node",
-    invitations.InviteRequest: "target roles uses services spoke branch",
+    invitations.InviteRequest: "target roles uses services spoke branch full",
     invitations.InviteResponse: "invitation=invitation.id invitation.expires",
     invitations.RedeemRequest: "applicant.node applicant.roles applicant.address applicant.start",
     invitations.RevokeInvitationRequest: "",
@@ -120,6 +121,7 @@ FIELDS: dict[type, str] = {
     FederationStateRequest: "op target=state.datacenter",
     PromoteRequest: "target force dry_run",
     PromotionPlan: "epoch",
+    ConfineRequest: "target dry_run",
     RelaysRequest: "relays add_spokes remove_spokes",
     RemovalRequest: "target undo dry_run force",
     DCSpecificRequest: "",

@@ -85,7 +85,7 @@ def of_response(method: Method, request: Any, response: Any) -> Outcome:
             is_applied = response
         case m.FEDERATION_PROMOTE:
             is_applied = not response.refusals
-        case m.FEDERATION_REMOVE | m.FEDERATION_RELAYS:
+        case m.FEDERATION_REMOVE | m.FEDERATION_RELAYS | m.FEDERATION_CONFINE:
             is_applied = not response.refusal
         case _:
             is_applied = True

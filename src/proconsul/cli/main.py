@@ -83,6 +83,7 @@ COMMANDS: dict[str, tuple[str, str]] = {
     "debug": (".agent.debug:run", "Records a debugging archive for operators"),
     "dev": ("proconsul.cli.dev:run", "Runs a world of federated datacenters on this machine"),
     "exec": (".agent.exec:run", "Executes a command on Consul nodes"),
+    "federation confine": (".federation.confine:confine", "Makes a datacenter a branch"),
     "federation conflicts": (".federation.promote:conflicts", "Lists what a promotion replaced"),
     "federation follow-primary": (".federation.follow:follow", "Accepts a rebuilt primary"),
     "federation invitations": (".enrolment.invitations:list_all", "Lists the invitations"),

@@ -20,11 +20,13 @@ from proconsul.enrolment import (
     issuer,
     tokens,
 )
+from proconsul.enrolment.admission import adds_branch
 from proconsul.enrolment.redemption import Redemption
 from proconsul.enrolment.sites import Sites
 from proconsul.enrolment.token_recovery.claims import TokenClaims
 from proconsul.rpc import methods
 from proconsul.rpc.table import Call, Cost, Empty, Endpoint
+from proconsul.server.branch_obstacles import check_federation
 from proconsul.server.context import ServerContext
 from proconsul.server.subsystem import Subsystem
 
@@ -36,9 +38,15 @@ if TYPE_CHECKING:
 
 class _Endpoints:
     def __init__(
-        self, context: ServerContext, sites: Sites, tls: TlsContexts | None, lock: asyncio.Lock
+        self,
+        context: ServerContext,
+        gossip: ServerGossip,
+        sites: Sites,
+        tls: TlsContexts | None,
+        lock: asyncio.Lock,
     ) -> None:
         self._context = context
+        self._gossip = gossip
         self._sites = sites
         self._tls = tls
         self._lock = lock
@@ -107,6 +115,12 @@ class _Endpoints:
         call.authorizer.require("operator:write")
         request.validate()
         issuer.check_target(self._context, request.target)
+        if adds_branch(self._context.membership.refresh().roles, request):
+            found = await check_federation(
+                self._context, self._gossip, request.target, request.token
+            )
+            if found.refusal:
+                raise DomainError(found.refusal.reason)
         if request.services:
             grants.check_servers(self._context)
         site = await self._sites.look_up(request.target)
@@ -140,7 +154,7 @@ def enrolment(
     """Returns the subsystem."""
     lock = asyncio.Lock()
     sites = Sites(context, gossip, router)
-    handlers = _Endpoints(context, sites, tls, lock)
+    handlers = _Endpoints(context, gossip, sites, tls=tls, lock=lock)
     to_issuer = partial(issuer.to_issuer, context)
     to_named_issuer = partial(issuer.to_named_issuer, context)
     claims = TokenClaims(context, lock)

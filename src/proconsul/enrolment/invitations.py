@@ -21,9 +21,11 @@ from proconsul.domain.enrolment.machines import (
 from proconsul.domain.errors import DomainError, EnrolmentRefusedError
 from proconsul.domain.federation.membership import Revocation, Revoked
 from proconsul.domain.federation.recovery import RECOVERY
+from proconsul.domain.federation.roles import Roles
 from proconsul.domain.federation.topology import Topology
 from proconsul.domain.system_metadata import Record
 from proconsul.enrolment import invitation_rules as rules
+from proconsul.enrolment.admission import admitting_roles
 from proconsul.enrolment.provisioning import trusted_roots
 from proconsul.enrolment.sites import primary_gateways
 from proconsul.pki.pins import pin_of
@@ -57,13 +59,8 @@ async def create(
     _check_usable(context, request, roles, site)
     servers = (request.servers or 1) if SERVER in roles and not site.has_started else 0
     usual_uses = max(servers, USUAL_SERVERS) + USUAL_GATEWAYS if SERVER in roles else 1
-    admitting = context.membership.refresh().roles.with_removal(site.datacenter, removed=False)
-    if request.branch:
-        admitting = admitting.with_branch(site.datacenter)
-    if request.spoke or request.branch:
-        admitting = admitting.with_topology(
-            _with_spoke(context, admitting.topology, site.datacenter)
-        )
+    now_s = context.unix_ns() // 10**9
+    admitting = admitting_roles(context.membership.refresh(), request, context.datacenter, now_s)
     gateways = primary_gateways(context, site.datacenter, admitting.topology)
     line = inv.InvitationLine(
         secret=secrets.token_urlsafe(SECRET_BYTES),
@@ -88,6 +85,7 @@ async def create(
         services=tuple(sorted(set(request.services))),
     )
     warnings = _warnings(context, site) if SERVER in roles else ()
+    warnings += tuple(_role_warnings(context.membership.roles, admitting, request))
     await context.update_record(INVITATIONS, lambda _: invitation, invitation.id)
     await _revoke_planted(context, site.datacenter)
     await context.membership.commit(admitting)
@@ -96,15 +94,6 @@ async def create(
         invitation.id, site.datacenter, ",".join(roles), invitation.uses_max,
     )  # fmt: skip
     return inv.InviteResponse(summarize(context, invitation), line.encode(), warnings)
-
-
-def _with_spoke(context: ServerContext, topology: Topology, name: str) -> Topology:
-    if name in topology.relays or not topology.relays:
-        raise DomainError(
-            f"{name} can be a spoke only if other datacenters are the relays: name them with"
-            f" `proconsul federation relays {context.datacenter}`"
-        )
-    return topology.changed(topology.relays, (*topology.spokes, name), context.unix_ns() // 10**9)
 
 
 async def _revoke_planted(context: ServerContext, datacenter: str) -> None:
@@ -120,6 +109,18 @@ async def _revoke_planted(context: ServerContext, datacenter: str) -> None:
         and machine.incarnation > record.roles.incarnation(datacenter)
     ]:
         await context.membership.commit(*planted)
+
+
+def _role_warnings(before: Roles, after: Roles, request: inv.InviteRequest) -> Iterator[str]:
+    """Yields what an operator has to know if the name was that of a branch."""
+    name = request.target
+    if name in after.branches - before.branches and not request.branch:
+        yield f"{name} was a branch, and is one again. For a full member, remove it and add -full."
+    if before.is_branch(name) and not after.is_branch(name):
+        yield (
+            f"The old servers of {name} could pose as its new ones to a machine that joins. Unless they"
+            " are erased, run `proconsul tls ca rotate`, and then create another invitation."
+        )
 
 
 def _warnings(context: ServerContext, site: Site) -> tuple[str, ...]:

@@ -15,6 +15,7 @@ from proconsul.compat.servers import Requirement
 from proconsul.domain.enrolment.grants import Grant
 from proconsul.domain.errors import DomainError
 from proconsul.domain.federation.membership import KEY_PREFIXES, Membership, Revocation, Row
+from proconsul.domain.federation.membership_changes import MembershipChange, changes
 from proconsul.domain.federation.roles import Roles
 from proconsul.domain.federation.token_ledger import TokenLedger
 from proconsul.domain.federation.trust_policy import TrustPolicy
@@ -49,6 +50,8 @@ class MembershipTracker:
         self.on_change: Callable[[Membership], None] = lambda _record: None
         """Is called before anything else can act on a change."""
         self.on_promotion: Callable[[], None] = lambda: None
+        self.audit: Callable[[MembershipChange, str], None] = lambda _change, _sender: None
+        """Is called with each change of membership, and with the `sender` of `learn`."""
         self._stored: dict[str, str] = {}
         """The rows in Raft at `_stored_version`."""
         self._stored_version: object = None
@@ -101,10 +104,13 @@ class MembershipTracker:
     def learn_from(self, sender: str, updates: Membership) -> None:
         """Merges the well-formed updates. The caller has checked that this datacenter may report them."""
         now_ns = self._context.unix_ns()
-        self.learn(well_formed(self.current, self.policy, sender, updates, now_ns=now_ns))
+        self.learn(well_formed(self.current, self.policy, sender, updates, now_ns=now_ns), sender)
 
-    def learn(self, other: Membership) -> None:
-        """Merges a copy, which must have been committed in some datacenter."""
+    def learn(self, other: Membership, sender: str = "", *, is_news: bool = True) -> None:
+        """Merges a copy, which must have been committed in some datacenter.
+
+        `sender` is the datacenter that has sent it, or "" for our own log. Changes are logged if `is_news`.
+        """
         before = self.current
         merged = self.current.merged(other)
         if merged == before:
@@ -127,6 +133,10 @@ class MembershipTracker:
             ):
                 log.warning("a former primary may now list machines and roots: datacenter=%r", name)
         self.changed.fire()
+        for change in changes(before, merged) if is_news else ():
+            details = " ".join(f"{key}={value[:255]!r}" for key, value in change.items() if value)
+            log.info("the membership changed: %s sender=%s", details, sender or "(our log)")
+            self.audit(change, sender)
 
     async def next_change(self, known: Membership, timeout_s: float = RECHECK_S) -> None:
         """Returns once the record is not `known` any more, or after the timeout."""

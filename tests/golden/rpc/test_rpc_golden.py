@@ -86,6 +86,8 @@ ELSEWHERE = {
     "Machines.Contacts",
     "Machines.Revoke",
     "Machines.Withdraw",
+    "Federation.Confine",
+    "Federation.Obstacles",
     "Federation.Relays",
     "Federation.Remove",
     "Federation.Roles",

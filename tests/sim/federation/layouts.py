@@ -47,5 +47,4 @@ def clients_in_both(federation: Federation) -> None:
 def hub_and_branch(federation: Federation) -> None:
     """The primary dc1, which relays, and the branch dc2. Each is one machine."""
     federation.add_datacenter("dc1", s1="server,gateway")
-    federation.set_relays("dc1")
     federation.add_branch("dc2", t1="server,gateway")

@@ -191,6 +191,7 @@ class Federation:
 
     def add_branch(self, datacenter: str, **roles: str) -> list[Machine]:
         """Invites a branch, and waits until the primary can write to it."""
+        self.relays = self.relays or {self.primary}
         self.spokes.add(datacenter)
         self.branches.add(datacenter)
         for name, role in roles.items():
@@ -209,6 +210,14 @@ class Federation:
                 roles = machine.agent.core.server.context.membership.roles
                 self._incarnations[datacenter] = roles.incarnation(datacenter)
         return derive_secret(secret, datacenter, self._incarnations.get(datacenter, 0))
+
+    def confine(self, datacenter: str) -> str:
+        """Makes a full member a branch, and returns the report."""
+        report = self.server().run(f"federation confine {datacenter}")
+        self.relays = self.relays or {self.primary}
+        self.spokes.add(datacenter)
+        self.branches.add(datacenter)
+        return report
 
     def is_connected(self) -> bool:
         """Returns True if each datacenter can write to every other. Raises `AssertionError` otherwise."""

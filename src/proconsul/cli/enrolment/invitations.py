@@ -39,6 +39,7 @@ _MADE_BY = string_flag(
     strings_flag("service", "A service name that its machines may use. May be repeated."),
     bool_flag("spoke", "Declares the datacenter a spoke, which dials only the relays."),
     bool_flag("branch", "Declares the datacenter a branch: a spoke that can harm only itself."),
+    bool_flag("full", "Admits a removed branch again as a full member."),
     uint_flag("uses", "How many machines may join. Default: 5 if servers may join, else 1."),
     string_flag("ttl", "How long the invitation is valid. Default: 1h."),
     uint_flag(
@@ -60,6 +61,7 @@ def invite(parsed: Parsed) -> None:
     acl:write and operator:write.
 
     $ proconsul federation invite dc2
+    $ proconsul federation invite shop7 -branch
     $ proconsul federation invite -role client -service web -uses 20 -ttl 8h dc1
     $ proconsul federation invite -kubernetes https://192.0.2.10:6443 dc3
     """
@@ -68,6 +70,11 @@ def invite(parsed: Parsed) -> None:
     services = [name for value in parsed["service"] for name in value.split(",")]
     namespace = parsed["kubernetes-namespace"] or "consul"
     if is_cluster := bool(parsed.given.keys() & {"kubernetes", "kubernetes-namespace"}):
+        if parsed["branch"]:
+            raise UsageError(
+                "A Kubernetes cluster cannot be a branch, because its components need global tokens:"
+                " leave -branch out, or make it a peer"
+            )
         kubernetes.check_cluster(parsed["kubernetes"], namespace)
         if parsed["role"] or parsed["service"]:
             raise UsageError(
@@ -84,6 +91,7 @@ def invite(parsed: Parsed) -> None:
         ttl=parsed.given.get("ttl"),
         spoke=parsed["spoke"] or None,
         branch=parsed["branch"] or None,
+        full=parsed["full"] or None,
         services=services or None,
     )
     with error_prefix("Error creating the invitation"):

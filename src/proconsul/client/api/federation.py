@@ -32,6 +32,7 @@ class FederationOperations(ApiGroup[ClientT]):
         services: Sequence[str] | None = None,
         spoke: bool | None = None,
         branch: bool | None = None,
+        full: bool | None = None,
         body: models.InvitationOptions | Mapping[str, Any] | None = None,
     ) -> ApiCall[models.CreatedInvitation]:
         """Creates an invitation.
@@ -55,6 +56,7 @@ class FederationOperations(ApiGroup[ClientT]):
                     "Services": services,
                     "Spoke": spoke,
                     "Branch": branch,
+                    "Full": full,
                 },
             ),
             returns="CreatedInvitation",
@@ -222,6 +224,26 @@ class FederationOperations(ApiGroup[ClientT]):
             ),
             returns="RelayTopology",
         )
+
+    @operation
+    def plan_confinement(self, secondary: str) -> ApiCall[models.Confinement]:
+        """Reports what making a datacenter a branch would do, and which secrets it has seen.
+
+        An obstacle gets 409, with the reason and the remedy.
+
+        Permissions: operator:write, acl:write.
+        """
+        return ApiCall("GET", f"/v1/operator/federation/confine/{secondary}", returns="Confinement")
+
+    @operation
+    def confine(self, secondary: str) -> ApiCall[models.Confinement]:
+        """Makes a datacenter a branch, and starts a rotation of the agents' CA.
+
+        An obstacle gets 409, with the reason and the remedy.
+
+        Permissions: operator:write, acl:write.
+        """
+        return ApiCall("PUT", f"/v1/operator/federation/confine/{secondary}", returns="Confinement")
 
     @operation
     def plan_removal(self, secondary: str, *, force: bool = False) -> ApiCall[models.RemovalReport]:

@@ -122,6 +122,17 @@ class ChangedService(Model):
     remains_in: list[str] = json_field("RemainsIn")
 
 
+class Confinement(Model):
+    """An object of `federation.plan_confinement` and other operations."""
+
+    refusal: str = json_field("Refusal")
+    relays: list[str] = json_field("Relays")
+    tokens: int = json_field("Tokens")
+    starts_rotation: bool = json_field("StartsRotation")
+    unconfirmed: list[str] = json_field("Unconfirmed")
+    exposures: list[models.Exposure] = json_field("Exposures")
+
+
 class Contact(Model):
     """An object of `federation.services`."""
 
@@ -279,7 +290,7 @@ class Expiring(Model):
 
 
 class Exposure(Model):
-    """An object of `federation.plan_removal` and other operations."""
+    """An object of `federation.plan_confinement` and other operations."""
 
     description: str = json_field("Description")
     commands: list[str] = json_field("Commands")
@@ -440,6 +451,7 @@ class InvitationOptions(Model):
     services: list[str] = json_field("Services")
     spoke: bool = json_field("Spoke")
     branch: bool = json_field("Branch")
+    full: bool = json_field("Full")
 
 
 class InvitationSummary(Model):

@@ -156,6 +156,8 @@ class InviteRequest(WriteRequest, frozen=True, gc=False):
     """Also declares `target` a spoke."""
     branch: Annotated[bool, Capability.BRANCHES] = False
     """Also declares `target` a branch, which is a confined spoke."""
+    full: Annotated[bool, Capability.BRANCHES] = False
+    """Admits a removed branch again as a full member."""
 
     def validate(self) -> None:
         """Raises `DomainError` for a value that no invitation may have."""

@@ -31,6 +31,8 @@ from proconsul.domain.federation.membership import (
 # No row is ever deleted, so these count all that one incarnation of a branch has had.
 MACHINES_MAX = 1000
 SERVERS_MAX = 50
+ROLE_CHANGES_MAX = 100
+"""Like servers, they are part of every other branch's view."""
 SCOPED_ROWS_MAX = 6000
 """Revocations and grants together."""
 SIGNERS_MAX = 16
@@ -51,9 +53,7 @@ def view_for(record: Membership, branch: str) -> Membership:
         for row in record.revocations.values()
     ]
     # The row of a former server has to replace the one that the branch has.
-    with_new_roles = {
-        row.subject.partition("/")[2] for row in revocations if row.kind is Revoked.INVITATION
-    }
+    with_new_roles = set(map(_changed_enrolment, revocations)) - {""}
     machines = [
         machine
         for machine in record.machines.values()
@@ -155,6 +155,8 @@ def _new_machines(record: Membership, branch: str, updates: Membership) -> Itera
         known = record.machines.get(machine.id)
         if (known and known.merged(machine) == known) or _subjects([machine], ()) & taken:
             continue
+        if known and known.place == machine.place and not _may_replace(record, known, machine):
+            continue
         if not known or (known.place, known.is_server) != (machine.place, machine.is_server):
             limit = SERVERS_MAX if machine.is_server else MACHINES_MAX - SERVERS_MAX
             if counts[machine.is_server] >= limit:
@@ -163,23 +165,38 @@ def _new_machines(record: Membership, branch: str, updates: Membership) -> Itera
         yield machine
 
 
+def _may_replace(record: Membership, known: ListedMachine, machine: ListedMachine) -> bool:
+    """A new row must escape neither the revocations of the known one, nor the views that have that."""
+    if (known.enrolment_id, known.invitation) != (machine.enrolment_id, machine.invitation):
+        return False
+    return (
+        machine.is_server
+        or not known.is_server
+        or any(_changed_enrolment(row) == known.enrolment_id for row in record.revocations.values())
+    )
+
+
 def _scoped_rows(
     record: Membership, branch: str, updates: Membership, subjects: set[tuple[Revoked, str]]
 ) -> Iterator[Revocation | Grant]:
     scope = record.scope(branch)
+    stored = [row for row in record.revocations.values() if row.subject.startswith(scope)]
+    role_changes = sum(map(bool, map(_changed_enrolment, stored)))
     new: list[Revocation | Grant] = []
     for row in map(_without_reason, updates.revocations.values()):
         is_own = _subject_of(row) in subjects and all(map(_is_plain_id, row.subject.split("/", 1)))
         known = record.revocation(row.kind, row.subject, branch)
         if is_own and (known is None or row < _without_reason(known)):
-            new.append(row.scoped(scope))
+            role_changes += bool(_changed_enrolment(row))
+            if role_changes <= ROLE_CHANGES_MAX or not _changed_enrolment(row):
+                new.append(row.scoped(scope))
     new += (
         grant.scoped(scope)
         for grant in updates.grants.values()
         if (Revoked.MACHINE, grant.enrolment_id) in subjects
         and grant > record.grant(grant.enrolment_id, grant.service, branch)
     )
-    used = {key for key, row in record.revocations.items() if row.subject.startswith(scope)}
+    used = {row.id for row in stored}
     used |= {key for key in record.grants if key.startswith(scope)}
     for scoped in new:
         if scoped.id in used or len(used) < SCOPED_ROWS_MAX:
@@ -204,10 +221,14 @@ def _subjects(
 
 def _subject_of(row: Revocation) -> tuple[Revoked, str]:
     """Returns what a revocation is about, in any scope. A spent use of an invitation is about its machine."""
-    subject = row.subject.rpartition(SCOPE_END)[2]
-    if row.kind is Revoked.INVITATION and "/" in subject:
-        return Revoked.MACHINE, subject.partition("/")[2]
-    return row.kind, subject
+    if enrolment_id := _changed_enrolment(row):
+        return Revoked.MACHINE, enrolment_id
+    return row.kind, row.subject.rpartition(SCOPE_END)[2]
+
+
+def _changed_enrolment(row: Revocation) -> str:
+    """Returns the enrolment whose change of roles has spent a use of an invitation; "" for other rows."""
+    return row.subject.partition("/")[2] if row.kind is Revoked.INVITATION else ""
 
 
 def _without_reason(row: Revocation) -> Revocation:

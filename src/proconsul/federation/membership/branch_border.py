@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 import logging
 from collections import defaultdict
-from itertools import takewhile
+from itertools import islice
 
 from proconsul.domain.errors import DomainError
 from proconsul.domain.federation.branch_rows import reported_by, view_for
@@ -19,9 +19,10 @@ log = logging.getLogger("proconsul.federation")
 
 BRANCH_BYTES_MAX = 4 << 20
 """One message of a branch. It is enough for all of its quotas."""
-ROWS_PER_S = 1.0
-"""Each row costs a write in every datacenter."""
-ROWS_BURST = 100
+BATCH_ROWS_MAX = 32
+BATCHES_PER_S = 0.1
+"""Each batch of new rows costs an exchange with every other datacenter."""
+BATCHES_BURST = 40
 TRANSFERS_PER_S = 2.0
 TRANSFERS_BURST = 40
 
@@ -34,7 +35,9 @@ class BranchBorder:
         self._digested = Membership()
         self._digests: dict[str, str] = {}
         """By branch, for `_digested`. The views themselves would need too much memory."""
-        self._rows = defaultdict[str, TokenBucket](lambda: TokenBucket(ROWS_PER_S, ROWS_BURST))
+        self._batches = defaultdict[str, TokenBucket](
+            lambda: TokenBucket(BATCHES_PER_S, BATCHES_BURST)
+        )
         self._transfers = defaultdict[str, TokenBucket](
             lambda: TokenBucket(TRANSFERS_PER_S, TRANSFERS_BURST)
         )
@@ -63,8 +66,9 @@ class BranchBorder:
         is_primary = policy.datacenter == policy.primary_datacenter
         own = reported_by(membership.current, branch, updates, is_primary=is_primary)
         now = asyncio.get_running_loop().time()
-        admitted = takewhile(lambda _: self._rows[branch].take(now), own)
-        membership.learn_from(branch, Membership.of(*admitted))
+        batch = list(islice(own, BATCH_ROWS_MAX))
+        if batch and self._batches[branch].take(now):
+            membership.learn_from(branch, Membership.of(*batch))
         missing = sum(
             row.datacenter == branch and key not in membership.current.machines
             for key, row in updates.machines.items()

@@ -30,7 +30,7 @@ async def _change(
     async with lock:
         roles = context.membership.refresh().roles
         old = roles.topology
-        spokes = {*old.spokes, *request.add_spokes} - {*request.remove_spokes}
+        spokes = {*old.spokes, *roles.branches, *request.add_spokes} - {*request.remove_spokes}
         new = old.changed(
             old.relays if request.relays is None else request.relays,
             spokes,
@@ -57,6 +57,14 @@ def _check_names(
     known = {row.datacenter for row in states} | {
         machine.datacenter for machine in context.membership.current.members()
     }
+    branches = context.membership.roles.branches
+    for name in sorted(branches.intersection(new.relays)):
+        return Refusal(f"{name} is a branch, which never relays: name a full member")
+    for name in sorted(branches.difference(new.spokes)):
+        return Refusal(
+            f"{name} is a branch, which is always a spoke and needs a relay: keep both, or first run"
+            f" `proconsul federation remove {name}`"
+        )
     if len(new.relays) > RELAYS_MAX:
         return Refusal(f"at most {RELAYS_MAX} datacenters can be relays: name fewer")
     for name in (*new.relays, *request.add_spokes, *request.remove_spokes):
@@ -90,7 +98,22 @@ def _check_servers(context: ServerContext, gossip: ServerGossip, new: Topology) 
     return None
 
 
+async def _relay_for_branches(context: ServerContext) -> None:
+    """Makes the primary the relay if a removal, a split or an old snapshot leaves branches without one."""
+    while True:
+        record = context.membership.refresh()
+        roles = record.roles
+        if roles.branches and not roles.topology.relays and not context.is_branch:
+            # The version is as low as possible, so that any choice of an operator prevails.
+            topology = roles.topology.changed([context.datacenter], roles.branches)
+            await context.membership.commit(roles.with_topology(topology))
+        await context.membership.next_change(record)
+
+
 def relays(context: ServerContext, gossip: ServerGossip) -> Subsystem:
     """Returns the subsystem."""
     change = partial(_change, context, gossip, asyncio.Lock())
-    return Subsystem([Endpoint(methods.FEDERATION_RELAYS, Cost.WRITE, change)])
+    return Subsystem(
+        [Endpoint(methods.FEDERATION_RELAYS, Cost.WRITE, change)],
+        primary_routines={"branch-relay": partial(_relay_for_branches, context)},
+    )

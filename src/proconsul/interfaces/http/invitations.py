@@ -33,6 +33,7 @@ class InvitationOptions(GoStruct, frozen=True, gc=False, forbid_unknown_fields=T
     services: tuple[str, ...] = ()
     spoke: bool = False
     branch: bool = False
+    full: bool = False
 
 
 async def create(api: HttpApi, req: ApiRequest) -> Response:
@@ -49,6 +50,7 @@ async def create(api: HttpApi, req: ApiRequest) -> Response:
             services=body.services,
             spoke=body.spoke,
             branch=body.branch,
+            full=body.full,
             ttl_ns=None if body.ttl is None else parse_duration_ns(body.ttl),
             **api.write_options(req),
         )

@@ -7,6 +7,7 @@ from proconsul.domain.catalog import types as c
 from proconsul.domain.federation import history as h
 from proconsul.domain.federation import promotion as p
 from proconsul.domain.federation import states as f
+from proconsul.domain.federation.confinement import Confinement, ConfineRequest, Obstacles
 from proconsul.domain.federation.removal import Removal, RemovalRequest
 from proconsul.domain.federation.topology import RelaysRequest, RelaysResponse
 from proconsul.rpc.table import (
@@ -54,6 +55,9 @@ FEDERATION_REMOVE = write("Federation.Remove", RemovalRequest, Removal, Routing.
     owner=Owner.PRIMARY, is_fenced=False)
 FEDERATION_RELAYS = write("Federation.Relays", RelaysRequest, RelaysResponse, Routing.PRIMARY,
     owner=Owner.PRIMARY)
+FEDERATION_CONFINE = write("Federation.Confine", ConfineRequest, Confinement, Routing.PRIMARY,
+    owner=Owner.PRIMARY)
+FEDERATION_OBSTACLES = Method("Federation.Obstacles", o.DCSpecificRequest, Obstacles)
 FEDERATION_CATCH_UP = write("Federation.CatchUp", p.PromoteRequest, int, owner=Owner.DATACENTER)
 FEDERATION_PRIMARY = Method("Federation.Primary", o.DCSpecificRequest, p.PrimaryStatus)
 FEDERATION_CONFLICTS = Method("Federation.Conflicts", o.DCSpecificRequest, list[p.Conflict])

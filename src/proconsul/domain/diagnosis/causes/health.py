@@ -57,6 +57,14 @@ AUTHORITY_INVALID = Cause(
     ),
     follows_from=(routes.CLOCK_SKEW,),
 )
+BRANCH_OBSTACLE = Cause(
+    "branch-obstacle",
+    Component.CONFIGURATION,
+    Severity.CRITICAL,
+    "The federation has branches, but an agent or a setting does not confine them: Consul, an older"
+    " proconsul, or a server without ACLs, the managed CA or mesh gateways.",
+    investigate("upgrade or stop the agent that the reason names, or restore the setting"),
+)
 LEAF_INVALID = Cause(
     "leaf-invalid",
     Component.CERTIFICATE,

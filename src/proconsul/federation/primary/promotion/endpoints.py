@@ -55,6 +55,8 @@ class Promotions:
         """`prepare`: the primary decides on a planned promotion, and the target on a forced one."""
         if not request.target:
             raise RequestError("name the datacenter that is to become the primary")
+        if self._context.membership.roles.is_branch(request.target):
+            return replace(request, datacenter=self._identity.datacenter)  # Any leader refuses.
         return replace(
             request,
             datacenter=request.target if request.force else self._identity.primary_datacenter,

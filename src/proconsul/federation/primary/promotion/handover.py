@@ -39,7 +39,7 @@ async def begin(context: ServerContext, plan: PromotionPlan) -> None:
     """Starts a handover, unless the same one is in progress. Raises `DomainError` if another one is."""
 
     def start(_stored: Handover | None) -> Handover:
-        _require_epoch(context, plan.epoch)
+        _require_epoch(context, plan.epoch, plan.target)
         running = open_handover(context)
         if running and running.target != plan.target:
             raise DomainError(f"{running.target} is being promoted: try again when that has ended")
@@ -53,17 +53,20 @@ async def begin(context: ServerContext, plan: PromotionPlan) -> None:
 async def commit(context: ServerContext, promotion: Promotion) -> None:
     """Begins the promotion's epoch. Raises `DomainError` if another promotion was faster."""
     await context.update_record(
-        ROLES, lambda _: _require_epoch(context, promotion.epoch).promoted(promotion)
+        ROLES,
+        lambda _: _require_epoch(context, promotion.epoch, promotion.primary).promoted(promotion),
     )
     context.membership.refresh()
 
 
-def _require_epoch(context: ServerContext, epoch: int) -> Roles:
+def _require_epoch(context: ServerContext, epoch: int, target: str) -> Roles:
     roles = context.membership.refresh().roles
     if roles.latest.epoch >= epoch:
         raise DomainError(
             f"{roles.latest.primary} was promoted meanwhile: check `federation status`"
         )
+    if roles.is_branch(target):
+        raise DomainError(f"{target} is a branch, which is never promoted: name a full member")
     return roles
 
 
@@ -80,6 +83,7 @@ async def _drive(context: ServerContext, handover: Handover) -> None:
     log.info("holding shared writes back until %s has caught up", handover.target)
     try:
         index = await _wait_for_target(context, handover)
+        _require_epoch(context, handover.epoch, handover.target)
     except DomainError as error:
         log.error("gave up the promotion of %s: %s", handover.target, error)
         given_up = replace(handover, error=str(error))

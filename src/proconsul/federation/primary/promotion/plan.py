@@ -97,7 +97,12 @@ class Planner:
 
     async def plan(self, request: PromoteRequest) -> PromotionPlan:
         """Returns what the promotion would do. It changes nothing, but learns of other promotions."""
-        removed = self._context.membership.refresh().roles.removed
+        roles = self._context.membership.refresh().roles
+        if request.target in roles.branches:
+            refusal = f"{request.target} is a branch, which is never promoted: name a full member"
+            primary = self._identity.primary_datacenter
+            return PromotionPlan(primary, request.target, refusals=(refusal,))
+        removed = roles.removed
         servers = [s for s in self._gossip.servers().values() if s.meta.datacenter not in removed]
         members = [server.member for server in servers]
         alive = [
@@ -200,9 +205,10 @@ class Planner:
                 yield f"{name} does not respond, so its settings were not checked", False
         known = {primary, *(member.tags.get("dc", "") for member in members)}
         known |= {state.datacenter for state in self._context.store.federation.all().value}
-        for name in sorted(known - responding - {target} - self._context.membership.roles.removed):
+        roles = self._context.membership.roles
+        for name in sorted(known - responding - {target} - roles.removed - roles.branches):
             yield f"{name} does not respond. It will follow {target} when it is back", False
-        topology = self._context.membership.roles.topology
+        topology = roles.topology
         if spokes := topology.cut_off(set(topology.relays) - responding):
             lost = known - {target, *topology.relays} if target in spokes else spokes
             yield (

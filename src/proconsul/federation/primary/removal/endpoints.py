@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import logging
-from collections.abc import Iterable
+from collections.abc import Container, Iterable
 from functools import partial
 from typing import TYPE_CHECKING
 
@@ -23,6 +23,7 @@ from proconsul.enrolment.invitations import invitations_to, summarize
 from proconsul.enrolment.tokens import reconcile, stored_rows
 from proconsul.federation.primary.removal.enforcement import logins_of, purge, purge_forever
 from proconsul.federation.primary.removal.exposures import exposures, listed_by
+from proconsul.gossip.core.serf import MemberStatus
 from proconsul.rpc import methods
 from proconsul.rpc.table import Call, Cost, Endpoint, Method, RequestT, ResponseT
 from proconsul.runtime.scope import run_concurrently
@@ -67,7 +68,7 @@ class _Removals:
         await reconcile(context)
         await purge(context, target)
         notification = RolesRequest(context.datacenter, context.config.identity.node_name)
-        responses = await self._query_others(target, methods.FEDERATION_ROLES, notification)
+        responses = await self._query_others({target}, methods.FEDERATION_ROLES, notification)
         confirmed = (
             name for name, got in responses.items() if (target in got.roles.removed) != request.undo
         )
@@ -98,7 +99,10 @@ class _Removals:
         inspection = PromoteRequest(token=request.token, target=context.datacenter)
         if (row := context.store.acl.token_by_secret(request.token).value) and row.local:
             return Removal("a local token is not valid in other datacenters: use a global one")
-        facts = await self._query_others(target, methods.FEDERATION_INSPECT, inspection)
+        unasked = record.roles.branches | {target}  # No branch may delay the decision.
+        facts = await self._query_others(unasked, methods.FEDERATION_INSPECT, inspection)
+        pinged = self._gossip.listed.statuses().items()
+        alive = [server.name for server, status in pinged if status is MemberStatus.ALIVE]
         servers = self._servers()
         if consul := [name for name, server in servers.items() if self._prevents(server, target)]:
             return Removal(
@@ -112,9 +116,9 @@ class _Removals:
             gateways=len(state.mesh_gateways or ()) if state else 0,
             tokens=(*tokens, *await logins_of(context, target)),
             invitations=sum(summarize(context, row).status == OPEN for row in invitations),
-            unconfirmed=self._all_except(target, facts),
+            unconfirmed=self._all_except(target, [*facts, *alive]),
             cut_off=record.roles.topology.cut_off([target]),
-            exposures=(*exposures(context), *await compute(listed_by, record, target)),
+            exposures=(*exposures(context, target), *await compute(listed_by, record, target)),
         )
 
     def _plan_undo(self, target: str) -> Removal:
@@ -145,7 +149,8 @@ class _Removals:
 
     def _servers(self) -> dict[str, ServerMeta]:
         """Returns the servers that have not left, by WAN name. Our own have their LAN addresses."""
-        return {name: server.meta for name, server in self._gossip.servers().items()}
+        listed = {server.name: server for server in self._gossip.listed.statuses()}
+        return listed | {name: server.meta for name, server in self._gossip.servers().items()}
 
     def _prevents(self, server: ServerMeta, target: str) -> bool:
         """Returns True for a server of Consul that would let the target in. The target itself has no say.
@@ -168,9 +173,9 @@ class _Removals:
         return tuple(sorted((remaining | unseen) - {target, *confirmed}))
 
     async def _query_others(
-        self, target: str, method: Method[RequestT, ResponseT], request: RequestT
+        self, unasked: Container[str], method: Method[RequestT, ResponseT], request: RequestT
     ) -> dict[str, ResponseT]:
-        """Returns the responses of the servers outside of `target`, without those that failed."""
+        """Returns the responses of the servers of other datacenters, without those that failed."""
         responses: dict[str, ResponseT] = {}
 
         async def query(name: str, server: ServerMeta) -> None:
@@ -185,7 +190,7 @@ class _Removals:
             (
                 query(name, s)
                 for name, s in servers
-                if s.has(Capability.ROLE_EXCHANGE) and s.datacenter != target
+                if s.has(Capability.ROLE_EXCHANGE) and s.datacenter not in unasked
             ),
         )
         return responses
@@ -194,6 +199,7 @@ class _Removals:
 def _named_in(record: Membership) -> set[str]:
     """Returns all names of datacenters, since an intruder may have invented one in any kind of row."""
     names = {*record.roles.removals, *record.roles.primaries, *record.datacenters}
+    names.update(record.roles.branches)
     names.update(signer.datacenter for signer in record.trust.signers)
     return names.union(machine.datacenter for machine in record.machines.values())
 

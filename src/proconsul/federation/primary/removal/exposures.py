@@ -1,4 +1,4 @@
-"""Lists what a removal or a revocation cannot take back, because machines keep their disks."""
+"""Lists what a removal, a confinement or a revocation cannot take back, because machines keep their disks."""
 
 from __future__ import annotations
 
@@ -10,11 +10,60 @@ from proconsul.domain.federation.removal import Exposure
 from proconsul.server.context import ServerContext
 
 MACHINES_NAMED_MAX = 20
+_AGENT_SIGNER = "A signing key of the agents' CA, which can make certificates for any datacenter."
 
 
-def exposures(context: ServerContext) -> Iterator[Exposure]:
+def _was_full_member(context: ServerContext, datacenter: str) -> bool:
+    """Returns False for a datacenter that was invited as a branch."""
+    record = context.membership.current
+    place = datacenter, record.roles.incarnation(datacenter)
+    if not record.roles.is_branch(datacenter):
+        return True
+    if datacenter == context.datacenter:
+        return any(row.place[:2] == place and not row.branch for row in record.machines.values())
+    # A branch could change the rows of its machines here, but not those of their former tokens.
+    return any(token.place[:2] == place for token in record.tokens.values())
+
+
+def confinement_exposures(
+    context: ServerContext, datacenter: str, *, starts_rotation: bool
+) -> Iterator[Exposure]:
+    """Yields the secrets that a datacenter has seen as a full member, in the order to replace them."""
+    if not _was_full_member(context, datacenter):
+        return
+    if starts_rotation:
+        yield Exposure(
+            f"{_AGENT_SIGNER} This command starts the rotation that retires it, and that voids all open"
+            " invitations. Wait for its end.",
+            ("proconsul tls ca status",),
+        )
+    else:
+        yield Exposure(
+            f"{_AGENT_SIGNER} Only a rotation that begins after the confinement retires it.",
+            ("proconsul tls ca rotate",),
+        )
+    yield from _shared_secrets(context, of_server=True)
+    yield Exposure(
+        f"The same gossip key in its own LAN, which rotations elsewhere skip. Run this in {datacenter}.",
+        ("proconsul keyring -rotate",),
+    )
+    yield Exposure(
+        "Credentials in config entries, and all that its tokens could read or create elsewhere. If it may"
+        " have been in the wrong hands, replace those, and look for things that you do not know.",
+        ("proconsul acl auth-method list", "proconsul machines list"),
+    )
+
+
+def exposures(context: ServerContext, datacenter: str) -> Iterator[Exposure]:
     """Yields a removal's exposures in the order to close them, so that no old secret reveals a new one."""
     config = context.config
+    if not _was_full_member(context, datacenter):
+        yield Exposure(
+            "Its own data, and a signing key of the agents' CA for its own name. As a branch, it has no"
+            " secret that works elsewhere. Rotate that CA before you use the name again.",
+            ("proconsul tls ca rotate",),
+        )
+        return
     if not config.federates_through_gateways:
         yield Exposure(
             "A route to the servers. Gossip without gateways has no certificates and could reveal a new"
@@ -23,10 +72,7 @@ def exposures(context: ServerContext) -> Iterator[Exposure]:
         if not config.rpc_tls.verify_incoming:
             yield Exposure("Access to RPC, because servers without verify_incoming accept anybody.")
     if config.agent_ca.enabled:
-        yield Exposure(
-            "A signing key of the agents' CA, which can make certificates for any datacenter.",
-            ("proconsul tls ca rotate",),
-        )
+        yield Exposure(_AGENT_SIGNER, ("proconsul tls ca rotate",))
     elif config.rpc_tls.has_ca:
         yield Exposure(
             "The key of your agents' CA, if you copied it there, and any certificate that names no"
@@ -74,7 +120,17 @@ def machine_exposures(context: ServerContext, machine: ListedMachine) -> Iterato
             + (", but no agent." if is_strict else ", and agents until all servers are upgraded."),
             ("proconsul tls ca rotate",),
         )
-    yield from _shared_secrets(context, of_server=machine.is_server)
+    name = machine.datacenter
+    if _was_full_member(context, name):
+        yield from _shared_secrets(context, of_server=machine.is_server)
+    else:
+        yield Exposure(f"The gossip key of {name}. Run this there.", ("proconsul keyring -rotate",))
+    if machine.is_server and context.membership.roles.is_branch(name):
+        yield Exposure(
+            f"The root of the mesh in {name}, and the secrets that global tokens have there. They count"
+            f" only for {name}. To replace them all, remove it, and invite it again.",
+            (f"proconsul federation remove {name}",),
+        )
     if machine.is_server:
         yield Exposure(
             f"All data of {machine.datacenter}, including local tokens and secrets in the key-value store."

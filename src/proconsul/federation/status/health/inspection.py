@@ -28,6 +28,7 @@ from proconsul.mesh.ca.authority import CertificateAuthority
 from proconsul.pki.certificates import facts_of
 from proconsul.runtime.scope import gather_in_order
 from proconsul.runtime.single_flight import SingleFlight
+from proconsul.server.branch_obstacles import local_obstacles
 from proconsul.server.context import ServerContext
 from proconsul.server.operator.census import AGENTS_PER_S
 from proconsul.server.replication.fingerprint import federation_fingerprint
@@ -70,6 +71,7 @@ class Inspector:
         context = self._context
         found = list(self._stall())
         found += self._integrity()
+        found += self._branch_obstacles()
         if is_leader := context.is_leader:
             machines, replication, signer = await gather_in_order(
                 self._machines(is_quiet), self._replication(is_quiet), signer_faults(context)
@@ -163,6 +165,12 @@ class Inspector:
     def _integrity(self) -> Iterator[Finding]:
         for message in self._context.integrity.messages():
             yield storage.STATE_DIFFERS.found(message)
+
+    def _branch_obstacles(self) -> Iterator[Finding]:
+        context = self._context
+        if context.membership.roles.branches:
+            for reason in local_obstacles(context, self._network.gossip).to_any_branch:
+                yield health.BRANCH_OBSTACLE.found(reason, datacenter=context.datacenter)
 
     def _copies(self) -> Iterator[Finding]:
         for copy, original, _ in self._network.witness.fenced():

@@ -3,8 +3,9 @@
 from __future__ import annotations
 
 from proconsul.domain.enrolment.invitations import CreatedInvitation, InvitationSummary
+from proconsul.domain.federation.confinement import Confinement
 from proconsul.domain.federation.promotion import PrimaryStatus, PromotionPlan
-from proconsul.interfaces.http import federation, invitations, promotion, relays
+from proconsul.interfaces.http import confinement, federation, invitations, promotion, relays
 from proconsul.interfaces.http.operation import (
     NOT_FOUND,
     PRESENCE,
@@ -178,6 +179,32 @@ OPERATIONS = (
         returns=RelayTopology,
         statuses=[REFUSED],
         example_body='{"Relays": []}',
+    ),
+    ApiOperation(
+        id="federation.plan_confinement",
+        route="GET /v1/operator/federation/confine/:secondary",
+        handler=confinement.plan,
+        cost=Cost.ROWS,
+        description=(
+            "Reports what making a datacenter a [branch](../how-to/branches.md) would do, and "
+            "which secrets it has seen. An obstacle gets 409, with the reason and the remedy."
+        ),
+        needs=["operator:write", "acl:write"],
+        returns=Confinement,
+        statuses=[REFUSED],
+    ),
+    ApiOperation(
+        id="federation.confine",
+        route="PUT /v1/operator/federation/confine/:secondary",
+        handler=confinement.confine,
+        cost=Cost.ROWS,
+        description=(
+            "Makes a datacenter a [branch](../how-to/branches.md), and starts a rotation of the "
+            "agents' CA. An obstacle gets 409, with the reason and the remedy."
+        ),
+        needs=["operator:write", "acl:write"],
+        returns=Confinement,
+        statuses=[REFUSED],
     ),
     ApiOperation(
         id="federation.plan_removal",

@@ -1,0 +1,64 @@
+"""`federation confine`: makes a full member a branch, and lists the secrets that it has seen."""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Iterator
+
+from proconsul.cli.command import CLIENT_FLAGS, command, connect, out
+from proconsul.cli.reports import decode_report, numbered, only_argument
+from proconsul.config.goflags import Parsed, bool_flag
+from proconsul.domain.federation.confinement import Confinement
+from proconsul.util.command_errors import error_prefix
+from proconsul.util.printable import printable
+
+
+@command(
+    bool_flag("dry-run", "Print the report, and change nothing."),
+    bool_flag("json", "Print the report as JSON."),
+    *CLIENT_FLAGS,
+    usage="[options] DATACENTER",
+)
+def confine(parsed: Parsed) -> None:
+    """Makes a datacenter a branch, which can harm only itself. Only a removal and a new
+    invitation undo that. The report lists the secrets that the datacenter has seen, and how to
+    replace each. It needs operator = "write" and acl = "write", and may be repeated.
+
+    $ proconsul federation confine -dry-run shop7
+    $ proconsul federation confine shop7
+    """
+    target = only_argument(parsed, "datacenter")
+    federation = connect(parsed).federation
+    send = federation.plan_confinement if parsed["dry-run"] else federation.confine
+    with error_prefix(f"Error confining {target}"):
+        document = send(target).raw
+    report = decode_report(document, Confinement)
+    sections = _sections(target, report, is_done=not parsed["dry-run"])
+    out(json.dumps(document, indent=4) if parsed["json"] else "\n\n".join(sections))
+
+
+def _sections(target: str, report: Confinement, *, is_done: bool) -> Iterator[str]:
+    head = f"{target} is a branch." if is_done else f"This would make {target} a branch."
+    yield (
+        f"{head}\n"
+        f"  Relays:              {printable(', '.join(report.relays))}\n"
+        f"  Tokens of machines:  {report.tokens} stop working in other datacenters\n"
+        "Its services pass only intentions that name it:\n"
+        f"  proconsul intention create dc:{target}/SERVICE DESTINATION\n"
+        "Calls fail over to it only for the names that you grant to it:\n"
+        f"  proconsul machines grant -branch {target} SERVICE\n"
+        "Global tokens have other secrets there, so its programs and people need those:\n"
+        f"  proconsul acl token read -self -branch {target}"
+    )
+    if names := printable(", ".join(report.unconfirmed)):
+        yield (
+            f"NOT CONFIRMED by {names}. They treat {target} as before until they can be reached.\n"
+            "Repeat this command to check that."
+        )
+    if report.exposures:
+        title = f"{target} has seen these secrets. Replace them in this order:"
+        yield "\n".join([title, *numbered(report.exposures)])
+    else:
+        yield f"{target} was invited as a branch, and has seen no secret that works elsewhere."
+    if not is_done:
+        yield "Nothing was changed."

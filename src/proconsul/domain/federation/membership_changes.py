@@ -1,0 +1,101 @@
+"""Describes the difference between two versions of the membership record, for the logs.
+
+The addresses of gateways and the hashes of tokens are left out, since they admit nobody.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Mapping
+from typing import TypeAlias, TypeVar
+
+from proconsul.domain.enrolment.agent_ca import Trust
+from proconsul.domain.federation.machines import KEY_CHARS
+from proconsul.domain.federation.membership import SCOPE_END, Membership, Revoked
+from proconsul.domain.federation.roles import Roles
+
+T = TypeVar("T")
+
+MembershipChange: TypeAlias = dict[str, str]
+"""`op` names the kind of change. The other keys depend on it."""
+
+
+def changes(before: Membership, after: Membership) -> Iterator[MembershipChange]:
+    """Yields one entry for each change. `after` is the result of merging something into `before`."""
+    if before.roles != after.roles:
+        yield from _of_roles(before.roles, after.roles)
+    if before.trust != after.trust:
+        yield from _of_trust(before.trust, after.trust)
+    for site in _changed(before.datacenters, after.datacenters):
+        if after.datacenter(site.name) and not before.datacenter(site.name):
+            yield {"op": "join", "datacenter": site.name}
+    for machine in _changed(before.machines, after.machines):
+        yield {
+            "op": "change-roles" if machine.id in before.machines else "enrol",
+            "datacenter": machine.datacenter,
+            "node": machine.node,
+            "roles": ",".join(machine.roles),
+            "key": machine.key_id[:KEY_CHARS],
+        }
+    yield from _of_permissions(before, after)
+
+
+def _of_roles(before: Roles, after: Roles) -> Iterator[MembershipChange]:
+    for name, count in after.removals.items():
+        if count != before.removals.get(name, 0):
+            yield {"op": "remove" if count % 2 else "admit", "datacenter": name}
+    for name, _ in sorted((after.confined or {}).items() - (before.confined or {}).items()):
+        yield {"op": "confine", "datacenter": name}
+    latest = after.latest
+    if latest > before.latest:
+        yield {"op": "promote", "datacenter": latest.primary, "epoch": str(latest.epoch)}
+    elif latest != before.latest:
+        yield {"op": "void-promotion", "datacenter": before.latest.primary}
+    for name in sorted({*after.primaries} - {*before.primaries, latest.primary}):
+        yield {"op": "former-primary", "datacenter": name}
+    old = before.topology
+    new = after.topology
+    if old.relays != new.relays:
+        yield {"op": "set-relays", "relays": ",".join(new.relays)}
+    for name in sorted({*old.spokes} ^ {*new.spokes}):
+        yield {"op": "add-spoke" if name in new.spokes else "remove-spoke", "datacenter": name}
+
+
+def _of_trust(before: Trust, after: Trust) -> Iterator[MembershipChange]:
+    if before.roots != after.roots:
+        yield {"op": "set-roots", "keys": ",".join(row.key_id[:KEY_CHARS] for row in after.roots)}
+    for signer in sorted({*after.signers} - {*before.signers}):
+        operation = "revoke-signer" if signer.revoked else "add-signer"
+        yield {"op": operation, "datacenter": signer.datacenter, "key": signer.key_id[:KEY_CHARS]}
+
+
+def _of_permissions(before: Membership, after: Membership) -> Iterator[MembershipChange]:
+    revocations = _changed(before.revocations, after.revocations)
+    grants = _changed(before.grants, after.grants)
+    owners = _owners(after) if revocations or grants else {}
+    for row in revocations:
+        # A subject with a slash follows from a change of roles or a withdrawal, which has its own entry.
+        if row.id not in before.revocations and "/" not in row.subject:
+            subject = "" if row.kind is Revoked.TOKEN else row.subject.rpartition(SCOPE_END)[2]
+            owner = owners.get(row.subject, {})
+            yield {"op": f"revoke-{row.kind}", **owner, "id": subject[:KEY_CHARS]}
+    for grant in grants:
+        operation = "grant" if grant.is_active else "withdraw"
+        yield {"op": operation, **owners.get(grant.enrolment_id, {}), "service": grant.service}
+
+
+def _owners(record: Membership) -> dict[str, dict[str, str]]:
+    """Returns the names of the machines by the IDs of their enrolments, keys and tokens."""
+    owners = {
+        token.id: {"datacenter": token.datacenter, "node": token.node}
+        for token in record.tokens.values()
+    }
+    for machine in record.machines.values():
+        name = {"datacenter": machine.datacenter, "node": machine.node}
+        for subject in (machine.enrolment_id, machine.key_id):
+            owners.setdefault(subject, name)
+            owners[record.scope(machine.datacenter) + subject] = name
+    return owners
+
+
+def _changed(before: Mapping[str, T], after: Mapping[str, T]) -> list[T]:
+    return [] if before is after else [row for key, row in after.items() if before.get(key) != row]

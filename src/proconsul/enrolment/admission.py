@@ -1,0 +1,54 @@
+"""Decides which role an invitation gives to its datacenter. The rules take values and change nothing."""
+
+from __future__ import annotations
+
+from proconsul.domain.enrolment.invitations import InviteRequest
+from proconsul.domain.errors import DomainError
+from proconsul.domain.federation.membership import Membership
+from proconsul.domain.federation.roles import Roles
+
+
+def adds_branch(roles: Roles, request: InviteRequest) -> bool:
+    """Returns True if the invitation makes a branch. A removed branch returns as one by default."""
+    name = request.target
+    is_wanted = request.branch or (roles.is_branch(name) and not request.full)
+    return is_wanted and name not in roles.branches
+
+
+def admitting_roles(record: Membership, request: InviteRequest, primary: str, now_s: int) -> Roles:
+    """Returns the roles after an invitation. Raises `DomainError` for a role that it cannot give."""
+    name = request.target
+    if request.full and request.branch:
+        raise DomainError("a datacenter is either a branch or a full member: give only one flag")
+    if name in record.roles.branches:
+        if request.full:
+            raise DomainError(
+                f"{name} is a branch, whose machines must not be trusted: first run"
+                f" `proconsul federation remove {name}`, and erase them"
+            )
+        return record.roles
+    roles = record.roles.with_removal(name, removed=False)
+    if adds_branch(record.roles, request):
+        place = name, roles.incarnation(name)
+        if name == primary or any(row.place[:2] == place for row in record.machines.values()):
+            raise DomainError(
+                f"{name} is a full member, and has seen the federation's secrets: run"
+                f" `proconsul federation confine {name}`, or leave -branch out"
+            )
+        return with_relayed_branch(roles, name, primary, now_s)
+    if not request.spoke:
+        return roles
+    topology = roles.topology
+    if name in topology.relays or not topology.relays:
+        raise DomainError(
+            f"{name} can be a spoke only if other datacenters are the relays: name them with"
+            f" `proconsul federation relays {primary}`"
+        )
+    return roles.with_topology(topology.changed(topology.relays, (*topology.spokes, name), now_s))
+
+
+def with_relayed_branch(roles: Roles, name: str, primary: str, now_s: int) -> Roles:
+    """Returns the roles in which a datacenter is a branch. Without other relays, the primary is one."""
+    old = roles.topology
+    new = old.changed(old.relays or [primary], (*old.spokes, name), now_s)
+    return roles.with_topology(new).with_branch(name)

@@ -1,0 +1,278 @@
+"""What the branch dc3 can report to the membership record, and what it receives (ADR 61)."""
+
+from __future__ import annotations
+
+from itertools import permutations
+from random import Random
+
+import pytest
+from msgspec import UNSET
+from msgspec.structs import replace
+
+from proconsul.domain.enrolment.agent_ca import KnownSigner, Trust
+from proconsul.domain.enrolment.grants import Grant
+from proconsul.domain.federation import branch_rows
+from proconsul.domain.federation.branch_rows import endorsed_rows, reported_by, view_for
+from proconsul.domain.federation.membership import (
+    Datacenter,
+    Endorsement,
+    Membership,
+    Revocation,
+    Revoked,
+    Row,
+)
+from proconsul.domain.federation.mesh_trust import MeshTrust
+from proconsul.domain.federation.promotion import RolesResponse
+from proconsul.domain.federation.recovery import GossipKeys
+from proconsul.domain.federation.roles import Promotion, Roles
+from proconsul.domain.federation.token_ledger import TokenLedger, token_row
+from proconsul.domain.federation.topology import Topology
+from proconsul.enrolment.provisioning import is_key_revoked
+from proconsul.federation.membership.authority import authorized_updates, proven_updates
+from proconsul.federation.membership.branch_authority import signed_updates
+from proconsul.federation.membership.protocol import Hello
+from proconsul.federation.primary.authority import authorized_roles
+from proconsul.host.setup.survivors import Survivor, SurvivorRoute, confine_branches
+from proconsul.net.stream import PeerInfo
+from proconsul.pki.agent_listings import listed_by_branch, sign_listing, verify_signatures
+from proconsul.server.membership_validation import well_formed
+from proconsul.server.replication.fingerprint import Fingerprint
+from tests.support.trust_values import (
+    NOW_NS,
+    POLICY,
+    PRIMARY_SIGNER,
+    PROMOTED,
+    SECONDARY_SIGNER,
+    TRUST,
+    UNKNOWN_SIGNER,
+    machine,
+    record,
+    revocation,
+)
+
+MARK = Roles().with_branch("dc3")
+OWN = machine("s3", branch=True)
+NEW = machine("till", role="client", invitation="local")
+VICTIM = machine("s1", "dc1", invitation="central")
+TOKEN = token_row(VICTIM, "service:web", "secret", "accessor")
+GRANT = Grant(VICTIM.enrolment_id, "web", 1)
+CENTRE = record(MARK, OWN, VICTIM, TOKEN, GRANT)
+ROOT_ID = PRIMARY_SIGNER.key_id
+
+
+def _after(known: Membership, *rows: Row | Membership) -> Membership:
+    """Returns the primary's copy after dc3 has sent these rows."""
+    sent = Membership.of(*rows)
+    for copy in rows:
+        sent = sent.merged(copy) if isinstance(copy, Membership) else sent
+    own = Membership.of(*reported_by(known, "dc3", sent, is_primary=True))
+    accepted = own.merged(signed_updates(known, "dc3", sent, {"dc1"}))
+    return known.merged(well_formed(known, POLICY, "dc3", accepted, now_ns=NOW_NS))
+
+
+REFUSED: dict[str, Row] = {
+    "a promotion": PROMOTED,
+    "a removal": Roles(removals={"dc1": 1}),
+    "its next incarnation": Roles(removals={"dc3": 2}),
+    "relays": Roles(relaying=Topology(9, ("dc3",))),
+    "a root": TRUST.with_root("dc3", replace(UNKNOWN_SIGNER, key_id=ROOT_ID)),
+    "the mesh's roots": MeshTrust(9),
+    "a foreign signer": TRUST.with_signers(UNKNOWN_SIGNER.public("dc1")),
+    "a foreign key as its signer": TRUST.with_signers(PRIMARY_SIGNER.public("dc3")),
+    "its own endorsement": sign_listing(SECONDARY_SIGNER, Endorsement(TRUST)),
+    "foreign gateways": Datacenter("dc1", version_ns=9),
+    "huge gateways": Datacenter("dc3", gateways=bytes(65 << 10)),
+    "a foreign machine": sign_listing(SECONDARY_SIGNER, machine("ghost", "dc1")),
+    "a later incarnation": replace(NEW, incarnation=1),
+    "its name in upper case": replace(NEW, datacenter="DC3"),
+    "a separator in a name": replace(NEW, node="s1.server.dc1"),
+    "a scope in an ID": replace(NEW, enrolment_id="dc4@0:id"),
+    "an empty ID": replace(NEW, enrolment_id=""),
+    "an unknown role": replace(NEW, roles=("primary",)),
+    "a foreign key": replace(NEW, key_id=VICTIM.key_id),
+    "a foreign enrolment": replace(NEW, enrolment_id=VICTIM.enrolment_id),
+    "a foreign invitation": replace(NEW, invitation=VICTIM.invitation),
+    "another enrolment for a key": replace(OWN, enrolment_id="other", enrolled_s=9),
+    "a former server that would leave the views": replace(OWN, roles=("client",), enrolled_s=9),
+    "a token": token_row(OWN, "replication", "stolen", "accessor"),
+    "a foreign grant": GRANT.switched(is_active=False),
+    "a foreign revocation": revocation(VICTIM),
+    "a revocation in advance": Revocation(Revoked.KEY, "not-yet-listed"),
+    "a revocation in another scope": revocation(OWN).scoped("dc4@0:"),
+}
+
+
+@pytest.mark.parametrize("case", REFUSED)
+def test_a_branch_cannot_report(case: str) -> None:
+    assert CENTRE.merged(Membership.of(REFUSED[case])) != CENTRE
+    assert _after(CENTRE, REFUSED[case]) == CENTRE
+
+
+def test_the_rules_for_full_members_accept_nothing_from_a_branch() -> None:
+    assert authorized_updates(CENTRE, POLICY, "dc3", record(NEW)) == Membership()
+    greeting = RolesResponse("dc3", PROMOTED)
+    assert authorized_roles(CENTRE, POLICY, "dc3", greeting, fingerprint=Fingerprint()) == Roles()
+
+
+def _standing(copy: Membership) -> tuple[object, ...]:
+    return (
+        copy.members("dc1"),
+        copy.notice_for(VICTIM.key_id, "dc1"),
+        is_key_revoked(copy, VICTIM.key_id, "dc1"),
+        copy.revocation(Revoked.INVITATION, VICTIM.invitation, "dc1"),
+        copy.invitations_of(VICTIM),
+        copy.granted("dc1").get(VICTIM.enrolment_id),
+        TokenLedger(copy).restorable("secret"),
+        [signer for signer in copy.valid_signers() if signer.datacenter == "dc1"],
+    )
+
+
+def test_colliding_ids_harm_nobody_even_if_the_receiver_learns_of_their_owner_later() -> None:
+    ids = VICTIM.key_id, VICTIM.enrolment_id, VICTIM.invitation, TOKEN.id, ROOT_ID
+    subjects = *ids, f"spent/{VICTIM.enrolment_id}"
+    attack = [Revocation(kind, subject) for kind in Revoked for subject in subjects]
+    attack += Grant(VICTIM.enrolment_id, "web", 2), Grant(VICTIM.enrolment_id, "db", 1)
+    for key, enrolment, invitation in permutations(ids, 3):
+        planted = replace(NEW, key_id=key, enrolment_id=enrolment, invitation=invitation)
+        restored = _after(record(MARK), planted, *attack)
+        assert planted.id in restored.machines
+        assert not restored.is_active(planted)
+        assert _standing(restored.merged(CENTRE)) == _standing(CENTRE)
+    assert _standing(CENTRE.merged(Membership.of(*attack))) != _standing(CENTRE)
+
+
+def test_the_view_has_no_tokens_grants_clients_or_reasons_of_others() -> None:
+    client = machine("private", "dc1", "client")
+    revoked = replace(revocation(VICTIM), reason="private")
+    view = view_for(CENTRE.merged(Membership.of(client, revocation(client), revoked)), "dc3")
+    assert "private" not in str(view.encode())
+    assert view.tokens == view.grants == {}
+    assert VICTIM.id in view.machines
+    assert not view.is_active(VICTIM)
+    assert view.is_strict
+
+
+def _change(copy: Membership, datacenter: str, rng: Random) -> list[Row]:
+    """Returns the rows of an operator's command."""
+    at_s = rng.randrange(1, 10**6)
+    if rng.random() < 0.3 or not (listed := copy.members(datacenter)):
+        role = rng.choice(["server", "client"])
+        return [machine(f"m{at_s}", datacenter, role, invitation=f"i{at_s}")]
+    chosen = rng.choice(listed)
+    grant = copy.grant(chosen.enrolment_id, "web", datacenter)
+    changed = replace(chosen, roles=("client",), enrolled_s=chosen.enrolled_s + 1)
+    return rng.choice(
+        [
+            [replace(revocation(chosen), at_s=at_s, reason=rng.choice(["replaced", "revoked"]))],
+            [grant.switched(is_active=not grant.is_active)],
+            [changed, Revocation(Revoked.INVITATION, f"i{at_s}/{chosen.enrolment_id}", at_s)],
+            [token_row(chosen, "agent", str(at_s), "accessor")],
+        ]
+    )
+
+
+@pytest.mark.parametrize("seed", range(10))
+def test_both_views_are_equal_after_concurrent_changes(seed: int) -> None:
+    rng = Random(seed)
+    centre = CENTRE.merged(Membership(Roles().with_branch("dc4")))
+    branch = view_for(centre, "dc3")
+    for _ in range(6):
+        for name in ("dc1", "dc3", "dc4"):
+            for row in _change(centre, name, rng):
+                is_scoped = isinstance(row, Revocation | Grant)
+                stored = row.scoped(centre.scope(name)) if is_scoped else row
+                centre = centre.merged(Membership.of(stored))
+            branch = branch.merged(Membership.of(*_change(branch, "dc3", rng)))
+        for _ in range(2):
+            centre = _after(centre, view_for(branch, "dc3"))
+            branch = branch.merged(view_for(centre, "dc3"))
+        assert view_for(branch, "dc3") == view_for(centre, "dc3")
+        assert branch.members("dc3") == centre.members("dc3")
+        for own in branch.members("dc3"):
+            names = branch.granted().get(own.enrolment_id)
+            assert centre.granted("dc3").get(own.enrolment_id) == names
+
+
+def test_the_quotas_hold_over_many_exchanges(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(branch_rows, "MACHINES_MAX", 60)
+    monkeypatch.setattr(branch_rows, "SCOPED_ROWS_MAX", 30)
+    monkeypatch.setattr(branch_rows, "ROLE_CHANGES_MAX", 5)
+    copy = record(MARK, OWN)
+    for start in range(0, 80, 20):
+        names = [f"n{number}" for number in range(start, start + 20)]
+        copy = _after(
+            copy,
+            *(machine(name + role, role=role) for name in names for role in ("server", "client")),
+            *(Grant(OWN.enrolment_id, name, 1) for name in names),
+            *(Revocation(Revoked.INVITATION, f"{name}/{OWN.enrolment_id}") for name in names),
+            TRUST.with_signers(*(KnownSigner("dc3", name, ROOT_ID) for name in names)),
+        )
+    assert len(copy.machines) == 60
+    assert sum(row.is_server for row in copy.members()) == branch_rows.SERVERS_MAX
+    assert len(copy.grants) == 30 - 5
+    assert len(copy.trust.signers) == 1 + branch_rows.SIGNERS_MAX
+
+
+def test_a_branch_signs_only_for_itself_even_if_it_was_the_primary() -> None:
+    roles = PROMOTED.promoted(Promotion(2, primary="dc1", previous="dc3")).with_branch("dc3")
+    own = sign_listing(SECONDARY_SIGNER, NEW)
+    others = (sign_listing(SECONDARY_SIGNER, row) for row in (VICTIM, replace(OWN, incarnation=1)))
+    rows = Membership.of(own, *others)
+    assert roles.issuers("dc1") == {"dc1"}
+    assert verify_signatures(record(roles), rows, None) == Membership()
+    assert listed_by_branch(record(roles), rows, "dc3") == Membership.of(own)
+    assert listed_by_branch(record(), rows, "dc3") == Membership()
+
+
+def _proven(known: Membership, row: Row, roles: Roles) -> Membership:
+    hello = Hello("dc3", "s3", RolesResponse("dc1", roles), (row,), "")
+    return proven_updates(known, POLICY, PeerInfo(("10.0.0.3", 1), key_id=OWN.key_id), hello)
+
+
+def test_a_signed_row_proves_the_mark_and_is_invalid_without_it() -> None:
+    signed = sign_listing(PRIMARY_SIGNER, OWN)
+    assert _proven(record(), signed, PROMOTED) == Membership.of(signed, MARK)
+    for stripped in (UNSET, False):
+        assert _proven(record(), replace(signed, branch=stripped), PROMOTED) == Membership()
+    assert not well_formed(record(), POLICY, "dc1", Membership.of(signed), now_ns=NOW_NS).machines
+
+
+def test_a_branch_cannot_describe_the_promotion_of_the_primary_that_enrolled_it() -> None:
+    known = record(Trust(signers=(UNKNOWN_SIGNER.public("dc4"),)))
+    claimed = Roles().promoted(Promotion(99, primary="dc4", previous="dc1"))
+    assert _proven(known, sign_listing(UNKNOWN_SIGNER, OWN), claimed) == Membership()
+    assert _proven(known, sign_listing(UNKNOWN_SIGNER, machine("s3")), claimed).roles.history
+
+
+def test_an_endorsement_brings_marks_and_revocations_back_and_cannot_be_edited() -> None:
+    rows = endorsed_rows(record(MARK.with_branch("dc4"), revocation(VICTIM))).encode()
+    signed = sign_listing(PRIMARY_SIGNER, Endorsement(TRUST, rows=rows, version=1))
+    healed = _after(CENTRE, signed)
+    assert healed.roles.branches == {"dc3", "dc4"}
+    assert not healed.is_active(VICTIM)
+    assert _after(CENTRE, replace(signed, rows=Membership(PROMOTED).encode())) == CENTRE
+
+
+def test_a_confinement_voids_a_concurrent_promotion_and_relay_in_any_order() -> None:
+    relaying = Roles(relaying=Topology(9, ("dc3", "dc1")))
+    for first, second, third in permutations((MARK, PROMOTED, relaying)):
+        roles = first.merged(second).merged(third)
+        assert roles.primary("dc1") == roles.primary("dc3") == "dc1"
+        assert (roles.topology.relays, roles.topology.spokes) == (("dc1",), ("dc3",))
+
+
+@pytest.mark.parametrize("known", [record(VICTIM), CENTRE], ids=["older snapshot", "later one"])
+@pytest.mark.parametrize("row", [sign_listing(PRIMARY_SIGNER, OWN), machine("s3")])
+def test_a_rebuilt_server_takes_no_unsigned_rows_or_keys_from_a_branch(
+    known: Membership, row: Row
+) -> None:
+    lies = record(row, PROMOTED, revocation(VICTIM))
+    branch = Survivor(SurvivorRoute("dc3", ("10.0.0.3", 1)), OWN.key_id, lies, GossipKeys(("k",)))
+    copy = record(sign_listing(PRIMARY_SIGNER, machine("s4", "dc4")))
+    full = Survivor(SurvivorRoute("dc4", ("10.0.0.4", 1)), "key-s4", copy, GossipKeys(("k",)))
+    confined, trusted = confine_branches([branch, full], known, "dc1")
+    assert trusted is full
+    assert confined.is_branch
+    assert not confined.keys.keys
+    assert not confined.record.revocations
+    assert not confined.record.roles.history
