@@ -112,7 +112,7 @@ FIELDS: dict[type, str] = {
     Enrolment: "target=datacenter",
     token_claims.TokenClaim: "",
     token_claims.ClaimResult: "machine refused ungranted",
-    GrantRequest: "target node services withdraw",
+    GrantRequest: "target node services withdraw to_branch",
     token_claims.LostTokens: "",
     agent_ca.SignedRequest: "",
     machines.RevokeRequest: "target node force keep_invitation dry_run",

@@ -30,10 +30,12 @@ log = logging.getLogger("proconsul.enrolment")
 
 
 def service_tokens(context: ServerContext) -> dict[str, list[ListedToken]]:
-    """Returns the valid tokens of added services in all datacenters, by service."""
+    """Returns the valid tokens of added services by service, except for those of other branches."""
     record = context.membership.refresh()
     found: dict[str, list[ListedToken]] = {}
     for token in record.tokens.values():
+        if token.datacenter != context.datacenter and record.roles.is_branch(token.datacenter):
+            continue
         name = service_of(token.kind)
         is_granted = name and record.grant(token.enrolment_id, name).is_active
         if is_granted and context.membership.ledger.is_valid(token):
@@ -80,16 +82,24 @@ async def keep_entries(context: ServerContext, lock: asyncio.Lock) -> None:
 
 
 def _changes(context: ServerContext) -> Iterator[ConfigEntryRequest]:
-    """Each service with a machine's token gets an entry, unless an operator's entry covers it."""
+    """Each service with a machine's token or a branch's grant gets an entry, unless an operator's entry covers it."""
     tokens = service_tokens(context)
     default = stored_entry(context, WILDCARD)
     stored = {row.name for row in context.store.config_entries.all(SERVICE_FAILOVER).value}
-    for name in sorted(stored | tokens.keys()):
+    branches: dict[str, set[str]] = {}
+    for branch, names in context.membership.roles.granted_names.items():
+        for name in names:
+            branches.setdefault(name, set()).add(branch)
+    for name in sorted({*stored, *tokens, *branches}):
         holders = {token.datacenter for token in tokens.get(name, ())}
         entry = stored_entry(context, name)
         choices = Choices.of(entry) if entry or default else first_choices(context, holders)
         if choices is None:
             continue
+        if granted := branches.get(name):
+            holders |= granted
+            shared = None if choices.shared is None else choices.shared | granted
+            choices = Choices(shared, choices.separate - granted)
         # A default of `nearest` must not merge services that are, or may be, separate.
         keeps_apart = choices.separate or (
             choices.shared is not None and choices.undecided(holders)
@@ -130,8 +140,10 @@ async def keep_local_namesakes(context: ServerContext) -> None:
 def undecided(context: ServerContext) -> Iterator[tuple[str, set[str], bool]]:
     """Yields (service, the datacenters that have to choose, whether their calls fail over).
 
-    Instances that were registered by hand count only in this datacenter.
+    Instances that were registered by hand count only in this datacenter. A branch makes no choices.
     """
+    if context.is_branch:
+        return
     store = context.store
     tokens = service_tokens(context)
     local = store.metadata.get(LOCAL_NAMESAKES).value or ()

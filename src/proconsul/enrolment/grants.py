@@ -20,7 +20,7 @@ from proconsul.domain.enrolment.machines import Machine
 from proconsul.domain.errors import DomainError, GrantRefusedError
 from proconsul.domain.federation.membership import ListedMachine, Membership, Revocation, Revoked
 from proconsul.domain.federation.token_ledger import TokenLedger
-from proconsul.enrolment import issuer, tokens
+from proconsul.enrolment import branch_grants, issuer, tokens
 from proconsul.rpc import methods
 from proconsul.rpc.table import Call
 from proconsul.server.context import ServerContext
@@ -59,8 +59,10 @@ def select_machines(record: Membership, request: GrantRequest) -> list[ListedMac
 
 
 async def change(context: ServerContext, request: GrantRequest, call: Call) -> list[str]:
-    """`Machines.Grant`. Returns the names that the machine has afterwards."""
+    """`Machines.Grant`. Returns the names that the machine or branch has afterwards."""
     call.authorizer.require("acl:write")
+    if request.to_branch:
+        return await branch_grants.change(context, request)
     issuer.check_target(context, request.target)
     if not request.withdraw:
         check_servers(context)

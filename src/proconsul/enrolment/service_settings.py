@@ -72,7 +72,7 @@ def _reading_token(context: ServerContext) -> str:
 async def find_instances(
     context: ServerContext, service: str, leaving: ListedMachine | None = None
 ) -> Catalogs:
-    """Reads the catalogs of all datacenters concurrently.
+    """Reads the catalogs of all full members concurrently. A branch must not block or squat on a name.
 
     It omits the added instances of the `leaving` machine, whose deregistration may still be in flight.
     """
@@ -107,6 +107,7 @@ async def find_instances(
     names = {context.datacenter}
     if not context.is_branch:
         names.update(row.datacenter for row in context.store.federation.all().value)
+        names -= context.membership.roles.branches
     return dict(zip(names, await run_concurrently("catalogs", map(read, names)), strict=True))
 
 

@@ -74,6 +74,15 @@ class Installed:
         """Returns a command for this machine, as messages quote it."""
         return f"`proconsul {arguments}{f' -dir {self.directory}' if self.directory else ''}`"
 
+    def is_in_branch(self) -> bool:
+        """Returns True if the machine's tokens are local, as only a branch's are. False if that is unknown."""
+        if self.config.identity.is_primary or not self.config.agent_ca.enabled:
+            return False
+        try:
+            return self.agent(AgentTokenKind.DNS).acl.own_token().local
+        except CommandError:
+            return False
+
     def operator_token(self) -> str:
         """Returns the token of the environment, or else the machine's management token, or ""."""
         return read_settings().token or host.read(self.folder / MANAGEMENT_TOKEN_FILE).strip()

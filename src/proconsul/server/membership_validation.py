@@ -125,12 +125,16 @@ class _Validator:
         topology = roles.relaying or Topology()
         counts = [*roles.removals.values(), topology.version]
         counts += (roles.confined or {}).values()
+        names = roles.branch_names or ()
+        counts += (count for name in names for count in (name.incarnation, name.changes))
         numbers: list[int] = []
         for row in roles.history:
             counts += row.epoch, row.removals
             numbers += row.at_ns, row.index, *(index for _, index in row.replicated)
         return (
             all(map(self._is_count, counts))
+            and all(_DATACENTER.fullmatch(name.datacenter) for name in names)
+            and not any(name_problem(name.service) for name in names)
             and len(topology.relays) <= RELAYS_MAX
             and all(map(_DATACENTER.fullmatch, (*topology.relays, *topology.spokes)))
             and all(map(_DATACENTER.fullmatch, roles.confined or ()))

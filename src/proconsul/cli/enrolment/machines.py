@@ -30,6 +30,8 @@ from proconsul.util.command_errors import CommandError, UsageError, error_prefix
 from proconsul.util.printable import printable
 
 POLL_S = 1.0
+_BRANCH_FLAG = bool_flag("branch", "The first argument is a branch, and not a machine.")
+_GRANT_USAGE = "[options] [DATACENTER/]NODE SERVICE...\n[options] -branch BRANCH SERVICE..."
 _REVOKE_FLAGS = (
     bool_flag("dry-run", "Print the report, and change nothing."),
     bool_flag(
@@ -80,6 +82,8 @@ def list_all(parsed: Parsed) -> None:
             "Services",
         ]
         out("".join(table(head, map(_cells, listed.machines))) or "No machine is listed.")
+        for branch, services in listed.branch_services.items():
+            _show_names(branch, services, is_branch=True)
     if not listed.complete:
         err("==> Machines may be missing until the servers of all datacenters are upgraded.")
 
@@ -105,29 +109,39 @@ def _cells(row: MachineSummary) -> list[str]:
     ]
 
 
-@command(*CLIENT_FLAGS, usage="[options] [DATACENTER/]NODE SERVICE...")
+@command(_BRANCH_FLAG, *CLIENT_FLAGS, usage=_GRANT_USAGE)
 def grant(parsed: Parsed) -> None:
-    """Lets root on a machine run "proconsul services add" for these names. It needs
-    acl = "write".
+    """Lets root on a machine run "proconsul services add" for these names. With -branch,
+    it instead lets calls for these names fail over to a branch. It needs acl = "write".
 
     $ proconsul machines grant dc2/app7 api billing
+    $ proconsul machines grant -branch plant2 labels
     """
     node, services = _names(parsed)
     with error_prefix("Error granting names", ApiError):
-        _show_names(node, connect(parsed).machine.grant_services(node=node, services=services))
+        names = connect(parsed).machine.grant_services(
+            node=node, services=services, branch=parsed["branch"]
+        )
+    _show_names(node, names, is_branch=parsed["branch"])
 
 
-@command(*CLIENT_FLAGS, usage="[options] [DATACENTER/]NODE SERVICE...")
+@command(_BRANCH_FLAG, *CLIENT_FLAGS, usage=_GRANT_USAGE)
 def withdraw(parsed: Parsed) -> None:
     """Revokes a machine's tokens for these services, and takes its instances out of the
-    catalog. It needs acl = "write".
+    catalog. With -branch, it instead ends the failover to a branch. It needs acl = "write".
 
     $ proconsul machines withdraw dc2/app7 billing
     """
     node, services = _names(parsed)
     with error_prefix("Error withdrawing names", ApiError):
-        _show_names(node, connect(parsed).machine.withdraw_services(node=node, services=services))
-    out("Its sidecars can still call others until their certificates expire, unless you stop them.")
+        names = connect(parsed).machine.withdraw_services(
+            node=node, services=services, branch=parsed["branch"]
+        )
+    _show_names(node, names, is_branch=parsed["branch"])
+    if not parsed["branch"]:
+        out(
+            "Its sidecars can still call others until their certificates expire, unless you stop them."
+        )
 
 
 def _names(parsed: Parsed) -> tuple[str, str]:
@@ -136,8 +150,9 @@ def _names(parsed: Parsed) -> tuple[str, str]:
     return parsed.args[0], ",".join(parsed.args[1:])
 
 
-def _show_names(node: str, services: list[str]) -> None:
-    out(f"{node} may run {', '.join(services) or 'no service'}.")
+def _show_names(node: str, services: list[str], *, is_branch: bool) -> None:
+    names = ", ".join(services) or "no service"
+    out(f"Calls may fail over to {node} for {names}." if is_branch else f"{node} may run {names}.")
 
 
 @command(*_REVOKE_FLAGS, usage="[options] [DATACENTER/]NODE")

@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterator
 from ipaddress import ip_address
 
+from proconsul.domain.mesh.source_names import with_datacenter
 from proconsul.host.installed import Installed
 from proconsul.host.services import definition, hosts_file, names, ports
 from proconsul.host.services.definition import LOOPBACK, Definition
@@ -25,11 +26,14 @@ def describe(machine: Installed, service: Definition) -> Iterator[str]:
 
 def _upstreams(machine: Installed, service: Definition) -> Iterator[str]:
     name = service.name
+    is_branch = service.upstreams and machine.is_in_branch()
+    source = with_datacenter(machine.config.datacenter, name) if is_branch else name
+    place = " at the centre" if is_branch else ""
     for row in service.upstreams:
         condition = (
             f"{row.peer} has exported it, and allowed {name} by an intention"
             if row.peer
-            else f"`proconsul intention create {name} {row.name}`"
+            else f"`proconsul intention create {source} {row.name}`{place}"
         )
         yield f"{service.id} reaches {row.label} at {host_port((row.address, row.port))}, after {condition}"
         if endpoint := names.endpoint_of(row):
@@ -63,6 +67,8 @@ def _application(machine: Installed, service: Definition) -> Iterator[str]:
     is_local = service.address.startswith("127.") or service.address == "::1"
     if not service.upstreams:
         yield f"Other services reach it with `proconsul services add ... -upstream {service.name}`"
+        if machine.is_in_branch():
+            yield f"Outside this branch, they need -upstream {service.name}.{machine.config.datacenter}"
     if service.external:
         security = "with TLS" if service.external.uses_tls else "and adds no TLS"
         yield f"The sidecar of {service.id} forwards calls to {service.endpoint} {security}"

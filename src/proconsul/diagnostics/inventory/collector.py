@@ -14,6 +14,7 @@ from proconsul.diagnostics.inventory.facts import DatacenterFacts
 from proconsul.diagnostics.overview.matrix_rows import round_trip_ms
 from proconsul.domain.base import prepared
 from proconsul.domain.catalog.coordinate import DatacenterMap
+from proconsul.domain.federation.promotion import RolesRequest
 from proconsul.domain.federation.states import ServerReportRequest
 from proconsul.domain.mesh.config_entries.kinds import (
     ENTRY_TYPES,
@@ -47,7 +48,8 @@ async def collect(
         with_datacenters = DCSpecificRequest(datacenter=name, with_datacenters=True)
         listed = await client.call(methods.INTENTION_LIST, with_datacenters)
         intentions = listed.intentions
-        found.branches = frozenset(listed.branches or ())
+        if listed.branches:
+            found.roles = (await client.call(methods.FEDERATION_ROLES, RolesRequest())).roles
         await client.check_read_permissions(name, "service", "node", "query")
         with suppress(*FAILURES):  # there are no federation states
             gateways = await client.call(methods.FEDERATION_STATE_LIST_MESH_GATEWAYS, request)

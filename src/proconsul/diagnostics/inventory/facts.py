@@ -15,6 +15,7 @@ from proconsul.domain.catalog import types as catalog
 from proconsul.domain.catalog.nearest import Neighbor
 from proconsul.domain.enrolment.namesakes import Choices
 from proconsul.domain.errors import OverBudgetError
+from proconsul.domain.federation.roles import Roles
 from proconsul.domain.mesh.config_entries.kinds import WILDCARD, ConfigEntry
 from proconsul.domain.mesh.gateways import services_behind
 from proconsul.domain.mesh.intentions import types as ixn
@@ -56,8 +57,8 @@ class DatacenterFacts:
     """By name, and also by ID."""
     templates: dict[str, PreparedQuery] = field(default_factory=dict)
     intentions: dict[tuple[str, str], list[ixn.Intention]] = field(default_factory=dict)
-    branches: frozenset[str] = frozenset()
-    """The datacenters that it knows to be branches."""
+    roles: Roles = field(default_factory=Roles)
+    """Our own copy, for the branches and their names."""
     lacks_token_replication: bool = False
     """True if its leader says that it replicates only policies and roles."""
     next_hops: dict[str, tuple[str, ...]] = field(default_factory=dict)
@@ -171,7 +172,8 @@ class Inventory:
             for intention in datacenter.intentions.get((caller, destination), ())
         ]
         matching.sort(key=ixn.rank)
-        site = CallerSite.of(origin, where, datacenter.branches)
+        is_branch = datacenter.roles.is_branch(origin)
+        site = CallerSite(origin, is_branch, is_confined=is_branch and origin != where)
         deciding = site.deciding(matching, source)
         default = site.allows_by_default(self.default_allows)
         grant = default if deciding is None else grant_of(deciding, default_allows=default)

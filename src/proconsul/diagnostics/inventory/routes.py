@@ -73,7 +73,9 @@ class CallRoute(NamedTuple):
 
 def dns_route(origin: DatacenterFacts, service: str) -> CallRoute:
     """Returns the route of a service's DNS name. It has no branches unless the name fails over."""
-    others = dns_failover(service, ChainEntries.of(origin.entry), origin.ranking, origin.name)
+    others = dns_failover(
+        service, ChainEntries.of(origin.entry, origin.roles), origin.ranking, origin.name
+    )
     names = [origin.name, *(neighbor.datacenter for neighbor in others)]
     targets = [DiscoveryTarget(service=service, datacenter=name) for name in names]
     wanted = Wanted(service, origin.name)
@@ -131,7 +133,7 @@ class Routes:
         keys = (folded(source), WILDCARD)
         stored = (row for key, rows in origin.intentions.items() if key[0] in keys for row in rows)
         matching = (row for row in stored if row.source_name in (source, WILDCARD))
-        site = CallerSite.of(origin.name, origin.name, origin.branches)
+        site = CallerSite(origin.name, origin.roles.is_branch(origin.name))
         intentions = sorted(site.select(matching), key=rank)
         services = {*origin.proxies, *origin.terminating} - {WILDCARD, go_lower(source)}
         allowed = allowed_destinations(
@@ -201,6 +203,7 @@ class Routes:
         modes = (route.wanted.gateway_mode, *map(gateway_mode_of, entries))
         # Lookups by DNS or HTTP have no callers, and never use gateways.
         mode = catalog.MeshGatewayConfig(next(filter(None, modes), "") if route.callers else "")
+        may_serve = partial(home.roles.may_serve, service=query.service.service)
         first = QueryFailoverTarget(peer=query.service.peer)
         targets = [
             DiscoveryTarget(
@@ -209,7 +212,7 @@ class Routes:
                 mesh_gateway=mode,
                 peer=place.peer or "",
             )
-            for place in (first, *query.service.failover.among(home.nearest))
+            for place in (first, *query.service.failover.among(home.nearest, may_serve))
         ]
         return route._replace(branches=[targets], query=query.service)
 
@@ -234,7 +237,7 @@ def _by_chain(origin: DatacenterFacts, route: CallRoute) -> CallRoute:
         override_protocol=route.wanted.protocol,
         ranking=origin.ranking,
     )
-    entries = without_failover(ChainEntries.of(origin.entry), origin.undecided)
+    entries = without_failover(ChainEntries.of(origin.entry, origin.roles), origin.undecided)
     chain = compile_chain(request, entries)
     nodes = chain.nodes or {}
     targets = chain.targets or {}

@@ -228,7 +228,9 @@ class _Comparison:
         if home.entry(SERVICE_RESOLVER, name) is None:
             if home.name not in self._loss.datacenters:
                 return []  # the route of its DNS name has been followed
-            others = dns_failover(name, ChainEntries.of(home.entry), home.ranking, home.name)
+            others = dns_failover(
+                name, ChainEntries.of(home.entry, home.roles), home.ranking, home.name
+            )
             counts = {other.name: self.then.count_healthy(other, name) for other in self._remaining}
             healthy = [other.datacenter for other in others if counts.get(other.datacenter)]
             return [Place(name, "", nearest, counts[nearest]) for nearest in healthy[:1]]

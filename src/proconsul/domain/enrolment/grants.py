@@ -61,6 +61,8 @@ class GrantRequest(WriteRequest, frozen=True):
     node: str = ""
     services: tuple[str, ...] = ()
     withdraw: bool = False
+    to_branch: bool = False
+    """True if the names are those of the branch `target` itself. There is no `node` then."""
 
 
 def branch_mark(branch: str) -> dict[str, str]:

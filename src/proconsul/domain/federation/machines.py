@@ -68,6 +68,8 @@ class MachineList(GoStruct, frozen=True):
     """False without the managed CA. Nothing is listed then."""
     complete: bool = False
     """False while machines of an older build may be missing."""
+    branch_services: dict[str, list[str]] = {}
+    """The names that were granted to each branch as a whole."""
 
 
 class RevokeRequest(WriteRequest, frozen=True):

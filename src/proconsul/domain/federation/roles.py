@@ -6,6 +6,7 @@ in whatever order they meet (a state-based CRDT; Shapiro et al., 2011).
 
 from __future__ import annotations
 
+from bisect import bisect_left
 from itertools import dropwhile, filterfalse
 from typing import Annotated
 
@@ -13,8 +14,10 @@ from msgspec import UNSET, Struct, UnsetType, field
 from msgspec.structs import replace
 
 from proconsul.compat.capabilities import Capability
+from proconsul.domain.federation.branch_names import BranchName, latest_names
 from proconsul.domain.federation.topology import Topology
 from proconsul.domain.system_metadata import Record
+from proconsul.util.gocase import go_lower
 
 HISTORY_MAX = 64
 
@@ -55,6 +58,8 @@ class Roles(Struct, frozen=True):
     """The last incarnation of each datacenter that was confined. Read `branches` or `is_branch`."""
     cutoffs: Annotated[tuple[str, ...] | UnsetType, Capability.BRANCHES] = UNSET
     """The sorted holders whose open connections are ended, since they are no longer full members."""
+    branch_names: Annotated[tuple[BranchName, ...] | UnsetType, Capability.BRANCHES] = UNSET
+    """Sorted. Read `granted_names` or `may_serve`."""
 
     @property
     def branches(self) -> frozenset[str]:
@@ -78,6 +83,35 @@ class Roles(Struct, frozen=True):
     def with_branch(self, datacenter: str) -> Roles:
         """Returns the roles after the present incarnation of a datacenter was confined."""
         return self.merged(Roles(confined={datacenter: self.incarnation(datacenter)}))
+
+    @property
+    def granted_names(self) -> dict[str, list[str]]:
+        """The names of each branch that has some."""
+        names: dict[str, list[str]] = {}
+        for row in self.branch_names or ():
+            if row.changes % 2 and self.admits(row.datacenter, row.incarnation):
+                names.setdefault(row.datacenter, []).append(row.service)
+        return names
+
+    def may_serve(self, datacenter: str, service: str) -> bool:
+        """Returns True if calls and DNS queries for a service may go to a datacenter without naming it."""
+        return not self.is_branch(datacenter) or self.name_changes(datacenter, service) % 2 == 1
+
+    def name_changes(self, branch: str, service: str) -> int:
+        """Returns how often a name was granted to a branch or withdrawn, since it was last admitted."""
+        rows = self.branch_names or ()
+        wanted = BranchName(branch, self.incarnation(branch), go_lower(service), 0)
+        at = bisect_left(rows, wanted)
+        is_found = at < len(rows) and replace(rows[at], changes=0) == wanted
+        return rows[at].changes if is_found and self.admits(branch, wanted.incarnation) else 0
+
+    def with_branch_name(self, branch: str, service: str, *, granted: bool) -> Roles:
+        """Returns the roles after a name in lower case was granted to a branch, or withdrawn."""
+        changes = self.name_changes(branch, service)
+        row = BranchName(
+            branch, self.incarnation(branch), service, changes + (changes % 2 != granted)
+        )
+        return self.merged(Roles(branch_names=(row,)))
 
     @property
     def topology(self) -> Topology:
@@ -143,7 +177,9 @@ class Roles(Struct, frozen=True):
             return self
         count = self.removals.get(datacenter, 0) + 1
         removals = dict(sorted({**self.removals, datacenter: count}.items()))
-        return replace(self, removals=removals).with_topology(self.topology.without([datacenter]))
+        names = tuple(row for row in self.branch_names or () if row.datacenter != datacenter)
+        changed = replace(self, removals=removals, branch_names=names or UNSET)
+        return changed.with_topology(self.topology.without([datacenter]))
 
     def with_topology(self, topology: Topology) -> Roles:
         """Returns the roles with the result of `topology.changed`."""
@@ -155,6 +191,12 @@ class Roles(Struct, frozen=True):
         If a datacenter was both promoted and confined during a split, its promotion is void.
         """
         confined = [*(self.confined or {}).items(), *(other.confined or {}).items()]
+        removals = dict(sorted([*self.removals.items(), *other.removals.items()]))
+        names = latest_names(
+            row
+            for row in (*(self.branch_names or ()), *(other.branch_names or ()))
+            if removals.get(row.datacenter, 0) <= 2 * row.incarnation
+        )
 
         def is_of_branch(row: Promotion) -> bool:
             return any(name == row.primary and last >= row.removals // 2 for name, last in confined)
@@ -162,12 +204,13 @@ class Roles(Struct, frozen=True):
         return Roles(
             max(tuple(dropwhile(is_of_branch, copy.history)) for copy in (self, other)),
             tuple(sorted({*self.primaries, *other.primaries})),
-            dict(sorted([*self.removals.items(), *other.removals.items()])),
+            removals,
             max(self.relaying, other.relaying)
             if self.relaying and other.relaying
             else self.relaying or other.relaying,
             dict(sorted(confined)) or UNSET,
             tuple(sorted({*(self.cutoffs or ()), *(other.cutoffs or ())})) or UNSET,
+            branch_names=names or UNSET,
         )
 
     def is_void(self, promotion: Promotion) -> bool:

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from typing import Annotated
 
 from msgspec import UNSET, UnsetType, field
@@ -54,10 +54,15 @@ class QueryDatacenterOptions(GoStruct, frozen=True, gc=False):
         """The named datacenters and peers, in either form."""
         return [*map(QueryFailoverTarget, self.datacenters or ())] or self.targets or []
 
-    def among(self, nearest: Sequence[str]) -> list[QueryFailoverTarget]:
-        """Returns the targets to try, in order. `nearest` has all other datacenters, the nearest first."""
-        chosen = nearest[: max(self.nearest_n, 0)]
-        others = set(nearest[len(chosen) :])
+    def among(
+        self, nearest: Sequence[str], may_serve: Callable[[str], bool]
+    ) -> list[QueryFailoverTarget]:
+        """Returns the targets to try, in order. `nearest` has all other datacenters, the nearest first.
+
+        One for which `may_serve` is False is tried only if it is named.
+        """
+        chosen = list(filter(may_serve, nearest))[: max(self.nearest_n, 0)]
+        others = set(nearest).difference(chosen)
         named = [target for target in self.named if target.peer or target.datacenter in others]
         return [*map(QueryFailoverTarget, chosen), *named][:_FAILOVERS_MAX]
 

@@ -64,7 +64,12 @@ class _Machines:
         call.authorizer.require("operator:read")
         record = self._membership.refresh()
         rows = await compute(m.summarize_all, record)
-        return m.MachineList(rows, self._context.config.agent_ca.enabled, record.is_strict)
+        return m.MachineList(
+            rows,
+            self._context.config.agent_ca.enabled,
+            record.is_strict,
+            record.roles.granted_names,
+        )
 
     async def withdraw(self, request: m.RevokeRequest, call: Call) -> str:
         call.authorizer.require("operator:write")

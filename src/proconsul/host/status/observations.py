@@ -90,6 +90,8 @@ class ObservedUpstream:
     targets: Sequence[ObservedTarget]
     is_allowed: bool = True
     protocol: str = "tcp"
+    leaves_branch: bool = False
+    """True if this is a branch, and only other datacenters can take the calls."""
 
 
 @dataclass(frozen=True, slots=True)

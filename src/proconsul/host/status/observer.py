@@ -16,6 +16,7 @@ from proconsul.diagnostics.overview.server_rows import Overview
 from proconsul.domain.base import prepared
 from proconsul.domain.mesh.config_entries.service_resolver import ServiceResolverSubset
 from proconsul.domain.mesh.rules import proxy_filter
+from proconsul.domain.mesh.source_names import with_datacenter
 from proconsul.domain.operator.scheduled_snapshots import parse_name
 from proconsul.federation.status.reports import ProbeReport
 from proconsul.federation.status.status_report import FederationStatus
@@ -169,9 +170,16 @@ class _AgentObserver:
         client = self._reader()
         chain = client.mesh.discovery_chain(name, compile_dc=upstream.datacenter or None).chain
         assert chain is not None
+        targets = [self._target(target, cut) for target in chain.targets.values()]
+        here = self._machine.config.datacenter
+        remote = [target.datacenter for target in targets if target.datacenter != here]
+        is_local = not remote or any(row.proxies for row in targets if row.datacenter == here)
+        leaves_branch = not is_local and self._machine.is_in_branch()
+        destination = with_datacenter(remote[0], name) if leaves_branch else name
         return ObservedUpstream(
-            [self._target(target, cut) for target in chain.targets.values()],
-            is_allowed=client.intention.check(source=source, destination=name).allowed,
+            targets,
+            is_allowed=client.intention.check(source=source, destination=destination).allowed,
+            leaves_branch=leaves_branch,
             protocol=chain.protocol,
         )
 

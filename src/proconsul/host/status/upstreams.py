@@ -17,6 +17,7 @@ from proconsul.domain.error_decoder import is_error
 from proconsul.domain.errors import NoPathToDatacenterError
 from proconsul.domain.federation.remedies import investigate
 from proconsul.domain.mesh.local_listeners import is_outbound_only
+from proconsul.domain.mesh.source_names import with_datacenter
 from proconsul.host.services import names, sidecar
 from proconsul.host.services.definition import DeclaredUpstream, Definition
 from proconsul.host.status.advice import explain_call
@@ -78,12 +79,16 @@ def _finding(
     route: ObservedUpstream,
 ) -> Finding | None:
     """Returns why no call can work, or None if some can."""
-    if usable := list(filter(_takes_calls, route.targets)):
-        if route.is_allowed or route.protocol != "tcp" or all(target.peer for target in usable):
-            return None
-        values = {"source": caller.name}
-        return intentions.DENIED.found("its calls are denied", service=upstream.name, values=values)
     here = observed.machine.datacenter
+    usable = list(filter(_takes_calls, route.targets))
+    may_pass = route.is_allowed or route.protocol != "tcp" or all(target.peer for target in usable)
+    if usable and may_pass:
+        return None
+    # A branch sees no instances of a service that it may not call.
+    is_hidden = route.leaves_branch and not any(target.proxies for target in route.targets)
+    if usable or (is_hidden and not route.is_allowed):
+        values = {"source": with_datacenter(here if route.leaves_branch else "", caller.name)}
+        return intentions.DENIED.found("its calls are denied", service=upstream.name, values=values)
     # With failover, a service need not run in every target, so its absence is the last explanation.
     findings = (_without_instance(target, here) for target in route.targets)
     finding = min(findings, key=lambda each: each.cause is calls.NOT_REGISTERED)

@@ -57,7 +57,8 @@ async def withdraw(api: HttpApi, req: ApiRequest) -> Response:
 
 
 async def _change_grant(api: HttpApi, req: ApiRequest, *, is_withdrawal: bool) -> Response:
-    (target, node) = _machine(req)
+    to_branch = _is_set(req, "branch")
+    (target, node) = (req.first("node").lower(), "") if to_branch else _machine(req)
     services = tuple(req.first("services").split(","))
     try:
         check_names(services)
@@ -69,6 +70,7 @@ async def _change_grant(api: HttpApi, req: ApiRequest, *, is_withdrawal: bool) -
         node=node,
         services=services,
         withdraw=is_withdrawal,
+        to_branch=to_branch,
     )
     return api.json(req, await api.agent.rpc(methods.MACHINES_GRANT, request))
 

@@ -12,6 +12,7 @@ from proconsul.domain.catalog.bounds import long_name
 from proconsul.domain.catalog.nearest import RANKING
 from proconsul.domain.enrolment.namesakes import LOCAL_NAMESAKES
 from proconsul.domain.errors import ConnectDisabledError
+from proconsul.domain.federation.roles import ROLES
 from proconsul.domain.mesh.config_entries.resolve import Find
 from proconsul.domain.mesh.discovery_chain.compile import compile_chain
 from proconsul.domain.mesh.discovery_chain.nearest import without_failover
@@ -56,6 +57,7 @@ class DiscoveryChain:
             watch = watch.merged(
                 store.connect.config().watch,
                 store.metadata.watch(RANKING),
+                store.metadata.watch(ROLES),
                 store.metadata.watch(LOCAL_NAMESAKES),
             )
             index = max(index, store.metadata.last_write(), store.connect.trust_domain_index)
@@ -71,7 +73,7 @@ class DiscoveryChain:
         return "default" if request.any_form or request.evaluate_in_partition is not UNSET else ""
 
     def _compiled(self, request: DiscoveryChainRequest, find: Find) -> DiscoveryChainResponse:
-        entries = ChainEntries.of(find)
+        entries = ChainEntries.of(find, self._context.membership.refresh().roles)
         if request.without_nearest:
             entries = replace(entries, failover=lambda _service: None)
         elif local := self._context.store.metadata.get(LOCAL_NAMESAKES).value:

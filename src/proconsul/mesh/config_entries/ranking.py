@@ -13,6 +13,7 @@ import math
 from proconsul.cluster.router import Router
 from proconsul.domain.catalog.nearest import RANKING, WINDOW, Neighbor, rank
 from proconsul.domain.federation.states import exposed
+from proconsul.domain.mesh.config_entries.kinds import SERVICE_RESOLVER, ServiceResolverConfigEntry
 from proconsul.domain.mesh.config_entries.service_failover import (
     NEAREST,
     SERVICE_FAILOVER,
@@ -83,11 +84,20 @@ class Ranking:
             name for name in ranked if name in known or context.store.federation.get(name).value
         ]
         names = dict.fromkeys([*kept, *known])
-        here = context.datacenter
-        roles = context.membership.roles
-        return [name for name in names if name != here and not roles.are_branches(here, name)][
-            :PROBED_MAX
-        ]
+        skipped = {context.datacenter, *self._unused_branches()}
+        return [name for name in names if name not in skipped][:PROBED_MAX]
+
+    def _unused_branches(self) -> set[str]:
+        """Returns the branches that have no granted name, and that no resolver's failover names."""
+        roles = self._context.membership.roles
+        unused = set(roles.branches).difference(roles.granted_names)
+        for entry in (
+            self._context.store.config_entries.all(SERVICE_RESOLVER).value if unused else ()
+        ):
+            if isinstance(entry, ServiceResolverConfigEntry):
+                for failover in (entry.failover or {}).values():
+                    unused -= {target.datacenter for target in failover.alternatives()}
+        return unused
 
     async def _round_trip_ms(self, datacenter: str) -> int | None:
         """Returns the time until the first server responds, or None if none does."""

@@ -23,7 +23,6 @@ from proconsul.server.catalog.imported import catalog_for
 from proconsul.server.catalog.near import near
 from proconsul.server.context import ServerContext
 from proconsul.server.reads import RequestError, Scanner, count_query, select_rows
-from proconsul.state.store import Store
 from proconsul.state.watch import QueryResult
 from proconsul.util.steps import Steps, filter_rows
 
@@ -148,7 +147,7 @@ class HealthEndpoints:
             result = acl.result(index, c.IndexedCheckServiceNodes(nodes=rows), watch)
             is_ours = name == request.service_name and not request.peer_name
             if request.with_failover and is_ours and not any(row.is_passing for row in rows):
-                return _with_failover(store, self._context.datacenter, name, result)
+                return _with_failover(self._context, name, result)
             return result
 
         count_query(self._context, "consul.health.service.query", request)
@@ -169,12 +168,14 @@ def _is_healthy(filter_type: int, row: c.CheckServiceNode) -> bool:
 
 
 def _with_failover(
-    store: Store, here: str, service: str, local: QueryResult[c.IndexedCheckServiceNodes]
+    context: ServerContext, service: str, local: QueryResult[c.IndexedCheckServiceNodes]
 ) -> QueryResult[c.IndexedCheckServiceNodes]:
     """Adds the datacenters to which DNS fails over. A blocking query also ends when these change."""
+    store = context.store
+    here = context.datacenter
     index, _, watch = store.config_entries.get(SERVICE_FAILOVER, service)
     response = local.value
-    entries = ChainEntries.of(store.config_entries.find)
+    entries = ChainEntries.of(store.config_entries.find, context.membership.refresh().roles)
     if fails_over(service, entries):
         ranking = store.metadata.get(RANKING)
         index = max(index, ranking.index)

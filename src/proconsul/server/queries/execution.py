@@ -8,6 +8,7 @@ from __future__ import annotations
 import asyncio
 import logging
 from collections.abc import Callable
+from functools import partial
 
 from msgspec import UNSET
 from msgspec.structs import replace
@@ -152,7 +153,8 @@ class Execution:
         failovers = 0
         service = query.service
         nearest = [dc for dc in self._datacenters() if dc != self._context.datacenter]
-        for target in service.failover.among(nearest):
+        may_serve = partial(self._context.membership.roles.may_serve, service=service.service)
+        for target in service.failover.among(nearest, may_serve):
             failovers += 1
             remote = q.PreparedQueryExecuteRemoteRequest(
                 datacenter=target.datacenter,

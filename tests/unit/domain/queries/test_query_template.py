@@ -56,7 +56,9 @@ def test_every_text_of_the_service_is_filled_in() -> None:
 def test_failover_targets_are_filled_in() -> None:
     failover = QueryDatacenterOptions(targets=[QueryFailoverTarget("${name.suffix}")])
     query = rendered(template(ServiceQuery("web", failover)), "geo-dc9")
-    assert [target.datacenter for target in query.service.failover.among(["dc2", "dc9"])] == ["dc9"]
+    assert [
+        target.datacenter for target in query.service.failover.among(["dc2", "dc9"], lambda _: True)
+    ] == ["dc9"]
 
 
 @pytest.mark.parametrize(("others", "target"), [(["dc2"], "dc3"), (None, "")])

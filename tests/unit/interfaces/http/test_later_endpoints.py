@@ -225,7 +225,7 @@ async def test_a_query_fails_over_to_datacenters_and_peers(target: Any) -> None:
     failover = {"NearestN": 0, "Datacenters": None, "Targets": [target]}
     body = json.dumps({"Name": "q", "Service": {"Service": "web", "Failover": failover}})
     assert (await send_request(api, "POST", "/v1/query", body)).status == 200
-    [found] = agent.calls[-1][1].query.service.failover.among(["dc3", "dc2"])
+    [found] = agent.calls[-1][1].query.service.failover.among(["dc3", "dc2"], lambda _: True)
     assert {"Peer": found.peer or "", "Datacenter": found.datacenter} == target
 
 

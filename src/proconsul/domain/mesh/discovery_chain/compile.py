@@ -219,15 +219,16 @@ def _shown_target(
     name = f"{'.'.join(filter(None, labels))}.internal.{request.trust_domain}"
     external_sni = _external_sni(target, entries)
     mode = _gateway_mode(target, request, entries)
+    mode = "" if mode is None else request.override_mesh_gateway or mode
+    if target.datacenter != request.use_datacenter and entries.roles.is_branch(target.datacenter):
+        mode = "local"  # Sidecars dial no address that a branch has chosen.
     shown = t.DiscoveryTarget(
         id=target.id,
         service=target.service,
         service_subset=target.subset,
         namespace=target.namespace,
         datacenter=target.datacenter,
-        mesh_gateway=MeshGatewayConfig(
-            "" if mode is None else request.override_mesh_gateway or mode
-        ),
+        mesh_gateway=MeshGatewayConfig(mode),
         subset=(resolver.subsets or {}).get(target.subset, ServiceResolverSubset()),
         external=bool(external_sni),
         sni=external_sni or name,

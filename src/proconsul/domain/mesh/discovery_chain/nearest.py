@@ -41,7 +41,12 @@ def _candidates(
     entry = entries.failover(service) or entries.failover(WILDCARD)
     if entry is None or here in (entry.separate or ()):
         return []
-    return [neighbor for neighbor in ranking if entry.includes(neighbor.datacenter)]
+    return [
+        neighbor
+        for neighbor in ranking
+        if entry.includes(neighbor.datacenter)
+        and entries.roles.may_serve(neighbor.datacenter, service)
+    ]
 
 
 def dns_failover(

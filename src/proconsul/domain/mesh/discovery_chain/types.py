@@ -12,6 +12,7 @@ from proconsul.domain.base import GoStruct, Int64
 from proconsul.domain.catalog.nearest import Neighbor
 from proconsul.domain.catalog.types import EnvoyExtension, MeshGatewayConfig, TransparentProxyConfig
 from proconsul.domain.codec.json_view import DurationString, LaterDuration
+from proconsul.domain.federation.roles import Roles
 from proconsul.domain.fields import Later, Tag
 from proconsul.domain.mesh.config_entries.kinds import (
     PROXY_CONFIG_GLOBAL,
@@ -145,6 +146,9 @@ class DiscoveryChainResponse(QueryMeta, frozen=True, gc=False):
     chain: CompiledDiscoveryChain | None = None
 
 
+_NO_BRANCHES = Roles()
+
+
 class ChainEntries(Struct, frozen=True):
     """Returns the config entries that may be in a chain by a service's name, and None if there is none."""
 
@@ -154,9 +158,11 @@ class ChainEntries(Struct, frozen=True):
     service: Callable[[str], ServiceConfigEntry | None]
     proxy: ProxyConfigEntry | None = None
     failover: Callable[[str], ServiceFailoverConfigEntry | None] = lambda _service: None
+    roles: Roles = _NO_BRANCHES
+    """They say which datacenters are branches, and which names those may serve."""
 
     @classmethod
-    def of(cls, lookup: Callable[[str, str], Any]) -> Self:
+    def of(cls, lookup: Callable[[str, str], Any], roles: Roles | None = None) -> Self:
         """`lookup` finds an entry by kind and name. It is called only when the entry is needed."""
         return cls(
             router=partial(lookup, SERVICE_ROUTER),
@@ -165,6 +171,7 @@ class ChainEntries(Struct, frozen=True):
             service=partial(lookup, SERVICE_DEFAULTS),
             proxy=lookup(PROXY_DEFAULTS, PROXY_CONFIG_GLOBAL),
             failover=partial(lookup, SERVICE_FAILOVER),
+            roles=roles or _NO_BRANCHES,
         )
 
 

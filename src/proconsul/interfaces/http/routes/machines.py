@@ -65,7 +65,7 @@ OPERATIONS = (
             "`Datacenter`, `Node`, `Roles`, `Keys`, `Invitation`, its granted `Services`, a "
             "[`State`](../how-to/machines.md#list-the-machines), and the times `Enrolled` and "
             "`Ended`. `Managed` is false without the managed CA, and `Complete` is false during an "
-            "upgrade."
+            "upgrade. `BranchServices` has the names that were granted to branches."
         ),
         needs=["operator:read"],
         supports=Supports.DC,
@@ -93,6 +93,11 @@ OPERATIONS = (
         parameters=[
             QueryParameter("node", str, "`NODE` or `DATACENTER/NODE`", is_required=True),
             QueryParameter("services", str, "The names, separated by commas", is_required=True),
+            QueryParameter(
+                "branch",
+                PRESENCE,
+                "`node` is a branch, and calls may fail over to it for these names",
+            ),
         ],
         returns=list[str],
         example_query="node=dc1/app1&services=api",
@@ -110,6 +115,11 @@ OPERATIONS = (
         parameters=[
             QueryParameter("node", str, "`NODE` or `DATACENTER/NODE`", is_required=True),
             QueryParameter("services", str, "The names, separated by commas", is_required=True),
+            QueryParameter(
+                "branch",
+                PRESENCE,
+                "`node` is a branch, and calls may fail over to it for these names",
+            ),
         ],
         returns=list[str],
         example_query="node=dc1/app1&services=billing",
