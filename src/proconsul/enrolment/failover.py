@@ -82,7 +82,7 @@ async def keep_entries(context: ServerContext, lock: asyncio.Lock) -> None:
 
 
 def _changes(context: ServerContext) -> Iterator[ConfigEntryRequest]:
-    """Each service with a machine's token or a branch's grant gets an entry, unless an operator's entry covers it."""
+    """Each added service and each name of a branch gets an entry, unless an operator's entry covers it."""
     tokens = service_tokens(context)
     default = stored_entry(context, WILDCARD)
     stored = {row.name for row in context.store.config_entries.all(SERVICE_FAILOVER).value}

@@ -75,7 +75,7 @@ class Installed:
         return f"`proconsul {arguments}{f' -dir {self.directory}' if self.directory else ''}`"
 
     def is_in_branch(self) -> bool:
-        """Returns True if the machine's tokens are local, as only a branch's are. False if that is unknown."""
+        """Returns True if the machine's tokens are local, as only a branch's are. False if unknown."""
         if self.config.identity.is_primary or not self.config.agent_ca.enabled:
             return False
         try:

@@ -68,7 +68,7 @@ class MachineList(GoStruct, frozen=True):
     """False without the managed CA. Nothing is listed then."""
     complete: bool = False
     """False while machines of an older build may be missing."""
-    branch_services: dict[str, list[str]] = {}
+    branch_services: dict[str, list[str]] = field(default_factory=dict)
     """The names that were granted to each branch as a whole."""
 
 
