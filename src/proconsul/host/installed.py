@@ -76,7 +76,7 @@ class Installed:
 
     def is_in_branch(self) -> bool:
         """Returns True if the machine's tokens are local, as only a branch's are. False if unknown."""
-        if self.config.identity.is_primary or not self.config.agent_ca.enabled:
+        if self.stamp is None:
             return False
         try:
             return self.agent(AgentTokenKind.DNS).acl.own_token().local

@@ -28,7 +28,8 @@ class MachineOperations(ApiGroup[ClientT]):
 
         Each of the `Machines` has `Datacenter`, `Node`, `Roles`, `Keys`, `Invitation`, its granted
         `Services`, a `State`, and the times `Enrolled` and `Ended`. `Managed` is false without the
-        managed CA, and `Complete` is false during an upgrade.
+        managed CA, and `Complete` is false during an upgrade. `BranchServices` has the names that
+        were granted to branches.
 
         Permissions: operator:read.
 
@@ -45,7 +46,9 @@ class MachineOperations(ApiGroup[ClientT]):
         )
 
     @operation
-    def grant_services(self, *, node: str, services: str) -> ApiCall[builtins.list[str]]:
+    def grant_services(
+        self, *, node: str, services: str, branch: bool = False
+    ) -> ApiCall[builtins.list[str]]:
         """Grants service names to a machine.
 
         It returns the names that the machine has afterwards.
@@ -55,16 +58,19 @@ class MachineOperations(ApiGroup[ClientT]):
         Args:
             node: `NODE` or `DATACENTER/NODE`
             services: The names, separated by commas
+            branch: `node` is a branch, and calls may fail over to it for these names
         """
         return ApiCall(
             "PUT",
             "/v1/operator/machines/services",
-            query={"node": node, "services": services},
+            query={"node": node, "services": services, "branch": branch or None},
             returns="list[str]",
         )
 
     @operation
-    def withdraw_services(self, *, node: str, services: str) -> ApiCall[builtins.list[str]]:
+    def withdraw_services(
+        self, *, node: str, services: str, branch: bool = False
+    ) -> ApiCall[builtins.list[str]]:
         """Withdraws service names from a machine, and ends its tokens for them.
 
         It returns the names that the machine has afterwards.
@@ -74,11 +80,12 @@ class MachineOperations(ApiGroup[ClientT]):
         Args:
             node: `NODE` or `DATACENTER/NODE`
             services: The names, separated by commas
+            branch: `node` is a branch, and calls may fail over to it for these names
         """
         return ApiCall(
             "DELETE",
             "/v1/operator/machines/services",
-            query={"node": node, "services": services},
+            query={"node": node, "services": services, "branch": branch or None},
             returns="list[str]",
         )
 
