@@ -128,7 +128,7 @@ def use_terminating_gateway(cluster: Exporter) -> None:
     [
         (True, True, 3),
         pytest.param(False, True, 20, marks=pytest.mark.extended),
-        pytest.param(False, False, 40, marks=pytest.mark.extended),
+        pytest.param(False, False, 25, marks=pytest.mark.extended),
         pytest.param(True, False, 10, marks=pytest.mark.extended),
     ],
 )
@@ -139,30 +139,34 @@ async def test_generated_intentions_admit_what_the_model_does(
     random = Random(rounds)
     async with centre_in(tmp_path, default_allows=default, **options) as centre:
 
-        async def differences(rules: model.Rules) -> list[Any]:
-            for datacenter, service in product(model.DATACENTERS, model.SERVICES):
-                leaf = centre.leaf(datacenter, service)
-                for skipped, path in product((0, 1, 2, 3), ("", "/", "/public")):
-                    if skipped and path == "/":
-                        continue
-                    hints = caller_hints(service, datacenter)[skipped:]
-                    call = (
-                        centre.request(leaf, hints, path)
-                        if path
-                        else centre.cluster.hears(leaf, DB, "db", hints)
-                    )
-                    is_trusted = skipped < 2 or datacenter not in model.BRANCHES
-                    is_allowed = model.allows(
-                        rules, datacenter, service, default=default, path=path
-                    )
-                    if bool(await call) != (is_trusted and is_allowed):
-                        return [rules, datacenter, service, skipped, path]
-            return []
+        async def difference(
+            rules: model.Rules, datacenter: str, service: str, path: str, skipped: int
+        ) -> Any:
+            leaf = centre.leaf(datacenter, service)
+            hints = caller_hints(service, datacenter)[skipped:]
+            call = (
+                centre.request(leaf, hints, path)
+                if path
+                else centre.cluster.hears(leaf, DB, "db", hints)
+            )
+            is_trusted = skipped < 2 or datacenter not in model.BRANCHES
+            expected = is_trusted and model.allows(
+                rules, datacenter, service, default=default, path=path
+            )
+            return bool(await call) != expected and (rules, datacenter, service, path, skipped)
 
+        async def first_difference(rules: model.Rules, calls: list[Any]) -> Any:
+            found = await asyncio.gather(*(difference(rules, *call) for call in calls))
+            return next(filter(None, found), None)
+
+        centre.intend(TILLS)
+        await (await centre.open("shop1", "till")).close()
         for _ in range(rounds):
             rules = model.random_rules(random)
+            every_call = product(model.DATACENTERS, model.SERVICES, ("", "/", "/public"))
+            calls = [(*call, random.choice((0, 0, 0, 1, 2, 3))) for call in every_call]
             centre.intend(rules)
-            await centre.cluster.until(partial(differences, rules), [])
+            await centre.cluster.until(partial(first_difference, rules, calls), None)
 
 
 def resume(

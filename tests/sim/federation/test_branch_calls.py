@@ -76,7 +76,7 @@ def test_a_branch_attracts_calls_and_queries_only_while_the_name_is_granted(
     s1.run("machines grant -branch dc2 pay")
     federation.until(lambda: attracts() == {True})
     assert "fail over to dc2 for other, pay" in s1.run("machines list")
-    assert "pay" in s1.try_run("federation what-if -lose dc2").output
+    assert "pay" in s1.try_run("federation what-if dc2").output
     snapshot = federation.snapshot("dc1")
     s1.run("machines withdraw -branch dc2 pay")
     federation.until(lambda: attracts() == {False}, 10)
