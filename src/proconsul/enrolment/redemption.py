@@ -126,6 +126,7 @@ class Redemption:
         former = listed if listed and listed.roles != machine.roles else None
         if former:
             invitation_rules.check_reuse(context.membership.refresh(), invitation, former)
+            roles.check_date(former)
             roles.check_dropped_roles(context.membership.current, former, machine.roles)
         return _Approval(
             invitation=invitation,

@@ -18,6 +18,7 @@ from proconsul.enrolment.sites import PROBLEM_CHARS_MAX
 from proconsul.enrolment.token_recovery.claims import authenticate
 from proconsul.rpc import methods
 from proconsul.server.context import ServerContext
+from proconsul.server.membership_validation import UNIX_S_MAX
 from proconsul.util.errors import ProconsulError
 from proconsul.util.printable import printable
 
@@ -62,6 +63,12 @@ def check_dropped_roles(record: Membership, machine: ListedMachine, roles: tuple
                 f"{machine.node} is the last {role} of {name}: first add another with"
                 f" `proconsul federation invite -role {role} {name}`"
             )
+
+
+def check_date(machine: ListedMachine) -> None:
+    """Raises `EnrolmentRefusedError` if no later row would be valid. A branch dates its own rows."""
+    if machine.enrolled_s >= UNIX_S_MAX:
+        raise EnrolmentRefusedError(f"the enrolment of {machine.node} has a false date: revoke it")
 
 
 async def free_vote(context: ServerContext, machine: ListedMachine, roles: tuple[str, ...]) -> None:

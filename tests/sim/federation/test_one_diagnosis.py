@@ -7,16 +7,13 @@ from __future__ import annotations
 
 import json
 import re
-from types import SimpleNamespace
 from typing import Any
 
 import pytest
 
-from proconsul.host.installed import Installed
-from proconsul.host.setup.readiness import wait_until_ready
-from proconsul.util.command_errors import CommandError
 from tests.sim.federation.layouts import client_in_secondary, only_primary, starts_from
-from tests.support.simulation.commands import Result, run_blocking
+from tests.support.simulation.administration import verdict_of_setup
+from tests.support.simulation.commands import Result
 from tests.support.simulation.federation import Federation
 from tests.support.simulation.machine import Machine
 from tests.support.simulation.services import AddedService
@@ -62,24 +59,6 @@ def problems_of(machine: Machine, destination: str = "api") -> list[Any]:
 
 def causes_of(machine: Machine, destination: str = "api") -> set[str | None]:
     return {problem and problem["Cause"] for problem in problems_of(machine, destination)}
-
-
-def verdict_of_setup(machine: Machine, wan_host: str) -> str:
-    """Returns what `setup` prints after it has started the units, for which there is no systemd here."""
-    lines: list[str] = []
-
-    def wait() -> None:
-        installed = Installed.load(machine.directory)
-        spec: Any = SimpleNamespace(
-            directory=machine.directory, stamp=installed.stamp, wan_address=(wan_host, 8443)
-        )
-        try:
-            wait_until_ready(spec, installed.config, 25, lines.append)
-        except CommandError as error:
-            lines.append(str(error))
-
-    machine.wait(run_blocking(wait))
-    return "\n".join(lines)
 
 
 @starts_from(web_calls_api_in_the_primary)

@@ -18,7 +18,7 @@ from proconsul.domain.errors import DomainError, EnrolmentRefusedError, Permissi
 from proconsul.domain.federation.membership import ListedMachine, Membership
 from proconsul.domain.federation.roles import Roles
 from proconsul.domain.federation.token_ledger import TokenLedger, token_row
-from proconsul.enrolment import redemption
+from proconsul.enrolment import redemption, roles
 from proconsul.enrolment.client import enrol
 from proconsul.enrolment.invitation_rules import check_branch
 from proconsul.enrolment.token_recovery.claims import is_entitled
@@ -27,6 +27,7 @@ from proconsul.enrolment.validation import checked_site
 from proconsul.pki.agent_ca import new_key
 from proconsul.pki.token_claims import sign_claim
 from proconsul.rpc import methods
+from proconsul.server.membership_validation import UNIX_S_MAX
 from tests.support.enrolment_support import GOSSIP_KEY, Cluster, applicant, started_primary
 
 cluster = pytest.fixture(started_primary, name="cluster")
@@ -112,6 +113,12 @@ def test_a_branch_redeems_only_its_own_invitations_and_gets_no_token_for_a_clust
             check_branch(ROLES, replace(invitation, datacenter=other), server, "shop")
     with pytest.raises(EnrolmentRefusedError, match="Helm chart"):
         check_branch(ROLES, invitation, replace(server, cluster_token=str(uuid.uuid4())), "")
+
+
+def test_a_branch_cannot_make_the_primary_sign_a_row_that_other_servers_refuse() -> None:
+    roles.check_date(replace(SERVER, enrolled_s=UNIX_S_MAX - 1))
+    with pytest.raises(EnrolmentRefusedError, match="false date"):
+        roles.check_date(replace(SERVER, enrolled_s=UNIX_S_MAX))
 
 
 @pytest.fixture

@@ -5,9 +5,12 @@ Its own machine cannot tell: a check only dials the local address, and a NAT nee
 
 from __future__ import annotations
 
+from msgspec.structs import replace
+
 from proconsul.domain.diagnosis.causes import machine as causes
 from proconsul.domain.diagnosis.causes import routes
 from proconsul.domain.diagnosis.findings import Finding
+from proconsul.domain.federation.remedies import investigate
 from proconsul.federation.status.reports import ProbeReport
 from proconsul.host.status.observations import LocalMachine
 
@@ -49,6 +52,18 @@ def witness_finding(
     ours = (row for row in link.warnings if any(machine.node in step.nodes for step in row.steps))
     failures = [*link.outbound_faults(), *ours, *filter(None, [link.detour])]
     return failures[0].finding(here) if failures else None
+
+
+def branch_finding(machine: LocalMachine, witness: str, own: ProbeReport) -> Finding | None:
+    """Returns None if `witness` can have dialled back only through this gateway.
+
+    A branch may not read the probes of another datacenter.
+    """
+    if {row.node for row in own.gateways.get(machine.datacenter, ())} <= {machine.node}:
+        return None
+    reason = f"{witness} reaches this branch, but perhaps through another gateway"
+    finding = machine.found(causes.GATEWAY_UNVERIFIED, reason)
+    return replace(finding, remedy=investigate(f"check the federation's status in {witness}"))
 
 
 def is_unreachable(machine: LocalMachine, finding: Finding) -> bool:

@@ -14,7 +14,12 @@ from proconsul.federation.status.reports import ProbeReport
 from proconsul.host import texts, units
 from proconsul.host.installed import Installed
 from proconsul.host.progress import Progress
-from proconsul.host.setup.reachability import choose_witness, is_unreachable, witness_finding
+from proconsul.host.setup.reachability import (
+    branch_finding,
+    choose_witness,
+    is_unreachable,
+    witness_finding,
+)
 from proconsul.host.setup.spec import MachineSpec
 from proconsul.host.status.advice import remedy_on
 from proconsul.host.status.observations import LocalMachine
@@ -115,9 +120,12 @@ def _find_witness(machine: LocalMachine, client: Client, address: str) -> str | 
                 node=machine.node,
                 service=GATEWAY_SERVICE,
             )
-        witness = choose_witness(machine, to_report(client.federation.links(), ProbeReport))
+        ours = to_report(client.federation.links(), ProbeReport)
+        witness = choose_witness(machine, ours)
         if isinstance(witness, Finding):
             return witness
+        if client.acl.own_token().local:  # Only a branch's machines have local tokens.
+            return branch_finding(machine, witness, ours) or witness
         theirs = to_report(client.federation.links(dc=witness), ProbeReport)
     except ApiError as error:
         return machine.found(
