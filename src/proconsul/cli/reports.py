@@ -87,7 +87,11 @@ def numbered(exposures: Iterable[Exposure]) -> Iterator[str]:
         yield from (f"     $ {command}" for command in exposure.commands)
 
 
-def topology_lines(relays: Sequence[str], spokes: Sequence[str]) -> Iterator[str]:
-    """Yields a line that names the relays and spokes, if there are any."""
+def topology_lines(
+    relays: Sequence[str], spokes: Sequence[str], branches: Sequence[str] = ()
+) -> Iterator[str]:
+    """Yields a line that names the relays, spokes and branches, if there are any."""
     if relays:
-        yield printable(f"Relays: {', '.join(relays)}; spokes: {', '.join(spokes) or 'none'}")
+        full = [name for name in spokes if name not in branches]
+        line = f"Relays: {', '.join(relays)}; spokes: {', '.join(full) or 'none'}"
+        yield printable(f"{line}; branches: {', '.join(branches)}" if branches else line)

@@ -65,6 +65,9 @@ class QuerySource(GoStruct, frozen=True, gc=False):
 class DatacentersRequest(QueryOptions, frozen=True, gc=False):
     """The request of `Catalog.ListDatacenters`."""
 
+    for_reports: bool | UnsetType = UNSET
+    """Only ours: leaves out those that give our datacenter no reports. A branch then lists only itself."""
+
 
 class DCSpecificRequest(QueryOptions, frozen=True, gc=False):
     """A query about one datacenter."""

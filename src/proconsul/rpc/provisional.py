@@ -7,9 +7,6 @@ PROVISIONAL = BranchAccess("Anything.", EVERYTHING, request_bytes_max=REQUEST_BY
 NAMES = """
 
 
-FederationState.Apply FederationState.List FederationState.Get Status.RaftStats Status.Inspect
-Internal.FederationSurvey Internal.FederationLinks Internal.ServerDetails Status.Clock Status.DialBack
-Federation.ServiceNames Federation.History Internal.ReplicationProblems ACL.ReplicationStatus
 
 
 """.split()  # noqa: SIM905 - one paragraph for each feature

@@ -4,6 +4,8 @@ from __future__ import annotations
 
 import re
 
+NAME_CHARS_MAX = 128
+TEXT_CHARS_MAX = 400
 _CONTROL = re.compile(r"(?!\r\n)[\x00-\x08\x0b-\x1f\x7f-\x9f]")
 
 
@@ -15,3 +17,13 @@ def printable(text: str) -> str:
 def escape_controls(text: str) -> str:
     """Escapes control characters except tabs and line ends. A JSON document keeps its meaning."""
     return _CONTROL.sub(lambda found: f"\\u{ord(found[0]):04x}", text)
+
+
+def plain_name(name: str) -> str:
+    """Returns an untrusted name as one short word, which cannot change the meaning of a remedy."""
+    return re.sub(r"[^\w.:\[\]-]|^-", "_", name[:NAME_CHARS_MAX], flags=re.ASCII)
+
+
+def plain_text(text: str) -> str:
+    """Returns untrusted text as one short line, without the marks of a command or the syntax of a shell."""
+    return re.sub(r"[^ -~]|[$|&<>\\]", "?", re.sub(r'[`"]', "'", text[:TEXT_CHARS_MAX]))

@@ -71,15 +71,24 @@ def test(parsed: Parsed) -> int:
 
 def _paragraphs(parsed: Parsed, report: MatrixReport) -> Iterator[str]:
     datacenters = report.datacenters
+    branches = report.branches or ()
     yield from table(
         ["Datacenter", "State", "Leader", "Servers", "Gateways", "View"],
-        [_summary(row, report.primary_datacenter) for row in datacenters],
+        [_summary(row, report) for row in datacenters],
     )
-    yield from topology_lines(report.relays or (), report.spokes or ())
-    names = [row.name for row in datacenters]
-    if cells := {(link.source, link.to): _cell(link) for link in report.links}:
+    yield from topology_lines(report.relays or (), report.spokes or (), branches)
+    names = [row.name for row in datacenters if row.name not in branches]
+    cells = {(link.source, link.to): _cell(link) for link in report.links}
+    if any(source in names and to in names for source, to in cells):
         grid = [[source, *(cells.get((source, to), "-") for to in names)] for source in names]
         yield from table(["From \\ To", *names], grid)
+    # Branches have no columns in the grid, because there may be a hundred of them.
+    pairs = [
+        [branch, name, cells.get((branch, name), "-"), cells.get((name, branch), "-")]
+        for branch in branches
+        for name in names
+    ]
+    yield from table(["Branch", "Link with", "From the branch", "To the branch"], pairs)
     replicas = [
         [row.name, kind.kind, _state(kind), _lag(kind), kind.last_success or "never"]
         for row in datacenters
@@ -91,10 +100,11 @@ def _paragraphs(parsed: Parsed, report: MatrixReport) -> Iterator[str]:
         yield f"{report.omitted} more datacenters are not shown."
 
 
-def _summary(row: MatrixDatacenter, primary: str) -> list[str]:
+def _summary(row: MatrixDatacenter, report: MatrixReport) -> list[str]:
+    role = " (branch)" if row.name in (report.branches or ()) else ""
     is_old = row.view in {"unreachable", "pending"} and row.last_seen_seconds is not None
     return [
-        row.name + (" (primary)" if row.name == primary else ""),
+        row.name + (" (primary)" if row.name == report.primary_datacenter else role),
         _state(row),
         row.leader or "-",
         _count(row.servers),
@@ -119,7 +129,7 @@ def _cell(link: Link) -> str:
         return f"FAILS ({failing_part(link.problem)})"
     if link.state == "unknown":
         return "unknown"
-    text = f"{link.round_trip_ms:.1f} ms" + (f" via {link.via}" if link.via else "")
+    text = f"{link.round_trip_ms or 0:.1f} ms" + (f" via {link.via}" if link.via else "")
     if link.problem:
         text += " DETOUR" if link.problem.cause == routes.DETOUR.code else " DEGRADED"
     return text

@@ -68,13 +68,14 @@ def _show_impact(parsed: Parsed, report: FederationStatus) -> None:
 def render(report: FederationStatus) -> Iterator[str]:
     """Yields the lines of the report in its readable form."""
     role = "primary" if report.datacenter == report.primary_datacenter else "secondary"
+    role = "branch" if report.datacenter in report.branches else role
     leader = "leader" if report.leader else "follower"
     yield f"Seen from {report.node} in {report.datacenter} ({role}, {leader})"
     yield f"Route: {report.route}"
     yield from (
         f"Raft: {row.lineage.describe()}" for row in report.datacenters if row.local and row.lineage
     )
-    yield from topology_lines(report.relays, report.spokes)
+    yield from topology_lines(report.relays, report.spokes, report.branches)
     if promotion := report.promotion:
         yield from _promotion(promotion)
     is_cut = any(
@@ -218,8 +219,9 @@ def _replication(status: ReplicationRow | None, *, is_cut: bool) -> Iterator[str
 def _summary(row: DatacenterRow) -> list[str]:
     alive = row.alive_servers
     failed = row.failed_servers
+    role = " (primary)" if row.primary else " (branch)" if row.branch else ""
     return [
-        row.datacenter + (" (own)" if row.local else " (primary)" if row.primary else ""),
+        row.datacenter + (" (own)" if row.local else role),
         "NO" if not row.reachable else "PARTLY" if row.problems else "yes",
         _milliseconds(row.round_trip_ms) + (f" via {row.via}" if row.via else ""),
         row.leader or _DASH,
@@ -275,7 +277,8 @@ def _details(row: DatacenterRow, elsewhere: dict[str, str], order: list[str]) ->
         if server.reachable and server.status == "alive":
             continue
         state = "answers" if server.reachable else f"{server.hop} failed"
-        lines.append(f"  server {server.node} at {server.address}: {server.status}, {state}")
+        place = f" at {server.address}" if server.address else ""
+        lines.append(f"  server {server.node}{place}: {server.status}, {state}")
         if server.reason not in shown_reasons and server.fault not in explained:
             lines += _failure(server, "    ")
     for gateway in row.gateways:

@@ -22,9 +22,11 @@ from proconsul.domain.options import DCSpecificRequest
 from proconsul.pki.descriptions import describe_certificates
 from proconsul.rpc import methods
 from proconsul.runtime.workers import compute
+from proconsul.util.errors import WireError
 from proconsul.wire.gotime import ZERO_TIME_NS, decode_time
 
 HOLDERS_SHOWN_MAX = 16
+BRANCH_ROWS_MAX = 2000
 
 
 class DatacenterCertificates(NamedTuple):
@@ -37,6 +39,7 @@ class DatacenterCertificates(NamedTuple):
     tokens: Sequence[ACLTokenListStub] = ()
     is_complete: bool = True
     """False if an agent may hold leaves that are not listed."""
+    is_branch: bool = False
 
 
 class Expiring(Struct, rename=wire_name):
@@ -92,13 +95,28 @@ async def collect(
             datacenter=datacenter, include_local=True, include_global=True
         )
         tokens = await client.optional("tokens", methods.ACL_TOKEN_LIST, listing)
-    return DatacenterCertificates(
+    found = DatacenterCertificates(
         agents,
         await compute(_authorities, roots),
         held.short_id(roots[0].signing_key_id) if roots else "",
         (tokens and tokens.tokens) or (),
         is_complete,
+        is_branch=datacenter in client.branches,
     )
+    if found.is_branch:
+        await compute(_check_branch, datacenter, found)
+    return found
+
+
+def _check_branch(datacenter: str, found: DatacenterCertificates) -> None:
+    """Raises `WireError` for rows that would fail or flood the report on all datacenters."""
+    table = _Table(datetime.now(UTC))
+    try:
+        table.add_datacenter(datacenter, found)
+    except (ValueError, OverflowError, OSError) as error:
+        raise WireError(f"it reports an invalid time: {error}") from None
+    if len(table.rows()) > BRANCH_ROWS_MAX:
+        raise WireError(f"it lists more than {BRANCH_ROWS_MAX} items: run this in the branch")
 
 
 def _gaps(datacenter: str, agents: Sequence[held.AgentCertificates]) -> list[DatacenterFinding]:
@@ -135,10 +153,13 @@ def report(
     """Joins the datacenters. A certificate that is used in several places gets one row."""
     table = _Table(now)
     rotation = []
-    for name, found in collected.items():
+    # Branches come last, because the first description of a certificate or a signer counts.
+    for name, found in sorted(
+        collected.items(), key=lambda pair: bool(pair[1] and pair[1].is_branch)
+    ):
         if found is not None:
             table.add_datacenter(name, found)
-            if found.authorities:
+            if found.authorities and not found.is_branch:  # A branch has its own root.
                 rotation.append(_rotation(name, found, collected.get(primary)))
     return CertificatesReport(table.rows(), rotation, gaps)
 
@@ -168,11 +189,13 @@ class _Table:
 
     def __init__(self, now: datetime) -> None:
         self._now = now
+        self._is_in_branch = False
         self._rows: dict[str, tuple[held.HeldCertificate, Expiring]] = {}
         self._signers: dict[str, Expiring] = {}
         """CAs by their key, and by their name for certificates that name no key."""
 
     def add_datacenter(self, datacenter: str, found: DatacenterCertificates) -> None:
+        self._is_in_branch = found.is_branch
         signer = next((ca for ca in found.authorities if ca.key == found.signing_key), None)
         for authority in found.authorities:
             self._add(datacenter, authority, is_used=authority in (found.authorities[0], signer))
@@ -196,6 +219,8 @@ class _Table:
         begins, ends = (datetime.fromtimestamp(at, UTC) for at in (found.begins_s, found.ends_s))
         new = Expiring(found.id, found.kind, found.name, found.serial, found.issuer, begins, ends)
         _, row = self._rows.setdefault(found.id, (found, new))
+        if self._is_in_branch and row.datacenters not in ([], [datacenter]):
+            is_used = False  # A branch must not change the status of another datacenter's row.
         if datacenter not in row.datacenters:
             row.datacenters.append(datacenter)
         if found.kind in {held.AGENT_CA, held.MESH_ROOT, held.MESH_INTERMEDIATE}:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable, Coroutine
+from contextlib import suppress
 from typing import Any, TypeVar
 
 from proconsul.diagnostics.inventory.rows import DatacenterFinding
@@ -24,6 +25,8 @@ T = TypeVar("T")
 PING_S = 2.0
 RESPONSE_TIMEOUT_S = 15.0
 """The time for a long response, from a datacenter that has answered the ping."""
+BRANCH_TIMEOUT_S = 8.0
+"""The time for all responses of a branch. Prometheus gives a scrape 10 s."""
 FAILURES = (ProconsulError, OSError)
 
 
@@ -45,6 +48,10 @@ class InventoryClient:
         self.gaps: list[DatacenterFinding] = []
         self.leaderless: set[str] = set()
         """The datacenters that have answered a ping, but have no leader."""
+        self.branches: frozenset[str] = frozenset()
+        """The branches among the other datacenters that `everywhere` asks."""
+        self.unasked: frozenset[str] = frozenset()
+        """The datacenters that `everywhere` has left out, because ours is a branch."""
 
     async def call(
         self,
@@ -68,8 +75,11 @@ class InventoryClient:
             self.leaderless.add(datacenter)
 
     async def datacenters(self) -> list[str]:
-        """Returns the sorted names of all known datacenters. Raises one of `FAILURES`."""
-        return sorted(await self.call(methods.CATALOG_LIST_DATACENTERS, DatacentersRequest()) or ())
+        """Returns the sorted names of the datacenters that can be asked. Raises one of `FAILURES`."""
+        return sorted(
+            await self.call(methods.CATALOG_LIST_DATACENTERS, DatacentersRequest(for_reports=True))
+            or ()
+        )
 
     async def last_known(self, about: str = "") -> LastKnown:
         """Returns what a server of our datacenter remembers of another; nothing if it cannot be asked."""
@@ -117,17 +127,33 @@ class InventoryClient:
 
         async def attempt(datacenter: str) -> T | None:
             try:
-                await self.ping(datacenter)
-                return await collect(datacenter)
+                async with asyncio.timeout(
+                    BRANCH_TIMEOUT_S if datacenter in self.branches else None
+                ):
+                    await self.ping(datacenter)
+                    return await collect(datacenter)
             except FAILURES as error:
                 self._note_failure(datacenter, "The servers did not answer", error)
                 return None
 
-        names = [name for name in await self.datacenters() if name != skipped]
+        known = await self.datacenters()
+        await self._find_branches(known)
+        names = [name for name in known if name != skipped]
         found = await run_concurrently("all datacenters", map(attempt, names))
         self.gaps.sort(key=lambda gap: gap.datacenter)
         return dict(zip(names, found, strict=True))
 
+    async def _find_branches(self, asked: list[str]) -> None:
+        with suppress(*FAILURES):  # there are no federation states
+            if len(asked) == 1:
+                names = await self.call(methods.CATALOG_LIST_DATACENTERS, DatacentersRequest())
+                self.unasked = frozenset(names or ()).difference(asked)
+                return
+            gateways = await self.call(
+                methods.FEDERATION_STATE_LIST_MESH_GATEWAYS, DCSpecificRequest(), PING_S
+            )
+            self.branches = frozenset(gateways.branches or ())
+
     def _note_failure(self, datacenter: str, what: str, error: Exception) -> None:
-        finding = cause_of(error).found(f"{what}: {error}", datacenter=datacenter)
+        finding = cause_of(error).found(f"{what}: {str(error) or 'timeout'}", datacenter=datacenter)
         self.gaps.append(DatacenterFinding.of(finding))

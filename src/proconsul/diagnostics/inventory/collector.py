@@ -9,13 +9,16 @@ from statistics import median
 
 import msgspec
 
+from proconsul.diagnostics.inventory.branches import require_small
 from proconsul.diagnostics.inventory.client import FAILURES, PING_S, InventoryClient
 from proconsul.diagnostics.inventory.facts import DatacenterFacts
 from proconsul.diagnostics.overview.matrix_rows import round_trip_ms
 from proconsul.domain.base import prepared
 from proconsul.domain.catalog.coordinate import DatacenterMap
+from proconsul.domain.federation.history import DATACENTERS_MAX
 from proconsul.domain.federation.promotion import RolesRequest
 from proconsul.domain.federation.states import ServerReportRequest
+from proconsul.domain.federation.topology import RELAYS_MAX
 from proconsul.domain.mesh.config_entries.kinds import (
     ENTRY_TYPES,
     SERVICE_FAILOVER,
@@ -27,6 +30,7 @@ from proconsul.gossip.core.serf.coordinate import VivaldiCoordinate
 from proconsul.rpc import methods
 from proconsul.rpc.table import Empty
 from proconsul.runtime.workers import compute
+from proconsul.util.errors import WireError
 
 
 async def collect(
@@ -40,12 +44,14 @@ async def collect(
         with_imports = ServiceDumpRequest(datacenter=name, peer_name="")
         dump = await client.call(methods.INTERNAL_SERVICE_DUMP, with_imports)
         kinds = sorted(ENTRY_TYPES.keys() - {SERVICE_INTENTIONS})
-        listing = DCSpecificRequest(datacenter=name, kinds=kinds)
+        # The centre writes the entries and intentions of a branch, whose own copy may be anything.
+        source = "" if name in client.branches else name
+        listing = DCSpecificRequest(datacenter=source, kinds=kinds)
         entries = (await client.call(methods.CONFIG_ENTRY_LIST_ALL, listing)).entries
         if any(entry.KIND == SERVICE_FAILOVER for entry in entries):
             found.ranking = await client.call(methods.INTERNAL_NEAREST_DATACENTERS, request)
         queries = (await client.call(methods.PREPARED_QUERY_LIST, request)).queries
-        with_datacenters = DCSpecificRequest(datacenter=name, with_datacenters=True)
+        with_datacenters = DCSpecificRequest(datacenter=source, with_datacenters=True)
         listed = await client.call(methods.INTENTION_LIST, with_datacenters)
         intentions = listed.intentions
         if listed.branches:
@@ -65,11 +71,18 @@ async def collect(
                 status = await client.call(methods.ACL_REPLICATION_STATUS, request, PING_S)
                 found.lacks_token_replication = status.replication_type == "policies"
         instances = [*(dump.nodes or ()), *(dump.imported_nodes or ())]
+        if name in client.branches:
+            await compute(require_small, instances, queries or ())
+            found.ranking = found.ranking[:DATACENTERS_MAX]
+            found.next_hops = {to: hops[: RELAYS_MAX + 1] for to, hops in found.next_hops.items()}
         await compute(found.fill, instances, entries, queries or (), intentions or ())
         return found
 
     maps = await client.call(methods.COORDINATE_LIST_DATACENTERS, Empty())
     datacenters = await client.everywhere(fetch)
+    datacenters |= dict.fromkeys(
+        sorted(client.unasked)
+    )  # Calls to them are unknown, and do not fail.
     for found in filter(None, datacenters.values()):
         found.nearest = await compute(_nearest, found.name, list(datacenters), maps or ())
     return datacenters
@@ -80,7 +93,10 @@ async def _used_hops(client: InventoryClient, name: str) -> dict[str, tuple[str,
     response = await client.optional("routes in use", methods.INTERNAL_FEDERATION_SURVEY, request)
     if response is None:
         return {}
-    report = msgspec.json.decode(response.document, type=prepared(ProbeReport))
+    try:
+        report = msgspec.json.decode(response.document, type=prepared(ProbeReport))
+    except msgspec.DecodeError as error:
+        raise WireError(f"its report cannot be read: {error}") from None
     return {
         row.datacenter: (row.via or row.datacenter, round_trip_ms(row))
         for row in report.status.datacenters

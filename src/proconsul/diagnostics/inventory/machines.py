@@ -27,6 +27,7 @@ async def with_contacts(client: InventoryClient, listed: m.MachineList) -> m.Mac
     if not listed.machines:
         return listed
     responses = await client.everywhere(fetch)
+    responses |= dict.fromkeys(client.unasked, m.MachineContacts())
     last_known = await client.last_known()
     return await compute(_merge, listed, responses, last_known.last_seen)
 

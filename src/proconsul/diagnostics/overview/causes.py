@@ -7,7 +7,7 @@ that only the whole matrix shows to be the same, as Alertmanager's inhibition ru
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Collection, Iterator, Mapping, Sequence
 from typing import NamedTuple
 
 from msgspec import field
@@ -64,6 +64,7 @@ def root_causes(
     links: Sequence[rows.Link],
     *,
     reported: Mapping[Finding, Probe],
+    branches: Collection[str] = (),
 ) -> list[RootCause]:
     """Returns the causes, the most urgent first.
 
@@ -91,6 +92,7 @@ def root_causes(
     symptoms += (_of_finding(row, faults[row.finding], reported[row.finding]) for row in ranked)
     declared = _declared_consequences(ranked, faults)
     parents: dict[str, str] = {}
+    others = {datacenter.name for datacenter in datacenters}
 
     def root(fault: str) -> str:
         while fault in parents:
@@ -98,6 +100,12 @@ def root_causes(
         return fault
 
     for effect, cause in (*_consequences(home, primary, datacenters, symptoms), *declared):
+        if (
+            (place := cause.partition("/")[2]) != home
+            and place in branches
+            and effect.partition("/")[2] in others - {place}
+        ):
+            continue  # The fault of a branch must not hide that of another datacenter.
         if effect not in parents and root(cause) != effect:
             parents[effect] = cause
     groups: dict[str, list[_Symptom]] = {}

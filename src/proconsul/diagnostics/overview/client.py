@@ -53,9 +53,12 @@ class ProbeClient:
         self.home = home
 
     async def datacenters(self) -> ProbeResult[list[str] | None]:
-        """Returns the datacenters that have a server in the WAN pool."""
+        """Returns the datacenters that have a known server, and give reports to ours."""
         return await self._call(
-            methods.CATALOG_LIST_DATACENTERS, DatacentersRequest(), self.home, RESPONSE_TIMEOUT_S
+            methods.CATALOG_LIST_DATACENTERS,
+            DatacentersRequest(for_reports=True),
+            self.home,
+            RESPONSE_TIMEOUT_S,
         )
 
     async def read(

@@ -14,11 +14,13 @@ from functools import partial
 from msgspec.structs import replace
 
 from proconsul.diagnostics.overview.client import ProbeClient
-from proconsul.diagnostics.overview.findings import Freshness
+from proconsul.diagnostics.overview.findings import Freshness, Problem
 from proconsul.diagnostics.overview.matrix import PENDING, Matrix, Observation, compose
+from proconsul.domain.diagnosis.causes import requests
+from proconsul.domain.federation.history import within_limits
+from proconsul.domain.federation.remedies import look_there
 from proconsul.runtime.single_flight import SingleFlight, Spawn
 
-DATACENTERS_MAX = 64
 REFRESH_S = 2.0
 """The pause between the response of a datacenter and the next request."""
 TICK_S = 0.25
@@ -102,8 +104,8 @@ class LiveMatrix:
         probe_report = self._observations.get(home, Observation()).probe_report
         probed = [row.datacenter for row in probe_report.status.datacenters] if probe_report else []
         names = [home, *sorted({*self._listed, *probed, *self._last_seen} - {home})]
-        self.omitted = len(names[DATACENTERS_MAX:])
-        wanted = set(names[:DATACENTERS_MAX])
+        wanted = set(within_limits(names, self._branches()))
+        self.omitted = len(names) - len(wanted)
         for name in self._polls.keys() - wanted:
             del self._polls[name], self._observations[name]
         for name in wanted - self._polls.keys():
@@ -111,7 +113,20 @@ class LiveMatrix:
             poll = partial(self._poll, name)
             self._polls[name] = SingleFlight.of_task(f"matrix-{name}", poll, self._spawn, REFRESH_S)
 
+    def _branches(self) -> tuple[str, ...]:
+        own = self._observations.get(self._client.home, Observation()).probe_report
+        return own.status.branches if own else ()
+
     async def _poll(self, name: str) -> None:
+        if name != self._client.home and self._client.home in self._branches():
+            finding = requests.CANNOT_PROBE.found(
+                f"A branch gets no reports of {name}.", remedy=look_there(name)
+            )
+            if name in self._observations:
+                self._observations[name] = Observation(
+                    Freshness.LIMITED, Problem.from_finding(finding)
+                )
+            return
         peers = await self._client.peers(name)
         probe_report = await self._client.best_probe_report(name, peers)
         if name not in self._observations:

@@ -22,6 +22,7 @@ from proconsul.diagnostics.overview.findings import (
 )
 from proconsul.domain.base import ReportRecord
 from proconsul.domain.diagnosis.causes import requests
+from proconsul.domain.diagnosis.findings import Component
 from proconsul.domain.diagnosis.route_cause import ProbeReach
 from proconsul.domain.federation.remedies import investigate
 from proconsul.domain.operator.types import RaftServer
@@ -61,6 +62,7 @@ class Matrix(Struct, frozen=True):
     """A hash of everything whose change ends a blocking query."""
     relays: tuple[str, ...] = ()
     spokes: tuple[str, ...] = ()
+    branches: tuple[str, ...] = ()
 
 
 class MatrixReport(ReportRecord, frozen=True):
@@ -75,6 +77,7 @@ class MatrixReport(ReportRecord, frozen=True):
     causes: Sequence[RootCause] = ()
     relays: tuple[str, ...] | UnsetType = UNSET
     spokes: tuple[str, ...] | UnsetType = UNSET
+    branches: tuple[str, ...] | UnsetType = UNSET
 
 
 def compose(home: str, observations: Mapping[str, Observation], now: float) -> Matrix:
@@ -82,6 +85,7 @@ def compose(home: str, observations: Mapping[str, Observation], now: float) -> M
     names = sorted(observations)
     own = observations[home]
     outside = own if own.view is Freshness.LIVE else Observation()
+    status = own.probe_report.status if own.probe_report else ProbeSummary("", "", ())
     datacenters = []
     links = []
     hashes = []
@@ -97,19 +101,41 @@ def compose(home: str, observations: Mapping[str, Observation], now: float) -> M
                 observation, view=Freshness.UNREACHABLE, problem=Problem.of(probe)
             )
         datacenter = _datacenter(name, observation, outside, now)
-        outgoing = [_link(name, to, observation) for to in names if to != name]
+        outgoing = [_link(name, to, observation) for to in _targets(name, home, names, status)]
+        if name != home and name in status.branches:
+            outgoing = [_link_of_branch(link, outside) for link in outgoing]
         datacenters.append(datacenter)
         links += outgoing
         states.update(row.state for row in (datacenter, *outgoing))
         hashes.append(hash(tuple(_watched_fields(datacenter, outgoing))))
-    status = own.probe_report.status if own.probe_report else ProbeSummary("", "", ())
     primary = status.primary_datacenter
-    topology = (status.relays, status.spokes)
+    topology = (status.relays, status.spokes, status.branches)
     reported = probed_findings(status, home) if own.view is Freshness.LIVE else {}
-    causes = root_causes(home, primary, datacenters, links, reported=reported)
+    causes = root_causes(
+        home, primary, datacenters, links, reported=reported, branches=status.branches
+    )
     hashes.append(hash(frozenset((cause.id, cause.state) for cause in causes)))
     return Matrix(
         primary, worst(states), datacenters, links, causes, hash((*hashes, topology)), *topology
+    )
+
+
+def _targets(source: str, home: str, names: Sequence[str], status: ProbeSummary) -> list[str]:
+    """Returns the ends of the links that we can know. A branch probes only the primary and the relays."""
+    if source in status.branches:
+        return sorted({status.primary_datacenter, *status.relays}.intersection(names))
+    return [] if home in status.branches else [name for name in names if name != source]
+
+
+def _link_of_branch(link: rows.Link, outside: Observation) -> rows.Link:
+    """Blames a failed link on the branch that reports it, unless our own probe of the other end fails."""
+    if link.problem is None or link.state is State.UNKNOWN:
+        return link
+    probe = outside.towards(link.to)
+    if probe and (own := rows.evaluate_link(probe))[0] is link.state:
+        return replace(link, problem=own[1])
+    return replace(
+        link, problem=replace(link.problem, fault=f"{Component.DATACENTER}/{link.source}")
     )
 
 
@@ -210,7 +236,10 @@ def _evaluate(
     if failed := next((part for part in parts if part.state is State.FAILS), None):
         return State.DEGRADED, failed.problem
     if observation.view is Freshness.LIVE and observation.probe_report:
-        for row in observation.probe_report.status.datacenters:
+        status = observation.probe_report.status
+        for row in status.datacenters:
+            if row is not probe and row.datacenter in status.branches:
+                continue  # Only that branch claims that it cannot reach this datacenter.
             if own := [fault for fault in row.problems if fault.inbound or row is probe]:
                 return State.DEGRADED, Problem.of(own[0])
     if outside and outside.findings:

@@ -108,9 +108,19 @@ class PathTest:
             return [_path(there, [_unknown_hop(Hop("source", here), reply.problem)])]
         status = reply.value.status
         source = Hop("source", here).works(f"The server {status.node} makes the connection.")
-        if (probe := status.towards(there)) is None:
+        probe = status.towards(there)
+        if probe is None and here in status.branches:
+            reason = f"The branch {here} probes only the primary and the relays."
+            remedy = investigate(
+                "test its link with a relay, and that relay's link with the other end"
+            )
+            finding = requests.CANNOT_PROBE.found(reason, remedy=remedy)
+            return [_path(there, [source, Hop("route", here).unknown(finding)])]
+        if probe is None:
             return [_path(there, [source, failed(Hop("route", here), not_known(here, there))])]
-        paths = await self._to_servers(source, probe)
+        paths = await self._to_servers(
+            source, probe, from_branch=here != there and here in status.branches
+        )
         if there != here and not probe.is_direct:
             # The primary's gateways matter only if our own are missing or broken.
             local = probe.local_gateways()
@@ -119,7 +129,9 @@ class PathTest:
                 paths.append(_path(f"{there} through gateway {gateway.address}", hops, "extra"))
         return paths
 
-    async def _to_servers(self, source: Hop, probe: DatacenterProbe) -> list[Path]:
+    async def _to_servers(
+        self, source: Hop, probe: DatacenterProbe, *, from_branch: bool
+    ) -> list[Path]:
         here = self._here
         there = probe.datacenter
         node = self._to.server
@@ -130,7 +142,11 @@ class PathTest:
             if not probe.servers and not probe.reachable:
                 problem = Problem.of(probe)
             return [_path(there, [source, failed(Hop("route", here), problem)])]
-        last = [await self._accepted(probe)] if any(row.reachable for row in servers) else []
+        last = (
+            [await self._accepted(probe, from_branch=from_branch)]
+            if any(row.reachable for row in servers)
+            else []
+        )
         return [
             _path(
                 f"server {server.node} in {there}",
@@ -146,7 +162,7 @@ class PathTest:
             hops.insert(names.index("sni"), relay_hop(probe))
         return hops
 
-    async def _accepted(self, probe: DatacenterProbe) -> Hop:
+    async def _accepted(self, probe: DatacenterProbe, *, from_branch: bool) -> Hop:
         """Evaluates whether the destination serves a call that has arrived."""
         there = probe.datacenter
         hop = Hop("rights", there)
@@ -156,6 +172,10 @@ class PathTest:
             return failed(Hop("leader", there), Problem.of(probe))
         if not self._to.server and (faults := probe.outbound_faults()):
             return failed(Hop("federation", there), Problem.of(faults[0]))
+        if from_branch:
+            return hop.works(
+                f"{there} accepts the branch by its certificate, and ignores its tokens."
+            )
         problem = (await self._client.peers(there)).problem
         if problem is None:
             return hop.works(f"{there} accepts the token of this request.")

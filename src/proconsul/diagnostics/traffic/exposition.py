@@ -6,7 +6,7 @@ Metrics have Envoy's names and Consul's labels, so that a query also works for d
 from __future__ import annotations
 
 from bisect import bisect_right
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Collection, Iterator, Mapping, Sequence
 from contextlib import suppress
 from itertools import accumulate
 from typing import get_args
@@ -26,6 +26,8 @@ BUCKETS_MS = (1, 5, 10, 25, 50, 100, 250, 500, 1000, 2500, 5000, 10000, 30000, 6
 _OTHER_COUNTERS = tuple(name for name in get_args(CounterName) if name not in RESPONSES)
 DOCUMENT_BYTES_MAX = 128 << 20
 """The limit for the lines of all clusters. They can have 500 times the size of their samples."""
+BRANCH_BYTES_MAX = 4 << 20
+BRANCH_PROXIES_MAX = 1000
 _LINE_BYTES = 80
 """The size of a line without its common labels, roughly."""
 _TCP_LINES = 1 + len(_OTHER_COUNTERS)
@@ -47,20 +49,26 @@ class _Families:
         return b"".join(self._lines.values())
 
 
-def expose_samples(datacenters: Mapping[str, Sequence[SampledProxy] | None]) -> bytes:
+def expose_samples(
+    datacenters: Mapping[str, Sequence[SampledProxy] | None], branches: Collection[str] = ()
+) -> bytes:
     """Returns the document. A datacenter or proxy that was not read has only its `up` gauge, which is 0.
 
     So have the largest proxies of a datacenter that exceeds its equal share of `DOCUMENT_BYTES_MAX`. Small
-    datacenters come first, and leave the rest of their shares to the others.
+    datacenters come first, and leave the rest of their shares to the others. A branch has lower limits.
     """
     families = _Families()
     capacity = DOCUMENT_BYTES_MAX
     names = sorted(datacenters, key=lambda name: sum(map(_size, datacenters[name] or ())))
     for position, name in enumerate(names):
         proxies = datacenters[name]
+        if name in branches and len(proxies or ()) > BRANCH_PROXIES_MAX:
+            proxies = None
         place = _escaped(("consul_source_datacenter", name))
         families.add("proconsul_mesh_datacenter_up", "gauge", place, int(proxies is not None))
         reserved = capacity - capacity // (len(names) - position)
+        if name in branches:
+            reserved = max(reserved, capacity - BRANCH_BYTES_MAX)
         for proxy in sorted(proxies or (), key=_size):
             capacity -= _add_proxy(families, place, proxy, capacity - reserved)
     return families.encode()

@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
-from collections import defaultdict
-from collections.abc import Iterator, Mapping, Sequence
+from collections import Counter, defaultdict
+from collections.abc import Collection, Iterator, Mapping, Sequence
 
 from msgspec.structs import replace
 
@@ -11,11 +11,16 @@ from proconsul.diagnostics.inventory.rows import DatacenterFinding
 from proconsul.domain.base import GoStruct
 from proconsul.domain.diagnosis.causes import traffic
 from proconsul.domain.diagnosis.findings import declared_in
-from proconsul.domain.mesh.traffic import DatacenterTraffic, MeasuredCall, SampledProxy
+from proconsul.domain.mesh.traffic import DatacenterTraffic, MeasuredCall, ProxySample, SampledProxy
 from proconsul.util.gocase import go_lower
+from proconsul.util.printable import plain_name
 
 NAMES_MAX = 5
 """How many proxies a gap names."""
+BRANCH_ROWS_MAX = 200
+"""The limit for each list of a branch."""
+BRANCH_TOP_MAX = 3
+"""How many calls of a branch compete for the top of the list. Its others come last."""
 _GAPS = {cause.id: cause for cause in declared_in(vars(traffic)) if cause is not traffic.CALLS_FAIL}
 """Agents choose the cause of a gap, and must not be able to suggest any other remedy."""
 
@@ -42,12 +47,18 @@ def combine_traffic(
     gaps: Sequence[DatacenterFinding],
     service: str,
     datacenter: str,
+    *,
+    branches: Collection[str] = (),
 ) -> TrafficReport:
     """Returns the report with the calls of which one end has this service and datacenter. "" is any.
 
     All gaps stay, since an unread proxy may be calling that service.
     """
-    answered = {name: part for name, part in datacenters.items() if part is not None}
+    answered = {
+        name: _bounded(part) if name in branches else part
+        for name, part in datacenters.items()
+        if part is not None
+    }
     calls = [
         replace(call, source_datacenter=name)  # a datacenter speaks only for its own callers
         for name, part in answered.items()
@@ -55,10 +66,13 @@ def combine_traffic(
     ]
     calls = [call for call in calls if _has_end(call, go_lower(service), datacenter)]
     calls.sort(key=lambda call: (-call.errors, -call.rate, call.source, call.destination))
+    calls = _fairly_ordered(calls, branches)
     unread = (gap for name, part in answered.items() for gap in _gaps(name, part.unread))
-    windows_s = (part.window_seconds for part in answered.values() if part.measured)
+    windows = (
+        (name in branches, part.window_seconds) for name, part in answered.items() if part.measured
+    )
     return TrafficReport(
-        window_seconds=min(windows_s, default=0.0),
+        window_seconds=min(windows, default=(False, 0.0))[1],
         calls=calls,
         measured=[
             MeasuredService(caller, name)
@@ -67,6 +81,44 @@ def combine_traffic(
         ],
         gaps=[*gaps, *unread],
     )
+
+
+def _bounded(part: DatacenterTraffic) -> DatacenterTraffic:
+    """Returns the worst and busiest calls of a branch, with short names. The other callers become a gap."""
+    ranked = sorted(part.calls, key=lambda call: (-call.errors, -call.rate))
+    too_large = ProxySample(gap=traffic.TOO_LARGE.id)
+    omitted = sorted({call.source for call in ranked[BRANCH_ROWS_MAX:]})
+    unread = [*(SampledProxy(source, "", too_large) for source in omitted), *part.unread]
+    calls = [
+        replace(
+            call,
+            source=plain_name(call.source),
+            destination=plain_name(call.destination),
+            destination_datacenter=plain_name(call.destination_datacenter),
+            destination_peer=plain_name(call.destination_peer),
+            protocol=plain_name(call.protocol),
+        )
+        for call in ranked[:BRANCH_ROWS_MAX]
+    ]
+    return replace(
+        part,
+        calls=calls,
+        measured=list(map(plain_name, part.measured[:BRANCH_ROWS_MAX])),
+        unread=[
+            SampledProxy(plain_name(row.service), plain_name(row.node), row.sample)
+            for row in unread[:BRANCH_ROWS_MAX]
+        ],
+    )
+
+
+def _fairly_ordered(calls: list[MeasuredCall], branches: Collection[str]) -> list[MeasuredCall]:
+    """Keeps the order, except that no branch can push the calls of others off the screen."""
+    counts = Counter[str]()
+    ranked = []
+    for call in calls:
+        counts[call.source_datacenter] += call.source_datacenter in branches
+        ranked.append((max(counts[call.source_datacenter], BRANCH_TOP_MAX), call))
+    return [call for _, call in sorted(ranked, key=lambda pair: pair[0])]
 
 
 def _has_end(call: MeasuredCall, service: str, datacenter: str) -> bool:

@@ -634,6 +634,7 @@ class DatacenterIndexedCheckServiceNodes(QueryMeta, frozen=True, gc=False):
     next_hops: dict[str, tuple[str, ...]] | UnsetType = UNSET
     """With relays: the datacenters whose gateways lead to each datacenter, in order (ADR 45)."""
     is_relay: bool | UnsetType = UNSET
+    branches: tuple[str, ...] | UnsetType = UNSET
 
 
 class IndexedNodeDump(QueryMeta, frozen=True, gc=False):

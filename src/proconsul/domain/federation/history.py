@@ -15,6 +15,10 @@ from proconsul.domain.base import GoStruct
 from proconsul.domain.options import QueryOptions
 
 DATACENTERS_MAX = 64
+BRANCHES_MAX = 192
+"""The limit for branches, which do not count towards `DATACENTERS_MAX`."""
+BRANCH_EVENTS_MAX = 20
+"""The limit for earlier changes of one branch's link and gateways. They do not count towards `EVENTS_MAX`."""
 EVENTS_MAX = 2000
 TRACK_EVENTS_MAX = 200
 """The limit for one track, so that a flapping link does not evict the history of the others."""
@@ -109,15 +113,29 @@ class LastKnown(GoStruct, frozen=True):
     services: list[str] | None = None
 
 
-def trim(changes: Sequence[Change], live: Collection[Track]) -> list[Change]:
+def within_limits(names: Sequence[str], branches: Collection[str]) -> list[str]:
+    """Returns the first `DATACENTERS_MAX` full members, and then the first `BRANCHES_MAX` branches."""
+    members = [name for name in names if name not in branches]
+    return members[:DATACENTERS_MAX] + [name for name in names if name in branches][:BRANCHES_MAX]
+
+
+def trim(
+    changes: Sequence[Change], live: Collection[Track], branches: Collection[str] = ()
+) -> list[Change]:
     """Drops the oldest changes beyond the limits, but never the latest one of a `live` track."""
     kept = []
     counts = Counter[Track]()
+    of_branches = Counter[str]()
     spare = EVENTS_MAX - len(live)
     for change in reversed(changes):
         counts[change.track] += 1
+        place = change.subject if change.kind == LINK else change.datacenter
         if counts[change.track] == 1 and change.track in live:
             kept.append(change)
+        elif place in branches:
+            of_branches[place] += 1
+            if of_branches[place] <= BRANCH_EVENTS_MAX:
+                kept.append(change)
         elif counts[change.track] <= TRACK_EVENTS_MAX and spare > 0:
             kept.append(change)
             spare -= 1

@@ -80,6 +80,14 @@ class Roles(Struct, frozen=True):
         """Returns True for two different branches. They contact each other only for calls."""
         return first != second and self.is_branch(first) and self.is_branch(second)
 
+    def is_watched_by(self, observer: str, datacenter: str, primary: str) -> bool:
+        """Returns True if `observer` reports on its link there. A branch has only the primary and relays."""
+        return not self.is_branch(observer) or datacenter in (
+            observer,
+            primary,
+            *self.topology.relays,
+        )
+
     def with_branch(self, datacenter: str) -> Roles:
         """Returns the roles after the present incarnation of a datacenter was confined."""
         return self.merged(Roles(confined={datacenter: self.incarnation(datacenter)}))

@@ -17,6 +17,7 @@ from proconsul.domain.base import encode, raw_time
 from proconsul.domain.catalog.types import CheckServiceNode
 from proconsul.domain.error_decoder import is_error
 from proconsul.domain.errors import AccessDeniedError, DomainError
+from proconsul.domain.federation.branch_gateways import state_of_branch
 from proconsul.domain.federation.membership import Datacenter, Membership
 from proconsul.domain.federation.states import (
     FEDERATION_DELETE,
@@ -185,7 +186,12 @@ class FederationStateAntiEntropy:
 
     def _shared_gateways(self) -> list[CheckServiceNode]:
         """All datacenters store this copy, whichever release they run."""
-        return sort_gateways(without_guarded_fields(self._local_gateways()))
+        gateways = sort_gateways(without_guarded_fields(self._local_gateways()))
+        if not self._context.is_branch:
+            return gateways
+        return (
+            state_of_branch(FederationState(self._context.datacenter, gateways)).mesh_gateways or []
+        )
 
     def _published(self) -> FederationState | None:
         return self._context.store.federation.get(self._context.datacenter).value
@@ -213,7 +219,13 @@ class FederationStateAntiEntropy:
             await self.send_to_primary(state)
 
     async def send_to_primary(self, state: FederationState) -> None:
-        """Makes a `FederationState.Apply` call with the replication token. Raises `ProconsulError`."""
+        """Makes a `FederationState.Apply` call with the replication token. Raises `ProconsulError`.
+
+        A branch makes none. The primary takes its state from the membership record.
+        """
+        if self._context.is_branch:
+            self.last_error = ""
+            return
         config = self._context.config
         primary = config.identity.primary_datacenter
         token = config.replication_token()

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from collections.abc import Sequence
+
 from msgspec.structs import replace
 
 from proconsul.acl.filtering import AclFilter
@@ -10,6 +12,7 @@ from proconsul.domain.base import ZERO_TIME, is_nil, raw_time
 from proconsul.domain.catalog import types as c
 from proconsul.domain.catalog.bounds import long_name
 from proconsul.domain.federation import states as f
+from proconsul.domain.federation.branch_gateways import state_for_branch
 from proconsul.domain.federation.roles import ROLES
 from proconsul.domain.log.messages import MessageType
 from proconsul.federation.states.anti_entropy import (
@@ -67,12 +70,19 @@ class FederationStateEndpoints:
 
     async def list(self, request: o.DCSpecificRequest, call: Call) -> f.IndexedFederationStates:
         call.authorizer.require("operator:read")
-        return await read(
-            self._context,
-            request,
-            self._context.store.federation.all,
-            lambda rows: f.IndexedFederationStates(states=rows),
-        )
+
+        def respond(states: Sequence[f.FederationState]) -> f.IndexedFederationStates:
+            if call.branch:
+                roles = self._context.membership.roles
+                # The record brings it those of other branches, which need not be listed at each change.
+                states = [
+                    state_for_branch(state, call.branch, roles)
+                    for state in states
+                    if not roles.are_branches(call.branch, state.datacenter)
+                ]
+            return f.IndexedFederationStates(states=[*states])
+
+        return await read(self._context, request, self._context.store.federation.all, respond)
 
     async def list_mesh_gateways(
         self, request: o.DCSpecificRequest, call: Call
@@ -98,6 +108,8 @@ class FederationStateEndpoints:
                     if topology.applies(here, name, runs_consul=self._routes.runs_consul(name))
                 }
                 response = replace(response, next_hops=hops, is_relay=here in topology.relays)
+            if roles.value and (branches := roles.value.branches):
+                response = replace(response, branches=tuple(sorted(branches)))
             index = max(index, metadata.row(ROLES.key()).modify_index)
             return acl.result(index, response, watch.merged(roles.watch))
 

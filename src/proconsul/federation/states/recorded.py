@@ -6,7 +6,8 @@ same states on any path, so it can repair the route to the primary itself. Of tw
 
 from __future__ import annotations
 
-from proconsul.domain.base import decode
+from proconsul.domain.base import decode, raw_time
+from proconsul.domain.federation.branch_gateways import state_of_branch
 from proconsul.domain.federation.membership import Datacenter, Membership
 from proconsul.domain.federation.states import FederationState
 from proconsul.rpc.table import LARGE_REQUEST_BYTES_MAX
@@ -21,7 +22,14 @@ AHEAD_NS_MAX = 100 * 365 * 24 * 3600 * 10**9
 def recorded_state(record: Membership, datacenter: str) -> FederationState | None:
     """Returns the gateways that the record has for a datacenter's present incarnation."""
     row = record.datacenter(datacenter)
-    return decode(row.gateways, FederationState) if row and row.gateways else None
+    if row is None or not row.gateways:
+        return None
+    state = decode(row.gateways, FederationState)
+    if not record.roles.is_branch(datacenter):
+        return state
+    return state_of_branch(
+        FederationState(datacenter, state.mesh_gateways, raw_time(row.version_ns))
+    )
 
 
 def is_plausible(row: Datacenter, now_ns: int) -> bool:

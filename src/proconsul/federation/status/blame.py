@@ -8,9 +8,16 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 
+from msgspec.structs import replace
+
 from proconsul.domain.diagnosis.findings import Component
 from proconsul.domain.diagnosis.route_cause import Side
+from proconsul.domain.federation.remedies import Action, look_there
 from proconsul.federation.status.failures import Failure
+from proconsul.rpc.dialer import DialStage
+from proconsul.util.printable import plain_name, plain_text
+
+OFFERED_MAX = 8
 
 
 def link(*ends: str) -> str:
@@ -44,3 +51,28 @@ def attribute_fault(
         is_ours = (failure.gateway or address) in own_gateways
         place = here if are_down or is_ours else place
     return f"{cause.component}/{place}"
+
+
+def confine_to_branch(failure: Failure, branch: str) -> Failure:
+    """Returns the failure of a probe as a fault of the branch, whose remedy changes nothing elsewhere.
+
+    A branch chooses its errors, its TLS alerts and its clock, and so could select any cause.
+    """
+    if failure.fault or failure.gateway_of not in ("", branch):
+        return failure  # The probes of our own gateways or of a relay have shown it.
+    cause = failure.cause
+    remedy = tuple(
+        step
+        for step in failure.remedy
+        if branch in (step.datacenter, *step.argv) or step.action == Action.WAIT
+    )
+    if remedy != failure.remedy and all(step.action != Action.DIAGNOSE for step in remedy):
+        remedy = look_there(branch) + remedy
+    has_its_text = failure.hop in (DialStage.TLS, DialStage.RPC, DialStage.ACL)
+    return replace(
+        failure,
+        reason=plain_text(failure.reason) if has_its_text else failure.reason,
+        remedy=remedy,
+        offered=tuple(map(plain_name, failure.offered[:OFFERED_MAX])),
+        fault=f"{cause.component}/{branch}",
+    )

@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Sequence
+from functools import partial
 
 from proconsul.domain.diagnosis.causes import routes
 from proconsul.domain.federation.gateway_banner import Banner
@@ -34,15 +35,20 @@ async def gather(
     """Returns the report by `deadline` (event loop's clock), and after `STATUS_S` at the latest."""
     loop = asyncio.get_running_loop()
     deadline = min(deadline, loop.time() + STATUS_S)
-    prober = FederationProber(
-        server.domain, server.dialer, server.connect, deadline, server.is_silent
+    new_prober = partial(
+        FederationProber, server.domain, server.dialer, server.connect, deadline, server.is_silent
     )
+    shared = (
+        new_prober()
+    )  # Each branch has its own slots, so that a slow one cannot fail other probes.
     names = {state.datacenter for state in server.states}
     names |= {server.datacenter, server.primary_datacenter, *server.listed}
     names |= set(server.applicants) - {member.datacenter for member in servers}
     members = _by_datacenter(servers, names)
     parts = {
-        name: DatacenterStatus(server, prober, name, members[name])
+        name: DatacenterStatus(
+            server, new_prober() if name in server.branches else shared, name, members[name]
+        )
         for name in sorted(filter(server.covers, members))
     }
     home = parts[server.datacenter]  # it gets the first slots, because all diagnoses depend on it

@@ -26,8 +26,7 @@ from proconsul.domain.federation.remedies import (
 from proconsul.domain.federation.states import addresses, usable
 from proconsul.domain.options import DCSpecificRequest
 from proconsul.federation.status import faults
-from proconsul.federation.status.blame import attribute_fault, cuts_calls
-from proconsul.federation.status.branch_reports import checked_inspection
+from proconsul.federation.status.blame import attribute_fault, confine_to_branch, cuts_calls
 from proconsul.federation.status.diagnosis import (
     Diagnosis,
     delayed_by,
@@ -68,6 +67,7 @@ class DatacenterStatus:
         self._name = name
         self._members = members
         self._is_own = name == server.datacenter
+        self._is_untrusted = name in server.branches and not self._is_own
         self._state = next((s for s in server.states if s.datacenter == name), None)
         published = (self._state and self._state.mesh_gateways) or ()
         self._registered = server.local_gateways if self._is_own else published
@@ -135,10 +135,7 @@ class DatacenterStatus:
             inspect_all(server, self._prober, self._name, reached, gateway),
         )
         are_current = bool(members) and all(member.serves_inspections for member in members)
-        ours = server.beliefs()
-        if self._name in server.branches and not self._is_own:
-            results = [checked_inspection(result, self._name, ours) for result in results]
-        return with_findings(row, ours, results, expects_leader=are_current)
+        return with_findings(row, server.beliefs(), results, expects_leader=are_current)
 
     async def _routes_row(self, home: DatacenterStatus, relays: RelayDiagnosis) -> DatacenterRow:
         calls: list[Coroutine[Any, Any, Any]] = [
@@ -179,6 +176,7 @@ class DatacenterStatus:
             datacenter=self._name,
             primary=self._name == self._server.primary_datacenter,
             local=self._is_own,
+            branch=self._name in self._server.branches,
             leader=self._leader,
             alive_servers=sum(m.status == "alive" for m in members),
             failed_servers=sum(m.status != "alive" for m in members),
@@ -192,6 +190,9 @@ class DatacenterStatus:
         """Returns the row with the outcome, and with the fault behind a failure."""
         if failure := outcome.failure:
             ours = {str(gateway): probe.is_ok for gateway, probe in home._through.items()}
+            if self._is_untrusted and any(ours.values()) and not outcome.is_refused:
+                failure = confine_to_branch(failure, self._name)
+                outcome = replace(outcome, failure=failure)
             fault = attribute_fault(failure, row.address, home._name, self._name, ours)
             row = replace(row, fault=fault, gateway_of=failure.gateway_of)
         return outcome.describe(row)
@@ -227,6 +228,10 @@ class DatacenterStatus:
         healthy = addresses(usable(self._registered), wan=True)
         remote = [Gateway(address, GatewaySource.REPLICATED) for address in healthy]
         remote = (remote or locator.last_registered(self._name))[:GATEWAYS_MAX]
+        if self._is_untrusted:
+            reason = "servers do not dial the addresses that a branch has chosen"
+            skipped = ProbeOutcome(Failure.at(DialStage.DIAL, routes.GATEWAY_SILENT, reason, ()))
+            return [(gateway, skipped) for gateway in remote]
         calls = [self._prober.ping_through(g, self._name, is_brief=True) for g in remote]
         return list(zip(remote, await run_concurrently("federation-status", calls), strict=True))
 
@@ -262,6 +267,9 @@ class DatacenterStatus:
         if not (gateway and node and self._uses_gateways) or home._local_failure(home):
             return None
         cause = await self._prober.dial_back(gateway, name, node, server.datacenter, server.node)
+        if cause and self._is_untrusted:
+            reason = f"the branch {name} does not confirm that it can connect to us"
+            return Failure.at(DialStage.SNI, routes.NO_RETURN_ROUTE, reason, look_there(name))
         if cause is routes.BEYOND_GATEWAY and self.route.has_link:
             return home._group.no_return_route(name)
         if cause is routes.GOSSIP_KEY:

@@ -43,6 +43,7 @@ from proconsul.rpc.table import Method, RequestT, ResponseT
 from proconsul.runtime.scope import TaskScope, run_concurrently
 from proconsul.util.address import host_port
 from proconsul.util.errors import ProconsulError, RemoteError
+from proconsul.util.printable import plain_name
 
 if TYPE_CHECKING:
     from proconsul.net.stream import Stream
@@ -58,6 +59,8 @@ PROBES_MAX = 32
 GATEWAYS_MAX = 16
 """The limit for one datacenter in a report."""
 
+PING_BYTES_MAX = 16 << 10
+REPORT_BYTES_MAX = 4 << 20
 _EMPTY_MAP = b"\x80"
 
 
@@ -167,7 +170,7 @@ class FederationProber:
             body = await self.call_through(
                 gateway, datacenter, node, methods.STATUS_DIAL_BACK.name, request
             )
-            cause = decode(body, str)
+            cause = plain_name(decode(body, str))
             return route_cause_named(cause) if cause else None
         except RemoteError:
             return None
@@ -181,7 +184,9 @@ class FederationProber:
         async with asyncio.timeout_at(self.deadline), self._slots:
             stream = await self._dial(gateway, datacenter, node, self.deadline)
             try:
-                return await RpcClientStream(cast(PushStream, stream)).call(method, body)
+                return await RpcClientStream(cast(PushStream, stream), REPORT_BYTES_MAX).call(
+                    method, body
+                )
             finally:
                 stream.abort()
 
@@ -234,6 +239,8 @@ class FederationProber:
         token = server.replication_token
         if datacenter != primary or server.datacenter == primary or server.locator is None:
             return None
+        if server.is_branch:  # Its certificate is its credential.
+            return None
         refusal = partial(
             denied,
             server.datacenter,
@@ -282,7 +289,7 @@ async def _ping_once(
         async with asyncio.timeout_at(until + 0.5):
             stream = await dial(until)
             started = time.perf_counter()
-            client = RpcClientStream(cast(PushStream, stream))
+            client = RpcClientStream(cast(PushStream, stream), PING_BYTES_MAX)
             await client.call("Status.Ping", _EMPTY_MAP)
             round_trip_s = time.perf_counter() - started
         ahead_s = await _clock_ahead_s(client, clock_of, until + 0.5) if clock_of else 0.0

@@ -122,16 +122,15 @@ class StatusReporter:
         locator = self._federation.locator if self._federation else None
         return Inspector(self._context, self._network, locator, self._replicators, self.standing)
 
-    async def dial_back(self, request: DialBackRequest, call: Call) -> str:
+    async def dial_back(self, request: DialBackRequest, _call: Call) -> str:
         """Returns the cause for which our gateways do not lead to the requesting server, or "".
 
-        Callers need no token. Only known servers are dialled, each at most once a second. A branch can
-        name only its own.
+        Callers need no token. Only known servers are dialled, each at most once a second.
         """
         await load("proconsul.federation.status.collector")
         from proconsul.federation.status.collector import dial_back
 
-        datacenter = call.branch or request.source_datacenter
+        datacenter = request.source_datacenter
         key = datacenter, request.source_node
         federation = self._federation
         join_error = federation.join_errors.get(datacenter, "") if federation else ""
@@ -152,7 +151,7 @@ class StatusReporter:
         wan = self._network.gossip.wan
         if wan is not None and wan.member(f"{node}.{datacenter}"):
             return True
-        return any(row.node == node.lower() for row in self._network.router.servers(datacenter))
+        return any(row.node == node for row in self._network.router.servers(datacenter))
 
     def _vantage(self, *, is_quiet: bool = False) -> Vantage:
         context = self._context
@@ -193,6 +192,9 @@ class StatusReporter:
             runs_consul=self._routes.runs_consul,
             has_retired_root=bool(roots) and roots[0].generation > 1,
             branches=context.membership.roles.branches,
+            covers=lambda name: context.membership.roles.is_watched_by(
+                identity.datacenter, name, identity.primary_datacenter
+            ),
         )
 
     def _servers(self) -> Iterator[WanServer]:

@@ -31,7 +31,15 @@ from proconsul.peering.status.report import PeeringReport
 
 _FIRST = ("datacenter", "node", "address")
 _OPTIONAL = frozenset(
-    {*Probe.__struct_fields__, "gateway_of", "remote_gateways", "via", "has_peers", "lineage"}
+    {
+        *Probe.__struct_fields__,
+        "gateway_of",
+        "remote_gateways",
+        "via",
+        "has_peers",
+        "lineage",
+        "branch",
+    }
 )
 _IF_USED = "relays", "spokes", "branches", "peering", "peer", "namesakes"
 
@@ -81,6 +89,7 @@ class DatacenterRow(DatacenterProbe, frozen=True):
     gateway_of: str = ""
     primary: bool = False
     local: bool = False
+    branch: bool = False
     leader: str = ""
     lineage: Lineage | None = None
     alive_servers: int = 0

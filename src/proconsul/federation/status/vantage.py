@@ -77,15 +77,12 @@ class Vantage:
     has_retired_root: bool = False
     """True if a rotation of the agents' CA has ended the trust in an earlier root."""
     branches: frozenset[str] = frozenset()
+    covers: Callable[[str], bool] = lambda _: True
+    """Returns True if the report has a row for a datacenter."""
 
     @property
     def is_branch(self) -> bool:
         return self.datacenter in self.branches
-
-    def covers(self, datacenter: str) -> bool:
-        """Returns True if the report has a row for it. A branch reports only on itself and its links."""
-        linked = self.datacenter, self.primary_datacenter, *self.topology.relays
-        return not self.is_branch or datacenter in linked
 
     def inspects(self, datacenter: str) -> bool:
         """Returns True if its servers report their health to us."""

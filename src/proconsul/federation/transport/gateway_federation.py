@@ -244,7 +244,9 @@ class Federation:
             # The catalog is more recent than the federation state, which comes back from the primary. But
             # after a start, the catalog may still be empty.
             catalog = local.value if local.value else None
-            self.locator.topology = self._context.membership.refresh().roles.topology
+            roles = self._context.membership.refresh().roles
+            self.locator.topology = roles.topology
+            self.locator.branches = roles.branches
             self.locator.update(states.value, catalog)
             gateways = {row.datacenter: row.mesh_gateways or [] for row in states.value}
             gateways[self._context.datacenter] = list(local.value)

@@ -81,6 +81,8 @@ class GatewayLocator:
         """The datacenter for which `primary_gateways` was written. A promotion does not change it."""
         self.topology = Topology()
         """It applies from the next `update`. The gateways of relays then stand in for the primary's."""
+        self.branches: frozenset[str] = frozenset()
+        """Their addresses disqualify no gateway, because a branch may claim those of the primary."""
         self._unlinked: frozenset[Address] = frozenset()
         """Once relays were named: the gateways on no route to the primary, such as a former relay's."""
         self._rng = rng
@@ -128,7 +130,9 @@ class GatewayLocator:
         self._with_gateways = frozenset(name for name, nodes in by_datacenter.items() if nodes)
         self._last_registered |= {name: found for name, found in seen.items() if found}
         others = (
-            self._last_registered.keys() - {*hops} if self.topology.version and in_primary else ()
+            self._last_registered.keys() - {*hops, *self.branches}
+            if self.topology.version and in_primary
+            else ()
         )
         self._unlinked = frozenset(at for name in others for at in self._last_registered[name])
         if (new_local, new_replicated) == (self._local, self._replicated):

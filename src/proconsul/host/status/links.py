@@ -48,7 +48,11 @@ def link_rows(machine: LocalMachine, links: ObservedLinks | Unobserved) -> Itera
 def _datacenter_rows(
     here: str, report: ProbeSummary, findings: Sequence[Finding], *, is_healthy: bool
 ) -> Iterator[StatusRow]:
-    links = [_link_row(probe, findings) for probe in report.datacenters if probe.datacenter != here]
+    links = [
+        _link_row(probe, findings, is_branch=probe.datacenter in report.branches)
+        for probe in report.datacenters
+        if probe.datacenter != here
+    ]
     shown = {link.finding for link in links}
     for finding, root in root_causes_first(findings):
         is_explained = root and (root.severity.is_fault or not finding.severity.is_fault)
@@ -58,8 +62,8 @@ def _datacenter_rows(
     yield from links
 
 
-def _link_row(probe: DatacenterProbe, findings: Sequence[Finding]) -> StatusRow:
-    subject = f"Link to {probe.datacenter}"
+def _link_row(probe: DatacenterProbe, findings: Sequence[Finding], *, is_branch: bool) -> StatusRow:
+    subject = f"Link to {probe.datacenter}" + (" (branch)" if is_branch else "")
     own = [finding for finding in findings if finding.datacenter == probe.datacenter]
     faults = [finding for finding in own if finding.severity.is_fault] or own
     if faults and (probe.cause or probe.problems):

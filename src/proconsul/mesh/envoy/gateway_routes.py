@@ -61,6 +61,8 @@ class GatewayRoute:
     """The step for the slowest of the routes there."""
     direct_check_name: str = ""
     """Without `detours`: the server name by which Envoy checks each of several gateways."""
+    has_checks: bool = True
+    """Without checks, Envoy takes the next detour only if it cannot connect."""
 
     @property
     def is_public(self) -> bool:
@@ -120,9 +122,9 @@ def route_clusters(
     )
     if not route.for_servers:
         clusters.set_limits(cluster, Settings(limits))
-    if route.detours:
+    if route.has_checks and route.detours:
         _add_checks(cluster, route, is_transit=False)
-    elif route.direct_check_name:
+    elif route.has_checks and route.direct_check_name:
         relays.check_gateways(cluster, route.direct_check_name, route.round_trip_ms)
     if route.is_remote:
         relays.mark_detours(cluster)

@@ -69,6 +69,9 @@ class RemoteDatacenter:
     """The step of `domain.federation.round_trips` for the slowest route there."""
     is_checked: bool = False
     """True if checks choose among its gateways even without a detour, since a frozen one accepts TCP."""
+    is_branch: bool = False
+    is_between_branches: bool = False
+    """True if ours is a branch, too. Checks of these routes would grow with the square of their number."""
 
 
 @dataclass(frozen=True, slots=True, order=True)
@@ -253,7 +256,7 @@ def _with_relays(
         for name in to.next_hops
     )
     node = f"{'servers' if route.for_servers else 'services'}.{BANNER_NODE}"
-    route = replace(route, has_transit=to.has_transit)
+    route = replace(route, has_transit=to.has_transit, has_checks=not to.is_between_branches)
     return replace(
         route,
         endpoints=route.endpoints if to.name in to.next_hops else (),

@@ -32,6 +32,8 @@ PROBE_TIMEOUT_S = 2.0
 FIRST_LOOKUP_S = 3.0
 """How long the first configuration of a gateway waits for a host name."""
 GATEWAYS = ""
+BRANCH_GATEWAYS = "a branch's gateway"
+_PURPOSES = {GATEWAYS: "gateway", BRANCH_GATEWAYS: "branch"}
 _UNROUTED = (
     "a gateway does not forward to loopback or link-local addresses, so register a routable one, or"
     " define the service in the configuration of the gateway's agent"
@@ -105,8 +107,8 @@ class _Destinations:
     def permitted(self, service: str, endpoints: Endpoints) -> Endpoints:
         if all(map(self._is_plain, endpoints)):
             return endpoints
-        # Slow names of services must not delay the names by which datacenters reach each other.
-        resolved = self._resolve(endpoints, "gateway" if service == GATEWAYS else "instance")
+        # Slow names of services or branches must not delay those by which full members reach each other.
+        resolved = self._resolve(endpoints, _PURPOSES.get(service, "instance"))
         return tuple(row for row in resolved if self._permits(service, row))
 
     def _resolve(

@@ -383,6 +383,8 @@ async def remote_datacenters(query: ProxyQuery) -> dict[str, RemoteDatacenter]:
                 next_hops=hops,
                 has_transit=bool(hops and response.is_relay),
                 is_checked=name in (response.checked or ()),
+                is_branch=name in (response.branches or ()),
+                is_between_branches={name, query.datacenter} <= {*(response.branches or ())},
             )
     return found
 

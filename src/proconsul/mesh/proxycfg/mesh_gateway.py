@@ -6,12 +6,15 @@ gateways that expose their servers.
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
+import dataclasses
+from collections.abc import Callable, Mapping, Sequence
+from functools import partial
 from typing import NamedTuple, TypeVar
 
 from msgspec.structs import replace
 
 from proconsul.domain.catalog.types import TERMINATING_GATEWAY, CheckServiceNode, NodeService
+from proconsul.domain.federation.branch_gateways import BRANCH_GATEWAYS_MAX
 from proconsul.domain.federation.round_trips import slowest_route_ms
 from proconsul.domain.filters.cache import compile_filter
 from proconsul.domain.filters.filter import FilterError
@@ -37,9 +40,12 @@ from proconsul.mesh.envoy.registrations import (
 from proconsul.mesh.envoy.settings import Settings
 from proconsul.mesh.envoy.source_filters import Sources
 from proconsul.mesh.proxycfg import fetch
+from proconsul.mesh.proxycfg.address_rules import OwnAddresses
 from proconsul.mesh.proxycfg.destinations import (
+    BRANCH_GATEWAYS,
     GATEWAYS,
     DestinationFilter,
+    Endpoints,
     destination_filter,
     guarded_ports,
     is_plain,
@@ -55,8 +61,9 @@ from proconsul.mesh.proxycfg.mesh_instances import (
     mesh_instances,
     shard_of,
 )
-from proconsul.mesh.proxycfg.own_addresses import federation_sources
+from proconsul.mesh.proxycfg.own_addresses import federation_sources, own_addresses
 from proconsul.mesh.proxycfg.peer_routes import collect_peer_routes, stream_servers
+from proconsul.util.address import host_port
 from proconsul.util.gocase import go_lower
 from proconsul.util.steps import Steps
 
@@ -102,6 +109,10 @@ def mesh_gateway_snapshot(
         )
     sources = (yield from federation_sources(gateway, agent, inputs)) if datacenters else Sources()
     steps_ms = inputs.get_section("the round trips", round_trips_ms) if datacenters else None
+    has_branches = any(row.is_branch for row in datacenters.values())
+    own = (yield from own_addresses(gateway, inputs)) if has_branches else OwnAddresses()
+    of_member = partial(permitted, GATEWAYS)
+    of_branch = partial(_branch_gateways, permitted, own, inputs)
     timeout_s = Settings(gateway.proxy.config).seconds("connect_timeout_ms")
     counts = frozenset({str(trust.cutoffs.datacenters)})
     return MeshGatewaySnapshot(
@@ -109,7 +120,10 @@ def mesh_gateway_snapshot(
         domain=agent.domains[0],
         trust_domain=trust.domain,
         binds=binds_of(gateway),
-        datacenters=tuple(_remote(row, permitted, steps_ms or {}) for row in datacenters.values()),
+        datacenters=tuple(
+            _remote(row, of_branch if row.is_branch else of_member, steps_ms or {})
+            for row in datacenters.values()
+        ),
         servers=servers,
         services=tuple(services),
         wan_federation=exposes_servers(gateway),
@@ -124,17 +138,30 @@ def mesh_gateway_snapshot(
     )
 
 
+def _branch_gateways(
+    permitted: DestinationFilter, own: OwnAddresses, inputs: ProxyInputs, gateways: Endpoints
+) -> Endpoints:
+    """Leaves out the addresses of our own datacenter. A branch's host name may have any number of them."""
+    outside = []
+    for row in permitted(BRANCH_GATEWAYS, gateways)[: 2 * BRANCH_GATEWAYS_MAX]:
+        if own.includes(row.host, row.port, row.name):
+            part = f"the address {host_port((row.host, row.port))} of {BRANCH_GATEWAYS}"
+            inputs.leave_out(part, "it is one of ours, so the branch has to advertise another")
+        else:
+            outside.append(row)
+    return tuple(outside)
+
+
 def _remote(
-    datacenter: RemoteDatacenter, permitted: DestinationFilter, steps_ms: Mapping[str, int]
+    datacenter: RemoteDatacenter,
+    permitted: Callable[[Endpoints], Endpoints],
+    steps_ms: Mapping[str, int],
 ) -> RemoteDatacenter:
-    return RemoteDatacenter(
-        name=datacenter.name,
-        gateways=permitted(GATEWAYS, datacenter.gateways),
-        server_gateways=permitted(GATEWAYS, datacenter.server_gateways),
-        next_hops=datacenter.next_hops,
-        has_transit=datacenter.has_transit,
+    return dataclasses.replace(
+        datacenter,
+        gateways=permitted(datacenter.gateways),
+        server_gateways=permitted(datacenter.server_gateways),
         round_trip_ms=slowest_route_ms(steps_ms, datacenter.name, datacenter.next_hops),
-        is_checked=datacenter.is_checked,
     )
 
 

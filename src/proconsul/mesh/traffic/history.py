@@ -20,6 +20,10 @@ class _Report(NamedTuple):
     size: int
 
 
+def _as_gaps(proxy_ids: Iterable[str]) -> dict[str, ProxySample]:
+    return {name: ProxySample(name, traffic.TOO_LARGE.id) for name in proxy_ids}
+
+
 class SampleHistory:
     """Stores reports by node name, in lower case. The caller limits how often a node reports."""
 
@@ -29,17 +33,27 @@ class SampleHistory:
         """The bytes of all encoded clusters. `size <= BYTES_MAX`."""
 
     def add(self, node: str, samples: Iterable[ProxySample], now: float) -> None:
-        """Keeps a report. If there is no capacity, its samples become gaps."""
+        """Keeps a report. Without capacity, the samples of the node that uses the most become gaps."""
         reports = self._reports.setdefault(node, [])
         while len(reports) > 1 and now - reports[1].received_at >= WINDOW_S:
             self.size -= reports.pop(0).size
         by_id = {sample.proxy_id: sample for sample in samples}
         size = sum(len(sample.encoded) for sample in by_id.values())
         if self.size + size > BYTES_MAX:
-            by_id = {name: ProxySample(name, traffic.TOO_LARGE.id) for name in by_id}
+            self._evict_above(sum(report.size for report in reports) + size)
+        if self.size + size > BYTES_MAX:
+            by_id = _as_gaps(by_id)
             size = 0
         reports.append(_Report(now, by_id, size))
         self.size += size
+
+    def _evict_above(self, size: int) -> None:
+        """Drops the samples of the node that has the most, if it has more than `size` bytes."""
+        reports = max(self._reports.values(), key=lambda kept: sum(row.size for row in kept))
+        if (held := sum(report.size for report in reports)) > size:
+            last = reports[-1]
+            reports[:] = [_Report(last.received_at, _as_gaps(last.samples), 0)]
+            self.size -= held
 
     def expire(self, now: float) -> None:
         """Drops the reports that are older than `RETENTION_S`."""

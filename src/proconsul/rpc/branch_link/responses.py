@@ -17,6 +17,7 @@ from proconsul.domain.catalog import types as c
 from proconsul.domain.options import QueryMeta
 from proconsul.domain.queries import types as q
 from proconsul.rpc import methods
+from proconsul.rpc.branch_link.reports import checked_report
 from proconsul.rpc.table import Method
 from proconsul.util.errors import ProconsulError, RemoteError, WireError
 from proconsul.util.gocase import go_lower
@@ -82,7 +83,8 @@ def checked_response(method: Method, request: Any, body: bytes, branch: str) -> 
     try:
         require_size(len(body), WRAPPED_BYTES_MAX if is_wrapped else RESPONSE_BYTES_MAX)
         count_values(body)
-        body = encode(_confined(method, request, decode(body, type_), branch))
+        response = checked_report(method, decode(body, type_), branch)
+        body = encode(_confined(method, request, response, branch))
         require_size(len(body), RESPONSE_BYTES_MAX)  # the fields that were left out count, too
     except ProconsulError as error:
         raise BranchResponseError(branch, error) from None

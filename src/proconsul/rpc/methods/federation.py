@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 from proconsul.domain import options as o
+from proconsul.domain.acl.authorizer import Authorizer
+from proconsul.domain.acl.rules import READ, PolicyRules
 from proconsul.domain.catalog import types as c
 from proconsul.domain.federation import history as h
 from proconsul.domain.federation import promotion as p
@@ -27,7 +29,9 @@ FEDERATION_STATE_APPLY = write("FederationState.Apply", f.FederationStateRequest
 FEDERATION_STATE_GET = Method("FederationState.Get", f.FederationStateQuery, f.FederationStateResponse,
     datacenter_field="target_datacenter", timer="consul.federation_state.get")
 FEDERATION_STATE_LIST = Method("FederationState.List", o.DCSpecificRequest, f.IndexedFederationStates,
-    timer="consul.federation_state.list")
+    timer="consul.federation_state.list", branch=BranchAccess(
+        "Learns the names, WAN addresses and health of the gateways of full members.",
+        Authorizer(PolicyRules(operator=READ), default_allow=False)))
 FEDERATION_STATE_LIST_MESH_GATEWAYS = Method("FederationState.ListMeshGateways",
     o.DCSpecificRequest, c.DatacenterIndexedCheckServiceNodes,
     timer="consul.federation_state.list_mesh_gateways")
@@ -38,7 +42,9 @@ INTERNAL_FEDERATION_LINKS = Method("Internal.FederationLinks",
     f.ServerReportRequest, f.ServerReport, Routing.HERE)
 FEDERATION_HISTORY = Method("Federation.History", f.ServerReportRequest, f.ServerReport, Routing.HERE)
 FEDERATION_LAST_KNOWN = Method("Federation.LastKnown", h.LastKnownRequest, h.LastKnown, Routing.HERE)
-FEDERATION_SERVICE_NAMES = Method("Federation.ServiceNames", h.NameExchange, h.NameUpdates, Routing.HERE)
+FEDERATION_SERVICE_NAMES = Method("Federation.ServiceNames", h.NameExchange, h.NameUpdates, Routing.HERE,
+    branch=BranchAccess("Reports the names of its own services, and learns no others.",
+        subject=lambda request: request.source_datacenter))
 INTERNAL_SERVER_DETAILS = Method("Internal.ServerDetails",
     f.ServerReportRequest, f.ServerReport, Routing.HERE)
 STATUS_INSPECT = Method("Status.Inspect", f.InspectRequest, f.ServerReport, Routing.HERE,

@@ -80,9 +80,10 @@ STATUS_RAFT_STATS = Method("Status.RaftStats", RaftStatsRequest | None, RaftStat
 STATUS_STATE_DIGEST = Method("Status.StateDigest", StateDigestRequest, StateDigest, Routing.HERE,
     access=Access.SERVERS, is_rate_limited=False, needs_state=False)
 STATUS_CLOCK = Method("Status.Clock", o.DCSpecificRequest, f.ServerClock, Routing.DATACENTER,
-    is_rate_limited=False, needs_state=False)
+    is_rate_limited=False, needs_state=False, branch=BranchAccess("Learns the server's time."))
 STATUS_DIAL_BACK = Method("Status.DialBack", f.DialBackRequest, str, Routing.HERE, is_rate_limited=False,
-    needs_state=False)
+    needs_state=False, branch=BranchAccess("Has one of its own servers dialled, at most once a second.",
+        subject=lambda request: request.source_datacenter))
 
 OPERATOR_FOLLOW_PRIMARY = write("Operator.FollowPrimary", o.DCSpecificRequest, bool,
     owner=Owner.DATACENTER, is_rate_limited=False)

@@ -99,7 +99,9 @@ class Catalog:
             return await self.deregister(request, call)
         return Empty()
 
-    async def list_datacenters(self, _request: o.DatacentersRequest, _call: Call) -> list[str]:
+    async def list_datacenters(self, request: o.DatacentersRequest, _call: Call) -> list[str]:
+        if request.for_reports and self._context.is_branch:
+            return [self._context.datacenter]
         return self._datacenters() or [self._context.datacenter]
 
     async def list_nodes(self, request: o.DCSpecificRequest, call: Call) -> c.IndexedNodes:

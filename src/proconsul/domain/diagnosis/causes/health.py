@@ -196,6 +196,14 @@ UNCHECKED = Cause(
     look_there(DATACENTER),
     follows_from=(*routes.CUTS, routes.SERVER_UNREACHABLE, routes.SERVER_DOWN),
 )
+BRANCH_REPORTS = Cause(
+    "branch-reports",
+    Component.DATACENTER,
+    Severity.CRITICAL,
+    "A branch reports a fault, or disagrees with the centre. Only its own status has the remedy.",
+    look_there(DATACENTER),
+    follows_from=routes.CUTS,
+)
 NAMESAKES = Cause(
     "service-namesakes",
     Component.SERVICES,

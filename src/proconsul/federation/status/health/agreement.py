@@ -43,6 +43,21 @@ def differences(ours: Beliefs, theirs: Beliefs) -> Iterator[Finding]:
         yield from _roots(owner, other)
 
 
+def branch_differences(ours: Beliefs, theirs: Beliefs) -> Iterator[Finding]:
+    """Yields at most one finding, which blames the branch. It has its own keys, and a part of the record."""
+    own = ours.roots.get("agents")
+    other = theirs.roots.get("agents")
+    subjects = {
+        "the primary": (ours.primary, ours.epoch) != (theirs.primary, theirs.epoch),
+        "the relays": ours.relays != theirs.relays,
+        f"the gateways of {ours.datacenter}": dials_old_address(theirs, ours),
+        "the roots for agents": own and other and own.used not in other.accepted,
+    }
+    if differing := [subject for subject, differs in subjects.items() if differs]:
+        reason = f"the branch {theirs.datacenter} disagrees about {' and '.join(differing)}"
+        yield health.BRANCH_REPORTS.found(reason, datacenter=theirs.datacenter)
+
+
 def dials_old_address(caller: Beliefs, target: Beliefs) -> bool:
     """Returns True if all addresses that `caller` has for the gateways of `target` are outdated."""
     actual, believed = (set(side.gateways.get(target.datacenter, ())) for side in (target, caller))

@@ -24,7 +24,11 @@ from proconsul.domain.federation.remedies import (
     run,
 )
 from proconsul.domain.federation.states import InspectRequest, ServerReport
-from proconsul.federation.status.health.agreement import dials_old_address, differences
+from proconsul.federation.status.health.agreement import (
+    branch_differences,
+    dials_old_address,
+    differences,
+)
 from proconsul.federation.status.probe import FederationProber
 from proconsul.federation.status.reports import Beliefs, Inspection, Probe
 from proconsul.federation.status.status_report import DatacenterRow, ProblemRow, WarningRow
@@ -59,7 +63,9 @@ async def inspect_all(
         for m in reached
         if m.serves_inspections
     }
-    if gateway and not reached:
+    if (
+        gateway and not reached and datacenter not in server.branches
+    ):  # Only the pool checks their reports.
         calls["a server"] = partial(prober.call_through, gateway, datacenter, "", *request)
 
     async def inspect(
@@ -148,7 +154,13 @@ def _findings(
             # The report's head has our own replication.
             if not (row.local and found.cause == replication.FAILS.code):
                 yield found
-        new = [found for found in differences(ours, inspection.beliefs) if found.cause not in shown]
+        if row.branch and not row.local:
+            differing = branch_differences(
+                ours, replace(inspection.beliefs, datacenter=row.datacenter)
+            )
+        else:
+            differing = differences(ours, inspection.beliefs)
+        new = [found for found in differing if found.cause not in shown]
         shown.update(found.cause for found in new)
         yield from map(Probe.of_health, new)
 

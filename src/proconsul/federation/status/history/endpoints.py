@@ -51,7 +51,7 @@ def history(
             visible = await run_steps(
                 filter_rows(found.lines.splitlines(), authorizer.service_read)
             )
-        return h.LastKnown(dict(recorder.last_seen), visible)
+        return h.LastKnown(recorder.reporting(), visible)
 
     reports = {
         shown: SingleFlight.of_task("history", partial(make_report, shown), context.spawn, SAMPLE_S)

@@ -87,8 +87,12 @@ class Recorder:
             sorted(set(others) - {self._node}),
             self._changes,
             promotions,
-            self.last_seen,
+            self.reporting(),
         )
+
+    def reporting(self) -> dict[str, float]:
+        """Returns `last_seen` for the datacenters whose reports our agents can get. A branch gets none."""
+        return {} if self._context.is_branch else dict(self.last_seen)
 
     def datacenters(self) -> list[str]:
         """Returns the other datacenters. Those that have responded come first: gossip may invent others."""
@@ -98,9 +102,12 @@ class Recorder:
         self._unconfirmed = {
             name for name in self._unconfirmed - known if self.last_seen.get(name, 0) > oldest_s
         }
-        names = (known | self._unconfirmed) - {self._here} - self._context.membership.roles.removed
+        roles = self._context.membership.roles
+        primary = self._context.config.identity.primary_datacenter
+        others = (known | self._unconfirmed) - {self._here} - roles.removed
+        names = (name for name in others if roles.is_watched_by(self._here, name, primary))
         ranked = sorted(names, key=lambda n: (n not in self.last_seen, n not in states, n))
-        return ranked[: h.DATACENTERS_MAX]
+        return h.within_limits(ranked, roles.branches)
 
     def reaches(self, datacenter: str) -> bool:
         """Returns True if the datacenter has answered the last ping."""
@@ -161,7 +168,8 @@ class Recorder:
         live = (self._states | changed).items()
         self._states = {track: state for track, state in live if state != (h.REMOVED, "")}
         added = [h.Change(self._unix_s(), *track, *state) for track, state in changed.items()]
-        self._changes = h.trim([*self._changes, *added], self._states)
+        branches = self._context.membership.roles.branches - {self._here}
+        self._changes = h.trim([*self._changes, *added], self._states, branches)
         self._file.is_outdated = True
 
     def _gateways(self, datacenters: set[str]) -> Iterator[tuple[h.Track, bool]]:

@@ -39,15 +39,18 @@ PUBLIC_READ_S = 60.0
 """A list that no exchange has confirmed for this long is read without a token."""
 READ_TIMEOUT_S = 10.0
 LIST_BYTES_MAX = 256 * 1024
+BRANCH_LIST_BYTES_MAX = 16 * 1024
 LISTS_PER_RESPONSE_MAX = 8
 
 
-def name_list(names: Iterable[str], *, default_allow: bool, is_public: bool = False) -> NameList:
-    """Returns the names without those of sidecars, sorted, and cut off at `LIST_BYTES_MAX`."""
+def name_list(
+    names: Iterable[str], *, default_allow: bool, is_public: bool = False, is_branch: bool = False
+) -> NameList:
+    """Returns the names without those of sidecars, sorted, and cut off at the limit for a list."""
     known = set(names)
     shown = known - {name + SIDECAR_SUFFIX for name in known}
     data = "".join(f"{name}\n" for name in sorted(shown) if name.isprintable()).encode()
-    data = data[: data.rfind(b"\n", 0, LIST_BYTES_MAX) + 1]
+    data = data[: data.rfind(b"\n", 0, BRANCH_LIST_BYTES_MAX if is_branch else LIST_BYTES_MAX) + 1]
     digest = hashlib.sha256(bytes((default_allow, is_public)) + data).hexdigest()[:16]
     return NameList(data.decode(), digest, default_allow, is_public)
 
@@ -77,10 +80,12 @@ class ServiceNames:
 
     async def respond(self, request: NameExchange, call: Call) -> NameUpdates:
         """`Federation.ServiceNames`. A token with `acl:write` could give itself access to all these names."""
-        if not call.authorizer.acl_write():
+        if not (call.branch or call.authorizer.acl_write()):
             raise PermissionDeniedError('the token needs acl = "write"')
         if not self._context.config.identity.is_primary or not self._routes.heard_from_leader():
             raise DomainError("this server does not have the state of the primary datacenter")
+        if call.branch:
+            return self._respond_to_branch(call.branch, request.own)
         source = request.source_datacenter
         if request.own is not None:
             self._keep(source, request.own)
@@ -88,7 +93,15 @@ class ServiceNames:
         lists = {self._context.datacenter: self._own(), **self.lists}
         digests = {name: found.digest for name, found in lists.items() if not found.is_public}
         differing = [n for n in digests if n != source and request.digests.get(n) != digests[n]]
+        differing.sort(key=self._context.membership.roles.is_branch)
         return NameUpdates(digests, {n: lists[n] for n in differing[:LISTS_PER_RESPONSE_MAX]})
+
+    def _respond_to_branch(self, branch: str, sent: NameList | None) -> NameUpdates:
+        if sent is not None:
+            self._keep(
+                branch, name_list(sent.lines.split("\n")[:-1], default_allow=False, is_branch=True)
+            )
+        return NameUpdates({branch: self.lists.get(branch, NameList()).digest})
 
     async def run(self) -> None:
         """Loads the file, and keeps the lists current until it is cancelled."""
@@ -97,7 +110,7 @@ class ServiceNames:
             await asyncio.sleep(EXCHANGE_S)
             if not self._routes.heard_from_leader():
                 continue
-            names = self._recorder.datacenters()
+            names = [] if self._context.is_branch else self._recorder.datacenters()
             self._fresh_until = {name: self._fresh_until.get(name, 0.0) for name in names}
             for name in self.lists.keys() - names:
                 del self.lists[name]
@@ -112,7 +125,9 @@ class ServiceNames:
         acl = self._context.config.acl
         if (index := store.catalog.version().index) != self._own_index:
             names = (next(iter(of.values())) for of in store.tables.service_names.values() if of)
-            self._own_list = name_list(names, default_allow=acl.allows_by_default)
+            is_branch = self._context.is_branch
+            allows = acl.allows_by_default and not is_branch
+            self._own_list = name_list(names, default_allow=allows, is_branch=is_branch)
             self._own_index = index
         return self._own_list
 
@@ -148,6 +163,8 @@ class ServiceNames:
 
     def _needs_public_read(self, name: str) -> bool:
         """A list that ACLs may have filtered never replaces a complete one."""
+        if self._context.membership.roles.is_branch(name):
+            return False
         known = self.lists.get(name)
         if known and not known.is_public and self._context.config.acl.enabled:
             return False

@@ -54,6 +54,7 @@ export interface Matrix {
   Causes: Cause[];
   Relays?: string[];
   Spokes?: string[];
+  Branches?: string[];
 }
 
 export interface Cause {

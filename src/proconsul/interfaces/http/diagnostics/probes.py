@@ -29,7 +29,14 @@ async def matrix(api: HttpApi, req: ApiRequest) -> Response:
     await _operator_token(api, req)  # it may have lost its permissions during the wait
     head = api.config.datacenter, found.primary, found.state, viewer.matrix.omitted
     topology = (found.relays, found.spokes) if found.relays else (UNSET, UNSET)
-    report = MatrixReport(*head, found.datacenters, found.links, found.causes, *topology)
+    report = MatrixReport(
+        *head,
+        found.datacenters,
+        found.links,
+        found.causes,
+        *topology,
+        branches=found.branches or UNSET,
+    )
     return api.json(req, report_as_rows(report), b"X-Consul-Index: %d\r\n" % index)
 
 

@@ -39,7 +39,13 @@ async def rates(api: HttpApi, req: ApiRequest) -> Response:
         return found
 
     parts = await client.everywhere(fetch)
-    report = await compute(combine_traffic, parts, client.gaps, req.first("service"), wanted)
+    report = await compute(
+        partial(combine_traffic, branches=client.branches),
+        parts,
+        client.gaps,
+        req.first("service"),
+        wanted,
+    )
     return api.json(req, report_as_rows(report))
 
 
@@ -52,7 +58,7 @@ async def metrics(api: HttpApi, req: ApiRequest) -> Response:
     client = InventoryClient(api.agent.rpc, api.token(req))
     async with api.inventories.slot():
         parts = await client.everywhere(partial(_ask_leader, client, methods.TRAFFIC_SAMPLES))
-        body = await compute(expose_samples, parts)
+        body = await compute(expose_samples, parts, client.branches)
     return Response(200, body, f"Content-Type: {PROMETHEUS_CONTENT_TYPE}\r\n".encode())
 
 

@@ -71,11 +71,11 @@ function isDetour({ State, Problem }) {
 }
 
 /** @param {Matrix} matrix @param {Datacenter} datacenter */
-function roles({ PrimaryDatacenter, Relays, Spokes }, { Name }) {
+function roles({ PrimaryDatacenter, Relays, Spokes, Branches }, { Name }) {
   const all = [
     Name === PrimaryDatacenter && "primary",
     Relays?.includes(Name) && "relay",
-    Spokes?.includes(Name) && "spoke",
+    Branches?.includes(Name) ? "branch" : Spokes?.includes(Name) && "spoke",
   ];
   return all.filter(Boolean).join(", ");
 }

@@ -54,12 +54,12 @@ function overview(matrix) {
         <div class="card canvas">${federationMap(matrix, chosen?.Name)}</div>
         ${all.length > 1 && [card("Round trips", grids.get(matrix)), card("Replication lag", replication(all))]}
       </div>
-      <div class="stack">${causes(matrix)}${listed.map(members)}</div>
+      <div class="stack">${causes(matrix)}${listed.map((datacenter) => members(datacenter, matrix))}</div>
     </div>`;
 }
 
-/** @param {Datacenter} datacenter */
-function members({ Name, View, LastSeenSeconds, Servers, Gateways }) {
+/** @param {Datacenter} datacenter @param {Matrix} matrix */
+function members({ Name, View, LastSeenSeconds, Servers, Gateways }, { Branches }) {
   const rows = [
     ...Servers.toSorted((a, b) => a.Node.localeCompare(b.Node)).map((server) => ({
       ...server,
@@ -70,6 +70,7 @@ function members({ Name, View, LastSeenSeconds, Servers, Gateways }) {
   const age = LastSeenSeconds === null ? "" : `It was last seen ${duration(LastSeenSeconds)} ago.`;
   const content = html`
     ${View === "unreachable" && note(`${Name} cannot be reached. ${age}`)}
+    ${Branches?.includes(Name) && note(`${Name} is a branch. It reports only on itself and its links.`)}
     <ul class="rows">
       ${rows.map(
         (row) => html`

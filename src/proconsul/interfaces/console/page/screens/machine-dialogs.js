@@ -40,6 +40,7 @@ export function invite() {
           ${textField("Number of machines", "Uses", "", { hint: "5 if servers may join, else 1" })}
           ${textField("Servers that a new datacenter waits for", "Servers", "", { hint: "1" })}
           ${checkbox("Spoke", "The datacenter is a spoke, which dials only the relays")}
+          ${checkbox("Branch", "The datacenter is a branch, which can harm only itself")}
         </div>
       </details>`,
     async submit(fields) {
@@ -51,6 +52,7 @@ export function invite() {
         Uses: amount(fields.Uses, "machines"),
         Servers: amount(fields.Servers, "servers"),
         Spoke: Boolean(fields.Spoke),
+        Branch: Boolean(fields.Branch) || undefined,
       };
       /** @type {Invitation} */
       const invitation = await send("PUT", "operator/federation/invitation", {}, options);

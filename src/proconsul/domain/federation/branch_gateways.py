@@ -1,0 +1,91 @@
+"""Reduces the federation states that come from a branch, or go to one, to what routing needs (ADR 61).
+
+A full state has the metadata of nodes, the configuration of proxies, and the output of checks. Both functions
+are idempotent, so that all copies of a state compare equal.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from ipaddress import ip_address
+
+from msgspec.structs import replace
+
+from proconsul.domain.catalog import types as c
+from proconsul.domain.enrolment.syntax import is_address
+from proconsul.domain.federation.roles import Roles
+from proconsul.domain.federation.states import FederationState, exposed
+from proconsul.util.address import Address, is_ip
+from proconsul.util.printable import plain_name
+
+BRANCH_GATEWAYS_MAX = 4
+"""Each one costs the gateways of every relay two health checks."""
+CONCEALED_ADDRESS = ("192.0.2.1", 8443)
+"""It is from TEST-NET-1 (RFC 5737). Branches reach each other only through relays."""
+_KEPT_CHECKS = c.SERF_CHECK_ID, c.NODE_MAINTENANCE, c.SERVICE_MAINTENANCE_PREFIX, c.STOPPING_PREFIX
+"""Drains and diagnoses recognise these by the beginning of their IDs."""
+
+
+def state_of_branch(state: FederationState) -> FederationState:
+    """Returns what counts of a branch's own state: a few gateways, which have valid addresses."""
+    valid = (row for row in state.mesh_gateways or () if is_address(row.best_address(wan=True)))
+    gateways = []
+    for row in sorted(valid, key=lambda row: row.is_critical)[:BRANCH_GATEWAYS_MAX]:
+        wan = _canonical(row.best_address(wan=True))
+        lan = row.best_address(wan=False)
+        gateways.append(_reduced(row, state.datacenter, lan if is_address(lan) else wan, wan))
+    return _with_gateways(state, gateways)
+
+
+def state_for_branch(state: FederationState, branch: str, roles: Roles) -> FederationState:
+    """Returns what a branch learns of a state. It gets no private address, and none of another branch."""
+    is_of_branch = roles.is_branch(state.datacenter)
+    if is_of_branch:
+        state = state_of_branch(state)
+    if state.datacenter == branch:
+        return state
+    gateways = []
+    for row in state.mesh_gateways or ():
+        address = CONCEALED_ADDRESS if is_of_branch else row.best_address(wan=True)
+        gateways.append(_reduced(row, state.datacenter, address, address))
+    return _with_gateways(state, gateways)
+
+
+def _with_gateways(state: FederationState, gateways: list[c.CheckServiceNode]) -> FederationState:
+    gateways.sort(key=lambda row: (row.node.node, row.service.id, row.is_critical))
+    return replace(state, mesh_gateways=gateways)
+
+
+def _canonical(address: Address) -> Address:
+    """Envoy rejects a cluster that has two spellings of one address."""
+    host, port = address
+    if not is_ip(host):
+        return host.lower(), port
+    ip = ip_address(host)
+    return str(getattr(ip, "ipv4_mapped", None) or ip), port
+
+
+def _reduced(
+    row: c.CheckServiceNode, datacenter: str, lan: Address, wan: Address
+) -> c.CheckServiceNode:
+    node = c.Node(node=plain_name(row.node.node), address=lan[0], datacenter=datacenter)
+    service = c.NodeService(
+        kind=c.MESH_GATEWAY,
+        id=plain_name(row.service.id),
+        service=plain_name(row.service.service),
+        address=lan[0],
+        port=lan[1],
+        tagged_addresses={"wan": c.ServiceAddress(*wan)},
+        meta={c.META_WAN_FEDERATION: "1"} if exposed([row]) else None,
+    )
+    checks = [
+        c.HealthCheck(node=node.node, check_id=check_id, name=check_id, status=c.CRITICAL)
+        for check_id in sorted(set(_failing_checks(row)))
+    ]
+    return c.CheckServiceNode(node, service, checks)
+
+
+def _failing_checks(row: c.CheckServiceNode) -> Iterator[str]:
+    for check in row.checks or ():
+        if check.status == c.CRITICAL:
+            yield next(filter(check.check_id.startswith, _KEPT_CHECKS), "gateway")

@@ -1,0 +1,115 @@
+"""Rewrites the diagnoses that a branch returns, because operators act on them.
+
+Its reasons become quotations, its faults become its own, and each remedy becomes "look there". The fields of
+JSON documents are recognised by their names, at any depth, so that a new report is covered, too.
+"""
+
+from __future__ import annotations
+
+from itertools import islice
+from typing import Any
+
+import msgspec
+from msgspec.structs import replace
+
+from proconsul.domain.diagnosis.catalog import CAUSES, cause_named, route_cause_named
+from proconsul.domain.diagnosis.causes.health import BRANCH_REPORTS
+from proconsul.domain.diagnosis.findings import Component
+from proconsul.domain.diagnosis.route_cause import Side
+from proconsul.domain.federation.remedies import look_there, remedy_text
+from proconsul.domain.federation.states import ServerReport
+from proconsul.rpc import methods
+from proconsul.rpc.table import Method
+from proconsul.util.errors import WireError
+from proconsul.util.printable import plain_name, plain_text
+
+DOCUMENT_BYTES_MAX = 1 << 20
+ROWS_MAX = 40
+"""The limit for a list or a map."""
+SERIES_MAX = 400
+"""The limit for a series in time, whose latest items are kept."""
+_DEPTH_MAX = 12
+_NUMBER_MAX = 1 << 53
+_SERIES = frozenset({"Changes", "PeerChanges", "Points"})
+_NAMES = frozenset({"Node", "ID", "ServiceID", "Address", "WanAddress", "Name", "Via", "Others"})
+_ABOUT_LINKS = (
+    methods.INTERNAL_FEDERATION_SURVEY,
+    methods.INTERNAL_FEDERATION_LINKS,
+    methods.FEDERATION_HISTORY,
+)
+"""These name other datacenters. Their readers take only the branch itself and its links from them."""
+
+
+def checked_report(method: Method, response: Any, branch: str) -> Any:
+    """Returns a diagnosis as it may be shown, and any other response unchanged. Raises `WireError`."""
+    if method is methods.STATUS_LEADER:
+        return plain_name(response)
+    if method is methods.OPERATOR_RAFT_GET_CONFIGURATION:
+        servers = [
+            replace(
+                row,
+                id=plain_name(row.id),
+                node=plain_name(row.node),
+                address=plain_name(row.address),
+            )
+            for row in (response.servers or [])[:ROWS_MAX]
+        ]
+        return replace(response, servers=servers)
+    if not isinstance(response, ServerReport):
+        return response
+    if len(response.document) > DOCUMENT_BYTES_MAX:
+        raise WireError(f"its report exceeds {DOCUMENT_BYTES_MAX} bytes")
+    try:
+        document = msgspec.json.decode(response.document, type=dict[str, Any])
+    except (msgspec.DecodeError, ValueError, RecursionError):
+        raise WireError("its report is not a JSON object") from None
+    rewriter = _Rewriter(branch, names_others=method in _ABOUT_LINKS)
+    return ServerReport(msgspec.json.encode(rewriter.rewrite("", document, 0)).decode())
+
+
+class _Rewriter:
+    def __init__(self, branch: str, *, names_others: bool) -> None:
+        self._branch = branch
+        self._replacements: dict[str, object] = {
+            "Remedy": remedy_text(look_there(branch)),
+            "Steps": look_there(branch),
+            "LastError": f"{branch} reports an error",  # The text would select a remedy.
+            "Promotions": (),
+        }
+        if not names_others:
+            self._replacements["Datacenter"] = branch
+
+    def rewrite(self, key: str, value: object, depth: int) -> object:
+        """Returns what is kept of the value of the field `key`."""
+        if depth > _DEPTH_MAX:
+            raise WireError("its report is nested too deeply")
+        if value and key in self._replacements:
+            return self._replacements[key]
+        match value:
+            case dict():
+                fields = islice(value.items(), ROWS_MAX)
+                # A name is cleaned first, or it could turn into that of a replaced field afterwards.
+                named = ((plain_text(name), item) for name, item in fields)
+                return {name: self.rewrite(name, item, depth + 1) for name, item in named}
+            case list():
+                items = value[-SERIES_MAX:] if key in _SERIES else value[:ROWS_MAX]
+                return [self.rewrite(key, item, depth + 1) for item in items]
+            case str() if value:
+                return self._string(key, value)
+            case int() | float() if abs(value) > _NUMBER_MAX:
+                return _NUMBER_MAX
+        return value
+
+    def _string(self, key: str, value: str) -> str:
+        if key == "Reason":
+            return f'the branch {self._branch} reports "{plain_text(value)}"'
+        if key == "Fault":
+            component = value.partition("/")[0]
+            is_part = component in (Component.GATEWAY, Component.SERVERS, Component.CERTIFICATE)
+            return f"{component if is_part else Component.DATACENTER}/{self._branch}"
+        if key == "Cause":
+            code = plain_name(value)
+            # A difference between two ends would be taken for the cause of other datacenters' faults.
+            is_own = cause_named(code) in CAUSES and route_cause_named(code).side is not Side.BOTH
+            return code if is_own else BRANCH_REPORTS.code
+        return plain_name(value) if key in _NAMES else plain_text(value)
