@@ -1,18 +1,21 @@
 """Reduces the federation states that come from a branch, or go to one, to what routing needs (ADR 61).
 
-A full state has the metadata of nodes, the configuration of proxies, and the output of checks. Both functions
+A full state has the metadata of nodes, the configuration of proxies, and the output of checks. The functions
 are idempotent, so that all copies of a state compare equal.
 """
 
 from __future__ import annotations
 
 from collections.abc import Iterator
+from functools import lru_cache
 from ipaddress import ip_address
 
 from msgspec.structs import replace
 
+from proconsul.domain.base import decode, encode
 from proconsul.domain.catalog import types as c
 from proconsul.domain.enrolment.syntax import is_address
+from proconsul.domain.federation.membership import Datacenter
 from proconsul.domain.federation.roles import Roles
 from proconsul.domain.federation.states import FederationState, exposed
 from proconsul.util.address import Address, is_ip
@@ -39,11 +42,26 @@ def state_of_branch(state: FederationState) -> FederationState:
 
 def state_for_branch(state: FederationState, branch: str, roles: Roles) -> FederationState:
     """Returns what a branch learns of a state. It gets no private address, and none of another branch."""
-    is_of_branch = roles.is_branch(state.datacenter)
+    if state.datacenter == branch:
+        return state_of_branch(state)
+    return _shown(state, roles.is_branch(state.datacenter))
+
+
+def row_for_branch(row: Datacenter, branch: str, roles: Roles) -> Datacenter:
+    """Does the same as `state_for_branch` for a row of the membership record."""
+    if row.name == branch or not row.gateways:
+        return row
+    return replace(row, gateways=_shown_encoded(row.gateways, roles.is_branch(row.name)))
+
+
+@lru_cache(maxsize=512)  # Each exchange with each branch needs all rows.
+def _shown_encoded(gateways: bytes, is_of_branch: bool) -> bytes:
+    return encode(_shown(decode(gateways, FederationState), is_of_branch))
+
+
+def _shown(state: FederationState, is_of_branch: bool) -> FederationState:
     if is_of_branch:
         state = state_of_branch(state)
-    if state.datacenter == branch:
-        return state
     gateways = []
     for row in state.mesh_gateways or ():
         address = CONCEALED_ADDRESS if is_of_branch else row.best_address(wan=True)

@@ -16,6 +16,7 @@ from msgspec.structs import replace
 from proconsul.domain.enrolment.agent_ca import KnownSigner, Trust
 from proconsul.domain.enrolment.grants import Grant
 from proconsul.domain.enrolment.machines import NODE_NAME, ROLES
+from proconsul.domain.federation.branch_gateways import row_for_branch
 from proconsul.domain.federation.exclusions import sparing
 from proconsul.domain.federation.membership import (
     REPLACED,
@@ -73,7 +74,7 @@ def view_for(record: Membership, branch: str) -> Membership:
         record.trust,
         record.mesh,
         *record.endorsements.values(),
-        *record.datacenters.values(),
+        *(row_for_branch(row, branch, record.roles) for row in record.datacenters.values()),
         *machines,
         *(row for row in record.branch_roots.values() if row.datacenter == branch),
         *(row for row in record.generations.values() if row.id in shown),

@@ -8,10 +8,11 @@ from contextlib import ExitStack
 
 import pytest
 
-from proconsul.diagnostics.overview.live_matrix import DATACENTERS_MAX, LiveMatrix
+from proconsul.diagnostics.overview.live_matrix import LiveMatrix
 from proconsul.diagnostics.overview.viewers import TOKENS_MAX, Viewers
 from proconsul.domain.error_decoder import remote_error
 from proconsul.domain.errors import DomainError, PermissionDeniedError
+from proconsul.domain.federation.history import DATACENTERS_MAX
 from proconsul.rpc import methods
 from proconsul.runtime.scope import TaskScope
 from proconsul.runtime.single_flight import SingleFlight
