@@ -246,6 +246,7 @@ class DatacenterRow(Model):
     gateway_of: str = json_field("GatewayOf")
     primary: bool = json_field("Primary")
     local: bool = json_field("Local")
+    branch: bool = json_field("Branch")
     leader: str = json_field("Leader")
     lineage: models.Lineage | None = json_field("Lineage")
     alive_servers: int = json_field("AliveServers")
@@ -560,6 +561,7 @@ class MatrixReport(Model):
     causes: list[models.RootCause] = json_field("Causes")
     relays: list[str] = json_field("Relays")
     spokes: list[str] = json_field("Spokes")
+    branches: list[str] = json_field("Branches")
 
 
 class MatrixServer(Model):

@@ -175,11 +175,7 @@ class StatusReporter:
             connect=self._connect,
             is_silent=lambda datacenter: self._routes.outages.error(datacenter) is not None,
             join_errors=federation.join_errors if federation else {},
-            with_other_gossip_key={
-                name
-                for name in self._with_other_gossip_key()
-                if not context.membership.roles.separates(identity.datacenter, name)
-            },
+            with_other_gossip_key=self._with_other_gossip_key(),
             applicants=federation.applicants() if federation else (),
             replication=None if identity.is_primary else replicator.status,
             replication_token=context.config.replication_token(),

@@ -48,7 +48,7 @@ APPLICANT_S = 15.0
 
 
 class _GossipDialer:
-    """Refuses gossip from or to a branch, whether an old snapshot or an operator asks for it."""
+    """Refuses gossip from or to a branch, which a snapshot from before its confinement may name."""
 
     def __init__(self, context: ServerContext, dialer: Dialer) -> None:
         self._context = context
@@ -56,7 +56,7 @@ class _GossipDialer:
 
     async def dial(self, to: Destination, purpose: Purpose, deadline: float) -> PushStream:
         if self._context.membership.roles.separates(self._context.datacenter, to.datacenter):
-            reason = "a branch takes no part in WAN gossip, and needs no join"
+            reason = "a branch takes no part in WAN gossip"
             raise HopError(DialStage.ALPN, to.datacenter, reason)
         return await self._dialer.dial(to, purpose, deadline)
 

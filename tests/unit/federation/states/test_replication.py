@@ -55,6 +55,7 @@ QUICK = RateLimits(rounds_per_s=1000.0, applies_per_s=1000.0)
 class FakeServer:
     """A leader whose Raft is a dictionary and whose primary is a list."""
 
+    is_branch = False
     datacenter: str = "dc2"
     primary_datacenter: str = "dc1"
     own: dict[str, FederationState] = field(default_factory=dict)

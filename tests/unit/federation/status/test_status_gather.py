@@ -107,6 +107,8 @@ class Looker:
             "applicants": (),
             "with_other_gossip_key": (),
             "listed": (),
+            "branches": frozenset(),
+            "covers": lambda _: True,
             "send": None,
             "is_quiet": False,
             "beliefs": lambda: Beliefs(self.datacenter, self.node, self.primary_datacenter),
