@@ -218,14 +218,16 @@ class Envoy:
         address, is_marked = self._pick(cluster, self._picks[cluster])
         return self._ask(address, marks + is_marked, name, trail)
 
-    def _pick(self, name: str, turn: int) -> tuple[Address, bool]:
+    def _pick(self, name: str, turn: int, attempt: int = 0) -> tuple[Address, bool]:
         """Returns an endpoint of a cluster, and whether it gets a PROXY header."""
         if checked := self._checked.get(name):
             endpoints = checked.usable()
         else:
-            endpoints = [
-                (at, False) for at in rules.usable(self._assignment(self._get(CLUSTER, name)))
-            ]
+            cluster = self._get(CLUSTER, name)
+            assignment = self._assignment(cluster)
+            endpoints = [(at, False) for at in rules.usable(assignment)]
+            if relays := rules.relays(cluster, assignment):  # Envoy ejects one that fails.
+                endpoints = [(relays[attempt % len(relays)], True)]
         if not endpoints:
             raise StreamError(f"{name}: no endpoints")
         return endpoints[turn % len(endpoints)]
@@ -241,7 +243,7 @@ class Envoy:
         self._picks[name] = first = self._picks[name] + 1
         for attempt in range(proxy.max_connect_attempts.value or 1):
             deadline = self._process.time() + cluster.connect_timeout.ToMilliseconds() / 1000
-            address, is_marked = self._pick(name, first + attempt)
+            address, is_marked = self._pick(name, first + attempt, attempt)
             try:
                 stream = await tcp.connect(address, deadline)
                 stream.transport.peer.trail = trail

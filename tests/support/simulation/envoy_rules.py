@@ -94,6 +94,12 @@ def gets_mark(cluster: Any, endpoint: Any) -> bool:
     return False
 
 
+def relays(cluster: Any, assignment: Any) -> list[Address]:
+    """Returns the endpoints that get a PROXY header, in the order of their priorities."""
+    rows = (row for group in assignment.endpoints for row in group.lb_endpoints)
+    return [address(row.endpoint) for row in rows if gets_mark(cluster, row)]
+
+
 def response(filters: dict[str, Any]) -> bytes:
     """Returns what a chain that forwards nothing responds to a ClientHello."""
     if manager := filters.get("http_connection_manager"):

@@ -2,10 +2,12 @@
 
 from __future__ import annotations
 
+import asyncio
 import math
 from collections.abc import Sequence
 from contextlib import suppress
 from statistics import median
+from typing import NamedTuple
 
 import msgspec
 
@@ -17,13 +19,16 @@ from proconsul.domain.base import prepared
 from proconsul.domain.catalog.coordinate import DatacenterMap
 from proconsul.domain.federation.history import DATACENTERS_MAX
 from proconsul.domain.federation.promotion import RolesRequest
+from proconsul.domain.federation.roles import Roles
 from proconsul.domain.federation.states import ServerReportRequest
 from proconsul.domain.federation.topology import RELAYS_MAX
 from proconsul.domain.mesh.config_entries.kinds import (
     ENTRY_TYPES,
     SERVICE_FAILOVER,
     SERVICE_INTENTIONS,
+    ConfigEntry,
 )
+from proconsul.domain.mesh.intentions.types import Intention
 from proconsul.domain.options import DCSpecificRequest, ServiceDumpRequest
 from proconsul.federation.status.reports import ProbeReport
 from proconsul.gossip.core.serf.coordinate import VivaldiCoordinate
@@ -33,29 +38,38 @@ from proconsul.runtime.workers import compute
 from proconsul.util.errors import WireError
 
 
+class _MeshSettings(NamedTuple):
+    entries: Sequence[ConfigEntry]
+    intentions: Sequence[Intention]
+    roles: Roles
+
+
 async def collect(
     client: InventoryClient, *, with_servers: bool
 ) -> dict[str, DatacenterFacts | None]:
     """Returns the facts by datacenter. `with_servers` adds Raft's members and routes (`operator:read`)."""
+    own: _MeshSettings | None = None
+    lock = asyncio.Lock()
+
+    async def settings(name: str) -> _MeshSettings:
+        """The centre writes those of all branches, whose own copies may be anything."""
+        nonlocal own
+        if name not in client.branches:
+            return await _mesh_settings(client, name)
+        async with lock:
+            own = own or await _mesh_settings(client, "")
+            return own
 
     async def fetch(name: str) -> DatacenterFacts:
         found = DatacenterFacts(name)
         request = DCSpecificRequest(datacenter=name)
         with_imports = ServiceDumpRequest(datacenter=name, peer_name="")
         dump = await client.call(methods.INTERNAL_SERVICE_DUMP, with_imports)
-        kinds = sorted(ENTRY_TYPES.keys() - {SERVICE_INTENTIONS})
-        # The centre writes the entries and intentions of a branch, whose own copy may be anything.
-        source = "" if name in client.branches else name
-        listing = DCSpecificRequest(datacenter=source, kinds=kinds)
-        entries = (await client.call(methods.CONFIG_ENTRY_LIST_ALL, listing)).entries
+        entries, intentions, roles = await settings(name)
+        found.roles = roles
         if any(entry.KIND == SERVICE_FAILOVER for entry in entries):
             found.ranking = await client.call(methods.INTERNAL_NEAREST_DATACENTERS, request)
         queries = (await client.call(methods.PREPARED_QUERY_LIST, request)).queries
-        with_datacenters = DCSpecificRequest(datacenter=source, with_datacenters=True)
-        listed = await client.call(methods.INTENTION_LIST, with_datacenters)
-        intentions = listed.intentions
-        if listed.branches:
-            found.roles = (await client.call(methods.FEDERATION_ROLES, RolesRequest())).roles
         await client.check_read_permissions(name, "service", "node", "query")
         with suppress(*FAILURES):  # there are no federation states
             gateways = await client.call(methods.FEDERATION_STATE_LIST_MESH_GATEWAYS, request)
@@ -75,17 +89,28 @@ async def collect(
             await compute(require_small, instances, queries or ())
             found.ranking = found.ranking[:DATACENTERS_MAX]
             found.next_hops = {to: hops[: RELAYS_MAX + 1] for to, hops in found.next_hops.items()}
-        await compute(found.fill, instances, entries, queries or (), intentions or ())
+        await compute(found.fill, instances, entries, queries or (), intentions)
         return found
 
     maps = await client.call(methods.COORDINATE_LIST_DATACENTERS, Empty())
     datacenters = await client.everywhere(fetch)
-    datacenters |= dict.fromkeys(
-        sorted(client.unasked)
-    )  # Calls to them are unknown, and do not fail.
+    # Calls to these are unknown, and do not count as failing.
+    datacenters |= dict.fromkeys(sorted(client.unasked))
     for found in filter(None, datacenters.values()):
         found.nearest = await compute(_nearest, found.name, list(datacenters), maps or ())
     return datacenters
+
+
+async def _mesh_settings(client: InventoryClient, datacenter: str) -> _MeshSettings:
+    kinds = sorted(ENTRY_TYPES.keys() - {SERVICE_INTENTIONS})
+    listing = DCSpecificRequest(datacenter=datacenter, kinds=kinds)
+    entries = (await client.call(methods.CONFIG_ENTRY_LIST_ALL, listing)).entries
+    with_datacenters = DCSpecificRequest(datacenter=datacenter, with_datacenters=True)
+    listed = await client.call(methods.INTENTION_LIST, with_datacenters)
+    roles = Roles()
+    if listed.branches:
+        roles = (await client.call(methods.FEDERATION_ROLES, RolesRequest())).roles
+    return _MeshSettings(entries, listed.intentions or (), roles)
 
 
 async def _used_hops(client: InventoryClient, name: str) -> dict[str, tuple[str, float | None]]:
