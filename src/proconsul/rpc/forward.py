@@ -46,6 +46,7 @@ from proconsul.rpc.table import (
     Endpoint,
     EndpointTable,
     Method,
+    Owner,
     RequestT,
     ResponseT,
     Routing,
@@ -174,13 +175,13 @@ class Forwarder:
         accessor: Callable[[str], str] = lambda _token: "",
         shield: WriteShield | None = None,
         branches: BranchGate | None = None,
-        is_branch: Callable[[], bool] = lambda: False,
+        is_branch: Callable[[str], bool] = lambda _datacenter: False,
         remote_catalog: Iterable[Endpoint] = (),
     ) -> None:
         """`check_write(datacenter, request)` raises if a write must not be sent to the servers there.
 
         `accessor(token)` returns the ID by which errors name a token. `shield` runs the handlers of writes.
-        While `is_branch()`, the endpoints of `remote_catalog` answer for other datacenters.
+        While this datacenter `is_branch`, the endpoints of `remote_catalog` answer for other datacenters.
         """
         self._shield = shield or WriteShield()
         self._branches = branches or BranchGate(metrics)
@@ -408,7 +409,7 @@ class Forwarder:
 
         Raises `PermissionDeniedError` if a branch may do neither.
         """
-        if not self._is_branch():
+        if not self._is_branch(self._config.datacenter):
             return None
         if method not in self._remote_catalog:
             own = self._config.datacenter
@@ -427,13 +428,20 @@ class Forwarder:
         """Returns the request with the endpoint's changes; the same object if there are none."""
         if endpoint.attribute is not None:
             request = endpoint.attribute(request, peer)
+        named = getattr(request, "datacenter", "")
         if endpoint.prepare is not None:
             request = endpoint.prepare(request)
         method = endpoint.method
         primary = self.primary_datacenter
         is_for_primary = method.route is Routing.PRIMARY and not method.is_local(request)
         if is_for_primary and request.datacenter != primary:
-            return msgspec.structs.replace(request, datacenter=primary)
+            request = msgspec.structs.replace(request, datacenter=primary)
+        is_moved = method.owner is Owner.PRIMARY and getattr(request, "datacenter", "") != named
+        if is_moved and named != self._config.datacenter and self._is_branch(named):
+            # Commands such as `acl token update` would write back what they have just read there.
+            raise errors.PermissionDeniedError(
+                f"{named} is a branch, and this write changes all datacenters: omit the datacenter"
+            )
         return request
 
     def _serve(

@@ -53,7 +53,7 @@ def create_forwarder(
             server_name(identity.datacenter, identity.domain),
             context.membership.branch_of,
         ),
-        is_branch=lambda: context.is_branch,
+        is_branch=lambda name: context.membership.roles.is_branch(name),  # noqa: PLW0108 - they are replaced
         remote_catalog=RemoteCatalog(context, cluster.acl).endpoints(),
     )
     forwarder.gate = recovery_gate.check if config.agent_ca.enabled else None

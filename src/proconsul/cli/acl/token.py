@@ -152,6 +152,7 @@ def _accessor(client: Client, parsed: Parsed) -> str:
 
 @command(
     *_ID,
+    string_flag("branch", "Show the copy in this branch, whose secret works only there"),
     bool_flag("expanded", "Show the rules of its policies, roles and identities"),
     bool_flag("self", "Read the token that the command itself uses, instead of one with an -id"),
     _META,
@@ -169,14 +170,22 @@ def read(parsed: Parsed) -> None:
     if parsed["expanded"]:
         _read_expanded(client, parsed)
         return
+    branch = parsed["branch"] or None
     if parsed["self"]:
-        token = s.attempt(client, calls.acl.own_token(), "Error reading token")
+        token = s.attempt(client, calls.acl.own_token(branch=branch), "Error reading token")
     elif not parsed["id"]:
         raise CommandError("Must specify the -id parameter")
     else:
         accessor = _accessor(client, parsed)
         what = f"Error reading token {go_quote(accessor)}"
-        token = s.attempt(client, calls.acl.token(accessor), what)
+        token = s.attempt(client, calls.acl.token(accessor, branch=branch), what)
+    if branch:  # an agent that ignores the parameter returns the real secret
+        real = calls.acl.own_token() if parsed["self"] else calls.acl.token(token.accessor_id)
+        if s.attempt(client, real, "Error reading token").secret_id == token.secret_id:
+            raise CommandError(
+                "No secret was derived: -branch needs a current agent, and either acl:write or"
+                " -self with a token"
+            )
     _show(parsed, token)
 
 
@@ -185,6 +194,8 @@ def _read_expanded(client: Client, parsed: Parsed) -> None:
 
     if parsed["self"] or not parsed["id"]:
         raise CommandError("-expanded needs -accessor-id, and cannot be used with -self")
+    if parsed["branch"]:
+        raise CommandError("-expanded cannot be used with -branch")
     call = calls.acl.token_expanded(_accessor(client, parsed))
     token = s.attempt(client, call, "Error reading token")
     if "ExpandedPolicies" not in token.raw:

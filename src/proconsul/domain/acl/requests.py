@@ -44,6 +44,8 @@ class ACLTokenGetRequest(_Read, frozen=True, gc=False):
     token_id: str = ""
     token_id_type: str = ""
     expanded: bool | UnsetType = UNSET
+    branch: str | UnsetType = UNSET
+    """Asks for the copy that this branch gets, with its derived secret. Consul ignores it."""
 
 
 class ACLTokenDeleteRequest(_Write, frozen=True, gc=False):
@@ -81,6 +83,7 @@ class ACLTokenResponse(QueryMeta, frozen=True, gc=False):
     agent_acl_default_policy: str | UnsetType = UNSET
     agent_acl_down_policy: str | UnsetType = UNSET
     resolved_by_agent: str | UnsetType = UNSET
+    branch: str | UnsetType = UNSET
 
 
 class ACLTokenBatchResponse(QueryMeta, frozen=True, gc=False):

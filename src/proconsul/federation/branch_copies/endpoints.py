@@ -18,6 +18,7 @@ from proconsul.domain.errors import AclDisabledError, PermissionDeniedError
 from proconsul.domain.mesh.config_entries.messages import IndexedGenericConfigEntries
 from proconsul.domain.mesh.intentions import types as ixn
 from proconsul.domain.options import DCSpecificRequest, QueryOptions
+from proconsul.federation.branch_copies.captured_tokens import derive_captured_tokens
 from proconsul.federation.branch_copies.entries import entry_for, intention_for
 from proconsul.rpc import methods
 from proconsul.rpc.methods.branches import ServerGeneration
@@ -191,5 +192,6 @@ def branch_copies(context: ServerContext) -> Subsystem:
             Endpoint(methods.BRANCH_CONFIG_ENTRIES, Cost.ROWS, copies.config_entries),
             Endpoint(methods.BRANCH_INTENTIONS, Cost.ROWS, copies.intentions),
             Endpoint(methods.BRANCH_GENERATION, Cost.POINT, copies.generation),
-        ]
+        ],
+        secondary_routines={"captured-tokens": partial(derive_captured_tokens, context)},
     )

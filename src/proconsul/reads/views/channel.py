@@ -213,7 +213,8 @@ class ViewChannel:
             if event.op is not s.ViewOp.REFUSED:
                 yield from view.apply(event)
                 self._memory.set(view, view.size)
-            if event.op is s.ViewOp.REFUSED or self._memory.total > self._memory.limit:
+            is_too_large = view.size > s.VIEW_BYTES_MAX or self._memory.total > self._memory.limit
+            if event.op is s.ViewOp.REFUSED or is_too_large:
                 self._refuse(view)
         self._note_contact(response, sent)
 

@@ -8,12 +8,14 @@ from __future__ import annotations
 from collections.abc import Iterator
 from typing import Any, cast
 
+from msgspec import Raw
 from msgspec.structs import replace
 
 from proconsul.domain import error_decoder, errors
 from proconsul.domain.base import SelfMarshalled, decode, encode
 from proconsul.domain.catalog import subscriptions as s
 from proconsul.domain.catalog import types as c
+from proconsul.domain.operator.types import Usage
 from proconsul.domain.options import QueryMeta
 from proconsul.domain.queries import types as q
 from proconsul.rpc import methods
@@ -53,7 +55,7 @@ class BranchResponseError(RemoteError):
 def checked_error(message: str, branch: str) -> ProconsulError:
     """Returns the error of a branch in a form that no agent mistakes for one of its own servers.
 
-    "ACL not found" would stop a proxy's updates, and "No cluster leader" would make agents change servers.
+    "ACL not found" would make clients drop their token, and "No cluster leader" makes agents change servers.
     Such messages are quoted, because `domain.error_decoder` ignores quoted text.
     """
     message = message[:ERROR_CHARS_MAX]
@@ -107,6 +109,8 @@ def _confined(method: Method, request: Any, response: Any, branch: str) -> Any:
         response = replace(response, index=_index(response.index), consistency_level="")
     if isinstance(response, q.PreparedQueryExecuteResponse):
         response = _executed(request, response, branch)
+    if isinstance(response, Usage) and set(response.usage or ()) - {branch}:
+        raise WireError("it has the figures of another datacenter")
     if not getattr(request, "peer_name", None):
         for node in _nodes(response):
             if not _is_own(node, branch):
@@ -126,9 +130,10 @@ def _index(index: int) -> int:
 
 def _event(event: s.ViewEvent, branch: str) -> s.ViewEvent:
     """Ends a view with foreign rows. Its reader then makes an ordinary call, which may name a peer."""
-    rows = (decode(row, c.CheckServiceNode) for row in event.upserts or ())
+    rows = [decode(row, c.CheckServiceNode) for row in event.upserts or ()]
     if all(_is_own(row.node, branch) for row in rows):
-        return replace(event, index=_index(event.index))
+        upserts = [Raw(encode(row)) for row in rows]  # agents count the memory of a view by these
+        return replace(event, index=_index(event.index), upserts=upserts)
     return s.ViewEvent(event.id, s.ViewOp.REFUSED)
 
 

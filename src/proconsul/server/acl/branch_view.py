@@ -12,9 +12,10 @@ from proconsul.domain.acl import types as t
 from proconsul.domain.acl.branch_secrets import PUBLIC_SECRETS, derive_secret
 from proconsul.domain.acl.identities import embedded_policy, has_links
 from proconsul.domain.catalog.validate import is_uuid
-from proconsul.domain.errors import PermissionDeniedError
+from proconsul.domain.errors import DomainError, PermissionDeniedError
 from proconsul.rpc.branch_link.requests import Translation
 from proconsul.state.table import POLICIES, ROLES
+from proconsul.util.goquote import go_quote
 
 if TYPE_CHECKING:
     from proconsul.domain.federation.token_ledger import TokenLedger
@@ -114,6 +115,20 @@ def translation_for(context: ServerContext, datacenter: str) -> Translation | No
         return None
     view = BranchAcls(context.store.acl, context.membership.ledger, branch)
     return Translation(branch, view.secret, view.is_secret)
+
+
+def copy_for_operator(context: ServerContext, token: t.ACLToken, branch: str) -> t.ACLToken:
+    """Returns a token as a branch has it, without calling the branch. Raises `DomainError`."""
+    if context.is_branch:
+        raise DomainError("a branch cannot derive secrets: run this at a full member")
+    if branch not in context.membership.roles.branches:
+        raise DomainError(f"{go_quote(branch)} is not a branch: see `proconsul federation status`")
+    if copy := BranchAcls(context.store.acl, context.membership.ledger, branch).token(token):
+        return copy
+    raise DomainError(
+        f"{branch} gets no copy of the token {token.accessor_id}: it must be global, have a generated"
+        " secret, and grant something there"
+    )
 
 
 def _is_exposed(token: t.ACLToken) -> bool:

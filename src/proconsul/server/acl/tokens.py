@@ -23,6 +23,7 @@ from proconsul.rpc import methods
 from proconsul.rpc.table import Call, Cost, Endpoint
 from proconsul.runtime.scheduler import run_steps
 from proconsul.server.acl import machine_tokens
+from proconsul.server.acl.branch_view import copy_for_operator
 from proconsul.server.acl.checks import (
     links_by_id,
     node_identities,
@@ -65,13 +66,18 @@ class Tokens:
 
         def build(found: t.ACLToken | None) -> r.ACLTokenResponse:
             token = None if found and self._context.membership.ledger.is_revoked(found) else found
+            if token is not None and request.branch:
+                token = copy_for_operator(self._context, token, request.branch)
             if token is not None and by_accessor:
                 token = _visible(token, call)
             redacted = token is not None and token.secret_id == t.REDACTED
             if token is not None and token.is_expired(self._context.unix_ns()):
                 token = None
             return r.ACLTokenResponse(
-                token=token, redacted=redacted, source_datacenter=request.datacenter
+                token=token,
+                redacted=redacted,
+                source_datacenter=request.datacenter,
+                branch=request.branch,
             )
 
         query = self._rows.token_by_accessor if by_accessor else self._rows.token_by_secret

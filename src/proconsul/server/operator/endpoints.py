@@ -135,7 +135,12 @@ class OperatorEndpoints:
             )
             for name in set(names or ()) - found.keys():
                 remote = replace(request, datacenter=name, min_query_index=0, is_global=False)
-                found |= (await self._context.call(methods.OPERATOR_USAGE, remote)).usage or {}
+                try:
+                    found |= (await self._context.call(methods.OPERATOR_USAGE, remote)).usage or {}
+                except ProconsulError as error:
+                    if not self._context.membership.roles.is_branch(name):
+                        raise
+                    log.warning("the usage lacks a branch: datacenter=%s error=%s", name, error)
         return replace(local, usage=found)
 
 

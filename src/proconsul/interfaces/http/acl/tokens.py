@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from functools import partial
 
+from msgspec import UNSET
 from msgspec.structs import replace
 
 from proconsul.domain.acl import requests as r
@@ -105,8 +106,13 @@ async def _read_token(api: HttpApi, req: ApiRequest, token_id: str, id_type: str
     `?expanded` adds the policies and roles that it links, for clients since Consul 1.11.
     """
     options = query_options(req, api.config)
-    request = r.ACLTokenGetRequest(token_id=token_id, token_id_type=id_type, **options)
+    branch = req.first("branch") or UNSET
+    request = r.ACLTokenGetRequest(
+        token_id=token_id, token_id_type=id_type, branch=branch, **options
+    )
     out = await call_acl(api, methods.ACL_TOKEN_READ, request)
+    if out.branch != branch:  # it has returned the real secret
+        raise HttpError(500, "a server does not know branches: upgrade it")
     if out.token is None:
         raise HttpError(403, f"token does not exist: {AclNotFoundError.MESSAGE}", api.meta(out))
     if id_type == t.ID_SECRET or not req.has("expanded"):

@@ -15,6 +15,8 @@ from proconsul.interfaces.http.operation import (
 from proconsul.interfaces.http.shapes.acl import BootstrapOptions, BootstrapToken, ExpandedToken
 from proconsul.rpc.table import Cost
 
+_BRANCH = QueryParameter("branch", str, "Returns this branch's copy, whose secret works only there")
+
 OPERATIONS = (
     ApiOperation(
         id="acl.bootstrap",
@@ -79,12 +81,13 @@ OPERATIONS = (
         supports=Supports.READ_OPTIONS,
         traits=Trait.NEEDS_ACLS,
         parameters=[
+            _BRANCH,
             QueryParameter(
                 "expanded",
                 PRESENCE,
                 "Adds `ExpandedPolicies` and `ExpandedRoles`",
                 returns=ExpandedToken,
-            )
+            ),
         ],
         returns=ACLToken,
     ),
@@ -135,6 +138,7 @@ OPERATIONS = (
         needs=[],
         supports=Supports.READ_OPTIONS,
         traits=Trait.NEEDS_ACLS | Trait.IGNORES_NAMESPACE,
+        parameters=[_BRANCH],
         returns=ACLToken,
     ),
 )

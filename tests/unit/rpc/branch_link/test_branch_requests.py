@@ -1,0 +1,93 @@
+"""No credential is in the bytes that a server sends to a branch."""
+
+from __future__ import annotations
+
+import re
+from contextlib import suppress
+from typing import Any
+
+import msgpack
+import pytest
+from msgspec.structs import replace
+
+from proconsul.domain.acl.requests import ACLTokenSetRequest
+from proconsul.domain.acl.types import ACLToken
+from proconsul.domain.base import encode
+from proconsul.domain.errors import PermissionDeniedError, UnknownMethodError
+from proconsul.domain.mesh.config_entries.forms import make
+from proconsul.domain.mesh.config_entries.messages import ConfigEntryRequest
+from proconsul.rpc.branch_link.link import BranchLink
+from proconsul.rpc.branch_link.requests import Translation
+from proconsul.rpc.methods import METHODS
+from tests.support.filled_structs import filled
+
+SECRET = "real-secret"
+TO_BRANCH = Translation("shop", lambda _: "derived", SECRET.__eq__)
+SUSPICIOUS = re.compile(r"(token|secret|passw|jwt|key|acl|cred|bearer|proof)\w*$|acl\.id$")
+NO_CREDENTIALS = {
+    "ACLTokenGetRequest.token_id_type",
+    "ACLAuthMethodSetRequest.auth_method.token_locality",
+    "CARequest.roots.private_key_type",
+    "CARequest.roots.signing_key_id",
+    "KVSRequest.dir_ent.key",
+    "KeyRequest.key",
+    "TxnRequest.ops.kv.dir_ent.key",
+    "TxnReadRequest.ops.kv.dir_ent.key",
+    "RevokeRequest.key",
+}
+"""These have suspicious names and do pass, which also shows that the test sees a leak."""
+
+
+class Sent(Exception):
+    """Ends a call with the bytes that would have left."""
+
+
+async def _sent(method: str, body: bytes) -> bytes:
+    def transmit(data: bytes, _meter: object) -> Any:
+        raise Sent(data)
+
+    with pytest.raises(Sent) as caught:
+        await BranchLink().call(TO_BRANCH, method, body, transmit)
+    return caught.value.args[0]
+
+
+def _with_secret(type_: Any, wanted: str) -> bytes:
+    request = filled(type_, lambda path: SECRET if path == wanted else "")
+    if type_ is ConfigEntryRequest:
+        request = replace(request, entry=make("service-defaults", "web"))
+    return encode(request)
+
+
+def _paths(type_: Any) -> list[str]:
+    paths = []
+    filled(type_, lambda path: paths.append(path) or "")
+    return paths
+
+
+async def test_no_credential_of_any_method_is_sent_to_a_branch() -> None:
+    passed = set()
+    for type_, name in {method.request: name for name, method in METHODS.items()}.items():
+        for path in filter(SUSPICIOUS.search, _paths(type_)):
+            body = _with_secret(type_, path)
+            assert SECRET.encode() in body, (name, path)
+            if path == "token":
+                assert b"derived" in await _sent(name, body), name
+            with suppress(PermissionDeniedError):
+                if SECRET.encode() in await _sent(name, body):
+                    passed.add(f"{type_.__name__}.{path}")
+    assert passed == NO_CREDENTIALS
+
+
+async def test_unknown_and_repeated_fields_are_not_sent() -> None:
+    pairs = [(name, SECRET) for name in ("Token", "Token", "token", "LaterToken")]
+    assert SECRET.encode() not in await _sent("KVS.Get", msgpack.Packer().pack_map_pairs(pairs))
+
+
+async def test_an_unknown_method_is_not_sent() -> None:
+    with pytest.raises(UnknownMethodError):
+        await _sent("Later.Method", b"\x80")
+
+
+async def test_the_new_secret_of_a_local_token_is_sent() -> None:
+    request = ACLTokenSetRequest(acl_token=ACLToken(secret_id="for-the-shop", local=True))
+    assert b"for-the-shop" in await _sent("ACL.TokenSet", encode(request))

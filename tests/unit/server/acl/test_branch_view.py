@@ -1,0 +1,82 @@
+"""Which tokens a branch gets, and with which secrets."""
+
+from __future__ import annotations
+
+from typing import Any
+
+import pytest
+
+from proconsul.domain.acl import requests as r
+from proconsul.domain.acl import types as t
+from proconsul.domain.acl.branch_secrets import derive_secret
+from proconsul.domain.errors import PermissionDeniedError
+from proconsul.domain.federation.membership import Membership
+from proconsul.domain.federation.token_ledger import TokenLedger
+from proconsul.domain.log.messages import MessageType, encode_command
+from proconsul.server.acl.branch_view import BranchAcls
+from proconsul.state.fsm import Fsm
+
+SECRET = "5c0f6a0e-93b1-4c55-8d27-0e6f3a7b91d4"
+ACCESSOR = "aaaaaaaa-0000-0000-0000-000000000000"
+# Each is the ID of a policy, and of a role with that policy.
+EVERYWHERE = t.ACLLink("11111111-0000-0000-0000-000000000000")
+CENTRE = t.ACLLink("22222222-0000-0000-0000-000000000000")
+
+
+def _stored(**fields: Any) -> tuple[BranchAcls, t.ACLToken]:
+    token = t.ACLToken(**{"accessor_id": ACCESSOR, "secret_id": SECRET, **fields})
+    policies = [t.ACLPolicy(EVERYWHERE.id, "a"), t.ACLPolicy(CENTRE.id, "b", datacenters=["dc1"])]
+    roles = [t.ACLRole(link.id, link.id, policies=[link]) for link in (EVERYWHERE, CENTRE)]
+    fsm = Fsm()
+    fsm.apply(1, encode_command(MessageType.ACL_POLICY_SET, r.ACLPolicyBatchSetRequest(policies)))
+    fsm.apply(2, encode_command(MessageType.ACL_ROLE_SET, r.ACLRoleBatchSetRequest(roles)))
+    fsm.apply(3, encode_command(MessageType.ACL_TOKEN_SET, r.ACLTokenBatchSetRequest([token])))
+    return BranchAcls(fsm.store.acl, TokenLedger(Membership()), "shop"), token
+
+
+def test_the_derivation_is_fixed_and_differs_by_branch_and_incarnation() -> None:
+    assert derive_secret(SECRET, "shop", 0) == "@@"
+    places = [("shop", 0), ("shop", 10), ("shop1", 0)]
+    assert len({derive_secret(SECRET, *place) for place in places}) == len(places)
+
+
+@pytest.mark.parametrize(
+    "fields",
+    [
+        {"policies": [EVERYWHERE, CENTRE]},
+        {"roles": [EVERYWHERE, CENTRE]},
+        {"service_identities": [t.ACLServiceIdentity("web")]},
+        {"node_identities": [t.ACLNodeIdentity("n", "shop")]},
+        {"type": t.TYPE_MANAGEMENT},
+    ],
+)
+def test_a_token_that_grants_something_there_is_derived(fields: dict[str, Any]) -> None:
+    view, token = _stored(**fields)
+    assert view.token(token).secret_id == view.secret(SECRET) == derive_secret(SECRET, "shop", 0)
+    assert CENTRE.id not in repr(view.token(token))
+
+
+@pytest.mark.parametrize(
+    "fields",
+    [
+        {"policies": [EVERYWHERE], "local": True},
+        {"policies": [CENTRE], "type": t.TYPE_MANAGEMENT},
+        {"roles": [CENTRE]},
+        {"service_identities": [t.ACLServiceIdentity("web", ["dc1"])]},
+        {"node_identities": [t.ACLNodeIdentity("n", "dc1")]},
+    ],
+)
+def test_any_other_token_is_anonymous_there(fields: dict[str, Any]) -> None:
+    view, token = _stored(**fields)
+    assert view.token(token) is None
+    assert not view.secret(SECRET)
+
+
+@pytest.mark.parametrize(
+    "fields", [{"secret_id": "root"}, {"secret_id": ACCESSOR}, {"description": f"is {SECRET}"}]
+)
+def test_a_secret_that_the_branch_could_recover_is_never_sent(fields: dict[str, Any]) -> None:
+    view, token = _stored(policies=[EVERYWHERE], **fields)
+    assert view.token(token) is None
+    with pytest.raises(PermissionDeniedError, match="could guess"):
+        view.secret(token.secret_id)
