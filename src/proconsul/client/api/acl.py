@@ -144,6 +144,7 @@ class AclOperations(ApiGroup[ClientT]):
         self,
         accessor_id: str,
         *,
+        branch: str | None = None,
         dc: str | None = None,
         stale: bool = False,
         consistent: bool = False,
@@ -153,11 +154,15 @@ class AclOperations(ApiGroup[ClientT]):
         """Returns a token, or 403 if it is unknown.
 
         Permissions: acl:read.
+
+        Args:
+            branch: Returns this branch's copy, whose secret works only there
         """
         return ApiCall(
             "GET",
             f"/v1/acl/token/{accessor_id}",
             query={
+                "branch": branch or None,
                 "dc": dc or None,
                 "stale": flag(stale),
                 "consistent": flag(consistent),
@@ -173,6 +178,7 @@ class AclOperations(ApiGroup[ClientT]):
         self,
         accessor_id: str,
         *,
+        branch: str | None = None,
         dc: str | None = None,
         stale: bool = False,
         consistent: bool = False,
@@ -184,11 +190,15 @@ class AclOperations(ApiGroup[ClientT]):
         With `expanded`: Adds `ExpandedPolicies` and `ExpandedRoles`
 
         Permissions: acl:read.
+
+        Args:
+            branch: Returns this branch's copy, whose secret works only there
         """
         return ApiCall(
             "GET",
             f"/v1/acl/token/{accessor_id}",
             query={
+                "branch": branch or None,
                 "expanded": True,
                 "dc": dc or None,
                 "stale": flag(stale),
@@ -322,17 +332,23 @@ class AclOperations(ApiGroup[ClientT]):
     def own_token(
         self,
         *,
+        branch: str | None = None,
         dc: str | None = None,
         stale: bool = False,
         consistent: bool = False,
         leader: bool = False,
         max_stale: str | None = None,
     ) -> ApiCall[models.ACLToken]:
-        """Returns the token of the request."""
+        """Returns the token of the request.
+
+        Args:
+            branch: Returns this branch's copy, whose secret works only there
+        """
         return ApiCall(
             "GET",
             "/v1/acl/token/self",
             query={
+                "branch": branch or None,
                 "dc": dc or None,
                 "stale": flag(stale),
                 "consistent": flag(consistent),

@@ -35,7 +35,7 @@ def _stored(**fields: Any) -> tuple[BranchAcls, t.ACLToken]:
 
 
 def test_the_derivation_is_fixed_and_differs_by_branch_and_incarnation() -> None:
-    assert derive_secret(SECRET, "shop", 0) == "@@"
+    assert derive_secret(SECRET, "shop", 0) == "9511c7c5-14e9-4d0d-a771-fd4509692c09"
     places = [("shop", 0), ("shop", 10), ("shop1", 0)]
     assert len({derive_secret(SECRET, *place) for place in places}) == len(places)
 
