@@ -438,10 +438,7 @@ class Forwarder:
             request = msgspec.structs.replace(request, datacenter=primary)
         is_moved = method.owner is Owner.PRIMARY and getattr(request, "datacenter", "") != named
         if is_moved and named != self._config.datacenter and self._is_branch(named):
-            # Commands such as `acl token update` would write back what they have just read there.
-            raise errors.PermissionDeniedError(
-                f"{named} is a branch, and this write changes all datacenters: omit the datacenter"
-            )
+            raise rules.misdirected_write(named)
         return request
 
     def _serve(

@@ -43,6 +43,7 @@ def test_the_centre_manages_a_branch_without_a_real_secret(federation: Federatio
         s1.http("PUT", "/v1/snapshot?dc=dc2", real.encode()),
         s1.http("POST", "/v1/acl/login?dc=dc2", {"AuthMethod": "a", "BearerToken": real}, ""),
         s1.http("PUT", f"/v1/acl/token/{token['AccessorID']}?dc=dc2", WEB),
+        s1.http("PUT", "/v1/config?dc=dc2", HTTP),
     ):
         assert b"dc2 is a branch" in refused.body
     secrets = {"real": real, "operator": federation.token, "derived": derived}
@@ -93,7 +94,8 @@ def test_confinement_replaces_the_secrets_in_a_running_datacenter(federation: Fe
     secrets = {"web": real.encode(), "operator": federation.token.encode(), "header": b"planted"}
 
     def in_state() -> list[str]:
-        assert (snapshot := c1.http("GET", "/v1/snapshot?dc=dc2")), snapshot
+        snapshot = c1.http("GET", "/v1/snapshot?dc=dc2")
+        assert snapshot
         return occurring(secrets, snapshot.body)
 
     federation.until(lambda: in_state() == [*secrets])
@@ -101,6 +103,7 @@ def test_confinement_replaces_the_secrets_in_a_running_datacenter(federation: Fe
     federation.branches.add("dc2")
     federation.until(lambda: not in_state())
     assert t1.get("/v1/query/q/execute", "")["Nodes"]
+    assert b"is a branch" in c1.http("PUT", "/v1/acl/token?dc=dc2", WEB).body
     tap = Wiretap(federation, "dc2")
     assert c1.get("/v1/health/service/consul?dc=dc2&cached", real)
     assert c1.dig("consul.service.dc2.consul") == [t1.address]

@@ -23,7 +23,7 @@ def passing_texts() -> list[str]:
     for kind, struct in ENTRY_TYPES.items():
         for omitted in ("^$", "jwt", r"jwt|\.header\.|query_param"):
             entry = filled(struct, lambda path: f"<{path}>", omitted)
-            found |= {f"{kind} {p}" for p in re.findall("<(.*?)>", repr(entry_for(entry, "shop")))}
+            found |= {f"{kind} {p}" for p in re.findall(r"<(\S+)>", repr(entry_for(entry, "shop")))}
     return sorted(found)
 
 

@@ -21,7 +21,9 @@ from proconsul.domain.errors import PermissionDeniedError
 from proconsul.domain.operator.types import KeyringRequest
 from proconsul.domain.peering.requests import EstablishRequest
 
-_CREDENTIAL = re.compile(r"(^|_)(token|secret|password|jwt|acl|private_key|gossip_key)(s|_id)?$")
+_CREDENTIAL = re.compile(
+    r"(^|_)(token|secret|password|jwt|acl|(private|signing|gossip)_key)(s|_id)?$"
+)
 _OTHER_CREDENTIALS = {(KeyringRequest, "key"), (ACL, "id")}
 FOR_THE_BRANCH = {
     (ACLToken, "secret_id"),

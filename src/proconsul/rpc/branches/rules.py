@@ -20,6 +20,16 @@ def refusal(branch: str, action: str, primary: str = "") -> PermissionDeniedErro
     )
 
 
+def misdirected_write(branch: str) -> PermissionDeniedError:
+    """Returns the error for a write that names a branch, but would be made in another datacenter.
+
+    Commands such as `acl token update` would write back what they have just read from the branch.
+    """
+    return PermissionDeniedError(
+        f"{branch} is a branch, and this write would not be made there: omit the datacenter"
+    )
+
+
 def access_of(method: Method, branch: str) -> BranchAccess:
     """Returns what the method allows to a branch. Raises `PermissionDeniedError` if that is nothing."""
     if method.branch is None:

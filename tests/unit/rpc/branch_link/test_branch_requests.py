@@ -28,7 +28,6 @@ NO_CREDENTIALS = {
     "ACLTokenGetRequest.token_id_type",
     "ACLAuthMethodSetRequest.auth_method.token_locality",
     "CARequest.roots.private_key_type",
-    "CARequest.roots.signing_key_id",
     "KVSRequest.dir_ent.key",
     "KeyRequest.key",
     "TxnRequest.ops.kv.dir_ent.key",

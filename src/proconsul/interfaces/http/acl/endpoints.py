@@ -13,6 +13,7 @@ from proconsul.domain.acl.rules import RulesError
 from proconsul.domain.codec.json_view import json_view
 from proconsul.domain.error_decoder import AclRowMissingError
 from proconsul.domain.errors import AclNotFoundError, BootstrapClosedError
+from proconsul.domain.federation.promotion import RolesRequest
 from proconsul.domain.options import DCSpecificRequest
 from proconsul.interfaces.http.acl import bodies
 from proconsul.interfaces.http.api import HttpApi
@@ -24,6 +25,7 @@ from proconsul.interfaces.http.responses import FAILED_QUERY_HEAD
 from proconsul.net.http import Response
 from proconsul.net.http.message import text_response
 from proconsul.rpc import methods
+from proconsul.rpc.branches.rules import misdirected_write
 from proconsul.rpc.table import Method, RequestT, ResponseT
 from proconsul.runtime.workers import compute
 from proconsul.util.errors import ProconsulError
@@ -83,8 +85,16 @@ async def delete_row(
     return api.json(req, True)
 
 
-def acl_write_options(api: HttpApi, req: ApiRequest) -> dict[str, str]:
-    """Returns the options of a write. Our own datacenter forwards it to the primary one if needed."""
+async def acl_write_options(api: HttpApi, req: ApiRequest) -> dict[str, str]:
+    """Returns the options of a write. Our own datacenter forwards it to the primary one if needed.
+
+    `?dc=` is ignored as in Consul. If it names a branch, `PermissionDeniedError` is raised.
+    """
+    named = api.datacenter(req)
+    if named != api.config.datacenter and api.config.agent_ca.enabled:
+        known = await api.agent.rpc(methods.FEDERATION_ROLES, RolesRequest())
+        if known.roles.is_branch(named):
+            raise misdirected_write(named)
     return {"datacenter": api.config.datacenter, "token": api.token(req)}
 
 
@@ -146,7 +156,7 @@ async def update_policy(api: HttpApi, req: ApiRequest) -> Response:
 async def delete_policy(api: HttpApi, req: ApiRequest) -> Response:
     """Deletes a policy."""
     request = r.ACLPolicyDeleteRequest(
-        policy_id=required_id(req, "policy ID"), **acl_write_options(api, req)
+        policy_id=required_id(req, "policy ID"), **await acl_write_options(api, req)
     )
     return await delete_row(api, req, methods.ACL_POLICY_DELETE, request, noun="policy")
 
@@ -167,7 +177,7 @@ async def _read_policy(api: HttpApi, req: ApiRequest, **selector: Any) -> Respon
 
 
 async def _set_policy(api: HttpApi, req: ApiRequest, row: t.ACLPolicy) -> Response:
-    request = r.ACLPolicySetRequest(policy=row, **acl_write_options(api, req))
+    request = r.ACLPolicySetRequest(policy=row, **await acl_write_options(api, req))
     stored = await api.agent.rpc(methods.ACL_POLICY_SET, request)
     return api.json(req, json_view(stored))
 
@@ -190,7 +200,7 @@ async def role(api: HttpApi, req: ApiRequest) -> Response:
 async def delete_role(api: HttpApi, req: ApiRequest) -> Response:
     """Deletes a role."""
     request = r.ACLRoleDeleteRequest(
-        role_id=required_id(req, "role ID"), **acl_write_options(api, req)
+        role_id=required_id(req, "role ID"), **await acl_write_options(api, req)
     )
     return await delete_row(api, req, methods.ACL_ROLE_DELETE, request, noun="role")
 
@@ -215,7 +225,9 @@ async def set_role(api: HttpApi, req: ApiRequest) -> Response:
     row = await decoded(api, bodies.read_role, req, "Role")
     if row.id not in ("", req.rest):
         raise refused("Role ID in URL and payload do not match")
-    request = r.ACLRoleSetRequest(role=replace(row, id=req.rest), **acl_write_options(api, req))
+    request = r.ACLRoleSetRequest(
+        role=replace(row, id=req.rest), **await acl_write_options(api, req)
+    )
     stored = await api.agent.rpc(methods.ACL_ROLE_SET, request)
     require_templates_kept(row, stored, f"role {stored.id}")
     return api.json(req, json_view(stored))

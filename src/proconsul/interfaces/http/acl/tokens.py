@@ -90,7 +90,7 @@ async def update_token(api: HttpApi, req: ApiRequest) -> Response:
 async def delete_token(api: HttpApi, req: ApiRequest) -> Response:
     """Deletes a token."""
     request = r.ACLTokenDeleteRequest(
-        token_id=required_id(req, "token ID"), **acl_write_options(api, req)
+        token_id=required_id(req, "token ID"), **await acl_write_options(api, req)
     )
     return await delete_row(api, req, methods.ACL_TOKEN_DELETE, request, noun="token")
 
@@ -130,7 +130,9 @@ async def _read_token(api: HttpApi, req: ApiRequest, token_id: str, id_type: str
 
 
 async def _set_token(api: HttpApi, req: ApiRequest, row: t.ACLToken, *, create: bool) -> Response:
-    request = r.ACLTokenSetRequest(acl_token=row, create=create, **acl_write_options(api, req))
+    request = r.ACLTokenSetRequest(
+        acl_token=row, create=create, **await acl_write_options(api, req)
+    )
     stored = await api.agent.rpc(methods.ACL_TOKEN_SET, request)
     require_templates_kept(row, stored, f"token {stored.accessor_id}")
     return api.json(req, json_view(stored))
@@ -139,7 +141,7 @@ async def _set_token(api: HttpApi, req: ApiRequest, row: t.ACLToken, *, create: 
 async def clone_token(api: HttpApi, req: ApiRequest) -> Response:
     """Creates a token with the permissions of another, and returns it."""
     row = replace(await decoded(api, bodies.read_token, req, "Token"), accessor_id=req.rest)
-    request = r.ACLTokenSetRequest(acl_token=row, create=True, **acl_write_options(api, req))
+    request = r.ACLTokenSetRequest(acl_token=row, create=True, **await acl_write_options(api, req))
     stored = await api.agent.rpc(methods.ACL_TOKEN_CLONE, request)
     return api.json(req, json_view(stored))
 
