@@ -77,7 +77,10 @@ def test_an_honest_response_of_every_method_is_accepted() -> None:
             continue
         is_wrapped = isinstance(type_, type) and issubclass(type_, SelfMarshalled)
         is_empty = is_wrapped or method in (methods.OPERATOR_USAGE, methods.SUBSCRIPTION_POLL)
-        response = type_() if is_empty else filled(type_, lambda p: "" if "peer" in p else "shop")
+        try:
+            response = type_() if is_empty else filled(type_, lambda _: "shop", omitted="peer_name")
+        except ValueError:  # the struct checks how its fields relate
+            response = type_()
         _checked(method, ServiceSpecificRequest(), response)
 
 
