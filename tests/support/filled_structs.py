@@ -51,4 +51,6 @@ def _value(
         case inspect.EnumType():
             return next(iter(info.cls))
         case _:
-            return {inspect.BoolType: False, inspect.BytesType: b""}.get(type(info), 0)
+            return {inspect.NoneType: None, inspect.BoolType: False, inspect.BytesType: b""}.get(
+                type(info), 0
+            )

@@ -141,9 +141,7 @@ class BranchCopies:
     async def generation(self, _request: Empty, call: Call) -> ServerGeneration:
         self._branch(call)
         stats = await self._context.call(methods.STATUS_RAFT_STATS, RaftStatsRequest(report=True))
-        if not (report := stats.report):
-            return ServerGeneration()
-        return ServerGeneration(report.name, report.lineage or None, report.last_term)
+        return ServerGeneration.of(stats.report or None)
 
     def _acl_rows(
         self,

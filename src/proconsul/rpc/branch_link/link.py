@@ -11,7 +11,7 @@ from proconsul.domain.base import decode, encode
 from proconsul.domain.codec.decoding import BATCH_BYTES
 from proconsul.domain.errors import OutcomeUnknownError, UnknownMethodError
 from proconsul.rpc.branch_link import responses
-from proconsul.rpc.branch_link.requests import Translation, translated
+from proconsul.rpc.branch_link.requests import TokenTranslation, translated
 from proconsul.rpc.methods import METHODS
 from proconsul.rpc.table import Method
 from proconsul.runtime.budget import ByteBudget
@@ -42,7 +42,7 @@ class BranchLink:
         self._buffered = ByteBudget[str](BUFFERED_BYTES_MAX)
 
     async def call(
-        self, translation: Translation, name: str, body: bytes, transmit: Transmit
+        self, translation: TokenTranslation, name: str, body: bytes, transmit: Transmit
     ) -> bytes:
         """Returns the body of the response. Raises `ProconsulError`.
 

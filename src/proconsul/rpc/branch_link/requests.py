@@ -34,7 +34,7 @@ FOR_THE_BRANCH = {
 """Accessors, and credentials that are made for the branch. They pass, unless they are a token's secret."""
 
 
-class Translation(NamedTuple):
+class TokenTranslation(NamedTuple):
     """What becomes of the credentials on the way to one datacenter."""
 
     branch: str
@@ -45,7 +45,7 @@ class Translation(NamedTuple):
     """Returns True for the secret of a token in this datacenter."""
 
 
-def translated(value: Any, translation: Translation) -> Any:
+def translated(value: Any, translation: TokenTranslation) -> Any:
     """Returns a request, or a part of one, as it may be sent. Raises `PermissionDeniedError`."""
     if isinstance(value, list | tuple):
         return [translated(item, translation) for item in value]
@@ -72,7 +72,7 @@ def _is_token(struct: Struct, name: str) -> bool:
     return name in ("token", "acl")
 
 
-def _check(owner: type, name: str, value: Any, translation: Translation) -> None:
+def _check(owner: type, name: str, value: Any, translation: TokenTranslation) -> None:
     if not _is_credential(owner, name):
         return
     if (owner, name) not in FOR_THE_BRANCH or translation.is_secret(value):

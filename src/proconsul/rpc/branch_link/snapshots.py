@@ -7,7 +7,7 @@ import asyncio
 from proconsul.domain.errors import PermissionDeniedError
 from proconsul.domain.operator.types import SnapshotOp, SnapshotRequest, SnapshotResponse
 from proconsul.net.stream import StreamError
-from proconsul.rpc.branch_link.requests import Translation, translated
+from proconsul.rpc.branch_link.requests import TokenTranslation, translated
 from proconsul.rpc.branch_link.responses import checked_error
 from proconsul.rpc.dialer import Destination
 from proconsul.rpc.snapshot_stream import (
@@ -23,7 +23,7 @@ ARCHIVE_BYTES_MAX = 1 << 30
 
 
 async def save_branch(
-    relay: SnapshotRelay, to: Destination, request: SnapshotRequest, translation: Translation
+    relay: SnapshotRelay, to: Destination, request: SnapshotRequest, translation: TokenTranslation
 ) -> tuple[SnapshotResponse, SnapshotBody]:
     """Returns the response and an archive of limited size and duration. Raises `ProconsulError`."""
     branch = to.datacenter

@@ -20,7 +20,7 @@ from proconsul.net.stream import PeerCheck, PeerInfo
 from proconsul.net.tls_errors import TlsExpiredError, TlsUnknownAuthorityError, TlsUnlistedError
 from proconsul.rpc.batch.client import Outcome
 from proconsul.rpc.branch_link.link import BranchLink, Meter
-from proconsul.rpc.branch_link.requests import Translation
+from proconsul.rpc.branch_link.requests import TokenTranslation
 from proconsul.rpc.client import liveness
 from proconsul.rpc.client.connection import PooledConnection, RpcClientStream
 from proconsul.rpc.dialer import Destination, Dialer, Purpose
@@ -83,7 +83,7 @@ class ConnectionPool:
         on_reconnected: Callable[[Destination], None] | None = None,
         is_remote: Callable[[Destination], bool] = lambda _: False,
         consul_version: Callable[[Destination], str] = lambda _: "",
-        translation_for: Callable[[str], Translation | None] = lambda _: None,
+        translation_for: Callable[[str], TokenTranslation | None] = lambda _: None,
     ) -> None:
         """`on_reconnected` is called after a server whose connection broke has been dialled again.
 

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from proconsul.domain.base import GoStruct, Uint64
 from proconsul.domain.operator.lineage import Lineage
+from proconsul.domain.operator.standing import StandingReport
 from proconsul.rpc.methods import acl, mesh
 from proconsul.rpc.table import Access, BranchAccess, Empty, Method, RequestT, ResponseT, Routing
 
@@ -17,6 +18,11 @@ class ServerGeneration(GoStruct, frozen=True):
     name: str = ""
     lineage: Lineage | None = None
     last_term: Uint64 = 0
+
+    @classmethod
+    def of(cls, report: StandingReport | None) -> ServerGeneration:
+        """Returns this part of a server's report. An older server gives none."""
+        return cls(report.name, report.lineage or None, report.last_term) if report else cls()
 
 
 def _view_of(

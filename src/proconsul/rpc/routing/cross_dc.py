@@ -116,8 +116,9 @@ class CrossDatacenter:
                 async with outages.fail_fast(to, blocks=blocks) if fails_fast else nullcontext():
                     response = await self._peers.send(to, method.name, body, deadline)
             except (ProconsulError, TimeoutError) as error:
-                is_deposed = isinstance(error, errors.DeposedError) and error.is_bare
-                if is_deposed or isinstance(error, errors.DeposedInBranchError):
+                if isinstance(error, errors.DeposedInBranchError) or (
+                    isinstance(error, errors.DeposedError) and error.is_bare
+                ):
                     failure = error
                     continue
                 if isinstance(error, errors.DomainError | RemoteError | BusyError):

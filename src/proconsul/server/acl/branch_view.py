@@ -13,7 +13,7 @@ from proconsul.domain.acl.branch_secrets import PUBLIC_SECRETS, derive_secret
 from proconsul.domain.acl.identities import embedded_policy, has_links
 from proconsul.domain.catalog.validate import is_uuid
 from proconsul.domain.errors import DomainError, PermissionDeniedError
-from proconsul.rpc.branch_link.requests import Translation
+from proconsul.rpc.branch_link.requests import TokenTranslation
 from proconsul.state.table import POLICIES, ROLES
 from proconsul.util.goquote import go_quote
 
@@ -103,18 +103,18 @@ class BranchAcls:
         return [row for row in rows if not row.datacenters or self._branch in row.datacenters]
 
 
-def translation_for(context: ServerContext, datacenter: str) -> Translation | None:
+def translation_for(context: ServerContext, datacenter: str) -> TokenTranslation | None:
     """Returns what becomes of the tokens on the way to a datacenter; None if they stay as they are."""
     roles = context.membership.roles
     if not roles.confined or datacenter == context.datacenter:
         return None
     branch = datacenter if roles.is_branch(datacenter) else ""
     if context.is_branch:
-        return Translation(branch, token=lambda _: "", is_secret=lambda _: True)
+        return TokenTranslation(branch, token=lambda _: "", is_secret=lambda _: True)
     if not branch:
         return None
     view = BranchAcls(context.store.acl, context.membership.ledger, branch)
-    return Translation(branch, view.secret, view.is_secret)
+    return TokenTranslation(branch, view.secret, view.is_secret)
 
 
 def copy_for_operator(context: ServerContext, token: t.ACLToken, branch: str) -> t.ACLToken:

@@ -12,6 +12,7 @@ from proconsul.domain.errors import ForeignPrimaryError, NoLeaderError
 from proconsul.domain.federation.generations import latest_lineage, superseding
 from proconsul.rpc import methods
 from proconsul.rpc.caller import with_options
+from proconsul.rpc.methods.branches import ServerGeneration
 from proconsul.rpc.methods.operator import RaftStatsRequest
 from proconsul.rpc.table import Empty, Method, RequestT, ResponseT
 from proconsul.runtime.scope import gather_in_order
@@ -102,17 +103,13 @@ class Primary:
         if not latest_lineage(record, name).generation:
             return
         call = context.call_datacenter
-        report = (
-            await call(methods.BRANCH_GENERATION, name, Empty())
-            if context.is_branch
-            else (await call(methods.STATUS_RAFT_STATS, name, RaftStatsRequest(report=True))).report
-        )
-        if (
-            report
-            and report.lineage
-            and superseding(record, name, report.lineage, report.last_term)
-        ):
-            raise NoLeaderError(f"{report.name} has the state from before {name} was recovered")
+        if context.is_branch:
+            server = await call(methods.BRANCH_GENERATION, name, Empty())
+        else:
+            stats = await call(methods.STATUS_RAFT_STATS, name, RaftStatsRequest(report=True))
+            server = ServerGeneration.of(stats.report or None)
+        if server.lineage and superseding(record, name, server.lineage, server.last_term):
+            raise NoLeaderError(f"{server.name} has the state from before {name} was recovered")
 
     async def _verify_cluster(self, token: str) -> int:
         context = self._context

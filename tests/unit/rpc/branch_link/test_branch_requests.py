@@ -17,12 +17,12 @@ from proconsul.domain.errors import PermissionDeniedError, UnknownMethodError
 from proconsul.domain.mesh.config_entries.forms import make
 from proconsul.domain.mesh.config_entries.messages import ConfigEntryRequest
 from proconsul.rpc.branch_link.link import BranchLink
-from proconsul.rpc.branch_link.requests import Translation
+from proconsul.rpc.branch_link.requests import TokenTranslation
 from proconsul.rpc.methods import METHODS
 from tests.support.filled_structs import filled
 
 SECRET = "real-secret"
-TO_BRANCH = Translation("shop", lambda _: "derived", SECRET.__eq__)
+TO_BRANCH = TokenTranslation("shop", lambda _: "derived", SECRET.__eq__)
 SUSPICIOUS = re.compile(r"(token|secret|passw|jwt|key|acl|cred|bearer|proof)\w*$|acl\.id$")
 NO_CREDENTIALS = {
     "ACLTokenGetRequest.token_id_type",

@@ -19,7 +19,7 @@ from proconsul.domain.queries import types as q
 from proconsul.net.stream import StreamError
 from proconsul.rpc import methods
 from proconsul.rpc.branch_link.link import WATCH_S_MIN, BranchLink
-from proconsul.rpc.branch_link.requests import Translation
+from proconsul.rpc.branch_link.requests import TokenTranslation
 from proconsul.rpc.branch_link.responses import (
     RESPONSE_BYTES_MAX,
     BranchResponseError,
@@ -31,7 +31,7 @@ from proconsul.rpc.snapshot_stream import SnapshotBody
 from proconsul.rpc.table import Method
 from tests.support.filled_structs import filled
 
-SHOP = Translation("shop", str, bool)
+SHOP = TokenTranslation("shop", str, bool)
 HEALTH = methods.HEALTH_SERVICE_NODES
 WEB = ServiceSpecificRequest(service_name="web")
 
