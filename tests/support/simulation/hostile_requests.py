@@ -156,6 +156,7 @@ class RequestGenerator:
         return kind(**values)
 
 
+@cache
 def _bare(kind: Any) -> Any:
     """Returns a type without annotations, `None` and `UnsetType`."""
     inner = get_args(kind)[0] if hasattr(kind, "__metadata__") else non_optional(kind)

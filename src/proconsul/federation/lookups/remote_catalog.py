@@ -97,7 +97,7 @@ class RemoteCatalog:
             datacenter=request.datacenter,
             service_name=wanted.service,
             connect=wanted.connect or request.connect,
-            peer_name=wanted.peer,
+            peer_name=wanted.peer or UNSET,
             allow_stale=request.allow_stale,
             require_consistent=request.require_consistent,
         )

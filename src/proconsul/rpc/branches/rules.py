@@ -7,7 +7,6 @@ from typing import Any
 from msgspec.structs import replace
 
 from proconsul.domain.errors import PermissionDeniedError
-from proconsul.rpc import provisional
 from proconsul.rpc.table import BranchAccess, Method
 
 
@@ -33,8 +32,6 @@ def misdirected_write(branch: str) -> PermissionDeniedError:
 def access_of(method: Method, branch: str) -> BranchAccess:
     """Returns what the method allows to a branch. Raises `PermissionDeniedError` if that is nothing."""
     if method.branch is None:
-        if method.name in provisional.NAMES:
-            return provisional.PROVISIONAL
         raise refusal(branch, f"call {method.name}")
     return method.branch
 
@@ -42,8 +39,6 @@ def access_of(method: Method, branch: str) -> BranchAccess:
 def confined_request(method: Method, request: Any, branch: str) -> Any:
     """Returns the request without its token. Raises `PermissionDeniedError` if a branch may not make it."""
     access = access_of(method, branch)
-    if access is provisional.PROVISIONAL:
-        return request
     if access.subject is not None and access.subject(request) != branch:
         raise refusal(branch, f"call {method.name} for anybody but itself")
     if getattr(request, "filter", ""):  # it would test the fields that the response leaves out
@@ -59,7 +54,5 @@ def check_outgoing(method: Method, branch: str, primary: str, *, is_own: bool) -
     `is_own` is False if it would do so for a user or an agent. The other side sees only the server's
     certificate, and would give any such caller what replication gets.
     """
-    if method.branch is None and method.name in provisional.NAMES:
-        return
     if method.branch is None or not (is_own or method.branch.is_public):
         raise refusal(branch, f"call {method.name}", primary)
