@@ -17,6 +17,7 @@ from proconsul.domain.errors import NoPathToDatacenterError
 from proconsul.domain.federation.states import FederationState, FederationStateRequest
 from proconsul.domain.log.messages import MessageType
 from proconsul.domain.mesh.ca import types as connect
+from proconsul.domain.mesh.ca.anchors import MeshAnchors
 from proconsul.domain.mesh.ca.spiffe import SigningId
 from proconsul.domain.mesh.config_entries.forms import from_map
 from proconsul.domain.mesh.config_entries.messages import ConfigEntryRequest
@@ -62,7 +63,10 @@ class Datacenter(ServerInMemory):
         run_blocking(self.apply(MessageType.CONNECT_CA, request))
         self.authorizer: Authorizer = AllowAll()
         self.failure: Exception | None = None
-        self.fixed: dict[str, Any] = {methods.CONNECT_CA_ROOTS: ROOTS}
+        self.fixed: dict[str, Any] = {
+            methods.CONNECT_CA_ROOTS: ROOTS,
+            methods.CONNECT_CA_ANCHORS: MeshAnchors(),
+        }
         """Responses or errors that take the place of endpoints."""
 
     def register(

@@ -11,16 +11,17 @@ from collections.abc import Awaitable, Callable
 from proconsul.cluster.identity import Identity
 from proconsul.domain.acl.authorizer import Authorizer
 from proconsul.domain.acl.enforce import ACLAuthorizationRequest, RemoteACLAuthorizationRequest
-from proconsul.domain.errors import MissingPermissionError
+from proconsul.domain.errors import MissingPermissionError, UnknownMethodError
 from proconsul.domain.mesh import requests as mr
 from proconsul.domain.mesh.ca import spiffe
+from proconsul.domain.mesh.ca.anchors import serial_tag
 from proconsul.domain.mesh.intentions import types as ixn
 from proconsul.domain.mesh.intentions.datacenters import CallerSite
 from proconsul.domain.options import DCSpecificRequest
 from proconsul.mesh.ca.leaf import CachedLeaf, LeafManager
 from proconsul.mesh.ca.leaf_request import LeafRequest
 from proconsul.reads.agent_cache.cache import Cache, CacheMeta
-from proconsul.reads.agent_cache.types import CA_ROOTS, INTENTION_MATCH
+from proconsul.reads.agent_cache.types import CA_ANCHORS, CA_ROOTS, INTENTION_MATCH
 from proconsul.rpc import methods
 from proconsul.rpc.caller import RpcCaller
 from proconsul.util.errors import ProconsulError
@@ -80,7 +81,7 @@ class AgentConnect:
             raise MissingPermissionError("service:write", request.service)
 
     async def authorize(
-        self, target: str, client_uri: str, token: str
+        self, target: str, client_uri: str, token: str, serial: str = ""
     ) -> tuple[bool, str, CacheMeta]:
         """Returns whether the client may connect to `target`, the reason, and how fresh the response is.
 
@@ -96,7 +97,7 @@ class AgentConnect:
             raise AuthorizeRequestError("ClientCertURI not a valid Service identifier")
         (await self._authorizer(token)).require("service:write", target)
         found, meta = await self._intentions(target, token)
-        if refusal := await self._refusal(client, found):
+        if refusal := await self._refusal(client, found) or await self._revocation(serial):
             return False, refusal.reason, meta
         matching = (found.matches or [])[0] or ()
         site = CallerSite.of(client.datacenter, self._identity.datacenter, found.branches or ())
@@ -129,6 +130,20 @@ class AgentConnect:
             return Refusal(f"The datacenter {client.datacenter} was removed from the federation")
         if client.namespace != spiffe.DEFAULT_NAMESPACE:  # Consul's CA signs such IDs
             return Refusal("Only services of the namespace default may connect")
+        return None
+
+    async def _revocation(self, serial: str) -> Refusal | None:
+        """Returns a refusal if the serial number of the client's leaf names a revoked machine (ADR 62)."""
+        if not (tag := serial_tag(serial)):
+            return None
+        request = DCSpecificRequest(datacenter=self._identity.datacenter)
+        try:
+            anchors, _ = await self._cache.get(CA_ANCHORS, request)
+        except UnknownMethodError:
+            return None
+        markers = (*anchors.federation.excluded_markers, *anchors.own.excluded_markers)
+        if any(marker.startswith(tag) for marker in markers):
+            return Refusal("The certificate was issued to a machine that is revoked")
         return None
 
     async def _intentions(

@@ -30,6 +30,7 @@ from proconsul.util.address import Address
 from proconsul.util.errors import ProconsulError
 from tests.support.simulation import envoy_rules as rules
 from tests.support.simulation.envoy_checks import CheckedCluster
+from tests.support.simulation.envoy_leases import LeasedConnections
 from tests.support.simulation.kernel import current
 from tests.support.simulation.network import Trail
 
@@ -57,6 +58,7 @@ class Envoy:
         self._ports: dict[Address, Any] = {}
         self._picks = Counter[str]()
         self._checked: dict[str, CheckedCluster] = {}
+        self._leased = LeasedConnections(self._process)
         self._filters = lru_cache(256)(self._select)
         self._process.program = self
 
@@ -94,6 +96,7 @@ class Envoy:
                 factory = partial(tcp.TcpStream, lambda new: process.create_task(self._serve(new)))
                 self._ports[address] = process.host.listen(process, "tcp", address, factory)
         self._filters.cache_clear()
+        self._leased.update(self._listeners)
         clusters = (self._get(CLUSTER, name) for name in resources.of_type(CLUSTER))
         checked = {cluster.name: cluster for cluster in clusters if cluster.health_checks}
         for name in list(self._checked):
@@ -139,6 +142,7 @@ class Envoy:
             if address not in self._listeners:
                 raise StreamError("the listener is gone")
             chain, filters = self._filters(address, *hello)
+            self._leased.track(address, chain, stream)
             if chain.HasField("transport_socket"):
                 stream, caller = await self._secure(stream, chain.transport_socket, accepts=True)
             if self._process is self._process.host.running.get("gateway"):

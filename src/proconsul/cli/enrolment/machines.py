@@ -5,6 +5,7 @@ from __future__ import annotations
 import json
 import time
 from collections.abc import Iterator
+from textwrap import fill
 
 from proconsul.cli.command import (
     API_FLAGS,
@@ -38,6 +39,7 @@ _REVOKE_FLAGS = (
         "force", "Revoke it even if its datacenter loses its quorum, last server or last gateway."
     ),
     bool_flag("keep-invitation", "Leave the invitation open with which the machine joined."),
+    bool_flag("keep-connections", "Close no open connections, because the machine is not stolen."),
     string_flag("key", "The beginning of its key. It selects among machines of the same name."),
     duration_flag("timeout", "How long to wait for all datacenters to confirm.", 10.0),
     FORMAT_FLAG,
@@ -157,7 +159,7 @@ def _show_names(node: str, services: list[str], *, is_branch: bool) -> None:
 
 @command(*_REVOKE_FLAGS, usage="[options] [DATACENTER/]NODE")
 def revoke(parsed: Parsed) -> int:
-    """Ends the RPCs, renewals and tokens of a stolen or retired machine, and closes its
+    """Ends the RPCs, tokens and mesh calls of a stolen or retired machine, and closes its
     invitation. The report lists the shared secrets that it still knows. Run it on another machine,
     in any datacenter that has a leader. The exit status is 2 if a datacenter has not confirmed.
     It needs operator = "write" and acl = "write".
@@ -201,6 +203,7 @@ def _send(client: Client, parsed: Parsed, name: str) -> models.RevocationReport:
                 key=key,
                 force=parsed["force"],
                 keep_invitation=parsed["keep-invitation"],
+                keep_connections=parsed["keep-connections"],
                 dry_run=parsed["dry-run"],
             )
         except ApiError as error:
@@ -227,12 +230,15 @@ def _lines(report: RevocationReport, parsed: Parsed) -> Iterator[str]:
     yield f"{verb} {name} ({' and '.join(machine.roles)}, key {key}) and its tokens."
     if report.closed_invitation:
         yield f"{verb} the invitation {report.closed_invitation}, with which it joined."
+    if report.connections:
+        yield fill(printable(report.connections), 100, break_on_hyphens=False)
     if report.confirmed:
         yield f"Confirmed by {', '.join(report.confirmed)}."
     for datacenter, reason in report.unconfirmed.items():
         yield printable(f"NOT CONFIRMED by {datacenter}: {reason}")
     if report.unconfirmed:
         keep = " -keep-invitation" * parsed["keep-invitation"]
+        keep += " -keep-connections" * parsed["keep-connections"]
         yield "They follow at the next contact. To check that, or to revoke it there now, run:"
         yield f"     $ proconsul machines revoke{keep} -key {key} {name}"
     yield "\nErase the machine. If you cannot trust that, it keeps:"

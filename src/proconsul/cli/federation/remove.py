@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 from collections.abc import Iterator
+from textwrap import fill
 
 from msgspec.structs import astuple
 
@@ -19,6 +20,9 @@ from proconsul.util.printable import printable
     bool_flag("dry-run", "Print the report, and change nothing."),
     bool_flag("undo", "Admit the name again. With a managed CA, use `federation invite` instead."),
     bool_flag("force", "Keep the name out even if the primary does not know it."),
+    bool_flag(
+        "keep-connections", "Close no open connections, because the datacenter is not stolen."
+    ),
     bool_flag("json", "Print the report as JSON."),
     *CLIENT_FLAGS,
     usage="[options] DATACENTER",
@@ -37,6 +41,8 @@ def remove(parsed: Parsed) -> None:
         raise UsageError("-undo has no dry run: give only one of them")
     if parsed["undo"] and parsed["force"]:
         raise UsageError("-undo cannot be forced: give only one of them")
+    if parsed["undo"] and parsed["keep-connections"]:
+        raise UsageError("-undo closes no connections: leave -keep-connections out")
     federation = connect(parsed).federation
     if parsed["undo"]:
         with error_prefix(f"Error admitting {target}"):
@@ -46,7 +52,9 @@ def remove(parsed: Parsed) -> None:
     else:
         send = federation.plan_removal if parsed["dry-run"] else federation.remove
         with error_prefix(f"Error removing {target}"):
-            document = send(target, force=parsed["force"]).raw
+            document = send(
+                target, force=parsed["force"], keep_connections=parsed["keep-connections"]
+            ).raw
         report = decode_report(document, RemovalReport)
         sections = [*_sections(target, report, is_done=not parsed["dry-run"])]
     out(json.dumps(document, indent=4) if parsed["json"] else "\n\n".join(sections))
@@ -58,11 +66,10 @@ def _sections(target: str, report: RemovalReport, *, is_done: bool) -> Iterator[
         f"  Servers:             {printable(', '.join(report.servers)) or 'none'}\n"
         f"  Gateways:            {report.gateways}\n"
         f"  Tokens of machines:  {len(report.tokens)}\n"
-        f"  Open invitations:    {report.invitations}\n"
-        "Its services can then start no call, but their OPEN CONNECTIONS STAY, because Envoy cannot tell\n"
-        "them from others. If it is still running and not trusted, close all connections of the mesh once:\n"
-        "  proconsul intention disconnect '*' '*'"
+        f"  Open invitations:    {report.invitations}"
     )
+    if report.connections:
+        yield fill(printable(report.connections), 100, break_on_hyphens=False)
     if spokes := printable(", ".join(report.cut_off)):
         yield (
             f"CUTS OFF {spokes}: {target} is their last relay, so they need direct links.\n"

@@ -632,6 +632,21 @@ class AgentOperations(ApiGroup[ClientT]):
         )
 
     @operation
+    def ca_anchors(self, *, dc: str | None = None) -> ApiCall[models.TrustAnchorBundle]:
+        """Returns the roots with name constraints that exclude removed datacenters and revoked
+        machines.
+
+        Consul lacks it, and its servers lead to 404.
+        """
+        return ApiCall(
+            "GET",
+            "/v1/agent/connect/ca/anchors",
+            query={"dc": dc or None},
+            returns="TrustAnchorBundle",
+            can_block=True,
+        )
+
+    @operation
     def leaf_certificate(
         self, service: str, *, dc: str | None = None, cached: bool = False
     ) -> ApiCall[models.IssuedCert]:

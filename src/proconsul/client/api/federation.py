@@ -246,7 +246,9 @@ class FederationOperations(ApiGroup[ClientT]):
         return ApiCall("PUT", f"/v1/operator/federation/confine/{secondary}", returns="Confinement")
 
     @operation
-    def plan_removal(self, secondary: str, *, force: bool = False) -> ApiCall[models.RemovalReport]:
+    def plan_removal(
+        self, secondary: str, *, force: bool = False, keep_connections: bool = False
+    ) -> ApiCall[models.RemovalReport]:
         """Reports what the removal of a datacenter would do.
 
         Removing a datacenter describes the response.
@@ -255,16 +257,19 @@ class FederationOperations(ApiGroup[ClientT]):
 
         Args:
             force: Accepts a name that the primary does not know
+            keep_connections: Closes no open connections of the mesh
         """
         return ApiCall(
             "GET",
             f"/v1/operator/federation/remove/{secondary}",
-            query={"force": force or None},
+            query={"force": force or None, "keep-connections": keep_connections or None},
             returns="RemovalReport",
         )
 
     @operation
-    def remove(self, secondary: str, *, force: bool = False) -> ApiCall[models.RemovalReport]:
+    def remove(
+        self, secondary: str, *, force: bool = False, keep_connections: bool = False
+    ) -> ApiCall[models.RemovalReport]:
         """Removes a datacenter from the federation, and keeps it out.
 
         A refusal gets 409, with the reason and the remedy.
@@ -273,11 +278,12 @@ class FederationOperations(ApiGroup[ClientT]):
 
         Args:
             force: Accepts a name that the primary does not know
+            keep_connections: Closes no open connections of the mesh
         """
         return ApiCall(
             "PUT",
             f"/v1/operator/federation/remove/{secondary}",
-            query={"force": force or None},
+            query={"force": force or None, "keep-connections": keep_connections or None},
             returns="RemovalReport",
         )
 

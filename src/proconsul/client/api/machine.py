@@ -132,6 +132,7 @@ class MachineOperations(ApiGroup[ClientT]):
         key: str | None = None,
         force: bool = False,
         keep_invitation: bool = False,
+        keep_connections: bool = False,
         dry_run: bool = False,
         dc: str | None = None,
     ) -> ApiCall[models.RevocationReport]:
@@ -150,6 +151,7 @@ class MachineOperations(ApiGroup[ClientT]):
                 successor is revoked
             force: Revokes it even if its datacenter needs it
             keep_invitation: Leaves its invitation open
+            keep_connections: Closes no open connections of the mesh
             dry_run: Changes nothing
         """
         return ApiCall(
@@ -160,6 +162,7 @@ class MachineOperations(ApiGroup[ClientT]):
                 "key": key or None,
                 "force": force or None,
                 "keep-invitation": keep_invitation or None,
+                "keep-connections": keep_connections or None,
                 "dry-run": dry_run or None,
                 "dc": dc or None,
             },

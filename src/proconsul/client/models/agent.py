@@ -457,6 +457,13 @@ class TransparentProxyConfig(Model):
     dialed_directly: bool = json_field("DialedDirectly")
 
 
+class TrustAnchorBundle(Model):
+    """An object of `agent.ca_anchors`."""
+
+    certificates: str = json_field("Certificates")
+    cutoffs: int = json_field("Cutoffs")
+
+
 class Upstream(Model):
     """An object of `agent.services` and other operations."""
 

@@ -845,6 +845,7 @@ class RemovalReport(Model):
     unconfirmed: list[str] = json_field("Unconfirmed")
     exposures: list[models.Exposure] = json_field("Exposures")
     cut_off: list[str] = json_field("CutOff")
+    connections: str = json_field("Connections")
     references: list[models.Reference] = json_field("References")
     gaps: list[models.DatacenterFinding] = json_field("Gaps")
 

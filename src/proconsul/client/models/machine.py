@@ -71,6 +71,7 @@ class RevocationReport(Model):
     confirmed: list[str] = json_field("Confirmed")
     unconfirmed: dict[str, str] = json_field("Unconfirmed")
     exposures: list[models.Exposure] = json_field("Exposures")
+    connections: str = json_field("Connections")
 
 
 class ServiceSettings(Model):

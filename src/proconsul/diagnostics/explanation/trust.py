@@ -5,6 +5,7 @@ Leaf certificates are not seen here, because only the agent of a proxy has them.
 
 from __future__ import annotations
 
+from contextlib import suppress
 from datetime import datetime, timedelta
 from typing import NamedTuple
 
@@ -17,7 +18,7 @@ from proconsul.domain.mesh.ca.types import CARoot, IndexedCARoots
 from proconsul.domain.options import DCSpecificRequest
 from proconsul.mesh.ca.leaf import SPREAD_S
 from proconsul.pki.ca import BACKDATE
-from proconsul.pki.certificates import CertificateFacts, facts_of
+from proconsul.pki.certificates import CertificateError, CertificateFacts, facts_of
 from proconsul.rpc import methods
 
 
@@ -65,7 +66,10 @@ def certificates_hop(facts: Facts, datacenter: str) -> Hop:
         active = next((root for root in found.response.roots or () if root.active), None)
         if active is None:
             return hop.fails(calls.NO_ROOTS.found(f"{name} has no certificate authority yet."))
-        if (side := _authority(name, found.response, active)) is None:
+        side = None
+        with suppress(CertificateError):  # A branch may return anything.
+            side = _authority(name, found.response, active)
+        if side is None:
             reason = f"{name} signs with a key that belongs to none of its roots."
             return hop.fails(calls.ROOTS_DIFFER.found(reason))
         end = min(side.signer.not_after, facts_of(side.root.root_cert).not_after)
@@ -74,9 +78,32 @@ def certificates_hop(facts: Facts, datacenter: str) -> Hop:
             return hop.fails(calls.AUTHORITY_EXPIRED.found(reason))
         sides.append(side)
         lines.append(f"{name}: root {side.root.id[:23]}, authority valid until {end:%F}")
-    return _compare(
-        Hop("certificates", datacenter, details=tuple(lines)), sides[0], sides[-1], facts.now
+    hop = Hop("certificates", datacenter, details=tuple(lines))
+    ours, theirs = sides[0], sides[-1]
+    return _with_branch(hop, facts, ours, theirs) or _compare(hop, ours, theirs, facts.now)
+
+
+def _with_branch(hop: Hop, facts: Facts, ours: _Authority, theirs: _Authority) -> Hop | None:
+    """Evaluates the trust anchors of both sides if one is a branch. Returns None otherwise."""
+    if ours.root.id == theirs.root.id:
+        return None
+    first, second = (
+        facts.get(methods.CONNECT_CA_ANCHORS, DCSpecificRequest(datacenter=side.datacenter))
+        for side in (ours, theirs)
     )
+    if first.error or not (
+        first.response.own.anchors or theirs.datacenter in first.response.branches
+    ):
+        return None
+    for found, side, peer in ((first, ours, theirs), (second, theirs, ours)):
+        if found.error:
+            return found.unknown_hop(hop)
+        trusted = found.response.branches.get(peer.datacenter, found.response.federation)
+        chain = "".join((peer.root.root_cert, *(peer.root.intermediate_certs or ())))
+        if not any(anchor.certificate.strip() in chain for anchor in trusted.anchors):
+            reason = f"{side.datacenter} has not received the root of {peer.datacenter} yet."
+            return hop.unknown(calls.ROOTS_DIFFER.found(reason))
+    return hop.works("Each side trusts the other's root. A branch has one of its own.")
 
 
 def _authority(datacenter: str, trusted: IndexedCARoots, active: CARoot) -> _Authority | None:

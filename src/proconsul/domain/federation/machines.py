@@ -83,6 +83,7 @@ class RevokeRequest(WriteRequest, frozen=True):
     force: bool = False
     keep_invitation: bool = False
     dry_run: bool = False
+    keep_connections: bool = False
 
 
 class RevocationReport(GoStruct, frozen=True):
@@ -95,6 +96,8 @@ class RevocationReport(GoStruct, frozen=True):
     unconfirmed: dict[str, str] = field(default_factory=dict)
     """The reason for each of the other datacenters."""
     exposures: tuple[Exposure, ...] = ()
+    connections: str = ""
+    """A sentence that says which open connections of the mesh are closed."""
 
 
 def enrolments(record: Membership) -> list[list[ListedMachine]]:

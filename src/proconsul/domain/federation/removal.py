@@ -15,6 +15,7 @@ class RemovalRequest(WriteRequest, frozen=True):
     undo: bool = False
     force: bool = False
     """Removes a name that the primary does not know, since its disks may be from before that one joined."""
+    keep_connections: bool = False
 
 
 class Exposure(GoStruct, frozen=True):
@@ -38,3 +39,5 @@ class Removal(GoStruct, frozen=True):
     exposures: tuple[Exposure, ...] = ()
     cut_off: tuple[str, ...] = ()
     """The spokes that lose their last relay."""
+    connections: str = ""
+    """A sentence that says which open connections of the mesh are closed."""

@@ -17,6 +17,7 @@ from proconsul.domain.catalog.types import CRITICAL
 from proconsul.domain.enrolment.agent_ca import UnmanagedError
 from proconsul.domain.enrolment.machines import GATEWAY
 from proconsul.domain.federation import machines as m
+from proconsul.domain.federation.exclusions import service_revocations, sparing
 from proconsul.domain.federation.membership import ListedMachine, Revocation, Revoked
 from proconsul.domain.options import DCSpecificRequest
 from proconsul.enrolment import issuer, tokens
@@ -24,6 +25,7 @@ from proconsul.enrolment.agent_ca.listing import revocations_of
 from proconsul.federation.membership import withdrawal
 from proconsul.federation.membership.contacts import list_contacts
 from proconsul.federation.membership.exchange import MembershipExchange
+from proconsul.federation.primary.removal.connections import revocation_effect
 from proconsul.federation.primary.removal.exposures import machine_exposures
 from proconsul.federation.states.recorded import recorded_state
 from proconsul.raft.node import RaftNode
@@ -92,7 +94,7 @@ class _Machines:
             used = self._membership.current.invitations_of(rows[0])
             invitations = [] if request.keep_invitation else sorted(used)
             if not request.dry_run:
-                await self._commit(rows, invitations)
+                await self._commit(rows, invitations, cuts=not request.keep_connections)
         errors = {} if request.dry_run else await self._spread()
         return m.RevocationReport(
             machine=m.summarize(self._membership.current, rows),
@@ -100,6 +102,9 @@ class _Machines:
             confirmed=tuple(name for name, error in errors.items() if not error),
             unconfirmed={name: error.reason for name, error in errors.items() if error},
             exposures=tuple(machine_exposures(self._context, rows[0])),
+            connections=revocation_effect(
+                self._context, rows[0], cuts=not request.keep_connections
+            ),
         )
 
     async def _authorize(self, request: m.RevokeRequest, call: Call) -> None:
@@ -188,7 +193,9 @@ class _Machines:
                 f" {request.node} out of Raft ({str(error) or 'timeout'}): run this command there"
             )
 
-    async def _commit(self, rows: list[ListedMachine], invitations: list[str]) -> None:
+    async def _commit(
+        self, rows: list[ListedMachine], invitations: list[str], *, cuts: bool
+    ) -> None:
         record = self._membership.refresh()
         now_s = self._context.unix_ns() // 10**9
         pending = [
@@ -199,9 +206,13 @@ class _Machines:
                 and record.revocation(Revoked.MACHINE, machine.enrolment_id, machine.datacenter)
             )
         ]
-        revocations = [
-            new for machine in pending for new in revocations_of(record, machine, now_s, m.REVOKED)
-        ]
+        revocations = [] if cuts else [sparing(machine) for machine in pending]
+        for machine in pending:
+            revocations += revocations_of(record, machine, now_s, m.REVOKED)
+            # Its own datacenter knows all names, but may be cut off.
+            if not record.roles.is_branch(machine.datacenter):
+                names = record.granted().get(machine.enrolment_id, ())
+                revocations += service_revocations(machine.enrolment_id, names, now_s)
         revocations += (Revocation(Revoked.INVITATION, used, now_s) for used in invitations)
         await self._membership.commit(*revocations, about=rows[0].datacenter)
         await tokens.reconcile(self._context)

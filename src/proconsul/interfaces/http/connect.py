@@ -14,24 +14,31 @@ from msgspec.structs import replace
 from proconsul.domain.api.json_decode import decode_struct
 from proconsul.domain.base import GoStruct
 from proconsul.domain.codec.json_view import json_view
-from proconsul.domain.errors import ProviderStateError
+from proconsul.domain.errors import ProviderStateError, UnknownMethodError
 from proconsul.domain.golang.parse import parse_json
 from proconsul.domain.mesh.ca import types as ca
 from proconsul.domain.options import DCSpecificRequest
 from proconsul.interfaces.http.api import HttpApi
-from proconsul.interfaces.http.errors import bad_request, decode_errors, refused, refusing
+from proconsul.interfaces.http.errors import (
+    HttpError,
+    bad_request,
+    decode_errors,
+    refused,
+    refusing,
+)
 from proconsul.interfaces.http.options import query_options
 from proconsul.interfaces.http.query import ApiRequest
-from proconsul.interfaces.http.shapes.mesh import ConnectAuthorization
+from proconsul.interfaces.http.shapes.mesh import ConnectAuthorization, TrustAnchorBundle
 from proconsul.mesh.connect import AuthorizeRequestError
 from proconsul.net.http import Response
 from proconsul.rpc import methods
+from proconsul.runtime.workers import compute
 
 
 class ConnectAuthorizeRequest(GoStruct, frozen=True, gc=False):
     """The body of an authorize request. Errors show the name of this class to clients.
 
-    The serial is meant for revocation lists, which Consul does not have yet.
+    The serial shows whether the certificate is that of a revoked machine. Consul ignores it.
     """
 
     target: str = ""
@@ -71,11 +78,24 @@ async def authorize(api: HttpApi, req: ApiRequest) -> Response:
     request = await api.decode(partial(_decode, ConnectAuthorizeRequest), req.request.body)
     with refusing(AuthorizeRequestError):
         allowed, reason, meta = await api.agent.connect.authorize(
-            request.target, request.client_cert_uri, api.token(req)
+            request.target, request.client_cert_uri, api.token(req), request.client_cert_serial
         )
     return api.json(
         req, ConnectAuthorization(allowed, reason), _cached(hit=meta.hit, age_s=meta.age_s)
     )
+
+
+async def anchors(api: HttpApi, req: ApiRequest) -> Response:
+    """Returns the mesh's trust anchors. They are public, like the roots."""
+    from proconsul.pki.anchors import local_bundle  # it loads the X.509 library
+
+    request = replace(DCSpecificRequest(**query_options(req, api.config)), token="", filter="")
+    try:
+        found = await api.agent.rpc(methods.CONNECT_CA_ANCHORS, request)
+    except UnknownMethodError:
+        raise HttpError(404, "These servers have no trust anchors: use the roots") from None
+    bundle = TrustAnchorBundle(await compute(local_bundle, found), found.cutoffs.of_any_source())
+    return api.json(req, bundle, api.meta(found))
 
 
 async def configuration(api: HttpApi, req: ApiRequest) -> Response:

@@ -27,6 +27,7 @@ async def revoke(api: HttpApi, req: ApiRequest) -> Response:
         key=req.first("key").lower(),
         force=_is_set(req, "force"),
         keep_invitation=_is_set(req, "keep-invitation"),
+        keep_connections=_is_set(req, "keep-connections"),
         dry_run=_is_set(req, "dry-run"),
         **api.write_options(req),
     )

@@ -24,6 +24,7 @@ class Certificates:
         self.trust_domains = frozenset[str]()
         self.accepting, self.calling = _contexts([])
         self._roots_pem = ""
+        self._anchors_pem = ""
         self._leaf: IssuedCert | None = None
 
     async def take_roots(self, trusted: CARootList) -> None:
@@ -32,6 +33,11 @@ class Certificates:
         clusters = (root.external_trust_domain for root in trusted.roots)
         self.trust_domains = spiffe.trust_domains(self.trust_domain, clusters)
         self._roots_pem = "\n".join(root.root_cert for root in trusted.roots)
+        self._renew()
+
+    def take_anchors(self, pem: str) -> None:
+        """Verifies peers with these constrained certificates instead of the plain roots (ADR 62)."""
+        self._anchors_pem = pem
         self._renew()
 
     async def take_leaf(self, leaf: IssuedCert) -> None:
@@ -44,7 +50,7 @@ class Certificates:
     def _renew(self) -> None:
         if not self._roots_pem or not self._leaf:
             return
-        accepting, calling = _contexts([self._roots_pem])
+        accepting, calling = _contexts([self._anchors_pem or self._roots_pem])
         for context in (accepting, calling):
             trust.load_pair(context, self._leaf.cert_pem, self._leaf.private_key_pem)
         accepting.num_tickets = 0  # a resumed session would not show an expired certificate

@@ -48,6 +48,7 @@ class InboundListener:
         self._intentions = BySource()
         self._allows_unmatched = False
         self._sources: dict[asyncio.Task[Any], str] = {}
+        self._cutoffs = 0
         self.ready = asyncio.Event()
 
     async def take_intentions(self, matches: Mapping[str, list[models.Intention]]) -> None:
@@ -67,11 +68,22 @@ class InboundListener:
                 log.info("closing a connection that is no longer allowed: source=%s", source)
                 task.cancel()
 
+    async def take_anchors(self, anchors: models.TrustAnchorBundle) -> None:
+        """Trusts these anchors. After a removal or a revocation, all callers have to connect again."""
+        self._certificates.take_anchors(anchors.certificates)
+        if anchors.cutoffs > self._cutoffs:
+            for task in self._sources:
+                task.cancel()
+        self._cutoffs = anchors.cutoffs
+
     async def serve(self, config: Public, stream: PushStream) -> None:
         """Serves one connection until it ends."""
         deadline = asyncio.get_running_loop().time() + config.handshake_timeout_s
+        cutoffs = self._cutoffs
         try:
             caller = await server_handshake(stream, self._certificates.accepting, deadline=deadline)
+            if self._cutoffs > cutoffs:
+                raise StreamError("its handshake began before a revocation")
             source = service_of(caller.peer)
             if source.host.lower() not in self._certificates.trust_domains:
                 raise StreamError(f"its certificate is of another trust domain: {source.uri}")

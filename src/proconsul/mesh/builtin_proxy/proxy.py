@@ -63,11 +63,22 @@ class Proxy:
             follow(matches, self._inbound.take_intentions)
             await self._inbound.ready.wait()
         await certificates.ready.wait()
+        if await self._load_anchors():
+            follow(calls.agent.ca_anchors(), self._inbound.take_anchors)
         await self._apply(config)
         if config.proxy_id:
             follow(required(calls.agent.service(config.proxy_id)), self._take_registration)
         log.info("Proxy loaded config and ready to serve")
         _ = scope.spawn("mesh-entry", self._check_mesh_entry())
+
+    async def _load_anchors(self) -> bool:
+        """Returns False if the agent or its servers have none, as with Consul."""
+        try:
+            await self._inbound.take_anchors(await self._agent.execute(calls.agent.ca_anchors()))
+        except ApiError as error:
+            log.info("trusting the plain roots, because there are no trust anchors: %s", error)
+            return error.status != 404
+        return True
 
     async def _check_mesh_entry(self) -> None:
         try:

@@ -73,6 +73,13 @@ _OF_SERVICE = (
 CA_ROOTS = CacheType(
     "connect-ca-root", methods.CONNECT_CA_ROOTS, (), allow_stale=False, depends_on_permissions=False
 )
+CA_ANCHORS = CacheType(
+    "connect-ca-anchors",
+    methods.CONNECT_CA_ANCHORS,
+    (),
+    allow_stale=False,
+    depends_on_permissions=False,
+)
 DATACENTERS = CacheType(
     "catalog-datacenters",
     methods.CATALOG_LIST_DATACENTERS,

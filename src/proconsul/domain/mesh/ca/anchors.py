@@ -43,7 +43,7 @@ def marked_serial(marker: str, counter: int) -> int:
 def serial_tag(serial: str) -> str:
     """Returns how the marker in a serial number (hex, with colons) begins, or "" if it has none."""
     digits = serial.replace(":", "").lower().lstrip("0")[: -_COUNTER_BITS // 4]
-    return f"{digits:0>{_TAG_DIGITS}}@" if digits else ""
+    return f"{digits:0>{_TAG_DIGITS}}@" if 0 < len(digits) <= _TAG_DIGITS else ""
 
 
 class TrustAnchor(GoStruct, frozen=True, order=True):

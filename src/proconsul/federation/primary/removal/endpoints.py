@@ -18,9 +18,10 @@ from proconsul.domain.federation.membership import Membership
 from proconsul.domain.federation.promotion import PromoteRequest, RolesRequest
 from proconsul.domain.federation.recovery import RECOVERY
 from proconsul.domain.federation.removal import Removal, RemovalRequest
-from proconsul.domain.federation.roles import ROLES
+from proconsul.domain.federation.roles import ROLES, Roles
 from proconsul.enrolment.invitations import invitations_to, summarize
 from proconsul.enrolment.tokens import reconcile, stored_rows
+from proconsul.federation.primary.removal.connections import removal_effect
 from proconsul.federation.primary.removal.enforcement import logins_of, purge, purge_forever
 from proconsul.federation.primary.removal.exposures import exposures, listed_by
 from proconsul.gossip.core.serf import MemberStatus
@@ -64,7 +65,7 @@ class _Removals:
         if plan.refusal or request.dry_run:
             return plan
         await purge(context, target)  # an undo must not bring back what an interrupted removal left
-        await self._commit(target, removed=not request.undo)
+        await self._commit(target, removed=not request.undo, cuts=self._cuts(request))
         await reconcile(context)
         await purge(context, target)
         notification = RolesRequest(context.datacenter, context.config.identity.node_name)
@@ -118,6 +119,7 @@ class _Removals:
             invitations=sum(summarize(context, row).status == OPEN for row in invitations),
             unconfirmed=self._all_except(target, [*facts, *alive]),
             cut_off=record.roles.topology.cut_off([target]),
+            connections=removal_effect(context, target, cuts=self._cuts(request)),
             exposures=(*exposures(context, target), *await compute(listed_by, record, target)),
         )
 
@@ -134,15 +136,29 @@ class _Removals:
             )
         return Removal()
 
-    async def _commit(self, target: str, *, removed: bool) -> None:
+    def _cuts(self, request: RemovalRequest) -> bool:
+        """Returns True if the removal ends others' connections, too. A branch's can be told apart."""
+        target = request.target
+        if (
+            request.undo
+            or request.keep_connections
+            or self._context.membership.roles.is_branch(target)
+        ):
+            return False
+        remaining = (row for row in self._servers().values() if row.datacenter != target)
+        return all(server.has(Capability.BRANCHES) for server in remaining)
+
+    async def _commit(self, target: str, *, removed: bool, cuts: bool) -> None:
         context = self._context
+
+        def change(_stored: Roles | None) -> Roles:
+            roles = context.membership.refresh().roles.with_removal(target, removed=removed)
+            return roles.with_cutoff(target) if cuts else roles
+
         async with context.shared_writes.admit():
             if not context.config.identity.is_primary:
                 raise DomainError("nothing was changed, because the primary has moved: try again")
-            await context.update_record(
-                ROLES,
-                lambda _: context.membership.refresh().roles.with_removal(target, removed=removed),
-            )
+            await context.update_record(ROLES, change)
         log.warning(
             "an operator %s the datacenter %s", "removed" if removed else "admitted", target
         )

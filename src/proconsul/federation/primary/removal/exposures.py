@@ -144,8 +144,8 @@ def machine_exposures(context: ServerContext, machine: ListedMachine) -> Iterato
             ),
         )
     yield Exposure(
-        "The tokens that services and people used on it. Delete them. The mesh certificates of these"
-        " services stay valid for the LeafCertTTL, so deny their calls if you cannot wait.",
+        "The tokens that services and people used on it. Delete them. Proxies of Consul accept the mesh"
+        " certificates of these services for the LeafCertTTL, so deny their calls to those.",
         (
             "proconsul acl token delete -id ACCESSOR",
             "proconsul intention create -replace -deny SERVICE DESTINATION",
@@ -177,8 +177,10 @@ def _shared_secrets(context: ServerContext, *, of_server: bool) -> Iterator[Expo
         yield Exposure("The gossip key.", ("proconsul keyring -rotate",))
     if of_server and config.connect.enabled:
         yield Exposure(
-            "A signing key of the mesh's CA, which can make identities for any datacenter. Replace the"
-            " root in the primary. The old one stays trusted for twice the LeafCertTTL.",
+            "A signing key of the mesh's CA, which can make identities for any datacenter. Our proxies"
+            " refuse that of a removed datacenter, but not that of a single server or from an earlier"
+            " release, and other software refuses none. Replace the root in the primary. The old one is"
+            " deleted after twice the LeafCertTTL.",
             (
                 "proconsul connect ca get-config"
                 " | KEY=$(openssl ecparam -name prime256v1 -genkey -noout) jq '.Config += {PrivateKey:"

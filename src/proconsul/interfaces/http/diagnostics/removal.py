@@ -41,6 +41,8 @@ async def _remove(
         dry_run=dry_run,
         undo=is_undo,
         force=req.has("force") and req.first("force") in ("", "1", "true"),
+        keep_connections=req.has("keep-connections")
+        and req.first("keep-connections") in ("", "1", "true"),
     )
     removal = await api.agent.rpc(methods.FEDERATION_REMOVE, request)
     if removal.refusal:

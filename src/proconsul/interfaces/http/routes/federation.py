@@ -217,7 +217,8 @@ OPERATIONS = (
         ),
         needs=["operator:write", "acl:write"],
         parameters=[
-            QueryParameter("force", PRESENCE, "Accepts a name that the primary does not know")
+            QueryParameter("force", PRESENCE, "Accepts a name that the primary does not know"),
+            QueryParameter("keep-connections", PRESENCE, "Closes no open connections of the mesh"),
         ],
         returns=Deferred("proconsul.diagnostics.inventory.references", "RemovalReport"),
         statuses=[REFUSED],
@@ -233,7 +234,8 @@ OPERATIONS = (
         ),
         needs=["operator:write", "acl:write"],
         parameters=[
-            QueryParameter("force", PRESENCE, "Accepts a name that the primary does not know")
+            QueryParameter("force", PRESENCE, "Accepts a name that the primary does not know"),
+            QueryParameter("keep-connections", PRESENCE, "Closes no open connections of the mesh"),
         ],
         returns=Deferred("proconsul.diagnostics.inventory.references", "RemovalReport"),
         statuses=[REFUSED],

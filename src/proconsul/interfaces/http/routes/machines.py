@@ -160,6 +160,7 @@ OPERATIONS = (
             ),
             QueryParameter("force", PRESENCE, "Revokes it even if its datacenter needs it"),
             QueryParameter("keep-invitation", PRESENCE, "Leaves its invitation open"),
+            QueryParameter("keep-connections", PRESENCE, "Closes no open connections of the mesh"),
             QueryParameter("dry-run", PRESENCE, "Changes nothing"),
         ],
         returns=RevocationReport,

@@ -15,6 +15,7 @@ from proconsul.interfaces.http.operation import (
 from proconsul.interfaces.http.shapes.mesh import (
     CARootList,
     ConnectAuthorization,
+    TrustAnchorBundle,
     VirtualIPAssignment,
 )
 from proconsul.rpc.table import Cost
@@ -84,6 +85,19 @@ OPERATIONS = (
         supports=Supports.DC | Supports.BLOCKING | Supports.CACHED,
         traits=Trait.IGNORES_NAMESPACE | Trait.ERRORS_HAVE_INDEX,
         returns=CARootList,
+    ),
+    ApiOperation(
+        id="agent.ca_anchors",
+        route="GET /v1/agent/connect/ca/anchors",
+        handler=connect.anchors,
+        cost=Cost.POINT,
+        description=(
+            "Returns the roots with name constraints that [exclude removed datacenters and revoked "
+            "machines](../adr/0062-ending-calls.md). Consul lacks it, and its servers lead to 404."
+        ),
+        needs=[],
+        supports=Supports.DC | Supports.BLOCKING,
+        returns=TrustAnchorBundle,
     ),
     ApiOperation(
         id="agent.leaf_certificate",

@@ -55,6 +55,15 @@ class CARootList(GoStruct, frozen=True):
     roots: list[PublicCARoot]
 
 
+class TrustAnchorBundle(GoStruct, frozen=True):
+    """The roots with constraints that exclude removed datacenters and revoked machines."""
+
+    certificates: str
+    """In PEM. A TLS library loads them in place of the roots."""
+    cutoffs: int
+    """When this number rises, open connections may be those of an excluded caller."""
+
+
 class VirtualIPOwner(GoStruct, frozen=True):
     """A service that had a virtual IP."""
 
