@@ -1,4 +1,4 @@
-"""Closes the connections of services whose filter chain has lost a lease, as the xDS stream makes Envoy do."""
+"""Closes the connections of services whose filter chain has lost a lease (ADR 49)."""
 
 from __future__ import annotations
 

@@ -37,7 +37,7 @@ def stolen_leaf(service: Service) -> IssuedCert:
 
 
 class HeldCall:
-    """A connection with any leaf to a sidecar, or to the gateway on its machine. It is true while it works."""
+    """A connection to a sidecar, or to the gateway on its machine. It is true while it works."""
 
     def __init__(
         self, leaf: IssuedCert, callee: Service, *hints: str, via_gateway: bool = False
