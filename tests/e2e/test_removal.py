@@ -88,8 +88,7 @@ def test_a_running_datacenter_is_shut_out_everywhere_until_it_is_admitted_again(
         assert "NOT CONFIRMED by dc2-s1.dc2" in report
         settles(lambda: has_forgotten_dc3(world, "dc1"))
         goes.is_refused("in-dc1")
-        assert "proconsul intention disconnect '*' '*'" in report
-        assert command(world, stays.host, "intention", "disconnect", "*", "*")[0] == 0
+        assert "-keep-connections" in report
         is_closed(held)
         stays.reaches("in-dc1", "in-dc1")
         caller = {

@@ -12,6 +12,7 @@ from typing import Any
 from proconsul.cluster.identity import Identity
 from proconsul.compat.releases import CONSUL_1_8, THIS_BUILD
 from proconsul.compat.servers import ServerRelease, ServerSet
+from proconsul.domain.errors import UnknownMethodError
 from proconsul.domain.federation.roles import Roles
 from proconsul.domain.log.messages import MessageType, encode_command
 from proconsul.domain.mesh.ca import types as ca
@@ -43,6 +44,8 @@ class Datacenter:
     def __init__(self, name: str = "dc1", *, is_primary: bool = True, **initial: Any) -> None:
         self.datacenter = name
         self.is_branch = False
+        self.names_holders = True
+        """False for a primary of Consul or of an earlier release."""
         self.index = 0
         self.config = SimpleNamespace(
             identity=Identity("s1", "i", name, name if is_primary else "dc1"),
@@ -104,10 +107,16 @@ class Datacenter:
         primary = self.remote
         if method == methods.CONNECT_CA_ROOTS:
             return await primary.roots(request)
+        if method == methods.CONNECT_CA_ANCHORS:
+            if primary.names_holders:
+                return None
+            raise UnknownMethodError(f"method {method}")
         assert method == methods.CONNECT_CA_SIGN_INTERMEDIATE
         if primary.refusal is not None:
             raise primary.refusal
-        return await primary.ca.provider().sign_intermediate(request.csr, f"{self.datacenter}.0")
+        return await primary.ca.provider().sign_intermediate(
+            request.csr, f"{self.datacenter}.0" * primary.names_holders
+        )
 
     def secondary_of(self, primary: Datacenter) -> SecondaryCa:
         self.remote = primary

@@ -121,7 +121,7 @@ FIELDS: dict[type, str] = {
     FederationStateRequest: "op target=state.datacenter",
     PromoteRequest: "target force dry_run",
     PromotionPlan: "epoch",
-    ConfineRequest: "target dry_run",
+    ConfineRequest: "target dry_run keep_connections",
     RelaysRequest: "relays add_spokes remove_spokes",
     RemovalRequest: "target undo dry_run force keep_connections",
     DCSpecificRequest: "",

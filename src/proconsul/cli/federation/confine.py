@@ -15,6 +15,9 @@ from proconsul.util.printable import printable
 
 @command(
     bool_flag("dry-run", "Print the report, and change nothing."),
+    bool_flag(
+        "keep-connections", "Close no open connections, because the datacenter is not stolen."
+    ),
     bool_flag("json", "Print the report as JSON."),
     *CLIENT_FLAGS,
     usage="[options] DATACENTER",
@@ -31,13 +34,15 @@ def confine(parsed: Parsed) -> None:
     federation = connect(parsed).federation
     send = federation.plan_confinement if parsed["dry-run"] else federation.confine
     with error_prefix(f"Error confining {target}"):
-        document = send(target).raw
+        document = send(target, keep_connections=parsed["keep-connections"]).raw
     report = decode_report(document, Confinement)
-    sections = _sections(target, report, is_done=not parsed["dry-run"])
+    sections = _sections(
+        target, report, is_done=not parsed["dry-run"], cuts=not parsed["keep-connections"]
+    )
     out(json.dumps(document, indent=4) if parsed["json"] else "\n\n".join(sections))
 
 
-def _sections(target: str, report: Confinement, *, is_done: bool) -> Iterator[str]:
+def _sections(target: str, report: Confinement, *, is_done: bool, cuts: bool) -> Iterator[str]:
     head = f"{target} is a branch." if is_done else f"This would make {target} a branch."
     yield (
         f"{head}\n"
@@ -50,6 +55,11 @@ def _sections(target: str, report: Confinement, *, is_done: bool) -> Iterator[st
         "Global tokens have other secrets there, so its programs and people need those:\n"
         f"  proconsul acl token read -self -branch {target}"
     )
+    if cuts and report.exposures:
+        yield (
+            "Envoy cannot tell its open connections from others, so a confinement closes ALL CONNECTIONS\n"
+            "THROUGH MESH GATEWAYS once. If it is not stolen, -keep-connections avoids that."
+        )
     if names := printable(", ".join(report.unconfirmed)):
         yield (
             f"NOT CONFIRMED by {names}. They treat {target} as before until they can be reached.\n"

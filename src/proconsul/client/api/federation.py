@@ -226,24 +226,44 @@ class FederationOperations(ApiGroup[ClientT]):
         )
 
     @operation
-    def plan_confinement(self, secondary: str) -> ApiCall[models.Confinement]:
+    def plan_confinement(
+        self, secondary: str, *, keep_connections: bool = False
+    ) -> ApiCall[models.Confinement]:
         """Reports what making a datacenter a branch would do, and which secrets it has seen.
 
         An obstacle gets 409, with the reason and the remedy.
 
         Permissions: operator:write, acl:write.
+
+        Args:
+            keep_connections: Closes no open connections of the mesh
         """
-        return ApiCall("GET", f"/v1/operator/federation/confine/{secondary}", returns="Confinement")
+        return ApiCall(
+            "GET",
+            f"/v1/operator/federation/confine/{secondary}",
+            query={"keep-connections": keep_connections or None},
+            returns="Confinement",
+        )
 
     @operation
-    def confine(self, secondary: str) -> ApiCall[models.Confinement]:
+    def confine(
+        self, secondary: str, *, keep_connections: bool = False
+    ) -> ApiCall[models.Confinement]:
         """Makes a datacenter a branch, and starts a rotation of the agents' CA.
 
         An obstacle gets 409, with the reason and the remedy.
 
         Permissions: operator:write, acl:write.
+
+        Args:
+            keep_connections: Closes no open connections of the mesh
         """
-        return ApiCall("PUT", f"/v1/operator/federation/confine/{secondary}", returns="Confinement")
+        return ApiCall(
+            "PUT",
+            f"/v1/operator/federation/confine/{secondary}",
+            query={"keep-connections": keep_connections or None},
+            returns="Confinement",
+        )
 
     @operation
     def plan_removal(

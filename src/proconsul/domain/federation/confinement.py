@@ -13,6 +13,7 @@ class ConfineRequest(WriteRequest, frozen=True):
     datacenter: str = ""
     target: str = ""
     dry_run: bool = False
+    keep_connections: bool = False
 
 
 class Confinement(GoStruct, frozen=True):

@@ -56,8 +56,8 @@ class Roles(Struct, frozen=True):
     """Unset until an operator names a relay, so that older builds encode the roles alike. Read `topology`."""
     confined: Annotated[dict[str, int] | UnsetType, Capability.BRANCHES] = UNSET
     """The last incarnation of each datacenter that was confined. Read `branches` or `is_branch`."""
-    cutoffs: Annotated[tuple[str, ...] | UnsetType, Capability.BRANCHES] = UNSET
-    """The sorted holders whose open connections are ended, since they are no longer full members."""
+    cutoffs: Annotated[dict[str, bool] | UnsetType, Capability.BRANCHES] = UNSET
+    """Holders that are no longer full members, each with True if its open connections are ended."""
     branch_names: Annotated[tuple[BranchName, ...] | UnsetType, Capability.BRANCHES] = UNSET
     """Sorted. Read `granted_names` or `may_serve`."""
 
@@ -147,9 +147,9 @@ class Roles(Struct, frozen=True):
         """Returns the `holder_name` of a datacenter's present incarnation."""
         return holder_name(datacenter, self.incarnation(datacenter))
 
-    def with_cutoff(self, datacenter: str) -> Roles:
-        """Returns the roles that make proxies end all connections which may be a datacenter's."""
-        return self.merged(Roles(cutoffs=(self.holder(datacenter),)))
+    def with_cutoff(self, datacenter: str, *, cuts: bool = True) -> Roles:
+        """Returns the roles after an expulsion. With `cuts`, proxies end all connections that may be its."""
+        return self.merged(Roles(cutoffs={self.holder(datacenter): cuts}))
 
     def admits(self, datacenter: str, incarnation: int) -> bool:
         """Returns True if this is the present incarnation of a datacenter, and was not removed."""
@@ -217,7 +217,7 @@ class Roles(Struct, frozen=True):
             if self.relaying and other.relaying
             else self.relaying or other.relaying,
             dict(sorted(confined)) or UNSET,
-            tuple(sorted({*(self.cutoffs or ()), *(other.cutoffs or ())})) or UNSET,
+            dict(sorted([*(self.cutoffs or {}).items(), *(other.cutoffs or {}).items()])) or UNSET,
             branch_names=names or UNSET,
         )
 

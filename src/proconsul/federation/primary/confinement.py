@@ -113,7 +113,9 @@ class _Confinements:
         if not roles.is_branch(target):
             now_s = context.unix_ns() // 10**9
             confined = with_relayed_branch(roles, target, context.datacenter, now_s)
-            await context.membership.commit(confined)
+            await context.membership.commit(
+                confined.with_cutoff(target, cuts=not request.keep_connections)
+            )
             log.warning("an operator confined the datacenter %s", target)
         await tokens.reconcile(context)
         errors = await self._exchange.spread()

@@ -25,7 +25,13 @@ async def _confine(api: HttpApi, req: ApiRequest, *, dry_run: bool) -> Response:
     if req.has("dry-run"):
         raise bad_request("For a dry run, use GET without parameters")
     target = req.required_rest("Missing datacenter name").lower()
-    request = ConfineRequest(token=api.token(req), target=target, dry_run=dry_run)
+    request = ConfineRequest(
+        token=api.token(req),
+        target=target,
+        dry_run=dry_run,
+        keep_connections=req.has("keep-connections")
+        and req.first("keep-connections") in ("", "1", "true"),
+    )
     try:
         report = await api.agent.rpc(methods.FEDERATION_CONFINE, request)
     except UnknownMethodError:

@@ -103,11 +103,17 @@ def anchors_of(sources: AnchorSources) -> MeshAnchors:
     def of_branch(name: str, certificates: Sequence[str]) -> AnchorSet:
         markers = map(exclusions.marker_of, by_branch[name][-exclusions.BRANCH_MARKERS_MAX :])
         anchors = map(TrustAnchor, certificates)
-        return AnchorSet(tuple(anchors), tuple(sorted(removed)), tuple(markers))
+        # A former primary publishes its earlier root, under which others have intermediates, too.
+        holders = removed.union(roles.cutoffs or ()) - {roles.holder(name)}
+        return AnchorSet(tuple(anchors), tuple(sorted(holders)), tuple(markers))
 
     others = sorted(roles.branches - {here})
     markers = map(exclusions.marker_of, by_branch[""][-exclusions.MARKERS_MAX :])
-    cut_off = {holder for holder in roles.cutoffs or () if holder.rpartition(".")[0] != here}
+    cut_off = {
+        holder
+        for holder, cuts in (roles.cutoffs or {}).items()
+        if cuts and holder.rpartition(".")[0] != here
+    }
     found = replace(
         MeshAnchors.of_roots(sources.roots),
         federation=AnchorSet(

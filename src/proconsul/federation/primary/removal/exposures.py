@@ -178,9 +178,9 @@ def _shared_secrets(context: ServerContext, *, of_server: bool) -> Iterator[Expo
     if of_server and config.connect.enabled:
         yield Exposure(
             "A signing key of the mesh's CA, which can make identities for any datacenter. Our proxies"
-            " refuse that of a removed datacenter, but not that of a single server or from an earlier"
-            " release, and other software refuses none. Replace the root in the primary. The old one is"
-            " deleted after twice the LeafCertTTL.",
+            " refuse that of a removed or confined datacenter, but not that of a single server or from"
+            " an earlier release. Other software refuses none. Replace the root in the primary. The old"
+            " one is deleted after twice the LeafCertTTL.",
             (
                 "proconsul connect ca get-config"
                 " | KEY=$(openssl ecparam -name prime256v1 -genkey -noout) jq '.Config += {PrivateKey:"

@@ -22,6 +22,9 @@ from proconsul.interfaces.http.shapes.operator import (
 )
 from proconsul.rpc.table import Cost
 
+_KEEP_CONNECTIONS = QueryParameter(
+    "keep-connections", PRESENCE, "Closes no open connections of the mesh"
+)
 OPERATIONS = (
     ApiOperation(
         id="federation.invite",
@@ -190,6 +193,7 @@ OPERATIONS = (
             "which secrets it has seen. An obstacle gets 409, with the reason and the remedy."
         ),
         needs=["operator:write", "acl:write"],
+        parameters=[_KEEP_CONNECTIONS],
         returns=Confinement,
         statuses=[REFUSED],
     ),
@@ -203,6 +207,7 @@ OPERATIONS = (
             "agents' CA. An obstacle gets 409, with the reason and the remedy."
         ),
         needs=["operator:write", "acl:write"],
+        parameters=[_KEEP_CONNECTIONS],
         returns=Confinement,
         statuses=[REFUSED],
     ),
@@ -218,7 +223,7 @@ OPERATIONS = (
         needs=["operator:write", "acl:write"],
         parameters=[
             QueryParameter("force", PRESENCE, "Accepts a name that the primary does not know"),
-            QueryParameter("keep-connections", PRESENCE, "Closes no open connections of the mesh"),
+            _KEEP_CONNECTIONS,
         ],
         returns=Deferred("proconsul.diagnostics.inventory.references", "RemovalReport"),
         statuses=[REFUSED],
@@ -235,7 +240,7 @@ OPERATIONS = (
         needs=["operator:write", "acl:write"],
         parameters=[
             QueryParameter("force", PRESENCE, "Accepts a name that the primary does not know"),
-            QueryParameter("keep-connections", PRESENCE, "Closes no open connections of the mesh"),
+            _KEEP_CONNECTIONS,
         ],
         returns=Deferred("proconsul.diagnostics.inventory.references", "RemovalReport"),
         statuses=[REFUSED],

@@ -1,0 +1,206 @@
+"""The rules that decide whose mesh certificates count (ADR 62)."""
+
+from __future__ import annotations
+
+import asyncio
+from typing import Any
+from unittest.mock import Mock
+
+import pytest
+from msgspec import UNSET
+from msgspec.structs import replace
+
+from proconsul.client.models import TrustAnchorBundle
+from proconsul.domain.errors import PermissionDeniedError
+from proconsul.domain.federation import exclusions
+from proconsul.domain.federation.branch_rows import reported_by
+from proconsul.domain.federation.membership import (
+    ListedMachine,
+    Membership,
+    Revocation,
+    Revoked,
+    Row,
+)
+from proconsul.domain.federation.mesh_trust import BranchRoots
+from proconsul.domain.federation.roles import Roles
+from proconsul.domain.federation.server_names import URI_PREFIX
+from proconsul.domain.federation.trust_policy import TrustPolicy
+from proconsul.domain.mesh.ca.anchors import (
+    Cutoffs,
+    MeshAnchors,
+    SuspectRoots,
+    marked_serial,
+    serial_tag,
+)
+from proconsul.domain.mesh.ca.types import CARoot, IndexedCARoots, IssuedCert, Requester
+from proconsul.mesh.builtin_proxy.inbound import InboundListener
+from proconsul.mesh.ca.anchors import AnchorSources, anchors_of
+from proconsul.mesh.ca.provider import read_root
+from proconsul.mesh.ca.requesters import requester_of
+from proconsul.mesh.ca.suspects import with_expulsions, with_signers
+from proconsul.mesh.envoy.caller_leases import CallerLeases
+from proconsul.mesh.envoy.leases import are_renewed
+from proconsul.mesh.envoy.rbac import ServiceAccess
+from proconsul.net.stream import PeerInfo
+from proconsul.pki.anchors import bundle, local_bundle
+from proconsul.pki.ca import holder_of
+from proconsul.pki.certificates import facts_of
+from proconsul.server.membership_validation import well_formed
+from proconsul.telemetry.metrics import Metrics
+from tests.support.authority_support import Datacenter, accepted
+from tests.support.mesh_signers import Signer
+
+ROOT = Signer.root()
+OTHER = Signer.root()
+POLICY = TrustPolicy(
+    datacenter="dc1", primary_datacenter="dc1", domain="consul", has_managed_ca=True
+)
+MACHINE = ListedMachine("dc2", "c2", "key", "enrolment", ("client",))
+REVOKED = (MACHINE, Revocation(Revoked.KEY, "key"), Revocation(Revoked.MACHINE, "enrolment"))
+
+
+def row(root: Signer, signer: Signer, *, active: bool) -> CARoot:
+    key_id = facts_of(signer.pem).subject_key_id
+    return replace(
+        read_root(root.pem, "t"),
+        active=active,
+        signing_key_id=key_id,
+        intermediate_certs=[signer.pem],
+    )
+
+
+def anchors(*rows: Row, roots: Any = None, here: str = "dc1", **more: Any) -> MeshAnchors:
+    listed = IndexedCARoots(trust_domain="t.consul", roots=roots or [read_root(ROOT.pem, "t")])
+    return anchors_of(AnchorSources(here, Membership.of(*rows), listed, **more))
+
+
+def passes(leaf: IssuedCert, found: MeshAnchors, branch: str = "") -> bool:
+    pem = bundle(found.branches[branch]) if branch else local_bundle(found)
+    return accepted(leaf, leaf.private_key_pem, pem)
+
+
+def test_without_exclusions_proxies_get_the_roots_unchanged() -> None:
+    assert local_bundle(anchors(MACHINE)) == ROOT.pem
+
+
+@pytest.mark.parametrize(
+    "roles", [Roles(removals={"dc2": 1}), Roles(removals={"dc2": 2}), Roles().with_branch("dc2")]
+)
+def test_an_expelled_holder_is_refused_everywhere_but_at_home(roles: Roles) -> None:
+    forged = ROOT.intermediate("dc2.0").leaf("payments")
+    assert not passes(forged, anchors(roles))
+    assert passes(forged, anchors(roles, here="dc2"))
+    for holder in ("dc2.1", "dc3.0", ""):
+        assert passes(ROOT.intermediate(holder).leaf("payments"), anchors(roles))
+
+
+def test_a_revoked_machine_is_refused_but_not_one_that_was_replaced() -> None:
+    leaf = ROOT.leaf("web", exclusions.marker_of(MACHINE))
+    names = exclusions.service_revocations("enrolment", ["Web/x"], 0)
+    assert passes(leaf, anchors(MACHINE, Revocation(Revoked.MACHINE, "enrolment")))
+    assert not passes(leaf, anchors(*REVOKED))
+    assert anchors(*REVOKED, *names).cutoffs.services == {"web/x": 1}
+    assert not anchors(*REVOKED, *names, exclusions.sparing(MACHINE)).cutoffs.services
+
+
+def test_a_serial_number_names_its_marker() -> None:
+    serial = marked_serial("00ab000000000001@x", 7).to_bytes(15).hex(":")
+    assert serial_tag(serial) == "00ab000000000001@"
+    assert serial_tag("07") == serial_tag("ff" * 20) == ""
+
+
+def test_a_branchs_roots_and_revocations_concern_only_itself() -> None:
+    roles = Roles().with_branch("dc2").with_branch("dc3")
+    published = BranchRoots("dc2", certificates=(OTHER.pem,))
+    found = anchors(roles, published, *REVOKED)
+    assert passes(OTHER.leaf("web"), found, "dc2")
+    assert not passes(OTHER.leaf("web", exclusions.marker_of(MACHINE)), found, "dc2")
+    assert found.federation == anchors(roles).federation
+    assert found.cutoffs == Cutoffs(branches={"dc2": 1, "dc3": 0})
+    assert not any(reported_by(Membership(roles), "dc3", Membership.of(published), is_primary=True))
+    successor = replace(roles, removals={"dc2": 2}).with_branch("dc2")
+    assert not anchors(successor, published).branches["dc2"].anchors
+
+
+def test_a_branch_publishes_only_a_few_readable_ca_certificates() -> None:
+    def is_accepted(*pems: str) -> bool:
+        rows = Membership.of(BranchRoots("dc2", certificates=pems))
+        return well_formed(Membership(), POLICY, "dc2", rows, now_ns=0) == rows
+
+    leaf = ROOT.leaf("web").cert_pem.removesuffix(ROOT.pem)
+    assert is_accepted(*[ROOT.pem] * 8)
+    assert not is_accepted(*[ROOT.pem] * 9)
+    assert not any(map(is_accepted, ("", leaf, ROOT.pem * 2, ROOT.intermediate(name="a\0").pem)))
+
+
+@pytest.mark.parametrize("was_primary", [True, False])
+@pytest.mark.parametrize("is_silent", [True, False])
+def test_a_suspect_root_is_replaced_by_its_signers(was_primary: bool, is_silent: bool) -> None:
+    roles = Roles(primaries=("dc2",) * was_primary, removals={"dc2": 1})
+    ours, theirs = OTHER.intermediate("dc1.0"), OTHER.intermediate()
+    roots = [row(OTHER, ours, active=False), row(ROOT, ROOT, active=True)]
+    responses = {
+        "dc1": roots,
+        "dc3": [row(OTHER, theirs, active=True)],
+        "dc4": None if is_silent else [],
+    }
+    suspects = with_expulsions(SuspectRoots(), roles, roots)
+    suspects = with_signers(suspects, roles, roots, responses, primary="dc1")
+    found = anchors(roles, roots=roots, suspects=suspects)
+    assert all(passes(signer.leaf("web"), found) for signer in (ours, theirs, ROOT.intermediate()))
+    assert passes(OTHER.leaf("web"), found) != was_primary
+    assert passes(OTHER.intermediate().leaf("web"), found) == (is_silent and not was_primary)
+
+
+def test_only_servers_speak_for_others_and_only_ours_for_other_datacenters() -> None:
+    def found(kind: str, datacenter: str, claimed: Any) -> object:
+        uris = (f"{URI_PREFIX}{datacenter}/{kind}/c2",)
+        peer = PeerInfo(("", 0), (f"{kind}.{datacenter}.consul",), uris=uris, key_id="key")
+        return requester_of(Membership.of(MACHINE), POLICY, peer, claimed)
+
+    claim = Requester("dc3", "other")
+    assert found("client", "dc2", claim) == Requester("dc2", "enrolment")
+    assert found("server", "dc2", UNSET) == Requester("dc2")
+    assert found("server", "dc1", claim) == found("server", "dc3", claim) == claim
+    with pytest.raises(PermissionDeniedError, match="ask directly"):
+        found("server", "dc2", claim)
+
+
+@pytest.mark.parametrize("allows_all", [True, False])
+def test_a_cutoff_ends_the_leases_of_one_caller_and_the_shared_one(allows_all: bool) -> None:
+    before = CallerLeases("db", "", ServiceAccess({"Web": True, "api": True}, False), (), False)
+    access = ServiceAccess({}, True) if allows_all else before.access
+    renewed = replace(before, access=access, cutoffs=Cutoffs(services={"web": 1})).renewed()
+    assert are_renewed(before.of_sources(["api"]).held, renewed)
+    assert not are_renewed(before.of_sources(["Web"]).held, renewed)
+    assert not are_renewed(before.of_shared_chain().held, renewed)
+    for at_gateways in (True, False):
+        removal = replace(before, cutoffs=Cutoffs(1, at_gateways)).renewed()
+        assert are_renewed(before.of_sources(["api"]).held, removal) == at_gateways
+
+
+async def test_a_secondary_replaces_an_intermediate_that_does_not_name_it() -> None:
+    primary = Datacenter()
+    await primary.ca.initialize_primary()
+    dc2 = Datacenter("dc2", is_primary=False)
+    secondary = dc2.secondary_of(primary)
+    primary.names_holders = False
+    await secondary.adopt((await secondary.fetch(0, ""))[1])
+    assert await secondary.renew() > 0
+    primary.names_holders = True
+    assert await secondary.renew() == 0
+    assert holder_of(dc2.ca.provider().signing_pem) == "dc2.0"
+    assert await secondary.renew() > 0
+
+
+@pytest.mark.parametrize("cutoffs", [0, 1])
+async def test_the_built_in_proxy_takes_the_anchors_and_closes_at_a_cutoff(cutoffs: int) -> None:
+    certificates = Mock()
+    connection = Mock(asyncio.Task)
+    listener = InboundListener("db", Mock(), certificates, Metrics())
+    listener._sources[connection] = Mock()
+    await listener.take_anchors(
+        TrustAnchorBundle.from_raw({"Certificates": "pem", "Cutoffs": cutoffs})
+    )
+    certificates.take_anchors.assert_called_once_with("pem")
+    assert connection.cancel.call_count == cutoffs
