@@ -159,11 +159,19 @@ def test_the_local_administrator_works_without_the_centre(federation: Federation
     assert not any(accepts(t1, secret) for secret in (first, scanner.token, *secrets_of(c2)))
     federation.machines.pop("c2").power_off()
     join_locally(t1, "t2", "server")
+    assert "Revoked dc2/t2" in t1.try_run("machines revoke t2", token=local).output
+    federation.machines.pop("t2").power_off()
     join_locally(t1, "t3", "server")
     federation.until(lambda: federation.has_all_voters("dc2"))
     federation.heal()
     federation.until(s1.status)
-    assert states_at(s1) == dict.fromkeys(("s1", "t1", "t2", "t3"), "active") | {"c2": "revoked"}
+    assert states_at(s1) == {
+        "s1": "active",
+        "t1": "active",
+        "t2": "revoked",
+        "t3": "active",
+        "c2": "revoked",
+    }
 
 
 @pytest.mark.extended

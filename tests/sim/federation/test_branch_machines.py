@@ -109,9 +109,10 @@ def test_the_centre_replaces_a_branch_that_has_lost_everything(federation: Feder
 
 
 @pytest.mark.extended
+@pytest.mark.parametrize("is_cut_off", [False, True])
 @starts_from(client_in_secondary)
 def test_a_confined_datacenter_keeps_its_secrets_and_its_local_calls(
-    federation: Federation,
+    federation: Federation, is_cut_off: bool
 ) -> None:
     s1 = federation["s1"]
     t1, c2 = federation.of("dc2")
@@ -131,9 +132,12 @@ def test_a_confined_datacenter_keeps_its_secrets_and_its_local_calls(
             await asyncio.sleep(0.2)
 
     c2.spawn(keep_calling())
-    s1.run("federation confine dc2")
-    federation.branches.add("dc2")
+    if is_cut_off:
+        federation.cut_link("dc1", "dc2")
+    assert ("NOT CONFIRMED by dc2" in federation.confine("dc2")) == is_cut_off
     assert not any(accepts(s1, secret) for secret in secrets)
+    federation.heal()
+    federation.until(lambda: t1.get("/v1/acl/token/self", till.token)["Local"])
     federation.sleep(20)
     assert set(outcomes) == {True}
     assert all(c2.get("/v1/acl/token/self", secret)["Local"] for secret in secrets)
