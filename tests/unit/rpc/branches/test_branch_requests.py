@@ -42,7 +42,7 @@ def receiver(server: FakeServer, datacenter: str = "dc1") -> Forwarder:
 
     gate = BranchGate(Metrics(), f"server.{datacenter}.consul", branch_of)
     forwarder = new_forwarder(
-        server, datacenter=datacenter, branches=gate, is_branch=lambda: datacenter == "shop7"
+        server, datacenter=datacenter, branches=gate, is_branch=lambda name: name == "shop7"
     )
     forwarder._table[APPLY].method = APPLY
     return forwarder
