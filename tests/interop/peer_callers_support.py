@@ -164,6 +164,7 @@ class Callers:
         self, leaf: IssuedCert, name: str, to: str = "gateway", alpn: Sequence[str] = ()
     ) -> Client:
         file = self._folder / "caller.pem"
+        file.unlink(missing_ok=True)  # ext4 would flush a truncated file
         file.write_text(leaf.cert_pem + leaf.private_key_pem)
         context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
         context.check_hostname = False

@@ -169,16 +169,13 @@ async def test_generated_intentions_admit_what_the_model_does(
             await centre.cluster.until(partial(first_difference, rules, calls), None)
 
 
-def resume(
-    folder: Path, port: int, leaf: IssuedCert, second: Sequence[str], version: ssl.TLSVersion
-) -> bool:
+def resume(file: Path, port: int, second: Sequence[str], version: ssl.TLSVersion) -> bool:
     """Returns True if a session of shop1's till is resumed with other hints."""
-    (folder / "resuming.pem").write_text(leaf.cert_pem + leaf.private_key_pem)
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
     context.check_hostname = False
     context.verify_mode = ssl.CERT_NONE
     context.maximum_version = version
-    context.load_cert_chain(folder / "resuming.pem")
+    context.load_cert_chain(file)
     context.set_alpn_protocols(caller_hints("till", "shop1"))
     with context.wrap_socket(socket.create_connection((HOST, port), 30)) as first:
         assert first.recv(9) == b"hello\n"
@@ -222,12 +219,12 @@ async def test_a_branch_passes_for_nobody_else_whatever_its_ca_signs(tmp_path: P
             assert f";URI={till}\r\n" in seen
             assert stolen not in seen
         both = evil.issue(uri_of("dc1", "till"), uri_of("shop12", "till"), till)
+        file = tmp_path / "resuming.pem"
+        file.write_text(both.cert_pem + both.private_key_pem)
         for hints, version in product(
             [own, *others], (ssl.TLSVersion.TLSv1_2, ssl.TLSVersion.TLSv1_3)
         ):
-            is_resumed = await asyncio.to_thread(
-                resume, tmp_path, cluster.ports["db"], both, hints, version
-            )
+            is_resumed = await asyncio.to_thread(resume, file, cluster.ports["db"], hints, version)
             assert is_resumed == (hints == own)
 
 

@@ -88,6 +88,14 @@ class ReplicaTracker:
         sets = self.current(), *self._our_secondaries()
         return next(filter(None, (servers.refusal(needed, consequence) for servers in sets)), None)
 
+    def refusal_in_federation(self, needed: Capability, consequence: str) -> Refusal | None:
+        """Returns the error if any server of any datacenter, even Consul's, lacks a capability, or None."""
+        for name in self._router.datacenters():
+            servers = ServerSet(name, [server.replica for server in self._router.servers(name)])
+            if refusal := servers.refusal(needed, consequence):
+                return refusal
+        return None
+
     def _our_secondaries(self) -> Iterator[ServerSet]:
         """Yields our servers in other datacenters. No upgrade would give Consul's the capability."""
         for name in self._router.datacenters():

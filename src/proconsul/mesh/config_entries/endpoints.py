@@ -41,6 +41,7 @@ from proconsul.mesh.config_entries.discovery_chain import DiscoveryChain
 from proconsul.mesh.config_entries.intentions import (
     check_fit,
     commit_entry,
+    require_datacenter_support,
     require_kind,
     validate_entry,
 )
@@ -80,6 +81,7 @@ class ConfigEntries:
         self._require_write(entry, call)
         self._require_spellings(entry, call)
         check_fit(context.store, entry)
+        require_datacenter_support(context, entry)
         check_derived_rows(context.store, entry)
         if self._is_stored(self.refuse_unreadable(request)):
             await context.consistent_read()  # a deposed leader must not confirm a write

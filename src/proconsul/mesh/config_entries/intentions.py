@@ -26,7 +26,7 @@ from proconsul.domain.mesh.intentions.types import ALLOW, Intention, completed
 from proconsul.mesh.config_entries.jwt_providers import require_providers, require_unused
 from proconsul.runtime.workers import compute
 from proconsul.server.context import ServerContext
-from proconsul.server.reads import RequestError
+from proconsul.server.reads import RequestError, refuse
 from proconsul.state.errors import StateError
 from proconsul.state.store import Store
 from proconsul.util.gocase import go_lower
@@ -82,6 +82,14 @@ def require_kind(context: ServerContext, kind: str) -> None:
                 f"{kind} are refused, because {problem}. Until then, use `intention create`"
             )
         raise RequestError(f"{kind} entries are refused, because {problem}")
+
+
+def require_datacenter_support(context: ServerContext, entry: c.ConfigEntry) -> None:
+    """Raises `RequestError` if a source names a datacenter, and some datacenter could not enforce that."""
+    sources = entry.sources if isinstance(entry, c.ServiceIntentionsConfigEntry) else None
+    if any(source.datacenter for source in sources or ()):
+        consequence = "cannot enforce intentions that name a datacenter"
+        refuse(context.replicas.refusal_in_federation(Capability.BRANCHES, consequence))
 
 
 def check_fit(store: Store, entry: c.ConfigEntry) -> None:
