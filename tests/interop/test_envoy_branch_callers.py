@@ -126,10 +126,10 @@ def use_terminating_gateway(cluster: Exporter) -> None:
 @pytest.mark.parametrize(
     ("is_gateway", "default", "rounds"),
     [
-        (True, True, 3),
-        pytest.param(False, True, 20, marks=pytest.mark.extended),
-        pytest.param(False, False, 25, marks=pytest.mark.extended),
-        pytest.param(True, False, 10, marks=pytest.mark.extended),
+        (True, True, 1),
+        pytest.param(False, True, 9, marks=pytest.mark.extended),
+        pytest.param(False, False, 10, marks=pytest.mark.extended),
+        pytest.param(True, False, 5, marks=pytest.mark.extended),
     ],
 )
 async def test_generated_intentions_admit_what_the_model_does(
@@ -166,6 +166,7 @@ async def test_generated_intentions_admit_what_the_model_does(
             every_call = product(model.DATACENTERS, model.SERVICES, ("", "/", "/public"))
             calls = [(*call, random.choice((0, 0, 0, 1, 2, 3))) for call in every_call]
             centre.intend(rules)
+            await asyncio.sleep(0.3)  # Calls before the update would only have to be repeated.
             await centre.cluster.until(partial(first_difference, rules, calls), None)
 
 

@@ -31,8 +31,14 @@ def test_a_branch_calls_only_after_the_intention_that_the_diagnosis_names(
         r"intention create -replace -allow dc:dc2/till orders", " ".join(why.split())
     )
     assert remedy, why
+    assert "dc:dc2/till" in t1.try_run("mesh why till orders").output
     s1.run(remedy[0])
     federation.until(lambda: till.calls(orders, "orders"))
+    for machine in (s1, t1):
+        assert (
+            "orders allows the call"
+            in machine.try_run("mesh why -datacenter dc2 till orders").output
+        )
     for command in ("list", "get dc:dc2/till orders", "match -source dc:dc2/till", "match orders"):
         assert "dc:dc2/till" in s1.run(f"intention {command}")
     s1.run("intention delete dc:dc2/till orders")

@@ -253,7 +253,8 @@ def _target_hops(facts: Facts, target: chains.DiscoveryTarget, query_result: Fac
         connecting = [servers] if servers.verdict is Verdict.FAILS else [*connecting, servers]
         if servers.verdict is not Verdict.WORKS:  # intentions are replicated, so our copy will do
             return _Leg(
-                measure(facts, target, connecting, ()), [intention_hop(facts, name, here, ())]
+                measure(facts, target, connecting, ()),
+                [intention_hop(facts, name, there, (), copy=here)],
             )
     proxies = query_result or facts.instances(
         name, there, connect=True, subset=proxy_filter(target.subset)

@@ -7,11 +7,13 @@ from collections.abc import Sequence
 from msgspec import UNSET
 
 from proconsul.diagnostics.explanation.conditions import conditions
-from proconsul.diagnostics.explanation.facts import Facts
+from proconsul.diagnostics.explanation.facts import Fact, Facts
 from proconsul.diagnostics.explanation.instances import InstanceRows
 from proconsul.diagnostics.explanation.report import DETAILS_MAX, Hop, Verdict, mixed
 from proconsul.domain.catalog.types import CONNECT_PROXY, TERMINATING_GATEWAY, NodeService
 from proconsul.domain.diagnosis.causes import intentions
+from proconsul.domain.error_decoder import is_error
+from proconsul.domain.errors import AccessDeniedError
 from proconsul.domain.federation.remedies import Remedy
 from proconsul.domain.mesh import requests as mesh_requests
 from proconsul.domain.mesh.config_entries.intention_permissions import (
@@ -33,22 +35,18 @@ from proconsul.util.gocase import go_lower
 _EVERY_REQUEST = (None, IntentionHTTPPermission(), IntentionHTTPPermission(path_prefix="/"))
 
 
-def intention_hop(facts: Facts, service: str, datacenter: str, proxies: InstanceRows) -> Hop:
-    """Evaluates by the copy of the intentions in `datacenter`. `proxies` are those that enforce them."""
-    hop = Hop("intention", datacenter)
+def intention_hop(
+    facts: Facts, service: str, datacenter: str, proxies: InstanceRows, *, copy: str = ""
+) -> Hop:
+    """Evaluates a call to `proxies` in `datacenter`, by its intentions or those of the datacenter `copy`."""
+    hop = Hop("intention", copy or datacenter)
     source = facts.call.source
     peer = facts.call.source_peer
-    entry = mesh_requests.IntentionMatchEntry(ixn.DEFAULT_NAMESPACE, service)
-    match = mesh_requests.IntentionQueryMatch(ixn.MATCH_DESTINATION, [entry])
-    found = facts.get(
-        methods.INTENTION_MATCH,
-        mesh_requests.IntentionQueryRequest(
-            datacenter=datacenter,
-            match=match,
-            with_peers=bool(peer) or UNSET,
-            with_datacenters=True,
-        ),
-    )
+    found = _matches(facts, service, hop.datacenter)
+    if facts.home not in ("", hop.datacenter) and is_error(found.error, AccessDeniedError):
+        own = _matches(facts, service, facts.home).response
+        if own and facts.home in (own.branches or ()):  # A branch can read only its own copy.
+            return intention_hop(facts, service, datacenter, proxies, copy=facts.home)
     if found.error:
         return found.unknown_hop(hop, f'intentions:read on the service "{service}"')
     matching = by_cluster(found.response.matches[0] or ()).get(go_lower(peer), ())
@@ -76,7 +74,7 @@ def intention_hop(facts: Facts, service: str, datacenter: str, proxies: Instance
         return hop.fails(intentions.UNSUPPORTED.found(reason, values={"condition": condition}))
     providers = {provider.name for provider in found.response.jwt_providers or ()}
     if (needed := provider_names(deciding.jwt)) and needed.isdisjoint(providers):
-        reason = f"{name} denies the call, because its jwt-provider is missing in {datacenter}."
+        reason = f"{name} denies the call, because its jwt-provider is missing in {hop.datacenter}."
         return hop.fails(intentions.NO_JWT_PROVIDER.found(reason, values={"provider": min(needed)}))
     if site.is_confined and proxies and not any(row.service.kind for row in proxies):
         return hop.fails(intentions.BRANCH_NEEDS_ENVOY.found())
@@ -88,6 +86,20 @@ def intention_hop(facts: Facts, service: str, datacenter: str, proxies: Instance
         return hop.fails(intentions.DENIED.found(f"{name} denies the call.", remedy=remedy))
     hop = _by_permissions(hop, name, grant)
     return hop if hop.verdict is Verdict.FAILS else _if_http(facts, hop, service, proxies)
+
+
+def _matches(facts: Facts, service: str, datacenter: str) -> Fact:
+    entry = mesh_requests.IntentionMatchEntry(ixn.DEFAULT_NAMESPACE, service)
+    match = mesh_requests.IntentionQueryMatch(ixn.MATCH_DESTINATION, [entry])
+    return facts.get(
+        methods.INTENTION_MATCH,
+        mesh_requests.IntentionQueryRequest(
+            datacenter=datacenter,
+            match=match,
+            with_peers=bool(facts.call.source_peer) or UNSET,
+            with_datacenters=True,
+        ),
+    )
 
 
 def _by_default(

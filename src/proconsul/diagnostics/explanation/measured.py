@@ -100,7 +100,7 @@ def explain_denial(facts: Facts, hop: Hop, service: str) -> Hop:
     there = hop.datacenter
     if not facts.can_measure or hop.verdict is not Verdict.FAILS or here == there:
         return hop
-    if intention_hop(facts, service, here, ()).verdict is not Verdict.WORKS:
+    if intention_hop(facts, service, there, (), copy=here).verdict is not Verdict.WORKS:
         return hop
     report = _probe_report(facts, there).response
     if (

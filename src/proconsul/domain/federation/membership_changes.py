@@ -45,6 +45,9 @@ def _of_roles(before: Roles, after: Roles) -> Iterator[MembershipChange]:
             yield {"op": "remove" if count % 2 else "admit", "datacenter": name}
     for name, _ in sorted((after.confined or {}).items() - (before.confined or {}).items()):
         yield {"op": "confine", "datacenter": name}
+    for row in sorted({*(after.branch_names or ())} - {*(before.branch_names or ())}):
+        op = "grant" if row.changes % 2 else "withdraw"
+        yield {"op": op, "datacenter": row.datacenter, "service": row.service}
     latest = after.latest
     if latest > before.latest:
         yield {"op": "promote", "datacenter": latest.primary, "epoch": str(latest.epoch)}

@@ -12,6 +12,8 @@ from typing import Any, TypeVar
 from msgspec import UNSET, Struct
 from msgspec.structs import asdict, replace
 
+from proconsul.domain.enrolment.grants import MANAGED_BY
+from proconsul.domain.enrolment.namesakes import Choices
 from proconsul.domain.mesh.config_entries import kinds as c
 from proconsul.domain.mesh.config_entries.service_intentions import SourceIntention
 from proconsul.domain.mesh.config_entries.service_router import ServiceRoute
@@ -58,6 +60,8 @@ def entry_for(entry: c.ConfigEntry, branch: str) -> c.ConfigEntry | None:
         return entry
     if entry.KIND not in _FIELDS:
         return None
+    if Choices.of(entry):  # The mark keeps a branch's own service from failing over to a namesake.
+        return replace(entry, meta=MANAGED_BY)
     entry = _without_notes(entry)
     copy = _only(_without_credentials(entry), f"{_COMMON} {_FIELDS[entry.KIND]}")
     names = zip(entry.__struct_fields__, entry.__struct_encode_fields__, strict=True)

@@ -11,6 +11,8 @@ from unittest.mock import AsyncMock, Mock
 
 import pytest
 
+from proconsul.compat.releases import CONSUL_1_16, THIS_BUILD, Release
+from proconsul.compat.servers import ServerRelease
 from proconsul.domain.acl.authorizer import AllowAll
 from proconsul.domain.codec.json_view import json_view
 from proconsul.domain.errors import DomainError
@@ -22,6 +24,7 @@ from proconsul.mesh.connect import AgentConnect
 from proconsul.mesh.envoy import rbac
 from proconsul.rpc import methods
 from proconsul.server.grpc.messages import encode_update
+from proconsul.server.replicas import ReplicaTracker
 from proconsul.server.streaming.topics import Subject, Topic
 from tests.support import intention_model as model
 from tests.support.http_requests import make, send_request
@@ -33,6 +36,16 @@ from tests.unit.mesh.intentions.test_peer_sources import match
 TILL = {"Name": "till", "Datacenter": "shop1", "Action": "allow"}
 CALLERS = list(product(model.DATACENTERS, model.SERVICES))
 CASES = [model.random_rules(Random(seed)) for seed in range(60)]
+
+
+def primary_beside(secondary: Release) -> Server:
+    server = Server()
+    router = Mock(
+        datacenters=lambda: ["dc2"],
+        servers=lambda _: [Mock(replica=ServerRelease("t1", secondary))],
+    )
+    server.replicas = ReplicaTracker(identity("s1"), Mock(), server.store, router, Mock())
+    return server
 
 
 def matches_of(rules: model.Rules) -> ixn.IndexedIntentionMatches:
@@ -89,7 +102,7 @@ def test_no_view_for_an_older_reader_allows_a_further_call() -> None:
 
 
 def test_only_readers_that_ask_for_it_get_an_allowance_for_a_datacenter() -> None:
-    server = Server()
+    server = primary_beside(THIS_BUILD)
     server.write(entry(TILL, {"Name": "web", "Action": "allow"}))
     stored = server.store.intentions.entry("db")
     assert "till" in str(match(server, "destination", "db", with_datacenters=True))
@@ -105,19 +118,24 @@ def test_only_readers_that_ask_for_it_get_an_allowance_for_a_datacenter() -> Non
 
 
 def test_the_source_stays_beside_an_ordinary_intention_and_survives_a_snapshot() -> None:
-    server = Server()
+    server = primary_beside(THIS_BUILD)
     server.write(entry(TILL | {"Name": "web"}))
     created = server.allow()
     assert len(match(server, "destination", "db", with_datacenters=True).matches[0]) == 2
     server.delete(created)
-    restored = Server()
+    restored = primary_beside(THIS_BUILD)
     restored.fsm.restore(server.fsm.snapshot())
     assert restored.store.intentions.admits_branch("shop1", "db").value
     assert not restored.listed()
 
 
+def test_the_source_is_refused_while_a_datacenter_runs_consul() -> None:
+    with pytest.raises(DomainError, match="replace the server t1 with proconsul"):
+        primary_beside(CONSUL_1_16).write(entry(TILL))
+
+
 def test_a_client_that_drops_the_datacenter_cannot_write_the_source_back() -> None:
-    server = Server()
+    server = primary_beside(THIS_BUILD)
     server.write(entry(TILL))
     (source,) = json_view(server.store.intentions.entry("db"))["Sources"]
     server.write(entry(source))
@@ -136,7 +154,7 @@ def test_a_client_that_drops_the_datacenter_cannot_write_the_source_back() -> No
 )
 def test_a_bad_source_is_refused(sources: list[Any], text: str) -> None:
     with pytest.raises(DomainError, match=text):
-        Server().write(entry(*sources))
+        primary_beside(THIS_BUILD).write(entry(*sources))
 
 
 async def test_a_check_by_http_agrees_with_the_model() -> None:
