@@ -77,7 +77,9 @@ def _compose(
     from_outside = _merged(own)
     for name, result in sorted(results.items()):
         found = _merged(result.value) if result.value and name != home else from_outside
-        changes += (change for change in found if change.datacenter == name)
+        changes += (
+            change for change in found if change.datacenter == name and change.kind != h.PRIMARY
+        )
         view = result.problem.view if result.problem else Freshness.LIVE
         last_seen = max((history.last_seen.get(name, 0.0) for history in own), default=0.0)
         nodes = sorted(history.node for history in result.value or ())

@@ -12,9 +12,10 @@ from typing import Any
 import msgspec
 from msgspec.structs import replace
 
-from proconsul.domain.diagnosis.catalog import CAUSES, cause_named, route_cause_named
+from proconsul.domain.diagnosis.catalog import CAUSES, route_cause_named
+from proconsul.domain.diagnosis.causes import peering
 from proconsul.domain.diagnosis.causes.health import BRANCH_REPORTS
-from proconsul.domain.diagnosis.findings import Component
+from proconsul.domain.diagnosis.findings import Component, declared_in
 from proconsul.domain.diagnosis.route_cause import Side
 from proconsul.domain.federation.remedies import look_there, remedy_text
 from proconsul.domain.federation.states import ServerReport
@@ -32,6 +33,7 @@ _DEPTH_MAX = 12
 _NUMBER_MAX = 1 << 53
 _SERIES = frozenset({"Changes", "PeerChanges", "Points"})
 _NAMES = frozenset({"Node", "ID", "ServiceID", "Address", "WanAddress", "Name", "Via", "Others"})
+_ABOUT_PEERS = methods.INTERNAL_PEERING_STATUS, methods.INTERNAL_UNFILTERED_PEERING_STATUS
 _ABOUT_LINKS = (
     methods.INTERNAL_FEDERATION_SURVEY,
     methods.INTERNAL_FEDERATION_LINKS,
@@ -63,12 +65,12 @@ def checked_report(method: Method, response: Any, branch: str) -> Any:
         document = msgspec.json.decode(response.document, type=dict[str, Any])
     except (msgspec.DecodeError, ValueError, RecursionError):
         raise WireError("its report is not a JSON object") from None
-    rewriter = _Rewriter(branch, names_others=method in _ABOUT_LINKS)
+    rewriter = _Rewriter(method, branch)
     return ServerReport(msgspec.json.encode(rewriter.rewrite("", document, 0)).decode())
 
 
 class _Rewriter:
-    def __init__(self, branch: str, *, names_others: bool) -> None:
+    def __init__(self, method: Method, branch: str) -> None:
         self._branch = branch
         self._replacements: dict[str, object] = {
             "Remedy": remedy_text(look_there(branch)),
@@ -76,7 +78,10 @@ class _Rewriter:
             "LastError": f"{branch} reports an error",  # The text would select a remedy.
             "Promotions": (),
         }
-        if not names_others:
+        # A finding about peers may lack a place, and could then explain those of all datacenters.
+        causes = declared_in(vars(peering)) if method in _ABOUT_PEERS else CAUSES
+        self._codes = {cause.code for cause in causes}
+        if method not in _ABOUT_LINKS:
             self._replacements["Datacenter"] = branch
 
     def rewrite(self, key: str, value: object, depth: int) -> object:
@@ -108,8 +113,7 @@ class _Rewriter:
             is_part = component in (Component.GATEWAY, Component.SERVERS, Component.CERTIFICATE)
             return f"{component if is_part else Component.DATACENTER}/{self._branch}"
         if key == "Cause":
-            code = plain_name(value)
             # A difference between two ends would be taken for the cause of other datacenters' faults.
-            is_own = cause_named(code) in CAUSES and route_cause_named(code).side is not Side.BOTH
-            return code if is_own else BRANCH_REPORTS.code
+            is_own = value in self._codes and route_cause_named(value).side is not Side.BOTH
+            return value if is_own else BRANCH_REPORTS.code
         return plain_name(value) if key in _NAMES else plain_text(value)

@@ -48,7 +48,7 @@ class BranchResponseError(RemoteError):
     """A branch has returned something that is not accepted."""
 
     def __init__(self, branch: str, reason: object) -> None:
-        shown = go_quote(str(reason)[:ERROR_CHARS_MAX])
+        shown = go_quote(_shortened(str(reason)))
         super().__init__(f"the response of the branch {branch} was refused: {shown}")
 
 
@@ -58,7 +58,7 @@ def checked_error(message: str, branch: str) -> ProconsulError:
     "ACL not found" would make clients drop their token, and "No cluster leader" makes agents change servers.
     Such messages are quoted, because `domain.error_decoder` ignores quoted text.
     """
-    message = message[:ERROR_CHARS_MAX]
+    message = _shortened(message)
     error = error_decoder.remote_error(message)
     if message.isprintable() and error_decoder.is_only(message, _HARMLESS):
         return error
@@ -97,6 +97,11 @@ def require_size(size: int, size_max: int) -> None:
     """Raises `WireError` if a response has more than `size_max` bytes."""
     if size > size_max:
         raise WireError(f"it exceeds {size_max >> 20} MiB: ask for less, or run this in the branch")
+
+
+def _shortened(message: str) -> str:
+    """Returns the beginning of a branch's error. It loses its backticks, which mark our commands."""
+    return message[:ERROR_CHARS_MAX].replace("`", "'")
 
 
 def _confined(method: Method, request: Any, response: Any, branch: str) -> Any:
