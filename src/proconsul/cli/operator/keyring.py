@@ -45,7 +45,8 @@ _CHANGES = {
 def run(parsed: Parsed) -> int:
     """Shows and changes the keys that encrypt gossip, in all datacenters together. The
     agent must be a server. The exit status is 1 if a member did not answer or failed:
-    repeat that step before the next one.
+    repeat that step before the next one. A branch has its own keys, which only a command in
+    that branch shows or changes.
 
     To list the keys, and how many members have them:
 

@@ -92,7 +92,7 @@ def root_causes(
     symptoms += (_of_finding(row, faults[row.finding], reported[row.finding]) for row in ranked)
     declared = _declared_consequences(ranked, faults)
     parents: dict[str, str] = {}
-    others = {datacenter.name for datacenter in datacenters}
+    names = {datacenter.name for datacenter in datacenters}
 
     def root(fault: str) -> str:
         while fault in parents:
@@ -100,11 +100,9 @@ def root_causes(
         return fault
 
     for effect, cause in (*_consequences(home, primary, datacenters, symptoms), *declared):
-        if (
-            (place := cause.partition("/")[2]) != home
-            and place in branches
-            and effect.partition("/")[2] in others - {place}
-        ):
+        origin = cause.partition("/")[2]
+        place = effect.partition("/")[2]
+        if origin in branches and origin not in (home, place) and place in names:
             continue  # The fault of a branch must not hide that of another datacenter.
         if effect not in parents and root(cause) != effect:
             parents[effect] = cause

@@ -131,7 +131,7 @@ class OperatorEndpoints:
         found = dict(local.usage or {})
         if request.is_global:
             names = await self._context.call(
-                methods.CATALOG_LIST_DATACENTERS, o.DatacentersRequest()
+                methods.CATALOG_LIST_DATACENTERS, o.DatacentersRequest(for_reports=True)
             )
             for name in set(names or ()) - found.keys():
                 remote = replace(request, datacenter=name, min_query_index=0, is_global=False)

@@ -63,9 +63,8 @@ async def inspect_all(
         for m in reached
         if m.serves_inspections
     }
-    if (
-        gateway and not reached and datacenter not in server.branches
-    ):  # Only the pool checks their reports.
+    # The reports of a branch are checked only on pooled connections.
+    if gateway and not reached and datacenter not in server.branches:
         calls["a server"] = partial(prober.call_through, gateway, datacenter, "", *request)
 
     async def inspect(

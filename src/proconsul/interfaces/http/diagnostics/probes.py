@@ -28,13 +28,13 @@ async def matrix(api: HttpApi, req: ApiRequest) -> Response:
         index, found = await viewer.matrix.get(seen_index, wait_ns / 1e9)
     await _operator_token(api, req)  # it may have lost its permissions during the wait
     head = api.config.datacenter, found.primary, found.state, viewer.matrix.omitted
-    topology = (found.relays, found.spokes) if found.relays else (UNSET, UNSET)
     report = MatrixReport(
         *head,
-        found.datacenters,
-        found.links,
-        found.causes,
-        *topology,
+        datacenters=found.datacenters,
+        links=found.links,
+        causes=found.causes,
+        relays=found.relays or UNSET,
+        spokes=found.spokes if found.relays else UNSET,
         branches=found.branches or UNSET,
     )
     return api.json(req, report_as_rows(report), b"X-Consul-Index: %d\r\n" % index)
