@@ -38,7 +38,8 @@ def record_dials(patch: pytest.MonkeyPatch) -> Counter[tuple[str, str, int]]:
     check = CheckedCluster._check
 
     def counted(host: Host, process: Any, address: Any, factory: Any) -> Any:
-        dials[host.name, *address] += 1
+        is_agent = process is host.running.get("agent")
+        dials[f"agent on {host}" if is_agent else host.name, *address] += 1
         return connect(host, process, address, factory)
 
     def checked(cluster: CheckedCluster, endpoint: Any) -> None:
@@ -104,6 +105,8 @@ def test_a_branch_cannot_turn_the_centre_against_its_own_machines(federation: Fe
         federation.until(lambda: dials["s1", *outside])
         status = s1.status()
     assert not status
+    assert dials["agent on s1", s1.address, 8443]
+    assert not [host for name, host, port in dials if (name, port) == ("agent on s1", 22)]
     assert "`reboot`" not in status.output
     assert {(host, port) for name, host, port in dials if (name, port) == ("s1", 22)} == {outside}
 
