@@ -10,13 +10,17 @@ import pytest
 from cryptography.hazmat.primitives.serialization import Encoding, PublicFormat
 from msgspec.structs import replace
 
+from proconsul.domain.mesh.ca.anchors import AnchorSet, TrustAnchor, machine_marker
 from proconsul.domain.mesh.ca.types import CAConfiguration
 from proconsul.domain.mesh.ca.vault_config import parse_vault
+from proconsul.mesh.ca.leaf_request import LeafRequest, signing_request
+from proconsul.pki.anchors import bundle
 from proconsul.pki.mesh_keys import generate
 from tests.interop.acl_support import MASTER, call, call_json
 from tests.interop.agent_support import until
 from tests.interop.login_support import secure_client
 from tests.interop.mesh_ca_support import accepted
+from tests.support import authority_support
 from tests.support.authority_support import Datacenter, made_primary, made_secondary
 from tests.support.vault_support import Vault
 
@@ -90,6 +94,27 @@ async def test_the_same_settings_write_nothing_unless_vault_has_another_root(
         vault.call("sys/mounts/root", "DELETE")
         await dc1.ca.update_configuration(replace(config, force_without_cross_signing=True))
         assert dc1.ca.active_root().id != root.id
+
+
+async def test_anchors_exclude_the_holders_and_markers_that_vault_has_signed(
+    tmp_path: Path,
+) -> None:
+    with Vault(tmp_path / "vault").running() as vault:
+        dc1 = await made_primary()
+        await dc1.ca.update_configuration(
+            CAConfiguration(provider="vault", config=vault.ca_config("root", "dc1"))
+        )
+        of_dc2 = await (await made_secondary(dc1)).leaf()
+        marker = machine_marker("dc1.0", "stolen")
+        key, csr = signing_request(LeafRequest("dc1", "web"), dc1.ca.provider().trust.host)
+        marked = await dc1.signer.sign(csr, await dc1.signer.identify(csr), (marker,)), key
+    root = (TrustAnchor(dc1.ca.active_root().root_cert),)
+    for anchors, kept, ended in (
+        (AnchorSet(root, excluded_holders=("dc2.0",)), marked, of_dc2),
+        (AnchorSet(root, excluded_markers=(marker,)), of_dc2, marked),
+    ):
+        assert authority_support.accepted(*kept, bundle(anchors))
+        assert not authority_support.accepted(*ended, bundle(anchors))
 
 
 def test_a_standby_redirects_to_the_active_node(tmp_path: Path) -> None:

@@ -77,7 +77,8 @@ def spare_intermediate(victim: Machine, via: Machine, **claims: Requester) -> Si
 @pytest.mark.slow
 @starts_from(two_datacenters)
 def test_a_removal_ends_forged_calls_and_spares_local_connections(federation: Federation) -> None:
-    s1, t1 = federation["s1"], federation["t1"]
+    s1 = federation["s1"]
+    t1 = federation["t1"]
     payments, db = deploy(s1, s1)
     assert not spare_intermediate(t1, s1, requester=Requester("dc1"))
     forged = [signer.leaf("payments") for signer in (stolen_signer(t1), spare_intermediate(t1, s1))]
@@ -98,7 +99,8 @@ def test_a_removal_ends_forged_calls_and_spares_local_connections(federation: Fe
 def test_no_restore_invitation_or_new_root_lets_a_removed_key_back_in(
     federation: Federation,
 ) -> None:
-    s1, t1 = federation["s1"], federation["t1"]
+    s1 = federation["s1"]
+    t1 = federation["t1"]
     payments, db = deploy(s1, s1)
     forged = stolen_signer(t1).leaf("payments")
     of_earlier_release = stolen_signer(s1).intermediate().leaf("payments")
@@ -129,7 +131,8 @@ def test_no_restore_invitation_or_new_root_lets_a_removed_key_back_in(
 def test_a_former_primarys_root_ends_while_others_still_sign_under_it(
     federation: Federation, how: str
 ) -> None:
-    s1, t1 = federation["s1"], federation["t1"]
+    s1 = federation["s1"]
+    t1 = federation["t1"]
     (u1,) = federation.add_datacenter("dc3", u1="server,gateway")
     payments, db = deploy(t1, u1)
     root = stolen_signer(s1)
@@ -165,7 +168,8 @@ def test_a_former_primarys_root_ends_while_others_still_sign_under_it(
 def test_a_revocation_ends_the_calls_of_one_machine_everywhere(
     federation: Federation, option: str
 ) -> None:
-    s1, c1 = federation["s1"], federation["c1"]
+    s1 = federation["s1"]
+    c1 = federation["c1"]
     honest, db = deploy(federation["t1"], c1)
     s1.run("intention create db db")
     leaf = stolen_leaf(Service(federation["c2"], "payments"))
@@ -192,7 +196,8 @@ def test_a_revocation_ends_the_calls_of_one_machine_everywhere(
 @pytest.mark.extended
 @starts_from(hub_and_branch)
 def test_a_branch_and_the_centre_rotate_their_roots_alone(federation: Federation) -> None:
-    s1, t1 = federation["s1"], federation["t1"]
+    s1 = federation["s1"]
+    t1 = federation["t1"]
     payments, db = deploy(t1, s1, "dc:dc2/payments")
     s1.run("intention create payments db")
     first = stolen_signer(t1)
@@ -231,7 +236,8 @@ def test_a_branch_and_the_centre_rotate_their_roots_alone(federation: Federation
 @pytest.mark.parametrize("where", ["s1", "t1"])
 @starts_from(hub_and_branch)
 def test_a_branch_loses_only_its_own_connections(federation: Federation, where: str) -> None:
-    s1, t1 = federation["s1"], federation["t1"]
+    s1 = federation["s1"]
+    t1 = federation["t1"]
     payments, db = deploy(federation.add("dc2", "c2", "client"), s1, "dc:dc2/payments")
     till = AddedService(t1, "till")
     s1.run("intention create payments till")
@@ -256,7 +262,8 @@ def test_a_branch_loses_only_its_own_connections(federation: Federation, where: 
 @pytest.mark.extended
 @starts_from(two_datacenters)
 def test_a_confined_datacenter_moves_to_its_own_root_under_calls(federation: Federation) -> None:
-    s1, t1 = federation["s1"], federation["t1"]
+    s1 = federation["s1"]
+    t1 = federation["t1"]
     payments, db = deploy(t1, s1, "dc:dc2/payments")
     till = AddedService(t1, "till", [payments.label])
     s1.run("intention create payments db")

@@ -79,7 +79,8 @@ def certificates_hop(facts: Facts, datacenter: str) -> Hop:
         sides.append(side)
         lines.append(f"{name}: root {side.root.id[:23]}, authority valid until {end:%F}")
     hop = Hop("certificates", datacenter, details=tuple(lines))
-    ours, theirs = sides[0], sides[-1]
+    ours = sides[0]
+    theirs = sides[-1]
     return _with_branch(hop, facts, ours, theirs) or _compare(hop, ours, theirs, facts.now)
 
 

@@ -137,7 +137,8 @@ def test_a_branch_publishes_only_a_few_readable_ca_certificates() -> None:
 @pytest.mark.parametrize("is_silent", [True, False])
 def test_a_suspect_root_is_replaced_by_its_signers(was_primary: bool, is_silent: bool) -> None:
     roles = Roles(primaries=("dc2",) * was_primary, removals={"dc2": 1})
-    ours, theirs = OTHER.intermediate("dc1.0"), OTHER.intermediate()
+    ours = OTHER.intermediate("dc1.0")
+    theirs = OTHER.intermediate()
     roots = [row(OTHER, ours, active=False), row(ROOT, ROOT, active=True)]
     responses = {
         "dc1": roots,
