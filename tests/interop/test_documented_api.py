@@ -31,6 +31,8 @@ REFUSED_FOR_ANOTHER_REASON = {
     "DELETE /v1/operator/raft/peer": "was not found in the Raft configuration",
     "PUT /v1/operator/federation/follow-primary": "run this in a secondary",
     "DELETE /v1/operator/federation/remove/:secondary": "are revoked: admit it with|was not removed",
+    "GET /v1/operator/federation/confine/:secondary": "cannot be a branch|there is no datacenter",
+    "PUT /v1/operator/federation/confine/:secondary": "cannot be a branch|there is no datacenter",
     "POST /v1/operator/raft/transfer-leader": "cannot find peer",
     "PUT /v1/agent/force-leave/:member": "No node found",
     "DELETE /v1/operator/machines/services": "was not granted",

@@ -88,7 +88,7 @@ def endorsed_rows(record: Membership) -> Membership:
     revocations = [
         _without_reason(row)
         for row in record.revocations.values()
-        if row.kind is not Revoked.TOKEN and SCOPE_END not in row.subject
+        if row.kind is not Revoked.TOKEN and _is_plain_id(row.subject)
     ]
     revocations.sort(key=lambda row: (row.at_s, row.id))
     return Membership.of(record.roles, record.mesh, *revocations[-ENDORSED_REVOCATIONS_MAX:])

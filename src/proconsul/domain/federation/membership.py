@@ -301,14 +301,14 @@ class Membership(Struct, frozen=True):
     @classmethod
     def decode(cls, rows: Mapping[str, str]) -> Membership:
         """Reads rows of the system metadata, and skips those of other kinds. Raises `DomainError`."""
-        return cls.of(
-            *(
-                record.decode(value)
-                for record, prefix in zip(_RECORDS, KEY_PREFIXES, strict=True)
-                for key, value in rows.items()
-                if key.startswith(prefix)
-            )
+        decoded = (
+            (key.removeprefix(prefix), record.decode(value))
+            for record, prefix in zip(_RECORDS, KEY_PREFIXES, strict=True)
+            for key, value in rows.items()
+            if key.startswith(prefix)
         )
+        # Under other keys, a sender could repeat a row until merging takes minutes.
+        return cls.of(*(row for row_id, row in decoded if row_id == getattr(row, "id", "")))
 
     def encode(self) -> dict[str, str]:
         """Returns the rows of the system metadata. Removals and revocations come first."""

@@ -36,6 +36,8 @@ def changes(before: Membership, after: Membership) -> Iterator[MembershipChange]
             "roles": ",".join(machine.roles),
             "key": machine.key_id[:KEY_CHARS],
         }
+    for roots in _changed(before.branch_roots, after.branch_roots):
+        yield {"op": "set-branch-roots", "datacenter": roots.datacenter}
     yield from _of_permissions(before, after)
 
 

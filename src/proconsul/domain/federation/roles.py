@@ -198,7 +198,7 @@ class Roles(Struct, frozen=True):
 
         If a datacenter was both promoted and confined during a split, its promotion is void.
         """
-        confined = [*(self.confined or {}).items(), *(other.confined or {}).items()]
+        confined = dict(sorted([*(self.confined or {}).items(), *(other.confined or {}).items()]))
         removals = dict(sorted([*self.removals.items(), *other.removals.items()]))
         names = latest_names(
             row
@@ -207,7 +207,7 @@ class Roles(Struct, frozen=True):
         )
 
         def is_of_branch(row: Promotion) -> bool:
-            return any(name == row.primary and last >= row.removals // 2 for name, last in confined)
+            return row.primary in confined and confined[row.primary] >= row.removals // 2
 
         return Roles(
             max(tuple(dropwhile(is_of_branch, copy.history)) for copy in (self, other)),
@@ -216,7 +216,7 @@ class Roles(Struct, frozen=True):
             max(self.relaying, other.relaying)
             if self.relaying and other.relaying
             else self.relaying or other.relaying,
-            dict(sorted(confined)) or UNSET,
+            confined or UNSET,
             dict(sorted([*(self.cutoffs or {}).items(), *(other.cutoffs or {}).items()])) or UNSET,
             branch_names=names or UNSET,
         )

@@ -37,11 +37,11 @@ def proven_updates(
     from proconsul.pki.agent_listings import verify_signatures  # it loads the X.509 library
 
     primary = policy.primary_datacenter
-    rows = Membership.of(*hello.machines, *hello.endorsements)
+    rows = hello.proofs
     claimed = hello.federation.roles
     issuers = record.roles.issuers(primary)
     # The endorsements may retire the signer of its row. An impostor would just leave them out.
-    listed = verify_signatures(record, Membership.of(*hello.machines), issuers)
+    listed = verify_signatures(record, Membership(machines=rows.machines), issuers)
     found = verify_signatures(record, rows, issuers).merged(listed)
     if (
         found.machines

@@ -23,8 +23,10 @@ BATCH_ROWS_MAX = 32
 BATCHES_PER_S = 0.1
 """Each batch of new rows costs an exchange with every other datacenter."""
 BATCHES_BURST = 40
-TRANSFERS_PER_S = 2.0
-TRANSFERS_BURST = 40
+BYTES_PER_S = 64 << 10
+BYTES_BURST = 8 << 20
+TRANSFER_BYTES = 64 << 10
+"""Is added for each transfer that a branch begins, since its view has to be computed."""
 
 
 class BranchBorder:
@@ -38,9 +40,7 @@ class BranchBorder:
         self._batches = defaultdict[str, TokenBucket](
             lambda: TokenBucket(BATCHES_PER_S, BATCHES_BURST)
         )
-        self._transfers = defaultdict[str, TokenBucket](
-            lambda: TokenBucket(TRANSFERS_PER_S, TRANSFERS_BURST)
-        )
+        self._bytes = defaultdict[str, TokenBucket](lambda: TokenBucket(BYTES_PER_S, BYTES_BURST))
         self._warnings = LogDeduplicator()
 
     def digest(self, record: Membership, branch: str) -> str:
@@ -52,10 +52,11 @@ class BranchBorder:
             self._digests[branch] = Summary(view_for(record, branch)).digest
         return self._digests[branch]
 
-    def admit_transfer(self, branch: str) -> None:
-        """Counts a transfer of rows that a branch has begun. Raises `DomainError` for too many."""
-        if not self._transfers[branch].take(asyncio.get_running_loop().time()):
-            raise DomainError(f"the branch {branch} exchanges the membership record too often")
+    def admit(self, branch: str, size: int) -> None:
+        """Counts bytes from an authenticated branch. Raises `DomainError` above its rate."""
+        now = asyncio.get_running_loop().time()
+        if size > BRANCH_BYTES_MAX or not self._bytes[branch].take(now, size):
+            raise DomainError(f"the branch {branch} sends too much in the membership exchange")
 
     def learn(self, branch: str, updates: Membership) -> None:
         """Merges the rows that a branch may report. Those above its rate arrive with later exchanges."""

@@ -23,9 +23,8 @@ from proconsul.domain.federation.branch_rows import view_for
 from proconsul.domain.federation.membership import Membership
 from proconsul.domain.federation.roles import Roles
 from proconsul.federation.membership import authority
-from proconsul.federation.membership.branch_border import BRANCH_BYTES_MAX, BranchBorder
+from proconsul.federation.membership.branch_border import TRANSFER_BYTES, BranchBorder
 from proconsul.federation.membership.protocol import (
-    MESSAGE_BYTES_MAX,
     ExchangeSession,
     Hello,
     Summary,
@@ -209,13 +208,11 @@ class MembershipExchange:
     async def _exchange(self, stream: Stream, *, is_caller: bool) -> None:
         identity = self._context.config.identity
         record = self._membership.refresh()
-        branch = self._membership.branch_of(stream.peer)
         viewer = self._viewer(stream.peer)
         if self._summary.record is not record:
             self._summary = Summary(record)
         summary = self._summary
-        bytes_max = BRANCH_BYTES_MAX if branch else MESSAGE_BYTES_MAX
-        session = ExchangeSession(stream, is_caller=is_caller, bytes_max=bytes_max)
+        session = ExchangeSession(stream, is_caller=is_caller)
         name = identity.datacenter, identity.node_name.lower()
         own = Hello(
             *name,
@@ -228,8 +225,9 @@ class MembershipExchange:
         async with asyncio.timeout(GREETING_S):
             hello = await self._greet(session, own, stream.peer)
         if hello.digest != own.digest:
-            if branch and not is_caller:
-                self._border.admit_transfer(branch)
+            if branch := self._membership.branch_of(stream.peer):
+                session.admit = partial(self._border.admit, branch)
+                session.admit(0 if is_caller else TRANSFER_BYTES)
             if viewer := self._viewer(stream.peer):  # The greeting may have brought the mark.
                 summary = Summary(view_for(self._membership.current, viewer))
             async with asyncio.timeout(TRANSFER_S):
@@ -261,7 +259,9 @@ class MembershipExchange:
             raise DomainError(f"that server was {revocation.reason}")
         hello = await session.greet(own, partial(self._authenticate, peer))
         if hello.revocation:
-            self._learn(peer, hello, Membership.of(hello.revocation, *hello.endorsements))
+            # From a branch, the notice counts only if an endorsement has it.
+            endorsements = hello.proofs.endorsements.values()
+            self._learn(peer, hello, Membership.of(hello.revocation, *endorsements))
         return hello
 
     def _authenticate(self, peer: PeerInfo, hello: Hello) -> None:
@@ -299,7 +299,7 @@ class MembershipExchange:
         from proconsul.pki.agent_listings import listed_by_branch  # it loads the X.509 library
 
         sender = hello.datacenter
-        rows = listed_by_branch(self._membership.current, Membership.of(*hello.machines), sender)
+        rows = listed_by_branch(self._membership.current, hello.proofs, sender)
         if sender == self._context.datacenter:
             self._membership.learn_from(sender, rows)
         elif rows.machines:

@@ -28,6 +28,7 @@ T = TypeVar("T")
 
 HELLO_BYTES_MAX = 256 << 10
 """It is read before the sender is known to be listed."""
+PROOFS_MAX = 8
 MESSAGE_BYTES_MAX = 64 << 20
 """Enough for 80,000 machines."""
 
@@ -48,6 +49,12 @@ class Hello(msgspec.Struct, frozen=True):
     revocation: Revocation | None = msgspec.field(default=None, name="ended")
     """The receiver's own revocation. The exchange ends with this hello."""
 
+    @property
+    def proofs(self) -> Membership:
+        """The signed rows. Their number is limited, because any holder of a certificate can send them."""
+        machines = [machine for machine in self.machines if machine.signature]
+        return Membership.of(*machines[:PROOFS_MAX], *self.endorsements[-PROOFS_MAX:])
+
 
 class Summary:
     """The encoded rows of a copy by their hashes, and one digest of them all."""
@@ -65,12 +72,11 @@ def _hash(text: str) -> str:
 class ExchangeSession:
     """Its methods raise `ProconsulError`. The caller sets the deadline and closes the stream."""
 
-    def __init__(
-        self, stream: Stream, *, is_caller: bool, bytes_max: int = MESSAGE_BYTES_MAX
-    ) -> None:
+    def __init__(self, stream: Stream, *, is_caller: bool) -> None:
         self._stream = stream
         self._is_caller = is_caller
-        self._bytes_max = bytes_max
+        self.admit: Callable[[int], None] = lambda _size: None
+        """Gets the size of each message before it is read, and may raise."""
 
     async def greet(self, own: Hello, authenticate: Callable[[Hello], None]) -> Hello:
         """Returns the other side's hello. `authenticate` raises if that side is not a member."""
@@ -93,8 +99,9 @@ class ExchangeSession:
         if self._is_caller:
             await self._send(own)
         size = int.from_bytes(await self._stream.read_exactly(4))
-        if size > min(bytes_max, self._bytes_max):
+        if size > bytes_max:
             raise WireError(f"a message of {size} bytes is too large for the membership exchange")
+        self.admit(size)
         try:
             theirs: T = msgspec.json.decode(
                 await self._stream.read_exactly(size), type=prepared(kind)

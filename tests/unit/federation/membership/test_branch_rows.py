@@ -276,3 +276,9 @@ def test_a_rebuilt_server_takes_no_unsigned_rows_or_keys_from_a_branch(
     assert not confined.keys.keys
     assert not confined.record.revocations
     assert not confined.record.roles.history
+
+
+def test_a_row_counts_only_under_its_own_key() -> None:
+    rows = CENTRE.encode()
+    assert Membership.decode(rows) == CENTRE
+    assert Membership.decode({f"{key}x": row for key, row in rows.items()}) == Membership()

@@ -52,6 +52,11 @@ def confinement_exposures(
         " have been in the wrong hands, replace those, and look for things that you do not know.",
         ("proconsul acl auth-method list", "proconsul machines list"),
     )
+    yield Exposure(
+        f"Your earlier snapshots still describe {datacenter} as a full member, and have these secrets."
+        " Save a new one in each datacenter.",
+        ("proconsul snapshot save backup.snap",),
+    )
 
 
 def exposures(context: ServerContext, datacenter: str) -> Iterator[Exposure]:

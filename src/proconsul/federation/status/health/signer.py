@@ -42,7 +42,10 @@ async def signer_faults(context: ServerContext) -> list[Finding]:
     others = (
         filter(record.datacenter, record.datacenters) if context.config.identity.is_primary else ()
     )
-    calls = (_awaited(context, datacenter) for datacenter in sorted({name, *others}))
+    calls = (
+        _awaited(context, datacenter)
+        for datacenter in sorted({name, *(set(others) - record.roles.branches)})
+    )
     awaited = [each for names in await run_concurrently("awaited", calls) for each in names]
     if awaited:
         remedy += provided(NO_HELP, run("", *_ROTATE, *(f"-skip={each}" for each in awaited)))
