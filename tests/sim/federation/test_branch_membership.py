@@ -14,6 +14,11 @@ from proconsul.domain.federation.branch_rows import SIGNERS_MAX, view_for
 from proconsul.domain.federation.membership import Membership, Revocation, Revoked
 from proconsul.domain.federation.roles import Promotion
 from proconsul.enrolment.agent_ca.readmission import readmit
+from proconsul.federation.membership.branch_border import (
+    BATCHES_BURST,
+    BRANCH_BYTES_MAX,
+    BranchBorder,
+)
 from proconsul.pki import agent_ca
 from proconsul.pki.agent_proofs import claims_of, sign_request, split_key
 from proconsul.pki.certificates import load_certificate
@@ -119,6 +124,24 @@ def test_a_branch_gets_no_roles_revocations_addresses_or_many_signers(
     branch.membership.current = branch.membership.current.merged(replace(lies, roles=roles))
     federation.until(lambda: own.id in _record(s1).machines)
     assert (_record(s1).roles, _record(s1).revocations) == (before.roles, before.revocations)
+
+
+@starts_from(hub_and_branch)
+def test_the_exchanges_of_a_branch_are_throttled(federation: Federation) -> None:
+    s1 = federation["s1"]
+    border = BranchBorder(s1.agent.core.server.context.membership)
+    site = _record(s1).datacenters["dc2"]
+
+    async def flood() -> None:
+        for step in range(1, 2 * BATCHES_BURST):
+            row = replace(site, gateways=b"", version_ns=site.version_ns + step)
+            border.learn("dc2", Membership.of(row))
+        assert _record(s1).datacenters["dc2"].version_ns == site.version_ns + BATCHES_BURST
+        for _ in range(3):
+            border.admit("dc2", BRANCH_BYTES_MAX)
+
+    with pytest.raises(ProconsulError, match="sends too much"):
+        s1.wait(flood(), unit="agent")
 
 
 @pytest.mark.slow

@@ -90,6 +90,9 @@ class Rebuild:
         survivors = self._ask_survivors(identity)
         identity = identity.knowing(*(row.record for row in survivors if row.record))
         heard = {row.route.datacenter for row in survivors if row.record}
+        # A full member that could not prove that was heard only in part.
+        confined = {row.route.datacenter for row in survivors if row.is_branch}
+        heard -= confined - identity.record.roles.branches
         try:
             check_rebuild(spec, self._facts(identity), survivors)
         except CommandError:

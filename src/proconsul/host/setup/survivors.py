@@ -84,7 +84,7 @@ def trusted_survivors(survivors: Sequence[Survivor], known: Membership) -> list[
 def confine_branches(survivors: Sequence[Survivor], known: Membership, own: str) -> list[Survivor]:
     """Returns the survivors, with only the signed and the own rows of each branch, and without its keys.
 
-    `known` may be older than a branch, so a datacenter that it lacks has to show a full member's signed row.
+    `known` may be older than a branch, so a server that it lacks has to show a full member's signed row.
     """
     if not known.is_strict:
         return list(survivors)
@@ -110,15 +110,17 @@ def _is_full(survivor: Survivor, proved: Membership) -> bool:
     name = survivor.route.datacenter
     if proved.roles.is_branch(name):
         return False
-    if survivor.record is None or proved.members(name):
+    # The name alone proves nothing, because it may have been given to a branch since.
+    listed = proved.holders_of(survivor.key_id, name)
+    if survivor.record is None or any(row.datacenter == name for row in listed):
         return True
     confined = proved.roles.confined or {}
     # A rotation may have retired the signer since.
     signers = {row.key_id for row in proved.trust.signers if row.datacenter not in confined} - {""}
-    rows = survivor.record.members(name)[:VERIFIED_ROWS_MAX]
+    rows = [row for row in survivor.record.members(name) if row.key_id == survivor.key_id]
     return any(
         not row.branch and row.incarnation > confined.get(name, -1) and signer_of(row) in signers
-        for row in rows
+        for row in rows[:VERIFIED_ROWS_MAX]
     )
 
 

@@ -261,7 +261,11 @@ def test_a_confinement_voids_a_concurrent_promotion_and_relay_in_any_order() -> 
         assert (roles.topology.relays, roles.topology.spokes) == (("dc1",), ("dc3",))
 
 
-@pytest.mark.parametrize("known", [record(VICTIM), CENTRE], ids=["older snapshot", "later one"])
+@pytest.mark.parametrize(
+    "known",
+    [record(VICTIM), record(machine("old")), CENTRE],
+    ids=["unknown", "reused name", "marked"],
+)
 @pytest.mark.parametrize("row", [sign_listing(PRIMARY_SIGNER, OWN), machine("s3")])
 def test_a_rebuilt_server_takes_no_unsigned_rows_or_keys_from_a_branch(
     known: Membership, row: Row

@@ -12,7 +12,7 @@ from unittest.mock import AsyncMock
 import pytest
 
 from proconsul.cli.main import main
-from proconsul.domain.federation.membership import Membership
+from proconsul.domain.federation.membership import ListedMachine, Membership
 from proconsul.domain.federation.recovery import GOSSIP_KEYS, GossipKeys
 from proconsul.domain.federation.roles import Promotion, Roles
 from proconsul.federation.membership.restore import metadata_commands
@@ -31,6 +31,7 @@ from tests.support.enrolment_support import GOSSIP_KEY, Cluster, started_primary
 ADDRESS = f"127.251.{os.getpid() // 250 % 250}.{os.getpid() % 250 + 1}"
 INDEX = 1000
 ATTACK = "provider=k8s kubeconfig=/x"
+SURVIVOR = ListedMachine("dc2", "t1", "key", "enrolment", ("server",))
 
 cluster = pytest.fixture(started_primary, name="cluster")
 
@@ -68,7 +69,7 @@ async def test_no_hostile_primary_key_or_gateway_is_written(
         record = Membership.of(Roles((Promotion(1, 1, primary, "dc1"),)))
         keys = GossipKeys((GOSSIP_KEY, key))
         rows = record.encode() | {GOSSIP_KEYS.key(): GOSSIP_KEYS.encode(keys)}
-        save(cluster, snapshot, rows if source == "snapshot" else {})
+        save(cluster, snapshot, rows if source == "snapshot" else Membership.of(SURVIVOR).encode())
         survivor = Survivor(SurvivorRoute("dc2", gateways[1]), "key", record, keys)
         ask = AsyncMock(return_value=[survivor] if source == "survivor" else [])
         monkeypatch.setattr(Search, "ask", ask)
