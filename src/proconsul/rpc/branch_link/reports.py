@@ -62,7 +62,7 @@ def checked_report(method: Method, response: Any, branch: str) -> Any:
     if len(response.document) > DOCUMENT_BYTES_MAX:
         raise WireError(f"its report exceeds {DOCUMENT_BYTES_MAX} bytes")
     try:
-        document = msgspec.json.decode(response.document or "{}", type=dict[str, Any])
+        document = msgspec.json.decode(response.document, type=dict[str, Any])
     except (msgspec.DecodeError, ValueError, RecursionError):
         raise WireError("its report is not a JSON object") from None
     rewriter = _Rewriter(method, branch)

@@ -14,6 +14,7 @@ from proconsul.domain.base import SelfMarshalled, decode, encode
 from proconsul.domain.catalog import subscriptions as s
 from proconsul.domain.catalog import types as c
 from proconsul.domain.error_decoder import CAUSES, remote_error
+from proconsul.domain.federation.states import ServerReport
 from proconsul.domain.options import ServiceSpecificRequest
 from proconsul.domain.queries import types as q
 from proconsul.net.stream import StreamError
@@ -81,6 +82,8 @@ def test_an_honest_response_of_every_method_is_accepted() -> None:
             response = type_() if is_empty else filled(type_, lambda _: "shop", omitted="peer_name")
         except ValueError:  # the struct checks how its fields relate
             response = type_()
+        if type_ is ServerReport:
+            response = ServerReport('{"Node": "shop"}')
         _checked(method, ServiceSpecificRequest(), response)
 
 
