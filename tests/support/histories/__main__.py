@@ -10,7 +10,8 @@ from collections.abc import Iterator
 from dataclasses import replace
 
 from tests.support.histories.generator import History, generate
-from tests.support.histories.runner import Outcome, play
+from tests.support.histories.outcome import Outcome
+from tests.support.histories.runner import play
 
 
 def shrink(failed: Outcome) -> Outcome:

@@ -10,15 +10,15 @@ from tests.support.simulation.services import Service
 
 HARMLESS = (
     "invite", "rotate", "rotate_mesh", "rotate_gossip", "promote", "snapshot", "restore", "remove",
-    "withdraw", "elect", "recover_token", "power_on", "repair", "wait",
+    "withdraw", "elect", "recover_token", "power_on", "repair", "wait", "plant", "squat",
 )  # fmt: skip
 OUTAGES_S: dict[str, float] = {
     **dict.fromkeys(HARMLESS, 0),
     **dict.fromkeys(("relays", "spoke", "no_spoke"), 10),
-    **dict.fromkeys(("move", "move_gateway", "swap", "meet"), 60),
+    **dict.fromkeys(("move", "move_gateway", "swap", "meet", "confine"), 60),
     **dict.fromkeys(("revoke", "replace", "change_roles", "force", "recover", "clone"), inf),
     **dict.fromkeys(("power_off", "lose_state", "lose_disk", "empty", "return_disk"), inf),
-    **dict.fromkeys(("fill_disk", "cut", "cut_link", "isolate", "jump"), inf),
+    **dict.fromkeys(("fill_disk", "cut", "cut_link", "isolate", "jump", "lie"), inf),
 }
 """The budget of the calls whose gateways or sidecars a step hits. That of all other calls is zero.
 
@@ -50,7 +50,11 @@ class Budgets:
                 if ledger.snapshots[name] and not ledger.has_present_mesh(name, age):
                     self.suspend(name)  # As after a restore, the catalog has earlier addresses.
         outage_s = OUTAGES_S[kind]
-        if kind == "remove":
+        if kind == "lie" and is_calm:
+            self.suspend(arguments[0])
+        elif kind == "lie":
+            self.suspend()
+        elif kind == "remove":
             self.suspend(*hit)
         elif kind == "force" or (kind == "restore" and not ledger.has_present_mesh(*arguments)):
             self.suspend()

@@ -167,7 +167,7 @@ class Clients:
         """Returns the JSON of the response, or None for a missing key."""
         request = (
             f"{method} /v1/{path} HTTP/1.0\r\nHost: 127.0.0.1\r\nContent-Length: {len(body)}\r\n"
-            f"X-Consul-Token: {self._federation.token}\r\n\r\n{body}"
+            f"X-Consul-Token: {machine.token}\r\n\r\n{body}"
         )
         response = b""
         with suppress(ProconsulError, TimeoutError):

@@ -1,7 +1,7 @@
 """Turns a seed into a history. A history is plain text, so that it can be edited, shrunk and kept as a test.
 
-Each step names a method of `Steps` or `DiskSteps`, and its arguments. Two operators act at once if " & "
-joins their steps. The machines of dc1 are a1, a2, ..., those of
+Each step names a method of `Branches`, `Steps` or `DiskSteps`, and its arguments. Two operators act at once
+if " & " joins their steps. The machines of dc1 are a1, a2, ..., those of
 dc2 are b1, b2, ... A target is a machine, a datacenter or "all". The generator does not know whether a step
 will succeed, so later ones may be refused or have no effect.
 """
@@ -36,6 +36,26 @@ DISK_WEIGHTS = {
 }  # fmt: skip
 DISK_SEEDS = 100_000
 """From this seed on, histories have those steps too. With relays, it counts from `RELAY_SEEDS`."""
+BRANCH_WEIGHTS = {
+    "promote": 4, "force": 3, "restore": 6, "snapshot": 1, "rotate": 3, "rotate_mesh": 3, "rotate_gossip": 2,
+    "invite": 2, "revoke": 5, "remove": 3, "power_off": 1, "cut": 1, "lose_state": 1, "lose_disk": 1,
+    "move_gateway": 1, "confine": 25, "squat": 4, "lie": 3, "plant": 1,
+}  # fmt: skip
+BRANCH_SEEDS = range(200_000, 300_000)
+"""These histories have only those steps. dc1 and dc2 are relays, and the others are or become branches."""
+BRANCH_LAYOUTS = {
+    "single:relay single:relay single:branch single:branch": 5,
+    "single:relay single:relay single:branch single": 5,
+    "single:relay single:relay client single:branch": 2,
+    "single:relay client:relay client:branch single:branch": 2,
+    "single:relay single:relay gateway:branch single:branch": 1,
+    "single:relay single:relay three:branch single:branch": 1,
+    "three:relay single:relay single:branch single:branch": 1,
+}
+BRANCH_STEPS = 8
+BRANCH_PAUSES_S = (0, 1, 1, 5, 5, 5, 5, 15)
+HOSTILE = "dc4"
+"""An attacker has had its keys from the start, and uses them once it is a branch."""
 CONCURRENT = ("promote", "rotate", "rotate_mesh", "rotate_gossip", "invite", "revoke", "restore")
 RECOVERIES = ("snapshot", "peers", "command", "bootstrap")
 FAULTS = (
@@ -52,7 +72,7 @@ JUMPS_H = (-4800, -48, -1, 1, 100, 4800, 4800)
 class History:
     seed: int
     shapes: tuple[str, ...]
-    """Each may end with ":relay" or ":spoke"."""
+    """Each may end with ":relay", ":spoke" or ":branch"."""
     steps: tuple[str, ...]
     """Each ends with the seconds that pass after it, as in "cut dc1 b2 +5"."""
 
@@ -75,7 +95,7 @@ class History:
         }
 
     def declared(self, kind: str) -> list[str]:
-        """Returns the datacenters that begin as a "relay", or as a "spoke"."""
+        """Returns the datacenters that begin as a "relay", a "spoke" or a "branch"."""
         return [f"dc{n}" for n, shape in enumerate(self.shapes, 1) if shape.endswith(f":{kind}")]
 
 
@@ -94,11 +114,17 @@ def generate(seed: int, length: int = 12) -> History:
         weights |= DISK_WEIGHTS | {"lose_state": 1, "lose_disk": 1}
         if seed < RELAY_SEEDS:
             shapes = _shapes_with_quorum(rng)
+    if seed in BRANCH_SEEDS:
+        (layout,) = rng.choices(list(BRANCH_LAYOUTS), list(BRANCH_LAYOUTS.values()))
+        shapes = tuple(layout.split())
+        weights = BRANCH_WEIGHTS
+        length = min(length, BRANCH_STEPS)
     generator = _Generator(rng, History(seed, shapes, ()))
+    pauses_s = BRANCH_PAUSES_S if seed in BRANCH_SEEDS else PAUSES_S
     steps: list[str] = []
     while len(steps) < length:
         if step := generator.step(weights):
-            steps.append(f"{step} +{rng.choice(PAUSES_S)}")
+            steps.append(f"{step} +{rng.choice(pauses_s)}")
     return History(seed, shapes, tuple(steps))
 
 
@@ -130,6 +156,7 @@ class _Generator:
         self._relays = start.declared("relay")
         self._has_relays = start.seed >= RELAY_SEEDS
         self._spokes = start.declared("spoke")
+        self._branches = start.declared("branch")
         self._has_disks = start.seed % RELAY_SEEDS >= DISK_SEEDS
         self._servers = {
             name
@@ -145,13 +172,16 @@ class _Generator:
             self._faults = 0
             return "repair"
         (kind,) = self._rng.choices(list(weights), list(weights.values()))
+        if self._branches and not all(self._machines.values()) and self._rng.random() < 0.4:
+            kind = "invite"
         if kind == "together":
             kinds = self._rng.sample((*CONCURRENT, "promote", "rotate", "invite"), 2)
             return " & ".join(filter(None, map(self._step_of, sorted(kinds))))
         return self._step_of(kind)
 
     def _step_of(self, kind: str) -> str:
-        if (arguments := self._arguments(kind)) is None:
+        arguments = self._branch_arguments(kind) if self._branches else self._arguments(kind)
+        if arguments is None:
             return ""
         self._faults += kind in FAULTS
         return " ".join(map(str, (kind, *arguments)))
@@ -196,6 +226,31 @@ class _Generator:
             "power_off": (target,),
             "jump": (choice((target, "all")), choice(JUMPS_H)),
         }.get(kind, ())
+
+    def _branch_arguments(self, kind: str) -> tuple[object, ...] | None:
+        """The relays stay members, and take turns as the primary. Other datacenters return as they left."""
+        choice = self._rng.choice
+        others = [name for name, own in self._machines.items() if own and name not in self._relays]
+        match kind:
+            case "promote" | "force":
+                (self._primary,) = {*self._relays} - {self._primary}
+                return self._primary, *[choice(("off", "cut"))] * (kind == "force")
+            case "confine" if full := [name for name in others if name not in self._branches]:
+                self._branches.append(full[0])
+                return (full[0],)
+            case "remove" if others:
+                self._machines[datacenter := choice(others)] = []
+                return (datacenter,)
+            case "revoke" if spare := [m for own in self._machines.values() for m in own[1:]]:
+                self._machines[datacenter_of(machine := choice(spare))].remove(machine)
+                return (machine,)
+            case "squat" if HOSTILE in {*others} & {*self._branches}:
+                return ()
+            case "lie" if HOSTILE in {*others} & {*self._branches}:
+                return HOSTILE, self._step_of(choice(("promote", "rotate", "rotate_mesh")))
+            case "confine" | "remove" | "revoke" | "squat" | "lie":
+                return None
+        return self._arguments(kind)
 
     def _disk_arguments(self, kind: str) -> tuple[object, ...] | None:
         choice = self._rng.choice

@@ -34,7 +34,8 @@ def agreed_primary(ledger: Ledger) -> str:
 def machines_work(ledger: Ledger) -> None:
     """Each machine reaches every leader, has working tokens, and votes if it is a server."""
     for machine in ledger.machines:
-        for datacenter in ledger.datacenters:
+        is_confined = machine.datacenter in ledger.federation.branches
+        for datacenter in [machine.datacenter] if is_confined else ledger.datacenters:
             machine.put(f"/v1/kv/probe?dc={datacenter}")
         assert machine.is_ready(), f"{machine} is not healthy in the catalog"
         found = machine.dig(f"{machine}.node.consul")
@@ -81,7 +82,7 @@ def calls_follow(ledger: Ledger, action: str) -> None:
             assert is_right, f"{web.label} -> {api.label} does not follow the intention '{action}'"
         return True
 
-    federation.server().run(f"intention create -replace -{action} web api")
+    ledger.set_intention(action)
     federation.until(all_calls_follow, INTENTION_S)
 
 

@@ -10,6 +10,7 @@ from functools import partial
 from itertools import count
 from pathlib import Path
 
+from tests.support.histories.attacker import BAIT
 from tests.support.histories.copies import Copies
 from tests.support.histories.generator import DATACENTERS, datacenter_of
 from tests.support.histories.refusals import precondition
@@ -33,6 +34,8 @@ class Snapshot:
     @property
     def has_intention(self) -> bool:
         content = gzip.decompress(self.path.read_bytes())
+        if BAIT.encode() in content:  # All snapshots have the intention of the bait.
+            return b"@branches" in content
         return b"SourceName" in content or b"service-intentions" in content
 
 
@@ -140,12 +143,17 @@ class Ledger:
         if datacenter in self.primaries:
             self.policies = set()
 
+    def set_intention(self, action: str = "allow") -> None:
+        """Allows or denies the calls from every "web" to "api"."""
+        for source in ("web", "branches:web") if self.federation.branches else ("web",):
+            self.federation.server().run(f"intention create -replace -{action} {source} api")
+
     def start_writes(self) -> None:
         """Starts a write to each datacenter and a global one, which run alongside the next step."""
 
         async def write(machine: Machine, command: str, acknowledged: set[str]) -> None:
             name = f"w{next(self._serials)}"
-            result = await run_command([*command.split(), name], self.federation.token)
+            result = await run_command([*command.split(), name], machine.token)
             if result and self.is_binding(machine):
                 acknowledged.add(name)  # A restore replaces the set, which voids writes in flight.
 

@@ -24,6 +24,7 @@ from proconsul.domain.federation.remedies import (
     UNHEARD,
 )
 from proconsul.host.texts import AGENT_FILE
+from tests.support.histories.attacker import BAIT
 from tests.support.histories.ledger import Expulsion, Ledger, Snapshot
 from tests.support.histories.recoveries import diagnose, is_stranded, readmit, regain_quorum
 from tests.support.histories.registers import values_in
@@ -228,6 +229,7 @@ class Operator:
             if not services or services[0].machine not in ledger.machines:
                 machine = self._federation.of(datacenter)[-1]
                 upstreams = [f"api.{name}" for name in ledger.snapshots]
+                upstreams += [BAIT] if self._federation.branches else []
                 denied = "web.dc2" if datacenter == "dc1" else "web.dc1"
                 ledger.services[datacenter] = (
                     self._service(machine, "web", upstreams),
@@ -235,7 +237,8 @@ class Operator:
                 )
             for service in services or ():
                 service.listen()
-                known = self._federation.server().http(
+                issuer = datacenter if datacenter in self._federation.branches else ""
+                known = self._federation.server(issuer).http(
                     "GET", "/v1/acl/token/self", token=service.token
                 )
                 has_sidecar = service.name in service.machine.units

@@ -6,23 +6,24 @@ import logging
 import re
 from collections.abc import Callable
 from contextlib import suppress
-from dataclasses import dataclass, field
 from functools import partial
 
 from tests.support.histories import invariants
+from tests.support.histories.branches import Branches
 from tests.support.histories.budgets import OUTAGES_S, Budgets
 from tests.support.histories.clients import Clients
 from tests.support.histories.disk_steps import DiskSteps
 from tests.support.histories.generator import FAULTS, LATER_SEEDS, RELAY_SEEDS, History
 from tests.support.histories.ledger import Ledger
 from tests.support.histories.operator import Operator
+from tests.support.histories.outcome import Outcome
 from tests.support.histories.refusals import Circumstances, Impossible, is_expected
 from tests.support.histories.routes import RETURN_S, SWITCH_S
 from tests.support.histories.steps import Steps
 from tests.support.simulation.federation import Federation, simulate
 from tests.support.simulation.replicas import assert_equal_replicas
 from tests.support.simulation.safety import SafetyViolation, require, without_retry
-from tests.support.simulation.services import AddedService, Service
+from tests.support.simulation.services import Service, SharedService
 
 log = logging.getLogger("proconsul.simulation")
 
@@ -32,30 +33,6 @@ ROUNDS = 5
 """A remedy may only uncover the next fault, as a new gateway uncovers that the others refuse its server."""
 SPREAD_S = 5
 """In a healthy federation, every server knows of an expulsion after this time."""
-
-
-@dataclass
-class Outcome:
-    history: History
-    failure: str = ""
-    """Empty if all invariants hold."""
-    transcript: list[str] = field(default_factory=list)
-    warnings: str = ""
-    refused: int = 0
-    """The number of steps that were refused."""
-    impossible: int = 0
-    counts: dict[str, int] = field(default_factory=dict)
-    """Completed operations on keys, all calls, those that were due to pass, and those that failed."""
-    excuses: list[str] = field(default_factory=list)
-    remedies: list[str] = field(default_factory=list)
-    switches: int = 0
-    """How many failures of links hit a working federation, so that their detours were timed."""
-    lasting: int = 0
-    """How many directions of links were still broken when all invariants held."""
-
-    def report(self) -> str:
-        replay = f"Replay: python -m tests.support.histories '{self.history}'"
-        return "\n".join((self.failure, "", *self.transcript, "", self.warnings, "", replay))
 
 
 def play(history: History) -> Outcome:
@@ -91,9 +68,7 @@ class _Run:
         self._ledger = Ledger(federation)
         self._operator = Operator(
             self._ledger,
-            partial(AddedService, options="-shared")
-            if outcome.history.seed >= LATER_SEEDS
-            else Service,
+            SharedService if outcome.history.seed >= LATER_SEEDS else Service,
         )
         self._steps = Steps(self._ledger, self._operator)
         self._has_faults = False
@@ -105,6 +80,10 @@ class _Run:
         self._clients = Clients(self._ledger, self._budgets, outcome.history.seed)
         self._circumstances = Circumstances(self._ledger)
         self._returning = set(re.findall(r"return_disk (\w+)", str(outcome.history)))
+        has_branches = outcome.history.declared("branch")
+        self._branches = (
+            Branches(outcome.history, self._ledger, self._operator) if has_branches else None
+        )
         self.failures: list[str] = []
 
     def summarise(self) -> None:
@@ -119,6 +98,7 @@ class _Run:
         operations = [row for site in ledger.registers.values() for row in site.operations]
         completed = sum(row.returned is not None for row in operations)
         outcome.counts = {"operations": completed, **self._budgets.counts}
+        outcome.counts |= self._branches.attacker.counts if self._branches else {}
         outcome.excuses = sorted({e.name for site in ledger.copies.values() for e in site.excuses})
 
     def verify(self) -> None:
@@ -141,14 +121,22 @@ class _Run:
         for datacenter, roles in history.layout().items():
             self._note(f"{datacenter}: {roles}")
             is_spoke = relays and datacenter in history.declared("spoke")
-            (federation.add_spoke if is_spoke else federation.add_datacenter)(datacenter, **roles)
+            if datacenter in history.declared("branch"):
+                with self._routes.changing():
+                    federation.add_branch(datacenter, **roles)
+            else:
+                (federation.add_spoke if is_spoke else federation.add_datacenter)(
+                    datacenter, **roles
+                )
+            if self._branches and datacenter == federation.primary:
+                self._branches.prepare()
             self._ledger.save(datacenter)
             self._disk_steps.save_disks(self._returning)
             if datacenter in history.declared("relay"):
                 relays.append(datacenter)
                 self._steps.relays(*relays)
         self._operator.deploy_services()
-        self._federation.server().run("intention create web api")
+        self._ledger.set_intention()
         for datacenter in history.declared("spoke"):
             self._steps.spoke(datacenter)
         self._ledger.mesh_changes += 1
@@ -165,6 +153,9 @@ class _Run:
         self._note(step)
         self._disk_steps.save_disks(self._returning)
         self._clients.hurry()
+        was_calm = not self._circumstances.unsettled
+        if self._branches:
+            self._branches.collect()
         is_timed = step.startswith("cut_link") and self._is_working()
         for copies in self._ledger.copies.values():
             copies.observe()
@@ -177,6 +168,8 @@ class _Run:
             assert not problem, f"{SWITCH_S} s after a link failed, {problem}"
             self._outcome.switches += 1
         self._attack()
+        if self._branches:
+            self._branches.attack(is_working=was_calm and not self._has_faults)
         self._ledger.start_writes()
         self._federation.sleep(float(pause_s))
         self._note_agreement()
@@ -192,7 +185,8 @@ class _Run:
         if OUTAGES_S[kind] or (kind == "restore" and not self._ledger.has_present_mesh(*arguments)):
             self._circumstances.unsettled.add(kind)
             self._ledger.mesh_changes += 1
-        step = getattr(self._steps, kind, None) or getattr(self._disk_steps, kind)
+        owners = self._branches, self._steps, self._disk_steps
+        step = next(getattr(owner, kind) for owner in owners if hasattr(owner, kind))
         try:
             refusal = " ".join(_problem(step, *arguments).split())
         except Impossible as reason:
@@ -244,7 +238,7 @@ class _Run:
         with suppress(AssertionError):
             assert all(machine.units and machine.is_ready() for machine in ledger.machines)
             self._operator.deploy_services()
-            self._federation.server().run("intention create -replace web api")
+            ledger.set_intention()
             invariants.status_is_green(ledger)
             self._note("    settled")
             unsettled.clear()
@@ -281,6 +275,9 @@ class _Run:
         with without_retry():
             invariants.calls_follow(self._ledger, "deny")
             invariants.calls_follow(self._ledger, "allow")
+            if self._branches:
+                self._branches.attack(is_working=True)
+                self._branches.no_secret_has_leaked()  # before thieves present their tokens
             invariants.expelled_stay_out(self._ledger)
             self._clients.read_all()
             self.verify()

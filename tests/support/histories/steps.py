@@ -30,6 +30,7 @@ class Steps:
         if not federation.of(datacenter):
             self._operator.finish_expulsions(datacenter)
             roles = "server,gateway"
+            spoke = "-branch" if datacenter in federation.branches else spoke
         with self._operator.routes.changing() if spoke else nullcontext():
             invitation = federation.invite(
                 datacenter, f"{spoke} -role " + roles.replace(",", " -role ")

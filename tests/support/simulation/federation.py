@@ -197,6 +197,8 @@ class Federation:
         for name, role in roles.items():
             machine = self.machine(datacenter, name, role)
             self.join(machine, self.invite(datacenter, f"-branch -uses 1 -role {role}"))
+            if machine.is_gateway:  # Only then do invitations have the addresses of its servers.
+                self.until(lambda: self.server().get(f"/v1/status/leader?dc={datacenter}"))
         self.until(lambda: self.has_all_voters(datacenter))
         self.until(lambda: self.server().put(f"/v1/kv/probe?dc={datacenter}"))
         return self.of(datacenter)

@@ -172,10 +172,13 @@ class Machine(Host):
         """The running `Agent`. Await its methods with `wait(..., unit="agent")`."""
         return self.running["agent"].program._agent
 
-    def _token(self, token: str | None) -> str:
-        if token is not None:
-            return token
+    @property
+    def token(self) -> str:
+        """The management token's secret in this datacenter."""
         return self.federation.secret_in(self.datacenter, self.federation.token)
+
+    def _token(self, token: str | None) -> str:
+        return self.token if token is None else token
 
     # -- setting it up
 

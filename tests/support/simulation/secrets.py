@@ -38,7 +38,7 @@ def plant(leader: Machine) -> dict[str, bytes]:
 
     leader.put(f"/v1/kv/{new('key')}", new("value").encode())
     # A branch that may call "api" sees the instances of this node.
-    leader.put("/v1/agent/check/register", {"Name": name, "TTL": "9999h", "Status": "passing"})
+    leader.put("/v1/agent/check/register", {"Name": name, "TTL": "9999h"})
     leader.put(f"/v1/agent/check/pass/{name}?note={new('check output')}")
     planted["query token"] = leader.put("/v1/acl/token", MANAGEMENT)["SecretID"]
     service = {"Service": "absent", "Failover": {"Datacenters": ["dc2", "dc3", "dc4"]}}
@@ -72,8 +72,8 @@ def held_by(machine: Machine) -> dict[str, bytes]:
     if not machine.units:
         return {}
     found = [("private key", _scalar(split_key(identity_of(machine))[1]))]
-    for path in machine.config.glob("tokens/*"):
-        found.append((f"{path.name} token", path.read_bytes().strip()))
+    files = machine.config.glob("tokens/*")
+    found += [(f"{path.name} token", path.read_bytes().strip()) for path in files]
     configured = (machine.config / "secrets.hcl").read_text()
     for kind, token in re.findall(r'\b(agent|dns|replication) = "(.+)"', configured):
         found.append((f"{kind} token", token.encode()))

@@ -31,7 +31,8 @@ class Service:
         """Registers the service with a new token, and restarts its sidecar."""
         machine = self.machine
         identity = {"ServiceIdentities": [{"ServiceName": self.name}]}
-        token = machine.put("/v1/acl/token", identity)["SecretID"]
+        is_local = machine.datacenter in machine.federation.branches
+        token = machine.put("/v1/acl/token", identity | {"Local": is_local})["SecretID"]
         upstreams = [
             {"DestinationName": name, "Datacenter": datacenter, "LocalBindPort": self._port(label)}
             for label in self.upstreams
@@ -81,11 +82,15 @@ class AddedService(Service):
         self._options = options
         super().__init__(machine, name, upstreams)
 
+    @property
+    def options(self) -> str:
+        return self._options
+
     def deploy(self) -> None:
         """Runs the command without a token, and has the name granted if a refusal asks for that."""
         machine = self.machine
         upstreams = "".join(f" -upstream {label}:{self._port(label)}" for label in self.upstreams)
-        command = f"services add {self.name} -port {self._port()}{upstreams} {self._options}"
+        command = f"services add {self.name} -port {self._port()}{upstreams} {self.options}"
         result = machine.as_root(command)
         if remedy := re.search(r"`proconsul (machines grant [^`]*)`", result.output):
             machine.federation.server().run(remedy[1])
@@ -104,6 +109,14 @@ class AddedService(Service):
 
     def is_accepted_by(self, machine: Machine) -> bool:
         return bool(machine.http("GET", "/v1/acl/token/self", token=self.token))
+
+
+class SharedService(AddedService):
+    """One that all full members share. A branch cannot make that choice."""
+
+    @property
+    def options(self) -> str:
+        return "" if self.machine.datacenter in self.machine.federation.branches else "-shared"
 
 
 class _Application(asyncio.Protocol):
