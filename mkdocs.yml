@@ -86,6 +86,7 @@ nav:
           - Invite machines: how-to/invitations.md
           - List and revoke machines: how-to/machines.md
           - Hub and spoke, and detours: how-to/relays.md
+          - Branches: how-to/branches.md
           - Peer with another cluster: how-to/peering.md
           - Change the primary: how-to/changing-the-primary.md
       - Secure:
