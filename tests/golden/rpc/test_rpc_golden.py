@@ -32,6 +32,7 @@ ELSEWHERE = {
     "Federation.LastKnown",
     "Federation.ServiceNames",
     "Status.Clock",
+    "ConnectCA.Anchors",
     "Branch.AnonymousToken",
     "Branch.TokenList",
     "Branch.Tokens",
