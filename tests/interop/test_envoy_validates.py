@@ -22,6 +22,7 @@ from proconsul.domain.mesh.config_entries.kinds import (
     IngressService,
 )
 from proconsul.domain.mesh.gateways import GatewayService
+from proconsul.mesh.envoy.access import ServiceAccess
 from proconsul.mesh.envoy.assembly import Assembly
 from proconsul.mesh.envoy.endpoints import ClusterEndpoint
 from proconsul.mesh.envoy.ingress_gateway import IngressGatewaySnapshot, ingress_gateway_resources
@@ -34,7 +35,6 @@ from proconsul.mesh.envoy.mesh_gateway import (
     mesh_gateway_resources,
 )
 from proconsul.mesh.envoy.options import ProxyOptions, apply_options
-from proconsul.mesh.envoy.rbac import ServiceAccess
 from proconsul.mesh.envoy.resources import ResourceSet
 from proconsul.mesh.envoy.sidecar import SidecarSnapshot, sidecar_resources
 from proconsul.mesh.envoy.terminating_gateway import (

@@ -19,7 +19,7 @@ from proconsul.domain.mesh.intentions import types as ixn
 from proconsul.domain.mesh.intentions.entries import as_rows
 from proconsul.mesh.builtin_proxy.inbound import InboundListener
 from proconsul.mesh.connect import AgentConnect
-from proconsul.mesh.envoy.rbac import access_of
+from proconsul.mesh.envoy.access import access_of
 from proconsul.rpc import methods
 from proconsul.telemetry.metrics import Metrics
 from tests.support.blocking import run_blocking

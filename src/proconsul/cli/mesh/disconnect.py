@@ -60,7 +60,7 @@ def _rules(entry: ServiceIntentionsConfigEntry) -> dict[str, object]:
     rules: dict[str, object] = {}
     for source in entry.sources:
         name = (f"peer:{source.peer}/" if source.peer else "") + with_datacenter(
-            source.datacenter, source.name
+            source.datacenter or "", source.name
         )
         conditions = source.permissions, entry.jwt.providers if entry.jwt else []
         is_plain = source.action == "deny" or not any(conditions)

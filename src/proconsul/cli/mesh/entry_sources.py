@@ -68,7 +68,7 @@ def of_peer(intentions: list[Intention], peer: str) -> list[Intention]:
 
 
 def _key(source: SourceIntention) -> tuple[str, str, str]:
-    return go_lower(source.peer), source.datacenter, source.name
+    return go_lower(source.peer), source.datacenter or "", source.name
 
 
 def _source(intention: Intention) -> SourceIntention:

@@ -17,8 +17,8 @@ from proconsul.domain.mesh.intentions.disconnects import Disconnect
 from proconsul.domain.mesh.intentions.types import WILDCARD, folded
 from proconsul.domain.mesh.rules import allows_something
 from proconsul.domain.mesh.source_names import with_datacenter
+from proconsul.mesh.envoy.access import ServiceAccess
 from proconsul.mesh.envoy.leases import ANY, OTHERWISE, Leases, lease_name
-from proconsul.mesh.envoy.rbac import ServiceAccess
 
 _CUTOFF_STEP = 1 << 40
 """It exceeds the generations of disconnects, so a cutoff counts even after those were forgotten."""

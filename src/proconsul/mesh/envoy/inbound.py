@@ -28,6 +28,7 @@ from proconsul.domain.mesh.discovery_chain.graph import HTTP_PROTOCOLS
 from proconsul.domain.mesh.intentions.disconnects import Disconnect
 from proconsul.domain.mesh.rules import allows_something
 from proconsul.mesh.envoy import forwarding, tls
+from proconsul.mesh.envoy.access import ServiceAccess
 from proconsul.mesh.envoy.assembly import Assembly
 from proconsul.mesh.envoy.balancing import balance_route
 from proconsul.mesh.envoy.caller_leases import CallerLeases
@@ -37,7 +38,7 @@ from proconsul.mesh.envoy.jwt import keys_cluster
 from proconsul.mesh.envoy.leases import Leases, holding, set_leases
 from proconsul.mesh.envoy.listeners import connect_after_handshake, network_filter, tcp_filter
 from proconsul.mesh.envoy.names import datacenter_hint, source_hint
-from proconsul.mesh.envoy.rbac import ServiceAccess, allowed_identities, any_service, rules
+from proconsul.mesh.envoy.rbac import allowed_identities, any_service, rules
 from proconsul.mesh.envoy.resources import (
     RESOURCE_BYTES_MAX,
     ResourceTooLargeError,

@@ -24,6 +24,7 @@ from proconsul.domain.mesh.config_entries.upstream_config import EXACT_BALANCE, 
 from proconsul.domain.mesh.discovery_chain.types import CompiledDiscoveryChain
 from proconsul.domain.mesh.intentions.disconnects import Disconnect
 from proconsul.mesh.envoy import clusters, tls
+from proconsul.mesh.envoy.access import ServiceAccess
 from proconsul.mesh.envoy.assembly import Assembly, Part
 from proconsul.mesh.envoy.branch_callers import add_branches, fit_branches, without_branches
 from proconsul.mesh.envoy.endpoints import ClusterEndpoint
@@ -44,7 +45,6 @@ from proconsul.mesh.envoy.listeners import (
 )
 from proconsul.mesh.envoy.names import target_cluster
 from proconsul.mesh.envoy.peer_callers import add_local, add_peer
-from proconsul.mesh.envoy.rbac import ServiceAccess
 from proconsul.mesh.envoy.resources import (
     RESOURCE_BYTES_MAX,
     ResourceSet,

@@ -15,6 +15,7 @@ from proconsul.domain.mesh.config_entries.terminating_gateway import LinkedServi
 from proconsul.domain.mesh.intentions.disconnects import Disconnect
 from proconsul.domain.peering.service_names import exported_sni
 from proconsul.mesh.envoy import clusters, tls
+from proconsul.mesh.envoy.access import ServiceAccess
 from proconsul.mesh.envoy.assembly import Assembly, Part
 from proconsul.mesh.envoy.balancing import balance_cluster
 from proconsul.mesh.envoy.branch_callers import add_branches, fit_branches, without_branches
@@ -24,7 +25,6 @@ from proconsul.mesh.envoy.jwt import with_keyless_fallback
 from proconsul.mesh.envoy.listeners import SERVICE_ATTEMPTS_MAX, Bind, gateway_listeners
 from proconsul.mesh.envoy.names import SHADOWED, is_valid_sni, service_sni, service_statistics
 from proconsul.mesh.envoy.peer_callers import add_local, add_peer
-from proconsul.mesh.envoy.rbac import ServiceAccess
 from proconsul.mesh.envoy.resources import RESOURCE_BYTES_MAX, ResourceSet, ResourceTooLargeError
 
 

@@ -38,10 +38,10 @@ from proconsul.domain.mesh.rules import (
 from proconsul.domain.options import DCSpecificRequest, ServiceDumpRequest, ServiceSpecificRequest
 from proconsul.domain.queries.types import PreparedQueryExecuteRequest
 from proconsul.mesh.ca.leaf_request import LeafRequest
+from proconsul.mesh.envoy.access import ServiceAccess, access_of, with_datacenters
 from proconsul.mesh.envoy.endpoints import ClusterEndpoint
 from proconsul.mesh.envoy.mesh_gateway import LocalServer, RemoteDatacenter
 from proconsul.mesh.envoy.names import is_valid_sni
-from proconsul.mesh.envoy.rbac import ServiceAccess, access_of, with_datacenters
 from proconsul.mesh.envoy.registrations import endpoint_of, endpoints_of, exposes_servers
 from proconsul.mesh.envoy.settings import Settings
 from proconsul.mesh.envoy.tls import Leaf, ProxyTrust

@@ -12,9 +12,9 @@ from proconsul.domain.mesh.local_listeners import (
     parse_alias,
 )
 from proconsul.mesh.admin_ports import HARMLESS_PATHS
+from proconsul.mesh.envoy.access import access_of
 from proconsul.mesh.envoy.endpoints import ClusterEndpoint
 from proconsul.mesh.envoy.listeners import Bind
-from proconsul.mesh.envoy.rbac import access_of
 from proconsul.mesh.envoy.registrations import ANY_ADDRESS
 from proconsul.mesh.envoy.settings import Settings
 from proconsul.mesh.envoy.sidecar import LIVENESS_LISTENER, PUBLIC_LISTENER, SidecarSnapshot

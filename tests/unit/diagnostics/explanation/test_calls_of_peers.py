@@ -18,7 +18,7 @@ from proconsul.domain.log.messages import MessageType
 from proconsul.domain.peering.requests import IndexedPeering
 from proconsul.domain.peering.types import TerminateRequest
 from proconsul.host.services.definition import DeclaredUpstream
-from proconsul.mesh.envoy.rbac import access_of
+from proconsul.mesh.envoy.access import access_of
 from proconsul.peering.tracker import StreamFault
 from proconsul.rpc import methods
 from proconsul.util.steps import run_to_completion

@@ -38,9 +38,9 @@ from proconsul.mesh.ca.anchors import AnchorSources, anchors_of
 from proconsul.mesh.ca.provider import read_root
 from proconsul.mesh.ca.requesters import requester_of
 from proconsul.mesh.ca.suspects import with_expulsions, with_signers
+from proconsul.mesh.envoy.access import ServiceAccess
 from proconsul.mesh.envoy.caller_leases import CallerLeases
 from proconsul.mesh.envoy.leases import are_renewed
-from proconsul.mesh.envoy.rbac import ServiceAccess
 from proconsul.net.stream import PeerInfo
 from proconsul.pki.anchors import bundle, local_bundle
 from proconsul.pki.ca import holder_of

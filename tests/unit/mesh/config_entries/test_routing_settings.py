@@ -18,7 +18,7 @@ from proconsul.domain.mesh.intentions import types as ixn
 from proconsul.domain.mesh.intentions.entries import as_rows
 from proconsul.domain.requirements import requirements
 from proconsul.interfaces.http.intentions import view
-from proconsul.mesh.envoy.rbac import access_of
+from proconsul.mesh.envoy.access import access_of
 from proconsul.rpc import methods
 from proconsul.util.errors import ProconsulError
 from tests.support.endpoint_support import authorizer_for

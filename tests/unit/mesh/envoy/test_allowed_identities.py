@@ -7,7 +7,8 @@ import re
 from hypothesis import given, strategies
 
 from proconsul.domain.mesh.ca.spiffe import AgentId, SpiffeServiceId
-from proconsul.mesh.envoy.rbac import ServiceAccess, allowed_identities
+from proconsul.mesh.envoy.access import ServiceAccess
+from proconsul.mesh.envoy.rbac import allowed_identities
 
 NAMES = strategies.text("ab-.+]é", min_size=1, max_size=4)
 

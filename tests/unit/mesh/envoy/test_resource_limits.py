@@ -16,10 +16,11 @@ from proconsul.domain.mesh.config_entries.intention_permissions import (
 )
 from proconsul.domain.mesh.config_entries.kinds import LinkedService
 from proconsul.mesh.envoy import tls
+from proconsul.mesh.envoy.access import ServiceAccess
 from proconsul.mesh.envoy.assembly import Assembly
 from proconsul.mesh.envoy.endpoints import ClusterEndpoint
 from proconsul.mesh.envoy.listeners import Bind, gateway_listeners
-from proconsul.mesh.envoy.rbac import ServiceAccess, allowed_identities
+from proconsul.mesh.envoy.rbac import allowed_identities
 from proconsul.mesh.envoy.resources import (
     LISTENER,
     RESOURCE_BYTES_MAX,

@@ -22,6 +22,7 @@ from proconsul.domain.mesh.intentions.entries import as_rows, for_consul, withou
 from proconsul.domain.options import DCSpecificRequest
 from proconsul.mesh.connect import AgentConnect
 from proconsul.mesh.envoy import rbac
+from proconsul.mesh.envoy.access import access_of, with_datacenters
 from proconsul.rpc import methods
 from proconsul.server.grpc.messages import encode_update
 from proconsul.server.replicas import ReplicaTracker
@@ -62,8 +63,8 @@ def uri_of(datacenter: str, service: str) -> str:
 def test_the_rules_and_the_handshake_admit_what_the_model_does(here: str, default: bool) -> None:
     for rules in CASES:
         rows = model.ranked(model.entries_of(rules))
-        access = rbac.access_of(rows, default_allows=default)
-        access = rbac.with_datacenters(access, rows, here, model.BRANCHES, default_allows=default)
+        access = access_of(rows, default_allows=default)
+        access = with_datacenters(access, rows, here, model.BRANCHES, default_allows=default)
         for datacenter in model.DATACENTERS:
             own = access.branches.get(datacenter, access).without_permissions()
             policies = rbac.rules(own)

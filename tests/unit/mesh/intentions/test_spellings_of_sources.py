@@ -11,7 +11,8 @@ from proconsul.domain.mesh.ca.spiffe import SpiffeServiceId
 from proconsul.domain.mesh.intentions import types as ixn
 from proconsul.domain.mesh.intentions.entries import EVERY_REQUEST
 from proconsul.domain.mesh.rules import grant_of
-from proconsul.mesh.envoy.rbac import access_of, allowed_identities, rules
+from proconsul.mesh.envoy.access import access_of
+from proconsul.mesh.envoy.rbac import allowed_identities, rules
 from tests.support.simulation.envoy_rules import allows, matches
 
 NAMES = ("ab", "Ab", "AB", "a", "Abc", "aé", "Aé", "aÉ")

@@ -7,8 +7,8 @@ import itertools
 import pytest
 
 from proconsul.domain.mesh.intentions.disconnects import Disconnect
+from proconsul.mesh.envoy.access import ServiceAccess
 from proconsul.mesh.envoy.forwarding import gateway_hint
-from proconsul.mesh.envoy.rbac import ServiceAccess
 from proconsul.mesh.envoy.tls import PeerTrust
 from tests.unit.mesh.xds.test_xds_retirement import Proxy, sidecar
 

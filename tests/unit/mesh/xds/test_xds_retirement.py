@@ -24,11 +24,11 @@ from proconsul.domain.mesh.intentions.disconnects import (
     with_disconnect,
 )
 from proconsul.domain.mesh.intentions.types import Intention, completed, deciding, rank
+from proconsul.mesh.envoy.access import ServiceAccess, access_of
 from proconsul.mesh.envoy.assembly import Assembly
 from proconsul.mesh.envoy.endpoints import ClusterEndpoint
 from proconsul.mesh.envoy.listeners import Bind
 from proconsul.mesh.envoy.names import source_hint
-from proconsul.mesh.envoy.rbac import ServiceAccess, access_of
 from proconsul.mesh.envoy.resources import CLUSTER, LISTENER, ResourceSet, XdsResource
 from proconsul.mesh.envoy.sidecar import SidecarSnapshot, sidecar_resources
 from proconsul.mesh.envoy.tls import Leaf, ProxyTrust

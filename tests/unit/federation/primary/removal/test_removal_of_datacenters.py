@@ -21,7 +21,8 @@ from proconsul.domain.federation.states import FederationState
 from proconsul.domain.options import DCSpecificRequest
 from proconsul.enrolment.client import enrol
 from proconsul.gossip.core.serf import MemberStatus
-from proconsul.mesh.envoy.rbac import ServiceAccess, allowed_identities
+from proconsul.mesh.envoy.access import ServiceAccess
+from proconsul.mesh.envoy.rbac import allowed_identities
 from proconsul.net.stream import PeerInfo
 from proconsul.rpc.dialer import Purpose
 from proconsul.rpc.methods import FEDERATION_REMOVE, STATUS_LEADER
