@@ -22,6 +22,8 @@ from tests.support.streaming_samples import RECORDING, assert_same_events, body_
 NOT_SENT = {
     # The source is denied instead.
     "HeaderPermission.Contains", "HeaderPermission.IgnoreCase",
+    # The source is left out, or denied in all datacenters.
+    "Source.Datacenter",
     # Consul 1.16 lacks these, and drops them from responses in msgpack, too.
     "Service.Ports", "Mesh.ValidateClusters", "MeshHTTP.Incoming", "RemoteKeys.UseSNI",
     "ServiceDefaults.MaxRequestHeadersKB",
