@@ -265,3 +265,23 @@ def test_a_branch_is_rebuilt_from_its_snapshot(federation: Federation) -> None:
     federation["t1"].lose_disk()
     federation.recover("dc2", snapshot)
     _assert_healthy_branch(federation)
+
+
+@pytest.mark.extended
+@starts_from(hub_and_branch)
+def test_a_cut_off_branch_replaces_the_signer_of_a_revoked_server(federation: Federation) -> None:
+    t1 = federation["t1"]
+    federation.until(t1.status)
+    federation.cut_link("dc1", "dc2")
+
+    def enrol(name: str, role: str) -> None:
+        line = t1.run(f"federation invite -role {role} dc2").splitlines()[0]
+        federation.join(federation.machine("dc2", name, role), line)
+
+    enrol("t2", "server")
+    federation.until(lambda: "NOT CONFIRMED" in t1.try_run("machines revoke dc2/t2").output.upper())
+    federation.machines.pop("t2").power_off()
+    enrol("c1", "client")
+    federation.heal()
+    _assert_healthy_branch(federation)
+    assert [row.node for row in _record(federation["s1"]).members("dc2")] == ["c1", "t1"]
