@@ -18,9 +18,9 @@ from proconsul.enrolment.failover import undecided
 from proconsul.enrolment.gossip_keys import gossip_keys
 from proconsul.federation.branch_copies.endpoints import branch_copies
 from proconsul.federation.lookups.endpoint import lookups_of_branches
+from proconsul.federation.membership.confinement import confinement
 from proconsul.federation.membership.generations import generations
 from proconsul.federation.membership.machines import machines
-from proconsul.federation.primary.confinement import confinement
 from proconsul.federation.primary.following import replication
 from proconsul.federation.primary.promotion.endpoints import Promotions, promotion
 from proconsul.federation.primary.promotion.handover import catch_up

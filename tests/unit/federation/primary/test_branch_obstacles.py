@@ -15,7 +15,7 @@ from proconsul.domain.federation.membership import Datacenter, Membership, Row
 from proconsul.domain.federation.roles import Roles
 from proconsul.domain.federation.token_ledger import token_row
 from proconsul.domain.federation.topology import Topology
-from proconsul.federation.primary.confinement import check_target
+from proconsul.federation.membership.confinement import check_target
 from proconsul.gossip.core.serf import Member, MemberStatus
 from proconsul.server.branch_obstacles import check_federation
 from tests.support.trust_values import machine, record
