@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from proconsul.rpc.branches.quota import IN_FLIGHT_MAX, Quota
+from proconsul.rpc.from_branch.quota import IN_FLIGHT_MAX, Quota
 from proconsul.rpc.methods import METHODS
 from scripts.references.markdown import code, table
 

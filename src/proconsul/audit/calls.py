@@ -22,7 +22,7 @@ from proconsul.domain.operator.types import SnapshotOp, SnapshotRequest, Snapsho
 from proconsul.net.stream import PeerInfo
 from proconsul.rpc import methods
 from proconsul.rpc.admission import Respond, decode_response
-from proconsul.rpc.branches.quota import BranchQuotas
+from proconsul.rpc.from_branch.quota import BranchQuotas
 from proconsul.rpc.snapshot_stream import SnapshotBody, SnapshotCaller
 from proconsul.rpc.table import REQUEST_BYTES_MAX, Method
 from proconsul.util.address import host_port

@@ -28,14 +28,14 @@ from proconsul.domain.acl.authorizer import EVERYTHING, NOBODY, Authorizer
 from proconsul.domain.base import encode
 from proconsul.domain.federation.server_names import is_server_name
 from proconsul.rpc.admission import Admission, Respond, decode_response
-from proconsul.rpc.branches import rules
-from proconsul.rpc.branches.gate import BranchGate
-from proconsul.rpc.branches.quota import BranchQuotas
 from proconsul.rpc.dependencies import Dependencies, current
 from proconsul.rpc.dialer import Destination, HopError
 from proconsul.rpc.encoding import CACHE_S, encode_response
 from proconsul.rpc.etag import ConditionalBody
 from proconsul.rpc.filters import UNPRIVILEGED_FILTER_CHARS_MAX, require_for_long_filter
+from proconsul.rpc.from_branch import rules
+from proconsul.rpc.from_branch.gate import BranchGate
+from proconsul.rpc.from_branch.quota import BranchQuotas
 from proconsul.rpc.limits import RequestLimits
 from proconsul.rpc.routing.cross_dc import CrossDatacenter, Peers, deadline_of
 from proconsul.rpc.routing.outcome import error_for_caller, may_repeat

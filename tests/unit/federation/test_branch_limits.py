@@ -22,7 +22,7 @@ from proconsul.domain.federation.states import FederationState, ServerReport, ad
 from proconsul.domain.mesh.traffic import DatacenterTraffic, MeasuredCall, ProxySample
 from proconsul.mesh.traffic import history as samples
 from proconsul.rpc import methods
-from proconsul.rpc.branch_link.reports import checked_report
+from proconsul.rpc.to_branch.reports import checked_report
 from proconsul.util.errors import WireError
 
 ROLES = Roles().with_branch("shop1").with_branch("shop2")

@@ -6,11 +6,11 @@ from proconsul.app.server_parts.cluster import ClusterParts
 from proconsul.app.server_parts.consensus import ConsensusParts
 from proconsul.app.server_parts.features import FederationParts, PeeringParts, StateParts
 from proconsul.domain.federation.server_names import server_name
-from proconsul.federation.lookups.remote_catalog import RemoteCatalog
+from proconsul.federation.branch_lookups.remote_catalog import RemoteCatalog
 from proconsul.federation.membership.recovery import RecoveryGate
 from proconsul.reads.tags import ConditionalReads
-from proconsul.rpc.branches.gate import BranchGate
 from proconsul.rpc.forward import ForwardConfig, Forwarder
+from proconsul.rpc.from_branch.gate import BranchGate
 from proconsul.rpc.table import EndpointTable
 from proconsul.server.context import ServerContext
 from proconsul.server.port import ServerPort

@@ -15,10 +15,10 @@ from proconsul.net.buffer import StreamError
 from proconsul.net.stream import PushStream
 from proconsul.rpc.admission import charge_response
 from proconsul.rpc.batch.client import BatchClient, Outcome
-from proconsul.rpc.branch_link.link import Meter
 from proconsul.rpc.errors import ConnectionReplacedError, TransportError
 from proconsul.rpc.methods import policy_of
 from proconsul.rpc.routing.cross_dc import CALL_S
+from proconsul.rpc.to_branch.link import Meter
 from proconsul.rpc.yamux.session import YamuxSession
 from proconsul.rpc.yamux.stream import YamuxStream
 from proconsul.runtime.budget import ByteBudget

@@ -19,8 +19,6 @@ from proconsul.domain.errors import UnknownMethodError
 from proconsul.net.stream import PeerCheck, PeerInfo
 from proconsul.net.tls_errors import TlsExpiredError, TlsUnknownAuthorityError, TlsUnlistedError
 from proconsul.rpc.batch.client import Outcome
-from proconsul.rpc.branch_link.link import BranchLink, Meter
-from proconsul.rpc.branch_link.requests import TokenTranslation
 from proconsul.rpc.client import liveness
 from proconsul.rpc.client.connection import PooledConnection, RpcClientStream
 from proconsul.rpc.dialer import Destination, Dialer, Purpose
@@ -28,6 +26,8 @@ from proconsul.rpc.errors import ConnectionReplacedError, DeadlineError, Transpo
 from proconsul.rpc.etag import TaggedRead
 from proconsul.rpc.methods import OPERATOR_TRANSFER_LEADER, PEERING_METHODS, policy_of
 from proconsul.rpc.routing.cross_dc import with_remaining_wait
+from proconsul.rpc.to_branch.link import BranchLink, Meter
+from proconsul.rpc.to_branch.requests import TokenTranslation
 from proconsul.runtime.backoff import Backoff
 from proconsul.runtime.budget import ByteBudget
 from proconsul.runtime.scope import TaskScope

@@ -13,7 +13,7 @@ from proconsul.domain.acl.branch_secrets import PUBLIC_SECRETS, derive_secret
 from proconsul.domain.acl.identities import embedded_policy, has_links
 from proconsul.domain.catalog.validate import is_uuid
 from proconsul.domain.errors import DomainError, PermissionDeniedError
-from proconsul.rpc.branch_link.requests import TokenTranslation
+from proconsul.rpc.to_branch.requests import TokenTranslation
 from proconsul.state.table import POLICIES, ROLES
 from proconsul.util.goquote import go_quote
 

@@ -24,10 +24,10 @@ from proconsul.net.stream import PushStream
 from proconsul.raft.core.types import LeadershipLost
 from proconsul.raft.node import RaftNode, RestoreUndecided
 from proconsul.raft.snapshots import Snapshot
-from proconsul.rpc.branch_link.snapshots import save_branch
-from proconsul.rpc.branches.rules import refusal
 from proconsul.rpc.dialer import Dialer, HopError
+from proconsul.rpc.from_branch.rules import refusal
 from proconsul.rpc.snapshot_stream import SnapshotBody, SnapshotRelay, serve
+from proconsul.rpc.to_branch.snapshots import save_branch
 from proconsul.runtime.workers import WorkerPool, load
 from proconsul.server.acl.branch_view import translation_for
 from proconsul.state.amendment import Amendment, amend

@@ -25,7 +25,7 @@ from proconsul.interfaces.http.responses import FAILED_QUERY_HEAD
 from proconsul.net.http import Response
 from proconsul.net.http.message import text_response
 from proconsul.rpc import methods
-from proconsul.rpc.branches.rules import misdirected_write
+from proconsul.rpc.from_branch.rules import misdirected_write
 from proconsul.rpc.table import Method, RequestT, ResponseT
 from proconsul.runtime.workers import compute
 from proconsul.util.errors import ProconsulError

@@ -24,8 +24,8 @@ from proconsul.domain.errors import PermissionDeniedError
 from proconsul.domain.mesh.rules import is_terminating
 from proconsul.domain.queries import types as q
 from proconsul.rpc import methods
-from proconsul.rpc.branches.rules import refusal
 from proconsul.rpc.filters import load_filter
+from proconsul.rpc.from_branch.rules import refusal
 from proconsul.rpc.table import Call, Cost, Endpoint, ResultT
 from proconsul.runtime.clients import client, counted
 from proconsul.runtime.scheduler import run_steps

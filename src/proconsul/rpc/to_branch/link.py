@@ -10,10 +10,10 @@ from typing import Any, TypeAlias, TypeVar, cast
 from proconsul.domain.base import decode, encode
 from proconsul.domain.codec.decoding import BATCH_BYTES
 from proconsul.domain.errors import OutcomeUnknownError, UnknownMethodError
-from proconsul.rpc.branch_link import responses
-from proconsul.rpc.branch_link.requests import TokenTranslation, translated
 from proconsul.rpc.methods import METHODS
 from proconsul.rpc.table import Method
+from proconsul.rpc.to_branch import responses
+from proconsul.rpc.to_branch.requests import TokenTranslation, translated
 from proconsul.runtime.budget import ByteBudget
 from proconsul.runtime.workers import compute
 from proconsul.util.errors import RemoteError, WireError

@@ -16,9 +16,9 @@ from proconsul.domain.base import encode
 from proconsul.domain.errors import PermissionDeniedError, UnknownMethodError
 from proconsul.domain.mesh.config_entries.forms import make
 from proconsul.domain.mesh.config_entries.messages import ConfigEntryRequest
-from proconsul.rpc.branch_link.link import BranchLink
-from proconsul.rpc.branch_link.requests import TokenTranslation
 from proconsul.rpc.methods import METHODS
+from proconsul.rpc.to_branch.link import BranchLink
+from proconsul.rpc.to_branch.requests import TokenTranslation
 from tests.support.filled_structs import filled
 
 SECRET = "real-secret"

@@ -11,8 +11,8 @@ from typing import Any, NoReturn
 from proconsul.domain.errors import PermissionDeniedError, RateExceededError
 from proconsul.net.stream import PeerInfo
 from proconsul.rpc.admission import Admission, Respond
-from proconsul.rpc.branches import rules
-from proconsul.rpc.branches.quota import BranchQuotas
+from proconsul.rpc.from_branch import rules
+from proconsul.rpc.from_branch.quota import BranchQuotas
 from proconsul.rpc.table import BRANCH_MARK, Method
 from proconsul.telemetry.metrics import Metrics
 from proconsul.util.throttle import LogDeduplicator

@@ -19,8 +19,8 @@ from proconsul.domain.operator.types import Usage
 from proconsul.domain.options import QueryMeta
 from proconsul.domain.queries import types as q
 from proconsul.rpc import methods
-from proconsul.rpc.branch_link.reports import checked_report
 from proconsul.rpc.table import Method
+from proconsul.rpc.to_branch.reports import checked_report
 from proconsul.util.errors import ProconsulError, RemoteError, WireError
 from proconsul.util.gocase import go_lower
 from proconsul.util.goquote import go_quote

@@ -19,17 +19,17 @@ from proconsul.domain.options import ServiceSpecificRequest
 from proconsul.domain.queries import types as q
 from proconsul.net.stream import StreamError
 from proconsul.rpc import methods
-from proconsul.rpc.branch_link.link import WATCH_S_MIN, BranchLink
-from proconsul.rpc.branch_link.requests import TokenTranslation
-from proconsul.rpc.branch_link.responses import (
+from proconsul.rpc.routing.outcome import may_repeat
+from proconsul.rpc.snapshot_stream import SnapshotBody
+from proconsul.rpc.table import Method
+from proconsul.rpc.to_branch.link import WATCH_S_MIN, BranchLink
+from proconsul.rpc.to_branch.requests import TokenTranslation
+from proconsul.rpc.to_branch.responses import (
     RESPONSE_BYTES_MAX,
     BranchResponseError,
     checked_error,
     checked_response,
 )
-from proconsul.rpc.routing.outcome import may_repeat
-from proconsul.rpc.snapshot_stream import SnapshotBody
-from proconsul.rpc.table import Method
 from tests.support.filled_structs import filled
 
 SHOP = TokenTranslation("shop", str, bool)

@@ -7,8 +7,6 @@ import asyncio
 from proconsul.domain.errors import PermissionDeniedError
 from proconsul.domain.operator.types import SnapshotOp, SnapshotRequest, SnapshotResponse
 from proconsul.net.stream import StreamError
-from proconsul.rpc.branch_link.requests import TokenTranslation, translated
-from proconsul.rpc.branch_link.responses import checked_error
 from proconsul.rpc.dialer import Destination
 from proconsul.rpc.snapshot_stream import (
     IDLE_S,
@@ -18,6 +16,8 @@ from proconsul.rpc.snapshot_stream import (
     SnapshotRelay,
     nothing,
 )
+from proconsul.rpc.to_branch.requests import TokenTranslation, translated
+from proconsul.rpc.to_branch.responses import checked_error
 
 ARCHIVE_BYTES_MAX = 1 << 30
 

@@ -16,10 +16,10 @@ from proconsul.domain.federation.states import FederationState, FederationStateR
 from proconsul.domain.options import DCSpecificRequest
 from proconsul.net.stream import PeerInfo
 from proconsul.rpc import methods
-from proconsul.rpc.branches.gate import BranchGate
-from proconsul.rpc.branches.quota import IN_FLIGHT_MAX, BranchQuotas, Quota
-from proconsul.rpc.branches.rules import confined_request
 from proconsul.rpc.forward import Forwarder
+from proconsul.rpc.from_branch.gate import BranchGate
+from proconsul.rpc.from_branch.quota import IN_FLIGHT_MAX, BranchQuotas, Quota
+from proconsul.rpc.from_branch.rules import confined_request
 from proconsul.rpc.table import REQUEST_BYTES_MAX, BranchAccess, Call, Method
 from proconsul.telemetry.metrics import Metrics
 from tests.unit.rpc.forward_support import HERE, FakeServer, new_forwarder, server_at
