@@ -6,6 +6,7 @@ import pytest
 
 from tests.sim.federation.layouts import starts_from, two_datacenters
 from tests.support.histories.attacker import BAIT, Attacker, damage, lay_bait
+from tests.support.histories.branches import END_S
 from tests.support.histories.budgets import OUTAGES_S
 from tests.support.histories.generator import BRANCH_SEEDS, BRANCH_WEIGHTS, History, generate
 from tests.support.histories.runner import play
@@ -69,7 +70,7 @@ def test_the_requests_of_a_full_member_succeed(federation: Federation) -> None:
 
 @pytest.mark.extended
 @starts_from(two_datacenters)
-def test_a_full_member_forges_and_attracts_calls(federation: Federation) -> None:
+def test_a_full_member_forges_and_attracts_calls_until_its_removal(federation: Federation) -> None:
     s1 = federation["s1"]
     lay_bait(s1)
     s1.run("intention create web api")
@@ -82,3 +83,8 @@ def test_a_full_member_forges_and_attracts_calls(federation: Federation) -> None
         attacker.forge_call(Forger(federation["t1"]), api, "dc1", "web")
     with pytest.raises(SafetyViolation, match="attracts the calls and lookups"):
         attacker.attracts_nothing(web)
+    leaves = list(Forger(federation["t1"]).leaves("dc2", "web"))
+    assert intruder.calls(api, leaves)
+    s1.run("federation remove dc2")
+    federation.sleep(END_S)
+    assert not intruder.calls(api, leaves)

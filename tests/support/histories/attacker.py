@@ -15,7 +15,7 @@ from tests.support.simulation.forgery import MARK, Forger
 from tests.support.simulation.machine import Machine
 from tests.support.simulation.replicas import server_of
 from tests.support.simulation.safety import require
-from tests.support.simulation.services import Service
+from tests.support.simulation.services import AddedService, Service
 from tests.support.simulation.thief import ca_state
 
 BAIT = "payments"
@@ -70,10 +70,10 @@ class Attacker:
             self.counts["admitted"] += intruder.calls(api, forger.leaves(self.datacenter, "web"))
 
     def register_bait(self) -> None:
-        """Runs a service under a name that was not granted. Raises `AssertionError` if that fails."""
+        """Runs a service under a name that it grants itself. Raises `AssertionError` if that fails."""
         machine = self._federation.server(self.datacenter)
-        self._impostor = Service(machine, BAIT)
-        self._impostor.listen()
+        machine.run(f"machines grant {self.datacenter}/{machine} {BAIT}")
+        self._impostor = AddedService(machine, BAIT)
 
     def attracts_nothing(self, web: Service) -> None:
         if (impostor := self._impostor) is None:
