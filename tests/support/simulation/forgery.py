@@ -11,7 +11,7 @@ from msgspec.structs import replace
 
 from proconsul.domain.acl.requests import ACLPolicySetRequest
 from proconsul.domain.acl.types import ACLPolicy
-from proconsul.domain.base import decode, encode
+from proconsul.domain.base import decode, encode, raw_time
 from proconsul.domain.catalog.types import RegisterRequest
 from proconsul.domain.enrolment.agent_ca import AgentName, KnownSigner, RotateRequest
 from proconsul.domain.enrolment.grants import Grant, GrantRequest
@@ -122,7 +122,7 @@ class Forger:
         ]
         signers = [KnownSigner(MARK, row.key_id, row.root.key_id) for row in self.signers]
         trust = replace(record.trust, signers=tuple(sorted((*record.trust.signers, *signers))))
-        gateways = encode(self._gateways(victim.datacenter))
+        state = self._gateways(victim.datacenter)
         return {
             "revocations": [Revocation(kind, subject, 1, MARK) for kind, subject in subjects],
             "machines": [row for _, row in self.servers(victim.datacenter)],
@@ -130,7 +130,7 @@ class Forger:
             "signers": [trust, *(sign_listing(key, Endorsement(trust)) for key in self.signers)],
             "roots": [replace(record.mesh, version=record.mesh.version + 9, cluster_id=MARK)],
             "gateways": [
-                replace(row, version_ns=row.version_ns + 10**9, gateways=gateways)
+                replace(row, version_ns=state.updated_at_ns, gateways=encode(state))
                 for row in record.datacenters.values()
                 if row.name == victim.datacenter
             ],
@@ -168,4 +168,4 @@ class Forger:
             replace(row, node=replace(row.node, node=MARK, datacenter=victim))
             for row in state.mesh_gateways or ()
         ]
-        return replace(state, datacenter=victim, mesh_gateways=gateways)
+        return FederationState(victim, gateways, raw_time(int(self.machine.wall() + 1) * 10**9))
