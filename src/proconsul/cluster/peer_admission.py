@@ -71,14 +71,12 @@ class PeerAdmission:
         problem = self.key_problem(datacenter, node, peer.key_id, is_server=is_server)
         if {*map(str.lower, peer.dns_names)} - {*map(str.lower, names), "localhost"}:
             problem = Refusal("claims the name of another")
-        if not (problem or is_server) and self._is_other_branch(datacenter):
+        here = self.identity.datacenter
+        if not (problem or is_server) and self.record.roles.is_other_branch(datacenter, here=here):
             problem = Refusal("belongs to a branch and is not one of its servers")
         return problem and Refusal(
             f"a machine that {problem}: node={node[:255]!r} datacenter={datacenter[:63]!r}"
         )
-
-    def _is_other_branch(self, datacenter: str) -> bool:
-        return datacenter != self.identity.datacenter and self.record.roles.is_branch(datacenter)
 
     def branch_of(self, peer: PeerInfo) -> str:
         """Returns the branch of an admitted peer; "" for a full member and for this datacenter.

@@ -34,7 +34,7 @@ def service_tokens(context: ServerContext) -> dict[str, list[ListedToken]]:
     record = context.membership.refresh()
     found: dict[str, list[ListedToken]] = {}
     for token in record.tokens.values():
-        if token.datacenter != context.datacenter and record.roles.is_branch(token.datacenter):
+        if record.roles.is_other_branch(token.datacenter, here=context.datacenter):
             continue
         name = service_of(token.kind)
         is_granted = name and record.grant(token.enrolment_id, name).is_active

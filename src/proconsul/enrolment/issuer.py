@@ -48,7 +48,7 @@ def _routed(request: RequestT, datacenter: str) -> RequestT:
 
 def is_other_branch(context: ServerContext, datacenter: str) -> bool:
     """Returns True for a branch to which this server does not belong."""
-    return datacenter != context.datacenter and context.membership.roles.is_branch(datacenter)
+    return context.membership.roles.is_other_branch(datacenter, here=context.datacenter)
 
 
 def check_target(context: ServerContext, datacenter: str) -> None:

@@ -209,11 +209,10 @@ def _has_existed(datacenter: str, incarnation: int, roles: Roles) -> bool:
 
 
 def _is_valid_machine(machine: ListedMachine, roles: Roles) -> bool:
-    last_confined = (roles.confined or {}).get(machine.datacenter, -1)
     return (
         _is_storable(machine)
         and _has_existed(machine.datacenter, machine.incarnation, roles)
-        and (not machine.branch or last_confined >= machine.incarnation)
+        and (not machine.branch or roles.was_branch(machine.datacenter, machine.incarnation))
         and all(
             map(
                 _is_id,

@@ -59,18 +59,24 @@ class Roles(Struct, frozen=True):
     cutoffs: Annotated[dict[str, bool] | UnsetType, Capability.BRANCHES] = UNSET
     """Holders that are no longer full members, each with True if its open connections are ended."""
     branch_names: Annotated[tuple[BranchName, ...] | UnsetType, Capability.BRANCHES] = UNSET
-    """Sorted. Read `granted_names` or `may_serve`."""
+    """The service names that were granted to branches, sorted. Read `granted_names` or `may_serve`."""
 
     @property
     def branches(self) -> frozenset[str]:
-        """The branches that are members."""
+        """The branches that were not removed."""
         return frozenset(filter(self.is_branch, self.confined or ())) - self.removed
 
     def is_branch(self, datacenter: str) -> bool:
         """Returns True if a datacenter is confined (ADR 61). Only a new incarnation ends that."""
-        if not self.confined:
-            return False
-        return self.confined.get(datacenter, -1) >= self.incarnation(datacenter)
+        return bool(self.confined) and self.was_branch(datacenter, self.incarnation(datacenter))
+
+    def was_branch(self, datacenter: str, incarnation: int) -> bool:
+        """Returns True if this incarnation of a datacenter, or a later one, was confined."""
+        return (self.confined or {}).get(datacenter, -1) >= incarnation
+
+    def is_other_branch(self, datacenter: str, *, here: str) -> bool:
+        """Returns True for a branch other than `here`. Nothing that comes from it is trusted."""
+        return datacenter != here and self.is_branch(datacenter)
 
     def separates(self, first: str, second: str) -> bool:
         """Returns True for two datacenters that share no gossip, because one of them is a branch."""
@@ -81,12 +87,10 @@ class Roles(Struct, frozen=True):
         return first != second and self.is_branch(first) and self.is_branch(second)
 
     def is_watched_by(self, observer: str, datacenter: str, primary: str) -> bool:
-        """Returns True if `observer` reports on its link there. A branch has only the primary and relays."""
-        return not self.is_branch(observer) or datacenter in (
-            observer,
-            primary,
-            *self.topology.relays,
-        )
+        """Returns True if `observer` probes a datacenter. A branch probes only the primary and relays."""
+        if not self.is_branch(observer):
+            return True
+        return datacenter in (observer, primary, *self.topology.relays)
 
     def with_branch(self, datacenter: str) -> Roles:
         """Returns the roles after the present incarnation of a datacenter was confined."""
@@ -94,7 +98,7 @@ class Roles(Struct, frozen=True):
 
     @property
     def granted_names(self) -> dict[str, list[str]]:
-        """The names of each branch that has some."""
+        """The granted service names by branch. A branch without any is left out."""
         names: dict[str, list[str]] = {}
         for row in self.branch_names or ():
             if row.changes % 2 and self.admits(row.datacenter, row.incarnation):
@@ -148,7 +152,7 @@ class Roles(Struct, frozen=True):
         return holder_name(datacenter, self.incarnation(datacenter))
 
     def with_cutoff(self, datacenter: str, *, cuts: bool = True) -> Roles:
-        """Returns the roles after an expulsion. With `cuts`, proxies end all connections that may be its."""
+        """Records that a full member was removed or confined. With `cuts`, proxies close connections."""
         return self.merged(Roles(cutoffs={self.holder(datacenter): cuts}))
 
     def admits(self, datacenter: str, incarnation: int) -> bool:

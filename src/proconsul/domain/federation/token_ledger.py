@@ -67,7 +67,7 @@ class TokenLedger:
     def is_valid(self, token: ListedToken) -> bool:
         """Returns False if the token was deleted, or revoked with its grant, machine or datacenter."""
         record = self.record
-        if token.datacenter != self._datacenter and record.roles.is_branch(token.datacenter):
+        if record.roles.is_other_branch(token.datacenter, here=self._datacenter):
             return False
         named = self._by_name.get((token.datacenter, token.node), ())
         if owners := self.owners_of(token):

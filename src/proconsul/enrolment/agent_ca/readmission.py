@@ -135,7 +135,7 @@ class ReadmissionClient:
         """Uses the response of a listed server in `sender`. Raises `ProconsulError`, `OSError`."""
         context = self._context
         record = context.membership.current
-        if sender != context.datacenter and record.roles.is_branch(sender):
+        if record.roles.is_other_branch(sender, here=context.datacenter):
             raise DomainError("it is a branch")
         rows = Membership.decode(response.rows or {})
         issuers = record.roles.issuers(context.config.identity.primary_datacenter)

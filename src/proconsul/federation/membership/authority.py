@@ -71,7 +71,7 @@ def authorized_updates(
     A generation needs the signature of its own datacenter from every sender, which `well_formed` checks.
     None of this applies to a branch, whose rows pass `branch_border` instead.
     """
-    if sender != policy.datacenter and record.roles.is_branch(sender):
+    if record.roles.is_other_branch(sender, here=policy.datacenter):
         return Membership()
     if not policy.has_managed_ca:
         return Membership(datacenters=updates.datacenters)

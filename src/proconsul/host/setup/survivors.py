@@ -119,7 +119,9 @@ def _is_full(survivor: Survivor, proved: Membership) -> bool:
     signers = {row.key_id for row in proved.trust.signers if row.datacenter not in confined} - {""}
     rows = [row for row in survivor.record.members(name) if row.key_id == survivor.key_id]
     return any(
-        not row.branch and row.incarnation > confined.get(name, -1) and signer_of(row) in signers
+        not row.branch
+        and not proved.roles.was_branch(name, row.incarnation)
+        and signer_of(row) in signers
         for row in rows[:VERIFIED_ROWS_MAX]
     )
 
