@@ -6,6 +6,7 @@ from proconsul.domain.errors import UnknownMethodError
 from proconsul.domain.federation.confinement import ConfineRequest
 from proconsul.interfaces.http.api import HttpApi
 from proconsul.interfaces.http.errors import HttpError, bad_request
+from proconsul.interfaces.http.options import is_set
 from proconsul.interfaces.http.query import ApiRequest
 from proconsul.net.http import Response
 from proconsul.rpc import methods
@@ -29,8 +30,7 @@ async def _confine(api: HttpApi, req: ApiRequest, *, dry_run: bool) -> Response:
         token=api.token(req),
         target=target,
         dry_run=dry_run,
-        keep_connections=req.has("keep-connections")
-        and req.first("keep-connections") in ("", "1", "true"),
+        keep_connections=is_set(req, "keep-connections"),
     )
     try:
         report = await api.agent.rpc(methods.FEDERATION_CONFINE, request)

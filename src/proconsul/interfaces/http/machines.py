@@ -11,6 +11,7 @@ from proconsul.domain.errors import DomainError
 from proconsul.domain.federation.machines import RevokeRequest
 from proconsul.interfaces.http.api import HttpApi
 from proconsul.interfaces.http.errors import HttpError, bad_request
+from proconsul.interfaces.http.options import is_set
 from proconsul.interfaces.http.query import ApiRequest
 from proconsul.net.http import Response
 from proconsul.rpc import methods
@@ -25,10 +26,10 @@ async def revoke(api: HttpApi, req: ApiRequest) -> Response:
         target=target,
         node=node,
         key=req.first("key").lower(),
-        force=_is_set(req, "force"),
-        keep_invitation=_is_set(req, "keep-invitation"),
-        keep_connections=_is_set(req, "keep-connections"),
-        dry_run=_is_set(req, "dry-run"),
+        force=is_set(req, "force"),
+        keep_invitation=is_set(req, "keep-invitation"),
+        keep_connections=is_set(req, "keep-connections"),
+        dry_run=is_set(req, "dry-run"),
         **api.write_options(req),
     )
     own = api.config.identity
@@ -58,7 +59,7 @@ async def withdraw(api: HttpApi, req: ApiRequest) -> Response:
 
 
 async def _change_grant(api: HttpApi, req: ApiRequest, *, is_withdrawal: bool) -> Response:
-    to_branch = _is_set(req, "branch")
+    to_branch = is_set(req, "branch")
     (target, node) = (req.first("node").lower(), "") if to_branch else _machine(req)
     services = tuple(req.first("services").split(","))
     try:
@@ -95,9 +96,3 @@ def _machine(req: ApiRequest) -> tuple[str, str]:
     if not node:
         raise bad_request("Name the machine in ?node, as NODE or DATACENTER/NODE")
     return target, node
-
-
-def _is_set(req: ApiRequest, name: str) -> bool:
-    if req.first(name) not in ("", "true", "false"):
-        raise bad_request(f"?{name} must be true or false")
-    return req.has(name) and req.first(name) != "false"

@@ -185,3 +185,11 @@ def refuse_other_places(
         reads_all = value == "*" and req.request.method == "GET"
         if not unsupported.asks_nothing(field, "default" if reads_all else value):
             raise bad_request(f"Bad request: Invalid {source} - {unsupported.explain_field(field)}")
+
+
+def is_set(req: ApiRequest, name: str) -> bool:
+    """Reads a boolean parameter that Consul lacks. Raises `HttpError` for a value that is not one."""
+    value = req.first(name)
+    if value not in ("", "1", "true", "0", "false"):
+        raise bad_request(f"?{name} must be true or false")
+    return req.has(name) and value not in ("0", "false")

@@ -9,6 +9,7 @@ from proconsul.diagnostics.inventory.references import RemovalReport, references
 from proconsul.domain.federation.removal import RemovalRequest
 from proconsul.interfaces.http.api import HttpApi
 from proconsul.interfaces.http.errors import HttpError, bad_request
+from proconsul.interfaces.http.options import is_set
 from proconsul.interfaces.http.query import ApiRequest
 from proconsul.net.http import Response
 from proconsul.rpc import methods
@@ -40,9 +41,8 @@ async def _remove(
         target=target,
         dry_run=dry_run,
         undo=is_undo,
-        force=req.has("force") and req.first("force") in ("", "1", "true"),
-        keep_connections=req.has("keep-connections")
-        and req.first("keep-connections") in ("", "1", "true"),
+        force=is_set(req, "force"),
+        keep_connections=is_set(req, "keep-connections"),
     )
     removal = await api.agent.rpc(methods.FEDERATION_REMOVE, request)
     if removal.refusal:
