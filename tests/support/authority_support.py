@@ -43,7 +43,6 @@ class Datacenter:
 
     def __init__(self, name: str = "dc1", *, is_primary: bool = True, **initial: Any) -> None:
         self.datacenter = name
-        self.is_branch = False
         self.names_holders = True
         """False for a primary of Consul or of an earlier release."""
         self.index = 0

@@ -80,8 +80,6 @@ def invite(parsed: Parsed) -> None:
             raise UsageError(
                 "Pods log in with their service accounts: leave -role and -service out"
             )
-        if parsed["branch"]:
-            raise UsageError("The Helm chart writes policies in the primary: leave -branch out")
         roles = ["server"]
     call = calls.federation.invite(
         datacenter,

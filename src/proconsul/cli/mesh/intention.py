@@ -21,7 +21,7 @@ from proconsul.client import ApiError, Client, calls
 from proconsul.client.call import required
 from proconsul.client.models import Intention
 from proconsul.config.goflags import Parsed, bool_flag, strings_flag
-from proconsul.domain.mesh.source_names import ALL_BRANCHES, with_datacenter
+from proconsul.domain.mesh.source_names import ALL_BRANCHES, DATACENTER_PREFIXES, with_datacenter
 from proconsul.util.command_errors import CommandError, error_prefix, file_errors
 from proconsul.util.gocase import go_lower
 
@@ -275,7 +275,7 @@ def delete(parsed: Parsed) -> None:
     """
     client = connect(parsed)
     intention = None
-    if len(parsed.args) == 2 and parsed.args[0].startswith(("peer:", "dc:", "branches:")):
+    if len(parsed.args) == 2 and parsed.args[0].startswith(("peer:", *DATACENTER_PREFIXES)):
         intention = parse_sides(*parsed.args)
         with error_prefix("Error deleting the intention"):
             entry_sources.remove(in_primary(client), intention)

@@ -7,7 +7,11 @@ import re
 
 from proconsul.client import Client
 from proconsul.client.models import Intention
-from proconsul.domain.mesh.source_names import split_datacenter, with_datacenter
+from proconsul.domain.mesh.source_names import (
+    DATACENTER_PREFIXES,
+    split_datacenter,
+    with_datacenter,
+)
 from proconsul.domain.peering.report_names import split_imported_name
 from proconsul.util.command_errors import CommandError, error_prefix
 
@@ -38,7 +42,7 @@ def parse_sides(source: str, destination: str) -> Intention:
         datacenter, source = split_datacenter(source)
     if datacenter:
         intention.source_datacenter = datacenter
-    if destination.startswith(("dc:", "branches:")):
+    if destination.startswith(DATACENTER_PREFIXES):
         raise CommandError("Error: Only the source of an intention can name a datacenter.")
     intention.source_namespace, intention.source_name = _target(source, "source")
     intention.destination_namespace, intention.destination_name = _target(

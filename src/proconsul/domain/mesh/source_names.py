@@ -6,6 +6,8 @@ import re
 
 ALL_BRANCHES = "@branches"
 """As the `Datacenter` of a source, it stands for every branch. No datacenter can have this name."""
+DATACENTER_PREFIXES = ("dc:", "branches:")
+"""How the names begin that include a datacenter."""
 _DATACENTER = re.compile("[a-z0-9_-]{1,63}")
 
 

@@ -20,7 +20,7 @@ from proconsul.domain.mesh.config_entries.intention_permissions import EVERY_REQ
 from proconsul.domain.mesh.intentions import types as ixn
 from proconsul.domain.mesh.intentions.datacenters import CallerSite
 from proconsul.domain.mesh.rules import by_cluster
-from proconsul.domain.mesh.source_names import split_datacenter
+from proconsul.domain.mesh.source_names import DATACENTER_PREFIXES
 from proconsul.domain.options import DCSpecificRequest
 from proconsul.interfaces.http.api import HandlerResult, HttpApi
 from proconsul.interfaces.http.errors import (
@@ -29,6 +29,7 @@ from proconsul.interfaces.http.errors import (
     decode_errors,
     refused,
 )
+from proconsul.interfaces.http.intention_names import parse_datacenter, parse_service, parse_source
 from proconsul.interfaces.http.json_body import Rows
 from proconsul.interfaces.http.options import query_options
 from proconsul.interfaces.http.query import ApiRequest
@@ -137,8 +138,8 @@ async def get(api: HttpApi, req: ApiRequest) -> Response:
 
 async def get_exact(api: HttpApi, req: ApiRequest) -> Response:
     """Returns the intention between two services, or 404."""
-    datacenter, name = _with_datacenter("source", _required(req, "source"))
-    peer, source = _source_with_peer(name)
+    datacenter, name = parse_datacenter("source", _required(req, "source"))
+    peer, source = parse_source(name)
     to = _side(req, "destination")
     found = await _find(
         api, query_options(req, api.config), source, to, peer=peer, datacenter=datacenter
@@ -198,7 +199,7 @@ def _required(req: ApiRequest, parameter: str) -> str:
 
 
 def _side(req: ApiRequest, parameter: str) -> m.IntentionMatchEntry:
-    return _match_entry(parameter, _required(req, parameter))
+    return parse_service(parameter, _required(req, parameter))
 
 
 def _options_before_write(api: HttpApi, req: ApiRequest) -> dict[str, Any]:
@@ -256,8 +257,8 @@ def match(api: HttpApi, req: ApiRequest) -> HandlerResult:
     if not names:
         raise HttpError(500, "required query parameter 'name' not set")
     is_source = by[0] == ixn.MATCH_SOURCE
-    split = {name: _with_datacenter("name", name) if is_source else ("", name) for name in names}
-    entries = [_match_entry("name", split[name][1]) for name in names]
+    split = {name: parse_datacenter("name", name) if is_source else ("", name) for name in names}
+    entries = [parse_service("name", split[name][1]) for name in names]
     request = m.IntentionQueryRequest(
         match=m.IntentionQueryMatch(by[0], entries),
         with_peers=True,
@@ -293,13 +294,13 @@ async def check(api: HttpApi, req: ApiRequest) -> Response:
         if len(values) != 1:
             raise HttpError(500, f"required query parameter '{side}' not set")
         sides.append(values[0])
-    if kind == ixn.SOURCE_CONSUL and any(side.startswith(("dc:", "branches:")) for side in sides):
+    if kind == ixn.SOURCE_CONSUL and any(side.startswith(DATACENTER_PREFIXES) for side in sides):
         return api.json(req, IntentionCheckResult(await _allows_between(api, options, *sides)))
     source = m.IntentionMatchEntry("", sides[0])
     peer = ""
     if kind == ixn.SOURCE_CONSUL:
-        peer, source = _source_with_peer(sides[0])
-    to = _match_entry("destination", sides[1])
+        peer, source = parse_source(sides[0])
+    to = parse_service("destination", sides[1])
     if peer:  # the servers' check takes no peer
         if not source.name or source.namespace != "default":
             raise refused(f"source {go_quote(sides[0])} is invalid: write peer:PEER/SERVICE")
@@ -318,13 +319,13 @@ async def _allows_between(
     api: HttpApi, options: dict[str, Any], source: str, destination: str
 ) -> bool:
     """Checks a call between datacenters. A service without one is in the datacenter that is asked."""
-    origin, source = _with_datacenter("source", source)
-    target, destination = _with_datacenter("destination", destination)
-    to = _match_entry("destination", destination)
+    origin, source = parse_datacenter("source", source)
+    target, destination = parse_datacenter("destination", destination)
+    to = parse_service("destination", destination)
     rows, branches = await _for_destination(api, options | {"min_query_index": 0}, to)
     here = options["datacenter"]
     site = CallerSite.of(origin or here, target or here, branches)
-    if row := site.deciding(rows, _match_entry("source", source).name):
+    if row := site.deciding(rows, parse_service("source", source).name):
         return row.allows_everything
     return site.allows_by_default(api.config.acl.allows_calls_by_default)
 
@@ -340,36 +341,3 @@ async def _is_denied_here(
     site = CallerSite.of(options["datacenter"], options["datacenter"], branches)
     row = ixn.deciding(site.select(rows), source.namespace, source.name)
     return row is not None and not row.allows_everything
-
-
-def _with_datacenter(parameter: str, text: str) -> tuple[str, str]:
-    """Returns the datacenter, which may be empty, and the rest of a service's name."""
-    try:
-        return split_datacenter(text)
-    except ValueError as error:
-        raise refused(f"{parameter} {go_quote(text)} is invalid: {error}") from None
-
-
-def _source_with_peer(text: str) -> tuple[str, m.IntentionMatchEntry]:
-    """Parses `[peer:PEER/][namespace/]name`. The peer is empty for a service of ours."""
-    peer, _, name = text.removeprefix("peer:").partition("/")
-    if text.startswith("peer:") and peer:
-        return peer, _match_entry("source", name)
-    return "", _match_entry("source", text)
-
-
-def _match_entry(parameter: str, text: str) -> m.IntentionMatchEntry:
-    """Parses `name` or `namespace/name`."""
-    first, slash, rest = text.partition("/")
-    if slash and first.startswith("peer:"):
-        raise refused(f"{parameter} {go_quote(text)} is invalid: cannot specify a peer here")
-    if _with_datacenter(parameter, text)[0]:
-        raise refused(
-            f"{parameter} {go_quote(text)} is invalid: cannot specify a datacenter here."
-            " Set Datacenter in a source of the service-intentions entry"
-        )
-    if "/" in rest:
-        raise HttpError(
-            500, f"{parameter} {go_quote(text)} is invalid: input can contain at most one '/'"
-        )
-    return m.IntentionMatchEntry(first, rest) if slash else m.IntentionMatchEntry("default", first)

@@ -50,7 +50,6 @@ class _Server:
     def __init__(self) -> None:
         self.datacenter = "dc1"
         self.membership = Membership()
-        self.is_branch = False
         self.is_leader = False
         self.is_rebuilding = False
         self.is_branch = False

@@ -16,6 +16,10 @@ from proconsul.interfaces.http.operation import (
 )
 from proconsul.rpc.table import Cost
 
+_BRANCH = QueryParameter(
+    "branch", PRESENCE, "`node` is a branch, and calls may fail over to it for these names"
+)
+
 OPERATIONS = (
     ApiOperation(
         id="operator.agent_ca",
@@ -93,11 +97,7 @@ OPERATIONS = (
         parameters=[
             QueryParameter("node", str, "`NODE` or `DATACENTER/NODE`", is_required=True),
             QueryParameter("services", str, "The names, separated by commas", is_required=True),
-            QueryParameter(
-                "branch",
-                PRESENCE,
-                "`node` is a branch, and calls may fail over to it for these names",
-            ),
+            _BRANCH,
         ],
         returns=list[str],
         example_query="node=dc1/app1&services=api",
@@ -115,11 +115,7 @@ OPERATIONS = (
         parameters=[
             QueryParameter("node", str, "`NODE` or `DATACENTER/NODE`", is_required=True),
             QueryParameter("services", str, "The names, separated by commas", is_required=True),
-            QueryParameter(
-                "branch",
-                PRESENCE,
-                "`node` is a branch, and calls may fail over to it for these names",
-            ),
+            _BRANCH,
         ],
         returns=list[str],
         example_query="node=dc1/app1&services=billing",
