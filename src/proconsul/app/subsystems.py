@@ -17,7 +17,7 @@ from proconsul.enrolment.endpoints import enrolment
 from proconsul.enrolment.failover import undecided
 from proconsul.enrolment.gossip_keys import gossip_keys
 from proconsul.federation.branch_copies.endpoints import branch_copies
-from proconsul.federation.branch_lookups.endpoint import lookups_of_branches
+from proconsul.federation.branch_lookups.endpoint import branch_lookups
 from proconsul.federation.membership.confinement import confinement
 from proconsul.federation.membership.generations import generations
 from proconsul.federation.membership.machines import machines
@@ -135,7 +135,7 @@ def _core_subsystems(
         live_traffic(context, network.gossip.lan),
         catalog(context, network.gossip, datacenters),
         peering(context, peers.streams, consensus.raft),
-        lookups_of_branches(context),
+        branch_lookups(context),
         key_value_store(context),
         sessions(context),
         streaming(

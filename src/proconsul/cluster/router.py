@@ -27,7 +27,7 @@ log = logging.getLogger("proconsul.router")
 AREA_LAN = "lan"
 AREA_WAN = "wan"
 AREA_LISTED = "listed"
-"""On a server: those that only the membership record names, since branches share no gossip (ADR 61)."""
+"""The servers that only the membership record names, since branches share no gossip (ADR 61)."""
 AREA_HINTS = "hints"
 """On a server: all that gossip claims. It gives a call somebody to dial in a datacenter of which no server is
 verified yet, and makes no datacenter known (ADR 39)."""

@@ -28,7 +28,7 @@ from proconsul.util.errors import ProconsulError
 
 log = logging.getLogger("proconsul.enrolment")
 
-BRANCH_S = 3.0
+BRANCH_TIMEOUT_S = 3.0
 
 
 def check_servers(context: ServerContext) -> None:
@@ -77,9 +77,9 @@ async def change(context: ServerContext, request: GrantRequest, call: Call) -> l
 
 
 async def _repeat_in_branch(context: ServerContext, request: GrantRequest) -> None:
-    """Lets `services add` follow immediately. An unreachable branch learns of it from the record."""
+    """Sends a grant to its branch, for an immediate `services add`. Otherwise the record brings it."""
     with suppress(ProconsulError, TimeoutError):
-        async with asyncio.timeout(BRANCH_S):
+        async with asyncio.timeout(BRANCH_TIMEOUT_S):
             await context.call_datacenter(methods.MACHINES_GRANT, request.target, request)
 
 

@@ -34,7 +34,7 @@ log = logging.getLogger("proconsul.enrolment")
 
 BRANCH_ATTEMPTS_PER_S = 1.0
 BRANCH_ATTEMPTS_BURST = 30
-BRANCH_S = 5.0
+BRANCH_TIMEOUT_S = 5.0
 """How long an enrolment waits for a branch in total. A promotion has to wait for the enrolment."""
 
 
@@ -50,7 +50,7 @@ class _Approval(NamedTuple):
 
 
 class Redemption:
-    """The endpoint. `lock` serialises enrolments, since machines may compete for a name."""
+    """Redeems invitations. `lock` serialises enrolments, since machines may compete for a name."""
 
     def __init__(self, context: ServerContext, sites: Sites, lock: asyncio.Lock) -> None:
         self._context = context
@@ -60,7 +60,7 @@ class Redemption:
         self._attempts = defaultdict[str, TokenBucket](
             partial(TokenBucket, BRANCH_ATTEMPTS_PER_S, BRANCH_ATTEMPTS_BURST)
         )
-        """By branch. Repeating an enrolment costs no use of the invitation, but causes writes."""
+        """The rate by branch. Repeating an enrolment costs no use of the invitation, but causes writes."""
 
     async def redeem(self, request: inv.RedeemRequest, call: Call) -> Enrolment:
         """Enrols a machine. Raises `EnrolmentRefusedError`, or `DomainError` if it should try again."""
@@ -88,7 +88,7 @@ class Redemption:
         """Makes all calls to a branch before the lock is taken, so that it cannot delay other machines."""
         if not self._attempts[branch].take(asyncio.get_running_loop().time()):
             raise DomainError(f"too many machines are joining {branch}: try again")
-        async with asyncio.timeout(BRANCH_S):
+        async with asyncio.timeout(BRANCH_TIMEOUT_S):
             site = await self._sites.look_up(branch, request.applicant.node)
             if request.applicant.proof and (former := (await self._approve(request, site)).former):
                 await roles.free_vote(self._context, former, request.applicant.roles)
@@ -137,7 +137,7 @@ class Redemption:
         )
 
     async def _enrol(self, request: inv.RedeemRequest, site: Site) -> Enrolment:
-        """Counts the use before any token exists."""
+        """Checks and equips a machine. The invitation's use is counted before any token exists."""
         context = self._context
         applicant = request.applicant
         datacenter = site.datacenter

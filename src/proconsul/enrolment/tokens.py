@@ -235,7 +235,7 @@ async def _reconcile_own(context: ServerContext, rows: Mapping[str, ListedToken]
     updates: list[ListedToken | Revocation] = [
         Revocation(Revoked.TOKEN, row.id, now_s, "its role or grant has ended")
         for row in own.values()
-        if has_lost_purpose(ledger, row)
+        if is_obsolete(ledger, row)
     ]
     updates += (row for row in own.values() if row.id not in ledger.record.tokens)
     if updates:
@@ -247,7 +247,7 @@ async def _reconcile_own(context: ServerContext, rows: Mapping[str, ListedToken]
         log.info("made the tokens of this branch's machines local: count=%d", len(changed))
 
 
-def has_lost_purpose(ledger: TokenLedger, token: ListedToken) -> bool:
+def is_obsolete(ledger: TokenLedger, token: ListedToken) -> bool:
     """Returns True if a branch's machine no longer has the role or the name for which it got a token."""
     if service := service_of(token.kind):
         return ledger.record.grant(token.enrolment_id, service).is_withdrawn

@@ -40,7 +40,7 @@ from proconsul.rpc.limits import RequestLimits
 from proconsul.rpc.routing.cross_dc import CrossDatacenter, Peers, deadline_of
 from proconsul.rpc.routing.outcome import error_for_caller, may_repeat
 from proconsul.rpc.table import (
-    BRANCH_MARK,
+    BRANCH_SEPARATOR,
     Access,
     Call,
     Endpoint,
@@ -268,7 +268,7 @@ class Forwarder:
     def _dispatch_for_branch(
         self, quotas: BranchQuotas, name: str, body: bytes, peer: PeerInfo
     ) -> Awaitable[list[bytes]]:
-        endpoint = self._table.find(name.partition(BRANCH_MARK)[0])
+        endpoint = self._table.find(name.partition(BRANCH_SEPARATOR)[0])
         method = endpoint.method
 
         def respond(request: Any, encoded: bytes) -> Awaitable[list[bytes]]:
@@ -396,7 +396,7 @@ class Forwarder:
         """Sends the request to a server of `datacenter`, regardless of the method's route."""
         if self._is_trying:
             raise WouldWait
-        if (substitute := self._instead_of_sending(method, is_own=True)) is not None:
+        if (substitute := self._local_substitute(method, is_own=True)) is not None:
             return cast("ResponseT", await self._serve(substitute, request, None))
         if not method.is_read:
             self._check_write(datacenter, request)
@@ -404,7 +404,7 @@ class Forwarder:
         response = await self._cross_dc.send(method, datacenter, request, encode(request))
         return await decode_response(method, response, request)
 
-    def _instead_of_sending(self, method: Method, *, is_own: bool) -> Endpoint | None:
+    def _local_substitute(self, method: Method, *, is_own: bool) -> Endpoint | None:
         """Returns the endpoint with which a branch answers for another datacenter, or None to send the call.
 
         Raises `PermissionDeniedError` if a branch may do neither.
@@ -550,7 +550,7 @@ class Forwarder:
         if datacenter not in ("", self._config.datacenter):
             if branch:
                 raise rules.refusal(branch, "have a request passed on by a server")
-            if (substitute := self._instead_of_sending(method, is_own=is_own)) is not None:
+            if (substitute := self._local_substitute(method, is_own=is_own)) is not None:
                 return await self._serve(substitute, request, source)
             if (stripped := self._without_local_token(method, request)) is not request:
                 request = stripped
@@ -575,7 +575,7 @@ class Forwarder:
                         self._note_call(method, request)
                     return await self._serve(endpoint, request, source)
                 deadline = deadline_of(request, began, self._config.blocking)
-                name = f"{method.name}{BRANCH_MARK}{branch}" if branch else method.name
+                name = f"{method.name}{BRANCH_SEPARATOR}{branch}" if branch else method.name
                 leader = partial(self._to_leader, loop, name, deadline)
                 response = await self._forward(
                     method, request, body or encode(request), leader, source

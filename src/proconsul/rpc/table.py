@@ -30,7 +30,7 @@ REQUEST_BYTES_MAX = 1 << 20
 """The limit for most requests, which rarely have a kilobyte."""
 LARGE_REQUEST_BYTES_MAX = (8 << 20) + (64 << 10)
 """The limit for requests with many rows or values: the largest command in the log, and its envelope."""
-BRANCH_MARK = "@"
+BRANCH_SEPARATOR = "@"
 """A follower forwards the request of a branch to its leader as `<method>@<branch>`. A server that knows no
 branches finds no such method."""
 

@@ -61,7 +61,7 @@ def _settings(context: ServerContext) -> Iterator[str]:
 
 
 def _software(context: ServerContext, gossip: ServerGossip) -> Iterator[str]:
-    """Failed agents count, because they may return."""
+    """Yields the obstacles among the agents' versions. Failed agents count, because they may return."""
     members = {f"{row.name}.{context.datacenter}": row for row in gossip.lan.members()}
     members |= {name: server.member for name, server in gossip.servers().items()}
     names: dict[str, list[str]] = {}

@@ -63,7 +63,7 @@ class _Liveness:
 
 
 class ListedServers:
-    """Keeps them in the router, and pings them. A branch does not ping other branches."""
+    """Keeps these servers in the router, and pings them. A branch does not ping other branches."""
 
     def __init__(self, context: ServerContext, router: Router, connections: ConnectionPool) -> None:
         self._context = context

@@ -22,7 +22,7 @@ from proconsul.enrolment import redemption, roles
 from proconsul.enrolment.client import enrol
 from proconsul.enrolment.invitation_rules import check_branch
 from proconsul.enrolment.token_recovery.claims import is_entitled
-from proconsul.enrolment.tokens import has_lost_purpose
+from proconsul.enrolment.tokens import is_obsolete
 from proconsul.enrolment.validation import checked_site
 from proconsul.pki.agent_ca import new_key
 from proconsul.pki.token_claims import sign_claim
@@ -82,7 +82,7 @@ def test_a_branch_ends_the_tokens_of_a_dropped_role_and_of_a_withdrawn_name() ->
     kept = ["", "agent", "dns", "service:kept"]
     ended = ["gateway", "management", "replication", "service:withdrawn"]
     rows = [token_row(client, kind, "secret", "accessor") for kind in kept + ended]
-    assert [row.kind for row in rows if has_lost_purpose(ledger, row)] == ended
+    assert [row.kind for row in rows if is_obsolete(ledger, row)] == ended
 
 
 @pytest.mark.parametrize(

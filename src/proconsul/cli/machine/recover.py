@@ -15,9 +15,8 @@ from proconsul.util.defaults import MANAGEMENT_TOKEN_FILE
 def recover(parsed: Parsed) -> None:
     """Creates a management token, and saves it in /etc/proconsul/tokens/management. Run
     it as root on a server of any datacenter. In a branch, the token is a local one.
-    If the primary cannot create one, it
-    saves this server's copy of an existing token. The system's log and the audit log
-    record it.
+    If the primary cannot create one, it saves this server's copy of an existing token.
+    The system's log and the audit log record it.
 
     $ proconsul acl recover
     """

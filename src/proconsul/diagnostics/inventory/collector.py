@@ -52,7 +52,7 @@ async def collect(
     lock = asyncio.Lock()
 
     async def settings(name: str) -> _MeshSettings:
-        """The centre writes those of all branches, whose own copies may be anything."""
+        """Returns a datacenter's settings. For a branch it returns ours, since its copy is not trusted."""
         nonlocal own
         if name not in client.branches:
             return await _mesh_settings(client, name)

@@ -50,9 +50,8 @@ async def collect(client: ProbeClient) -> Timeline:
     seen = {name for history in own.value or () for name in history.last_seen}
     listed = {*((await client.datacenters()).value or ()), *seen} - {client.home}
     names = sorted(listed, key=lambda name: (name not in seen, name))
-    names = names[
-        : max(h.DATACENTERS_MAX, len(seen))
-    ]  # Our servers limit the ones that they have seen.
+    # Our servers have already limited the ones that they have seen.
+    names = names[: max(h.DATACENTERS_MAX, len(seen))]
     others = await run_concurrently("timeline", (_histories(client, name) for name in names))
     results = {client.home: own, **dict(zip(names, others, strict=True))}
     return await compute(_compose, client.home, results, time.time())

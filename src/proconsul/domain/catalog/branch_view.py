@@ -15,7 +15,7 @@ class BranchLookupRequest(QueryOptions, frozen=True, gc=False):
     """Asks for the proxies that accept the service's calls."""
 
 
-def view_of(row: c.CheckServiceNode) -> c.CheckServiceNode:
+def instance_for_branch(row: c.CheckServiceNode) -> c.CheckServiceNode:
     """Returns the fields that calls and DNS need. Subsets and prepared queries select by tags and metadata.
 
     The fields are listed one by one, so that a new one stays hidden.

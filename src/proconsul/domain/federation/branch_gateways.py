@@ -75,7 +75,7 @@ def _with_gateways(state: FederationState, gateways: list[c.CheckServiceNode]) -
 
 
 def _canonical(address: Address) -> Address:
-    """Envoy rejects a cluster that has two spellings of one address."""
+    """Returns the usual spelling of an address. Envoy rejects a cluster that has two spellings of one."""
     host, port = address
     if not is_ip(host):
         return host.lower(), port

@@ -33,11 +33,11 @@ from proconsul.domain.federation.membership import (
 MACHINES_MAX = 1000
 SERVERS_MAX = 50
 ROLE_CHANGES_MAX = 100
-"""Like servers, they are part of every other branch's view."""
+"""This limit and that of servers are low, because every other branch receives those rows."""
 SCOPED_ROWS_MAX = 6000
-"""Revocations and grants together."""
+"""The limit for revocations and grants together."""
 SIGNERS_MAX = 16
-"""Under one root. Each revoked server costs one."""
+"""The limit under one root. Each revoked server costs one signer."""
 GATEWAYS_BYTES_MAX = 64 << 10
 ENDORSED_REVOCATIONS_MAX = 128
 _ID = re.compile(r"[a-z0-9-]{1,64}")
@@ -167,7 +167,11 @@ def _new_machines(record: Membership, branch: str, updates: Membership) -> Itera
 
 
 def _may_replace(record: Membership, known: ListedMachine, machine: ListedMachine) -> bool:
-    """A new row must escape neither the revocations of the known one, nor the views that have that."""
+    """Returns True if a branch may replace the `known` row of a key with `machine`.
+
+    The IDs must stay, since revocations refer to them. A server gives up its role only with a recorded change
+    of roles, because other branches would otherwise never get the new row.
+    """
     if (known.enrolment_id, known.invitation) != (machine.enrolment_id, machine.invitation):
         return False
     return (

@@ -44,7 +44,7 @@ class BranchCopies:
         self._acl = context.store.acl
 
     async def anonymous(self, request: r.ACLTokenGetRequest, call: Call) -> r.ACLTokenResponse:
-        """Ignores which token the request names, so that a branch cannot test secrets with it."""
+        """Returns the anonymous token whatever the request names, so that a branch cannot test secrets."""
         view = self._view(call)
         return await read(
             self._context,
@@ -112,7 +112,7 @@ class BranchCopies:
     async def config_entries(
         self, request: DCSpecificRequest, call: Call
     ) -> IndexedGenericConfigEntries:
-        """Leaves out the kinds and fields that we only store, such as inline certificates."""
+        """Returns the branch's copies of the entries of the requested kinds."""
         copy = partial(entry_for, branch=self._branch(call))
 
         def query() -> Steps[QueryResult[IndexedGenericConfigEntries]]:
@@ -177,7 +177,7 @@ def _copies(rows: Any, copy: Callable[[Any], object]) -> Steps[list[Any]]:
 
 
 def branch_copies(context: ServerContext) -> Subsystem:
-    """All of `Branch`."""
+    """Returns the subsystem with the methods `Branch.*`."""
     copies = BranchCopies(context)
     return Subsystem(
         [

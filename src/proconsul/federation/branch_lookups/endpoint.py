@@ -6,7 +6,7 @@ from functools import partial
 
 from proconsul.acl.filtering import AclFilter
 from proconsul.domain.catalog import types as c
-from proconsul.domain.catalog.branch_view import BranchLookupRequest, view_of
+from proconsul.domain.catalog.branch_view import BranchLookupRequest, instance_for_branch
 from proconsul.domain.errors import PermissionDeniedError
 from proconsul.rpc import methods
 from proconsul.rpc.table import Call, Cost, Endpoint
@@ -18,7 +18,7 @@ from proconsul.state.watch import QueryResult
 from proconsul.util.steps import Steps, map_rows
 
 
-def lookups_of_branches(context: ServerContext) -> Subsystem:
+def branch_lookups(context: ServerContext) -> Subsystem:
     """Shows a branch the mesh gateways, and the services that an intention lets it call."""
     scanner = Scanner(context)
 
@@ -35,7 +35,7 @@ def lookups_of_branches(context: ServerContext) -> Subsystem:
 def _instances(
     store: Store, branch: str, request: BranchLookupRequest, _acl: AclFilter
 ) -> Steps[QueryResult[c.IndexedCheckServiceNodes]]:
-    """A hidden service looks like one that does not exist, and has the index of its intentions."""
+    """Returns the visible instances. A hidden service looks absent, with the index of its intentions."""
     if request.service:
         admission = store.intentions.admits_branch(branch, request.service)
         if not admission.value:
@@ -48,5 +48,5 @@ def _instances(
         watch = watch.merged(admission.watch)
     else:
         index, rows, watch = yield from store.catalog.service_dump(c.MESH_GATEWAY)
-    rows = yield from map_rows(rows, view_of)
+    rows = yield from map_rows(rows, instance_for_branch)
     return QueryResult(max(index, 1), c.IndexedCheckServiceNodes(nodes=rows), watch)

@@ -158,7 +158,7 @@ class RemoteCatalog:
         return replace(found, nodes=rows, is_filtered=acl.is_filtered, is_complete=is_complete)
 
     async def _fetch(self, lookup: BranchLookupRequest) -> c.IndexedCheckServiceNodes:
-        """Equal watches and stale reads share one call, so the quota does not limit the number of proxies."""
+        """Sends a lookup. Equal watches and stale reads share one call, which saves the branch's quota."""
         if lookup.require_consistent or not (lookup.allow_stale or lookup.min_query_index):
             return await self._context.call(methods.CATALOG_BRANCH_LOOKUP, lookup)
         try:

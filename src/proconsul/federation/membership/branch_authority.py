@@ -14,7 +14,7 @@ from proconsul.domain.federation.membership import Membership
 T = TypeVar("T")
 
 VERIFIED_ROWS_MAX = 128
-"""Of each kind, in one message."""
+"""How many rows of each kind are verified in one message."""
 
 
 def signed_updates(

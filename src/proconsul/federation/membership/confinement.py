@@ -72,7 +72,7 @@ class _Confinements:
         return local_obstacles(self._context, self._gossip)
 
     async def confine(self, request: ConfineRequest, call: Call) -> Confinement:
-        """It may be repeated, to see the report again and to learn which datacenters have confirmed."""
+        """Makes a datacenter a branch. Repeating it shows the report and the confirmations again."""
         context = self._context
         target = request.target
         if context.config.acl.enabled:

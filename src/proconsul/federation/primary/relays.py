@@ -58,9 +58,9 @@ def _check_names(
         machine.datacenter for machine in context.membership.current.members()
     }
     branches = context.membership.roles.branches
-    for name in sorted(branches.intersection(new.relays)):
+    if name := min(branches.intersection(new.relays), default=""):
         return Refusal(f"{name} is a branch, which never relays: name a full member")
-    for name in sorted(branches.difference(new.spokes)):
+    if name := min(branches.difference(new.spokes), default=""):
         return Refusal(
             f"{name} is a branch, which is always a spoke and needs a relay: keep both, or first run"
             f" `proconsul federation remove {name}`"

@@ -53,7 +53,7 @@ def attribute_fault(
     return f"{cause.component}/{place}"
 
 
-def confine_to_branch(failure: Failure, branch: str) -> Failure:
+def blame_branch(failure: Failure, branch: str) -> Failure:
     """Returns the failure of a probe as a fault of the branch, whose remedy changes nothing elsewhere.
 
     A branch chooses its errors, its TLS alerts and its clock, and so could select any cause.

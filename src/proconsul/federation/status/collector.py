@@ -38,9 +38,8 @@ async def gather(
     new_prober = partial(
         FederationProber, server.domain, server.dialer, server.connect, deadline, server.is_silent
     )
-    shared = (
-        new_prober()
-    )  # Each branch has its own slots, so that a slow one cannot fail other probes.
+    # Full members share a prober. Each branch gets its own, so that a slow one cannot fail other probes.
+    shared = new_prober()
     names = {state.datacenter for state in server.states}
     names |= {server.datacenter, server.primary_datacenter, *server.listed}
     names |= set(server.applicants) - {member.datacenter for member in servers}

@@ -26,7 +26,7 @@ from proconsul.domain.federation.remedies import (
 from proconsul.domain.federation.states import addresses, usable
 from proconsul.domain.options import DCSpecificRequest
 from proconsul.federation.status import faults
-from proconsul.federation.status.blame import attribute_fault, confine_to_branch, cuts_calls
+from proconsul.federation.status.blame import attribute_fault, blame_branch, cuts_calls
 from proconsul.federation.status.diagnosis import (
     Diagnosis,
     delayed_by,
@@ -191,7 +191,7 @@ class DatacenterStatus:
         if failure := outcome.failure:
             ours = {str(gateway): probe.is_ok for gateway, probe in home._through.items()}
             if self._is_untrusted and any(ours.values()) and not outcome.is_refused:
-                failure = confine_to_branch(failure, self._name)
+                failure = blame_branch(failure, self._name)
                 outcome = replace(outcome, failure=failure)
             fault = attribute_fault(failure, row.address, home._name, self._name, ours)
             row = replace(row, fault=fault, gateway_of=failure.gateway_of)

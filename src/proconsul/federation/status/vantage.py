@@ -32,7 +32,7 @@ class WanServer(Struct, frozen=True):
 
     @property
     def shown_address(self) -> str:
-        """It is empty for a server that only the membership record names."""
+        """The address as a string. It is empty for a server that only the membership record names."""
         return "" if self.address == NO_ADDRESS else host_port(self.address)
 
 

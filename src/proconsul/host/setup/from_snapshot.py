@@ -42,7 +42,7 @@ from proconsul.host.setup.survivors import (
     Search,
     Survivor,
     SurvivorRoute,
-    confine_branches,
+    distrust_branches,
     trusted_survivors,
 )
 from proconsul.host.texts import GATEWAY_TOKEN_FILE, SECRETS_FILE, DatacenterSettings
@@ -206,7 +206,7 @@ class Rebuild:
         for route, reason in sorted(search.failures.items()):
             if route.datacenter not in reached:
                 self._report(f"==> Did not reach {route.describe()}: {reason}")
-        found = confine_branches(found, record, spec.datacenter)
+        found = distrust_branches(found, record, spec.datacenter)
         refusing = {row.route.datacenter for row in found if row.is_branch and not row.record}
         if refusing and not record.roles.is_branch(spec.datacenter):
             self._report(

@@ -81,7 +81,7 @@ def trusted_survivors(survivors: Sequence[Survivor], known: Membership) -> list[
     return [survivor for survivor in left if not any(map(survivor.is_excluded_by, copies))]
 
 
-def confine_branches(survivors: Sequence[Survivor], known: Membership, own: str) -> list[Survivor]:
+def distrust_branches(survivors: Sequence[Survivor], known: Membership, own: str) -> list[Survivor]:
     """Returns the survivors, with only the signed and the own rows of each branch, and without its keys.
 
     `known` may be older than a branch, so a server that it lacks has to show a full member's signed row.

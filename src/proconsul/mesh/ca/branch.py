@@ -99,14 +99,14 @@ class BranchCa:
         return await renew_root(self._authority)
 
     async def _retire_root_key(self) -> None:
-        """A former primary must not go on with the root that it had for the whole federation."""
+        """Retires the present key, which in a former primary is that of the whole federation's root."""
         if self._authority.config and (state := (provider := self._authority.provider()).state):
             retired_id = f"{ca.RETIRED_STATE}{state.modify_index}:{state.id}"
             await provider.save(replace(state, id=retired_id))
             await provider.forget()
 
     async def _ensure_root(self) -> None:
-        """Does nothing until the trust domain is known."""
+        """Creates this branch's root if it has none, once the trust domain is known."""
         authority = self._authority
         async with authority.changing:
             if (copied := self._context.store.metadata.get(FEDERATION_ANCHORS).value) is None:

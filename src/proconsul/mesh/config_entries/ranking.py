@@ -91,9 +91,9 @@ class Ranking:
         """Returns the branches that have no granted name, and that no resolver's failover names."""
         roles = self._context.membership.roles
         unused = set(roles.branches).difference(roles.granted_names)
-        for entry in (
-            self._context.store.config_entries.all(SERVICE_RESOLVER).value if unused else ()
-        ):
+        if not unused:
+            return unused
+        for entry in self._context.store.config_entries.all(SERVICE_RESOLVER).value:
             if isinstance(entry, ServiceResolverConfigEntry):
                 for failover in (entry.failover or {}).values():
                     unused -= {target.datacenter for target in failover.alternatives()}

@@ -42,6 +42,7 @@ def add_branches(
 def fit_branches(assembly: Assembly, groups: list[list[bytes]], others: list[bytes]) -> list[bytes]:
     """Returns the chains of `add_branches` that fit into a listener beside those of the other callers."""
     free_bytes = RESOURCE_BYTES_MAX - sum(map(len, others))
+    # If not all fit, each branch keeps only its first chain. If those do not fit, none is kept.
     for count, part in (
         (None, "the filter chain of each caller in a branch"),
         (1, "access for branches"),
@@ -54,7 +55,7 @@ def fit_branches(assembly: Assembly, groups: list[list[bytes]], others: list[byt
 
 
 def without_branches(inbound: Inbound) -> Inbound:
-    """Returns the calls of all others, which no change of a branch or of its intentions may affect."""
+    """Returns the inbound for all other callers, so that no change of a branch affects their chains."""
     access = inbound.access
     if not (access.branches or inbound.disconnects):
         return inbound

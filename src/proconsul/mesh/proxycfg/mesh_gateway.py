@@ -114,6 +114,7 @@ def mesh_gateway_snapshot(
     of_member = partial(permitted, GATEWAYS)
     of_branch = partial(_branch_gateways, permitted, own, inputs)
     timeout_s = Settings(gateway.proxy.config).seconds("connect_timeout_ms")
+    # The previous count lingers beside the new one, so their minimum rises after the delay.
     counts = frozenset({str(trust.cutoffs.datacenters)})
     return MeshGatewaySnapshot(
         datacenter=agent.datacenter,

@@ -13,7 +13,7 @@ from proconsul.net.stream import PeerInfo
 from proconsul.rpc.admission import Admission, Respond
 from proconsul.rpc.from_branch import rules
 from proconsul.rpc.from_branch.quota import BranchQuotas
-from proconsul.rpc.table import BRANCH_MARK, Method
+from proconsul.rpc.table import BRANCH_SEPARATOR, Method
 from proconsul.telemetry.metrics import Metrics
 from proconsul.util.throttle import LogDeduplicator
 
@@ -21,7 +21,7 @@ log = logging.getLogger("proconsul.rpc")
 
 
 class BranchGate:
-    """Branches have a budget of memory of their own, and each counts as one client of the scheduler."""
+    """Admits the calls of branches. They have their own memory budget, and each is one client."""
 
     def __init__(
         self,
@@ -43,8 +43,8 @@ class BranchGate:
         `name` is the method on the wire. Raises `PermissionDeniedError` if the peer may not mark it.
         """
         branch = self._branch_of(peer)
-        if BRANCH_MARK in name:
-            marked = name.partition(BRANCH_MARK)[2]
+        if BRANCH_SEPARATOR in name:
+            marked = name.partition(BRANCH_SEPARATOR)[2]
             if branch or not marked or self._own_server_name not in peer.dns_names:
                 raise PermissionDeniedError("only this datacenter's servers speak for a branch")
             branch = marked

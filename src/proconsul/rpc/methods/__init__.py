@@ -13,7 +13,7 @@ from proconsul.rpc.methods.kv import *
 from proconsul.rpc.methods.mesh import *
 from proconsul.rpc.methods.operator import *
 from proconsul.rpc.methods.peering import *
-from proconsul.rpc.table import BRANCH_MARK, Empty, Method, Owner, write
+from proconsul.rpc.table import BRANCH_SEPARATOR, Empty, Method, Owner, write
 
 METHODS: dict[str, Method] = {
     value.name: value for value in globals().values() if isinstance(value, Method)
@@ -23,4 +23,4 @@ _UNKNOWN = write("", Empty, Empty, owner=Owner.DATACENTER)
 
 def policy_of(name: str) -> Method:
     """Returns the method for a name from the wire. An unknown one is treated like a plain write."""
-    return METHODS.get(name) or METHODS.get(name.partition(BRANCH_MARK)[0], _UNKNOWN)
+    return METHODS.get(name) or METHODS.get(name.partition(BRANCH_SEPARATOR)[0], _UNKNOWN)

@@ -54,9 +54,9 @@ TRAFFIC_SAMPLES = Method("Traffic.Samples", traffic.TrafficRequest, list[traffic
 TRAFFIC_REPORT = Method("Traffic.Report", traffic.NodeSamples, Empty, is_synchronous=False)
 
 CONNECT_CA_ROOTS = Method("ConnectCA.Roots", o.DCSpecificRequest, ca.IndexedCARoots,
-    branch=BranchAccess("It reads the public roots of the mesh.", is_public=True))
+    branch=BranchAccess("Reads the public roots of the mesh.", is_public=True))
 CONNECT_CA_ANCHORS = Method("ConnectCA.Anchors", o.DCSpecificRequest, MeshAnchors,
-    branch=BranchAccess("It reads the mesh's trust anchors, and the names of revoked machines' services.",
+    branch=BranchAccess("Reads the mesh's trust anchors, and the names of revoked machines' services.",
     is_public=True))
 CONNECT_CA_CONFIGURATION_GET = Method("ConnectCA.ConfigurationGet", o.DCSpecificRequest, ca.CAConfiguration)
 CONNECT_CA_CONFIGURATION_SET = write("ConnectCA.ConfigurationSet", ca.CARequest, None, owner=Owner.PRIMARY)

@@ -63,7 +63,7 @@ class Primary:
         return ReplicationSource(self._token, context.primary_appeared, verify)
 
     def _token(self) -> str:
-        """A branch has none. Confining a datacenter therefore starts a full comparison there."""
+        """Returns the replication token. A branch has none, so a confinement starts a full comparison."""
         return "" if self._context.is_branch else self._context.config.replication_token()
 
     async def verify(self, token: str, filtered_by: FilteredResource | None = None) -> object:

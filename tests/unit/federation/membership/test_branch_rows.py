@@ -32,7 +32,7 @@ from proconsul.federation.membership.authority import authorized_updates, proven
 from proconsul.federation.membership.branch_authority import signed_updates
 from proconsul.federation.membership.protocol import Hello
 from proconsul.federation.primary.authority import authorized_roles
-from proconsul.host.setup.survivors import Survivor, SurvivorRoute, confine_branches
+from proconsul.host.setup.survivors import Survivor, SurvivorRoute, distrust_branches
 from proconsul.net.stream import PeerInfo
 from proconsul.pki.agent_listings import listed_by_branch, sign_listing, verify_signatures
 from proconsul.server.membership_validation import well_formed
@@ -274,7 +274,7 @@ def test_a_rebuilt_server_takes_no_unsigned_rows_or_keys_from_a_branch(
     branch = Survivor(SurvivorRoute("dc3", ("10.0.0.3", 1)), OWN.key_id, lies, GossipKeys(("k",)))
     copy = record(sign_listing(PRIMARY_SIGNER, machine("s4", "dc4")))
     full = Survivor(SurvivorRoute("dc4", ("10.0.0.4", 1)), "key-s4", copy, GossipKeys(("k",)))
-    confined, trusted = confine_branches([branch, full], known, "dc1")
+    confined, trusted = distrust_branches([branch, full], known, "dc1")
     assert trusted is full
     assert confined.is_branch
     assert not confined.keys.keys
