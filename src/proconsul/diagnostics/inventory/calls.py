@@ -68,16 +68,16 @@ def _roles(now: Situation, route: CallRoute) -> tuple[dict[Place, str], set[Plac
     """Returns the role of each place, and the places that calls try while nothing fails."""
     roles: dict[Place, str] = {}
     preferred: set[Place] = set()
-    for branch in route.branches:
-        vacancies = intended_vacancies(branch, [now.vacancy(target) for target in branch])
+    for path in route.paths:
+        vacancies = intended_vacancies(path, [now.vacancy(target) for target in path])
         is_preferred = True
-        for target, vacancy in zip(branch, vacancies, strict=True):
+        for target, vacancy in zip(path, vacancies, strict=True):
             place = now.place(route, target)
             roles.setdefault(place, (vacancy or "skipped") if place.healthy == 0 else "standby")
             if is_preferred:
                 preferred.add(place)
                 is_preferred = vacancy is not None
-        if used := now.arrival(route, branch):
+        if used := now.arrival(route, path):
             roles[used] = "used"
     return roles, preferred
 

@@ -76,11 +76,11 @@ def impact(inventory: Inventory, links: Links, last_known: Mapping[str, Sequence
 
 
 def _cut_calls(now: Situation, route: CallRoute, links: Links) -> Iterator[CutCall]:
-    """A branch is affected if a target behind a link comes before its first usable one."""
-    for branch in route.branches:
+    """A path is affected if a target behind a link comes before its first usable one."""
+    for path in route.paths:
         cut = ""
         instead = ""
-        for target in branch:
+        for target in path:
             if target.datacenter != route.origin and (route.origin, target.datacenter) in links:
                 cut = cut or target.datacenter
             elif (place := now.place(route, target)).healthy != 0:

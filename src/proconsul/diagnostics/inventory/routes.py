@@ -61,8 +61,8 @@ class CallRoute(NamedTuple):
     origin: str
     wanted: Wanted
     callers: InstanceList
-    branches: list[list[DiscoveryTarget]]
-    """Routers and splitters make several branches. Each has its targets in the order of failover."""
+    paths: list[list[DiscoveryTarget]]
+    """Routers and splitters make several paths. Each has its targets in the order of failover."""
     query: ServiceQuery | None = None
     protocol: str = ""
 
@@ -72,7 +72,7 @@ class CallRoute(NamedTuple):
 
 
 def dns_route(origin: DatacenterFacts, service: str) -> CallRoute:
-    """Returns the route of a service's DNS name. It has no branches unless the name fails over."""
+    """Returns the route of a service's DNS name. It has no paths unless the name fails over."""
     others = dns_failover(
         service, ChainEntries.of(origin.entry, origin.roles), origin.ranking, origin.name
     )
@@ -178,13 +178,13 @@ class Routes:
         return routes
 
     def follow(self, origin: DatacenterFacts, wanted: Wanted, callers: InstanceList) -> CallRoute:
-        """Returns one route. It has no branches if it cannot be followed."""
+        """Returns one route. It has no paths if it cannot be followed."""
         self._inventory.check_budget()
         route = CallRoute(origin.name, wanted, callers, [])
         if wanted.peer:  # our config entries do not apply to a peer's service
             mode = catalog.MeshGatewayConfig(wanted.gateway_mode)
             target = DiscoveryTarget(service=wanted.name, peer=wanted.peer, mesh_gateway=mode)
-            return route._replace(branches=[[target]])
+            return route._replace(paths=[[target]])
         try:
             return self._by_query(origin, route) if wanted.is_query else _by_chain(origin, route)
         except ProconsulError as error:
@@ -214,7 +214,7 @@ class Routes:
             )
             for place in (first, *query.service.failover.among(home.nearest, may_serve))
         ]
-        return route._replace(branches=[targets], query=query.service)
+        return route._replace(paths=[targets], query=query.service)
 
     def _resolved(self, home: DatacenterFacts, name: str) -> PreparedQuery | None:
         if query := home.queries.get(go_lower(name)):
@@ -246,5 +246,5 @@ def _by_chain(origin: DatacenterFacts, route: CallRoute) -> CallRoute:
         reached.update(step.next_node for step in node.routes or ())
         reached.update(split.next_node for split in node.splits or () if split.weight)
     resolvers = [node.resolver for key, node in nodes.items() if node.resolver and key in reached]
-    branches = [[targets[key] for key in failover_order(resolver)] for resolver in resolvers]
-    return route._replace(branches=branches, protocol=chain.protocol)
+    paths = [[targets[key] for key in failover_order(resolver)] for resolver in resolvers]
+    return route._replace(paths=paths, protocol=chain.protocol)

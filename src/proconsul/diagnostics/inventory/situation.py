@@ -137,8 +137,8 @@ class Situation:
             can_leave and self.is_exposed(other) and bool(self.next_hop(origin, other))
         )
 
-    def arrival(self, route: CallRoute, branch: Sequence[DiscoveryTarget]) -> Place | None:
-        """Returns the place that gets the calls of one branch, or None if they fail."""
+    def arrival(self, route: CallRoute, path: Sequence[DiscoveryTarget]) -> Place | None:
+        """Returns the place that gets the calls of one path, or None if they fail."""
         if route.query is not None and not self.can_query(route.origin, route.wanted.datacenter):
             return None
 
@@ -147,7 +147,7 @@ class Situation:
                 route.origin, target.datacenter
             )
 
-        for target in sorted(branch, key=is_last_resort):
+        for target in sorted(path, key=is_last_resort):
             place = self.place(route, target)
             if place.healthy != 0:
                 return place

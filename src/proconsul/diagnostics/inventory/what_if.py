@@ -150,9 +150,9 @@ class _Comparison:
             routes += self.routes.of_queries(origin, names)
             routes += [dns_route(origin, name) for name in names if origin.ranking]
             for route in routes:
-                for branch in route.branches:
-                    before = self.now.arrival(route, branch)
-                    after = self.then.arrival(route, branch)
+                for path in route.paths:
+                    before = self.now.arrival(route, path)
+                    after = self.then.arrival(route, path)
                     if before is not None and before != after:
                         changed |= dict.fromkeys(self._affected(route, before, after))
         return sorted(
@@ -236,8 +236,8 @@ class _Comparison:
             return [Place(name, "", nearest, counts[nearest]) for nearest in healthy[:1]]
         route = self.routes.follow(home, Wanted(name, home.name, gateway_mode="none"), [])
         places = []
-        for branch in route.branches:
-            place = self.then.arrival(route, branch)
-            if place is not None and go_lower(branch[0].service) == go_lower(name):
+        for path in route.paths:
+            place = self.then.arrival(route, path)
+            if place is not None and go_lower(path[0].service) == go_lower(name):
                 places.append(place)
         return places

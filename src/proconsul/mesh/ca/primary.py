@@ -96,7 +96,7 @@ async def sign_with_root(authority: CertificateAuthority, root_id: str) -> None:
     async with authority.changing:
         active = authority.active_root()
         provider = authority.provider()
-        if active.id != root_id or not provider.is_primary:
+        if active.id != root_id or not provider.has_own_root:
             return
         if provider.root_pem.strip() != active.root_cert.strip():
             raise CaError("this datacenter has no key under the active root yet")

@@ -71,8 +71,8 @@ class CaProvider(Struct, frozen=True):
     context: ServerContext
     config: AuthorityConfig
     trust: SigningId
-    is_primary: bool
-    """True if the datacenter has a root of its own, as a branch does, too."""
+    has_own_root: bool
+    """True in the primary and in a branch."""
     vault_keys: VaultKeys
     """Every provider needs them, because the previous signer may be in Vault."""
 
@@ -82,7 +82,7 @@ class CaProvider(Struct, frozen=True):
         connect = self.context.store.connect
         typed = connect.provider_state(self._typed_id)
         root = connect.active_root().value
-        is_in_use = self.is_primary and typed and root and typed.root_in([root])
+        is_in_use = self.has_own_root and typed and root and typed.root_in([root])
         return self._typed_id if is_in_use else self._state_id()
 
     @property
@@ -92,7 +92,7 @@ class CaProvider(Struct, frozen=True):
 
     def _state_id(self, *key_type: str) -> str:
         config = self.config
-        role = str(self.is_primary).lower()
+        role = str(self.has_own_root).lower()
         what = ",".join((config.private_key, config.root_cert, *key_type, role))
         return hashlib.sha256(what.encode()).digest().hex(":")
 
@@ -118,7 +118,7 @@ class CaProvider(Struct, frozen=True):
         state = self.state
         if state is None:
             return ""
-        return state.signing_cert if self.is_primary else state.intermediate_cert
+        return state.signing_cert if self.has_own_root else state.intermediate_cert
 
     async def prepared(self) -> Self:
         """Returns the provider, ready for use with new settings. Raises `ProconsulError`."""
@@ -150,7 +150,7 @@ class CaProvider(Struct, frozen=True):
         """
         if self.state is not None and self.state.intermediate_cert:
             # Earlier versions mistook the intermediate's key for the root's when the role changed.
-            await self.save(replace(self.state, id=replace(self, is_primary=False).id))
+            await self.save(replace(self.state, id=replace(self, has_own_root=False).id))
             await self.forget()
         if self.state is not None:
             if self.id == self._typed_id:  # Consul 1.8 does not look there
@@ -227,7 +227,7 @@ class CaProvider(Struct, frozen=True):
         states = self.context.store.connect.signing_states()
         has_vault = any(state.in_vault for state in states)
         for state in states:
-            is_previous = has_vault or state.is_retired or state.is_delegated == self.is_primary
+            is_previous = has_vault or state.is_retired or state.is_delegated == self.has_own_root
             if state.id != self.id and is_previous:
                 await self.delete_state(state.id)
 

@@ -132,7 +132,7 @@ def _refuse_new_key_type(authority: CertificateAuthority, config: ca.CAConfigura
     """Raises `CaError` if the type of key changes, but the root in Vault would stay as it is."""
     before = authority.vault_provider()
     vault = parse_vault(config.config)
-    if before is None or not before.is_primary or not before.root:
+    if before is None or not before.has_own_root or not before.root:
         return
     root = authority.active_root()
     wanted = ca_config.parse(config.config).key_type

@@ -45,16 +45,16 @@ class VaultProvider(CaProvider, frozen=True):
         mount = self.vault.intermediate
         config = self.config
         place = f"{self.vault.access.address},{mount.namespace},{mount.path}"
-        root = self.root.strip() if self.is_primary else ""
+        root = self.root.strip() if self.has_own_root else ""
         what = f"{place},{config.private_key_type},{config.private_key_bits},{root}"
-        prefix = ca.VAULT_PRIMARY_STATE if self.is_primary else ca.VAULT_STATE
+        prefix = ca.VAULT_PRIMARY_STATE if self.has_own_root else ca.VAULT_STATE
         return prefix + hashlib.sha256(what.encode()).hexdigest()
 
     @override
     async def prepared(self) -> Self:
         await self.vault_keys.client(self.vault.access).renew_token()
         await self._prepare_intermediate_mount()
-        if not self.is_primary:
+        if not self.has_own_root:
             return self
         return replace(self, root=await self.read_root() or await self.generate_root())
 

@@ -52,7 +52,7 @@ async def maintain_keys(authority: CertificateAuthority) -> float:
     """Replaces an intermediate that is missing or due, and deletes unused keys."""
     await authority.vault_keys.delete_retired()
     if provider := authority.vault_provider():
-        if provider.is_primary:
+        if provider.has_own_root:
             async with authority.changing:
                 await _maintain_primary(authority)
         elif not await provider.has_key():
@@ -62,7 +62,7 @@ async def maintain_keys(authority: CertificateAuthority) -> float:
 
 async def _maintain_primary(authority: CertificateAuthority) -> None:
     provider = authority.vault_provider()
-    if provider is None or not provider.is_primary:
+    if provider is None or not provider.has_own_root:
         return
     root = await provider.read_root()
     signer = authority.signer()

@@ -244,3 +244,11 @@ def test_no_response_reveals_that_something_was_hidden() -> None:
 @pytest.mark.parametrize("name", ["partition", "sameness-group"])
 def test_places_that_do_not_exist_are_refused(name: str) -> None:
     assert get(make()[0], f"/v1/health/service/web?{name}=x").status == 400
+
+
+@pytest.mark.parametrize("command", ["remove", "confine"])
+async def test_a_malformed_keep_connections_is_refused_and_closes_nothing(command: str) -> None:
+    api, agent = make()
+    target = f"/v1/operator/federation/{command}/dc2?keep-connections=True"
+    assert (await send_request(api, "PUT", target)).status == 400
+    assert not agent.calls

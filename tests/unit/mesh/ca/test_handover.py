@@ -160,7 +160,7 @@ async def test_an_intermediate_that_was_mistaken_for_the_root_is_repaired() -> N
     members = _, dc2, _ = await federation()
     provider = dc2.ca.provider()
     assert provider.state is not None
-    await provider.save(replace(provider.state, id=replace(provider, is_primary=True).id))
+    await provider.save(replace(provider.state, id=replace(provider, has_own_root=True).id))
     await provider.forget()
     await promote(dc2, members)
 
