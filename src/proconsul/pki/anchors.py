@@ -12,13 +12,14 @@ from functools import lru_cache
 
 from cryptography import x509
 from cryptography.hazmat.primitives import hashes
-from cryptography.hazmat.primitives.asymmetric import ec
+from cryptography.hazmat.primitives.asymmetric import ec, rsa
 
 from proconsul.domain.mesh.ca.anchors import AnchorSet, MeshAnchors, holder_domain
 from proconsul.domain.mesh.ca.config import KEY_BITS_MAX
 from proconsul.pki.ca import holder_subject, key_usage, new_builder
 from proconsul.pki.certificates import (
     CertificateError,
+    PrivateKey,
     is_authority,
     load_certificate,
     pem_of,
@@ -27,6 +28,7 @@ from proconsul.pki.certificates import (
 )
 
 _CURVES = (ec.SECP224R1, ec.SECP256R1, ec.SECP384R1, ec.SECP521R1)
+_ALL_MARKERS = frozenset({"", ".invalid"})
 _UNUSABLE = (CertificateError, ValueError, TypeError, x509.ExtensionNotFound)
 
 
@@ -48,6 +50,22 @@ def bundle(anchors: AnchorSet) -> str:
             with suppress(*_UNUSABLE):
                 pems.append(_constrained(load_certificate(pem), excluded, anchor.signs_only_leaves))
     return "".join(pems)
+
+
+def permits_markers(chain_pem: str) -> bool:
+    """Returns False if the name constraints of a CA forbid the email addresses that mark its leaves."""
+    for pem in readable_certificates([chain_pem]):
+        for value in (extension.value for extension in load_certificate(pem).extensions):
+            if isinstance(value, x509.NameConstraints):
+                permitted = _email_subtrees(value.permitted_subtrees) or _ALL_MARKERS
+                excluded = _email_subtrees(value.excluded_subtrees)
+                if excluded & _ALL_MARKERS or not permitted & _ALL_MARKERS:
+                    return False
+    return True
+
+
+def _email_subtrees(names: list[x509.GeneralName] | None) -> frozenset[str]:
+    return frozenset(name.value for name in names or () if isinstance(name, x509.RFC822Name))
 
 
 def is_safe_anchor(pem: str) -> bool:
@@ -114,6 +132,15 @@ def _constrained(
         excluded = [*excluded, x509.DirectoryName(x509.Name([]))]
     if permitted or excluded:
         constraints = x509.NameConstraints(permitted, excluded or None)
-        builder = builder.add_extension(constraints, critical=True)
-    placeholder = ec.derive_private_key(1, ec.SECP256R1())
-    return pem_of(builder.sign(placeholder, hashes.SHA256()))
+        # Go would refuse the whole anchor for a critical constraint on subjects.
+        builder = builder.add_extension(constraints, critical=False)
+    is_elliptic = isinstance(public_key_of(original), ec.EllipticCurvePublicKey)
+    return pem_of(builder.sign(_placeholder(is_elliptic), hashes.SHA256()))
+
+
+@lru_cache(maxsize=2)
+def _placeholder(is_elliptic: bool) -> PrivateKey:
+    """Returns any key. For OpenSSL, a self-signed certificate has a signature of its own key's type."""
+    if is_elliptic:
+        return ec.derive_private_key(1, ec.SECP256R1())
+    return rsa.generate_private_key(65537, 2048)

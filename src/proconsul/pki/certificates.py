@@ -120,10 +120,11 @@ def readable_certificates(pems: Iterable[str]) -> list[str]:
 def is_anchored(roots_pem: str) -> bool:
     """Returns True if the text has certificates, and also the issuer of each of them."""
     try:
-        roots = list(map(load_certificate, _CERTIFICATE.findall(roots_pem)))
-    except CertificateError:
+        # Constrained anchors may exceed the limits of `load_certificate`.
+        roots = x509.load_pem_x509_certificates(roots_pem.encode())
+        return {root.issuer for root in roots} <= {root.subject for root in roots}
+    except _UNREADABLE:
         return False
-    return bool(roots) and {root.issuer for root in roots} <= {root.subject for root in roots}
 
 
 def load_key(pem: str) -> PrivateKey:

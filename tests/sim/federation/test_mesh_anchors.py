@@ -6,14 +6,18 @@ import asyncio
 from collections.abc import Iterator
 from contextlib import contextmanager
 from dataclasses import replace
+from unittest.mock import Mock
 
 import pytest
 
+from proconsul.domain.federation.exclusions import marker_of
 from proconsul.domain.mesh.ca.types import CASignRequest, Requester
 from proconsul.mesh.envoy.names import datacenter_hint, source_hint
+from proconsul.mesh.proxycfg import fetch
+from proconsul.mesh.proxycfg.queries import ProxyQueries, ProxyQuery
 from proconsul.pki.agent_ca import new_key
 from proconsul.pki.ca import authority_request, holder_of
-from proconsul.pki.certificates import load_key
+from proconsul.pki.certificates import load_certificate, load_key
 from proconsul.rpc import methods
 from tests.sim.federation.layouts import (
     clients_in_both,
@@ -191,6 +195,49 @@ def test_a_revocation_ends_the_calls_of_one_machine_everywhere(
     assert not is_authorized(leaf.serial_number)
     assert is_authorized(stolen_leaf(honest).serial_number)
     assert c1.get("/v1/agent/connect/ca/anchors")["Cutoffs"] == (0 if option else 1)
+
+
+@pytest.mark.slow
+@starts_from(two_datacenters)
+def test_the_leaf_of_a_dataplane_does_not_name_its_server(federation: Federation) -> None:
+    s1 = federation["s1"]
+    (server,) = s1.agent.core.server.context.membership.current.members("dc1")
+
+    def names_server(common: Mock | None) -> bool:
+        queries = ProxyQueries("dc1", Mock(), s1.agent.connect.leaves, Mock(), common)
+        leaf = s1.wait(fetch.leaf(ProxyQuery(queries, federation.token), "web", ()), unit="agent")
+        return marker_of(server).encode() in load_certificate(leaf.chain_pem).tbs_certificate_bytes
+
+    assert names_server(None)
+    assert not names_server(Mock())
+
+
+@pytest.mark.extended
+@pytest.mark.parametrize(
+    ("robbed", "rotating", "source"),
+    [
+        pytest.param("dc1", "s1", "payments", marks=starts_from(two_datacenters)),
+        pytest.param("dc2", "s1", "payments", marks=starts_from(two_datacenters)),
+        pytest.param("dc2", "t1", "dc:dc2/payments", marks=starts_from(hub_and_branch)),
+    ],
+)
+def test_a_new_root_ends_the_signing_key_of_a_revoked_server(
+    federation: Federation, robbed: str, rotating: str, source: str
+) -> None:
+    s1 = federation["s1"]
+    payments, db = deploy(federation["t1"], s1, source)
+    till = AddedService(federation["t1"], "till")
+    s1.run("intention create payments till")
+    stolen = federation.add(robbed, "x1", "server")
+    forged = stolen_signer(stolen).leaf("payments", datacenter="dc2")
+    hint = datacenter_hint("dc2")
+    s1.run(f"machines revoke {robbed}/x1")
+    stolen.power_off()
+    federation.until(lambda: all(HeldCall(forged, callee, hint) for callee in (db, till)))
+    with without_failures(payments, db):
+        rotate(federation[rotating])
+        federation.sleep(6 * 60)
+    assert not any(HeldCall(forged, callee, hint) for callee in (db, till))
 
 
 @pytest.mark.extended

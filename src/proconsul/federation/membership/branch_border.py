@@ -9,7 +9,8 @@ from itertools import islice
 
 from proconsul.domain.errors import DomainError
 from proconsul.domain.federation.branch_rows import reported_by, view_for
-from proconsul.domain.federation.membership import Membership
+from proconsul.domain.federation.membership import Membership, Revocation, Revoked, Row
+from proconsul.domain.federation.mesh_trust import BranchRoots
 from proconsul.federation.membership.branch_authority import signed_updates
 from proconsul.federation.membership.protocol import Summary
 from proconsul.server.membership import MembershipTracker
@@ -23,6 +24,9 @@ BATCH_ROWS_MAX = 32
 BATCHES_PER_S = 0.1
 """Each batch of new rows costs an exchange with every other datacenter."""
 BATCHES_BURST = 40
+ROOT_CHANGES_PER_S = 1 / 600
+"""Each change of a branch's roots is sent to every proxy of the federation."""
+ROOT_CHANGES_BURST = 12
 BYTES_PER_S = 64 << 10
 BYTES_BURST = 8 << 20
 TRANSFER_BYTES = 64 << 10
@@ -39,6 +43,9 @@ class BranchBorder:
         """By branch, for `_digested`. The views themselves would need too much memory."""
         self._batches = defaultdict[str, TokenBucket](
             lambda: TokenBucket(BATCHES_PER_S, BATCHES_BURST)
+        )
+        self._root_changes = defaultdict[str, TokenBucket](
+            lambda: TokenBucket(ROOT_CHANGES_PER_S, ROOT_CHANGES_BURST)
         )
         self._bytes = defaultdict[str, TokenBucket](lambda: TokenBucket(BYTES_PER_S, BYTES_BURST))
         self._warnings = LogDeduplicator()
@@ -67,7 +74,12 @@ class BranchBorder:
         is_primary = policy.datacenter == policy.primary_datacenter
         own = reported_by(membership.current, branch, updates, is_primary=is_primary)
         now = asyncio.get_running_loop().time()
-        batch = list(islice(own, BATCH_ROWS_MAX))
+        root_changes = self._root_changes[membership.roles.holder(branch)]
+        batch = [
+            row
+            for row in islice(own, BATCH_ROWS_MAX)
+            if not _rewrites_anchors(membership.current, row) or root_changes.take(now)
+        ]
         if batch and self._batches[branch].take(now):
             membership.learn_from(branch, Membership.of(*batch))
         missing = sum(
@@ -79,3 +91,10 @@ class BranchBorder:
                 "machines of a branch are invalid, or exceed its rate or its quota; see"
                 " docs/how-to/branches.md: datacenter=%s machines=%d", branch, missing,
             )  # fmt: skip
+
+
+def _rewrites_anchors(record: Membership, row: Row) -> bool:
+    """Returns True for changes that no quota bounds. The anchors list revoked keys by their time."""
+    if isinstance(row, Revocation):
+        return row.kind is Revoked.KEY and row.id in record.revocations
+    return isinstance(row, BranchRoots)

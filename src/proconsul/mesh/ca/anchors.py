@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 from collections import Counter, defaultdict
 from collections.abc import Collection, Iterator, Sequence
 
@@ -24,7 +25,12 @@ from proconsul.pki.ca import holder_of
 from proconsul.pki.certificates import facts_of
 from proconsul.server.context import ServerContext
 from proconsul.state.store import Store
-from proconsul.state.watch import QueryResult
+from proconsul.state.watch import QueryResult, Watch, WatchRegistry
+from proconsul.util.errors import ProconsulError
+
+_ANCHORS = "anchors"
+_INCARNATION_STEP = 1 << 16
+"""It exceeds the revoked machines of a branch, so that a successor's cutoffs are higher."""
 
 
 class AnchorSources(Struct, frozen=True):
@@ -50,6 +56,27 @@ class AnchorView:
         self._generation = 0
         self._index = 0
         self._anchors = MeshAnchors()
+        self._waiting = WatchRegistry()
+        self._is_watching = False
+
+    def blocking_query(self) -> QueryResult[MeshAnchors]:
+        """Returns the anchors with a watch for only their changes. Records change with every enrolment."""
+        index, anchors, watch = self.query()
+        if not self._is_watching:
+            self._is_watching = True
+            watch.add(self._on_commit)
+        return QueryResult(index, anchors, Watch(self._waiting, (_ANCHORS,)))
+
+    def _on_commit(self) -> None:
+        asyncio.get_running_loop().call_soon(self._recheck)
+
+    def _recheck(self) -> None:
+        """Evaluates a change of the state once for all blocking queries. They report an error themselves."""
+        self._is_watching = False
+        try:
+            self.blocking_query()
+        except ProconsulError:
+            self._waiting.fire_all()
 
     def query(self) -> QueryResult[MeshAnchors]:
         """Returns the present anchors. The record's changes wake the watch once they are in Raft."""
@@ -63,6 +90,7 @@ class AnchorView:
             anchors = anchors_of(self._sources(record, *roots.value))
             if anchors != self._anchors or watch.generation != self._generation:
                 self._index = max(index, self._index + 1)
+                self._waiting.fire_all()
             self._anchors = anchors
             self._generation = watch.generation
             self._version = version
@@ -96,8 +124,7 @@ def anchors_of(sources: AnchorSources) -> MeshAnchors:
         name = machine.datacenter
         has_been_confined = (roles.confined or {}).get(name, -1) >= machine.incarnation
         by_branch[name if has_been_confined else ""].append(machine)
-    tolerated = _own_holders(sources)
-    removed = exclusions.removed_holders(roles) - tolerated
+    removed = _removed_holders(record, here)
     excluded = removed.union(map(roles.holder, roles.branches - {here}))
 
     def of_branch(name: str, certificates: Sequence[str]) -> AnchorSet:
@@ -128,7 +155,9 @@ def anchors_of(sources: AnchorSources) -> MeshAnchors:
             datacenters=len(cut_off) + len(cut_off.intersection(sources.suspects.settled)),
             services=dict(exclusions.revoked_services(record, revoked)),
             branches={
-                name: len(exclusions.cut_machines(record, by_branch[name])) for name in others
+                name: roles.incarnation(name) * _INCARNATION_STEP
+                + len(exclusions.cut_machines(record, by_branch[name]))
+                for name in others
             },
             at_gateways=sources.has_gateways,
         ),
@@ -158,13 +187,15 @@ def _published(record: Membership, branch: str) -> tuple[str, ...]:
     return row.certificates if row and record.roles.admits(branch, row.incarnation) else ()
 
 
-def _own_holders(sources: AnchorSources) -> set[str]:
-    """Returns the incarnations whose leaves this datacenter's own proxies may have."""
-    roles = sources.record.roles
-    here = sources.datacenter
-    if not sources.record.machines:  # `remove -undo` admits the same running datacenter again.
-        return {name for name in exclusions.removed_holders(roles) if name.startswith(f"{here}.")}
-    return {roles.holder(here)}
+def _removed_holders(record: Membership, here: str) -> set[str]:
+    """Returns the removed incarnations, except for those whose leaves members may have."""
+    roles = record.roles
+    holders = exclusions.removed_holders(roles)
+    if record.machines:
+        return holders - {roles.holder(here)}
+    # Without the managed CA, `remove -undo` admits the same agents, and Consul keeps its intermediate.
+    others = roles.removed - {here}
+    return {holder for holder in holders if holder.rpartition(".")[0] in others}
 
 
 def _federation_anchors(sources: AnchorSources, excluded: Collection[str]) -> Iterator[TrustAnchor]:

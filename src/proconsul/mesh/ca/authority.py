@@ -9,6 +9,7 @@ from __future__ import annotations
 import asyncio
 import logging
 import uuid
+from collections.abc import Container
 
 from msgspec.structs import replace
 
@@ -243,8 +244,8 @@ class CertificateAuthority:
             except (ProconsulError, TimeoutError) as error:
                 log.error("error pruning CA roots: %s", error)
 
-    async def prune(self) -> None:
-        """Removes roots that were replaced so long ago that no valid leaf needs them, and expired chains."""
+    async def prune(self, unused_ids: Container[str] = ()) -> None:
+        """Removes expired chains, and inactive roots that are unused or older than every valid leaf."""
         async with self.changing:
             config = self.config
             if config is None:
@@ -253,7 +254,13 @@ class CertificateAuthority:
             roots = self.context.store.connect.roots().value
             now = self.context.unix_ns()
             in_use = signer.root_in(roots) if (signer := self.signer()) else None
-            kept = [root for root in roots if root is in_use or not _outlived(root, now - limit)]
+            kept = [
+                root
+                for root in roots
+                if root.active
+                or root is in_use
+                or not (root.id in unused_ids or 0 < root.rotated_out_ns < now - limit)
+            ]
             for root in roots:
                 if root not in kept:
                     log.info("pruning old unused root CA: id=%s", root.id)
@@ -262,10 +269,6 @@ class CertificateAuthority:
                 rows := [_without_expired(_clamped(root, now), own, now) for root in kept]
             ) != roots:
                 await self.set_roots(rows)
-
-
-def _outlived(root: ca.CARoot, before_ns: int) -> bool:
-    return not root.active and 0 < root.rotated_out_ns < before_ns
 
 
 def _clamped(root: ca.CARoot, now_ns: int) -> ca.CARoot:

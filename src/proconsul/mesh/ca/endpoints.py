@@ -23,6 +23,7 @@ from proconsul.domain.system_metadata import SERVER_TOKEN
 from proconsul.mesh.ca.anchors import AnchorView
 from proconsul.mesh.ca.authority import CertificateAuthority
 from proconsul.mesh.ca.branch import run_outside_primary
+from proconsul.mesh.ca.early_pruning import prune_early_forever
 from proconsul.mesh.ca.handover import hand_over_forever
 from proconsul.mesh.ca.primary import sign_with_root
 from proconsul.mesh.ca.provider import CaError
@@ -83,7 +84,9 @@ class ConnectCa:
     async def anchors(self, request: o.DCSpecificRequest, _call: Call) -> MeshAnchors:
         """Returns what our proxies trust."""
         self._enabled()
-        return await read(self._context, request, self._anchors.query, lambda found: found)
+        view = self._anchors
+        query = view.blocking_query if request.min_query_index else view.query
+        return await read(self._context, request, query, lambda found: found)
 
     async def get_configuration(
         self, _request: o.DCSpecificRequest, call: Call
@@ -242,6 +245,7 @@ def certificate_authority(context: ServerContext, tls: TlsContexts | None) -> Su
     }
     if context.config.agent_ca.enabled:
         routines["ca-record"] = partial(record_roots_forever, authority)
+        routines["ca-early-pruning"] = partial(prune_early_forever, authority)
         routines["ca-revoked"] = partial(publish_revoked_forever, context)
     return Subsystem(
         endpoints,

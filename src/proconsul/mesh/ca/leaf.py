@@ -20,7 +20,7 @@ from msgspec import Struct, field
 from msgspec.structs import replace
 
 from proconsul.domain.errors import CaNotReadyError, DomainError, RateLimitedError
-from proconsul.domain.mesh.ca.types import CASignRequest, IndexedCARoots, IssuedCert
+from proconsul.domain.mesh.ca.types import CASignRequest, IndexedCARoots, IssuedCert, Requester
 from proconsul.domain.options import DCSpecificRequest
 from proconsul.mesh.ca.leaf_request import LeafRequest, key_ids, signers, signing_request
 from proconsul.mesh.ca.roots import mesh_roots
@@ -272,10 +272,10 @@ class LeafManager:
             raise CaNotReadyError("cluster has no CA bootstrapped yet")
         request = entry.request
         key_pem, csr = await compute(signing_request, request, roots.trust_domain)
-        reply = await self._caller(
-            methods.CONNECT_CA_SIGN,
-            CASignRequest(datacenter=request.datacenter, csr=csr, token=request.token),
-        )
+        sign = CASignRequest(datacenter=request.datacenter, csr=csr, token=request.token)
+        if request.is_for_dataplane:
+            sign = replace(sign, requester=Requester(request.datacenter))
+        reply = await self._caller(methods.CONNECT_CA_SIGN, sign)
         signer, authorities = await compute(signers, reply.cert_pem)
         validity = reply.validity
         now = self._wall()

@@ -35,6 +35,8 @@ class LeafRequest:
     token: str = field(default="", repr=False)
     is_server: bool = False
     is_gateway: bool = False
+    is_for_dataplane: bool = False
+    """True if the proxy runs elsewhere. Its leaf then survives the revocation of this server (ADR 62)."""
 
     def identity(self, trust_domain: str) -> LeafId:
         """The name in the certificate. Raises `DomainError` if neither a service nor an agent is set."""

@@ -6,6 +6,9 @@ domain and datacenter, and a server's name only for a server.
 
 from __future__ import annotations
 
+import logging
+from functools import lru_cache
+
 from msgspec.structs import replace
 
 from proconsul.domain.base import raw_time
@@ -27,9 +30,12 @@ from proconsul.domain.mesh.gateways import services_behind
 from proconsul.mesh.ca.authority import CertificateAuthority
 from proconsul.mesh.ca.provider import NOT_INITIALIZED, CaError, UninitializedCaError
 from proconsul.pki import ca as x509
+from proconsul.pki.anchors import permits_markers
 from proconsul.pki.ca import LeafSubject
 from proconsul.pki.certificates import RequestedNames, facts_of, load_request, requested_names
 from proconsul.runtime.workers import compute
+
+log = logging.getLogger("proconsul.connect.ca")
 
 SECOND_NS = 1_000_000_000
 
@@ -118,6 +124,8 @@ class LeafSigner:
             if not root.id and authority.previous_signer():
                 # The key is from a snapshot, and its root was pruned since. Agents keep their leaves.
                 raise UninitializedCaError(NOT_INITIALIZED)
+            if markers and not _has_markers(signer.root_cert):
+                markers = ()
             subject = LeafSubject(
                 identity.common_name, identity.uri, names.dns, names.addresses, markers=markers
             )
@@ -148,6 +156,17 @@ class LeafSigner:
             create_index=int(index),
             modify_index=int(index),
         )
+
+
+@lru_cache(maxsize=8)
+def _has_markers(root_pem: str) -> bool:
+    """Returns True if the leaves under a root name their machines. Otherwise it warns, once for each root."""
+    if not (is_permitted := permits_markers(root_pem)):
+        log.warning(
+            "`machines revoke` cannot end the certificates of services, because of the name constraints"
+            " of the CA's root: use one that permits email addresses under .invalid"
+        )
+    return is_permitted
 
 
 def _plain_host(host: str) -> str:

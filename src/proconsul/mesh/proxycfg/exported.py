@@ -169,7 +169,12 @@ async def _exported(query: ProxyQuery) -> dict[str, frozenset[str]]:
 async def _leaf(query: ProxyQuery) -> Leaf:
     """Servers must federate through the gateway even while the CA signs nothing, so it is optional."""
     query.make_optional(FIRST_RESULT_S)
-    request = LeafRequest(query.datacenter, is_gateway=True, token=query.token)
+    request = LeafRequest(
+        query.datacenter,
+        is_gateway=True,
+        token=query.token,
+        is_for_dataplane=query.is_for_dataplane,
+    )
     issued = (await query.leaves.get(request, query.index)).cert
     query.index = max(issued.modify_index, 1)
     return Leaf(MESH_GATEWAY, issued.cert_pem, issued.private_key_pem)

@@ -109,7 +109,13 @@ def _proxy_trust(anchors: MeshAnchors) -> ProxyTrust:
 
 async def leaf(query: ProxyQuery, service: str, dns_names: tuple[str, ...]) -> Leaf:
     """Returns the certificate of a service."""
-    request = LeafRequest(query.datacenter, service, dns_names=dns_names, token=query.token)
+    request = LeafRequest(
+        query.datacenter,
+        service,
+        dns_names=dns_names,
+        token=query.token,
+        is_for_dataplane=query.is_for_dataplane,
+    )
     issued = (await query.leaves.get(request, query.index)).cert
     query.index = max(issued.modify_index, 1)
     return Leaf(service, issued.cert_pem, issued.private_key_pem)

@@ -123,6 +123,7 @@ class ProxyQuery:
         self._caller = queries.common.caller if token is None and queries.common else queries.caller
         self._tests_token = True
         self.is_common = token is None
+        self.is_for_dataplane = queries.common is not None
         self._backoff = Backoff(RETRY_S_MIN, RETRY_S_MAX)
         self._refusals = 0
         self.listeners: set[asyncio.Event] = set()

@@ -3,10 +3,13 @@
 from __future__ import annotations
 
 import asyncio
+import time
 from typing import Any
 from unittest.mock import Mock
 
 import pytest
+from cryptography import x509
+from cryptography.hazmat.primitives import hashes
 from msgspec import UNSET
 from msgspec.structs import replace
 
@@ -26,15 +29,20 @@ from proconsul.domain.federation.roles import Roles
 from proconsul.domain.federation.server_names import URI_PREFIX
 from proconsul.domain.federation.trust_policy import TrustPolicy
 from proconsul.domain.mesh.ca.anchors import (
+    AnchorSet,
     Cutoffs,
     MeshAnchors,
     SuspectRoots,
+    TrustAnchor,
+    machine_marker,
     marked_serial,
     serial_tag,
 )
+from proconsul.domain.mesh.ca.spiffe import SpiffeServiceId
 from proconsul.domain.mesh.ca.types import CARoot, IndexedCARoots, IssuedCert, Requester
 from proconsul.mesh.builtin_proxy.inbound import InboundListener
 from proconsul.mesh.ca.anchors import AnchorSources, anchors_of
+from proconsul.mesh.ca.early_pruning import RECENT_S, all_sign_under, has_revoked_server
 from proconsul.mesh.ca.provider import read_root
 from proconsul.mesh.ca.requesters import requester_of
 from proconsul.mesh.ca.suspects import with_expulsions, with_signers
@@ -43,8 +51,8 @@ from proconsul.mesh.envoy.caller_leases import CallerLeases
 from proconsul.mesh.envoy.leases import are_renewed
 from proconsul.net.stream import PeerInfo
 from proconsul.pki.anchors import bundle, local_bundle
-from proconsul.pki.ca import holder_of
-from proconsul.pki.certificates import facts_of
+from proconsul.pki.ca import LeafSubject, holder_of, leaf_request, new_builder
+from proconsul.pki.certificates import facts_of, is_anchored, load_certificate, load_key, pem_of
 from proconsul.server.membership_validation import well_formed
 from proconsul.telemetry.metrics import Metrics
 from tests.support.authority_support import Datacenter, accepted
@@ -88,10 +96,59 @@ def test_without_exclusions_proxies_get_the_roots_unchanged() -> None:
 )
 def test_an_expelled_holder_is_refused_everywhere_but_at_home(roles: Roles) -> None:
     forged = ROOT.intermediate("dc2.0").leaf("payments")
-    assert not passes(forged, anchors(roles))
+    assert not passes(forged, anchors(roles, MACHINE))
     assert passes(forged, anchors(roles, here="dc2"))
     for holder in ("dc2.1", "dc3.0", ""):
         assert passes(ROOT.intermediate(holder).leaf("payments"), anchors(roles))
+
+
+def test_an_undone_removal_admits_the_intermediate_that_consul_would_keep() -> None:
+    leaf = ROOT.intermediate("dc2.0").leaf("web")
+    admitted = [passes(leaf, anchors(Roles(removals={"dc2": count}))) for count in (1, 2, 3)]
+    assert admitted == [False, True, False]
+
+
+def test_openssl_takes_the_anchor_of_an_rsa_root_as_self_signed() -> None:
+    root = Signer.root("rsa", 2048)
+    found = anchors(*REVOKED, roots=[read_root(root.pem, "t")])
+    assert passes(root.leaf("web"), found)
+    assert not passes(root.leaf("web", exclusions.marker_of(MACHINE)), found)
+
+
+def test_the_largest_anchor_keeps_the_check_of_the_trust_domain() -> None:
+    markers = tuple(machine_marker("dc1.0", str(n)) for n in range(exclusions.MARKERS_MAX))
+    holders = tuple(f"shop{number}.0" for number in range(100))
+    assert is_anchored(bundle(AnchorSet((TrustAnchor(ROOT.pem),), holders, markers)))
+
+
+@pytest.mark.parametrize("permitted", [x509.RFC822Name("example.com"), x509.DNSName("example.com")])
+async def test_leaves_keep_to_the_name_constraints_of_an_operators_root(permitted: Any) -> None:
+    plain = load_certificate(ROOT.pem)
+    key = load_key(ROOT.key_pem)
+    validity = plain.not_valid_before_utc, plain.not_valid_after_utc
+    builder = new_builder(plain.subject, plain.subject, key.public_key(), 1, *validity)
+    for value in (
+        *(row.value for row in plain.extensions),
+        x509.NameConstraints([permitted], None),
+    ):
+        builder = builder.add_extension(value, critical=False)
+    dc1 = Datacenter(PrivateKey=ROOT.key_pem, RootCert=pem_of(builder.sign(key, hashes.SHA256())))
+    dc1.now_ns = time.time_ns()
+    await dc1.ca.initialize_primary()
+    web = SpiffeServiceId(dc1.ca.provider().trust.host, "default", "dc1", "web")
+    request = leaf_request(LeafSubject("web", web.uri), load_key(OTHER.key_pem))
+    leaf = await dc1.signer.sign(request, web, (exclusions.marker_of(MACHINE),))
+    assert accepted(leaf, OTHER.key_pem, dc1.roots_pem)
+    assert bool(serial_tag(leaf.serial_number)) == isinstance(permitted, x509.DNSName)
+
+
+def test_a_proxy_that_has_missed_a_removal_closes_the_predecessors_connections() -> None:
+    roles = Roles().with_branch("dc2")
+    successor = replace(roles, removals={"dc2": 2}).with_branch("dc2")
+    assert (
+        anchors(successor).cutoffs.branches["dc2"]
+        > anchors(roles, *REVOKED).cutoffs.branches["dc2"]
+    )
 
 
 def test_a_revoked_machine_is_refused_but_not_one_that_was_replaced() -> None:
@@ -101,6 +158,24 @@ def test_a_revoked_machine_is_refused_but_not_one_that_was_replaced() -> None:
     assert not passes(leaf, anchors(*REVOKED))
     assert anchors(*REVOKED, *names).cutoffs.services == {"web/x": 1}
     assert not anchors(*REVOKED, *names, exclusions.sparing(MACHINE)).cutoffs.services
+
+
+def test_only_a_recently_revoked_server_under_the_same_roots_shortens_their_life() -> None:
+    server = (replace(MACHINE, roles=("server",)), *REVOKED[1:])
+    of_branch = Membership.of(*server, Roles().with_branch("dc2"))
+    assert has_revoked_server(Membership.of(*server), "dc1", RECENT_S - 1)
+    assert not has_revoked_server(Membership.of(*server), "dc1", RECENT_S)
+    assert not has_revoked_server(Membership.of(*REVOKED), "dc1", 0)
+    assert has_revoked_server(of_branch, "dc2", 0)
+    assert not has_revoked_server(of_branch, "dc1", 0)
+
+
+def test_an_old_root_stays_while_a_datacenter_is_silent_or_signs_under_it() -> None:
+    moved = row(ROOT, ROOT.intermediate(), active=True)
+    behind = row(OTHER, OTHER.intermediate(), active=True)
+    waiting = [replace(moved, signing_key_id=behind.signing_key_id), replace(behind, active=False)]
+    assert all_sign_under(moved.id, [[moved], []])
+    assert not any(all_sign_under(moved.id, [[moved], rest]) for rest in (None, [behind], waiting))
 
 
 def test_a_serial_number_names_its_marker() -> None:

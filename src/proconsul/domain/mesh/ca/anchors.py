@@ -72,7 +72,7 @@ class Cutoffs(GoStruct, frozen=True):
     services: dict[str, int] = field(default_factory=dict)
     """The revoked machines that had a leaf of each service, by its folded name or `*`."""
     branches: dict[str, int] = field(default_factory=dict)
-    """The revoked machines of each other branch."""
+    """The removals and the revoked machines of each other branch."""
 
     @property
     def _of_everybody(self) -> int:

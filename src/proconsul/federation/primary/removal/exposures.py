@@ -185,7 +185,8 @@ def _shared_secrets(context: ServerContext, *, of_server: bool) -> Iterator[Expo
             "A signing key of the mesh's CA, which can make identities for any datacenter. Our proxies"
             " refuse that of a removed or confined datacenter, but not that of a single server or from"
             " an earlier release. Other software refuses none. Replace the root in the primary. The old"
-            " one is deleted after twice the LeafCertTTL.",
+            " one is deleted after twice the LeafCertTTL, or after about five minutes in the week after"
+            " the revocation of a server.",
             (
                 "proconsul connect ca get-config"
                 " | KEY=$(openssl ecparam -name prime256v1 -genkey -noout) jq '.Config += {PrivateKey:"
