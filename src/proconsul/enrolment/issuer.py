@@ -29,8 +29,8 @@ def to_issuer(context: ServerContext, request: RequestT) -> RequestT:
 
 
 def to_named_issuer(context: ServerContext, request: AddressedT) -> AddressedT:
-    """Routes like `to_issuer`, but lets an operator address the invitations that a branch has made."""
-    is_addressed = context.is_branch or context.membership.roles.is_branch(request.datacenter)
+    """Lets the named datacenter apply `to_issuer`, so that the centre reaches a branch's invitations."""
+    is_addressed = request.datacenter not in ("", context.datacenter)
     return request if is_addressed else to_issuer(context, request)
 
 
