@@ -23,6 +23,7 @@ from proconsul.domain.federation.membership import Revocation, Revoked
 from proconsul.domain.federation.recovery import RECOVERY
 from proconsul.domain.federation.roles import Roles
 from proconsul.domain.federation.topology import Topology
+from proconsul.domain.federation.withheld_entries import new_branch_warnings
 from proconsul.domain.system_metadata import Record
 from proconsul.enrolment import invitation_rules as rules
 from proconsul.enrolment.admission import admitting_roles
@@ -86,6 +87,8 @@ async def create(
     )
     warnings = _warnings(context, site) if SERVER in roles else ()
     warnings += tuple(_role_warnings(context.membership.roles, admitting, request))
+    if site.datacenter in admitting.branches - context.membership.roles.branches:
+        warnings += new_branch_warnings(context.store.tables.config_entries.values(), site.datacenter)
     await context.update_record(INVITATIONS, lambda _: invitation, invitation.id)
     await _revoke_planted(context, site.datacenter)
     await context.membership.commit(admitting)

@@ -108,6 +108,11 @@ def invite(parsed: Parsed) -> None:
         f"==> Invitation {created.id} admits {machines} to {datacenter} as"
         f" {' or '.join(created.roles)}, until {created.expires}. Keep it secret."
     )
+    if parsed["branch"]:
+        err(
+            f"==> {datacenter} is a branch. Allow its calls to other datacenters with"
+            f" `proconsul intention create dc:{datacenter}/SERVICE DESTINATION`."
+        )
     if created.services:
         err(f"==> They may run {', '.join(created.services)}.")
     for warning in created.warnings:

@@ -55,6 +55,8 @@ def _sections(target: str, report: Confinement, *, is_done: bool, cuts: bool) ->
         "Global tokens have other secrets there, so its programs and people need those:\n"
         f"  proconsul acl token read -self -branch {target}"
     )
+    for warning in report.warnings:
+        yield f"Warning: {printable(warning)}"
     if cuts and report.exposures:
         yield (
             "Envoy cannot tell its open connections from others, so a confinement closes ALL CONNECTIONS\n"

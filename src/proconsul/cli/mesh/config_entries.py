@@ -5,13 +5,14 @@ from __future__ import annotations
 import json
 from typing import TYPE_CHECKING, Any
 
-from proconsul.cli.command import NAMESPACED_FLAGS, command, connect, load_file, out
+from proconsul.cli.command import NAMESPACED_FLAGS, command, connect, err, load_file, out
 from proconsul.cli.mesh.disconnect import note_spared, restricted_sources
 from proconsul.client import calls
 from proconsul.client.call import required
 from proconsul.config.goflags import Parsed, bool_flag, string_flag, uint_flag
 from proconsul.domain.error_decoder import ProtocolConflictError
 from proconsul.util.command_errors import CommandError, error_prefix
+from proconsul.util.printable import printable
 
 if TYPE_CHECKING:
     from proconsul.domain.mesh.config_entries.kinds import ConfigEntry
@@ -55,12 +56,15 @@ def write(parsed: Parsed) -> None:
         body = to_json(_view(entry))
         restricted = restricted_sources(client, json.loads(body))
         try:
-            is_written = client.config.put(body, cas=cas)
+            response = client.send(calls.config.put(body, cas=cas))
+            is_written = response.result()
         except ProtocolConflictError as error:
             raise CommandError(f"{error}\n{_PROTOCOL_REMEDY}") from None
     if not is_written:
         raise CommandError(f"Config entry not updated: {named}")
     out(f"Config entry written: {named}")
+    if warning := response.headers.get("x-proconsul-warning"):
+        err(f"Warning: {printable(warning)}")
     note_spared(restricted, entry.name)
 
 

@@ -14,6 +14,7 @@ from proconsul.domain.catalog.types import CONNECT_PROXY, TERMINATING_GATEWAY, N
 from proconsul.domain.diagnosis.causes import intentions
 from proconsul.domain.error_decoder import is_error
 from proconsul.domain.errors import AccessDeniedError
+from proconsul.domain.federation.branch_entries import WITHHELD
 from proconsul.domain.federation.remedies import Remedy
 from proconsul.domain.mesh import requests as mesh_requests
 from proconsul.domain.mesh.config_entries.intention_permissions import (
@@ -69,6 +70,11 @@ def intention_hop(
     if deciding.source_name not in (source, ixn.WILDCARD):
         reason = f"{name} denies the call, because it restricts another spelling of {source}."
         return hop.fails(intentions.OTHER_SPELLING.found(reason))
+    if deciding.description == WITHHELD:
+        if hop.datacenter != datacenter:
+            return hop.unknown(intentions.CENTRE_DECIDES.found(datacenter=facts.call.datacenter))
+        reason = f"{name} denies the call, because its conditions are withheld from this branch."
+        return hop.fails(intentions.WITHHELD.found(reason, datacenter=datacenter))
     if condition := deciding.unsupported_condition:
         reason = f"{name} denies the call, because proconsul cannot evaluate its {condition}."
         return hop.fails(intentions.UNSUPPORTED.found(reason, values={"condition": condition}))
@@ -86,6 +92,12 @@ def intention_hop(
         return hop.fails(intentions.DENIED.found(f"{name} denies the call.", remedy=remedy))
     hop = _by_permissions(hop, name, grant)
     return hop if hop.verdict is Verdict.FAILS else _if_http(facts, hop, service, proxies)
+
+
+def starts_in_branch(facts: Facts) -> bool:
+    """Returns True if the caller is in a branch. Servers name the branches along with intentions."""
+    found = _matches(facts, facts.call.destination, facts.call.datacenter).response
+    return bool(found and facts.call.datacenter in (found.branches or ()))
 
 
 def _matches(facts: Facts, service: str, datacenter: str) -> Fact:

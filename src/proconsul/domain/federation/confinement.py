@@ -28,6 +28,8 @@ class Confinement(GoStruct, frozen=True):
     unconfirmed: tuple[str, ...] = ()
     """The datacenters that did not respond. They follow when they can be reached."""
     exposures: tuple[Exposure, ...] = ()
+    warnings: tuple[str, ...] = ()
+    """Sentences about the config entries that no longer apply there."""
 
 
 class Obstacles(GoStruct, frozen=True):

@@ -15,11 +15,11 @@ from msgspec import UNSET
 from proconsul.domain.acl import requests as r
 from proconsul.domain.acl import types as t
 from proconsul.domain.errors import AclDisabledError, PermissionDeniedError
+from proconsul.domain.federation.branch_entries import entry_for, intention_for
 from proconsul.domain.mesh.config_entries.messages import IndexedGenericConfigEntries
 from proconsul.domain.mesh.intentions import types as ixn
 from proconsul.domain.options import DCSpecificRequest, QueryOptions
 from proconsul.federation.branch_copies.captured_tokens import derive_captured_tokens
-from proconsul.federation.branch_copies.entries import entry_for, intention_for
 from proconsul.rpc import methods
 from proconsul.rpc.methods.branches import ServerGeneration
 from proconsul.rpc.methods.operator import RaftStatsRequest

@@ -13,6 +13,7 @@ from proconsul.domain.catalog.kubernetes import ANY_NODE
 from proconsul.domain.enrolment.agent_ca import Phase, RotateRequest
 from proconsul.domain.federation.confinement import Confinement, ConfineRequest, Obstacles
 from proconsul.domain.federation.membership import Membership
+from proconsul.domain.federation.withheld_entries import new_branch_warnings
 from proconsul.domain.options import DCSpecificRequest
 from proconsul.enrolment import tokens
 from proconsul.enrolment.admission import with_relayed_branch
@@ -104,6 +105,7 @@ class _Confinements:
             tokens=sum(row.datacenter == target for row in stored.values()),
             starts_rotation=is_new and record.trust.phase is Phase.STABLE,
             unconfirmed=checked.unchecked,
+            warnings=new_branch_warnings(context.store.tables.config_entries.values(), target),
         )
 
     async def _apply(self, request: ConfineRequest, plan: Confinement) -> Confinement:

@@ -6,6 +6,8 @@ from msgspec.structs import replace
 
 from proconsul.domain.codec.json_view import json_view
 from proconsul.domain.errors import UnknownKindError
+from proconsul.domain.federation.promotion import RolesRequest
+from proconsul.domain.federation.withheld_entries import may_need_warning, write_warning
 from proconsul.domain.golang.parse import parse_json, with_floats
 from proconsul.domain.golang.weak_decode import WeakDecodeError
 from proconsul.domain.mesh.config_entries import kinds as c
@@ -33,6 +35,7 @@ from proconsul.rpc import methods
 from proconsul.rpc.filters import load_filter
 from proconsul.runtime.scheduler import run_steps
 from proconsul.util import unsupported
+from proconsul.util.errors import ProconsulError
 from proconsul.util.gocase import go_lower
 from proconsul.util.goquote import go_quote
 
@@ -45,9 +48,20 @@ async def apply(api: HttpApi, req: ApiRequest) -> Response:
     if req.first("cas"):
         op = c.UPSERT_CAS
         entry = replace(entry, modify_index=req.uint64("cas"))
-    return api.json(
-        req, await api.agent.rpc(methods.CONFIG_ENTRY_APPLY, _request(api, req, op, entry))
-    )
+    is_written = await api.agent.rpc(methods.CONFIG_ENTRY_APPLY, _request(api, req, op, entry))
+    return api.json(req, is_written, await _warning_header(api, entry) if is_written else b"")
+
+
+async def _warning_header(api: HttpApi, entry: c.ConfigEntry) -> bytes:
+    """Returns a header line if the entry does not apply fully in a branch."""
+    if not (api.config.agent_ca.enabled and may_need_warning(entry)):
+        return b""
+    try:
+        known = await api.agent.rpc(methods.FEDERATION_ROLES, RolesRequest())
+    except (ProconsulError, TimeoutError):  # The write itself has succeeded.
+        return b""
+    warning = write_warning(entry, known.roles.branches)
+    return b"X-Proconsul-Warning: %s\r\n" % warning.encode("unicode_escape") if warning else b""
 
 
 def _entry(body: bytes) -> c.ConfigEntry:

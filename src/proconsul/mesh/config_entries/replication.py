@@ -26,6 +26,7 @@ from proconsul.domain.mesh.config_entries.opaque import OPAQUE_KINDS
 from proconsul.domain.options import DCSpecificRequest
 from proconsul.domain.requirements import unsupported_fields_in
 from proconsul.mesh.config_entries.intentions import commit_entry
+from proconsul.mesh.config_entries.own_protocols import overridden
 from proconsul.mesh.config_entries.transition import EntryOperation, content, key_of, plan
 from proconsul.rpc import methods
 from proconsul.server.context import ServerContext
@@ -78,7 +79,8 @@ class ConfigEntryReplica:
         """
         stored = self._context.store.config_entries
         if self._context.is_branch:
-            rows = self._with_own_protocols(rows)
+            own = self._own_protocols(rows.entries, progress)
+            rows = replace(rows, entries=(*rows.entries, *own))
         wanted = rows.whole()
         problems = await self._write_difference(wanted, progress)
         if problems:
@@ -112,13 +114,20 @@ class ConfigEntryReplica:
                 f"fields: {'; '.join(lacking[:NAMES_PER_LINE])}"
             )
 
-    def _with_own_protocols(self, rows: IndexedGenericConfigEntries) -> IndexedGenericConfigEntries:
-        """Adds the entries of this branch's `services add -protocol` that the primary does not override."""
+    def _own_protocols(
+        self, central: Sequence[c.ConfigEntry], progress: RoundProgress
+    ) -> list[c.ConfigEntry]:
+        """Returns the entries of this branch's `services add -protocol` that fit the primary's."""
         mark = branch_mark(self._context.datacenter)
-        central = set(map(key_of, rows.entries))
         stored = self._context.store.config_entries.all(c.SERVICE_DEFAULTS).value
-        own = (entry for entry in stored if entry.meta == mark and key_of(entry) not in central)
-        return replace(rows, entries=(*rows.entries, *own))
+        own = [entry for entry in stored if entry.meta == mark]
+        causes = overridden(own, central) if own else {}
+        for name, cause in sorted(causes.items()):
+            progress.log.warning(
+                "the centre's %s/%s overrides the -protocol of %s. To change that, write"
+                " its service-defaults at the centre", cause.kind, cause.name, name,
+            )  # fmt: skip
+        return [entry for entry in own if entry.name not in causes]
 
     async def _write_difference(
         self, wanted: list[c.ConfigEntry], progress: RoundProgress

@@ -23,7 +23,7 @@ EntryKey: TypeAlias = tuple[str, str]
 EntriesByKey: TypeAlias = dict[EntryKey, c.ConfigEntry]
 EntryOperation: TypeAlias = tuple[str, c.ConfigEntry]
 
-_LINKING = (c.INGRESS_GATEWAY, c.SERVICE_ROUTER, c.SERVICE_SPLITTER, c.SERVICE_RESOLVER)
+LINKING_KINDS = (c.INGRESS_GATEWAY, c.SERVICE_ROUTER, c.SERVICE_SPLITTER, c.SERVICE_RESOLVER)
 
 
 def key_of(entry: c.ConfigEntry) -> EntryKey:
@@ -44,7 +44,7 @@ def plan(local: Iterable[c.ConfigEntry], remote: Iterable[c.ConfigEntry]) -> lis
     Afterwards each entry is either the primary's or unchanged, so no stand-in remains.
     """
     start, goal = ({key_of(row): content(row) for row in rows} for rows in (local, remote))
-    replaced = {key for key in start | goal if key[0] in _LINKING}
+    replaced = {key for key in start | goal if key[0] in LINKING_KINDS}
     replaced |= _tcp_defaults(goal.values(), goal).keys()
     replaced |= _http_defaults(start).keys() | _http_defaults(goal).keys()
     best = _Trial(start, goal, replaced)

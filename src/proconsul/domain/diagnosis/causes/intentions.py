@@ -62,6 +62,23 @@ BRANCH_NEEDS_ENVOY = Cause(
     investigate("give the destination an Envoy sidecar"),
     reported_as="denied",
 )
+WITHHELD = Cause(
+    "intention-withheld",
+    Component.INTENTIONS,
+    Severity.CRITICAL,
+    "An intention needs a JWT or a header's value, which a branch does not get by default.",
+    investigate(
+        "at the centre, name {datacenter} under `branches` in the Meta of the service-intentions"
+        " entry, and of its JWT providers"
+    ),
+)
+CENTRE_DECIDES = Cause(
+    "centre-decides",
+    Component.INTENTIONS,
+    Severity.UNKNOWN,
+    "The intention has conditions that this branch does not get.",
+    investigate("repeat this command at the centre, with -datacenter {datacenter}"),
+)
 NO_JWT_PROVIDER = Cause(
     "no-jwt-provider",
     Component.INTENTIONS,

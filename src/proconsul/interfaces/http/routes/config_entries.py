@@ -26,7 +26,8 @@ OPERATIONS = (
         cost=Cost.WRITE,
         description=(
             "Creates or replaces a config entry. The body is the [entry](config-entries.md) as "
-            "JSON. It returns `true`, or `false` if `cas` fails."
+            "JSON. It returns `true`, or `false` if `cas` fails. The header `X-Proconsul-Warning` "
+            "says if [branches](../how-to/branches.md#share-a-config-entry) do not get all of it."
         ),
         needs=["service:write on the service"],
         acl_note="That is for the example: [each kind](config-entries.md) has its own.",

@@ -1,6 +1,6 @@
 /** The config entries of the mesh, as JSON. Writes name the version that the user saw. */
 
-import { path, send } from "../lib/api.js";
+import { path, request, send } from "../lib/api.js";
 import { number, title } from "../lib/format.js";
 import { html } from "../lib/html.js";
 import { poll, watch } from "../lib/live.js";
@@ -187,10 +187,10 @@ function edit(entry) {
       const changed = JSON.parse(text);
       const isSame = entry.ModifyIndex && changed.Kind === entry.Kind && changed.Name === entry.Name;
       const cas = isSame ? await indexInPrimary(entry) : 0;
-      if (!(await send("PUT", "config", { cas }, changed)))
-        throw new Error(isSame ? CHANGED : "This entry exists already.");
+      const response = await request("PUT", "config", { cas }, { body: JSON.stringify(changed) });
+      if (!JSON.parse(response.text)) throw new Error(isSame ? CHANGED : "This entry exists already.");
       choose({ kind: changed.Kind, name: changed.Name });
-      return `Saved ${changed.Kind} ${changed.Name}.`;
+      return `Saved ${changed.Kind} ${changed.Name}. ${response.headers.get("X-Proconsul-Warning") ?? ""}`.trim();
     },
   });
 }

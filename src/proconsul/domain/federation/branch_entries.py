@@ -19,14 +19,14 @@ from proconsul.domain.mesh.config_entries.service_intentions import SourceIntent
 from proconsul.domain.mesh.config_entries.service_router import ServiceRoute
 from proconsul.domain.mesh.config_entries.upstream_config import UpstreamSettings
 from proconsul.domain.mesh.intentions import types as ixn
-from proconsul.domain.mesh.intentions.entries import denying_all
 
 StructT = TypeVar("StructT", bound=Struct)
 
 SHARED_WITH = "branches"
 """The key in `Meta` whose value lists the branches that get the whole entry: "shop7,shop8", or "*"."""
 WITHHELD = "withheld-from-branch"
-"""The key in the `Meta` of a copy that lists the fields in which it behaves differently."""
+"""The key in the `Meta` of a copy that lists the fields in which it behaves differently.
+It is also the description of a source that only the copy denies."""
 
 _COMMON = "kind name create_index modify_index"
 _PROXIES = "mode transparent_proxy mutual_tls_mode mesh_gateway expose"
@@ -53,10 +53,9 @@ _TEXT_SETTINGS = {
 
 def entry_for(entry: c.ConfigEntry, branch: str) -> c.ConfigEntry | None:
     """Returns the branch's copy of an entry, or None if it gets none."""
-    if entry.KIND in c.LOCAL_KINDS or _has_private_key(entry):
+    if entry.KIND in c.LOCAL_KINDS or has_private_key(entry):
         return None
-    named = {name.strip().lower() for name in (entry.meta or {}).get(SHARED_WITH, "").split(",")}
-    if named & {branch, c.WILDCARD}:
+    if shared_with(entry) & {branch, c.WILDCARD}:
         return entry
     if entry.KIND not in _FIELDS:
         return None
@@ -78,7 +77,14 @@ def intention_for(intention: ixn.Intention) -> ixn.Intention:
     return ixn.with_hash(replace(intention, description="", meta={}))
 
 
-def _has_private_key(entry: c.ConfigEntry) -> bool:
+def shared_with(entry: c.ConfigEntry) -> set[str]:
+    """Returns the names of the branches in the entry's `Meta`, which may include "*"."""
+    names = (entry.meta or {}).get(SHARED_WITH, "").split(",")
+    return {name.strip().lower() for name in names} - {""}
+
+
+def has_private_key(entry: c.ConfigEntry) -> bool:
+    """Returns True for a JWT provider whose key can sign tokens."""
     keys = entry.json_web_key_set if isinstance(entry, c.JWTProviderConfigEntry) else None
     return bool(keys and keys.local and keys.local.has_secret_key())
 
@@ -115,7 +121,7 @@ def _without_credentials(entry: c.ConfigEntry) -> c.ConfigEntry:
         case c.ServiceRouterConfigEntry():
             return replace(entry, routes=list(filter(None, map(_route, entry.routes or ()))))
         case c.ServiceIntentionsConfigEntry() if entry.jwt and entry.jwt.providers:
-            return denying_all(entry)
+            return replace(entry, sources=list(map(_denied, entry.sources or ())), jwt=None)
         case c.ServiceIntentionsConfigEntry():
             return replace(entry, sources=list(map(_source, entry.sources or ())))
         case _:
@@ -150,8 +156,14 @@ def _source(source: SourceIntention) -> SourceIntention:
     """Denies a source with a withheld condition, since leaving the condition out could allow a call."""
     for permission in source.permissions or ():
         if permission.jwt or (permission.http and _compares_values(permission.http.header)):
-            return replace(source, action=ixn.DENY, permissions=None)
+            return _denied(source)
     return source
+
+
+def _denied(source: SourceIntention) -> SourceIntention:
+    if source.action == ixn.DENY:
+        return source
+    return replace(source, action=ixn.DENY, permissions=None, description=WITHHELD)
 
 
 def _compares_values(matchers: list[Any] | None) -> bool:

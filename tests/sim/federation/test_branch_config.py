@@ -1,0 +1,85 @@
+"""Operators learn which config entries do not apply in a branch, and the centre's entries always win."""
+
+from __future__ import annotations
+
+import json
+from typing import Any
+
+import pytest
+
+from tests.sim.federation.layouts import hub_and_branch, starts_from
+from tests.support.simulation.administration import administrator
+from tests.support.simulation.federation import Federation
+from tests.support.simulation.services import AddedService
+
+HTTP = {"Kind": "proxy-defaults", "Name": "global", "Config": {"protocol": "http"}}
+ROUTER = {
+    "Kind": "service-router",
+    "Name": "stock",
+    "Routes": [{"Destination": {"RequestHeaders": {"Set": {"key": "secret"}}}}],
+}
+BY_HEADER = [{"Action": "allow", "HTTP": {"Header": [{"Name": "key", "Exact": "secret"}]}}]
+
+
+def _intentions(service: str) -> dict[str, Any]:
+    source = {"Name": "till", "Datacenter": "dc2", "Permissions": BY_HEADER}
+    return {"Kind": "service-intentions", "Name": service, "Sources": [source]}
+
+
+def _write(federation: Federation, entry: dict[str, Any]) -> str:
+    path = federation.directory / "entry.json"
+    path.write_text(json.dumps(entry))
+    result = federation["s1"].try_run(f"config write {path}")
+    assert result, result.output
+    return result.output
+
+
+@starts_from(hub_and_branch)
+def test_writing_inviting_and_confining_name_what_is_withheld(federation: Federation) -> None:
+    assert "Warning" not in _write(federation, HTTP)
+    for names in "", "*", "dc2":
+        assert "Warning" not in _write(federation, ROUTER | {"Meta": {"branches": names}})
+    assert "dc\\r\\n9, but there is no such branch" in _write(
+        federation, ROUTER | {"Meta": {"branches": "dc\r\n9"}}
+    )
+    assert "Branches skip the header changes" in _write(federation, ROUTER)
+    assert "are denied" in _write(federation, _intentions("stock"))
+    assert "do not get this entry" in _write(federation, {"Kind": "ingress-gateway", "Name": "in"})
+    for command in "federation invite -branch dc3", "federation confine -dry-run dc2":
+        output = federation["s1"].try_run(command).output
+        assert ": ingress-gateway/in, service-intentions/stock, service-router/stock." in output
+
+
+@pytest.mark.slow
+@starts_from(hub_and_branch)
+def test_mesh_why_names_what_is_withheld(federation: Federation) -> None:
+    t1 = federation["t1"]
+    for entry in HTTP, ROUTER, _intentions("stock"), _intentions("orders"):
+        _write(federation, entry)
+    AddedService(federation["s1"], "orders")
+    AddedService(t1, "stock")
+    AddedService(t1, "till", ["stock.dc2", "orders.dc1"])
+    federation.sleep(10)
+
+    def why(service: str) -> str:
+        return t1.try_run(f"mesh why -json till {service}", token=administrator(t1)).output
+
+    local = why("stock")
+    assert "intention-withheld" in local
+    assert "a part of service-router/stock does not apply" in local
+    assert "centre-decides" in why("orders")
+
+
+@starts_from(hub_and_branch)
+def test_a_branch_gives_up_only_the_protocol_that_contradicts_the_centre(
+    federation: Federation,
+) -> None:
+    t1 = federation["t1"]
+    for name in "till", "stock":
+        AddedService(t1, name, options="-protocol http")
+    for name, kept in ("stock", ["stock", "till"]), ("spare", []):
+        failover = {"*": {"Service": "till"}}
+        _write(federation, {"Kind": "service-resolver", "Name": name, "Failover": failover})
+        federation.until(lambda name=name: t1.get(f"/v1/config/service-resolver/{name}"))
+        federation.sleep(2)
+        assert [row["Name"] for row in t1.get("/v1/config/service-defaults")] == kept
