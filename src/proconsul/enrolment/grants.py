@@ -45,6 +45,10 @@ def select_machines(record: Membership, request: GrantRequest) -> list[ListedMac
     holders = (
         record.members(request.target, request.node) if request.target and request.node else []
     )
+    if not holders and record.roles.is_branch(request.node):
+        raise GrantRefusedError(
+            f"{request.node} is a branch: add -branch, or name a machine as {request.node}/NODE"
+        )
     if not holders:
         raise GrantRefusedError(f"no machine {name!r} is active: see `proconsul machines list`")
     for service in request.services if request.withdraw else ():

@@ -88,7 +88,9 @@ async def create(
     warnings = _warnings(context, site) if SERVER in roles else ()
     warnings += tuple(_role_warnings(context.membership.roles, admitting, request))
     if site.datacenter in admitting.branches - context.membership.roles.branches:
-        warnings += new_branch_warnings(context.store.tables.config_entries.values(), site.datacenter)
+        warnings += new_branch_warnings(
+            context.store.tables.config_entries.values(), site.datacenter
+        )
     await context.update_record(INVITATIONS, lambda _: invitation, invitation.id)
     await _revoke_planted(context, site.datacenter)
     await context.membership.commit(admitting)

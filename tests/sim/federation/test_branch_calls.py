@@ -10,6 +10,8 @@ from tests.sim.federation.layouts import hub_and_branch, starts_from
 from tests.support.simulation.federation import Federation
 from tests.support.simulation.services import AddedService
 
+ALLOW = "the centre, allow it with `proconsul intention create -replace -allow dc:dc2/till orders`"
+
 
 @pytest.mark.slow
 @starts_from(hub_and_branch)
@@ -23,7 +25,7 @@ def test_a_branch_calls_only_after_the_intention_that_the_diagnosis_names(
     till = AddedService(t1, "till", ["orders", "printer"])
     s1.run("intention create * *")
     federation.until(lambda: till.calls(printer, "printer"))
-    federation.until(lambda: "-allow dc:dc2/till orders" in t1.as_root("status").output)
+    federation.until(lambda: ALLOW in " ".join(t1.as_root("status").output.split()))
     assert not till.calls(orders, "orders")
     assert "Denied" in s1.try_run("intention check dc:dc2/till orders").output
     why = s1.try_run("mesh why -datacenter dc2 till orders").output
@@ -31,14 +33,17 @@ def test_a_branch_calls_only_after_the_intention_that_the_diagnosis_names(
         r"intention create -replace -allow dc:dc2/till orders", " ".join(why.split())
     )
     assert remedy, why
-    assert "dc:dc2/till" in t1.try_run("mesh why till orders").output
+    assert ALLOW in t1.try_run("mesh why till orders").output.partition("Calls fail.")[2]
     s1.run(remedy[0])
     federation.until(lambda: till.calls(orders, "orders"))
     for machine in (s1, t1):
-        assert (
-            "orders allows the call"
-            in machine.try_run("mesh why -datacenter dc2 till orders").output
-        )
+        why = machine.run("mesh why -datacenter dc2 till orders")
+        assert "orders allows the call" in why
+        assert "with a valid certificate" in why
+    AddedService(s1, "office", ["printer.dc2", "till"])
+    federation.until(lambda: s1.try_run("mesh why office printer"))
+    assert "machines grant -branch" in s1.try_run("mesh why office till").output
+    assert "add -branch" in s1.try_run("machines grant dc2 till").output
     for command in ("list", "get dc:dc2/till orders", "match -source dc:dc2/till", "match orders"):
         assert "dc:dc2/till" in s1.run(f"intention {command}")
     s1.run("intention delete dc:dc2/till orders")

@@ -53,7 +53,9 @@ def _sections(target: str, report: Confinement, *, is_done: bool, cuts: bool) ->
         "Calls fail over to it only for the names that you grant to it:\n"
         f"  proconsul machines grant -branch {target} SERVICE\n"
         "Global tokens have other secrets there, so its programs and people need those:\n"
-        f"  proconsul acl token read -self -branch {target}"
+        f"  proconsul acl token read -self -branch {target}\n"
+        "For a management token of its own, run this as root on one of its servers:\n"
+        "  proconsul acl recover"
     )
     for warning in report.warnings:
         yield f"Warning: {printable(warning)}"

@@ -13,10 +13,15 @@ from typing import NamedTuple
 from msgspec import UNSET
 from msgspec.structs import replace
 
+from proconsul.diagnostics.explanation.branches import (
+    needs_intention_to_see,
+    with_grant_hint,
+    withheld_entries,
+)
 from proconsul.diagnostics.explanation.conditions import conditions
 from proconsul.diagnostics.explanation.facts import Fact, Facts
 from proconsul.diagnostics.explanation.instances import destination_hop, external_hop, gateway_hops
-from proconsul.diagnostics.explanation.intentions import intention_hop, starts_in_branch
+from proconsul.diagnostics.explanation.intentions import intention_hop
 from proconsul.diagnostics.explanation.measured import explain_denial, explain_silence, measure
 from proconsul.diagnostics.explanation.peers import hops_to_peer, peer_intention_hop
 from proconsul.diagnostics.explanation.report import Hop, Path, Report, Verdict, mixed, worst
@@ -27,8 +32,6 @@ from proconsul.domain.catalog.types import MeshGatewayConfig
 from proconsul.domain.diagnosis.causes import callers, calls, maintenance
 from proconsul.domain.error_decoder import is_error
 from proconsul.domain.errors import QueryNotFoundError
-from proconsul.domain.federation.branch_entries import WITHHELD
-from proconsul.domain.mesh.config_entries import kinds
 from proconsul.domain.mesh.config_entries.kinds import ServiceRouteHTTPMatch
 from proconsul.domain.mesh.discovery_chain import types as chains
 from proconsul.domain.mesh.requests import ConfigEntryQuery, DiscoveryChainRequest
@@ -137,8 +140,7 @@ def _branches(facts: Facts, entrance: Entrance) -> Iterator[_Branch]:
         yield _Branch((*first, found.unknown_hop(hop, f'service:read on "{name}"')))
         return
     chain = found.response.chain
-    if starts_in_branch(facts):
-        hop = replace(hop, details=tuple(_withheld_entries(facts)))
+    hop = replace(hop, details=tuple(withheld_entries(facts)))
     for share, shared in _shares(chain):
         # Our gateways never fail over the calls of peers.
         resolver = replace(shared, failover=None) if facts.call.source_peer else shared
@@ -146,21 +148,6 @@ def _branches(facts: Facts, entrance: Entrance) -> Iterator[_Branch]:
         order = ", or else to ".join(map(target_name, targets[:PATHS_MAX]))
         reason = f"It sends {share} to {order}.{_ranking(chain, resolver)}"
         yield _Branch((*first, hop.works(reason)), targets)
-
-
-def _withheld_entries(facts: Facts) -> Iterator[str]:
-    """Yields a line for each of the call's config entries of which its branch has only a part."""
-    call = facts.call
-    for kind, name in (
-        (kinds.SERVICE_ROUTER, call.destination),
-        (kinds.SERVICE_SPLITTER, call.destination),
-        (kinds.SERVICE_DEFAULTS, call.source),
-        (kinds.PROXY_DEFAULTS, kinds.PROXY_CONFIG_GLOBAL),
-    ):
-        query = ConfigEntryQuery(datacenter=call.datacenter, kind=kind, name=name)
-        found = facts.get(methods.CONFIG_ENTRY_GET, query).response
-        if found and found.entry and WITHHELD in (found.entry.meta or {}):
-            yield f"a part of {kind}/{name} does not apply, because its Meta.branches lacks {call.datacenter}"
 
 
 def _ranking(chain: chains.CompiledDiscoveryChain, resolver: chains.DiscoveryResolver) -> str:
@@ -279,9 +266,11 @@ def _target_hops(facts: Facts, target: chains.DiscoveryTarget, query_result: Fac
         name, there, connect=True, subset=proxy_filter(target.subset)
     )
     destination, healthy = destination_hop(facts, target, proxies)
-    connecting += [destination, certificates_hop(facts, there)]
-    connecting = measure(facts, target, connecting, healthy)
     serving = [explain_denial(facts, intention_hop(facts, name, there, healthy), name)]
+    if not healthy and _all(serving) is Verdict.FAILS and needs_intention_to_see(facts, there):
+        return _Leg(connecting, serving)
+    connecting += [with_grant_hint(facts, destination), certificates_hop(facts, there)]
+    connecting = measure(facts, target, connecting, healthy)
     if not any(map(is_terminating, healthy)):
         return _Leg(connecting, serving)
     behind = external_hop(facts, target)

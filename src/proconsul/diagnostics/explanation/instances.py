@@ -16,6 +16,7 @@ from proconsul.domain.catalog.kubernetes import kubectl, namespace_of
 from proconsul.domain.diagnosis.causes import calls
 from proconsul.domain.diagnosis.findings import Finding, sentence
 from proconsul.domain.diagnosis.maintenance import maintenance_of
+from proconsul.domain.federation.branch_gateways import CONCEALED_ADDRESS
 from proconsul.domain.federation.remedies import Remedy, investigate, remedy_text, restart_agent
 from proconsul.domain.mesh.discovery_chain.types import DiscoveryTarget
 from proconsul.domain.mesh.local_listeners import is_outbound_only
@@ -44,8 +45,9 @@ def _describe(row: catalog.CheckServiceNode, *, wan: bool) -> str:
         f'"{check.name or check.check_id}" is {check.status} ({_output(check)})'
         for check in failing[:DETAILS_MAX]
     )
-    address = host_port(row.best_address(wan=wan))
-    return f"{row.service.id} on {row.node.node} at {address}: {checks or 'passing'}"
+    address = row.best_address(wan=wan)
+    place = "" if address == CONCEALED_ADDRESS else f" at {host_port(address)}"
+    return f"{row.service.id} on {row.node.node}{place}: {checks or 'passing'}"
 
 
 def _output(check: catalog.HealthCheck) -> str:

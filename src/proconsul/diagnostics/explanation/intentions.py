@@ -15,7 +15,7 @@ from proconsul.domain.diagnosis.causes import intentions
 from proconsul.domain.error_decoder import is_error
 from proconsul.domain.errors import AccessDeniedError
 from proconsul.domain.federation.branch_entries import WITHHELD
-from proconsul.domain.federation.remedies import Remedy
+from proconsul.domain.federation.remedies import Remedy, at_centre
 from proconsul.domain.mesh import requests as mesh_requests
 from proconsul.domain.mesh.config_entries.intention_permissions import (
     IntentionHTTPPermission,
@@ -56,6 +56,8 @@ def intention_hop(
     needs_datacenter = site.is_confined or (deciding and deciding.source_datacenter)
     caller = with_datacenter(site.datacenter if needs_datacenter else "", source)
     remedy = intentions.DENIED.remedy_for(source=caller, service=service)
+    if facts.home in (found.response.branches or ()):
+        remedy = at_centre(remedy)
     if peer:
         remedy = remedies.allow(datacenter, source, peer, service)
     if deciding is None and site.is_confined:
@@ -94,10 +96,10 @@ def intention_hop(
     return hop if hop.verdict is Verdict.FAILS else _if_http(facts, hop, service, proxies)
 
 
-def starts_in_branch(facts: Facts) -> bool:
-    """Returns True if the caller is in a branch. Servers name the branches along with intentions."""
+def known_branches(facts: Facts) -> Sequence[str]:
+    """Returns the names of the branches, which servers send along with intentions."""
     found = _matches(facts, facts.call.destination, facts.call.datacenter).response
-    return bool(found and facts.call.datacenter in (found.branches or ()))
+    return (found and found.branches) or ()
 
 
 def _matches(facts: Facts, service: str, datacenter: str) -> Fact:

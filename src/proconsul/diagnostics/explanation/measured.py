@@ -23,6 +23,7 @@ from proconsul.diagnostics.explanation.instances import (
 from proconsul.diagnostics.explanation.intentions import intention_hop
 from proconsul.diagnostics.explanation.relays import next_hops, no_relay, with_route
 from proconsul.diagnostics.explanation.report import Hop, Verdict, as_sentence, shortened, worst
+from proconsul.diagnostics.explanation.trust import trusted_roots
 from proconsul.diagnostics.overview.findings import Problem
 from proconsul.domain.base import prepared
 from proconsul.domain.catalog.kubernetes import namespace_of
@@ -271,7 +272,7 @@ def _dial(
     facts: Facts, hop: Hop, addresses: Sequence[Address], name: str, proxies: InstanceRows
 ) -> Hop | None:
     """Evaluates the handshake that got furthest, since Envoy tries other addresses, too."""
-    roots = facts.roots(facts.call.datacenter).response
+    roots = trusted_roots(facts, hop.datacenter)
     if not addresses or not roots or not roots.roots:
         return None
     pem = "\n".join(root.root_cert for root in roots.roots)

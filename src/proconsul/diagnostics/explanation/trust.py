@@ -9,7 +9,7 @@ from contextlib import suppress
 from datetime import datetime, timedelta
 from typing import NamedTuple
 
-from proconsul.diagnostics.explanation.facts import Facts
+from proconsul.diagnostics.explanation.facts import Fact, Facts
 from proconsul.diagnostics.explanation.report import Hop, shortened
 from proconsul.domain.diagnosis.causes import calls
 from proconsul.domain.error_decoder import is_error
@@ -84,19 +84,33 @@ def certificates_hop(facts: Facts, datacenter: str) -> Hop:
     return _with_branch(hop, facts, ours, theirs) or _compare(hop, ours, theirs, facts.now)
 
 
+def trusted_roots(facts: Facts, datacenter: str) -> IndexedCARoots | None:
+    """Returns the roots by which the caller verifies a proxy in `datacenter`, if they are known.
+
+    A branch has its own. The hop `certificates` checks that each side has received those of the other.
+    """
+    ours: IndexedCARoots | None = facts.roots(facts.call.datacenter).response
+    theirs: IndexedCARoots | None = facts.roots(datacenter).response
+    if not ours or (theirs and ours.active_root_id == theirs.active_root_id):
+        return ours
+    return theirs if _involves_branch(facts, datacenter) else ours
+
+
+def _anchors(facts: Facts, datacenter: str) -> Fact:
+    return facts.get(methods.CONNECT_CA_ANCHORS, DCSpecificRequest(datacenter=datacenter))
+
+
+def _involves_branch(facts: Facts, datacenter: str) -> bool:
+    anchors = _anchors(facts, facts.call.datacenter).response
+    return bool(anchors and (anchors.own.anchors or datacenter in anchors.branches))
+
+
 def _with_branch(hop: Hop, facts: Facts, ours: _Authority, theirs: _Authority) -> Hop | None:
     """Evaluates the trust anchors of both sides if one is a branch. Returns None otherwise."""
-    if ours.root.id == theirs.root.id:
+    if ours.root.id == theirs.root.id or not _involves_branch(facts, theirs.datacenter):
         return None
-    first, second = (
-        facts.get(methods.CONNECT_CA_ANCHORS, DCSpecificRequest(datacenter=side.datacenter))
-        for side in (ours, theirs)
-    )
-    if first.error or not (
-        first.response.own.anchors or theirs.datacenter in first.response.branches
-    ):
-        return None
-    for found, side, peer in ((first, ours, theirs), (second, theirs, ours)):
+    for side, peer in ((ours, theirs), (theirs, ours)):
+        found = _anchors(facts, side.datacenter)
         if found.error:
             return found.unknown_hop(hop)
         trusted = found.response.branches.get(peer.datacenter, found.response.federation)

@@ -36,6 +36,8 @@ OLD_SNAPSHOT = "that datacenter was set up from a snapshot from before the last 
 OLD_DISKS = "its servers have disks from before the last rotation of the CA, and do not catch up"
 STILL_STRANDED = "it has such disks, and that rotation does not help"
 
+AT_CENTRE = "at the centre, "
+
 
 class Action(StrEnum):
     """What a step does. The values are part of the JSON output."""
@@ -198,6 +200,11 @@ def run(datacenter: str, *arguments: str, machines: Machines = Machines.A_SERVER
 def investigate(note: str) -> Remedy:
     """Returns a remedy that needs an operator's judgement."""
     return (Step(Action.INVESTIGATE, note=note),)
+
+
+def at_centre(remedy: Remedy) -> Remedy:
+    """Returns the remedy for a reader in a branch, who cannot follow it there."""
+    return investigate(AT_CENTRE + remedy_text(remedy))
 
 
 def wait(note: str) -> Remedy:

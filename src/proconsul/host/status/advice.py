@@ -13,7 +13,7 @@ from collections.abc import Sequence
 from msgspec.structs import replace
 
 from proconsul.domain.diagnosis.ordering import root_causes_first
-from proconsul.domain.federation.remedies import Action, Remedy, Step, remedy_text
+from proconsul.domain.federation.remedies import AT_CENTRE, Action, Remedy, Step, remedy_text
 from proconsul.host import texts
 from proconsul.host.services.definition import DeclaredUpstream, Definition
 from proconsul.host.status.observations import LocalMachine
@@ -46,7 +46,9 @@ def remedy_on(machine: LocalMachine, remedy: Remedy) -> str:
     """Returns the text of a remedy for an operator who has only the tokens of this machine."""
     steps = tuple(_adapt(machine, step) for step in remedy)
     text = remedy_text(steps)
-    ours = " ".join(step.text for step in steps if not step.peer)
+    ours = " ".join(
+        step.text for step in steps if not (step.peer or step.text.startswith(AT_CENTRE))
+    )
     privileged = [
         command for command in re.findall("`(proconsul [^`]*)`", ours) if _needs_token(command)
     ]

@@ -15,7 +15,7 @@ from proconsul.domain.diagnosis.findings import Finding
 from proconsul.domain.diagnosis.maintenance import maintenance_cause, maintenance_finding
 from proconsul.domain.error_decoder import is_error
 from proconsul.domain.errors import NoPathToDatacenterError
-from proconsul.domain.federation.remedies import investigate
+from proconsul.domain.federation.remedies import at_centre, investigate
 from proconsul.domain.mesh.local_listeners import is_outbound_only
 from proconsul.domain.mesh.source_names import with_datacenter
 from proconsul.host.services import names, sidecar
@@ -88,7 +88,10 @@ def _finding(
     is_hidden = route.leaves_branch and not any(target.proxies for target in route.targets)
     if usable or (is_hidden and not route.is_allowed):
         values = {"source": with_datacenter(here if route.leaves_branch else "", caller.name)}
-        return intentions.DENIED.found("its calls are denied", service=upstream.name, values=values)
+        denied = intentions.DENIED.found(
+            "its calls are denied", service=upstream.name, values=values
+        )
+        return replace(denied, remedy=at_centre(denied.remedy)) if route.leaves_branch else denied
     # With failover, a service need not run in every target, so its absence is the last explanation.
     findings = (_without_instance(target, here) for target in route.targets)
     finding = min(findings, key=lambda each: each.cause is calls.NOT_REGISTERED)

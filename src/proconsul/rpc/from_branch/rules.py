@@ -25,7 +25,8 @@ def misdirected_write(branch: str) -> PermissionDeniedError:
     Commands such as `acl token update` would write back what they have just read from the branch.
     """
     return PermissionDeniedError(
-        f"{branch} is a branch, and this write would not be made there: omit the datacenter"
+        f"{branch} is a branch, and this write would not be made there: omit the datacenter,"
+        " or for one of its local tokens, run this in the branch"
     )
 
 

@@ -1,0 +1,47 @@
+"""Explains what differs for calls from and to branches (ADR 63), apart from intentions and roots."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+
+from msgspec.structs import replace
+
+from proconsul.diagnostics.explanation.facts import Facts
+from proconsul.diagnostics.explanation.intentions import known_branches
+from proconsul.diagnostics.explanation.report import Hop
+from proconsul.domain.diagnosis.causes import calls
+from proconsul.domain.federation.branch_entries import WITHHELD
+from proconsul.domain.mesh.config_entries import kinds
+from proconsul.domain.mesh.requests import ConfigEntryQuery
+from proconsul.rpc import methods
+
+
+def withheld_entries(facts: Facts) -> Iterator[str]:
+    """Yields a line for each of the call's config entries of which its branch has only a part."""
+    call = facts.call
+    if call.datacenter not in known_branches(facts):
+        return
+    for kind, name in (
+        (kinds.SERVICE_ROUTER, call.destination),
+        (kinds.SERVICE_SPLITTER, call.destination),
+        (kinds.SERVICE_DEFAULTS, call.source),
+        (kinds.PROXY_DEFAULTS, kinds.PROXY_CONFIG_GLOBAL),
+    ):
+        query = ConfigEntryQuery(datacenter=call.datacenter, kind=kind, name=name)
+        found = facts.get(methods.CONFIG_ENTRY_GET, query).response
+        if found and found.entry and WITHHELD in (found.entry.meta or {}):
+            yield f"a part of {kind}/{name} does not apply, because its Meta.branches lacks {call.datacenter}"
+
+
+def needs_intention_to_see(facts: Facts, datacenter: str) -> bool:
+    """Returns True if this agent sees only those services of `datacenter` that its branch may call."""
+    return facts.home != datacenter and facts.home in known_branches(facts)
+
+
+def with_grant_hint(facts: Facts, destination: Hop) -> Hop:
+    """Extends the remedy for a missing service, because a plain name does not lead to a branch."""
+    is_plain = destination.datacenter == facts.call.datacenter
+    if not (is_plain and destination.has_cause(calls.NOT_REGISTERED) and known_branches(facts)):
+        return destination
+    hint = "A plain name leads to a branch only after `proconsul machines grant -branch BRANCH SERVICE`."
+    return replace(destination, remedy=f"{destination.remedy} {hint}")
