@@ -46,6 +46,7 @@ def test_the_centre_manages_a_branch_without_a_real_secret(federation: Federatio
         s1.http("PUT", "/v1/config?dc=dc2", HTTP),
     ):
         assert b"dc2 is a branch" in refused.body
+    assert "omit the datacenter" in s1.try_run("intention create -datacenter dc2 a b").output
     secrets = {"real": real, "operator": federation.token, "derived": derived}
     assert [*tap.find({label: text.encode() for label, text in secrets.items()})] == ["derived"]
     assert not t1.http("GET", SELF, token=real)

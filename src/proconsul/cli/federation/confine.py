@@ -59,6 +59,8 @@ def _sections(target: str, report: Confinement, *, is_done: bool, cuts: bool) ->
     )
     for warning in report.warnings:
         yield f"Warning: {printable(warning)}"
+    if report.exposures and not is_done:
+        yield f"New calls from and to {target} can fail until it has received the change."
     if cuts and report.exposures:
         yield (
             "Envoy cannot tell its open connections from others, so a confinement closes ALL CONNECTIONS\n"

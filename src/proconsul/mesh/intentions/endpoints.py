@@ -371,6 +371,8 @@ def intentions(context: ServerContext) -> Subsystem:
     copying = replicator(context)
 
     def to_primary(request: ixn.IntentionRequest) -> ixn.IntentionRequest:
+        if context.membership.roles.is_branch(request.datacenter):
+            return replace(request, datacenter=context.config.identity.primary_datacenter)
         return replace(request, datacenter=write_datacenter(context) or request.datacenter)
 
     return Subsystem(
