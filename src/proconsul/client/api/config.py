@@ -28,7 +28,8 @@ class ConfigOperations(ApiGroup[ClientT]):
     ) -> ApiCall[bool]:
         """Creates or replaces a config entry.
 
-        The body is the entry as JSON. It returns `true`, or `false` if `cas` fails.
+        The body is the entry as JSON. It returns `true`, or `false` if `cas` fails. The header
+        `X-Proconsul-Warning` says if branches do not get all of it.
 
         Permissions: service:write on the service.
 

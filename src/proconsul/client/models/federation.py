@@ -131,6 +131,7 @@ class Confinement(Model):
     starts_rotation: bool = json_field("StartsRotation")
     unconfirmed: list[str] = json_field("Unconfirmed")
     exposures: list[models.Exposure] = json_field("Exposures")
+    warnings: list[str] = json_field("Warnings")
 
 
 class Contact(Model):
