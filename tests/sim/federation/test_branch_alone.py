@@ -195,3 +195,14 @@ def test_a_branch_can_allow_calls_that_the_centre_has_not_foreseen(federation: F
     assert not till.calls(central)
     s1.run("intention create -deny till stock")
     federation.until(lambda: not till.calls(stock))
+
+
+@pytest.mark.extended
+@starts_from(hub_and_branch)
+def test_a_branch_that_is_cut_off_is_not_advised_to_take_over(federation: Federation) -> None:
+    federation.until(federation["s1"].status)
+    federation["s1"].run("tls ca rotate")
+    federation.cut_link("dc1", "dc2")
+    report = federation["t1"].status().output
+    assert "firewall" in report
+    assert "promote" not in report

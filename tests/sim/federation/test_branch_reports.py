@@ -139,6 +139,8 @@ def test_all_reports_are_green_at_the_centre_and_in_the_branch(federation: Feder
         server.run("federation test dc2 dc1", token=token)
         for path in ("federation/calls", "federation/what-if?datacenter=dc1", "certificates"):
             assert server.get(f"/v1/internal/{path}", token)["Gaps"] == []
+        (rotation,) = server.get("/v1/internal/certificates", token)["Rotation"]
+        assert rotation["FollowsPrimary"]
         for path in ("federation/history", "federation/services"):
             assert [
                 row["Name"] for row in server.get(f"/v1/internal/{path}", token)["Datacenters"]

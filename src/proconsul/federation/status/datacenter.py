@@ -302,7 +302,7 @@ class DatacenterStatus:
             server.datacenter == server.primary_datacenter and server.beliefs().epoch > 0,
             relayed,
             self.route.next_hops,
-            server.has_retired_root,
+            server.has_retired_root and not server.is_branch,  # A branch can readmit nobody.
         )
         for gateway, outcome in () if self._is_own else self._through.items():
             at_home = home._through.get(gateway, ProbeOutcome()).failure

@@ -86,6 +86,8 @@ async def certificates(api: HttpApi, req: ApiRequest) -> Response:
     if api.config.acl.enabled and not with_tokens:
         client.note_missing_rule(api.config.datacenter, 'acl = "read" to list tokens')
     primary = api.agent.settings.identity.primary_datacenter
+    if client.unasked:  # This is a branch, which has its own root.
+        primary = api.config.datacenter
     report = await compute(expiring.report, found, primary, client.gaps, datetime.now(UTC))
     return api.json(req, report_as_rows(report))
 

@@ -147,7 +147,7 @@ function details({ View, LastSeenSeconds, Leader, Servers, Gateways }, caption) 
     <text class="caption" x="203" y="22" text-anchor="end">${caption}</text>
     <path class="rule" d="M1 36H215" />
     <text class="caption" x="13" y="58">${isSilent ? "Last seen" : "Leader"}</text>
-    <text x="80" y="58">${isSilent ? age : shortened(Leader || "none", 19)}</text>
+    <text x="80" y="58">${isSilent ? age : shortened(Leader || (View === "limited" ? "unknown" : "none"), 19)}</text>
     ${memberRow("Servers", Servers, 81)}
     ${memberRow("Gateways", Gateways, 104)}`;
 }
