@@ -8,9 +8,9 @@ from pathlib import Path
 
 import pytest
 
+from proconsul.domain.federation.branch_entries import WITHHELD, entry_for
 from proconsul.domain.mesh.config_entries.forms import from_map
 from proconsul.domain.mesh.config_entries.kinds import ENTRY_TYPES
-from proconsul.domain.federation.branch_entries import WITHHELD, entry_for
 from tests.support.filled_structs import filled
 
 REVIEWED = Path(__file__).with_name("branch_entry_texts.txt")
