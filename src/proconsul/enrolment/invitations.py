@@ -10,6 +10,7 @@ from collections.abc import Iterator
 
 from msgspec.structs import replace
 
+from proconsul.domain.branch_config.withheld import new_branch_warnings
 from proconsul.domain.enrolment import invitations as inv
 from proconsul.domain.enrolment.machines import (
     GATEWAY,
@@ -23,7 +24,6 @@ from proconsul.domain.federation.membership import Revocation, Revoked
 from proconsul.domain.federation.recovery import RECOVERY
 from proconsul.domain.federation.roles import Roles
 from proconsul.domain.federation.topology import Topology
-from proconsul.domain.federation.withheld_entries import new_branch_warnings
 from proconsul.domain.system_metadata import Record
 from proconsul.enrolment import invitation_rules as rules
 from proconsul.enrolment.admission import admitting_roles

@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 
-from proconsul.domain.federation.branch_entries import WITHHELD, entry_for
+from proconsul.domain.branch_config.entries import WITHHELD, entry_for
 from proconsul.domain.mesh.config_entries.forms import from_map
 from proconsul.domain.mesh.config_entries.kinds import ENTRY_TYPES
 from tests.support.filled_structs import filled

@@ -9,8 +9,8 @@ from msgspec.structs import replace
 from proconsul.diagnostics.explanation.facts import Facts
 from proconsul.diagnostics.explanation.intentions import known_branches
 from proconsul.diagnostics.explanation.report import Hop
+from proconsul.domain.branch_config.entries import WITHHELD
 from proconsul.domain.diagnosis.causes import calls
-from proconsul.domain.federation.branch_entries import WITHHELD
 from proconsul.domain.mesh.config_entries import kinds
 from proconsul.domain.mesh.requests import ConfigEntryQuery
 from proconsul.rpc import methods

@@ -10,11 +10,11 @@ from proconsul.diagnostics.explanation.conditions import conditions
 from proconsul.diagnostics.explanation.facts import Fact, Facts
 from proconsul.diagnostics.explanation.instances import InstanceRows
 from proconsul.diagnostics.explanation.report import DETAILS_MAX, Hop, Verdict, mixed
+from proconsul.domain.branch_config.entries import WITHHELD
 from proconsul.domain.catalog.types import CONNECT_PROXY, TERMINATING_GATEWAY, NodeService
 from proconsul.domain.diagnosis.causes import intentions
 from proconsul.domain.error_decoder import is_error
 from proconsul.domain.errors import AccessDeniedError
-from proconsul.domain.federation.branch_entries import WITHHELD
 from proconsul.domain.federation.remedies import Remedy, at_centre
 from proconsul.domain.mesh import requests as mesh_requests
 from proconsul.domain.mesh.config_entries.intention_permissions import (

@@ -14,8 +14,8 @@ from msgspec import UNSET
 
 from proconsul.domain.acl import requests as r
 from proconsul.domain.acl import types as t
+from proconsul.domain.branch_config.entries import entry_for, intention_for
 from proconsul.domain.errors import AclDisabledError, PermissionDeniedError
-from proconsul.domain.federation.branch_entries import entry_for, intention_for
 from proconsul.domain.mesh.config_entries.messages import IndexedGenericConfigEntries
 from proconsul.domain.mesh.intentions import types as ixn
 from proconsul.domain.options import DCSpecificRequest, QueryOptions

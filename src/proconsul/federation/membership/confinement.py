@@ -9,11 +9,11 @@ import logging
 
 from msgspec.structs import replace
 
+from proconsul.domain.branch_config.withheld import new_branch_warnings
 from proconsul.domain.catalog.kubernetes import ANY_NODE
 from proconsul.domain.enrolment.agent_ca import Phase, RotateRequest
 from proconsul.domain.federation.confinement import Confinement, ConfineRequest, Obstacles
 from proconsul.domain.federation.membership import Membership
-from proconsul.domain.federation.withheld_entries import new_branch_warnings
 from proconsul.domain.options import DCSpecificRequest
 from proconsul.enrolment import tokens
 from proconsul.enrolment.admission import with_relayed_branch

@@ -4,10 +4,10 @@ from __future__ import annotations
 
 from msgspec.structs import replace
 
+from proconsul.domain.branch_config.withheld import may_need_warning, write_warning
 from proconsul.domain.codec.json_view import json_view
 from proconsul.domain.errors import UnknownKindError
 from proconsul.domain.federation.promotion import RolesRequest
-from proconsul.domain.federation.withheld_entries import may_need_warning, write_warning
 from proconsul.domain.golang.parse import parse_json, with_floats
 from proconsul.domain.golang.weak_decode import WeakDecodeError
 from proconsul.domain.mesh.config_entries import kinds as c

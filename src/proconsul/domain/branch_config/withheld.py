@@ -1,17 +1,17 @@
-"""Tells operators which config entries do not apply fully in branches. `branch_entries` decides that."""
+"""Tells operators which config entries do not apply fully in branches. `entries.py` decides that."""
 
 from __future__ import annotations
 
 from collections.abc import Collection, Iterable
 
-from proconsul.domain.enrolment.namesakes import listing
-from proconsul.domain.federation.branch_entries import (
+from proconsul.domain.branch_config.entries import (
     SHARED_WITH,
     WITHHELD,
     entry_for,
     has_private_key,
     shared_with,
 )
+from proconsul.domain.enrolment.namesakes import listing
 from proconsul.domain.mesh.config_entries import kinds as c
 
 _EFFECTS = {
