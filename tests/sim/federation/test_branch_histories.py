@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from tests.sim.federation.layouts import starts_from, two_datacenters
+from tests.sim.federation.layouts import hub_and_branch, starts_from, two_datacenters
 from tests.support.histories.attacker import BAIT, Attacker, damage, lay_bait
 from tests.support.histories.branches import END_S
 from tests.support.histories.budgets import OUTAGES_S
@@ -88,3 +88,16 @@ def test_a_full_member_forges_and_attracts_calls_until_its_removal(federation: F
     s1.run("federation remove dc2")
     federation.sleep(END_S)
     assert not intruder.calls(api, leaves)
+
+
+@pytest.mark.extended
+@starts_from(hub_and_branch)
+def test_a_rebuilt_branch_does_not_wait_for_another_branch(federation: Federation) -> None:
+    federation.add_branch("dc3", u1="server,gateway")
+    federation.sleep(5)
+    snapshot = federation.snapshot("dc2")
+    t1 = federation["t1"]
+    t1.lose_state()
+    output = federation.rebuild(t1, snapshot)
+    federation.until(lambda: t1.get("/v1/connect/intentions/match?by=destination&name=api"), 20)
+    assert "wait briefly for dc3" not in output

@@ -203,7 +203,10 @@ class RecoveryGate:
 
     def _unheard(self) -> str:
         recovery = self._context.store.metadata.get(RECOVERY).value
-        settled = self._context.membership.roles.removed.union(self._exchange.exchanged_at)
+        roles = self._context.membership.roles
+        settled = roles.removed.union(self._exchange.exchanged_at)
+        if self._context.is_branch:  # Branches do not exchange the record with each other.
+            settled |= roles.branches
         return ", ".join(
             name for name in (recovery.awaited if recovery else ()) if name not in settled
         )

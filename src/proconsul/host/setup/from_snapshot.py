@@ -106,6 +106,8 @@ class Rebuild:
         keys = self._gossip_keys(survivors, enrolled)
         # An invitation brings the primary's copy.
         awaited = set() if enrolled else saved.datacenters(record) - heard - {spec.datacenter}
+        if record.roles.is_branch(spec.datacenter):
+            awaited -= record.roles.branches
         self._amend(record, keys, sorted(awaited))
         return self._credentials(identity, keys, enrolled)
 
