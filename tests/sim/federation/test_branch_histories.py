@@ -16,7 +16,7 @@ from tests.support.simulation.forgery import Forger
 from tests.support.simulation.safety import SafetyViolation
 from tests.support.simulation.services import AddedService
 
-HISTORIES = {"a generated one": str(generate(200000))}
+HISTORIES = {"a generated one": str(generate(200001))}
 
 
 @pytest.mark.extended

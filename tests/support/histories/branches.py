@@ -22,7 +22,13 @@ from tests.support.simulation.wiretap import Wiretap
 
 END_S = 5
 """In a working federation, all sidecars refuse an expelled caller this long after the command."""
-REPORTS = ("federation status", "federation status -matrix", "machines list", "members -wan")
+REPORTS = (
+    "federation status",
+    "federation matrix",
+    "tls ca status",
+    "machines list",
+    "members -wan",
+)
 
 
 @dataclass
@@ -121,6 +127,7 @@ class Branches:
             for command in REPORTS:
                 result = federation.server().try_run(command)
                 require(result.status != TIMED_OUT, f"a lie makes `{command}` hang")
+                require("Usage:" not in result.output, f"`{command}` is no command")
                 require("\x1b" not in result.output, f"`{command}` prints a branch's escape codes")
             if kind:
                 getattr(self._steps, kind)(*arguments)
