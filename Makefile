@@ -129,7 +129,7 @@ soak: setup peers
 	PROCONSUL_PROGRAMS_ON=consul $(PEERS_PYTEST) -p no:xdist tests/interop/test_program_*.py
 	PROCONSUL_SIM_MEMBERS=500 $(PYTEST) -p no:xdist -q tests/sim/test_gossip_sim.py
 	$(MAKE) unit EXPLORE=$(SEED)
-	$(MAKE) sim $(if $(filter federation recovery relays,$(or $(FEATURE),federation)),histories) fuzz
+	$(MAKE) sim $(if $(filter federation recovery relays branches,$(or $(FEATURE),federation)),histories) fuzz
 
 # Measuring slows the agents down, so tests of timing may fail. The report is written all the same
 SUITES ?= unit interop e2e
