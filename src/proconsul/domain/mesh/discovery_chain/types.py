@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Sequence
 from functools import partial
-from typing import Annotated, Any, Self
+from typing import Annotated, Any, Protocol, Self
 
 from msgspec import UNSET, Struct, UnsetType, field
 
@@ -12,7 +12,6 @@ from proconsul.domain.base import GoStruct, Int64
 from proconsul.domain.catalog.nearest import Neighbor
 from proconsul.domain.catalog.types import EnvoyExtension, MeshGatewayConfig, TransparentProxyConfig
 from proconsul.domain.codec.json_view import DurationString, LaterDuration
-from proconsul.domain.federation.roles import Roles
 from proconsul.domain.fields import Later, Tag
 from proconsul.domain.mesh.config_entries.kinds import (
     PROXY_CONFIG_GLOBAL,
@@ -146,7 +145,25 @@ class DiscoveryChainResponse(QueryMeta, frozen=True, gc=False):
     chain: CompiledDiscoveryChain | None = None
 
 
-_NO_BRANCHES = Roles()
+class BranchRules(Protocol):
+    """What a chain needs of the federation's `Roles`, whose package depends on this one."""
+
+    def is_branch(self, datacenter: str, /) -> bool:
+        """Returns True if the datacenter is confined."""
+
+    def may_serve(self, datacenter: str, service: str, /) -> bool:
+        """Returns True if calls may go to the datacenter without naming it."""
+
+
+class _NoBranches:
+    def is_branch(self, _datacenter: str) -> bool:
+        return False
+
+    def may_serve(self, _datacenter: str, _service: str) -> bool:
+        return True
+
+
+_NO_BRANCHES = _NoBranches()
 
 
 class ChainEntries(Struct, frozen=True):
@@ -158,11 +175,11 @@ class ChainEntries(Struct, frozen=True):
     service: Callable[[str], ServiceConfigEntry | None]
     proxy: ProxyConfigEntry | None = None
     failover: Callable[[str], ServiceFailoverConfigEntry | None] = lambda _service: None
-    roles: Roles = _NO_BRANCHES
+    roles: BranchRules = _NO_BRANCHES
     """They say which datacenters are branches, and which names those may serve."""
 
     @classmethod
-    def of(cls, lookup: Callable[[str, str], Any], roles: Roles | None = None) -> Self:
+    def of(cls, lookup: Callable[[str, str], Any], roles: BranchRules | None = None) -> Self:
         """`lookup` finds an entry by kind and name. It is called only when the entry is needed."""
         return cls(
             router=partial(lookup, SERVICE_ROUTER),
