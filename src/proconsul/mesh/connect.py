@@ -15,8 +15,8 @@ from proconsul.domain.errors import MissingPermissionError, UnknownMethodError
 from proconsul.domain.mesh import requests as mr
 from proconsul.domain.mesh.ca import spiffe
 from proconsul.domain.mesh.ca.anchors import serial_tag
+from proconsul.domain.mesh.caller_sites import CallerSite
 from proconsul.domain.mesh.intentions import types as ixn
-from proconsul.domain.mesh.intentions.datacenters import CallerSite
 from proconsul.domain.options import DCSpecificRequest
 from proconsul.mesh.ca.leaf import CachedLeaf, LeafManager
 from proconsul.mesh.ca.leaf_request import LeafRequest

@@ -14,7 +14,7 @@ from msgspec.structs import replace
 
 from proconsul.domain.catalog import types as c
 from proconsul.domain.mesh import requests as mesh
-from proconsul.domain.mesh.intentions.datacenters import CallerSite
+from proconsul.domain.mesh.caller_sites import CallerSite
 from proconsul.domain.mesh.intentions.types import WILDCARD, IndexedIntentions, Intention
 from proconsul.domain.options import DCSpecificRequest, ServiceDumpRequest, ServiceSpecificRequest
 from proconsul.rpc import methods

@@ -9,6 +9,7 @@ from msgspec.structs import replace
 
 from proconsul.domain.codec.decoding import decode_large
 from proconsul.domain.codec.unknown_fields import Unknown, decode_whole
+from proconsul.domain.mesh.caller_sites import admits_branch
 from proconsul.domain.mesh.config_entries.kinds import (
     DELETE,
     SERVICE_INTENTIONS,
@@ -17,7 +18,6 @@ from proconsul.domain.mesh.config_entries.kinds import (
 )
 from proconsul.domain.mesh.config_entries.messages import ConfigEntryRequest
 from proconsul.domain.mesh.intentions import types as ixn
-from proconsul.domain.mesh.intentions.datacenters import admits_branch
 from proconsul.domain.mesh.intentions.entries import intention_of, intentions_of, merged
 from proconsul.domain.mesh.intentions.mutation import mutated
 from proconsul.domain.mesh.intentions.types import Intention, Ranked

@@ -17,6 +17,7 @@ from proconsul.domain.error_decoder import is_error
 from proconsul.domain.errors import AccessDeniedError
 from proconsul.domain.federation.remedies import Remedy, at_centre
 from proconsul.domain.mesh import requests as mesh_requests
+from proconsul.domain.mesh.caller_sites import CallerSite
 from proconsul.domain.mesh.config_entries.intention_permissions import (
     IntentionHTTPPermission,
     IntentionPermission,
@@ -24,7 +25,6 @@ from proconsul.domain.mesh.config_entries.intention_permissions import (
 )
 from proconsul.domain.mesh.discovery_chain.graph import HTTP_PROTOCOLS
 from proconsul.domain.mesh.intentions import types as ixn
-from proconsul.domain.mesh.intentions.datacenters import CallerSite
 from proconsul.domain.mesh.rules import REQUIRE_JWT, by_cluster, grant_of
 from proconsul.domain.mesh.source_names import with_datacenter
 from proconsul.domain.peering import remedies

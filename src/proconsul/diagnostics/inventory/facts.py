@@ -16,10 +16,10 @@ from proconsul.domain.catalog.nearest import Neighbor
 from proconsul.domain.enrolment.namesakes import Choices
 from proconsul.domain.errors import OverBudgetError
 from proconsul.domain.federation.roles import Roles
+from proconsul.domain.mesh.caller_sites import CallerSite
 from proconsul.domain.mesh.config_entries.kinds import WILDCARD, ConfigEntry
 from proconsul.domain.mesh.gateways import services_behind
 from proconsul.domain.mesh.intentions import types as ixn
-from proconsul.domain.mesh.intentions.datacenters import CallerSite
 from proconsul.domain.mesh.rules import grant_of
 from proconsul.domain.operator.types import RaftServer
 from proconsul.domain.queries.types import PreparedQuery

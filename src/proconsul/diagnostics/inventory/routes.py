@@ -12,6 +12,7 @@ from proconsul.diagnostics.inventory.facts import DatacenterFacts, InstanceList,
 from proconsul.diagnostics.inventory.rows import DatacenterFinding
 from proconsul.domain.catalog import types as catalog
 from proconsul.domain.diagnosis.causes import requests
+from proconsul.domain.mesh.caller_sites import CallerSite
 from proconsul.domain.mesh.config_entries.kinds import SERVICE_DEFAULTS, WILDCARD
 from proconsul.domain.mesh.config_entries.resolve import central_upstreams
 from proconsul.domain.mesh.discovery_chain.compile import compile_chain
@@ -22,7 +23,6 @@ from proconsul.domain.mesh.discovery_chain.types import (
     DiscoveryTarget,
 )
 from proconsul.domain.mesh.gateways import services_behind
-from proconsul.domain.mesh.intentions.datacenters import CallerSite
 from proconsul.domain.mesh.intentions.types import folded, rank
 from proconsul.domain.mesh.rules import (
     allowed_destinations,

@@ -16,9 +16,9 @@ from proconsul.domain.errors import (
 )
 from proconsul.domain.golang.parse import GoDecodeError, parse_json, type_mismatch
 from proconsul.domain.mesh import requests as m
+from proconsul.domain.mesh.caller_sites import CallerSite
 from proconsul.domain.mesh.config_entries.intention_permissions import EVERY_REQUEST
 from proconsul.domain.mesh.intentions import types as ixn
-from proconsul.domain.mesh.intentions.datacenters import CallerSite
 from proconsul.domain.mesh.rules import by_cluster
 from proconsul.domain.mesh.source_names import DATACENTER_PREFIXES
 from proconsul.domain.options import DCSpecificRequest

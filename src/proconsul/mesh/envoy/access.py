@@ -7,8 +7,8 @@ from collections.abc import Collection, Iterable, Mapping, Sequence
 from msgspec import Struct
 from msgspec.structs import replace
 
+from proconsul.domain.mesh.caller_sites import CallerSite
 from proconsul.domain.mesh.config_entries.kinds import JWTProviderConfigEntry
-from proconsul.domain.mesh.intentions.datacenters import CallerSite
 from proconsul.domain.mesh.intentions.types import WILDCARD, BySource, Intention, folded
 from proconsul.domain.mesh.rules import Grant, allows_something, by_cluster, grant_of
 from proconsul.domain.mesh.source_names import ALL_BRANCHES

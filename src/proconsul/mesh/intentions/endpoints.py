@@ -24,8 +24,8 @@ from proconsul.domain.federation.roles import ROLES
 from proconsul.domain.kv.session import id_problem
 from proconsul.domain.log.messages import MessageType
 from proconsul.domain.mesh import requests as m
+from proconsul.domain.mesh.caller_sites import CallerSite
 from proconsul.domain.mesh.intentions import types as ixn
-from proconsul.domain.mesh.intentions.datacenters import CallerSite
 from proconsul.domain.mesh.intentions.entries import (
     has_later_matchers,
     source_id,

@@ -15,10 +15,10 @@ from proconsul.domain.catalog.bounds import long_name
 from proconsul.domain.catalog.types import IndexedServiceList, ServiceName, mesh_name
 from proconsul.domain.federation.roles import ROLES
 from proconsul.domain.mesh import virtual_ips as v
+from proconsul.domain.mesh.caller_sites import CallerSite
 from proconsul.domain.mesh.config_entries import kinds as c
 from proconsul.domain.mesh.config_entries.resolve import Find, central_upstreams, resolve
 from proconsul.domain.mesh.intentions import types as ixn
-from proconsul.domain.mesh.intentions.datacenters import CallerSite
 from proconsul.domain.mesh.requests import IntentionMatchEntry, ServiceConfigRequest
 from proconsul.domain.mesh.rules import allowed_destinations
 from proconsul.domain.options import ServiceSpecificRequest

@@ -16,8 +16,8 @@ from proconsul.compat.servers import ServerRelease
 from proconsul.domain.acl.authorizer import AllowAll
 from proconsul.domain.codec.json_view import json_view
 from proconsul.domain.errors import DomainError
+from proconsul.domain.mesh.caller_sites import admits_branch
 from proconsul.domain.mesh.intentions import types as ixn
-from proconsul.domain.mesh.intentions.datacenters import admits_branch
 from proconsul.domain.mesh.intentions.entries import as_rows, for_consul, without_datacenters
 from proconsul.domain.options import DCSpecificRequest
 from proconsul.mesh.connect import AgentConnect
