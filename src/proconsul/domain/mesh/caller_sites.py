@@ -1,7 +1,8 @@
 """Selects the intentions that apply to the callers from one datacenter (ADR 63).
 
 A source may name a datacenter, or all branches. Outside its own datacenter, a branch's service is allowed
-only by such a source. Consul has nothing like this, so `intentions.entries` has views for readers without the field.
+only by such a source. Consul has nothing like this, so `intentions.entries` has views
+for readers without the field.
 """
 
 from __future__ import annotations
