@@ -71,9 +71,7 @@ class Server:
             consensus, cluster, federation=federation, peers=peering, state=state
         )
         cycles.subsystems.bind(self.subsystems)
-        self.forwarder = create_forwarder(
-            consensus.context, cluster, self.subsystems, federation.recovery_gate
-        )
+        self.forwarder = create_forwarder(consensus.context, cluster, self.subsystems, federation)
         cycles.forwarder.bind(self.forwarder)
         self.port, self.conditional_reads = create_port(
             consensus, cluster, self.forwarder, federation=federation, peering=peering, state=state

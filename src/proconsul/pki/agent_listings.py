@@ -13,6 +13,7 @@ from msgspec import UNSET, json
 from msgspec.structs import replace
 
 from proconsul.domain.enrolment.agent_ca import Signer
+from proconsul.domain.federation.branch_rows import superseded_signers
 from proconsul.domain.federation.membership import (
     Endorsement,
     Generation,
@@ -81,12 +82,21 @@ def verify_signatures(
             and (issuers is None or signer.datacenter in issuers)
         }
 
+    def revoking_superseded(proved: Membership) -> Membership:
+        roles = record.roles.merged(proved.roles)
+        for copy in copies if roles.confined else ():
+            proved = proved.merged(superseded_signers(copy, roles))
+        return proved
+
+    copies = [record]
     found = Membership()
     pending = {signer_of(row): row for row in rows.endorsements.values()}
     while ready := pending.keys() & (valid := keys(record.merged(found))):
         for endorsement in map(pending.pop, ready):
-            found = found.merged(Membership.of(endorsement, endorsement.trust))
-            found = found.merged(Membership.decode(endorsement.rows or {}))
+            endorsed = Membership.decode(endorsement.rows or {})
+            copies.append(endorsed.merged(Membership.of(endorsement, endorsement.trust)))
+            found = found.merged(copies[-1])
+        found = revoking_superseded(found)
     new = (
         machine for machine in rows.machines.values() if record.machines.get(machine.id) != machine
     )
@@ -99,7 +109,7 @@ def verify_signatures(
     )
     marks = {(row.datacenter, row.incarnation) for row in machines if row.branch}
     marked = Roles(confined=dict(sorted(marks)))
-    return found.merged(Membership.of(*machines, *roles, marked))
+    return revoking_superseded(found.merged(Membership.of(*machines, *roles, marked)))
 
 
 def listed_by_branch(record: Membership, rows: Membership, datacenter: str) -> Membership:

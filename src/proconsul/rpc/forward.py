@@ -192,6 +192,8 @@ class Forwarder:
         self.interceptor: Interceptor | None = None
         self.gate: Callable[[Method | None, PeerInfo | None], None] | None = None
         """Raises if a call must be refused. The peer is None for a call of this process."""
+        self.hold: Callable[[str, PeerInfo], Awaitable[None] | None] = lambda _name, _peer: None
+        """Returns what a call from the network has to await before its sender can be identified."""
         self._token_watches = token_watches or TokenWatches(server.resolve_token_later)
         self._config = config
         self._server = server
@@ -245,6 +247,8 @@ class Forwarder:
     async def dispatch(self, name: str, body: bytes, peer: PeerInfo) -> list[bytes]:
         """Handles a call from the network. Returns the encoded response in parts."""
         self._metrics.incr("consul.rpc.request", 1)
+        if (held := self.hold(name, peer)) is not None:
+            await held
         if (quotas := self._branches.sender(name, peer)) is not None:
             return await self._dispatch_for_branch(quotas, name, body, peer)
         endpoint = self._table.find(name)

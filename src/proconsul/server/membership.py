@@ -14,6 +14,7 @@ from proconsul.compat.capabilities import Capability
 from proconsul.compat.servers import Requirement
 from proconsul.domain.enrolment.grants import Grant
 from proconsul.domain.errors import DomainError
+from proconsul.domain.federation.branch_rows import superseded_signers
 from proconsul.domain.federation.membership import KEY_PREFIXES, Membership, Revocation, Row
 from proconsul.domain.federation.membership_changes import MembershipChange, changes
 from proconsul.domain.federation.roles import Roles
@@ -115,6 +116,8 @@ class MembershipTracker:
         merged = self.current.merged(other)
         if merged == before:
             return
+        if merged.roles.removals != before.roles.removals:
+            merged = merged.merged(superseded_signers(before, merged.roles))
         self.current = merged
         previous = self._identity.primary_datacenter
         self.on_change(merged)

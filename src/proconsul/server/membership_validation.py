@@ -95,9 +95,11 @@ class _Validator:
     def filter(self, rows: Membership) -> Membership:
         roles = rows.roles if self._are_valid_roles(rows.roles) else Roles()
         merged = self.record.roles.merged(roles)
+        # Without its mark, the signer of a branch would count as that of a full member.
+        has_marks = all(merged.was_branch(*mark) for mark in (rows.roles.confined or {}).items())
         return Membership(
             roles=roles,
-            trust=rows.trust if self._is_valid_trust(rows.trust) else Trust(),
+            trust=rows.trust if has_marks and self._is_valid_trust(rows.trust) else Trust(),
             datacenters=_where(
                 rows.datacenters, lambda row: _has_existed(row.name, row.incarnation, merged)
             ),

@@ -7,7 +7,7 @@ from collections.abc import Awaitable, Callable, Sequence
 from functools import partial
 from typing import TYPE_CHECKING
 
-from proconsul.domain.errors import NoLeaderError
+from proconsul.domain.errors import NoLeaderError, PermissionDeniedError
 from proconsul.net.stream import PeerCheck, PushStream
 from proconsul.net.tls_config import TlsContexts
 from proconsul.raft.node import RaftNode
@@ -138,21 +138,23 @@ class ServerPort:
             serve_batches=None if is_branch else self._batches.serve,
         ).serve()
 
-    def _passes_gate(self, stream: PushStream) -> bool:
+    async def _passes_gate(self, stream: PushStream) -> bool:
         try:
+            if (held := self._forwarder.hold("", stream.peer)) is not None:
+                await held
             if self._forwarder.gate is not None:
                 self._forwarder.gate(None, stream.peer)
-        except NoLeaderError:
+        except (NoLeaderError, PermissionDeniedError):
             stream.abort()
             return False
         return True
 
     async def _serve_snapshot(self, snapshots: Snapshots, stream: PushStream) -> None:
-        if self._passes_gate(stream):
+        if await self._passes_gate(stream):
             await snapshots.serve(stream)
 
     async def _serve_grpc(self, slot: StreamSlot, stream: PushStream) -> None:
-        if not self._passes_gate(stream):
+        if not await self._passes_gate(stream):
             return
         # Only later versions of Consul use gRPC, so most servers never load it.
         module = await load("proconsul.server.grpc.services")

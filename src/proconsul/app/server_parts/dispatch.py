@@ -7,7 +7,6 @@ from proconsul.app.server_parts.consensus import ConsensusParts
 from proconsul.app.server_parts.features import FederationParts, PeeringParts, StateParts
 from proconsul.domain.federation.server_names import server_name
 from proconsul.federation.branch_lookups.remote_catalog import RemoteCatalog
-from proconsul.federation.membership.recovery import RecoveryGate
 from proconsul.reads.tags import ConditionalReads
 from proconsul.rpc.forward import ForwardConfig, Forwarder
 from proconsul.rpc.from_branch.gate import BranchGate
@@ -21,7 +20,7 @@ def create_forwarder(
     context: ServerContext,
     cluster: ClusterParts,
     subsystems: list[Subsystem],
-    recovery_gate: RecoveryGate,
+    federation: FederationParts,
 ) -> Forwarder:
     """Returns the receiver of all RPCs of a server."""
     config = context.config
@@ -56,7 +55,8 @@ def create_forwarder(
         is_branch=lambda name: context.membership.roles.is_branch(name),  # noqa: PLW0108 - they are replaced
         remote_catalog=RemoteCatalog(context, cluster.acl).endpoints(),
     )
-    forwarder.gate = recovery_gate.check if config.agent_ca.enabled else None
+    forwarder.gate = federation.recovery_gate.check if config.agent_ca.enabled else None
+    forwarder.hold = federation.startup_gate.hold
     return forwarder
 
 

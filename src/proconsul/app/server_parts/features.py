@@ -15,6 +15,7 @@ from proconsul.app.server_parts.cycles import Cycles
 from proconsul.federation.membership.exchange import MembershipExchange
 from proconsul.federation.membership.recovery import RecoveryGate
 from proconsul.federation.membership.restore import amendment
+from proconsul.federation.membership.startup import StartupGate
 from proconsul.federation.primary.exchange import RoleExchange
 from proconsul.federation.states.anti_entropy import FederationStateAntiEntropy
 from proconsul.federation.status.reporter import StatusReporter
@@ -65,6 +66,9 @@ class FederationParts:
             standing=cluster.standing,
         )
         self.recovery_gate = RecoveryGate(context, gossip.lan, self.membership_exchange)
+        self.startup_gate = StartupGate(
+            context, cluster.routes.heard_from_leader, self.membership_exchange.exchanged_at
+        )
 
 
 class PeeringParts:

@@ -28,6 +28,7 @@ from proconsul.domain.federation.membership import (
     Revoked,
     Row,
 )
+from proconsul.domain.federation.roles import Roles
 
 # No row is ever deleted, so these count all that one incarnation of a branch has had.
 MACHINES_MAX = 1000
@@ -141,6 +142,21 @@ def accepts_signer(trust: Trust, signer: KnownSigner) -> bool:
         and any(root.key_id == signer.root_id for root in trust.roots)
         and all(row.key_id != signer.key_id for row in trust.signers)
     )
+
+
+def superseded_signers(copy: Membership, later: Roles) -> Membership:
+    """Returns the signers of the branches in `copy` as revoked, if `later` has admitted their names again.
+
+    A signer names no incarnation, and a branch can replay the proof of the admission without the revocation.
+    """
+    earlier = copy.roles
+    names = {
+        name
+        for name in earlier.confined or ()
+        if earlier.is_branch(name) and earlier.incarnation(name) < later.incarnation(name)
+    }
+    signers = (replace(row, revoked=True) for row in copy.trust.signers if row.datacenter in names)
+    return Membership(trust=Trust(signers=tuple(signers)))
 
 
 def _new_machines(record: Membership, branch: str, updates: Membership) -> Iterator[ListedMachine]:

@@ -110,8 +110,10 @@ class ListedToken(Struct, frozen=True, order=True):
 
     def is_of(self, machine: ListedMachine) -> bool:
         """Returns True if the token belongs to this machine."""
-        if self.enrolment_id:
-            return self.enrolment_id == machine.enrolment_id
+        if self.enrolment_id:  # A branch may have copied the ID.
+            return (
+                self.enrolment_id == machine.enrolment_id and self.datacenter == machine.datacenter
+            )
         return not (machine.signature or machine.invitation) and self.place == machine.place
 
     def merged(self, other: ListedToken) -> ListedToken:

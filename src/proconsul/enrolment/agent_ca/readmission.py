@@ -20,7 +20,7 @@ from proconsul.domain.federation.trust_policy import TrustPolicy
 from proconsul.enrolment.agent_ca.signing import issue
 from proconsul.net.tls_config import TlsConfig, TlsContexts
 from proconsul.pki import agent_ca
-from proconsul.pki.agent_listings import verify_signatures
+from proconsul.pki.agent_listings import signer_of, verify_signatures
 from proconsul.pki.agent_proofs import (
     AgentCertificate,
     check_valid,
@@ -91,6 +91,13 @@ async def readmit(context: ServerContext, request: SignedRequest, _call: Call) -
     return Readmission(rows, chain, {key: row.enrolled_s for key, row in record.machines.items()})
 
 
+def _is_self_reported(record: Membership, machine: ListedMachine) -> bool:
+    """Returns True for a row that a branch has made. It can show one to this server and to no other."""
+    is_branch = record.roles.is_branch
+    signers = {row.key_id for row in record.trust.signers if not is_branch(row.datacenter)}
+    return is_branch(machine.datacenter) and signer_of(machine) not in signers
+
+
 class ReadmissionClient:
     """The side of the server that is refused. Its roots stay until its own leader replaces them."""
 
@@ -147,8 +154,10 @@ class ReadmissionClient:
             raise DomainError("our key is revoked" if rows.revocations else "it has no signer")
         # The thief of a retired signer may have listed a key here, which the others would then trust.
         # They trust no branch, which also enrols machines while it is cut off.
-        for machine in () if context.is_branch else context.membership.current.members():
-            if machine.enrolled_s > (response.enrolled_s or {}).get(machine.id, -1):
+        record = context.membership.current
+        for machine in () if context.is_branch else record.members():
+            is_unknown = machine.enrolled_s > (response.enrolled_s or {}).get(machine.id, -1)
+            if is_unknown and not _is_self_reported(record, machine):
                 raise DomainError(
                     f"it does not know the enrolment of {machine.datacenter}/{machine.node}. Check `proconsul"
                     " machines list` here, and follow docs/how-to/runbooks/lost-datacenter.md"

@@ -61,6 +61,8 @@ async def keep_out(
         no_servers = admission.revoked_nodes(as_servers=True)
         if removed != applied[0]:
             log.info("datacenters that are removed from the federation: %s", sorted(removed))
+        for name in record.roles.branches - applied[3] - {context.datacenter}:
+            network.connections.disconnect(name)  # The responses in flight would not be checked.
         if (removed, revoked, no_servers, record.roles.branches) != applied:
             await _exclude(
                 network=network,

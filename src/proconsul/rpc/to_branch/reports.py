@@ -17,6 +17,8 @@ from proconsul.domain.diagnosis.causes import peering
 from proconsul.domain.diagnosis.causes.health import BRANCH_REPORTS
 from proconsul.domain.diagnosis.findings import Component, declared_in
 from proconsul.domain.diagnosis.route_cause import Side
+from proconsul.domain.enrolment.agent_ca import Progress
+from proconsul.domain.federation.branch_rows import MACHINES_MAX
 from proconsul.domain.federation.remedies import look_there, remedy_text
 from proconsul.domain.federation.states import ServerReport
 from proconsul.rpc import methods
@@ -46,6 +48,10 @@ def checked_report(method: Method, response: Any, branch: str) -> Any:
     """Returns a diagnosis as it may be shown, and any other response unchanged. Raises `WireError`."""
     if method is methods.STATUS_LEADER:
         return plain_name(response)
+    if method is methods.MACHINES_WITHDRAW:
+        return response and _quoted(branch, response)
+    if isinstance(response, Progress):
+        return _checked_progress(response)
     if method is methods.OPERATOR_RAFT_GET_CONFIGURATION:
         servers = [
             replace(
@@ -67,6 +73,21 @@ def checked_report(method: Method, response: Any, branch: str) -> Any:
         raise WireError("its report is not a JSON object") from None
     rewriter = _Rewriter(method, branch)
     return ServerReport(msgspec.json.encode(rewriter.rewrite("", document, 0)).decode())
+
+
+def _quoted(branch: str, reason: str) -> str:
+    return f'the branch {branch} reports "{plain_text(reason)}"'
+
+
+def _checked_progress(progress: Progress) -> Progress:
+    """Returns the progress with short, plain names, which operators copy into `tls ca rotate -skip`."""
+    waiting = progress.waiting[:ROWS_MAX]
+    return replace(
+        progress,
+        done=tuple(map(plain_name, progress.done[:MACHINES_MAX])),
+        waiting=tuple((plain_name(node), plain_name(status)) for node, status in waiting),
+        gone=tuple(map(plain_name, progress.gone[:MACHINES_MAX])),
+    )
 
 
 class _Rewriter:
@@ -107,7 +128,7 @@ class _Rewriter:
 
     def _string(self, key: str, value: str) -> str:
         if key == "Reason":
-            return f'the branch {self._branch} reports "{plain_text(value)}"'
+            return _quoted(self._branch, value)
         if key == "Fault":
             component = value.partition("/")[0]
             is_part = component in (Component.GATEWAY, Component.SERVERS, Component.CERTIFICATE)

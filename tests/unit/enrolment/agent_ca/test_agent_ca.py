@@ -354,9 +354,15 @@ async def test_a_readmitted_server_takes_no_bad_chain_and_brings_no_unknown_mach
         with pytest.raises(ProconsulError):
             await client.apply("dc2", Readmission(rows, chain, known))
     assert context.membership.current.trust.roots == (agents.root.root,)
+    of_branch = replace(context.membership.current.members()[0], datacenter="shop", key_id="00")
+    await context.membership.commit(Roles().with_branch("shop"), of_branch)
     await client.apply("dc2", Readmission(None, good, known))
     await agents.enrol("intruder")
     with pytest.raises(ProconsulError, match="dc1/intruder"):
+        await client.apply("dc2", Readmission(None, good, known))
+    known |= {row.id: row.enrolled_s for row in context.membership.current.members("dc1")}
+    await context.membership.commit(sign_listing(agents.root, replace(of_branch, node="planted")))
+    with pytest.raises(ProconsulError, match="shop/planted"):
         await client.apply("dc2", Readmission(None, good, known))
     install.assert_awaited_once_with(good)
 
