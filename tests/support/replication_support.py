@@ -97,9 +97,9 @@ class Datacenter(ServerInMemory):
             if subsystem.prepare:
                 await subsystem.prepare()
         if not self.config.identity.is_primary:
-            self._tasks = [asyncio.ensure_future(loop.run()) for loop in self.loops.values()]
-            handovers = (s.secondary_routines.get("ca-handover") for s in self._subsystems)
-            self._tasks += [asyncio.ensure_future(work()) for work in handovers if work]
+            routines = [loop.run for kind, loop in self.loops.items() if kind != "ca-roots"]
+            routines += filter(None, (s.secondary_routines.get("ca") for s in self._subsystems))
+            self._tasks = [asyncio.ensure_future(routine()) for routine in routines]
 
     async def stop(self) -> None:
         tasks, self._tasks = self._tasks, []

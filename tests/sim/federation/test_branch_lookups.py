@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 from typing import Any
+from unittest import mock
 from urllib.parse import quote
 
 from proconsul.domain.options import ServiceDumpRequest, ServiceSpecificRequest
@@ -83,10 +84,10 @@ def test_watches_share_one_call_and_follow_intentions(federation: Federation) ->
         request = ServiceSpecificRequest(
             token=t1._token(None), datacenter="dc1", service_name="orders", min_query_index=index
         )
-        sent = metrics.counter("consul.rpc.cross-dc", (("datacenter", "dc1"),))
-        watches = [start_call(t1, methods.HEALTH_SERVICE_NODES, request) for _ in range(50)]
-        federation.sleep(0.5)
-        assert 0 < metrics.counter("consul.rpc.cross-dc", (("datacenter", "dc1"),)) - sent < 10
+        with mock.patch.object(metrics, "incr") as counted:  # a counter restarts every 10 s
+            watches = [start_call(t1, methods.HEALTH_SERVICE_NODES, request) for _ in range(50)]
+            federation.sleep(0.5)
+        assert 0 < sum(call.args[0] == "consul.rpc.cross-dc" for call in counted.mock_calls) < 10
         watches.pop(0).cancel()
         register(s1, "orders", output=verb)
         federation.sleep(1.5)
