@@ -53,6 +53,10 @@ def test_a_branch_calls_only_after_the_intention_that_the_diagnosis_names(
     assert "No datacenter dc9" in s1.run("intention create dc:dc9/till orders")
     hints = t1.as_root("services add printer -port 9100 -upstream orders").output
     assert "intention create dc:dc2/printer orders` at the centre" in hints
+    s1.run("intention create dc:dc2/printer orders")
+    assert re.findall(r"\S+ => \S+", s1.run("federation remove dc2")) == [
+        "dc:dc2/printer => orders"
+    ]
 
 
 @pytest.mark.extended

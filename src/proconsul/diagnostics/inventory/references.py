@@ -17,6 +17,7 @@ from proconsul.domain.mesh.config_entries.kinds import (
     ServiceResolverConfigEntry,
 )
 from proconsul.domain.mesh.requests import ConfigEntryQuery
+from proconsul.domain.mesh.source_names import with_datacenter
 from proconsul.domain.options import DCSpecificRequest, ServiceDumpRequest
 from proconsul.rpc import methods
 
@@ -42,9 +43,11 @@ async def references_to(client: InventoryClient, target: str) -> list[Reference]
 
     async def collect(datacenter: str) -> list[Reference]:
         await client.check_read_permissions(datacenter, "service", "node", "query")
-        return await _in_routes(client, datacenter, target) + await _in_acls(
-            client, datacenter, target
-        )
+        return [
+            *await _in_routes(client, datacenter, target),
+            *await _in_intentions(client, datacenter, target),
+            *await _in_acls(client, datacenter, target),
+        ]
 
     found = await client.everywhere(collect, skipped=target)
     return sorted({row for rows in found.values() for row in rows or ()})
@@ -89,6 +92,24 @@ def _in_upstreams(
                 name = f"{row.node.node}/{row.service.id}"
                 field = f"Upstream {upstream.destination_name}"
                 yield Reference("proxy", name, field, datacenter)
+
+
+async def _in_intentions(client: InventoryClient, datacenter: str, target: str) -> list[Reference]:
+    """Returns the intentions that a successor would inherit. A branch's copy is not trusted."""
+    if datacenter in client.branches:
+        return []
+    request = DCSpecificRequest(datacenter=datacenter, with_datacenters=True)
+    if not (listed := await client.optional("intentions", methods.INTENTION_LIST, request)):
+        return []
+    return [
+        Reference(
+            "intention",
+            f"{with_datacenter(target, row.source_name)} => {row.destination_name}",
+            "Source",
+        )
+        for row in listed.intentions or ()
+        if row.source_datacenter == target
+    ]
 
 
 async def _in_acls(client: InventoryClient, datacenter: str, target: str) -> list[Reference]:
