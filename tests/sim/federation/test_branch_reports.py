@@ -147,3 +147,12 @@ def test_all_reports_are_green_at_the_centre_and_in_the_branch(federation: Feder
             ] == seen
     assert "till" in (s1.data / "history/services.json").read_text()
     assert not (t1.data / "history/services.json").exists()
+
+
+@pytest.mark.extended
+@starts_from(hub_and_branch)
+def test_what_if_advises_no_branch_to_promote_itself(federation: Federation) -> None:
+    for name in "s1", "t1":
+        report = " ".join(federation[name].try_run("federation what-if dc1").output.split())
+        assert "cannot become the primary" in report, report
+        assert "federation promote" not in report

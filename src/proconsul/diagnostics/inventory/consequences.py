@@ -68,6 +68,12 @@ def _of_links(here: DatacenterFacts, links: Sequence[ChangedLink]) -> list[Cause
 
 def _consequence(here: DatacenterFacts, cause: Cause) -> Finding:
     """The remedy begins with a precaution only if the datacenter has not taken it."""
+    if cause is losses.PRIMARY_LOST and here.roles.is_branch(here.name):
+        remedy = investigate(
+            "a branch renews its own certificates, and cannot become the primary. If that is lost"
+            " for good, replace it at the centre"
+        )
+        return cause.found(datacenter=here.name, remedy=remedy)
     precaution: Remedy = ()
     if cause in {losses.SERVERS_LOST, losses.QUORUM_LOST} and len(here.servers) < 3:
         precaution = investigate("run three or five servers")
