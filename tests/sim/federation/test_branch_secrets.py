@@ -2,12 +2,14 @@
 
 from __future__ import annotations
 
+import asyncio
 import json
 
 import pytest
 
 from proconsul.domain.base import encode
 from proconsul.domain.errors import NoLeaderError
+from proconsul.server.operator.endpoints import BRANCH_USAGE_S
 from tests.sim.federation.layouts import hub_and_branch, starts_from
 from tests.support.simulation.federation import Federation
 from tests.support.simulation.wiretap import Wiretap, occurring
@@ -80,6 +82,21 @@ def test_hostile_responses_fail_only_their_own_requests(federation: Federation) 
     assert b"exceeds 8 MiB" in s1.http("GET", "/v1/kv/probe?dc=dc2").body
     assert [*s1.get("/v1/operator/usage?global")["Usage"]] == ["dc1"]
     assert s1.get("/v1/catalog/nodes?dc=dc2")
+
+
+@pytest.mark.extended
+@starts_from(hub_and_branch)
+def test_stalling_branches_delay_the_usage_only_once(federation: Federation) -> None:
+    async def stall(method: str, body: bytes) -> bytes:
+        if method == "Operator.Usage":
+            await asyncio.Event().wait()
+        return body
+
+    for server in federation["t1"], *federation.add_branch("dc3", u1="server,gateway"):
+        server.tamper = stall
+    started_s = federation.now
+    assert [*federation["s1"].get("/v1/operator/usage?global")["Usage"]] == ["dc1"]
+    assert federation.now - started_s == pytest.approx(BRANCH_USAGE_S, abs=1)
 
 
 @pytest.mark.extended

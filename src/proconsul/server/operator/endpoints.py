@@ -15,6 +15,7 @@ from proconsul.domain.operator.autopilot import AutopilotState, OperatorHealthRe
 from proconsul.raft.node import RaftNode
 from proconsul.rpc import methods
 from proconsul.rpc.table import Call, Cost, Empty, Endpoint
+from proconsul.runtime.scope import gather_in_order
 from proconsul.server.context import ServerContext
 from proconsul.server.network import ServerNetwork
 from proconsul.server.operator.autopilot import Autopilot
@@ -32,6 +33,7 @@ log = logging.getLogger("proconsul.server.operator")
 
 REMOVE_S = 30.0
 TRANSFER_S = 30.0
+BRANCH_USAGE_S = 10.0
 
 
 class OperatorEndpoints:
@@ -133,15 +135,24 @@ class OperatorEndpoints:
             names = await self._context.call(
                 methods.CATALOG_LIST_DATACENTERS, o.DatacentersRequest(for_reports=True)
             )
-            for name in set(names or ()) - found.keys():
-                remote = replace(request, datacenter=name, min_query_index=0, is_global=False)
-                try:
-                    found |= (await self._context.call(methods.OPERATOR_USAGE, remote)).usage or {}
-                except ProconsulError as error:
-                    if not self._context.membership.roles.is_branch(name):
-                        raise
-                    log.warning("the usage lacks a branch: datacenter=%s error=%s", name, error)
+            others = sorted(set(names or ()) - found.keys())
+            for remote in await gather_in_order(
+                *(self._usage_in(name, request) for name in others)
+            ):
+                found |= remote.usage or {}
         return replace(local, usage=found)
+
+    async def _usage_in(self, datacenter: str, request: op.UsageRequest) -> op.Usage:
+        """Returns another datacenter's usage, which is empty for a branch that fails or stalls."""
+        remote = replace(request, datacenter=datacenter, min_query_index=0, is_global=False)
+        if not self._context.membership.roles.is_branch(datacenter):
+            return await self._context.call(methods.OPERATOR_USAGE, remote)
+        try:
+            async with asyncio.timeout(BRANCH_USAGE_S):
+                return await self._context.call(methods.OPERATOR_USAGE, remote)
+        except (ProconsulError, TimeoutError) as error:
+            log.warning("the usage lacks a branch: datacenter=%s error=%s", datacenter, error)
+            return op.Usage()
 
 
 def operator(
