@@ -117,7 +117,7 @@ def reported_by(
     trust = record.trust
     offered = {row for row in updates.trust.pruned().signers if row.datacenter == branch}
     for signer in sorted(offered.difference(trust.signers))[:SIGNERS_MAX]:
-        if is_primary and accepts_signer(trust, signer):
+        if is_primary and accepts_signer(trust, record.roles, signer):
             trust = trust.with_signers(signer)
             yield Trust(signers=(signer,))
     new = list(_new_machines(record, branch, updates))
@@ -131,8 +131,12 @@ def reported_by(
             yield generation
 
 
-def accepts_signer(trust: Trust, signer: KnownSigner) -> bool:
-    """Returns True if a branch's signer has a new key, is under a current root, and fits the quota."""
+def accepts_signer(trust: Trust, roles: Roles, signer: KnownSigner) -> bool:
+    """Returns True if a branch's signer has a new key, is under a current root, and fits the quota.
+
+    The keys of other branches are not reserved, or one could claim the next key of another first.
+    """
+    holders = {row.datacenter for row in trust.signers if row.key_id == signer.key_id}
     place = signer.datacenter, signer.root_id
     held = sum((row.datacenter, row.root_id) == place and not row.revoked for row in trust.signers)
     return (
@@ -140,7 +144,7 @@ def accepts_signer(trust: Trust, signer: KnownSigner) -> bool:
         and not signer.revoked
         and _is_plain_id(signer.key_id)
         and any(root.key_id == signer.root_id for root in trust.roots)
-        and all(row.key_id != signer.key_id for row in trust.signers)
+        and all(name != signer.datacenter and roles.is_branch(name) for name in holders)
     )
 
 

@@ -138,7 +138,7 @@ class Signers:
     def _check_quota(self, new: KnownSigner) -> None:
         record = self._context.membership.refresh()
         is_limited = record.roles.is_branch(new.datacenter) and new not in record.trust.signers
-        if is_limited and not accepts_signer(record.trust, new):
+        if is_limited and not accepts_signer(record.trust, record.roles, new):
             raise DomainError(
                 f"the branch {new.datacenter} has had {SIGNERS_MAX} signers under this root, or the"
                 " key is not new: run `proconsul tls ca rotate` in the primary"

@@ -68,7 +68,10 @@ class SavedState:
         """Returns the datacenter in which the snapshot was taken; "" if it does not say."""
         own = {signer.key_id for signer in self.ca.signers}
         names = [known.datacenter for known in self.ca.trust.signers if known.key_id in own]
-        return next(filter(None, (*names, *(node.datacenter for node in self.agents()))), "")
+        of_agents = [node.datacenter for node in self.agents()]
+        # A branch may have announced our key as its own.
+        names.sort(key=lambda name: name not in of_agents)
+        return next(filter(None, (*names, *of_agents)), "")
 
     def primary(self, record: Membership) -> str:
         """Returns the primary according to `record`. Before any promotion, that is the root key's holder."""

@@ -286,3 +286,16 @@ def test_a_row_counts_only_under_its_own_key() -> None:
     rows = CENTRE.encode()
     assert Membership.decode(rows) == CENTRE
     assert Membership.decode({f"{key}x": row for key, row in rows.items()}) == Membership()
+
+
+def test_a_branch_neither_reserves_nor_revokes_the_signer_of_another() -> None:
+    theirs = KnownSigner("dc4", "next", ROOT_ID)
+    claim = replace(theirs, datacenter="dc3")
+    known = record(MARK.with_branch("dc4"), OWN)
+    known = _after(
+        known, TRUST.with_signers(claim), Revocation(Revoked.SIGNER, "next", 1, "revoked")
+    )
+    assert claim in known.trust.signers
+    sent = Membership.of(TRUST.with_signers(theirs))
+    known = known.merged(Membership.of(*reported_by(known, "dc4", sent, is_primary=True)))
+    assert {claim, theirs}.intersection(known.valid_signers()) == {theirs}

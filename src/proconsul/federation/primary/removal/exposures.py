@@ -93,9 +93,8 @@ def listed_by(record: Membership, datacenter: str) -> list[Exposure]:
         return []
     from proconsul.pki.agent_listings import signer_of  # it loads the X.509 library
 
-    others = {
-        signer.key_id for signer in record.trust.signers if signer.datacenter != datacenter
-    } - {""}
+    own = {signer.key_id for signer in record.trust.signers if signer.datacenter == datacenter}
+    others = {signer.key_id for signer in record.trust.signers} - own - {""}
     rows = (machine for machine in record.members() if machine.datacenter != datacenter)
     names = sorted(
         {
