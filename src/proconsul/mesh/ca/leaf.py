@@ -95,6 +95,14 @@ class _Entry(Struct):
         due_in_s = min(self.validity.due_in_s(now, self.share), self.forced_at - now)
         return max(due_in_s, self.retry_at - now)
 
+    def is_orphaned(self, roots: IndexedCARoots) -> bool:
+        """Returns True if first the leaf's signer and then its root were replaced.
+
+        Anchors may keep only the last signer under an inactive root (ADR 62), and then refuse this leaf.
+        """
+        rows = (row for row in roots.roots or () if row.active or row.signing_key_id == self.signer)
+        return self.authorities.isdisjoint(key_ids(tuple(row.root_cert for row in rows)))
+
 
 class LeafManager:
     """All leaves of an agent."""
@@ -348,6 +356,8 @@ class LeafManager:
             uri = entry.cert.service_uri if entry.cert else ""
             has_moved = uri and not uri.startswith(f"spiffe://{roots.trust_domain.lower()}/")
             entry.forced_at = now + self._rng.uniform(0, MOVED_SPREAD_S if has_moved else SPREAD_S)
+        elif entry.is_orphaned(roots):
+            entry.forced_at = now
 
     def _postpone(self, entry: _Entry, error: Exception) -> None:
         now = self._wall()
