@@ -56,6 +56,7 @@ class ServerCalls:
         self._hold_s = config.performance.rpc_hold_timeout_s
         self._primary = config.identity.primary_datacenter
         self._timeout_s = max(config.limits.rpc_client_timeout_s, 0) or CALL_S
+        self._has_managed_ca = config.agent_ca.enabled
         self._router = router
         self._pool = pool
         self._scope = scope
@@ -119,6 +120,15 @@ class ServerCalls:
         leader = self.leader.choose(now) if for_leader else None
         return leader or self._router.find_route(self._datacenter)
 
+    def _check_capability(self, method: Method, server: ServerMeta) -> None:
+        """Raises `UnknownMethodError` if gossip says that the server lacks the method.
+
+        Under the managed CA, the server is asked anyway. A revoked machine still has the gossip key, and
+        could otherwise make proxies fall back to roots that accept its certificates.
+        """
+        if not (self._has_managed_ca or server.has(method.capability)):
+            raise errors.UnknownMethodError(f"method {method.name}")
+
     def _check_write(self, method: Method, request: Any, via: ServerMeta) -> None:
         self._router.check_write(self._datacenter, request, via)
         if method.is_local(request) and request.datacenter not in ("", self._primary):
@@ -144,6 +154,8 @@ class ServerCalls:
         while True:
             failure: ProconsulError | None = None
             if server is not None:
+                if method.capability and finish is None:
+                    self._check_capability(method, server)
                 if not method.is_read:
                     self._check_write(method, request, server)
                 try:

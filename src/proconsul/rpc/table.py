@@ -13,6 +13,7 @@ from typing import Any, Generic
 from msgspec import Struct
 from typing_extensions import TypeForm, TypeVar, override
 
+from proconsul.compat.capabilities import Capability
 from proconsul.domain.acl.authorizer import NOBODY, UNPRIVILEGED_BYTES_MAX, Authorizer
 from proconsul.domain.base import GoStruct
 from proconsul.domain.errors import IllFormedMethodError, UnknownMethodError
@@ -134,6 +135,8 @@ class Method(Struct, Generic[RequestT, ResponseT], frozen=True, eq=False):
     access: Access = Access.AGENTS
     branch: BranchAccess | None = None
     """What a branch may do with it. None is nothing."""
+    capability: Capability = Capability.NONE
+    """A client agent does not call a server that lacks it, because Consul logs each unknown method."""
     is_cacheable: bool = False
     """True if the response depends only on the state, the request and the permissions."""
     is_discovery: bool = False

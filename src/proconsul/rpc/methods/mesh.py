@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from proconsul.compat.capabilities import Capability
 from typing import Any
 
 from proconsul.domain import options as o
@@ -56,6 +57,7 @@ TRAFFIC_REPORT = Method("Traffic.Report", traffic.NodeSamples, Empty, is_synchro
 CONNECT_CA_ROOTS = Method("ConnectCA.Roots", o.DCSpecificRequest, ca.IndexedCARoots,
     branch=BranchAccess("Reads the public roots of the mesh.", is_public=True))
 CONNECT_CA_ANCHORS = Method("ConnectCA.Anchors", o.DCSpecificRequest, MeshAnchors,
+    capability=Capability.BRANCHES,
     branch=BranchAccess("Reads the mesh's trust anchors, and the names of revoked machines' services.",
     is_public=True))
 CONNECT_CA_CONFIGURATION_GET = Method("ConnectCA.ConfigurationGet", o.DCSpecificRequest, ca.CAConfiguration)
