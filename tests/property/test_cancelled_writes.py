@@ -230,6 +230,11 @@ def promotion(server: Machine, _name: str) -> None:
         server.federation.until(server.status, 30)
 
 
+def confinement(server: Machine, _name: str) -> None:
+    assert not call(server, "Federation.Confine", target="dc2").refusal
+    assert server.agent.core.server.context.membership.roles.is_branch("dc2")
+
+
 def leadership(server: Machine, _name: str) -> None:
     federation = server.federation
     if len(federation.servers("dc1")) == 1:
@@ -276,6 +281,7 @@ def add_other_cluster(federation: Federation) -> None:
 STEPS = (
     expiring_sessions, sessions, data, acls, bootstrap, mesh, agent, operator, raft_peers, peering,
     introductions, lost_tokens, promotion, agent_ca, mesh_ca, machines, federation_settings, leadership,
+    confinement,
 )  # fmt: skip
 
 
@@ -286,7 +292,7 @@ def federation() -> Iterator[Federation]:
         print(simulated.journal.summary())
 
 
-@pytest.mark.timeout(600)
+@pytest.mark.timeout(900)
 def test_every_write_is_completed_at_whichever_await_its_caller_is_cancelled(
     federation: Federation, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -112,7 +112,7 @@ class Day:
         self.federation.sleep(35)
 
 
-@pytest.mark.slow
+@pytest.mark.extended
 def test_a_branch_learns_no_secret_on_a_quiet_day(federation: Federation) -> None:
     day = Day(federation, federation.add_branch)
     assert day.leaks(day.jump, ("peer", "rotate", "browse")) == {}

@@ -194,7 +194,7 @@ def test_confine_names_obstacles_and_secrets_and_is_audited(federation: Federati
     assert "enrol" not in [change["op"] for _, change in changes]
 
 
-@pytest.mark.slow
+@pytest.mark.extended
 @starts_from(hub_and_branch)
 def test_a_branch_that_misses_two_rotations_delays_neither_and_returns(
     federation: Federation,
