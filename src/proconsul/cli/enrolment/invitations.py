@@ -61,7 +61,7 @@ def invite(parsed: Parsed) -> None:
     acl:write and operator:write.
 
     $ proconsul federation invite dc2
-    $ proconsul federation invite shop7 -branch
+    $ proconsul federation invite -branch shop7
     $ proconsul federation invite -role client -service web -uses 20 -ttl 8h dc1
     $ proconsul federation invite -kubernetes https://192.0.2.10:6443 dc3
     """
