@@ -12,7 +12,6 @@ from typing import Any
 from proconsul.cluster.identity import Identity
 from proconsul.compat.releases import CONSUL_1_8, THIS_BUILD
 from proconsul.compat.servers import ServerRelease, ServerSet
-from proconsul.domain.errors import UnknownMethodError
 from proconsul.domain.federation.roles import Roles
 from proconsul.domain.log.messages import MessageType, encode_command
 from proconsul.domain.mesh.ca import types as ca
@@ -45,6 +44,7 @@ class Datacenter:
         self.datacenter = name
         self.names_holders = True
         """False for a primary of Consul or of an earlier release."""
+        self.replicas = SimpleNamespace(primary_has=lambda _needed: self.remote.names_holders)
         self.index = 0
         self.config = SimpleNamespace(
             identity=Identity("s1", "i", name, name if is_primary else "dc1"),
@@ -106,10 +106,6 @@ class Datacenter:
         primary = self.remote
         if method == methods.CONNECT_CA_ROOTS:
             return await primary.roots(request)
-        if method == methods.CONNECT_CA_ANCHORS:
-            if primary.names_holders:
-                return None
-            raise UnknownMethodError(f"method {method}")
         assert method == methods.CONNECT_CA_SIGN_INTERMEDIATE
         if primary.refusal is not None:
             raise primary.refusal

@@ -96,6 +96,11 @@ class ReplicaTracker:
                 return refusal
         return None
 
+    def primary_has(self, needed: Capability) -> bool:
+        """Returns True if servers of the primary are known, and all of them have a capability."""
+        servers = self._router.servers(self._identity.primary_datacenter)
+        return bool(servers) and all(server.has(needed) for server in servers)
+
     def _our_secondaries(self) -> Iterator[ServerSet]:
         """Yields our servers in other datacenters. No upgrade would give Consul's the capability."""
         for name in self._router.datacenters():

@@ -13,9 +13,9 @@ import time
 
 from msgspec.structs import replace
 
+from proconsul.compat.capabilities import Capability
 from proconsul.domain.base import raw_time
 from proconsul.domain.error_decoder import wrap_error
-from proconsul.domain.errors import UnknownMethodError
 from proconsul.domain.mesh.ca import types as ca
 from proconsul.domain.mesh.ca.anchors import FEDERATION_ANCHORS
 from proconsul.domain.mesh.ca.spiffe import SigningId
@@ -108,7 +108,7 @@ class SecondaryCa:
                 return LOOK_S
             left_s = await provider.renewal_due_s()
             has_key = await provider.has_key()
-            if left_s > 0 and has_key and not await self._needs_new_holder(provider):
+            if left_s > 0 and has_key and not self._needs_new_holder(provider):
                 return min(left_s, LOOK_S)
             root = authority.active_root()
             signed = await provider.new_intermediate(root.root_cert, self._sign)
@@ -129,15 +129,12 @@ class SecondaryCa:
     def _holder(self) -> str:
         return self._context.membership.roles.holder(self._context.datacenter)
 
-    async def _needs_new_holder(self, provider: CaProvider) -> bool:
+    def _needs_new_holder(self, provider: CaProvider) -> bool:
         """Returns True if the intermediate does not name this incarnation, but a new one would (ADR 62)."""
-        if self._holder in (holder_of(provider.signing_pem), self._renewed_as):
+        named = holder_of(provider.signing_pem)
+        if self._holder in (named, self._renewed_as):
             return False
-        try:
-            await self._context.primary.read(methods.CONNECT_CA_ANCHORS, DCSpecificRequest())
-        except UnknownMethodError:
-            return False
-        return True
+        return bool(named) or self._context.replicas.primary_has(Capability.BRANCHES)
 
     async def follow_incarnation(self) -> None:
         """Triggers a renewal when this datacenter is admitted again, since others refuse its intermediate."""
