@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import random
+import re
 from contextlib import suppress
 from dataclasses import dataclass, field
 
@@ -15,6 +16,7 @@ from tests.support.histories.steps import Steps
 from tests.support.simulation import intruder, secrets
 from tests.support.simulation.forgery import Forger
 from tests.support.simulation.machine import TIMED_OUT, Machine
+from tests.support.simulation.replicas import server_of
 from tests.support.simulation.safety import require
 from tests.support.simulation.services import Service, SharedService
 from tests.support.simulation.thief import ca_state
@@ -56,6 +58,8 @@ class Branches:
         """The label of each, and the datacenters that may know it."""
         self._expelled: list[_ExpelledCaller] = []
         self._is_seized = HOSTILE in self._confined
+        self._uninformed: set[str] = set()
+        """The datacenters that `confine` has reported as unconfirmed, until they have heard of it."""
         self.attacker: Attacker
 
     def prepare(self) -> None:
@@ -80,7 +84,9 @@ class Branches:
         self.collect()
         self._confined.add(datacenter)
         with self._operator.routes.changing():
-            federation.confine(datacenter)
+            report = federation.confine(datacenter)
+        if datacenter == HOSTILE and (names := re.search(r"NOT CONFIRMED by ([^.]+)", report)):
+            self._uninformed = set(names[1].split(", ")) - {HOSTILE}
         self._ledger.rotations += 1
         federation.sleep(END_S)
         for _, holders in self._secrets.values():
@@ -143,8 +149,11 @@ class Branches:
         self._expelled_calls_end(is_working=is_working)
         if not self._is_seized:
             return
-        sites = self._honest_sites()
-        self.attacker.attack(self._honest_servers(), [api for _, api in sites])
+        self._note_informed()
+        spared = self._uninformed
+        sites = [site for site in self._honest_sites() if site[0].machine.datacenter not in spared]
+        servers = [server for server in self._honest_servers() if server.datacenter not in spared]
+        self.attacker.attack(servers, [api for _, api in sites])
         for web, _ in self._rng.sample(sites, min(1, len(sites))):
             self.attacker.attracts_nothing(web)
         self.nothing_has_changed()
@@ -173,6 +182,16 @@ class Branches:
     def _remember(self, found: dict[str, bytes], owner: str) -> None:
         for label, secret in found.items():
             self._secrets.setdefault(secret, (f"{label} at {self._federation.now:.0f}", {owner}))
+
+    def _note_informed(self) -> None:
+        informed = self._uninformed & {
+            server.datacenter
+            for server in self._honest_servers()
+            if server_of(server).context.membership.roles.is_branch(HOSTILE)
+        }
+        if informed:
+            self._federation.sleep(END_S)
+            self._uninformed -= informed
 
     def _expelled_calls_end(self, *, is_working: bool) -> None:
         called = [api for _, api in self._honest_sites()]
