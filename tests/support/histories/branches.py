@@ -149,17 +149,16 @@ class Branches:
         self._expelled_calls_end(is_working=is_working)
         if not self._is_seized:
             return
-        self._note_informed()
+        self._note_informed(is_working=is_working)
         spared = self._uninformed
         sites = [site for site in self._honest_sites() if site[0].machine.datacenter not in spared]
-        servers = [server for server in self._honest_servers() if server.datacenter not in spared]
-        self.attacker.attack(servers, [api for _, api in sites])
+        self.attacker.attack(self._informed_servers(), [api for _, api in sites])
         for web, _ in self._rng.sample(sites, min(1, len(sites))):
             self.attacker.attracts_nothing(web)
         self.nothing_has_changed()
 
     def nothing_has_changed(self) -> None:
-        for server in self._honest_servers() if self._is_seized else ():
+        for server in self._informed_servers() if self._is_seized else ():
             found = list(damage(server, HOSTILE, removed=self._removed, branches=self._confined))
             require(not found, f"{server} has accepted forgeries: {', '.join(found)}")
 
@@ -183,11 +182,12 @@ class Branches:
         for label, secret in found.items():
             self._secrets.setdefault(secret, (f"{label} at {self._federation.now:.0f}", {owner}))
 
-    def _note_informed(self) -> None:
+    def _note_informed(self, *, is_working: bool) -> None:
+        """In a working federation, no datacenter has an excuse."""
         informed = self._uninformed & {
             server.datacenter
             for server in self._honest_servers()
-            if server_of(server).context.membership.roles.is_branch(HOSTILE)
+            if is_working or server_of(server).context.membership.roles.is_branch(HOSTILE)
         }
         if informed:
             self._federation.sleep(END_S)
@@ -209,6 +209,9 @@ class Branches:
 
     def _honest_servers(self) -> list[Machine]:
         return [m for m in self._ledger.machines if m.datacenter != HOSTILE and ca_state(m)]
+
+    def _informed_servers(self) -> list[Machine]:
+        return [m for m in self._honest_servers() if m.datacenter not in self._uninformed]
 
     def _honest_sites(self) -> list[tuple[Service, Service]]:
         ledger = self._ledger
