@@ -2,9 +2,9 @@
 
 from __future__ import annotations
 
-from proconsul.compat.capabilities import Capability
 from typing import Any
 
+from proconsul.compat.capabilities import Capability
 from proconsul.domain import options as o
 from proconsul.domain.catalog import types as c
 from proconsul.domain.catalog.nearest import Neighbor
