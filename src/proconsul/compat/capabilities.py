@@ -88,6 +88,8 @@ class Capability(Flag):
     """Stores `Datacenters` and `Separate` of `service-failover` entries (ADR 53)."""
     BRANCHES = 1 << 29
     """Confines branches, and ties the identity of a service to its datacenter (ADR 61)."""
+    REACHABILITY = 1 << 30
+    """Serves datacenters that are outbound-only or often offline (ADR 64 and 65)."""
 
     @property
     def names(self) -> list[str]:

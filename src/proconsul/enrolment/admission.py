@@ -18,6 +18,26 @@ def adds_branch(roles: Roles, request: InviteRequest) -> bool:
 def admitting_roles(record: Membership, request: InviteRequest, primary: str, now_s: int) -> Roles:
     """Returns the roles after an invitation. Raises `DomainError` for a role that it cannot give."""
     name = request.target
+    roles = _admitted(record, request, primary, now_s)
+    if request.outbound_only:
+        topology = roles.topology
+        if name in (primary, *topology.relays):
+            raise DomainError(
+                f"{name} is the primary or a relay, which others must dial: leave -outbound-only out"
+            )
+        relays = topology.relays or [primary]
+        roles = roles.with_topology(topology.changed(relays, (*topology.spokes, name), now_s))
+    declared = roles.reachability(name)
+    return roles.with_reachability(
+        name,
+        now_s,
+        outbound_only=declared.outbound_only or request.outbound_only,
+        often_offline=declared.often_offline or request.often_offline,
+    )
+
+
+def _admitted(record: Membership, request: InviteRequest, primary: str, now_s: int) -> Roles:
+    name = request.target
     if request.full and request.branch:
         raise DomainError("a datacenter is either a branch or a full member: give only one flag")
     if name in record.roles.branches:
@@ -36,7 +56,7 @@ def admitting_roles(record: Membership, request: InviteRequest, primary: str, no
                 f" `proconsul federation confine {name}`, or leave -branch out"
             )
         return with_relayed_branch(roles, name, primary, now_s)
-    if not request.spoke:
+    if not request.spoke or request.outbound_only:
         return roles
     topology = roles.topology
     if name in topology.relays or not topology.relays:

@@ -129,6 +129,10 @@ class _Validator:
         counts += (roles.confined or {}).values()
         names = roles.branch_names or ()
         counts += (count for name in names for count in (name.incarnation, name.changes))
+        declared = roles.reachabilities or {}
+        counts += (
+            count for site in declared.values() for count in (site.incarnation, site.version)
+        )
         numbers: list[int] = []
         for row in roles.history:
             counts += row.epoch, row.removals
@@ -140,6 +144,7 @@ class _Validator:
             and len(topology.relays) <= RELAYS_MAX
             and all(map(_DATACENTER.fullmatch, (*topology.relays, *topology.spokes)))
             and all(map(_DATACENTER.fullmatch, roles.confined or ()))
+            and all(map(_DATACENTER.fullmatch, declared))
             and all(0 <= number < 1 << 63 for number in numbers)
             and self._fits(self.record.roles, self.record.roles.merged(roles), ROLES_BYTES_MAX)
         )

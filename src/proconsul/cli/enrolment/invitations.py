@@ -39,6 +39,8 @@ _MADE_BY = string_flag(
     strings_flag("service", "A service name that its machines may use. May be repeated."),
     bool_flag("spoke", "Declares the datacenter a spoke, which dials only the relays."),
     bool_flag("branch", "Declares the datacenter a branch: a spoke that can harm only itself."),
+    bool_flag("outbound-only", "Declares the datacenter a spoke that needs no inbound port."),
+    bool_flag("often-offline", "Declares that the datacenter's absence is no fault."),
     bool_flag("full", "Admits a removed branch again as a full member."),
     uint_flag("uses", "How many machines may join. Default: 5 if servers may join, else 1."),
     string_flag("ttl", "How long the invitation is valid. Default: 1h."),
@@ -90,6 +92,8 @@ def invite(parsed: Parsed) -> None:
         spoke=parsed["spoke"] or None,
         branch=parsed["branch"] or None,
         full=parsed["full"] or None,
+        outbound_only=parsed["outbound-only"] or None,
+        often_offline=parsed["often-offline"] or None,
         services=services or None,
     )
     with error_prefix("Error creating the invitation"):

@@ -33,6 +33,8 @@ class FederationOperations(ApiGroup[ClientT]):
         spoke: bool | None = None,
         branch: bool | None = None,
         full: bool | None = None,
+        outbound_only: bool | None = None,
+        often_offline: bool | None = None,
         body: models.InvitationOptions | Mapping[str, Any] | None = None,
     ) -> ApiCall[models.CreatedInvitation]:
         """Creates an invitation.
@@ -57,6 +59,8 @@ class FederationOperations(ApiGroup[ClientT]):
                     "Spoke": spoke,
                     "Branch": branch,
                     "Full": full,
+                    "OutboundOnly": outbound_only,
+                    "OftenOffline": often_offline,
                 },
             ),
             returns="CreatedInvitation",

@@ -454,6 +454,8 @@ class InvitationOptions(Model):
     spoke: bool = json_field("Spoke")
     branch: bool = json_field("Branch")
     full: bool = json_field("Full")
+    outbound_only: bool = json_field("OutboundOnly")
+    often_offline: bool = json_field("OftenOffline")
 
 
 class InvitationSummary(Model):

@@ -158,6 +158,10 @@ class InviteRequest(WriteRequest, frozen=True, gc=False):
     """Also declares `target` a branch, which is a confined spoke."""
     full: Annotated[bool, Capability.BRANCHES] = False
     """Admits a removed branch again as a full member."""
+    outbound_only: Annotated[bool, Capability.REACHABILITY] = False
+    """Also declares `target` a spoke that accepts no connections."""
+    often_offline: Annotated[bool, Capability.REACHABILITY] = False
+    """Also declares that the absence of `target` is no fault."""
 
     def validate(self) -> None:
         """Raises `DomainError` for a value that no invitation may have."""

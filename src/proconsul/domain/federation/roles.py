@@ -15,6 +15,7 @@ from msgspec.structs import replace
 
 from proconsul.compat.capabilities import Capability
 from proconsul.domain.federation.branch_names import BranchName, latest_names
+from proconsul.domain.federation.reachability import Reachability
 from proconsul.domain.federation.topology import Topology
 from proconsul.domain.system_metadata import Record
 from proconsul.util.gocase import go_lower
@@ -60,6 +61,32 @@ class Roles(Struct, frozen=True):
     """Holders that are no longer full members, each with True if its open connections are ended."""
     branch_names: Annotated[tuple[BranchName, ...] | UnsetType, Capability.BRANCHES] = UNSET
     """The service names that were granted to branches, sorted. Read `granted_names` or `may_serve`."""
+    reachabilities: Annotated[dict[str, Reachability] | UnsetType, Capability.REACHABILITY] = UNSET
+    """The last declaration about each datacenter that has one. Read `reachability`."""
+
+    def reachability(self, datacenter: str) -> Reachability:
+        """Returns the declaration about a datacenter's present incarnation, or the default."""
+        row = (self.reachabilities or {}).get(datacenter)
+        if row and self.admits(datacenter, row.incarnation):
+            return row
+        return Reachability(self.incarnation(datacenter))
+
+    def with_reachability(
+        self, datacenter: str, now_s: int, *, outbound_only: bool, often_offline: bool
+    ) -> Roles:
+        """Returns the roles after a declaration about a datacenter."""
+        old = self.reachability(datacenter)
+        new = replace(old, outbound_only=outbound_only, often_offline=often_offline)
+        if new == old:
+            return self
+        new = replace(new, version=max(old.version + 1, now_s))
+        return self.merged(Roles(reachabilities={datacenter: new}))
+
+    @property
+    def outbound_only(self) -> frozenset[str]:
+        """The datacenters that are reached only through their tunnels."""
+        names = self.reachabilities or ()
+        return frozenset(name for name in names if self.reachability(name).outbound_only)
 
     @property
     def branches(self) -> frozenset[str]:
@@ -127,12 +154,15 @@ class Roles(Struct, frozen=True):
 
     @property
     def topology(self) -> Topology:
-        """The relays and spokes in force. A branch is a spoke, whatever a concurrent change has declared."""
+        """The relays and spokes in force.
+
+        Branches and outbound-only datacenters are spokes, whatever a concurrent change has declared.
+        """
         declared = self.relaying.without(self.removed) if self.relaying else Topology()
-        if not (branches := self.branches):
+        if not (forced := self.branches | self.outbound_only):
             return declared
-        relays = (name for name in declared.relays if name not in branches)
-        return declared.changed(relays, branches.union(declared.spokes))
+        relays = (name for name in declared.relays if name not in forced)
+        return declared.changed(relays, forced.union(declared.spokes))
 
     @property
     def latest(self) -> Promotion:
@@ -204,6 +234,7 @@ class Roles(Struct, frozen=True):
         """
         confined = dict(sorted([*(self.confined or {}).items(), *(other.confined or {}).items()]))
         removals = dict(sorted([*self.removals.items(), *other.removals.items()]))
+        declared = [*(self.reachabilities or {}).items(), *(other.reachabilities or {}).items()]
         names = latest_names(
             row
             for row in (*(self.branch_names or ()), *(other.branch_names or ()))
@@ -223,6 +254,7 @@ class Roles(Struct, frozen=True):
             confined or UNSET,
             dict(sorted([*(self.cutoffs or {}).items(), *(other.cutoffs or {}).items()])) or UNSET,
             branch_names=names or UNSET,
+            reachabilities=dict(sorted(declared)) or UNSET,
         )
 
     def is_void(self, promotion: Promotion) -> bool:

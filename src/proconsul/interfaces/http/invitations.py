@@ -34,6 +34,8 @@ class InvitationOptions(GoStruct, frozen=True, gc=False, forbid_unknown_fields=T
     spoke: bool = False
     branch: bool = False
     full: bool = False
+    outbound_only: bool = False
+    often_offline: bool = False
 
 
 async def create(api: HttpApi, req: ApiRequest) -> Response:
@@ -51,6 +53,8 @@ async def create(api: HttpApi, req: ApiRequest) -> Response:
             spoke=body.spoke,
             branch=body.branch,
             full=body.full,
+            outbound_only=body.outbound_only,
+            often_offline=body.often_offline,
             ttl_ns=None if body.ttl is None else parse_duration_ns(body.ttl),
             **api.write_options(req),
         )
