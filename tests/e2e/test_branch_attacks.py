@@ -16,7 +16,8 @@ from pathlib import Path
 
 import pytest
 
-from proconsul.domain.federation.membership import Membership, Revocation, Revoked
+from proconsul.domain.federation.membership import Membership
+from proconsul.domain.federation.membership_rows import Revocation, Revoked
 from proconsul.domain.federation.roles import Promotion
 from proconsul.domain.mesh.config_entries.messages import ConfigEntryRequest
 from proconsul.domain.mesh.config_entries.proxy_defaults import ProxyConfigEntry

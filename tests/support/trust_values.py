@@ -7,13 +7,12 @@ from typing import Any
 from msgspec.structs import replace
 
 from proconsul.domain.enrolment.agent_ca import Trust
-from proconsul.domain.federation.membership import (
+from proconsul.domain.federation.membership import Membership, Row
+from proconsul.domain.federation.membership_rows import (
     UNLISTED_KEYS,
     ListedMachine,
-    Membership,
     Revocation,
     Revoked,
-    Row,
 )
 from proconsul.domain.federation.roles import Promotion, Roles
 from proconsul.domain.federation.trust_policy import TrustPolicy

@@ -8,7 +8,8 @@ from msgspec import json
 from msgspec.structs import replace
 
 from proconsul.domain.enrolment.machines import REPLICATION
-from proconsul.domain.federation.membership import SCOPE_END, UNLISTED_KEYS, Membership, Revoked
+from proconsul.domain.federation.membership import Membership
+from proconsul.domain.federation.membership_rows import SCOPE_END, UNLISTED_KEYS, Revoked
 
 SERVERS_TAG = "keys"
 """On a server with the managed CA: the `digest_of` its view. A change makes the clients ask for it."""

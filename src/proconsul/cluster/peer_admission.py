@@ -11,7 +11,8 @@ from dataclasses import dataclass
 from urllib.parse import unquote
 
 from proconsul.cluster.identity import Identity
-from proconsul.domain.federation.membership import ListedMachine, Membership, Revoked
+from proconsul.domain.federation.membership import Membership
+from proconsul.domain.federation.membership_rows import ListedMachine, Revoked
 from proconsul.domain.federation.server_names import URI_PREFIX, server_name
 from proconsul.net.stream import PeerInfo
 from proconsul.util.refusal import Refusal

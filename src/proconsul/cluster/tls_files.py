@@ -22,7 +22,8 @@ from proconsul.cluster import membership_file
 from proconsul.domain.base import prepared
 from proconsul.domain.enrolment.agent_ca import AgentName, Issued, Signer, Trust
 from proconsul.domain.enrolment.machines import SERVER, Enrolment
-from proconsul.domain.federation.membership import UNLISTED_KEYS, ListedMachine, Membership
+from proconsul.domain.federation.membership import Membership
+from proconsul.domain.federation.membership_rows import UNLISTED_KEYS, ListedMachine
 from proconsul.pki import agent_ca
 from proconsul.pki.agent_listings import sign_listing
 from proconsul.pki.agent_proofs import claims_of

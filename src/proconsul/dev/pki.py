@@ -22,7 +22,8 @@ from proconsul.dev.spec import AclSpec, Host
 from proconsul.dev.waiting import WAIT_TIMEOUT_S, until
 from proconsul.domain.enrolment.agent_ca import AgentName, Trust
 from proconsul.domain.enrolment.machines import CLIENT, GATEWAY, SERVER
-from proconsul.domain.federation.membership import UNLISTED_KEYS, Membership
+from proconsul.domain.federation.membership import Membership
+from proconsul.domain.federation.membership_rows import UNLISTED_KEYS
 from proconsul.pki import agent_ca, certs
 from proconsul.runtime import atomic_file
 from proconsul.util import defaults

@@ -11,7 +11,7 @@ from msgspec.structs import replace
 from proconsul.compat.capabilities import Capability
 from proconsul.domain.enrolment.grants import service_of
 from proconsul.domain.enrolment.namesakes import LOCAL_NAMESAKES, Choices
-from proconsul.domain.federation.membership import ListedToken
+from proconsul.domain.federation.membership_rows import ListedToken
 from proconsul.domain.log.messages import MessageType
 from proconsul.domain.mesh.config_entries.kinds import DELETE, UPSERT_CAS, WILDCARD, ConfigEntry
 from proconsul.domain.mesh.config_entries.messages import ConfigEntryRequest

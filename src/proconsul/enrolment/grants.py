@@ -18,7 +18,8 @@ from proconsul.domain.enrolment.grants import (
 from proconsul.domain.enrolment.invitations import Invitation
 from proconsul.domain.enrolment.machines import Machine
 from proconsul.domain.errors import DomainError, GrantRefusedError
-from proconsul.domain.federation.membership import ListedMachine, Membership, Revocation, Revoked
+from proconsul.domain.federation.membership import Membership
+from proconsul.domain.federation.membership_rows import ListedMachine, Revocation, Revoked
 from proconsul.domain.federation.token_ledger import TokenLedger
 from proconsul.enrolment import branch_grants, issuer, tokens
 from proconsul.rpc import methods

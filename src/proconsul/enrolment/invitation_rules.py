@@ -8,7 +8,8 @@ from typing import NamedTuple
 from proconsul.domain.enrolment import invitations as inv
 from proconsul.domain.enrolment.machines import Applicant
 from proconsul.domain.errors import EnrolmentRefusedError
-from proconsul.domain.federation.membership import ListedMachine, Membership, Revoked
+from proconsul.domain.federation.membership import Membership
+from proconsul.domain.federation.membership_rows import ListedMachine, Revoked
 from proconsul.domain.federation.roles import Roles
 from proconsul.wire.gotime import format_time
 

@@ -20,7 +20,7 @@ from proconsul.domain.enrolment.machines import (
     Site,
 )
 from proconsul.domain.errors import DomainError, EnrolmentRefusedError
-from proconsul.domain.federation.membership import Revocation, Revoked
+from proconsul.domain.federation.membership_rows import Revocation, Revoked
 from proconsul.domain.federation.recovery import RECOVERY
 from proconsul.domain.federation.roles import Roles
 from proconsul.domain.federation.topology import Topology

@@ -25,13 +25,8 @@ from proconsul.domain.enrolment.machines import (
     Site,
 )
 from proconsul.domain.errors import DomainError, EnrolmentRefusedError
-from proconsul.domain.federation.membership import (
-    REPLACED,
-    ListedMachine,
-    Membership,
-    Revocation,
-    Revoked,
-)
+from proconsul.domain.federation.membership import Membership
+from proconsul.domain.federation.membership_rows import REPLACED, ListedMachine, Revocation, Revoked
 from proconsul.enrolment import roles as role_changes
 from proconsul.enrolment.agent_ca import listing
 from proconsul.enrolment.agent_ca.signing import ca_state, issue

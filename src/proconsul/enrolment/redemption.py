@@ -15,7 +15,7 @@ from proconsul.domain.catalog.kubernetes import CLUSTER
 from proconsul.domain.enrolment import invitations as inv
 from proconsul.domain.enrolment.machines import Enrolment, Machine, Site
 from proconsul.domain.errors import DomainError, EnrolmentRefusedError
-from proconsul.domain.federation.membership import ListedMachine
+from proconsul.domain.federation.membership_rows import ListedMachine
 from proconsul.enrolment import (
     grants,
     invitation_rules,

@@ -12,7 +12,8 @@ from proconsul.domain.enrolment.invitations import RedeemRequest
 from proconsul.domain.enrolment.machines import CLIENT, GATEWAY, SERVER, Machine
 from proconsul.domain.errors import EnrolmentRefusedError
 from proconsul.domain.federation.machines import RevokeRequest
-from proconsul.domain.federation.membership import ListedMachine, Membership, Revocation, Revoked
+from proconsul.domain.federation.membership import Membership
+from proconsul.domain.federation.membership_rows import ListedMachine, Revocation, Revoked
 from proconsul.enrolment.agent_ca import listing
 from proconsul.enrolment.sites import PROBLEM_CHARS_MAX
 from proconsul.enrolment.token_recovery.claims import authenticate

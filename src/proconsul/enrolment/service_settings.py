@@ -20,7 +20,7 @@ from proconsul.domain.enrolment.machines import DNS
 from proconsul.domain.enrolment.namesakes import SEPARATE, SHARED, Choices, listing
 from proconsul.domain.enrolment.token_claims import PROTOCOLS, ServiceSettings
 from proconsul.domain.errors import DomainError
-from proconsul.domain.federation.membership import ListedMachine
+from proconsul.domain.federation.membership_rows import ListedMachine
 from proconsul.domain.log.messages import MessageType
 from proconsul.domain.mesh.config_entries import kinds
 from proconsul.domain.mesh.config_entries.messages import ConfigEntryRequest

@@ -32,7 +32,12 @@ from proconsul.domain.enrolment.machines import (
 )
 from proconsul.domain.enrolment.token_owners import TokenOwner, as_local
 from proconsul.domain.errors import DomainError
-from proconsul.domain.federation.membership import ListedMachine, ListedToken, Revocation, Revoked
+from proconsul.domain.federation.membership_rows import (
+    ListedMachine,
+    ListedToken,
+    Revocation,
+    Revoked,
+)
 from proconsul.domain.federation.token_ledger import TokenLedger, token_hash, token_row
 from proconsul.domain.log.messages import MessageType
 from proconsul.domain.system_metadata import Record

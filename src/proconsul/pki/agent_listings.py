@@ -14,12 +14,8 @@ from msgspec.structs import replace
 
 from proconsul.domain.enrolment.agent_ca import Signer
 from proconsul.domain.federation.branch_rows import superseded_signers
-from proconsul.domain.federation.membership import (
-    Endorsement,
-    Generation,
-    ListedMachine,
-    Membership,
-)
+from proconsul.domain.federation.membership import Membership
+from proconsul.domain.federation.membership_rows import Endorsement, Generation, ListedMachine
 from proconsul.domain.federation.roles import Roles
 from proconsul.pki.certificates import key_id, load_key
 

@@ -15,8 +15,9 @@ from proconsul.compat.servers import Requirement
 from proconsul.domain.enrolment.grants import Grant
 from proconsul.domain.errors import DomainError
 from proconsul.domain.federation.branch_rows import superseded_signers
-from proconsul.domain.federation.membership import KEY_PREFIXES, Membership, Revocation, Row
+from proconsul.domain.federation.membership import KEY_PREFIXES, Membership, Row
 from proconsul.domain.federation.membership_changes import MembershipChange, changes
+from proconsul.domain.federation.membership_rows import Revocation
 from proconsul.domain.federation.roles import Roles
 from proconsul.domain.federation.token_ledger import TokenLedger
 from proconsul.domain.federation.trust_policy import TrustPolicy

@@ -16,12 +16,12 @@ from msgspec import json
 
 from proconsul.domain.enrolment.agent_ca import Root, Trust
 from proconsul.domain.enrolment.grants import Grant, name_problem
-from proconsul.domain.federation.membership import (
+from proconsul.domain.federation.membership import Membership
+from proconsul.domain.federation.membership_rows import (
     Endorsement,
     Generation,
     ListedMachine,
     ListedToken,
-    Membership,
     Revocation,
 )
 from proconsul.domain.federation.mesh_trust import (

@@ -11,7 +11,8 @@ from msgspec.structs import replace
 
 from proconsul.domain.enrolment.agent_ca import AgentName, SignedRequest
 from proconsul.domain.federation.branch_rows import SIGNERS_MAX, view_for
-from proconsul.domain.federation.membership import Membership, Revocation, Revoked
+from proconsul.domain.federation.membership import Membership
+from proconsul.domain.federation.membership_rows import Revocation, Revoked
 from proconsul.domain.federation.roles import Promotion
 from proconsul.enrolment.agent_ca.readmission import readmit
 from proconsul.federation.membership.branch_border import (

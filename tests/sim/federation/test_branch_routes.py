@@ -10,7 +10,7 @@ import pytest
 
 from proconsul.domain.base import encode, raw_time
 from proconsul.domain.catalog import types as catalog
-from proconsul.domain.federation.membership import Datacenter
+from proconsul.domain.federation.membership_rows import Datacenter
 from proconsul.domain.federation.states import FederationState
 from proconsul.federation.states.anti_entropy import FederationStateAntiEntropy
 from proconsul.gossip.targets import JoinError

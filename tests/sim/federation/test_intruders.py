@@ -12,15 +12,13 @@ from msgspec.structs import replace
 
 from proconsul.domain.enrolment.agent_ca import KnownSigner, Root, Trust
 from proconsul.domain.enrolment.token_claims import HeldToken, TokenClaim
-from proconsul.domain.federation.membership import (
-    KEY_PREFIXES,
+from proconsul.domain.federation.membership import KEY_PREFIXES, Membership, Row
+from proconsul.domain.federation.membership_rows import (
     Datacenter,
     Endorsement,
     ListedMachine,
-    Membership,
     Revocation,
     Revoked,
-    Row,
 )
 from proconsul.domain.federation.promotion import RolesResponse
 from proconsul.domain.federation.roles import Promotion, Roles

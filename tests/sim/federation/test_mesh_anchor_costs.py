@@ -6,7 +6,8 @@ from unittest import mock
 
 from msgspec.structs import replace
 
-from proconsul.domain.federation.membership import Membership, Revocation, Revoked
+from proconsul.domain.federation.membership import Membership
+from proconsul.domain.federation.membership_rows import Revocation, Revoked
 from proconsul.domain.options import DCSpecificRequest
 from proconsul.federation.membership import branch_border
 from proconsul.mesh.ca.anchors import AnchorView

@@ -9,7 +9,8 @@ from msgspec.structs import replace
 
 from proconsul.domain.errors import NoLeaderError
 from proconsul.domain.federation.generations import latest_lineage, superseding
-from proconsul.domain.federation.membership import Generation, Membership, Revocation, Revoked
+from proconsul.domain.federation.membership import Membership
+from proconsul.domain.federation.membership_rows import Generation, Revocation, Revoked
 from proconsul.domain.operator.lineage import Lineage
 from proconsul.pki.agent_listings import sign_generation
 from proconsul.server.context import ServerContext

@@ -9,7 +9,8 @@ import pytest
 from msgspec.structs import replace
 
 from proconsul.domain.enrolment.agent_ca import SignedRequest
-from proconsul.domain.federation.membership import MACHINES, Endorsement, ListedMachine, Membership
+from proconsul.domain.federation.membership import MACHINES, Membership
+from proconsul.domain.federation.membership_rows import Endorsement, ListedMachine
 from proconsul.pki import agent_ca
 from proconsul.pki.agent_listings import sign_listing
 from proconsul.pki.agent_proofs import claims_of, sign_request, split_key

@@ -17,12 +17,12 @@ from proconsul.domain.enrolment.agent_ca import AgentName, KnownSigner, RotateRe
 from proconsul.domain.enrolment.grants import Grant, GrantRequest
 from proconsul.domain.enrolment.invitations import InviteRequest
 from proconsul.domain.federation.machines import RevokeRequest
-from proconsul.domain.federation.membership import (
+from proconsul.domain.federation.membership import Row
+from proconsul.domain.federation.membership_rows import (
     Endorsement,
     ListedMachine,
     Revocation,
     Revoked,
-    Row,
 )
 from proconsul.domain.federation.promotion import PromoteRequest
 from proconsul.domain.federation.roles import Promotion, Roles

@@ -15,7 +15,8 @@ from proconsul.domain.enrolment.machines import NameHolder, Site
 from proconsul.domain.enrolment.token_claims import HeldToken, TokenClaim
 from proconsul.domain.enrolment.token_owners import TokenOwner, as_local, owner_of
 from proconsul.domain.errors import DomainError, EnrolmentRefusedError, PermissionDeniedError
-from proconsul.domain.federation.membership import ListedMachine, Membership
+from proconsul.domain.federation.membership import Membership
+from proconsul.domain.federation.membership_rows import ListedMachine
 from proconsul.domain.federation.roles import Roles
 from proconsul.domain.federation.token_ledger import TokenLedger, token_row
 from proconsul.enrolment import redemption, roles

@@ -10,12 +10,8 @@ from msgspec.structs import replace
 
 from proconsul.domain.enrolment import invitations as inv
 from proconsul.domain.errors import EnrolmentRefusedError
-from proconsul.domain.federation.membership import (
-    ListedMachine,
-    Revocation,
-    Revoked,
-    Row,
-)
+from proconsul.domain.federation.membership import Row
+from proconsul.domain.federation.membership_rows import ListedMachine, Revocation, Revoked
 from proconsul.enrolment import invitation_rules
 from tests.support.trust_values import (
     NOW_NS,

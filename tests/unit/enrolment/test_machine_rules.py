@@ -14,13 +14,12 @@ from proconsul.domain.enrolment.grants import SERVICES_MAX, Grant, GrantRequest,
 from proconsul.domain.enrolment.machines import AGENT, GATEWAY, REPLICATION
 from proconsul.domain.enrolment.token_claims import TOKENS_MAX, HeldToken
 from proconsul.domain.errors import DomainError, EnrolmentRefusedError, GrantRefusedError
-from proconsul.domain.federation.membership import (
+from proconsul.domain.federation.membership import Membership, Row
+from proconsul.domain.federation.membership_rows import (
     UNLISTED_KEYS,
     ListedMachine,
-    Membership,
     Revocation,
     Revoked,
-    Row,
 )
 from proconsul.domain.federation.token_ledger import TokenLedger, token_row
 from proconsul.domain.federation.trust_policy import TrustPolicy

@@ -10,7 +10,7 @@ from proconsul.domain.enrolment.invitations import InviteRequest
 from proconsul.domain.enrolment.machines import NEEDS_STATE, STARTS_EMPTY, Site
 from proconsul.domain.errors import EnrolmentRefusedError
 from proconsul.domain.federation.machines import RevokeRequest
-from proconsul.domain.federation.membership import ListedMachine, Revocation, Revoked
+from proconsul.domain.federation.membership_rows import ListedMachine, Revocation, Revoked
 from proconsul.domain.federation.removal import RemovalRequest
 from proconsul.enrolment import provisioning, tokens
 from proconsul.enrolment.agent_ca.signing import ca_state

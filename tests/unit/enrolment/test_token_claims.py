@@ -13,7 +13,7 @@ from proconsul.domain.enrolment import token_claims
 from proconsul.domain.enrolment.token_claims import HeldToken, LostTokens, TokenClaim
 from proconsul.domain.errors import AclNotFoundError
 from proconsul.domain.federation.machines import RevokeRequest
-from proconsul.domain.federation.membership import ListedMachine
+from proconsul.domain.federation.membership_rows import ListedMachine
 from proconsul.domain.federation.token_ledger import token_hash
 from proconsul.domain.log.messages import MessageType
 from proconsul.enrolment import tokens

@@ -18,7 +18,8 @@ from proconsul.domain.enrolment.grants import GrantRequest
 from proconsul.domain.enrolment.machines import DNS, Machine
 from proconsul.domain.enrolment.token_claims import LostTokens
 from proconsul.domain.errors import DomainError, PermissionDeniedError
-from proconsul.domain.federation.membership import Revocation, Revoked, Row
+from proconsul.domain.federation.membership import Row
+from proconsul.domain.federation.membership_rows import Revocation, Revoked
 from proconsul.domain.federation.token_ledger import token_row
 from proconsul.domain.log.messages import MessageType
 from proconsul.enrolment import grants, roles, service_settings, tokens

@@ -15,7 +15,7 @@ from msgspec.structs import replace
 from proconsul.domain.base import decode, encode
 from proconsul.domain.catalog import types as c
 from proconsul.domain.enrolment.syntax import is_address
-from proconsul.domain.federation.membership import Datacenter
+from proconsul.domain.federation.membership_rows import Datacenter
 from proconsul.domain.federation.roles import Roles
 from proconsul.domain.federation.states import FederationState, exposed
 from proconsul.util.address import Address, is_ip

@@ -18,15 +18,14 @@ from proconsul.domain.enrolment.grants import Grant
 from proconsul.domain.enrolment.machines import NODE_NAME, ROLES
 from proconsul.domain.federation.branch_gateways import row_for_branch
 from proconsul.domain.federation.exclusions import sparing
-from proconsul.domain.federation.membership import (
+from proconsul.domain.federation.membership import Membership, Row
+from proconsul.domain.federation.membership_rows import (
     REPLACED,
     SCOPE_END,
     UNLISTED_KEYS,
     ListedMachine,
-    Membership,
     Revocation,
     Revoked,
-    Row,
 )
 from proconsul.domain.federation.roles import Roles
 

@@ -6,7 +6,8 @@ from collections import Counter
 from collections.abc import Iterable
 from urllib.parse import quote, unquote
 
-from proconsul.domain.federation.membership import ListedMachine, Membership, Revocation, Revoked
+from proconsul.domain.federation.membership import Membership
+from proconsul.domain.federation.membership_rows import ListedMachine, Revocation, Revoked
 from proconsul.domain.federation.roles import Roles, holder_name
 from proconsul.domain.mesh.ca.anchors import machine_marker
 from proconsul.domain.mesh.intentions.types import folded

@@ -8,7 +8,8 @@ from collections.abc import Sequence
 from msgspec import field
 
 from proconsul.domain.base import GoStruct
-from proconsul.domain.federation.membership import REPLACED, ListedMachine, Membership, Revoked
+from proconsul.domain.federation.membership import Membership
+from proconsul.domain.federation.membership_rows import REPLACED, ListedMachine, Revoked
 from proconsul.domain.federation.removal import Exposure
 from proconsul.domain.options import WriteRequest
 from proconsul.wire.gotime import format_time

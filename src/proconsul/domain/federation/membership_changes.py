@@ -10,7 +10,8 @@ from typing import TypeAlias, TypeVar
 
 from proconsul.domain.enrolment.agent_ca import Trust
 from proconsul.domain.federation.machines import KEY_CHARS
-from proconsul.domain.federation.membership import SCOPE_END, Membership, Revoked
+from proconsul.domain.federation.membership import Membership
+from proconsul.domain.federation.membership_rows import SCOPE_END, Revoked
 from proconsul.domain.federation.roles import Roles
 
 T = TypeVar("T")

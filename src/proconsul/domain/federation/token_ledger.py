@@ -13,7 +13,8 @@ from proconsul.domain.acl.types import ACLToken
 from proconsul.domain.catalog.kubernetes import cluster_of
 from proconsul.domain.enrolment.grants import service_of
 from proconsul.domain.enrolment.token_owners import owner_of
-from proconsul.domain.federation.membership import ListedMachine, ListedToken, Membership, Revoked
+from proconsul.domain.federation.membership import Membership
+from proconsul.domain.federation.membership_rows import ListedMachine, ListedToken, Revoked
 
 
 def token_hash(secret: str) -> str:

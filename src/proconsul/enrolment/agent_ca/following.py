@@ -21,7 +21,8 @@ from proconsul.domain.enrolment.agent_ca import (
     Signer,
 )
 from proconsul.domain.errors import DomainError
-from proconsul.domain.federation.membership import Membership, Revoked
+from proconsul.domain.federation.membership import Membership
+from proconsul.domain.federation.membership_rows import Revoked
 from proconsul.enrolment.agent_ca.signers import certify
 from proconsul.enrolment.agent_ca.signing import (
     ca_state,

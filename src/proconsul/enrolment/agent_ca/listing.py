@@ -12,13 +12,8 @@ from proconsul.domain.enrolment.agent_ca import KnownSigner, SignedRequest
 from proconsul.domain.enrolment.machines import token_kinds
 from proconsul.domain.errors import DomainError, ReplacedError
 from proconsul.domain.federation.branch_rows import view_for
-from proconsul.domain.federation.membership import (
-    MACHINES,
-    ListedMachine,
-    Membership,
-    Revocation,
-    Revoked,
-)
+from proconsul.domain.federation.membership import MACHINES, Membership
+from proconsul.domain.federation.membership_rows import ListedMachine, Revocation, Revoked
 from proconsul.domain.federation.roles import Roles
 from proconsul.domain.federation.token_ledger import TokenLedger
 from proconsul.enrolment.agent_ca import upgrade

@@ -15,7 +15,8 @@ from proconsul.domain.base import decode, encode
 from proconsul.domain.enrolment.agent_ca import AGENT_CA, Readmission, SignedRequest, Trust
 from proconsul.domain.errors import DomainError
 from proconsul.domain.federation.generations import attested
-from proconsul.domain.federation.membership import ListedMachine, Membership
+from proconsul.domain.federation.membership import Membership
+from proconsul.domain.federation.membership_rows import ListedMachine
 from proconsul.domain.federation.trust_policy import TrustPolicy
 from proconsul.enrolment.agent_ca.signing import issue
 from proconsul.net.tls_config import TlsConfig, TlsContexts

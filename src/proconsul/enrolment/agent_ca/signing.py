@@ -18,7 +18,8 @@ from proconsul.domain.enrolment.agent_ca import (
 )
 from proconsul.domain.errors import DomainError
 from proconsul.domain.federation.branch_rows import endorsed_rows
-from proconsul.domain.federation.membership import Endorsement, Membership
+from proconsul.domain.federation.membership import Membership
+from proconsul.domain.federation.membership_rows import Endorsement
 from proconsul.pki import agent_ca
 from proconsul.pki.agent_listings import sign_listing
 from proconsul.pki.certificates import utc

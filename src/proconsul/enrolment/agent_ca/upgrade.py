@@ -28,14 +28,13 @@ from proconsul.domain.enrolment.agent_ca import (
 from proconsul.domain.enrolment.machines import AGENT, CLIENT, GATEWAY, SERVER
 from proconsul.domain.enrolment.token_owners import owner_of
 from proconsul.domain.errors import DomainError
-from proconsul.domain.federation.membership import (
+from proconsul.domain.federation.membership import Membership, Row
+from proconsul.domain.federation.membership_rows import (
     UNLISTED_KEYS,
     Datacenter,
     ListedMachine,
-    Membership,
     Revocation,
     Revoked,
-    Row,
 )
 from proconsul.domain.federation.trust_policy import TrustPolicy
 from proconsul.domain.options import DCSpecificRequest

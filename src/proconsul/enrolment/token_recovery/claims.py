@@ -23,10 +23,10 @@ from proconsul.domain.enrolment.machines import (
     permitted_kinds,
 )
 from proconsul.domain.errors import AclDisabledError, DomainError, PermissionDeniedError
-from proconsul.domain.federation.membership import (
+from proconsul.domain.federation.membership import Membership
+from proconsul.domain.federation.membership_rows import (
     ListedMachine,
     ListedToken,
-    Membership,
     Revocation,
     Revoked,
 )

@@ -9,7 +9,8 @@ from itertools import islice
 
 from proconsul.domain.errors import DomainError
 from proconsul.domain.federation.branch_rows import reported_by, view_for
-from proconsul.domain.federation.membership import Membership, Revocation, Revoked, Row
+from proconsul.domain.federation.membership import Membership, Row
+from proconsul.domain.federation.membership_rows import Revocation, Revoked
 from proconsul.domain.federation.mesh_trust import BranchRoots
 from proconsul.federation.membership.branch_authority import signed_updates
 from proconsul.federation.membership.protocol import Summary

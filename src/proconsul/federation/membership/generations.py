@@ -7,7 +7,7 @@ a whole quorum that returns in another network than its successors.
 from __future__ import annotations
 
 from proconsul.domain.federation.generations import attested, superseding
-from proconsul.domain.federation.membership import Generation
+from proconsul.domain.federation.membership_rows import Generation
 from proconsul.net.tls_config import TlsContexts
 from proconsul.raft.node import RaftNode
 from proconsul.server.context import ServerContext

@@ -18,7 +18,7 @@ from proconsul.domain.enrolment.agent_ca import UnmanagedError
 from proconsul.domain.enrolment.machines import GATEWAY
 from proconsul.domain.federation import machines as m
 from proconsul.domain.federation.exclusions import service_revocations, sparing
-from proconsul.domain.federation.membership import ListedMachine, Revocation, Revoked
+from proconsul.domain.federation.membership_rows import ListedMachine, Revocation, Revoked
 from proconsul.domain.options import DCSpecificRequest
 from proconsul.enrolment import issuer, tokens
 from proconsul.enrolment.agent_ca.listing import revocations_of

@@ -14,12 +14,8 @@ from typing import TypeVar
 import msgspec
 
 from proconsul.domain.base import prepared
-from proconsul.domain.federation.membership import (
-    Endorsement,
-    ListedMachine,
-    Membership,
-    Revocation,
-)
+from proconsul.domain.federation.membership import Membership
+from proconsul.domain.federation.membership_rows import Endorsement, ListedMachine, Revocation
 from proconsul.domain.federation.promotion import RolesResponse
 from proconsul.net.stream import Stream
 from proconsul.util.errors import WireError

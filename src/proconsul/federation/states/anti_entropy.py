@@ -18,7 +18,8 @@ from proconsul.domain.catalog.types import CheckServiceNode
 from proconsul.domain.error_decoder import is_error
 from proconsul.domain.errors import AccessDeniedError, DomainError
 from proconsul.domain.federation.branch_gateways import state_of_branch
-from proconsul.domain.federation.membership import Datacenter, Membership
+from proconsul.domain.federation.membership import Membership
+from proconsul.domain.federation.membership_rows import Datacenter
 from proconsul.domain.federation.states import (
     FEDERATION_DELETE,
     FEDERATION_UPSERT,

@@ -8,7 +8,8 @@ from __future__ import annotations
 
 from proconsul.domain.base import decode, raw_time
 from proconsul.domain.federation.branch_gateways import state_of_branch
-from proconsul.domain.federation.membership import Datacenter, Membership
+from proconsul.domain.federation.membership import Membership
+from proconsul.domain.federation.membership_rows import Datacenter
 from proconsul.domain.federation.states import FederationState
 from proconsul.rpc.table import LARGE_REQUEST_BYTES_MAX
 from proconsul.server.context import ServerContext

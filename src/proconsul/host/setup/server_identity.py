@@ -13,13 +13,8 @@ from cryptography import x509
 
 from proconsul.cluster import membership_file, tls_files
 from proconsul.domain.enrolment.agent_ca import AgentName, Issued, Signer
-from proconsul.domain.federation.membership import (
-    REPLACED,
-    ListedMachine,
-    Membership,
-    Revocation,
-    Revoked,
-)
+from proconsul.domain.federation.membership import Membership
+from proconsul.domain.federation.membership_rows import REPLACED, ListedMachine, Revocation, Revoked
 from proconsul.host.credentials import read_identity
 from proconsul.host.setup.saved_state import SavedState
 from proconsul.host.setup.spec import MachineSpec

@@ -10,7 +10,8 @@ from msgspec import Struct
 from msgspec.structs import replace
 
 from proconsul.domain.federation import exclusions
-from proconsul.domain.federation.membership import ListedMachine, Membership
+from proconsul.domain.federation.membership import Membership
+from proconsul.domain.federation.membership_rows import ListedMachine
 from proconsul.domain.mesh.ca import types as ca
 from proconsul.domain.mesh.ca.anchors import (
     FEDERATION_ANCHORS,

@@ -10,7 +10,8 @@ import asyncio
 import logging
 from collections.abc import Iterable
 
-from proconsul.domain.federation.membership import Membership, Revoked
+from proconsul.domain.federation.membership import Membership
+from proconsul.domain.federation.membership_rows import Revoked
 from proconsul.domain.mesh.ca.types import CARoot
 from proconsul.mesh.ca.anchors import signers_under
 from proconsul.mesh.ca.authority import CertificateAuthority

@@ -11,7 +11,7 @@ from proconsul.domain.acl.types import ACLToken, ACLTokenListStub
 from proconsul.domain.catalog.validate import is_uuid
 from proconsul.domain.enrolment.token_claims import LostTokens
 from proconsul.domain.errors import UnknownMethodError
-from proconsul.domain.federation.membership import ListedToken, Revocation, Revoked
+from proconsul.domain.federation.membership_rows import ListedToken, Revocation, Revoked
 from proconsul.domain.federation.token_ledger import token_hash, token_row
 from proconsul.rpc import methods
 from proconsul.server.context import ServerContext

@@ -31,7 +31,8 @@ from proconsul.domain.enrolment.agent_ca import (
     Signer,
     Trust,
 )
-from proconsul.domain.federation.membership import Datacenter, Endorsement, Membership
+from proconsul.domain.federation.membership import Membership
+from proconsul.domain.federation.membership_rows import Datacenter, Endorsement
 from proconsul.domain.federation.remedies import remedy_text
 from proconsul.domain.federation.roles import ROLES, Promotion, Roles
 from proconsul.domain.options import DCSpecificRequest

@@ -12,15 +12,14 @@ from proconsul.domain.enrolment.agent_ca import KnownSigner, Signer, Trust
 from proconsul.domain.enrolment.grants import Grant
 from proconsul.domain.enrolment.machines import AGENT, REPLICATION
 from proconsul.domain.errors import DomainError
-from proconsul.domain.federation.membership import (
+from proconsul.domain.federation.membership import Membership, Row
+from proconsul.domain.federation.membership_rows import (
     Datacenter,
     Endorsement,
     Generation,
     ListedMachine,
-    Membership,
     Revocation,
     Revoked,
-    Row,
 )
 from proconsul.domain.federation.promotion import RolesResponse
 from proconsul.domain.federation.roles import Promotion, Roles

@@ -7,7 +7,8 @@ import asyncio
 import pytest
 
 from proconsul.domain.errors import NoLeaderError, PermissionDeniedError
-from proconsul.domain.federation.membership import UNLISTED_KEYS, Row
+from proconsul.domain.federation.membership import Row
+from proconsul.domain.federation.membership_rows import UNLISTED_KEYS
 from proconsul.domain.federation.roles import Roles
 from proconsul.domain.federation.server_names import agent_uri
 from proconsul.federation.membership.startup import StartupGate

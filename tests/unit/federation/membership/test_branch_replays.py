@@ -9,7 +9,8 @@ from msgspec.structs import replace
 
 from proconsul.domain.enrolment.agent_ca import Trust
 from proconsul.domain.federation.branch_rows import endorsed_rows
-from proconsul.domain.federation.membership import Endorsement, Membership
+from proconsul.domain.federation.membership import Membership
+from proconsul.domain.federation.membership_rows import Endorsement
 from proconsul.domain.federation.promotion import RolesResponse
 from proconsul.domain.federation.roles import Promotion, Roles
 from proconsul.domain.federation.token_ledger import TokenLedger, token_row

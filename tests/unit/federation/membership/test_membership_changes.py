@@ -6,8 +6,9 @@ import pytest
 from msgspec.structs import replace
 
 from proconsul.domain.enrolment.grants import Grant
-from proconsul.domain.federation.membership import Datacenter, Membership, Row
+from proconsul.domain.federation.membership import Membership, Row
 from proconsul.domain.federation.membership_changes import changes
+from proconsul.domain.federation.membership_rows import Datacenter
 from proconsul.domain.federation.roles import Roles
 from proconsul.domain.federation.topology import Topology
 from tests.support.trust_values import (

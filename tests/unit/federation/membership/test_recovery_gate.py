@@ -11,7 +11,8 @@ from unittest import mock
 import pytest
 
 from proconsul.domain.errors import NoLeaderError, PermissionDeniedError
-from proconsul.domain.federation.membership import UNLISTED_KEYS, Row
+from proconsul.domain.federation.membership import Row
+from proconsul.domain.federation.membership_rows import UNLISTED_KEYS
 from proconsul.domain.federation.recovery import RECOVERY, Recovery
 from proconsul.federation.membership.recovery import CONFIRM_S, RecoveryGate
 from proconsul.net.stream import PeerInfo

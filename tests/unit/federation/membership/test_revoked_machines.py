@@ -16,7 +16,8 @@ from proconsul.domain.enrolment.grants import MANAGED_BY, Grant
 from proconsul.domain.errors import PermissionDeniedError
 from proconsul.domain.federation import states
 from proconsul.domain.federation.machines import RevokeRequest
-from proconsul.domain.federation.membership import Datacenter, Revocation, Revoked, Row
+from proconsul.domain.federation.membership import Row
+from proconsul.domain.federation.membership_rows import Datacenter, Revocation, Revoked
 from proconsul.domain.federation.roles import Roles
 from proconsul.domain.log.messages import MessageType
 from proconsul.federation.membership import machines, withdrawal

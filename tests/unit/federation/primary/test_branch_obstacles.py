@@ -11,7 +11,8 @@ import pytest
 from proconsul.domain.catalog.kubernetes import ANY_NODE
 from proconsul.domain.errors import UnknownMethodError
 from proconsul.domain.federation.confinement import Obstacles
-from proconsul.domain.federation.membership import Datacenter, Membership, Row
+from proconsul.domain.federation.membership import Membership, Row
+from proconsul.domain.federation.membership_rows import Datacenter
 from proconsul.domain.federation.roles import Roles
 from proconsul.domain.federation.token_ledger import token_row
 from proconsul.domain.federation.topology import Topology

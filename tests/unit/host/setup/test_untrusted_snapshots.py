@@ -12,7 +12,8 @@ from unittest.mock import AsyncMock
 import pytest
 
 from proconsul.cli.main import main
-from proconsul.domain.federation.membership import ListedMachine, Membership
+from proconsul.domain.federation.membership import Membership
+from proconsul.domain.federation.membership_rows import ListedMachine
 from proconsul.domain.federation.recovery import GOSSIP_KEYS, GossipKeys
 from proconsul.domain.federation.roles import Promotion, Roles
 from proconsul.federation.membership.restore import metadata_commands

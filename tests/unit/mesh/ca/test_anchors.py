@@ -17,13 +17,8 @@ from proconsul.client.models import TrustAnchorBundle
 from proconsul.domain.errors import PermissionDeniedError
 from proconsul.domain.federation import exclusions
 from proconsul.domain.federation.branch_rows import reported_by
-from proconsul.domain.federation.membership import (
-    ListedMachine,
-    Membership,
-    Revocation,
-    Revoked,
-    Row,
-)
+from proconsul.domain.federation.membership import Membership, Row
+from proconsul.domain.federation.membership_rows import ListedMachine, Revocation, Revoked
 from proconsul.domain.federation.mesh_trust import BranchRoots
 from proconsul.domain.federation.roles import Roles
 from proconsul.domain.federation.server_names import URI_PREFIX

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from proconsul.domain.federation.exclusions import cut_machines, revoked_services
-from proconsul.domain.federation.membership import ListedMachine
+from proconsul.domain.federation.membership_rows import ListedMachine
 from proconsul.domain.mesh.ca.anchors import CERTIFIED_NAMES, GATEWAY_NAME
 from proconsul.server.context import ServerContext
 

@@ -5,7 +5,8 @@ from __future__ import annotations
 from collections.abc import Iterator
 
 from proconsul.domain.enrolment.machines import GATEWAY
-from proconsul.domain.federation.membership import ListedMachine, Membership
+from proconsul.domain.federation.membership import Membership
+from proconsul.domain.federation.membership_rows import ListedMachine
 from proconsul.domain.federation.removal import Exposure
 from proconsul.server.context import ServerContext
 

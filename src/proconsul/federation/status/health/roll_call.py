@@ -16,7 +16,7 @@ from proconsul.domain.diagnosis.causes import health
 from proconsul.domain.diagnosis.findings import Finding
 from proconsul.domain.enrolment.machines import GATEWAY
 from proconsul.domain.federation import remedies
-from proconsul.domain.federation.membership import ListedMachine
+from proconsul.domain.federation.membership_rows import ListedMachine
 from proconsul.domain.federation.remedies import (
     GONE,
     NO_HELP,
