@@ -1,0 +1,63 @@
+"""What many sites cost, as a Markdown table of work, measurement and goal.
+
+    .venv/bin/python -m bench.sites [topic ...]
+
+A topic is a module of this folder with a function `measure() -> Iterable[Figure]`. Each runs in a
+process of its own, so that none inherits another's heap. The exit code is 1 if a topic fails or a
+goal is missed.
+"""
+
+from __future__ import annotations
+
+import argparse
+import importlib
+import sys
+import traceback
+from concurrent.futures import ProcessPoolExecutor
+from pathlib import Path
+
+from bench.sites.figure import Figure
+
+_VERDICTS = {True: "yes", False: "**no**", None: ""}
+
+
+def _topics() -> list[str]:
+    modules = sorted(Path(__file__).parent.glob("[a-z]*.py"))
+    return [path.stem for path in modules if "\ndef measure(" in path.read_text(encoding="utf-8")]
+
+
+def _figures(topic: str) -> list[Figure]:
+    try:
+        return list(importlib.import_module(f"bench.sites.{topic}").measure())
+    except Exception as error:  # noqa: BLE001 - the other topics still run
+        traceback.print_exc()
+        return [Figure(topic, f"failed with {type(error).__name__}", met=False)]
+
+
+def _print_row(*cells: str) -> None:
+    sys.stdout.write(f"| {' | '.join(cells)} |\n")
+    sys.stdout.flush()
+
+
+def main() -> int:
+    known = _topics()
+    parser = argparse.ArgumentParser(
+        description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter
+    )
+    parser.add_argument("topic", nargs="*", help=f"by default all: {', '.join(known)}")
+    topics = parser.parse_args().topic or known
+    if unknown := sorted(set(topics) - set(known)):
+        parser.error(f"there is no topic {unknown[0]}; choose from {', '.join(known)}")
+    _print_row("Work", "Measured", "Goal", "Met")
+    _print_row(*["---"] * 4)
+    missed = False
+    for topic in topics:
+        with ProcessPoolExecutor(1) as process:
+            for figure in process.submit(_figures, topic).result():
+                _print_row(figure.work, figure.measured, figure.goal, _VERDICTS[figure.met])
+                missed |= figure.met is False
+    return int(missed)
+
+
+if __name__ == "__main__":
+    sys.exit(main())
