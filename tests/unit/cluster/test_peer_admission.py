@@ -7,12 +7,18 @@ from msgspec.structs import replace
 
 from proconsul.cluster.peer_admission import PeerAdmission
 from proconsul.domain.federation import membership as m
+from proconsul.domain.federation.membership_rows import (
+    UNLISTED_KEYS,
+    ListedMachine,
+    Revocation,
+    Revoked,
+)
 from proconsul.domain.federation.roles import Roles
 from proconsul.net.stream import PeerInfo
 from proconsul.util.refusal import Refusal
 from tests.support.server_support import identity
 
-WEB = m.ListedMachine("dc2", "web", "key", "enrolment", ("client",))
+WEB = ListedMachine("dc2", "web", "key", "enrolment", ("client",))
 URI = "proconsul://agent/dc2/client/Web"
 PEER = PeerInfo(("10.0.0.1", 1), ("client.dc2.consul", "localhost"), uris=(URI,), key_id="key")
 
@@ -36,12 +42,12 @@ def refusal(peer: PeerInfo, *rows: m.Row, at: str = "dc1") -> Refusal | None:
     ],
 )
 def test_a_signer_gives_a_listed_key_no_other_name_or_role(forged: dict[str, object]) -> None:
-    assert not refusal(PEER, m.UNLISTED_KEYS)
-    assert refusal(replace(PEER, **forged), m.UNLISTED_KEYS)
+    assert not refusal(PEER, UNLISTED_KEYS)
+    assert refusal(replace(PEER, **forged), UNLISTED_KEYS)
 
 
 def test_during_an_upgrade_an_unlisted_key_counts_but_a_revoked_one_does_not() -> None:
-    revoked = m.Revocation(m.Revoked.KEY, "key")
+    revoked = Revocation(Revoked.KEY, "key")
     assert not refusal(replace(PEER, key_id="other"), revoked)
     for uri in (URI, URI.replace("Web", "db")):
         assert "is revoked" in str(refusal(replace(PEER, uris=(uri,)), revoked))
@@ -49,5 +55,5 @@ def test_during_an_upgrade_an_unlisted_key_counts_but_a_revoked_one_does_not() -
 
 def test_the_machines_of_a_removed_datacenter_stay_out_when_its_name_returns() -> None:
     for count in (1, 2):
-        assert refusal(PEER, m.UNLISTED_KEYS, Roles(removals={"dc2": count}))
-    assert not refusal(PEER, m.UNLISTED_KEYS, Roles(removals={"dc2": 1}), at="dc2")
+        assert refusal(PEER, UNLISTED_KEYS, Roles(removals={"dc2": count}))
+    assert not refusal(PEER, UNLISTED_KEYS, Roles(removals={"dc2": 1}), at="dc2")

@@ -7,6 +7,15 @@ from hypothesis import strategies as st
 
 from proconsul.domain.enrolment.agent_ca import KnownSigner, Phase, Root, Trust
 from proconsul.domain.federation import membership as m
+from proconsul.domain.federation.membership_rows import (
+    Datacenter,
+    Endorsement,
+    Generation,
+    ListedMachine,
+    ListedToken,
+    Revocation,
+    Revoked,
+)
 from proconsul.domain.federation.mesh_trust import MeshRoot, MeshTrust
 from proconsul.domain.federation.roles import Promotion, Roles
 from proconsul.domain.operator.lineage import Lineage
@@ -23,15 +32,15 @@ trusts = st.builds(
 )
 rows = st.one_of(
     trusts,
-    st.builds(m.Endorsement, trusts, ids, ids),
+    st.builds(Endorsement, trusts, ids, ids),
     st.builds(Roles().promoted, st.builds(Promotion, numbers, numbers, names, names)),
     st.builds(Roles, removals=st.dictionaries(names, numbers)),
-    st.builds(m.Datacenter, names, numbers, numbers, st.binary(max_size=1), st.booleans()),
-    st.builds(m.ListedMachine, names, ids, ids, ids, st.just(("server",)), numbers, ids, numbers),
-    st.builds(m.ListedToken, ids, ids, names, numbers, ids, ids, ids),
-    st.builds(m.Revocation, st.sampled_from(m.Revoked), ids, numbers),
+    st.builds(Datacenter, names, numbers, numbers, st.binary(max_size=1), st.booleans()),
+    st.builds(ListedMachine, names, ids, ids, ids, st.just(("server",)), numbers, ids, numbers),
+    st.builds(ListedToken, ids, ids, names, numbers, ids, ids, ids),
+    st.builds(Revocation, st.sampled_from(Revoked), ids, numbers),
     st.builds(MeshTrust, numbers, ids, ids, st.tuples(st.builds(MeshRoot, ids, ids, ids, numbers))),
-    st.builds(m.Generation, names, ids, ids, st.builds(Lineage, ids, numbers, ids, numbers)),
+    st.builds(Generation, names, ids, ids, st.builds(Lineage, ids, numbers, ids, numbers)),
 )
 copies = st.lists(rows, max_size=20).map(lambda found: m.Membership.of(*found))
 
