@@ -147,6 +147,12 @@ class ServerContext:
         return self.membership.roles.is_branch(self.datacenter)
 
     @property
+    def distant(self) -> frozenset[str]:
+        """The datacenters that this one does not watch, because both are spokes (ADR 66)."""
+        primary = self.config.identity.primary_datacenter
+        return self.membership.roles.distant_from(self.datacenter, primary)
+
+    @property
     def is_leader(self) -> bool:
         """True if this server leads, as far as it knows."""
         return self._raft.is_leader

@@ -119,6 +119,11 @@ class Roles(Struct, frozen=True):
             return True
         return datacenter in (observer, primary, *self.topology.relays)
 
+    def distant_from(self, datacenter: str, primary: str) -> frozenset[str]:
+        """Returns the other spokes of a spoke, which it does not watch (ADR 66). The primary is exempt."""
+        spokes = self.branches.union(self.topology.spokes) - {primary}
+        return spokes - {datacenter} if datacenter in spokes else frozenset()
+
     def with_branch(self, datacenter: str) -> Roles:
         """Returns the roles after the present incarnation of a datacenter was confined."""
         return self.merged(Roles(confined={datacenter: self.incarnation(datacenter)}))
