@@ -4,8 +4,10 @@ from __future__ import annotations
 
 import asyncio
 import random
+import ssl
 from collections.abc import Coroutine, Iterable
 from contextlib import suppress
+from functools import lru_cache
 from typing import Any
 
 from msgspec.structs import replace
@@ -122,11 +124,17 @@ def _succeeds(machine: Machine, attempt: Coroutine[Any, Any, bool]) -> bool:
     return False
 
 
-async def _dial(machine: Machine, port: int, identity: str, protocols: list[str]) -> Any:
-    deadline = asyncio.get_running_loop().time() + CALL_S
+@lru_cache(256)
+def _context(identity: str, *protocols: str) -> ssl.SSLContext:
     context = trust.client_context(verify=False)
     trust.load_pair(context, identity, identity)
     context.set_alpn_protocols(protocols)
+    return context
+
+
+async def _dial(machine: Machine, port: int, identity: str, protocols: list[str]) -> Any:
+    deadline = asyncio.get_running_loop().time() + CALL_S
+    context = _context(identity, *protocols)
     plain = await tcp.connect((machine.address, port), deadline)
     return await client_handshake(plain, context, deadline=deadline)
 

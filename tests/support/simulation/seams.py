@@ -142,8 +142,12 @@ def _certificate_clock(patch: pytest.MonkeyPatch) -> None:
     openssl.X509_VERIFY_PARAM_set_time.argtypes = ctypes.c_void_p, ctypes.c_long
     offset = object.__basicsize__ + ctypes.sizeof(ctypes.c_void_p)  # of `ssl` in `PySSLSocket`
 
-    def wrap(process: Process, *args: Any, **options: Any) -> ssl.SSLObject:
-        wrapped = wrap_bio(*args, **options)
+    def wrap(
+        process: Process, context: ssl.SSLContext, *args: Any, **options: Any
+    ) -> ssl.SSLObject:
+        # With a fixed group, the size and the cost of a handshake do not depend on the host's OpenSSL.
+        context.set_ecdh_curve("prime256v1")
+        wrapped = wrap_bio(context, *args, **options)
         native = ctypes.c_void_p.from_address(id(wrapped._sslobj) + offset)
         openssl.X509_VERIFY_PARAM_set_time(openssl.SSL_get0_param(native), int(process.host.wall()))
         return wrapped
