@@ -9,7 +9,12 @@ from msgspec.structs import replace
 
 from proconsul.domain.enrolment.machines import REPLICATION
 from proconsul.domain.federation.membership import Membership
+from proconsul.domain.federation.membership_indexes import (
+    by_kind,
+    by_name,
+)
 from proconsul.domain.federation.membership_rows import SCOPE_END, UNLISTED_KEYS, Revoked
+from proconsul.domain.federation.row_maps import lookup
 
 SERVERS_TAG = "keys"
 """On a server with the managed CA: the `digest_of` its view. A change makes the clients ask for it."""
@@ -20,20 +25,21 @@ def client_view(record: Membership, datacenter: str) -> Membership:
 
     It includes former servers, so that their new rows replace those that a client has.
     """
-    served = {token.place for token in record.tokens.values() if token.kind == REPLICATION}
-    servers = [
+    servers = [machine for machine in record.servers() if machine.datacenter == datacenter]
+    servers += (
         machine
-        for machine in record.machines.values()
-        if machine.datacenter == datacenter and (machine.is_server or machine.place in served)
-    ]
+        for token in lookup(record.tokens, by_kind, REPLICATION)
+        if token.datacenter == datacenter
+        for machine in lookup(record.machines, by_name, by_name(token))
+        if machine.place == token.place
+    )
     subjects = {UNLISTED_KEYS.subject}.union(
         *((machine.key_id, machine.enrolment_id) for machine in servers)
     )
-    revocations = (
-        replace(row, reason="")
-        for row in record.revocations.values()
-        if (row.kind is Revoked.SIGNER and SCOPE_END not in row.subject) or row.subject in subjects
-    )
+    signers = lookup(record.revocations, by_kind, Revoked.SIGNER)
+    found = [record.revocation(kind, subject) for subject in sorted(subjects) for kind in Revoked]
+    found += (row for row in signers if SCOPE_END not in row.subject)
+    revocations = (replace(row, reason="") for row in found if row)
     trust = record.trust.pruned()
     endorsements = record.latest_endorsements()
     return Membership.of(record.roles, trust, *endorsements, *servers, *revocations)

@@ -38,7 +38,7 @@ def listed_servers(record: Membership, identity: Identity) -> Iterator[ServerMet
     if not record.roles.confined:
         return
     nodes = defaultdict[str, dict[str, None]](dict)
-    servers = (row for row in record.machines.values() if row.is_server and record.is_active(row))
+    servers = filter(record.is_active, record.servers())
     for machine in sorted(servers, key=lambda row: (-row.enrolled_s, row.node)):
         if record.roles.separates(identity.datacenter, machine.datacenter):
             nodes[machine.datacenter][machine.node] = None

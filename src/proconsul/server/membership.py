@@ -10,12 +10,9 @@ from typing import TYPE_CHECKING
 
 from proconsul.cluster import membership_file
 from proconsul.cluster.peer_admission import PeerAdmission
-from proconsul.compat.capabilities import Capability
-from proconsul.compat.servers import Requirement
 from proconsul.domain.enrolment.grants import Grant
-from proconsul.domain.errors import DomainError
 from proconsul.domain.federation.branch_rows import superseded_signers
-from proconsul.domain.federation.membership import KEY_PREFIXES, Membership, Row
+from proconsul.domain.federation.membership import Membership, Row
 from proconsul.domain.federation.membership_changes import MembershipChange, changes
 from proconsul.domain.federation.membership_rows import Revocation
 from proconsul.domain.federation.roles import Roles
@@ -25,6 +22,7 @@ from proconsul.net.stream import PeerInfo
 from proconsul.rpc.blocking import next_change
 from proconsul.runtime.wakeup import Signal
 from proconsul.server.membership_validation import well_formed
+from proconsul.server.stored_membership import StoredMembership
 
 if TYPE_CHECKING:
     from proconsul.server.context import ServerContext
@@ -54,9 +52,11 @@ class MembershipTracker:
         self.on_promotion: Callable[[], None] = lambda: None
         self.audit: Callable[[MembershipChange, str], None] = lambda _change, _sender: None
         """Is called with each change of membership, and with the `sender` of `learn`."""
-        self._stored: dict[str, str] = {}
-        """The rows in Raft at `_stored_version`."""
-        self._stored_version: object = None
+        self.logged_changes = 0
+        """Counts the changes that this server has first seen in its own log."""
+        self.received_changes = 0
+        """Counts the changes that other servers have sent."""
+        self._stored = StoredMembership(context)
         self._committing = asyncio.Lock()
         self._ledger = TokenLedger(self.current, self._identity.datacenter)
 
@@ -95,12 +95,8 @@ class MembershipTracker:
 
     def refresh(self) -> Membership:
         """Returns the record, including all that this server has applied from its log."""
-        metadata = self._context.store.metadata
-        version = metadata.last_write(), metadata.version().watch.generation
-        if version != self._stored_version:
-            before, self._stored = self._stored, metadata.with_prefix(KEY_PREFIXES)
-            self._stored_version = version
-            self.learn(Membership.decode(dict(self._stored.items() - before.items())))
+        if rows := self._stored.read_changes():
+            self.learn(Membership.decode(rows))
         return self.current
 
     def learn_from(self, sender: str, updates: Membership) -> None:
@@ -120,6 +116,10 @@ class MembershipTracker:
         if merged.roles.removals != before.roles.removals:
             merged = merged.merged(superseded_signers(before, merged.roles))
         self.current = merged
+        if sender:
+            self.received_changes += 1
+        elif is_news:
+            self.logged_changes += 1
         previous = self._identity.primary_datacenter
         self.on_change(merged)
         latest = self.roles.latest
@@ -147,13 +147,13 @@ class MembershipTracker:
         if self.current is known:
             await self.changed.wait(timeout_s)
 
-    def storable(self, record: Membership) -> dict[str, str]:
+    def storable(self, record: Membership) -> Membership:
         """Returns the rows that belong in Raft.
 
         Without the managed CA, these are only the roles: any row keeps servers of Consul 1.8 out.
         """
         is_managed = self._context.config.agent_ca.enabled
-        return (record if is_managed else Membership(record.roles)).encode()
+        return record if is_managed else Membership(record.roles)
 
     async def commit(self, *rows: Row, about: str = "") -> Membership:
         """Merges rows into the record on the leader, and returns the result.
@@ -170,22 +170,13 @@ class MembershipTracker:
                 row.scoped(scope) if isinstance(row, Revocation | Grant) else row for row in rows
             )
         added = Membership.of(*rows)
-        if rows and not self.storable(added):
+        if rows and not self.storable(added).encode():
             self.learn(added)
             return self.current
         async with self._committing:
-            for key, value in self.storable(self.refresh().merged(added)).items():
-                if self._stored.get(key) != value:
-                    self._check_servers()
-                    await context.set_metadata(key, value)
+            await self._stored.write(self.storable(self.refresh().merged(added)))
         self.learn(added)
         return self.refresh()
-
-    def _check_servers(self) -> None:
-        needed = [Requirement("the membership record", Capability.RECORDS)]
-        problem = self._context.raft_servers().unstorable(needed)
-        if problem and not self._context.store.metadata.has_records():
-            raise DomainError(problem.reason)
 
     async def follow_log(self) -> None:
         """Follows the rows in Raft until it is cancelled."""
@@ -195,11 +186,12 @@ class MembershipTracker:
 
     async def keep_file(self, data_dir: Path) -> None:
         """Saves the record after each change, until it is cancelled."""
+        writer = membership_file.Writer(data_dir)
         saved = Membership()
         while True:
             if (record := self.current) != saved:
                 try:
-                    await asyncio.to_thread(membership_file.write, data_dir, record)
+                    await asyncio.to_thread(writer.save, record)
                 except OSError as error:
                     log.error("failed to save the membership record, will retry: %s", error)
                     await asyncio.sleep(RETRY_S)

@@ -10,7 +10,8 @@ from cryptography import x509
 from msgspec.structs import replace
 
 from proconsul.domain.enrolment.agent_ca import AgentName, SignedRequest
-from proconsul.domain.federation.branch_rows import SIGNERS_MAX, view_for
+from proconsul.domain.federation.branch_rows import SIGNERS_MAX
+from proconsul.domain.federation.branch_views import view_for
 from proconsul.domain.federation.membership import Membership
 from proconsul.domain.federation.membership_rows import Revocation, Revoked
 from proconsul.domain.federation.roles import Promotion

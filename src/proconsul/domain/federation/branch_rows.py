@@ -1,6 +1,6 @@
-"""The rows of the membership record that a branch receives, and those that it may report (ADR 61).
+"""The rows of the membership record that a branch may report (ADR 61).
 
-Both functions are allow-lists, so a new kind of row crosses in neither direction. A branch chooses the IDs in
+The rules are an allow-list, so no branch can report a new kind of row. A branch chooses the IDs in
 its rows, and could choose those of others. Its revocations and grants are therefore stored with its scope
 outside of it, and return to it without that. The hashes of its tokens never leave it.
 """
@@ -9,25 +9,33 @@ from __future__ import annotations
 
 import re
 from collections import Counter
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterator
 
 from msgspec.structs import replace
 
 from proconsul.domain.enrolment.agent_ca import KnownSigner, Trust
 from proconsul.domain.enrolment.grants import Grant
 from proconsul.domain.enrolment.machines import NODE_NAME, ROLES
-from proconsul.domain.federation.branch_gateways import row_for_branch
-from proconsul.domain.federation.exclusions import sparing
+from proconsul.domain.federation.branch_views import (
+    changed_enrolment,
+    subject_of,
+    subjects_of,
+    without_reason,
+)
 from proconsul.domain.federation.membership import Membership, Row
+from proconsul.domain.federation.membership_indexes import (
+    by_datacenter,
+    by_enrolment,
+    by_invitation,
+    by_key,
+)
 from proconsul.domain.federation.membership_rows import (
-    REPLACED,
-    SCOPE_END,
-    UNLISTED_KEYS,
     ListedMachine,
     Revocation,
     Revoked,
 )
 from proconsul.domain.federation.roles import Roles
+from proconsul.domain.federation.row_maps import grouped, lookup
 
 # No row is ever deleted, so these count all that one incarnation of a branch has had.
 MACHINES_MAX = 1000
@@ -43,50 +51,10 @@ ENDORSED_REVOCATIONS_MAX = 128
 _ID = re.compile(r"[a-z0-9-]{1,64}")
 
 
-def view_for(record: Membership, branch: str) -> Membership:
-    """Returns the part of the record that a branch shares with full members.
-
-    It is the same for the branch's copy and for a full one once they agree, so their digests match.
-    """
-    scope = record.scope(branch)
-    revocations = [
-        replace(_without_reason(row), subject=row.subject.removeprefix(scope))
-        for row in record.revocations.values()
-    ]
-    # The row of a former server has to replace the one that the branch has.
-    with_new_roles = set(map(_changed_enrolment, revocations)) - {""}
-    machines = [
-        machine
-        for machine in record.machines.values()
-        if machine.datacenter == branch
-        or machine.is_server
-        or machine.enrolment_id in with_new_roles
-    ]
-    subjects = _subjects(machines, record.trust.signers) | {_subject_of(UNLISTED_KEYS)}
-    own = {machine.enrolment_id for machine in machines if machine.datacenter == branch}
-    grants = (
-        replace(row, enrolment_id=row.enrolment_id.removeprefix(scope))
-        for row in record.grants.values()
-    )
-    shown = {machine.id for machine in machines}
-    return Membership.of(
-        record.roles,
-        record.trust,
-        record.mesh,
-        *record.endorsements.values(),
-        *(row_for_branch(row, branch, record.roles) for row in record.datacenters.values()),
-        *machines,
-        *(row for row in record.branch_roots.values() if row.datacenter == branch),
-        *(row for row in record.generations.values() if row.id in shown),
-        *(row for row in revocations if _subject_of(row) in subjects),
-        *(row for row in grants if row.enrolment_id in own),
-    )
-
-
 def endorsed_rows(record: Membership) -> Membership:
     """Returns the rows that the primary signs, so that branches can bring them back after its loss."""
     revocations = [
-        _without_reason(row)
+        without_reason(row)
         for row in record.revocations.values()
         if row.kind is not Revoked.TOKEN and _is_plain_id(row.subject)
     ]
@@ -121,9 +89,10 @@ def reported_by(
             yield Trust(signers=(signer,))
     new = list(_new_machines(record, branch, updates))
     yield from new
-    machines = [row for row in (*record.machines.values(), *new) if row.datacenter == branch]
+    machines = lookup(record.machines, by_datacenter, branch) + new
     signers = [signer for signer in trust.signers if signer.datacenter == branch]
-    yield from _scoped_rows(record, branch, updates, _subjects(machines, signers))
+    if updates.revocations or updates.grants:
+        yield from _scoped_rows(record, branch, updates, subjects_of(machines, signers))
     for machine in machines:
         generation = updates.generations.get(machine.id)
         if generation and machine.is_server and _is_news(record, generation):
@@ -165,15 +134,13 @@ def superseded_signers(copy: Membership, later: Roles) -> Membership:
 def _new_machines(record: Membership, branch: str, updates: Membership) -> Iterator[ListedMachine]:
     roles = record.roles
     place = branch, roles.incarnation(branch)
-    listed = record.machines.values()
-    # Those of other branches are not reserved, or one branch could keep the machine of another out.
-    taken = _subjects([row for row in listed if not roles.is_branch(row.datacenter)], ())
+    listed = lookup(record.machines, by_datacenter, branch)
     counts = Counter(row.is_server for row in listed if row.place[:2] == place)
     for machine in updates.machines.values():
         if machine.place[:2] != place or not _is_plain(machine):
             continue
         known = record.machines.get(machine.id)
-        if (known and known.merged(machine) == known) or _subjects([machine], ()) & taken:
+        if (known and known.merged(machine) == known) or _has_reserved_id(record, machine):
             continue
         if known and known.place == machine.place and not _may_replace(record, known, machine):
             continue
@@ -183,6 +150,18 @@ def _new_machines(record: Membership, branch: str, updates: Membership) -> Itera
                 continue
             counts[machine.is_server] += 1
         yield machine
+
+
+def _has_reserved_id(record: Membership, machine: ListedMachine) -> bool:
+    """Returns True if a full member's machine has the same enrolment, key or invitation.
+
+    Those of other branches are not reserved, or one branch could keep the machine of another out.
+    """
+    holders = lookup(record.machines, by_enrolment, machine.enrolment_id)
+    holders += lookup(record.machines, by_key, machine.key_id)
+    if machine.invitation:
+        holders += lookup(record.machines, by_invitation, machine.invitation)
+    return not all(record.roles.is_branch(row.datacenter) for row in holders)
 
 
 def _may_replace(record: Membership, known: ListedMachine, machine: ListedMachine) -> bool:
@@ -196,7 +175,7 @@ def _may_replace(record: Membership, known: ListedMachine, machine: ListedMachin
     return (
         machine.is_server
         or not known.is_server
-        or any(_changed_enrolment(row) == known.enrolment_id for row in record.revocations.values())
+        or known.enrolment_id in grouped(record.revocations, changed_enrolment)
     )
 
 
@@ -205,14 +184,14 @@ def _scoped_rows(
 ) -> Iterator[Revocation | Grant]:
     scope = record.scope(branch)
     stored = [row for row in record.revocations.values() if row.subject.startswith(scope)]
-    role_changes = sum(map(bool, map(_changed_enrolment, stored)))
+    role_changes = sum(map(bool, map(changed_enrolment, stored)))
     new: list[Revocation | Grant] = []
-    for row in map(_without_reason, updates.revocations.values()):
-        is_own = _subject_of(row) in subjects and all(map(_is_plain_id, row.subject.split("/", 1)))
+    for row in map(without_reason, updates.revocations.values()):
+        is_own = subject_of(row) in subjects and all(map(_is_plain_id, row.subject.split("/", 1)))
         known = record.revocation(row.kind, row.subject, branch)
-        if is_own and (known is None or row < _without_reason(known)):
-            role_changes += bool(_changed_enrolment(row))
-            if role_changes <= ROLE_CHANGES_MAX or not _changed_enrolment(row):
+        if is_own and (known is None or row < without_reason(known)):
+            role_changes += bool(changed_enrolment(row))
+            if role_changes <= ROLE_CHANGES_MAX or not changed_enrolment(row):
                 new.append(row.scoped(scope))
     new += (
         grant.scoped(scope)
@@ -226,37 +205,6 @@ def _scoped_rows(
         if scoped.id in used or len(used) < SCOPED_ROWS_MAX:
             used.add(scoped.id)
             yield scoped
-
-
-def _subjects(
-    machines: Iterable[ListedMachine], signers: Iterable[KnownSigner]
-) -> set[tuple[Revoked, str]]:
-    """Returns the `_subject_of` each revocation that can concern these machines and signers."""
-    found = {(Revoked.SIGNER, signer.key_id) for signer in signers}
-    for machine in machines:
-        found.add((Revoked.MACHINE, machine.enrolment_id))
-        found.add((Revoked.MACHINE, sparing(machine).subject))
-        found.add((Revoked.KEY, machine.key_id))
-        found.add((Revoked.SIGNER, machine.key_id))
-        if machine.invitation:
-            found.add((Revoked.INVITATION, machine.invitation))
-    return found
-
-
-def _subject_of(row: Revocation) -> tuple[Revoked, str]:
-    """Returns what a revocation is about, in any scope. A spent use of an invitation is about its machine."""
-    if enrolment_id := _changed_enrolment(row):
-        return Revoked.MACHINE, enrolment_id
-    return row.kind, row.subject.rpartition(SCOPE_END)[2]
-
-
-def _changed_enrolment(row: Revocation) -> str:
-    """Returns the enrolment whose change of roles has spent a use of an invitation; "" for other rows."""
-    return row.subject.partition("/")[2] if row.kind is Revoked.INVITATION else ""
-
-
-def _without_reason(row: Revocation) -> Revocation:
-    return row if row.reason == REPLACED else replace(row, reason="revoked")
 
 
 def _is_news(record: Membership, row: Row) -> bool:

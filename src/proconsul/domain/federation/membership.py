@@ -14,6 +14,13 @@ from msgspec.structs import replace
 
 from proconsul.domain.enrolment.agent_ca import KnownSigner, Trust
 from proconsul.domain.enrolment.grants import Grant
+from proconsul.domain.federation.membership_indexes import (
+    by_datacenter,
+    by_is_server,
+    by_key,
+    by_kind,
+    by_name,
+)
 from proconsul.domain.federation.membership_rows import (
     ENDORSEMENTS_SHOWN,
     REPLACED,
@@ -29,6 +36,7 @@ from proconsul.domain.federation.membership_rows import (
 )
 from proconsul.domain.federation.mesh_trust import BranchRoots, MeshTrust
 from proconsul.domain.federation.roles import ROLES, Roles
+from proconsul.domain.federation.row_maps import differing_keys, lookup, updated
 from proconsul.domain.system_metadata import Record
 
 Row: TypeAlias = (
@@ -138,8 +146,8 @@ class Membership(Struct, frozen=True):
     def merged(self, other: Membership) -> Membership:
         """Returns the merge of both copies. It never undoes a removal, a revocation or an epoch."""
         return Membership(
-            roles=self.roles.merged(other.roles),
-            trust=self.trust.merged(other.trust),
+            roles=self.roles if other.roles == Roles() else self.roles.merged(other.roles),
+            trust=self.trust if other.trust == Trust() else self.trust.merged(other.trust),
             datacenters=_union(self.datacenters, other.datacenters.values()),
             machines=_union(self.machines, other.machines.values()),
             revocations=_union(self.revocations, other.revocations.values()),
@@ -150,6 +158,23 @@ class Membership(Struct, frozen=True):
             generations=_union(self.generations, other.generations.values()),
             branch_roots=_union(self.branch_roots, other.branch_roots.values()),
         )
+
+    def since(self, other: Membership) -> Membership:
+        """Returns the rows that `other` lacks, or has in another version.
+
+        If both copies have a recent common ancestor, this costs only as much as their difference.
+        """
+        parts: dict[str, Any] = {}
+        for name in self.__struct_fields__:
+            ours = getattr(self, name)
+            theirs = getattr(other, name)
+            if isinstance(ours, dict):
+                parts[name] = {
+                    key: ours[key] for key in differing_keys(theirs, ours) if key in ours
+                }
+            elif ours != theirs:
+                parts[name] = ours
+        return Membership(**parts)
 
     @property
     def is_strict(self) -> bool:
@@ -177,11 +202,11 @@ class Membership(Struct, frozen=True):
 
     def holders_of(self, key_id: str, datacenter: str) -> list[ListedMachine]:
         """Returns the rows of a key that `datacenter` presents. A branch could list anybody's key."""
-        others = set(self.roles.confined or ()) - {datacenter}
         return [
             machine
-            for machine in self.machines.values()
-            if machine.key_id == key_id and machine.datacenter not in others
+            for machine in lookup(self.machines, by_key, key_id)
+            if machine.datacenter == datacenter
+            or machine.datacenter not in (self.roles.confined or ())
         ]
 
     def scope(self, datacenter: str) -> str:
@@ -203,8 +228,7 @@ class Membership(Struct, frozen=True):
         scope = self.scope(machine.datacenter)
         spent = (
             row.subject.removeprefix(scope).partition("/")
-            for row in self.revocations.values()
-            if row.kind is Revoked.INVITATION
+            for row in lookup(self.revocations, by_kind, Revoked.INVITATION)
         )
         return {
             machine.invitation,
@@ -277,13 +301,16 @@ class Membership(Struct, frozen=True):
 
     def members(self, datacenter: str = "", node: str = "") -> list[ListedMachine]:
         """Returns the active machines, sorted. Empty arguments match all."""
-        return sorted(
-            machine
-            for machine in self.machines.values()
-            if datacenter in ("", machine.datacenter)
-            and node in ("", machine.node)
-            and self.is_active(machine)
-        )
+        rows: Iterable[ListedMachine] = self.machines.values()
+        if datacenter and node:
+            rows = lookup(self.machines, by_name, (datacenter, node))
+        elif datacenter:
+            rows = lookup(self.machines, by_datacenter, datacenter)
+        return sorted(row for row in rows if node in ("", row.node) and self.is_active(row))
+
+    def servers(self) -> list[ListedMachine]:
+        """Returns the rows of all datacenters' servers, whether or not they are still active."""
+        return lookup(self.machines, by_is_server, True)
 
 
 class _Mergeable(Protocol):
@@ -303,7 +330,7 @@ def _union(ours: Mapping[str, RowT], theirs: Iterable[RowT]) -> Mapping[str, Row
         known = changed.get(row.id) or ours.get(row.id)
         if known != row and (merged := known.merged(row) if known else row) != known:
             changed[row.id] = merged
-    return {**ours, **changed} if changed else ours
+    return updated(ours, changed)
 
 
 def _encode(record: Record[RowT], rows: Mapping[str, RowT]) -> dict[str, str]:

@@ -11,8 +11,13 @@ from typing import TypeAlias, TypeVar
 from proconsul.domain.enrolment.agent_ca import Trust
 from proconsul.domain.federation.machines import KEY_CHARS
 from proconsul.domain.federation.membership import Membership
+from proconsul.domain.federation.membership_indexes import (
+    by_enrolment,
+    by_key,
+)
 from proconsul.domain.federation.membership_rows import SCOPE_END, Revoked
 from proconsul.domain.federation.roles import Roles
+from proconsul.domain.federation.row_maps import differing_keys, lookup
 
 T = TypeVar("T")
 
@@ -77,31 +82,27 @@ def _of_trust(before: Trust, after: Trust) -> Iterator[MembershipChange]:
 def _of_permissions(before: Membership, after: Membership) -> Iterator[MembershipChange]:
     revocations = _changed(before.revocations, after.revocations)
     grants = _changed(before.grants, after.grants)
-    owners = _owners(after) if revocations or grants else {}
     for row in revocations:
         # A subject with a slash follows from a change of roles or a withdrawal, which has its own entry.
         if row.id not in before.revocations and "/" not in row.subject:
             subject = "" if row.kind is Revoked.TOKEN else row.subject.rpartition(SCOPE_END)[2]
-            owner = owners.get(row.subject, {})
+            owner = _owner(after, row.subject)
             yield {"op": f"revoke-{row.kind}", **owner, "id": subject[:KEY_CHARS]}
     for grant in grants:
         operation = "grant" if grant.is_active else "withdraw"
-        yield {"op": operation, **owners.get(grant.enrolment_id, {}), "service": grant.service}
+        yield {"op": operation, **_owner(after, grant.enrolment_id), "service": grant.service}
 
 
-def _owners(record: Membership) -> dict[str, dict[str, str]]:
-    """Returns the names of the machines by the IDs of their enrolments, keys and tokens."""
-    owners = {
-        token.id: {"datacenter": token.datacenter, "node": token.node}
-        for token in record.tokens.values()
-    }
-    for machine in record.machines.values():
-        name = {"datacenter": machine.datacenter, "node": machine.node}
-        for subject in (machine.enrolment_id, machine.key_id):
-            owners.setdefault(subject, name)
-            owners[record.scope(machine.datacenter) + subject] = name
-    return owners
+def _owner(record: Membership, subject: str) -> dict[str, str]:
+    """Returns the name of the machine that has this ID of an enrolment, key or token, if there is one."""
+    plain = subject.rpartition(SCOPE_END)[2]
+    holders = lookup(record.machines, by_enrolment, plain) + lookup(record.machines, by_key, plain)
+    in_scope = (row for row in holders if record.scope(row.datacenter) + plain == subject)
+    owner = next(in_scope, None) or record.tokens.get(subject)
+    if owner is None and holders and plain == subject:
+        owner = holders[0]
+    return {"datacenter": owner.datacenter, "node": owner.node} if owner else {}
 
 
 def _changed(before: Mapping[str, T], after: Mapping[str, T]) -> list[T]:
-    return [] if before is after else [row for key, row in after.items() if before.get(key) != row]
+    return [after[key] for key in differing_keys(before, after) if key in after]

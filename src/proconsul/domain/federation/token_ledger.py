@@ -7,14 +7,17 @@ which is how the tokens of older builds enter it. The tokens of a branch's machi
 from __future__ import annotations
 
 import hashlib
-from collections import defaultdict
 
 from proconsul.domain.acl.types import ACLToken
 from proconsul.domain.catalog.kubernetes import cluster_of
 from proconsul.domain.enrolment.grants import service_of
 from proconsul.domain.enrolment.token_owners import owner_of
 from proconsul.domain.federation.membership import Membership
+from proconsul.domain.federation.membership_indexes import (
+    by_name,
+)
 from proconsul.domain.federation.membership_rows import ListedMachine, ListedToken, Revoked
+from proconsul.domain.federation.row_maps import lookup
 
 
 def token_hash(secret: str) -> str:
@@ -29,16 +32,13 @@ def token_row(machine: ListedMachine, kind: str, secret: str, accessor_id: str) 
 
 
 class TokenLedger:
-    """An index of one version of the record."""
+    """The decisions by one version of the record."""
 
     def __init__(self, record: Membership, datacenter: str = "") -> None:
         """`datacenter` is where the tokens are used."""
         self.record = record
         self._datacenter = datacenter
         self._is_branch = record.roles.is_branch(datacenter)
-        self._by_name = defaultdict[tuple[str, str], list[ListedMachine]](list)
-        for machine in record.machines.values():
-            self._by_name[machine.datacenter, machine.node].append(machine)
 
     def listed(self, secret: str) -> ListedToken | None:
         """Returns the row of a secret, revoked or not."""
@@ -62,7 +62,7 @@ class TokenLedger:
 
     def owners_of(self, token: ListedToken) -> list[ListedMachine]:
         """Returns the keys of the machine to which a token belongs, active or not."""
-        named = self._by_name.get((token.datacenter, token.node), ())
+        named = lookup(self.record.machines, by_name, by_name(token))
         return [machine for machine in named if token.is_of(machine)]
 
     def is_valid(self, token: ListedToken) -> bool:
@@ -70,7 +70,7 @@ class TokenLedger:
         record = self.record
         if record.roles.is_other_branch(token.datacenter, here=self._datacenter):
             return False
-        named = self._by_name.get((token.datacenter, token.node), ())
+        named = lookup(self.record.machines, by_name, by_name(token))
         if owners := self.owners_of(token):
             has_owner = any(map(record.is_active, owners))
         elif token.enrolment_id:  # the machine's row may arrive later

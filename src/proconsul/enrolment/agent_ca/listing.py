@@ -11,7 +11,7 @@ from proconsul.cluster.peer_admission import PeerAdmission
 from proconsul.domain.enrolment.agent_ca import KnownSigner, SignedRequest
 from proconsul.domain.enrolment.machines import token_kinds
 from proconsul.domain.errors import DomainError, ReplacedError
-from proconsul.domain.federation.branch_rows import view_for
+from proconsul.domain.federation.branch_views import view_for
 from proconsul.domain.federation.membership import MACHINES, Membership
 from proconsul.domain.federation.membership_rows import ListedMachine, Revocation, Revoked
 from proconsul.domain.federation.roles import Roles

@@ -8,7 +8,8 @@ from collections import defaultdict
 from itertools import islice
 
 from proconsul.domain.errors import DomainError
-from proconsul.domain.federation.branch_rows import reported_by, view_for
+from proconsul.domain.federation.branch_rows import reported_by
+from proconsul.domain.federation.branch_views import view_for
 from proconsul.domain.federation.membership import Membership, Row
 from proconsul.domain.federation.membership_rows import Revocation, Revoked
 from proconsul.domain.federation.mesh_trust import BranchRoots

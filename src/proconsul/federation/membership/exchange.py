@@ -19,7 +19,7 @@ from proconsul.cluster.peer_admission import PeerAdmission, datacenters_of
 from proconsul.cluster.router import Router
 from proconsul.compat.capabilities import Capability
 from proconsul.domain.errors import DomainError
-from proconsul.domain.federation.branch_rows import view_for
+from proconsul.domain.federation.branch_views import view_for
 from proconsul.domain.federation.membership import Membership
 from proconsul.domain.federation.roles import Roles
 from proconsul.federation.membership import authority

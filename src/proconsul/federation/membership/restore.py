@@ -37,7 +37,7 @@ def amendment(context: ServerContext) -> Callable[[Store], Iterator[bytes]] | No
     store = context.store
     if context.is_empty:
         return partial(_recovering, context.datacenter, membership.refresh(), context.unix_ns())
-    if not (rows := membership.storable(membership.refresh())):
+    if not (rows := membership.storable(membership.refresh()).encode()):
         return None
     if not (store.metadata.has_records() or context.config.agent_ca.enabled):
         return None  # a server of Consul is in Raft, and the roles stay in memory

@@ -12,7 +12,8 @@ from msgspec.structs import replace
 from proconsul.domain.enrolment.agent_ca import KnownSigner, Trust
 from proconsul.domain.enrolment.grants import Grant
 from proconsul.domain.federation import branch_rows
-from proconsul.domain.federation.branch_rows import endorsed_rows, reported_by, view_for
+from proconsul.domain.federation.branch_rows import endorsed_rows, reported_by
+from proconsul.domain.federation.branch_views import view_for
 from proconsul.domain.federation.membership import Membership, Row
 from proconsul.domain.federation.membership_rows import Datacenter, Endorsement, Revocation, Revoked
 from proconsul.domain.federation.mesh_trust import MeshTrust

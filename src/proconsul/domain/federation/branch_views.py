@@ -1,0 +1,134 @@
+"""The rows of the membership record that a branch receives (ADR 61).
+
+A view is an allow-list, so a new kind of row does not reach branches. It has the rows that all branches get,
+and those of the branch. Both are found by indexes, so the clients of other sites cost nothing (ADR 67).
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+
+from msgspec.structs import replace
+
+from proconsul.domain.enrolment.agent_ca import KnownSigner
+from proconsul.domain.federation.branch_gateways import row_for_branch
+from proconsul.domain.federation.exclusions import sparing
+from proconsul.domain.federation.membership import Membership
+from proconsul.domain.federation.membership_indexes import by_datacenter, by_enrolment
+from proconsul.domain.federation.membership_rows import (
+    REPLACED,
+    SCOPE_END,
+    UNLISTED_KEYS,
+    Generation,
+    ListedMachine,
+    Revocation,
+    Revoked,
+)
+from proconsul.domain.federation.row_maps import grouped, lookup, updated
+
+
+def view_for(record: Membership, branch: str) -> Membership:
+    """Returns the part of the record that a branch shares with full members.
+
+    It is the same for the branch's copy and for a full one once they agree, so their digests match.
+    """
+    return with_own_rows(common_view(record), record, branch)
+
+
+def common_view(record: Membership) -> Membership:
+    """Returns the rows that every branch gets."""
+    # The row of a former server has to replace the one that the branch has.
+    with_new_roles = filter(None, grouped(record.revocations, changed_enrolment))
+    machines = record.servers() + lookup(record.machines, by_enrolment, *with_new_roles)
+    subjects = subjects_of(machines, record.trust.signers) | {subject_of(UNLISTED_KEYS)}
+    return Membership.of(
+        record.roles,
+        record.trust,
+        record.mesh,
+        *record.endorsements.values(),
+        *(row_for_branch(row, "", record.roles) for row in record.datacenters.values()),
+        *machines,
+        *_generations(record, machines),
+        *map(without_reason, lookup(record.revocations, subject_of, *sorted(subjects))),
+    )
+
+
+def with_own_rows(common: Membership, record: Membership, branch: str) -> Membership:
+    """Returns a branch's view, given the `common_view`. Its revocations and grants lose their scope."""
+    scope = record.scope(branch)
+    machines = lookup(record.machines, by_datacenter, branch)
+    scoped = lookup(common.revocations, _by_scope, scope) if scope else []
+    revocations = lookup(record.revocations, subject_of, *sorted(subjects_of(machines, ())))
+    enrolments = (prefix + row.enrolment_id for row in machines for prefix in ("", scope))
+    own = Membership.of(
+        *filter(None, (record.datacenters.get(branch), record.branch_roots.get(branch))),
+        *machines,
+        *_generations(record, machines),
+        *(
+            replace(without_reason(row), subject=row.subject.removeprefix(scope))
+            for row in (*scoped, *revocations)
+        ),
+        *(
+            replace(row, enrolment_id=row.enrolment_id.removeprefix(scope))
+            for row in lookup(record.grants, by_enrolment, *enrolments)
+        ),
+    )
+    others = replace(
+        common,
+        datacenters=updated(common.datacenters, {}, [branch]),
+        revocations=updated(common.revocations, {}, (row.id for row in scoped)),
+    )
+    return others.merged(own)
+
+
+def sources_of_own_rows(record: Membership, branch: str) -> tuple[object, ...]:
+    """Returns all that `with_own_rows` reads of the record. Unchanged parts compare by their identity."""
+    return (
+        record.scope(branch),
+        grouped(record.machines, by_datacenter).get(branch),
+        record.datacenters.get(branch),
+        record.branch_roots.get(branch),
+        record.generations,
+        record.revocations,
+        record.grants,
+    )
+
+
+def _generations(record: Membership, machines: Iterable[ListedMachine]) -> list[Generation]:
+    return [record.generations[row.id] for row in machines if row.id in record.generations]
+
+
+def _by_scope(row: Revocation) -> str:
+    return row.subject[: row.subject.find(SCOPE_END) + 1]
+
+
+def subjects_of(
+    machines: Iterable[ListedMachine], signers: Iterable[KnownSigner]
+) -> set[tuple[Revoked, str]]:
+    """Returns the `subject_of` each revocation that can concern these machines and signers."""
+    found = {(Revoked.SIGNER, signer.key_id) for signer in signers}
+    for machine in machines:
+        found.add((Revoked.MACHINE, machine.enrolment_id))
+        found.add((Revoked.MACHINE, sparing(machine).subject))
+        found.add((Revoked.KEY, machine.key_id))
+        found.add((Revoked.SIGNER, machine.key_id))
+        if machine.invitation:
+            found.add((Revoked.INVITATION, machine.invitation))
+    return found
+
+
+def subject_of(row: Revocation) -> tuple[Revoked, str]:
+    """Returns what a revocation is about, in any scope. A spent use of an invitation is about its machine."""
+    if enrolment_id := changed_enrolment(row):
+        return Revoked.MACHINE, enrolment_id
+    return row.kind, row.subject.rpartition(SCOPE_END)[2]
+
+
+def changed_enrolment(row: Revocation) -> str:
+    """Returns the enrolment whose change of roles has spent a use of an invitation; "" for other rows."""
+    return row.subject.partition("/")[2] if row.kind is Revoked.INVITATION else ""
+
+
+def without_reason(row: Revocation) -> Revocation:
+    """Returns the row without the operator's private text."""
+    return row if row.reason == REPLACED else replace(row, reason="revoked")

@@ -1,0 +1,41 @@
+"""The secondary indexes of the membership record that several modules pass to `row_maps.lookup`."""
+
+from __future__ import annotations
+
+from proconsul.domain.enrolment.grants import Grant
+from proconsul.domain.federation.membership_rows import ListedMachine, ListedToken, Revocation
+
+
+def by_datacenter(row: ListedMachine) -> str:
+    """Finds the machines of all incarnations of a datacenter."""
+    return row.datacenter
+
+
+def by_name(row: ListedMachine | ListedToken) -> tuple[str, str]:
+    """Finds rows by (datacenter, node)."""
+    return row.datacenter, row.node
+
+
+def by_key(row: ListedMachine) -> str:
+    """Finds the machines that were enrolled with a key."""
+    return row.key_id
+
+
+def by_enrolment(row: ListedMachine | Grant) -> str:
+    """Finds rows by their enrolment ID. That of a branch's grant may begin with its scope."""
+    return row.enrolment_id
+
+
+def by_is_server(row: ListedMachine) -> bool:
+    """Separates the servers from the other machines."""
+    return row.is_server
+
+
+def by_kind(row: ListedToken | Revocation) -> str:
+    """Finds the tokens or revocations of one kind."""
+    return row.kind
+
+
+def by_invitation(row: ListedMachine) -> str:
+    """Finds the machines that have joined with an invitation."""
+    return row.invitation
