@@ -84,7 +84,11 @@ groups:
           action: "Above 200 ms servers count as unhealthy. Look at the network and the load of the servers."
 
       - alert: ConsulGatewayUnreachable
-        expr: rate(consul_federation_gateway_dial_failed[5m]) > 0.1
+        # The absence of an often-offline datacenter is no fault.
+        expr: >-
+          rate(consul_federation_gateway_dial_failed[5m]) > 0.1
+          unless on (instance, datacenter)
+          max_over_time({__name__=~"consul_(.+_)?federation_offline"}[5m]) == 1
         for: 5m
         labels: {severity: warning}
         annotations:

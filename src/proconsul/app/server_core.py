@@ -127,7 +127,7 @@ class ServerCore:
         return [*agent_certificate(self.tls), *mesh_certificates(identity, connect)]
 
     async def federation_status(self, token: str, authorizer: Authorizer) -> FederationStatus:
-        """Probes all datacenters for at most `STATUS_S`, and then fetches their reports on peerings."""
+        """Probes all datacenters, and then fetches their reports on peerings."""
         report: FederationStatus
         report, peering = await gather_in_order(
             self.server.federation_parts.status_reporter.report(token),

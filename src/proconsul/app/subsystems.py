@@ -31,7 +31,6 @@ from proconsul.federation.states.endpoints import federation_states
 from proconsul.federation.status.endpoints import ReportRelay, reports
 from proconsul.federation.status.history.endpoints import history
 from proconsul.federation.status.history.peers import PeerRecorder
-from proconsul.federation.status.history.recorder import Recorder
 from proconsul.federation.status.history.service_names import ServiceNames
 from proconsul.mesh.ca.endpoints import certificate_authority
 from proconsul.mesh.config_entries.endpoints import config_entries
@@ -180,7 +179,7 @@ def _history(
     relay: ReportRelay,
 ) -> Subsystem:
     network = cluster.network
-    recorder = Recorder(context, network, cluster.routes)
+    recorder = federation.recorder
     peer_recorder = PeerRecorder(context, cluster.routes, peers.reporter)
     names = ServiceNames(
         context,

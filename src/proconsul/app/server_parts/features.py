@@ -18,6 +18,7 @@ from proconsul.federation.membership.restore import amendment
 from proconsul.federation.membership.startup import StartupGate
 from proconsul.federation.primary.exchange import RoleExchange
 from proconsul.federation.states.anti_entropy import FederationStateAntiEntropy
+from proconsul.federation.status.history.recorder import Recorder
 from proconsul.federation.status.reporter import StatusReporter
 from proconsul.peering.restore import peering_amendment
 from proconsul.peering.status.reporter import PeeringReporter
@@ -54,6 +55,7 @@ class FederationParts:
             roles=self.role_exchange,
             keyring=gossip.wan.keyring if gossip.wan else None,
         )
+        self.recorder = Recorder(context, cluster.network, cluster.routes)
         self.status_reporter = StatusReporter(
             context,
             network=cluster.network,
@@ -64,6 +66,7 @@ class FederationParts:
             with_other_gossip_key=self.membership_exchange.with_other_gossip_key,
             replicators=lambda: replicators_of(cycles.subsystems.get()),
             standing=cluster.standing,
+            recorder=self.recorder,
         )
         self.recovery_gate = RecoveryGate(context, gossip.lan, self.membership_exchange)
         self.startup_gate = StartupGate(

@@ -14,8 +14,10 @@ from msgspec import Meta, field
 from proconsul.domain.base import GoStruct
 from proconsul.domain.options import QueryOptions
 
-DATACENTERS_MAX = 64
-BRANCHES_MAX = 192
+DATACENTERS_MAX = 1024
+STRANGERS_MAX = 64
+"""How many datacenters without a federation state are probed. Gossip may name thousands of invented ones."""
+BRANCHES_MAX = 1024
 """The limit for branches, which do not count towards `DATACENTERS_MAX`."""
 BRANCH_EVENTS_MAX = 20
 """The limit for earlier changes of one branch's link and gateways. They do not count towards `EVENTS_MAX`."""
@@ -37,6 +39,8 @@ START = "start"
 """The kind of event that a server records when it starts. It has observed nothing since its last event."""
 WORKS = "works"
 FAILS = "fails"
+OFFLINE = "offline"
+"""Replaces `FAILS` while an often-offline datacenter is away."""
 REMOVED = "removed"
 PENDING = "pending"
 
@@ -91,6 +95,8 @@ class NameExchange(GoStruct, frozen=True):
     source_datacenter: str = ""
     digests: dict[str, str] = field(default_factory=dict)
     own: NameList | None = None
+    version: str = ""
+    """If set, it only asks whether this is still the version of the primary's lists."""
 
 
 class NameUpdates(GoStruct, frozen=True):
@@ -98,6 +104,8 @@ class NameUpdates(GoStruct, frozen=True):
 
     digests: dict[str, str] = field(default_factory=dict)
     lists: dict[str, NameList] = field(default_factory=dict)
+    version: str = ""
+    """A digest of all digests. Older servers send none."""
 
 
 class LastKnownRequest(QueryOptions, frozen=True):
@@ -111,6 +119,13 @@ class LastKnown(GoStruct, frozen=True):
 
     last_seen: dict[str, float] = field(default_factory=dict)
     services: list[str] | None = None
+    silent: tuple[str, ...] = ()
+    """The neighbours that have not responded to the last ping."""
+    often_offline: tuple[str, ...] = ()
+
+    def is_away(self, datacenter: str) -> bool:
+        """Returns True for an often-offline datacenter that is known to be silent, and need not be asked."""
+        return datacenter in self.often_offline and datacenter in self.silent
 
 
 def within_limits(names: Sequence[str], branches: Collection[str]) -> list[str]:
@@ -126,7 +141,7 @@ def trim(
     kept = []
     counts = Counter[Track]()
     of_branches = Counter[str]()
-    spare = EVENTS_MAX - len(live)
+    spare = max(EVENTS_MAX - len(live), EVENTS_MAX // 2)
     for change in reversed(changes):
         counts[change.track] += 1
         place = change.subject if change.kind == LINK else change.datacenter

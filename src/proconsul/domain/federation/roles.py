@@ -89,6 +89,12 @@ class Roles(Struct, frozen=True):
         return frozenset(name for name in names if self.reachability(name).outbound_only)
 
     @property
+    def often_offline(self) -> frozenset[str]:
+        """The datacenters whose absence is no fault."""
+        names = self.reachabilities or ()
+        return frozenset(name for name in names if self.reachability(name).often_offline)
+
+    @property
     def branches(self) -> frozenset[str]:
         """The branches that were not removed."""
         return frozenset(filter(self.is_branch, self.confined or ())) - self.removed
@@ -112,12 +118,6 @@ class Roles(Struct, frozen=True):
     def are_branches(self, first: str, second: str) -> bool:
         """Returns True for two different branches. They contact each other only for calls."""
         return first != second and self.is_branch(first) and self.is_branch(second)
-
-    def is_watched_by(self, observer: str, datacenter: str, primary: str) -> bool:
-        """Returns True if `observer` probes a datacenter. A branch probes only the primary and relays."""
-        if not self.is_branch(observer):
-            return True
-        return datacenter in (observer, primary, *self.topology.relays)
 
     def distant_from(self, datacenter: str, primary: str) -> frozenset[str]:
         """Returns the other spokes of a spoke, which it does not watch (ADR 66). The primary is exempt."""

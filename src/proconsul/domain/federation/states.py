@@ -88,6 +88,10 @@ class ServerReportRequest(QueryOptions, frozen=True, gc=False):
     node: str = ""
     forwarded: bool = False
     """True once a server has passed it on, which happens at most once."""
+    towards: str = ""
+    """Probes need cover only the route to this datacenter. Older servers probe all."""
+    neighbours_only: bool = False
+    """Probes need not cover the datacenters that are reached only through relays."""
 
 
 class ServerReport(GoStruct, frozen=True, gc=False):
@@ -107,6 +111,10 @@ class InspectRequest(GoStruct, frozen=True, gc=False):
     """Asks a server about its health. A quiet request is repeated often, and accepts older results."""
 
     is_quiet: bool = False
+    source_datacenter: str = ""
+    """If set, the response leaves out the gateways of third datacenters."""
+    spokes_digest: str = ""
+    """The response leaves out the spokes if they have this digest."""
 
 
 class DialBackRequest(GoStruct, frozen=True, gc=False):

@@ -1,6 +1,6 @@
 """The report on the federation from one server: which datacenters are reachable, or which hop fails and why.
 
-The server probes everything at the same time: every server over the route of normal calls, and every
+For each datacenter, the server probes every server over the route of normal calls, and every
 gateway separately. Each gateway is also asked for the banner of the gateway at the far end, and a server
 there is asked to dial back. All of this passes a firewall that is open only between gateways.
 """
@@ -9,67 +9,111 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Sequence
-from functools import partial
+from contextlib import nullcontext
+
+from msgspec.structs import replace
 
 from proconsul.domain.diagnosis.causes import routes
 from proconsul.domain.federation.gateway_banner import Banner
+from proconsul.domain.federation.history import STRANGERS_MAX
 from proconsul.federation.status.datacenter import DatacenterStatus
 from proconsul.federation.status.failures import is_silent
 from proconsul.federation.status.probe import GATEWAYS_MAX, FederationProber
-from proconsul.federation.status.relays import RelayDiagnosis
+from proconsul.federation.status.relays import ObservedRoute, RelayDiagnosis
 from proconsul.federation.status.rows import replication_row
-from proconsul.federation.status.status_report import FederationStatus
+from proconsul.federation.status.status_report import DatacenterRow, FederationStatus
 from proconsul.federation.status.vantage import Vantage, WanServer
 from proconsul.runtime.scope import run_concurrently
-from proconsul.util.defaults import STATUS_S
+from proconsul.util.clock import rfc3339
+from proconsul.util.defaults import STATUS_CONCURRENCY, STATUS_S
 
 SERVERS_MAX = 16
 """The limit for one datacenter in a report."""
-STRANGERS_MAX = 64
-"""How many datacenters without a federation state are probed. Gossip may name thousands of invented ones."""
+SILENT_CONCURRENCY = 128
+"""How many datacenters that seem to be off are probed at a time, apart from the others."""
 
 
 async def gather(
     server: Vantage, servers: Sequence[WanServer], deadline: float
 ) -> FederationStatus:
-    """Returns the report by `deadline` (event loop's clock), and after `STATUS_S` at the latest."""
-    loop = asyncio.get_running_loop()
-    deadline = min(deadline, loop.time() + STATUS_S)
-    new_prober = partial(
-        FederationProber, server.domain, server.dialer, server.connect, deadline, server.is_silent
-    )
-    # Full members share a prober. Each branch gets its own, so that a slow one cannot fail other probes.
-    shared = new_prober()
+    """Returns the report.
+
+    Each datacenter gets the time until `deadline` (event loop's clock), and at most `STATUS_S`. Its time
+    starts with its probes, so that it never fails because it has waited for others.
+    """
+    timeout_s = min(deadline - asyncio.get_running_loop().time(), STATUS_S)
     names = {state.datacenter for state in server.states}
     names |= {server.datacenter, server.primary_datacenter, *server.listed}
     names |= set(server.applicants) - {member.datacenter for member in servers}
     members = _by_datacenter(servers, names)
-    parts = {
-        name: DatacenterStatus(
-            server, new_prober() if name in server.branches else shared, name, members[name]
-        )
-        for name in sorted(filter(server.covers, members))
-    }
-    home = parts[server.datacenter]  # it gets the first slots, because all diagnoses depend on it
-    others = (part.probe() for part in parts.values() if part is not home)
-    await run_concurrently("federation-status", [home.probe(), *others])
-    relays = RelayDiagnosis(server.datacenter, {name: part.route for name, part in parts.items()})
-    rows = await run_concurrently(
-        "federation-status", [part.report(home, relays) for part in parts.values()]
-    )
+    covered = {name: members[name] for name in server.covered(members)}
+    rows = await _Survey(server, covered, timeout_s).run()
+    spokes = server.topology.spokes
+    shown = server.covered({*spokes, *server.often_offline, *members})
     return FederationStatus(
         node=server.node,
         primary_datacenter=server.primary_datacenter,
-        datacenters=tuple(relays.with_return_routes(rows)),
+        datacenters=rows,
         relays=server.topology.relays,
-        spokes=tuple(filter(server.covers, server.topology.spokes)),
-        branches=tuple(sorted(filter(server.covers, server.branches))),
+        spokes=tuple(name for name in spokes if name in shown),
+        branches=tuple(sorted(server.branches & shown)),
+        outbound_only=tuple(sorted(server.outbound_only & shown)),
+        often_offline=tuple(sorted(server.often_offline & shown)),
         datacenter=server.datacenter,
         leader=server.is_leader,
-        healthy=all(row.reachable and not (row.problems or row.findings) for row in rows),
+        healthy=not any(row.is_faulty for row in rows),
         route=server.locator.describe() if server.locator else "mesh gateways are not used",
         replication=replication_row(server.replication) if server.replication else None,
     )
+
+
+class _Survey:
+    """The probes of one report. Our datacenter and the relays never queue, as all diagnoses need them."""
+
+    def __init__(
+        self, server: Vantage, members: dict[str, list[WanServer]], timeout_s: float
+    ) -> None:
+        self._server = server
+        self._members = members
+        self._timeout_s = timeout_s
+        hubs = members.keys() & {server.datacenter, *server.topology.relays}
+        self._hubs_probed = {name: asyncio.Event() for name in sorted(hubs)}
+        self._slots = asyncio.Semaphore(STATUS_CONCURRENCY)
+        self._silent_slots = asyncio.Semaphore(SILENT_CONCURRENCY)
+        self._routes: dict[str, ObservedRoute] = {}
+        self._relays = RelayDiagnosis(server.datacenter, self._routes)
+        self._home = self._start(server.datacenter)
+
+    async def run(self) -> tuple[DatacenterRow, ...]:
+        """Returns the rows, sorted by name. Branches are probed last, so that they delay no full member."""
+        names = sorted(self._members, key=lambda name: (name in self._server.branches, name))
+        rows = await run_concurrently("federation-status", map(self._row, names))
+        return tuple(sorted(self._relays.with_return_routes(rows), key=lambda row: row.datacenter))
+
+    def _start(self, name: str) -> DatacenterStatus:
+        server = self._server
+        deadline = asyncio.get_running_loop().time() + self._timeout_s
+        prober = FederationProber(
+            server.domain, server.dialer, server.connect, deadline, server.is_silent
+        )
+        return DatacenterStatus(server, prober, name, self._members[name])
+
+    async def _row(self, name: str) -> DatacenterRow:
+        server = self._server
+        slots = self._silent_slots if server.seems_off(name) else self._slots
+        async with nullcontext() if name in self._hubs_probed else slots:
+            part = self._home if name == server.datacenter else self._start(name)
+            is_away = await part.is_away()
+            if not is_away:
+                await part.probe()
+            self._routes[name] = part.route
+            if name in self._hubs_probed:
+                self._hubs_probed[name].set()
+            for probed in self._hubs_probed.values():
+                await probed.wait()
+            row = part.offline_row() if is_away else await part.report(self._home, self._relays)
+        seen_s = 0.0 if row.reachable else server.last_seen.get(name, 0.0)
+        return replace(row, last_seen=rfc3339(seen_s))
 
 
 def _by_datacenter(servers: Sequence[WanServer], names: set[str]) -> dict[str, list[WanServer]]:

@@ -72,7 +72,10 @@ class DatacenterStatus:
         published = (self._state and self._state.mesh_gateways) or ()
         self._registered = server.local_gateways if self._is_own else published
         self._group = faults.GatewayGroup(
-            name, self._registered[:GATEWAYS_MAX], server.has_managed_ca
+            name,
+            self._registered[:GATEWAYS_MAX],
+            server.has_managed_ca,
+            name in server.outbound_only,
         )
         self.route = ObservedRoute(self._group, server.next_hops(name))
         self._used: list[Gateway] = []
@@ -88,6 +91,22 @@ class DatacenterStatus:
         self._refusal: Failure | None = None
         self._through: dict[Gateway, ProbeOutcome] = {}
         self._servers: list[ProbeOutcome] = []
+
+    async def is_away(self) -> bool:
+        """Returns True if it is often offline, and nothing of it responds. It then needs no `probe`."""
+        server = self._server
+        is_needed = self._name in (
+            server.datacenter,
+            server.primary_datacenter,
+            *server.topology.relays,
+        )
+        if is_needed or self._name not in server.often_offline:
+            return False
+        return not await self._prober.finds_life(server, self._leading_gateways, self._name)
+
+    def offline_row(self) -> DatacenterRow:
+        """Returns the row of a datacenter that is away."""
+        return DatacenterRow(datacenter=self._name, branch=self._is_untrusted, offline=True)
 
     async def probe(self) -> None:
         """Probes the route of normal calls, each gateway and each server concurrently."""
@@ -211,7 +230,7 @@ class DatacenterStatus:
     async def _detour(self, relays: RelayDiagnosis) -> Failure | None:
         """Returns the warning about a detour, after a probe of the direct link with large packets."""
         remote = addresses(usable(self._group.rows), wan=True)
-        if self.route.via and self.route.has_link and remote:
+        if self.route.via and self.route.dials_address and remote:
             node = banner_node_at(*remote[0])
             if await self._prober.has_low_mtu(self._leading_gateways, self._name, node):
                 return relays.detour(self._name, mtu_failure(self._server.datacenter, self._name))
@@ -223,7 +242,7 @@ class DatacenterStatus:
         is_open = any(
             o.failure and is_silent(o.failure) and not o.banner for o in self._through.values()
         )
-        if self._is_own or locator is None or not (is_open and self.route.has_link):
+        if self._is_own or locator is None or not (is_open and self.route.dials_address):
             return []
         healthy = addresses(usable(self._registered), wan=True)
         remote = [Gateway(address, GatewaySource.REPLICATED) for address in healthy]
@@ -237,7 +256,7 @@ class DatacenterStatus:
 
     async def _unreached(self, home: DatacenterStatus) -> Failure | None:
         """Asks each of the datacenter's gateways for its banner, if it has several."""
-        if self.route.via or not self.route.has_link:
+        if self.route.via or not self.route.dials_address:
             return None
         rows = usable(self._group.rows)
         remote = addresses(rows, wan=True)
@@ -271,7 +290,11 @@ class DatacenterStatus:
             reason = f"the branch {name} does not confirm that it can connect to us"
             return Failure.at(DialStage.SNI, routes.NO_RETURN_ROUTE, reason, look_there(name))
         if cause is routes.BEYOND_GATEWAY and self.route.has_link:
-            return home._group.no_return_route(name)
+            ours = home._group
+            if ours.is_outbound_only:
+                return ours.no_tunnel(self._group)
+            is_hub = server.datacenter in (server.primary_datacenter, *server.topology.relays)
+            return ours.no_return_route(name, is_hub=is_hub)
         if cause is routes.GOSSIP_KEY:
             return faults.gossip_keys_differ(server.datacenter, name, server.primary_datacenter)
         if cause is None:

@@ -63,6 +63,8 @@ async def probe_report(
     gateways = {state.datacenter: _gateways(state.mesh_gateways or ()) for state in states}
     gateways[context.datacenter] = _gateways(context.store.catalog.mesh_gateways().value)
     status = msgspec.convert(msgspec.to_builtins(await probe()), prepared(reports.ProbeSummary))
+    probed = {row.datacenter for row in status.datacenters}
+    gateways = {name: rows for name, rows in gateways.items() if name in probed}
     replicas = tuple(_progress(kind, replicators[kind].status) for kind in sorted(replicators))
     return reports.ProbeReport(status, gateways, replicas)
 

@@ -8,7 +8,10 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Awaitable, Callable, Iterable, Mapping
+from contextlib import nullcontext
 from functools import partial
+
+from msgspec.structs import replace
 
 from proconsul.cluster.router import Router
 from proconsul.compat.capabilities import Capability
@@ -21,6 +24,7 @@ from proconsul.domain.federation.states import (
     ServerReportRequest,
 )
 from proconsul.domain.options import DCSpecificRequest
+from proconsul.federation.status.coverage import EVERYWHERE, Coverage, report_timeout_s
 from proconsul.federation.status.reporter import StatusReporter
 from proconsul.raft.node import RaftNode
 from proconsul.rpc import methods
@@ -35,13 +39,17 @@ from proconsul.server.replication.replicator import Replicator
 from proconsul.server.routes import ServerRoutes
 from proconsul.server.scheduled_snapshots.schedule import ScheduledSnapshots
 from proconsul.server.subsystem import Subsystem
-from proconsul.util.defaults import STATUS_S
+from proconsul.util.defaults import STATUS_CONCURRENCY
 
 FRESH_S = 1.0
 CHOICES_FRESH_S = 5.0
 """Finding the open choices reads all tokens."""
 PROBES_PER_S_MAX = 25
 """Each probe is a TLS handshake, so a large federation is probed less often."""
+SURVEYS_PER_S_MAX = 8
+"""The limit for all datacenters together, because each of their reports probes the relays."""
+ROUTE_SURVEYS_MAX = 4
+"""How many reports on single routes a server makes at a time."""
 
 
 class ReportRelay:
@@ -72,14 +80,15 @@ class ReportRelay:
             return await own()
         if request.forwarded:
             raise UnknownServerError(f": {node} in {here} now has its address")
-        deadline = asyncio.get_running_loop().time() + STATUS_S + 1
+        timeout_s = report_timeout_s(len(self._router.datacenters()))
+        deadline = asyncio.get_running_loop().time() + timeout_s + 1
         *first, last = self._candidates(request)
         for server in first:
             try:
-                return await self._ask(server, method, request.token, deadline)
+                return await self._ask(server, method, request, deadline)
             except HopError:
                 self._routes.failed_server(server)
-        return await self._ask(last, method, request.token, deadline)
+        return await self._ask(last, method, request, deadline)
 
     def _candidates(self, request: ServerReportRequest) -> list[Destination]:
         """Returns at least one server, or raises `ProconsulError`."""
@@ -98,13 +107,14 @@ class ReportRelay:
         self,
         to: Destination,
         method: Method[ServerReportRequest, ServerReport],
-        token: str,
+        request: ServerReportRequest,
         deadline: float,
     ) -> ServerReport:
+        token = request.token
         if to.datacenter != self._identity.datacenter and self._routes.is_local_token(token):
             token = ""
-        request = ServerReportRequest(
-            datacenter=to.datacenter, node=to.node, forwarded=True, token=token
+        request = replace(
+            request, datacenter=to.datacenter, node=to.node, forwarded=True, token=token
         )
         return decode(
             await self._routes.send(to, method.name, encode(request), deadline), ServerReport
@@ -126,31 +136,59 @@ class _ProbeReports:
         self._replicators = replicators
         self._undecided = undecided
         spawn = context.spawn
-        self._report = SingleFlight.of_task("probe-report", self._probe, spawn, FRESH_S)
+        self._reports: dict[Coverage, SingleFlight[ServerReport]] = {}
+        self._links: dict[Coverage, SingleFlight[ServerReport]] = {}
+        self._route_slots = asyncio.Semaphore(ROUTE_SURVEYS_MAX)
         self._choices = SingleFlight.of_task(
             "open-choices", self._find_choices, spawn, CHOICES_FRESH_S
         )
-        self.links = SingleFlight.of_task("links", self._extract_links, spawn, FRESH_S)
 
-    async def for_caller(self, call: Call) -> ServerReport:
+    async def links(self, request: ServerReportRequest) -> ServerReport:
+        """Returns the part of the probe report that needs no `operator:read`."""
+        return await self._links[self._prepare(request)]
+
+    async def for_caller(self, request: ServerReportRequest, call: Call) -> ServerReport:
         """Returns the probe report, with the open choices of the services that the caller may read."""
         from proconsul.federation.status import documents
 
-        report = await self._report
+        report = await self._reports[self._prepare(request)]
         may_read = call.authorizer.service_read
         visible = [row for row in await self._choices if not row.service or may_read(row.service)]
         if not visible:
             return report
         return await compute(documents.with_warnings, report, self._context.datacenter, visible)
 
-    async def _probe(self) -> ServerReport:
+    def _prepare(self, request: ServerReportRequest) -> Coverage:
+        """Returns the key of the shared report for a request. Only known names make new keys."""
+        context = self._context
+        names = {state.datacenter for state in context.store.federation.all().value}
+        roles = context.membership.roles
+        primary = context.config.identity.primary_datacenter
+        coverage = Coverage(neighbours_only=request.neighbours_only)
+        if request.towards in names and len(names) > STATUS_CONCURRENCY:
+            coverage = Coverage(request.towards)  # The whole report would take longer.
+        elif coverage.select(roles, context.datacenter, primary, names) == names:
+            coverage = EVERYWHERE
+        if coverage not in self._reports:
+            for shared, make in ((self._reports, self._probe), (self._links, self._extract_links)):
+                work = partial(make, coverage)
+                shared[coverage] = SingleFlight.of_task(
+                    "probe-report", work, context.spawn, FRESH_S
+                )
+        return coverage
+
+    async def _probe(self, coverage: Coverage) -> ServerReport:
         from proconsul.federation.status import documents
 
         running = {} if self._context.config.identity.is_primary else self._replicators
-        probe = partial(self._reporter.probe, is_quiet=True)
-        found = await documents.probe_report(self._context, probe, running)
+        probe = partial(self._reporter.probe, coverage, is_quiet=True)
+        async with self._route_slots if coverage.towards else nullcontext():
+            found = await documents.probe_report(self._context, probe, running)
         probes = sum(len(row.servers) + len(row.gateways) for row in found.status.datacenters)
-        self._report.fresh_s = max(FRESH_S, probes / PROBES_PER_S_MAX)
+        surveys = 1 if coverage.towards else len(self._context.membership.roles.topology.spokes)
+        is_spoke = self._context.datacenter in found.status.spokes
+        pause_s = surveys / SURVEYS_PER_S_MAX if is_spoke else 0.0
+        self._reports[coverage].fresh_s = max(FRESH_S, probes / PROBES_PER_S_MAX, pause_s)
         return documents.encoded(found)
 
     async def _find_choices(self) -> list[Finding]:
@@ -158,10 +196,10 @@ class _ProbeReports:
 
         return documents.open_choices(self._context, self._undecided())
 
-    async def _extract_links(self) -> ServerReport:
+    async def _extract_links(self, coverage: Coverage) -> ServerReport:
         from proconsul.federation.status import documents
 
-        return await compute(documents.only_links, await self._report)
+        return await compute(documents.only_links, await self._reports[coverage])
 
 
 def reports(
@@ -181,8 +219,12 @@ def reports(
     probes = _ProbeReports(context, reporter, replicators, undecided)
 
     async def probe_report(request: ServerReportRequest, call: Call) -> ServerReport:
-        own = partial(probes.for_caller, call)
+        own = partial(probes.for_caller, request, call)
         return await relay.answer(methods.INTERNAL_FEDERATION_SURVEY, own, request, call)
+
+    async def links(request: ServerReportRequest, call: Call) -> ServerReport:
+        own = partial(probes.links, request)
+        return await relay.answer(methods.INTERNAL_FEDERATION_LINKS, own, request, call)
 
     async def make_details() -> ServerReport:
         from proconsul.federation.status import documents
@@ -194,16 +236,11 @@ def reports(
         return ServerClock(context.config.identity.node_name, context.unix_ns() / 1e9)
 
     details = SingleFlight.of_task("server-details", make_details, context.spawn, FRESH_S)
-    shared = {
-        methods.INTERNAL_FEDERATION_LINKS: lambda: probes.links,
-        methods.INTERNAL_SERVER_DETAILS: lambda: details,
-    }
+    server_details = partial(relay.answer, methods.INTERNAL_SERVER_DETAILS, lambda: details)
     return Subsystem(
         [
-            *(
-                Endpoint(method, Cost.EVERYBODY, partial(relay.answer, method, own))
-                for method, own in shared.items()
-            ),
+            Endpoint(methods.INTERNAL_FEDERATION_LINKS, Cost.EVERYBODY, links),
+            Endpoint(methods.INTERNAL_SERVER_DETAILS, Cost.EVERYBODY, server_details),
             Endpoint(methods.INTERNAL_FEDERATION_SURVEY, Cost.EVERYBODY, probe_report),
             Endpoint(methods.STATUS_INSPECT, Cost.EVERYBODY, reporter.inspect, needs_token=False),
             # These have to work while tokens do not, and reveal no addresses.

@@ -27,6 +27,7 @@ from proconsul.domain.federation.remedies import (
     Step,
     allow_tcp,
     enrol_again,
+    look_there,
     provided,
     restart_agent,
     run,
@@ -55,6 +56,7 @@ class GatewayGroup(Struct, frozen=True):
     rows: Sequence[CheckServiceNode]
     is_managed: bool = False
     """True if the agents' CA is managed. Such machines have the units and files that `setup` writes."""
+    is_outbound_only: bool = False
 
     @property
     def name(self) -> str:
@@ -200,15 +202,38 @@ class GatewayGroup(Struct, frozen=True):
             suspects=suspects,
         )
 
-    def no_return_route(self, caller: str) -> Failure:
+    def no_tunnel(self, relay: GatewayGroup) -> Failure:
+        """These gateways are outbound-only, and those of `relay` do not reach them."""
+        name = self.datacenter
+        reason = (
+            f"{name} is outbound-only, and {self.name} has no working tunnel to {relay.datacenter}"
+            f" at {relay.wan_addresses}"
+        )
+        opening = allow_tcp(relay.datacenter, f"the gateways of {name}", relay.wan_addresses)
+        remedy = (
+            provided("you cannot tell why", look_there(name))
+            + provided("a firewall is closed", opening)
+            + provided("the gateway is down or hangs", self.bring_back())
+            + provided(NO_HELP, routes.NO_TUNNEL.remedy)
+        )
+        suspects = SuspectedFault.FIREWALL, SuspectedFault.GATEWAY_DOWN
+        return Failure.at(
+            DialStage.SNI, routes.NO_TUNNEL, reason, remedy, suspects=suspects, gateway_of=name
+        )
+
+    def no_return_route(self, caller: str, *, is_hub: bool = False) -> Failure:
         """These are our own gateways. They work from inside, but `caller` does not get through."""
         suspects = (SuspectedFault.WAN_ADDRESS, SuspectedFault.FIREWALL)
+        remedy = self.remedies(suspects, caller)
+        if self.is_managed and not is_hub:
+            declare = run("", "federation", "relays", "-outbound-only", self.datacenter)
+            remedy += provided("no port can be forwarded to it", declare)
         return Failure.at(
             DialStage.SNI,
             routes.UNREACHABLE_FROM_OUTSIDE,
             f"{self.name} works from inside, but the gateways of {caller} do not reach it at "
             f"{self.wan_addresses}: the WAN address is wrong, or a firewall is closed",
-            self.remedies(suspects, caller),
+            remedy,
             suspects=suspects,
         )
 

@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import time
 from collections.abc import Awaitable, Callable, Coroutine, Sequence
+from contextlib import suppress
 from functools import partial
 from typing import TYPE_CHECKING, Any, cast
 
@@ -14,7 +15,7 @@ from msgspec.structs import replace
 from proconsul.domain.base import decode, encode
 from proconsul.domain.diagnosis.catalog import route_cause_named
 from proconsul.domain.diagnosis.causes import routes
-from proconsul.domain.diagnosis.route_cause import RouteCause
+from proconsul.domain.diagnosis.route_cause import ProbeReach, RouteCause
 from proconsul.domain.error_decoder import is_error
 from proconsul.domain.errors import AccessDeniedError
 from proconsul.domain.federation.gateway_banner import (
@@ -55,7 +56,7 @@ SILENT_S = 1.0
 HEDGE_S = 2.1
 """When a ping is sent again. By then Envoy has ejected a silent gateway (`REMOTE_CONNECT_TIMEOUT_S`)."""
 PROBES_MAX = 32
-"""How many probes run at the same time, so that a report does not open too many connections."""
+"""How many probes of one datacenter run at the same time."""
 GATEWAYS_MAX = 16
 """The limit for one datacenter in a report."""
 
@@ -92,7 +93,7 @@ class ProbeOutcome(Struct, frozen=True):
 
 
 class FederationProber:
-    """Makes the probes of one report: at most `PROBES_MAX` concurrently, and none after `deadline`."""
+    """Makes the probes of one datacenter: at most `PROBES_MAX` concurrently, and none after `deadline`."""
 
     def __init__(
         self,
@@ -140,6 +141,27 @@ class FederationProber:
         """Pings `node`, or any server. `is_brief` is for a probe that the firewall probably drops."""
         timeout_s = min(self._timeout_s(datacenter), PROBE_S / 2 if is_brief else PROBE_S)
         return await self._ping(partial(self._dial, gateway, datacenter, node), timeout_s)
+
+    async def finds_life(
+        self, server: Vantage, gateways: Sequence[Gateway], datacenter: str
+    ) -> bool:
+        """Returns True if a gateway or a server of the datacenter responds, even with an error."""
+
+        async def has_server() -> bool:
+            request = DCSpecificRequest(datacenter=datacenter)
+            failure = (await self.timed(server.call, methods.STATUS_LEADER, request))[1].failure
+            return not failure or failure.cause.reach in (ProbeReach.SERVER, ProbeReach.RESPONSE)
+
+        until = self._until(2 * SILENT_S if server.seems_off(datacenter) else PROBE_S)
+        async with TaskScope("signs of life") as scope:
+            signs = [scope.spawn("server", has_server())]
+            signs += (scope.spawn("banner", self._banner(each, datacenter)) for each in gateways)
+            with suppress(TimeoutError):
+                async with asyncio.timeout_at(until):
+                    for sign in asyncio.as_completed(signs):
+                        if await sign:
+                            return True
+        return False
 
     async def unreached(
         self, gateway: Gateway, datacenter: str, remote: Sequence[tuple[str, int]]

@@ -50,6 +50,11 @@ class ObservedRoute:
         return self.gateways.datacenter in self.next_hops
 
     @property
+    def dials_address(self) -> bool:
+        """True if our gateways dial the datacenter's WAN address, and not only a relay or a tunnel."""
+        return self.has_link and not self.gateways.is_outbound_only
+
+    @property
     def via(self) -> str:
         """The relay in use, or "". If our gateways differ, the least preferred route counts."""
         relays = self.used - {self.gateways.datacenter}
@@ -76,8 +81,10 @@ class RelayDiagnosis:
         """Returns why no relay leads to a silent datacenter, or None if its direct link is at fault."""
         route = self.routes[there]
         own = self.routes[self.here]
-        if route.has_link:
+        if route.dials_address:
             return None
+        if route.has_link:
+            return self._broken_link(self.here, there)
         if own.ignores_relays:
             return _ignores_relays(own.gateways)
         failures = [self._broken_hop(relay, there) for relay in route.next_hops]
@@ -93,7 +100,8 @@ class RelayDiagnosis:
             row.datacenter: problem
             for row in rows
             for problem in row.problems
-            if problem.cause == routes.UNREACHABLE_FROM_OUTSIDE.code
+            if problem.inbound
+            and problem.cause in (routes.UNREACHABLE_FROM_OUTSIDE.code, routes.NO_TUNNEL.code)
         }
         for row in rows:
             route = self.routes[row.datacenter]
@@ -119,6 +127,10 @@ class RelayDiagnosis:
         route = self.routes.get(target) or ObservedRoute(GatewayGroup(target, ()), ())
         group = route.gateways
         fault = f"{Component.GATEWAY}/{target}"
+        if group.is_outbound_only:
+            relay = self.routes[source].gateways
+            fault = blame.link(source, target) if route.used else fault
+            return replace(group.no_tunnel(relay), fault=fault)
         reason = (
             f"the gateways of {source} get no answer from {group.name} at {group.wan_addresses}"
         )

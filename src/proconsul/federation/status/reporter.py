@@ -7,7 +7,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable, Iterator, Mapping
-from functools import cached_property
+from functools import cache, cached_property
 from typing import TYPE_CHECKING
 
 from msgspec.structs import replace
@@ -26,6 +26,8 @@ from proconsul.domain.options import DCSpecificRequest
 from proconsul.federation.primary.following import RETRY_S, by_reason, problems
 from proconsul.federation.primary.promotion.endpoints import primary_status
 from proconsul.federation.states.anti_entropy import FederationStateAntiEntropy
+from proconsul.federation.status.coverage import EVERYWHERE, Coverage
+from proconsul.federation.status.history.recorder import Recorder
 from proconsul.federation.status.status_report import FederationStatus, ReplicationProblem
 from proconsul.federation.status.vantage import Vantage, WanServer
 from proconsul.federation.transport.gateway_connect import GatewayConnect, GatewayTraffic
@@ -66,7 +68,9 @@ class StatusReporter:
         with_other_gossip_key: Callable[[], set[str]],
         replicators: Callable[[], Mapping[str, Replicator]],
         standing: Standing,
+        recorder: Recorder,
     ) -> None:
+        self._recorder = recorder
         self.standing = standing
         self._context = context
         self._network = network
@@ -83,7 +87,7 @@ class StatusReporter:
         )
 
     async def report(self, token: str) -> FederationStatus:
-        """Returns the whole report within `STATUS_S`. A follower asks the leader with the caller's `token`.
+        """Returns the whole report. A follower asks the leader with the caller's `token`.
 
         Concurrent callers share the probes. Each probe is a connection, and other servers accept only 100
         from a gateway, including those that the federation needs.
@@ -96,15 +100,17 @@ class StatusReporter:
         remedies = tuple(dict.fromkeys(report.all_remedies()))
         return replace(report, promotion=primary_status(self._context), remedies=remedies)
 
-    async def probe(self, *, is_quiet: bool = False) -> FederationStatus:
-        """Probes all datacenters. Quiet probes change no routes and log nothing, so they can be repeated."""
+    async def probe(
+        self, coverage: Coverage = EVERYWHERE, *, is_quiet: bool = False
+    ) -> FederationStatus:
+        """Probes datacenters. Quiet probes change no routes and log nothing, so they can be repeated."""
         deadline = asyncio.get_running_loop().time() + STATUS_S
         await load(_INSPECTION)
         await load("proconsul.federation.status.collector")
         from proconsul.federation.status.collector import gather
         from proconsul.federation.status.kubernetes import Clusters
 
-        vantage = self._vantage(is_quiet=is_quiet)
+        vantage = self._vantage(coverage, is_quiet=is_quiet)
         wan = self._network.gossip.wan
         report = await gather(vantage, list(self._servers()), deadline)
         return Clusters.of(vantage.states, wan.members() if wan else ()).adapt(report)
@@ -113,6 +119,7 @@ class StatusReporter:
         """Returns this server's part in the report of another one."""
         await load(_INSPECTION)
         inspection = await self._inspector.inspect(is_quiet=request.is_quiet)
+        inspection = replace(inspection, beliefs=inspection.beliefs.abridged(request))
         return ServerReport(to_json(inspection).decode())
 
     @cached_property
@@ -153,7 +160,7 @@ class StatusReporter:
             return True
         return any(row.node == node for row in self._network.router.servers(datacenter))
 
-    def _vantage(self, *, is_quiet: bool = False) -> Vantage:
+    def _vantage(self, coverage: Coverage = EVERYWHERE, *, is_quiet: bool = False) -> Vantage:
         context = self._context
         federation = self._federation
         identity = context.config.identity
@@ -181,16 +188,20 @@ class StatusReporter:
             replication_token=context.config.replication_token(),
             publishing_error=self._publisher.last_error,
             listed={row.datacenter for row in context.membership.refresh().members()},
-            beliefs=lambda: self._inspector.beliefs(),  # noqa: PLW0108 - it is loaded on demand
+            beliefs=cache(lambda: self._inspector.beliefs()),  # noqa: PLW0108 - it is loaded on demand
             send=self._routes.send,
             is_quiet=is_quiet,
             topology=context.membership.current.roles.topology,
             runs_consul=self._routes.runs_consul,
             has_retired_root=bool(roots) and roots[0].generation > 1,
             branches=context.membership.roles.branches,
-            covers=lambda name: context.membership.roles.is_watched_by(
-                identity.datacenter, name, identity.primary_datacenter
+            covered=lambda names: coverage.select(
+                context.membership.roles, identity.datacenter, identity.primary_datacenter, names
             ),
+            outbound_only=context.membership.roles.outbound_only,
+            often_offline=context.membership.roles.often_offline,
+            unresponsive=self._recorder.silent(),
+            last_seen=self._recorder.last_seen,
         )
 
     def _servers(self) -> Iterator[WanServer]:

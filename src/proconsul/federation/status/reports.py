@@ -6,9 +6,11 @@ these types, and `status_report` extends them for `federation status`.
 
 from __future__ import annotations
 
+import hashlib
 from typing import Self
 
 from msgspec import field
+from msgspec.structs import replace
 
 from proconsul.domain.base import ReportRecord
 from proconsul.domain.diagnosis.catalog import cause_named, received_remedy, route_cause_named
@@ -18,6 +20,7 @@ from proconsul.domain.diagnosis.route_cause import ProbeReach, Side
 from proconsul.domain.federation.remedies import (
     Remedy,
 )
+from proconsul.domain.federation.states import InspectRequest
 from proconsul.domain.operator.lineage import Lineage
 from proconsul.domain.operator.scheduled_snapshots import SnapshotsReport
 from proconsul.domain.operator.types import RaftServer
@@ -119,9 +122,15 @@ class DatacenterProbe(Probe, frozen=True):
     """The relay that our gateways use for it now."""
     has_peers: bool = False
     """True if it has or names peers. Their report depends on the token, so it is fetched separately."""
+    offline: bool = False
+    """True for an often-offline datacenter that is away. It is not reachable, and has no failures."""
+    last_seen: str | None = None
+    """When an unreachable neighbour last responded to the server, in RFC 3339."""
 
     def outbound_faults(self) -> list[Probe]:
         """Returns what stops calls towards the datacenter."""
+        if self.offline:
+            return []
         return [row for row in (self, *self.problems) if not row.reachable and not row.inbound]
 
     @property
@@ -158,6 +167,8 @@ class ProbeSummary(ReportRecord, frozen=True):
     relays: tuple[str, ...] = ()
     spokes: tuple[str, ...] = ()
     branches: tuple[str, ...] = ()
+    outbound_only: tuple[str, ...] = ()
+    often_offline: tuple[str, ...] = ()
 
     def towards(self, datacenter: str) -> DatacenterProbe | None:
         """Returns None if the server does not know the datacenter."""
@@ -186,7 +197,23 @@ class Beliefs(ReportRecord, frozen=True):
     revocations: str = ""
     """A digest of all revocations and removals."""
     relays: tuple[str, ...] = ()
-    spokes: tuple[str, ...] = ()
+    spokes: tuple[str, ...] | None = ()
+    """None if they are the same as those of the server that has asked."""
+
+    @property
+    def spokes_digest(self) -> str:
+        return hashlib.sha256(ascii(self.spokes).encode()).hexdigest()[:16]
+
+    def abridged(self, request: InspectRequest) -> Beliefs:
+        """Returns the part that the caller compares, whose size does not grow with the federation."""
+        if not request.source_datacenter:
+            return self
+        ends = self.datacenter, request.source_datacenter
+        return replace(
+            self,
+            gateways={name: self.gateways[name] for name in ends if name in self.gateways},
+            spokes=None if request.spokes_digest == self.spokes_digest else self.spokes,
+        )
 
 
 class Inspection(ReportRecord, frozen=True):

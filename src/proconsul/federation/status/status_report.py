@@ -39,9 +39,20 @@ _OPTIONAL = frozenset(
         "has_peers",
         "lineage",
         "branch",
+        "offline",
+        "last_seen",
     }
 )
-_IF_USED = "relays", "spokes", "branches", "peering", "peer", "namesakes"
+_IF_USED = (
+    "relays",
+    "spokes",
+    "branches",
+    "outbound_only",
+    "often_offline",
+    "peering",
+    "peer",
+    "namesakes",
+)
 
 
 class WarningRow(Probe, frozen=True):
@@ -98,6 +109,11 @@ class DatacenterRow(DatacenterProbe, frozen=True):
     unusable_gateways: tuple[UnusableGateway, ...] = ()
     cut_by: tuple[str, ...] = ()
     """The faults that stop calls from or to the datacenter."""
+
+    @property
+    def is_faulty(self) -> bool:
+        """True if it makes the report unhealthy."""
+        return not (self.reachable or self.offline) or bool(self.problems or self.findings)
 
 
 class ReplicationProblem(ReportRecord, frozen=True):

@@ -77,12 +77,26 @@ class Vantage:
     has_retired_root: bool = False
     """True if a rotation of the agents' CA has ended the trust in an earlier root."""
     branches: frozenset[str] = frozenset()
-    covers: Callable[[str], bool] = lambda _: True
-    """Returns True if the report has a row for a datacenter."""
+    covered: Callable[[Collection[str]], set[str]] = set
+    """Returns those of the given datacenters for which the report has a row."""
+    outbound_only: frozenset[str] = frozenset()
+    often_offline: frozenset[str] = frozenset()
+    unresponsive: Collection[str] = ()
+    """The neighbours that have not answered the history's last ping."""
+    last_seen: Mapping[str, float] = field(default_factory=dict)
+    """When each neighbour last answered one, in Unix seconds."""
 
     @property
     def is_branch(self) -> bool:
         return self.datacenter in self.branches
+
+    def seems_off(self, datacenter: str) -> bool:
+        """Returns True if a datacenter was silent lately, or else all relays that lead to it."""
+
+        def was_silent(name: str) -> bool:
+            return name in self.unresponsive or self.is_silent(name)
+
+        return was_silent(datacenter) or all(map(was_silent, self.next_hops(datacenter)))
 
     def inspects(self, datacenter: str) -> bool:
         """Returns True if its servers report their health to us."""

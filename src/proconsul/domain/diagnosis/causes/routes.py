@@ -200,6 +200,23 @@ REMOTE_GATEWAY_UNREACHABLE = RouteCause(
     investigate("start them, correct their WAN address, or open the firewall"),
     part="gateway",
 )
+NO_TUNNEL = RouteCause(
+    "no-tunnel",
+    Component.GATEWAY,
+    Severity.CRITICAL,
+    "An outbound-only datacenter has no working tunnel to a relay, so it cannot be called.",
+    investigate(
+        "upgrade and restart the gateways at both ends, and read the logs of their Envoys and agents"
+    ),
+    part="tunnel",
+)
+OFFLINE = RouteCause(
+    "offline",
+    Component.DATACENTER,
+    Severity.NOTE,
+    "An often-offline datacenter is away. That is no fault, but calls to it fail.",
+    wait("it reconnects by itself") + provided("it should be online", look_there(DATACENTER)),
+)
 REMOTE_SERVERS_UNREACHABLE = RouteCause(
     "remote-servers-unreachable",
     Component.SERVERS,

@@ -30,11 +30,16 @@ def differences(ours: Beliefs, theirs: Beliefs) -> Iterator[Finding]:
             f"the servers {_name(ours)} and {_name(theirs)} know different revocations or removals"
         )
         yield health.REVOCATIONS_DIFFER.found(reason, datacenter=theirs.datacenter)
-    if (ours.relays, ours.spokes) != (theirs.relays, theirs.spokes):
+    own_spokes = set(ours.spokes or ())
+    their_spokes = own_spokes if theirs.spokes is None else set(theirs.spokes)
+    if (ours.relays, own_spokes) != (theirs.relays, their_spokes):
         views = ", but ".join(
             f"{_name(side)} has the relays [{', '.join(side.relays)}] "
-            f"and the spokes [{', '.join(side.spokes)}]"
-            for side in (ours, theirs)
+            f"and the additional spokes [{', '.join(sorted(additional))}]"
+            for side, additional in (
+                (ours, own_spokes - their_spokes),
+                (theirs, their_spokes - own_spokes),
+            )
         )
         reason = f"the servers disagree about the routes: {views}"
         yield health.RELAYS_DIFFER.found(reason, datacenter=theirs.datacenter)

@@ -137,7 +137,9 @@ class Inspector:
         names = {state.datacenter for state in context.store.federation.all().value}
         found = {name: tuple(map(str, locator.last_registered(name))) for name in sorted(names)}
         own = addresses(usable(context.store.catalog.mesh_gateways().value), wan=True)
-        return found | {context.datacenter: tuple(map(host_port, own))}
+        found[context.datacenter] = tuple(map(host_port, own))
+        # Nobody dials the address of an outbound-only datacenter, so it cannot be outdated.
+        return found | dict.fromkeys(context.membership.roles.outbound_only, ())
 
     def _roots(self) -> Iterator[tuple[str, TrustedKeys]]:
         roots = self._context.store.connect.roots().value

@@ -54,7 +54,8 @@ async def inspect_all(
 
     If no known server was `reached`, as when gossip fails, any server behind a working `gateway` is asked.
     """
-    request = (methods.STATUS_INSPECT.name, encode(InspectRequest(server.is_quiet)))
+    body = InspectRequest(server.is_quiet, server.datacenter, server.beliefs().spokes_digest)
+    request = (methods.STATUS_INSPECT.name, encode(body))
     deadline = prober.deadline
     calls: dict[str, Callable[[], Awaitable[bytes]]] = {
         f"the server {m.node}": partial(

@@ -51,7 +51,14 @@ def history(
             visible = await run_steps(
                 filter_rows(found.lines.splitlines(), authorizer.service_read)
             )
-        return h.LastKnown(recorder.reporting(), visible)
+        seen = recorder.reporting()
+        often_offline = context.membership.roles.often_offline - {context.datacenter}
+        silent = recorder.silent()
+        if request.about:  # An agent repeats this request for each datacenter that fails.
+            seen = {name: seen[name] for name in seen.keys() & {request.about}}
+            often_offline &= {request.about}
+            silent &= {request.about}
+        return h.LastKnown(seen, visible, tuple(sorted(silent)), tuple(sorted(often_offline)))
 
     reports = {
         shown: SingleFlight.of_task("history", partial(make_report, shown), context.spawn, SAMPLE_S)

@@ -16,6 +16,7 @@ from proconsul.cluster.server_meta import ServerMeta
 from proconsul.compat.capabilities import Capability
 from proconsul.domain.base import GoStruct
 from proconsul.domain.federation import history as h
+from proconsul.federation.status.coverage import neighbours
 from proconsul.federation.status.history.files import HistoryFile
 from proconsul.rpc.routing.outages import SERVERS_MAX
 from proconsul.runtime.scope import TaskScope, run_concurrently
@@ -34,6 +35,7 @@ FORGET_S = 72 * 3600.0
 MEMBERS_MAX = 16
 """The limit for the servers, and for the gateways of each datacenter."""
 NAME_CHARS_MAX = 128
+_OFFLINE_GAUGE = "consul.federation.offline"
 
 
 class Saved(GoStruct, frozen=True):
@@ -61,7 +63,7 @@ class Recorder:
         self._unconfirmed: set[str] = set()
         """The datacenters of the file that neither gossip nor the state has named since the start."""
         self.last_seen: dict[str, float] = {}
-        """When each other datacenter last responded, in Unix seconds."""
+        """When each neighbour last responded, in Unix seconds."""
 
     def report(self) -> h.ServerHistory:
         """Returns the history. Its promotions come from the replicated state."""
@@ -103,11 +105,15 @@ class Recorder:
             name for name in self._unconfirmed - known if self.last_seen.get(name, 0) > oldest_s
         }
         roles = self._context.membership.roles
-        primary = self._context.config.identity.primary_datacenter
         others = (known | self._unconfirmed) - {self._here} - roles.removed
-        names = (name for name in others if roles.is_watched_by(self._here, name, primary))
+        strangers = sorted(others - states - self.last_seen.keys())
+        names = others.difference(strangers[h.STRANGERS_MAX :])
         ranked = sorted(names, key=lambda n: (n not in self.last_seen, n not in states, n))
         return h.within_limits(ranked, roles.branches)
+
+    def silent(self) -> set[str]:
+        """Returns the neighbours that have not answered the last ping."""
+        return {name for name, works in self._links.items() if not works}
 
     def reaches(self, datacenter: str) -> bool:
         """Returns True if the datacenter has answered the last ping."""
@@ -121,7 +127,9 @@ class Recorder:
         probes: dict[str, asyncio.Task[None]] = {}
         async with TaskScope("links") as scope:
             while True:
-                names = set(self.datacenters())
+                primary = self._context.config.identity.primary_datacenter
+                roles = self._context.membership.roles
+                names = neighbours(roles, self._here, primary, self.datacenters())
                 for name in names - probes.keys():
                     probes[name] = scope.spawn(name, self._probe_link(name))
                 for name in probes.keys() - names:
@@ -130,6 +138,7 @@ class Recorder:
                 for name in self.last_seen.keys() - names:
                     del self.last_seen[name]
                 self._sample(names, is_starting=self._clock() - started < GRACE_S)
+                self._publish_absences()
                 await self._file.save(Saved(self._changes, self.last_seen))
                 await asyncio.sleep(SAMPLE_S)
 
@@ -148,7 +157,10 @@ class Recorder:
         found.update(((self._here, h.LINK, name), works) for name, works in self._links.items())
         for server in (self._network.gossip.lan_servers() or ())[:MEMBERS_MAX]:
             found[self._here, h.SERVER, server.node] = self._is_alive(server)
-        states = {track: (h.WORKS if works else h.FAILS, "") for track, works in found.items()}
+        states = {
+            track: (h.WORKS if works else self._failed_state(track), "")
+            for track, works in found.items()
+        }
         leader = self._routes.leader()
         leadership = (self._here, h.LEADER, "")
         if leader is None and (self._states.get(leadership) or not is_starting):
@@ -160,6 +172,23 @@ class Recorder:
             if not is_pending and has_state and (state or not is_starting):
                 states.setdefault(track, (h.REMOVED, ""))
         self._record(states)
+
+    def _failed_state(self, track: h.Track) -> str:
+        """Returns `OFFLINE` for the links and gateways of an often-offline datacenter that is away."""
+        place, kind, subject = track
+        declared = self._context.membership.roles.reachability
+        if kind == h.LINK:
+            is_away = declared(place).often_offline or declared(subject).often_offline
+        else:
+            is_silent = place != self._here and not self.reaches(place)
+            is_away = is_silent and declared(place).often_offline
+        return h.OFFLINE if is_away else h.FAILS
+
+    def _publish_absences(self) -> None:
+        metrics = self._context.metrics
+        metrics.forget_gauges((_OFFLINE_GAUGE,), with_labels=True)
+        for name in self._context.membership.roles.often_offline - {self._here}:
+            metrics.gauge(_OFFLINE_GAUGE, int(not self.reaches(name)), (("datacenter", name),))
 
     def _record(self, states: dict[h.Track, tuple[str, str]]) -> None:
         changed = {track: new for track, new in states.items() if self._states.get(track) != new}
@@ -198,7 +227,8 @@ class Recorder:
                 self.last_seen[name] = self._unix_s()
             if works or name in self._links or self._clock() - started > GRACE_S:
                 self._links[name] = works
-            due = self._clock() + (PING_INTERVAL_S if works else FAILING_INTERVAL_S)
+            is_normal = works or self._context.membership.roles.reachability(name).often_offline
+            due = self._clock() + (PING_INTERVAL_S if is_normal else FAILING_INTERVAL_S)
             while self._clock() < due:
                 await asyncio.sleep(SAMPLE_S)
                 if works and outages.error(name):  # other calls have noticed a failure

@@ -76,6 +76,8 @@ class ServiceNames:
         self._own_list = NameList()
         self._own_index = 0
         self._fresh_until: dict[str, float] = {}
+        self._in_sync: dict[Destination, NameUpdates] = {}
+        """The last response of each hub that had nothing new. It is emptied when `lists` changes."""
         self.lists: dict[str, NameList] = {}
 
     async def respond(self, request: NameExchange, call: Call) -> NameUpdates:
@@ -92,9 +94,14 @@ class ServiceNames:
         self._confirm({source: request.digests.get(source, "")})
         lists = {self._context.datacenter: self._own(), **self.lists}
         digests = {name: found.digest for name, found in lists.items() if not found.is_public}
+        version = hashlib.sha256(ascii(sorted(digests.items())).encode()).hexdigest()[:16]
+        if request.version:
+            return NameUpdates(version=version)
         differing = [n for n in digests if n != source and request.digests.get(n) != digests[n]]
         differing.sort(key=self._context.membership.roles.is_branch)
-        return NameUpdates(digests, {n: lists[n] for n in differing[:LISTS_PER_RESPONSE_MAX]})
+        return NameUpdates(
+            digests, {n: lists[n] for n in differing[:LISTS_PER_RESPONSE_MAX]}, version
+        )
 
     def _respond_to_branch(self, branch: str, sent: NameList | None) -> NameUpdates:
         if sent is not None:
@@ -114,8 +121,11 @@ class ServiceNames:
             self._fresh_until = {name: self._fresh_until.get(name, 0.0) for name in names}
             for name in self.lists.keys() - names:
                 del self.lists[name]
+                self._in_sync.clear()
                 self._file.is_outdated = True
-            await run_concurrently("exchange", map(self._exchange, self._hubs()))
+            hubs = self._hubs()
+            self._in_sync = {hub: last for hub, last in self._in_sync.items() if hub in hubs}
+            await run_concurrently("exchange", map(self._exchange, hubs))
             for name in filter(self._needs_public_read, names):
                 await self._read_public(name)
             await self._file.save(self.lists)
@@ -152,7 +162,7 @@ class ServiceNames:
         digests = {name: found.digest for name, found in (self.lists | {here: own}).items()}
         request = NameExchange(self._context.config.replication_token(), here, digests)
         try:
-            updates = await self._call(hub, method, request)
+            updates = await self._fetch(hub, request)
             for name, found in updates.lists.items():
                 self._keep(name, found)
             self._confirm(updates.digests)
@@ -160,6 +170,20 @@ class ServiceNames:
                 await self._call(hub, method, replace(request, own=own, digests=updates.digests))
         except (ProconsulError, TimeoutError) as error:
             log.debug("failed to exchange service names: server=%s error=%s", hub.node, error)
+
+    async def _fetch(self, hub: Destination, request: NameExchange) -> NameUpdates:
+        """Compares versions first, so that an idle exchange does not grow with the datacenters."""
+        method = methods.FEDERATION_SERVICE_NAMES
+        if last := self._in_sync.get(hub):
+            here = request.source_datacenter
+            brief = replace(request, digests={here: request.digests[here]}, version=last.version)
+            if (await self._call(hub, method, brief)).version == last.version:
+                return last
+            self._in_sync.pop(hub, None)
+        updates = await self._call(hub, method, request)
+        if updates.version and not updates.lists:
+            self._in_sync[hub] = updates
+        return updates
 
     def _needs_public_read(self, name: str) -> bool:
         """A list that ACLs may have filtered never replaces a complete one."""
@@ -191,6 +215,7 @@ class ServiceNames:
             raise DomainError(f"a list of service names may have {LIST_BYTES_MAX} bytes")
         if found != self.lists.get(name) and name in self._recorder.datacenters():
             self.lists[name] = found
+            self._in_sync.clear()
             self._file.is_outdated = True
             self._confirm({name: found.digest})
 

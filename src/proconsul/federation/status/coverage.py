@@ -1,0 +1,55 @@
+"""Decides which datacenters a server probes, so that the cost follows the links. There is no I/O here.
+
+The status of one server covers every datacenter. Probes that all datacenters make, such as those for the
+history and the matrix, cover only neighbours, or 200 spokes would probe 40,000 routes over 200 links.
+"""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Collection
+
+from msgspec import Struct
+
+from proconsul.domain.federation.roles import Roles
+from proconsul.util.defaults import STATUS_CONCURRENCY, STATUS_S
+
+
+def report_timeout_s(datacenters: int) -> float:
+    """Returns the longest time that a report on this many datacenters takes."""
+    return STATUS_S * max(1, math.ceil(datacenters / STATUS_CONCURRENCY))
+
+
+def neighbours(roles: Roles, here: str, primary: str, names: Collection[str]) -> set[str]:
+    """Returns those of `names` that have a link with `here`. The primary is a neighbour of all."""
+    topology = roles.topology
+    if here in (primary, *topology.relays):
+        return set(names)
+    if here in topology.spokes or roles.is_branch(here):
+        return {here, primary, *topology.relays}.intersection(names)
+    return set(names) - ({*topology.spokes} - {primary})
+
+
+class Coverage(Struct, frozen=True):
+    """The datacenters that a report is asked to cover. The default is all."""
+
+    towards: str = ""
+    """Limits it to this datacenter, apart from our own, the primary and the relays."""
+    neighbours_only: bool = False
+
+    def select(self, roles: Roles, here: str, primary: str, names: Collection[str]) -> set[str]:
+        """Returns those of `names` that get a row. A branch may call only the primary and the relays."""
+        hubs = {here, primary, *roles.topology.relays}
+        if roles.is_branch(here):
+            return hubs.intersection(names)
+        if self.towards:
+            return {*hubs, self.towards}.intersection(names)
+        if not self.neighbours_only:
+            return set(names)
+        near = neighbours(roles, here, primary, names)
+        # One relayed route shows whether the relay forwards for us. Each spoke takes the next by name.
+        relayed = set(names) - near - roles.branches - roles.often_offline
+        return near.union(sorted(relayed, key=lambda name: (name < here, name))[:1])
+
+
+EVERYWHERE = Coverage()
