@@ -85,6 +85,7 @@ nav:
           - Add and remove datacenters: how-to/federation.md
           - Invite machines: how-to/invitations.md
           - List and revoke machines: how-to/machines.md
+          - Read replicas: how-to/read-replicas.md
           - Hub and spoke, and detours: how-to/relays.md
           - Branches: how-to/branches.md
           - Peer with another cluster: how-to/peering.md

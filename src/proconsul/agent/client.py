@@ -23,6 +23,7 @@ from proconsul.cluster.pools import GossipSettings, make_pool
 from proconsul.cluster.role_hints import FETCH_S, RoleHints
 from proconsul.cluster.router import AREA_LAN, Router
 from proconsul.cluster.server_members import server_of
+from proconsul.cluster.server_meta import ServerMeta
 from proconsul.cluster.tags import client_tags, lan_merge
 from proconsul.config.reload import with_reloaded
 from proconsul.config.runtime import RuntimeConfig
@@ -277,6 +278,7 @@ class ClientCore:
                 if server is None or server.datacenter != self.config.identity.datacenter:
                     continue
                 self._server_changed.set()
+                self._leave_replica(server, event.kind)
                 self._failed_servers.pop(member.name, None)
                 if event.kind is MemberEventKind.FAILED:
                     self._failed_servers[member.name] = host_port(member.address)
@@ -290,6 +292,16 @@ class ClientCore:
                     self.router.remove_server(AREA_LAN, server)
                     self._calls.leader.failed(server)
         self.on_lan_event(event)
+
+    def _leave_replica(self, server: ServerMeta, kind: MemberEventKind) -> None:
+        """Moves the blocking queries off a replica that has failed or fallen behind."""
+        known = self.router.server_at(server.datacenter, server.address)
+        if (
+            known
+            and known.offers_reads
+            and (kind is MemberEventKind.FAILED or not server.offers_reads)
+        ):
+            self.pool.abort(known.destination)
 
     async def _follow_cluster(self) -> None:
         """Announces the servers' cluster, so that an unrelated one ignores rumours of this agent."""

@@ -116,7 +116,9 @@ class ServerCalls:
         self._metrics.incr("consul.client.rpc", 1)
         self._limit.admit()
 
-    def _choose(self, now: float, *, for_leader: bool) -> ServerMeta | None:
+    def _choose(self, now: float, *, for_leader: bool, is_stale: bool = False) -> ServerMeta | None:
+        if is_stale and (replica := self._router.read_replica()):
+            return replica
         leader = self.leader.choose(now) if for_leader else None
         return leader or self._router.find_route(self._datacenter)
 
@@ -145,12 +147,13 @@ class ServerCalls:
         """Returns the encoded response. `first` is an attempt that has been started already."""
         deadline = deadline_of(request, began, self._blocking, self._timeout_s)
         blocks = getattr(request, "min_query_index", 0)
-        for_leader = (
-            method.route is Routing.LEADER
-            and not (blocks or getattr(request, "allow_stale", False))
-            and getattr(request, method.datacenter_field) in ("", self._datacenter)
+        is_stale = method.is_read and getattr(request, "allow_stale", False)
+        is_local = getattr(request, method.datacenter_field, "") in ("", self._datacenter)
+        for_leader = method.route is Routing.LEADER and is_local and not (blocks or is_stale)
+        server, finish = first or (
+            self._choose(began, for_leader=for_leader, is_stale=is_stale),
+            None,
         )
-        server, finish = first or (self._choose(began, for_leader=for_leader), None)
         while True:
             failure: ProconsulError | None = None
             if server is not None:
@@ -174,6 +177,11 @@ class ServerCalls:
                         if (failure := error_for_caller(method, error)) is error:
                             raise
                         raise failure from error
+                    if is_stale and server.offers_reads:
+                        self._router.read_failed(server, error, is_local=is_local)
+                        # The voters get their chance, even if the query has blocked for long.
+                        began = self._clock()
+                        is_stale = False
             if self._clock() >= began + self._hold_s:
                 if failure is None:  # the pool counts the other failures
                     self._metrics.incr("consul.client.rpc.failed")

@@ -29,6 +29,7 @@ from proconsul.server.bootstrap import bootstrap_alone
 from proconsul.server.config import ServerConfig
 from proconsul.server.downgrade import snapshot_at_first_use, snapshot_before_stop
 from proconsul.server.operator.recovery_requests import serve_recovery_requests
+from proconsul.server.read_replica import ReadOffer, is_offering
 from proconsul.server.standing import overview
 from proconsul.server.takeover import Takeover, pending_digest, raft_directory
 from proconsul.server.usage_metrics import measure_usage
@@ -153,6 +154,11 @@ class Server:
         )
         _ = self._scope.supervise("peers", partial(self.network.gossip.look_for_peers, self.raft))
         _ = self._scope.supervise("metrics", self._measure)
+        if self.config.read_replica:
+            offer = ReadOffer(
+                self.raft, self.readiness, self._cluster.poll, self.network.gossip.lan
+            )
+            _ = self._scope.supervise("read-replica", offer.run)
         _ = self._scope.supervise(
             "removal", partial(keep_out, self.context, self.network, self.federation)
         )
@@ -232,14 +238,18 @@ class Server:
         return self.readiness.is_established
 
     def ready_servers(self) -> list[ServerMeta]:
-        """Returns the voters of this datacenter that are alive. Autopilot gives a vote after catching up."""
+        """Returns the living servers that have caught up: voters, and read replicas that offer reads."""
         voters = {
             peer.id
             for peer in self.raft.configuration()[0].servers
             if peer.suffrage is Suffrage.VOTER
         }
-        members = self.network.gossip.verified_lan.servers()
-        ready = (server.meta for server in members if server.is_alive and server.meta.id in voters)
+        gossip = self.network.gossip
+        members = gossip.verified_lan.servers()
+        alive = (server.meta for server in members if server.is_alive)
+        ready = (
+            server for server in alive if server.id in voters or is_offering(server, gossip.lan)
+        )
         return sorted(ready, key=lambda server: server.id)
 
     def stats(self) -> dict[str, dict[str, str]]:

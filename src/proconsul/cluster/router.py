@@ -3,12 +3,15 @@
 Follows Consul's `agent/router`. There is a `ServerList` (Consul's Manager) for each area and datacenter,
 and its first server gets the calls. A server that fails moves to the end. From time to time the order is
 shuffled, so that clients are spread over all servers. The interval grows with the cluster.
+
+Read replicas stand behind the voters in that order, and have one of their own for stale reads (ADR 69).
 """
 
 from __future__ import annotations
 
 import asyncio
 import logging
+import math
 from collections import OrderedDict
 from collections.abc import Awaitable, Callable, Iterable, Mapping
 from itertools import islice
@@ -21,6 +24,7 @@ from proconsul.domain.requirements import requirements
 from proconsul.rpc.client.pool import ConnectionPool
 from proconsul.rpc.dialer import Destination
 from proconsul.util.clock import Rng
+from proconsul.util.errors import RemoteError
 
 log = logging.getLogger("proconsul.router")
 
@@ -49,6 +53,8 @@ class ServerList:
         self._servers: OrderedDict[str, ServerMeta] = OrderedDict()
         self._names: dict[tuple[str, tuple[str, int]], str] = {}
         """The names by ID and address. The ID alone does not suffice, since a copied machine has the same."""
+        self._replica_ranks: dict[str, float] = {}
+        """A random rank for each read replica, by name. It is infinite while the replica is not usable."""
         self.offline = True
         """True if no server is known, or if none responded during the last shuffle."""
 
@@ -65,11 +71,21 @@ class ServerList:
         if server.id:
             self._names[server.id, server.address] = server.name
         self.offline = False
+        if not server.non_voter:
+            self._replica_ranks.pop(server.name, None)
+        elif server.name in self._replica_ranks or len(self._replica_ranks) < SERVERS_MAX:
+            if not server.offers_reads:
+                self._replica_ranks[server.name] = math.inf
+            elif self._replica_ranks.get(server.name, math.inf) == math.inf:
+                self._replica_ranks[server.name] = self._rng.uniform(0, 1)
+        for name in self._replica_ranks:
+            self._servers.move_to_end(name)
 
     def remove(self, name: str) -> None:
         """Removes a server."""
         self._forget_place(name)
         self._servers.pop(name, None)
+        self._replica_ranks.pop(name, None)
 
     def _forget_place(self, name: str) -> None:
         if (known := self._servers.get(name)) is not None:
@@ -85,14 +101,40 @@ class ServerList:
         """Returns the server to use; None if none is known."""
         return next(iter(self._servers.values()), None)
 
+    def read_replica(self) -> ServerMeta | None:
+        """Returns the read replica to use; None if none is usable."""
+        ranks = self._replica_ranks
+        name = min(ranks, key=ranks.__getitem__, default="")
+        return self._servers[name] if ranks.get(name, math.inf) < math.inf else None
+
+    def avoid_replica(self, name: str) -> None:
+        """Stops reading from a replica until the next shuffle, or until it renews its offer."""
+        if name in self._replica_ranks:
+            self._replica_ranks[name] = math.inf
+
+    async def _retry_replicas(self, ping: PingServer) -> None:
+        """Makes the replicas usable again that have failed, if they respond."""
+        failed = [
+            self._servers[name] for name, rank in self._replica_ranks.items() if rank == math.inf
+        ]
+        for server in failed:
+            if (
+                server.offers_reads
+                and await ping(server)
+                and self._servers.get(server.name) is server
+            ):
+                self.add(server)
+
     def all(self) -> list[ServerMeta]:
         """Returns up to `SERVERS_MAX` servers, the one in use first. Others move up when these fail."""
         return list(islice(self._servers.values(), SERVERS_MAX))
 
     async def rebalance(self, ping: PingServer) -> None:
         """Shuffles the order, and puts a server first that responds."""
+        await self._retry_replicas(ping)
         order = self.all()
         self._rng.shuffle(order)
+        order.sort(key=lambda server: server.non_voter)
         leader: ServerMeta | None = None
         for server in order:
             if await ping(server):
@@ -207,6 +249,17 @@ class Router:
             if (server := servers.first()) is not None:
                 return server
         return None
+
+    def read_replica(self) -> ServerMeta | None:
+        """Returns the local read replica for stale reads; None if they should take the ordinary route."""
+        servers = self._areas.get(AREA_LAN, {}).get(self._local_datacenter)
+        return servers.read_replica() if servers else None
+
+    def read_failed(self, replica: ServerMeta, error: Exception, *, is_local: bool) -> None:
+        """Avoids a read replica, unless it has only passed on the error of another datacenter."""
+        if is_local or not isinstance(error, RemoteError):
+            for servers in self._known_lists(replica.datacenter):
+                servers.avoid_replica(replica.name)
 
     def servers(self, datacenter: str) -> list[ServerMeta]:
         """Returns the servers of a datacenter in the order to try them, up to `SERVERS_MAX` per area."""

@@ -16,6 +16,9 @@ from proconsul.util.address import parse_host_port
 SERVERS_MAX = 128
 """How many servers of one datacenter are used. Without gossip encryption, anybody can invent more."""
 
+READS_TAG = "reads"
+"""It is "1" while a read replica follows the leader (ADR 69)."""
+
 _VERSION = re.compile(r"\d+\.\d+\.\d+")
 _NUMBERS = frozenset({"expect", "wan_join_port", "raft_vsn"})
 """Tags that are optional, but must be numbers."""
@@ -40,11 +43,14 @@ class ServerMeta(Struct, frozen=True):
     bootstrap: bool = False
     expect: int = 0
     non_voter: bool = False
+    """True for a read replica. Only Raft's configuration says whether a server has a vote."""
     use_tls: bool = False
     is_proconsul: bool = False
     is_enterprise: bool = False
     announced: Capability | None = None
     """None for Consul, and for builds of ours from before capabilities."""
+    offers_reads: bool = False
+    """True for a read replica that clients should use now."""
 
     @property
     def release(self) -> Release:
@@ -66,6 +72,11 @@ class ServerMeta(Struct, frozen=True):
     def destination(self) -> Destination:
         """The server as the destination of a dialer."""
         return Destination(self.datacenter, self.node, self.address)
+
+
+def is_read_replica(tags: Mapping[str, str]) -> bool:
+    """Returns True if a server has Consul's present or former tag of a read replica."""
+    return "read_replica" in tags or "nonvoter" in tags
 
 
 def parse_server(name: str, address: str, tags: Mapping[str, str]) -> ServerMeta | None:
@@ -94,7 +105,8 @@ def parse_server(name: str, address: str, tags: Mapping[str, str]) -> ServerMeta
         wan_join_port=numbers.get("wan_join_port", 0),
         bootstrap="bootstrap" in tags,
         expect=numbers.get("expect", 0),
-        non_voter="nonvoter" in tags,
+        non_voter=is_read_replica(tags),
+        offers_reads=is_read_replica(tags) and tags.get(READS_TAG) == "1",
         use_tls="use_tls" in tags,
         is_proconsul="proconsul" in tags,
         is_enterprise="+ent" in tags["build"] or "ft_ns" in tags,  # the flag for namespaces

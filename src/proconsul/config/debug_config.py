@@ -142,7 +142,6 @@ def _absent(config: AgentConfig) -> dict[str, Any]:
         "DisableHostNodeID": True,
         "DisableUpdateCheck": True,
         "EnterpriseRuntimeConfig": {},
-        "NonVotingServer": False,
         "SegmentLimit": 64,
         "SegmentName": "",
         "SegmentNameLimit": 64,

@@ -67,8 +67,6 @@ WITHOUT_EFFECT: Unused = {
     "reporting": (_REPORTING, "nothing is reported to HashiCorp"),
     "cloud": (dict[str, str], "the agent does not connect to HashiCorp's cloud"),
     "experiments": (list[str], "none of them exists here"),
-    "non_voting_server": (bool, f"{_ENTERPRISE}: every server has a vote"),
-    "read_replica": (bool, f"{_ENTERPRISE}: every server has a vote"),
     "autopilot.redundancy_zone_tag": (str, f"{_ENTERPRISE}: autopilot treats all servers alike"),
     "autopilot.upgrade_version_tag": (str, f"{_ENTERPRISE}: autopilot treats all servers alike"),
     "dns_config.prefer_namespace": (bool, f"{_ENTERPRISE}: there are no namespaces"),

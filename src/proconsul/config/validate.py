@@ -133,6 +133,15 @@ class _Rules:
             c.bootstrap and not c.server, "bootstrap",
             "'bootstrap = true' requires 'server = true'", "Set server = true, or remove it",
         )  # fmt: skip
+        self.refuse(
+            c.read_replica and not c.server, "read_replica",
+            "'read_replica = true' requires 'server = true'", "Set server = true, or remove it",
+        )  # fmt: skip
+        self.refuse(
+            c.read_replica and (c.bootstrap or c.dev_mode), "read_replica",
+            "a read replica cannot begin a cluster",
+            "Start it without bootstrap, bootstrap_expect = 1 and -dev",
+        )  # fmt: skip
         expect = c.bootstrap_expect
         key = "bootstrap_expect"
         self.refuse(

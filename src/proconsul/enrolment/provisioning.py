@@ -138,6 +138,10 @@ def plan(
     if SERVER in roles and _begins_anew(applicant, site, servers):
         is_founder = True
         founders = 1
+    if is_founder and applicant.is_read_replica:
+        raise EnrolmentRefusedError(
+            f"a read replica cannot be among the first servers of {site.datacenter}: set up its voters first"
+        )
     return Machine(
         node=node,
         roles=roles,

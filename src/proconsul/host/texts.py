@@ -100,6 +100,7 @@ class AgentMachine:
     address: str
     """An IP address, or a template of one (`{{ GetPrivateIP }}`)."""
     is_server: bool
+    is_read_replica: bool = False
 
 
 @dataclass(frozen=True, slots=True)
@@ -126,6 +127,8 @@ def agent_config(
 ) -> str:
     """Returns the agent's settings without its secrets."""
     server = _server_config(datacenter) if machine.is_server else ""
+    if machine.is_read_replica:
+        server += "read_replica = true\n"
     return f"""\
 # The agent of {machine.name}. Put your own settings into local.hcl, which overrides this file. For example:
 #   recursors = ["192.0.2.53"]                        # DNS servers for all other names

@@ -147,7 +147,7 @@ def federated_gateways(findings: Findings) -> Iterable[str]:
 
 
 def small_quorum(findings: Findings) -> list[str]:
-    servers = [f"server/{member.name}" for member in findings.members if member.role == "server"]
+    servers = [f"server/{member.name}" for member in findings.voters]
     return servers if len(servers) == 3 else []
 
 

@@ -53,6 +53,7 @@ class ClusterMember(Struct, frozen=True):
     address: Address = ("", 0)
     """The RPC port of a server."""
     uses_tls: bool = False
+    is_read_replica: bool = False
 
     @property
     def support(self) -> Support:
@@ -96,6 +97,11 @@ class Findings(Struct):
     def consul_servers(self) -> list[ClusterMember]:
         return [m for m in self.members if m.role == "server" and m.version != PROCONSUL]
 
+    @property
+    def voters(self) -> list[ClusterMember]:
+        """The servers that will vote after the migration."""
+        return [m for m in self.members if m.role == "server" and not m.is_read_replica]
+
     def _lacks(self, feature: str, entries: Iterable[str]) -> None:
         self.missing.setdefault(feature, set()).update(entries)
 
@@ -103,6 +109,11 @@ class Findings(Struct):
         """Call it after `members` is complete."""
         if not any(member.role == "server" for member in self.members):
             self.unchecked.append("The versions of the servers are unknown")
+        if replicas := [server.name for server in self.consul_servers if server.is_read_replica]:
+            self.warnings.append(
+                f"read_replica takes effect, so these servers will not vote: {', '.join(replicas)}."
+                " Replace them last, or remove the setting"
+            )
         for version in sorted({m.version for m in self.members if m.support is Support.REFUSED}):
             self.obstacles.append(
                 f"Consul {version} is Enterprise or unknown to proconsul: move the data instead"
@@ -258,7 +269,13 @@ def _members_in(tables: Tables) -> list[ClusterMember]:
         if (server := tables.services.get(key, {}).get("consul")) is not None:
             build = (server.meta or {}).get("version", "?")
             members.append(
-                ClusterMember(node.node, build, "server", address=(node.address, server.port))
+                ClusterMember(
+                    node.node,
+                    build,
+                    "server",
+                    address=(node.address, server.port),
+                    is_read_replica=(server.meta or {}).get("non_voter") == "true",
+                )
             )
         elif version := (node.meta or {}).get("consul-version"):
             members.append(ClusterMember(node.node, version, "client"))

@@ -80,7 +80,7 @@ def _steps(findings: Findings) -> Iterable[str]:
         yield "Resolve what is reported, and run this check again"
     yield "Run `proconsul migrate check -agent-only -config-dir DIRECTORY` on every other agent"
     yield "Run `consul snapshot save before-migration.snap`"
-    if sum(member.role == "server" for member in findings.members) == 1:
+    if len(findings.voters) == 1:
         yield (
             "Start proconsul as a second server, without bootstrap and bootstrap_expect. "
             "Add it to retry_join of all agents, and to retry_join_wan in other datacenters"

@@ -12,6 +12,7 @@ from contextlib import contextmanager
 
 from proconsul.client import ApiError, Client, calls
 from proconsul.client.models import AgentMember, AgentSelf
+from proconsul.cluster.server_meta import is_read_replica
 from proconsul.cluster.versions import version_in
 from proconsul.migration.findings import PROCONSUL, ClusterMember, Findings
 from proconsul.migration.this_agent import Rehearsal, belongs_to
@@ -131,4 +132,5 @@ def _member(member: AgentMember, pool: str) -> ClusterMember:
         tags.get("dc", ""),
         (member.addr, int(tags.get("port", 0))),
         "use_tls" in tags,
+        is_read_replica=is_read_replica(tags),
     )

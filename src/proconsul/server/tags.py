@@ -27,6 +27,8 @@ def server_tags(config: ServerConfig, *, wan: bool) -> dict[str, str]:
         tags["wan_join_port"] = str(config.wan.memberlist.advertise[1])
     if not wan and config.peering_port:  # `grpc_port` would invite peers to a port without TLS
         tags["grpc_tls_port"] = str(config.peering_port)
+    if config.read_replica:
+        tags |= {"read_replica": "1", "nonvoter": "1"}
     if config.bootstrap:
         tags["bootstrap"] = "1"
     if config.bootstrap_expect:

@@ -129,6 +129,11 @@ class AgentConfig(SettingGroup, frozen=True):
     value. Three servers survive the loss of one, and five the loss of two."""
     bootstrap: bool = False
     """Lets this server start a cluster alone. Two servers with this setting start two clusters."""
+    read_replica: Annotated[bool, Setting(alias="non_voting_server", debug="NonVotingServer")] = (
+        False
+    )
+    """Makes this server a read replica. It gets no vote, and clients prefer it for stale reads, DNS and
+    proxies. It does not count for `bootstrap_expect`."""
     raft: RaftSection = RaftSection()
     autopilot: AutopilotSection = AutopilotSection()
     snapshot_agent: Annotated[SnapshotSchedule, derived(SnapshotSchedule)] = SnapshotSchedule()

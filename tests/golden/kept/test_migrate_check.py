@@ -43,7 +43,7 @@ def snapshot(tmp_path: Path) -> Path:
 
 
 def test_state_and_files_are_reported(snapshot: Path, capsys: pytest.CaptureFixture[str]) -> None:
-    snapshot.with_name("a.hcl").write_text('server = true\nsegment = "s"\nread_replica = true')
+    snapshot.with_name("a.hcl").write_text('server = true\nsegment = "s"\nlicense_path = "a"')
     snapshot.with_name("b.hcl").write_text(
         'service { proxy { envoy_extensions { name = "builtin/lua" } } }'
     )
@@ -57,7 +57,7 @@ def test_state_and_files_are_reported(snapshot: Path, capsys: pytest.CaptureFixt
     assert "envoy_extensions" in str(report["Obstacles"])
     assert "east" not in str([missing, report["Obstacles"]])
     assert "virtual IPs" not in str(report["Warnings"])
-    assert "read_replica has no effect" in str(report["Warnings"])
+    assert "license_path has no effect" in str(report["Warnings"])
 
 
 def _peering_obstacles(snapshot: Path, *commands: tuple[MessageType, Any]) -> str:

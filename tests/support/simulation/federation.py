@@ -229,7 +229,7 @@ class Federation:
     def has_all_voters(self, datacenter: str) -> bool:
         peers = self.server(datacenter).get("/v1/operator/raft/configuration")["Servers"]
         voters = sorted(peer["Node"] for peer in peers if peer["Voter"])
-        return voters == sorted(server.name for server in self.servers(datacenter))
+        return voters == sorted(m.name for m in self.servers(datacenter) if not m.is_read_replica)
 
     def add(self, datacenter: str, name: str, roles: str) -> Machine:
         """Sets a new machine up, and waits until it is ready."""

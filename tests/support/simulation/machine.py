@@ -55,12 +55,12 @@ class Response:
 
 
 class Machine(Host):
-    """`roles` are those of `proconsul setup`. A gateway is behind NAT, at `public_address`."""
+    """`roles` are those of `proconsul setup`, or "replica". A gateway is behind NAT, at `public_address`."""
 
     def __init__(self, federation: Federation, name: str, datacenter: str, roles: str) -> None:
         super().__init__(federation.network, name, datacenter, federation.new_address(datacenter))
         self.federation = federation
-        self.roles = roles.split(",")
+        self.roles = roles.replace("replica", "server").split(",")
         self.directory = federation.directory / f"{name}-{self.address}"
         self.config = self.directory / "config"
         self.data = self.directory / "data"
@@ -68,6 +68,7 @@ class Machine(Host):
         """The commands that start with the machine: "agent", "gateway", and sidecars by service."""
         self.running: dict[str, Process] = {}
         self.reboots = 0
+        self.is_read_replica = "replica" in roles
         self.xds: Any = None
         self.public_address = ""
         if self.is_gateway:
@@ -190,6 +191,8 @@ class Machine(Host):
         result = self.try_run(
             f"setup -dir {self.directory} -datacenter {self.datacenter} -node {self.name}"
             f" -role {','.join(self.roles)} -address {self.address} {wan} -snapshots=false {options}"
+            + " -read-replica"
+            * self.is_read_replica
         )
         self._start_printed(result)
         return result

@@ -113,7 +113,6 @@ def test_a_tls_port_is_served_with_a_certificate_only(port: str) -> None:
         ('telemetry { "disable_compat_1.9" = true }', "telemetry.disable_compat_1.9", "names"),
         ('autopilot { redundancy_zone_tag = "zone" }', "autopilot.redundancy_zone_tag", "alike"),
         ('check_reap_interval = "1s"', "check_reap_interval", "does not let it be changed"),
-        ("read_replica = true", "read_replica", "every server has a vote"),
     ],
 )
 def test_a_setting_that_does_nothing_here_is_named_with_the_consequence(
@@ -147,8 +146,8 @@ def test_proxy_defaults_of_later_versions_are_taken() -> None:
 
 
 def test_all_settings_without_effect_are_in_one_warning() -> None:
-    (warning,) = agent('read_replica = true\nlicense_path = "a"').warnings
-    assert "read_replica (" in warning
+    (warning,) = agent('check_reap_interval = "1s"\nlicense_path = "a"').warnings
+    assert "check_reap_interval (" in warning
     assert "license_path (" in warning
 
 

@@ -39,7 +39,9 @@ class Server:
             contact=lambda: (self.has_leader, 0),
             metrics=Metrics(),
         )
-        self.ready: list[Any] = [SimpleNamespace(id=number) for number in range(servers)]
+        self.ready: list[Any] = [
+            SimpleNamespace(id=number, offers_reads=False) for number in range(servers)
+        ]
         self._balancer = Balancer(context, self.ready.copy)
         self._now = asyncio.get_running_loop().time()
         self._balancer._clock = lambda: self._now
@@ -88,6 +90,14 @@ async def test_a_server_that_leaves_sheds_all_streams_unless_it_is_the_last(
     server = Server(servers)
     del server.ready[leaver]
     assert len(server.shed_within(1)) == shed
+
+
+@pytest.mark.parametrize(("replicas", "kept"), [([4], 0), ([0], 90), ([0, 4], 50)])
+async def test_read_replicas_share_all_proxies(replicas: list[int], kept: int) -> None:
+    server = Server(5)
+    for number in replicas:
+        server.ready[number].offers_reads = True
+    assert len(server.shed_within(60)) == 90 - kept
 
 
 async def test_proxies_that_return_may_stay() -> None:

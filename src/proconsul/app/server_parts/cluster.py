@@ -59,7 +59,10 @@ class ClusterParts:
         )
         self.guard = QuorumGuard(context, raft, gossip.servers_for)
         self.views = RaftViews(
-            raft, gossip.servers_for, self.guard.declines_vote, lambda: readiness.stall.duration_s
+            raft,
+            gossip.servers_for,
+            self.guard.avoids_promotion,
+            lambda: readiness.stall.duration_s,
         )
         self.leadership = ServerLeadership(
             consensus.scope, readiness, partial(_create_leader_routines, consensus, gossip, cycles)
@@ -86,7 +89,7 @@ def _create_bootstrapper(
     config = consensus.context.config
     return Bootstrapper(
         identity=config.identity,
-        expect=config.bootstrap_expect,
+        expect=0 if config.read_replica else config.bootstrap_expect,
         raft=consensus.raft,
         bootstrap=standing.bootstrap,
         pool=network.connections,

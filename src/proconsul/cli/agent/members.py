@@ -86,7 +86,8 @@ def _address(member: models.AgentMember) -> str:
 
 def _standard(member: models.AgentMember) -> list[str]:
     tags = member.tags
-    kind = {"node": "client", "consul": "server"}.get(tags.get("role", ""))
+    server = "read-replica" if "read_replica" in tags else "server"
+    kind = {"node": "client", "consul": server}.get(tags.get("role", ""))
     first = [member.name, _address(member), _status(member)]
     if kind is None:
         return [*first, "unknown", "", "", "", "", ""]

@@ -48,7 +48,7 @@ def list_peers(parsed: Parsed) -> None:
             server.node,
             server.id,
             server.address,
-            "leader" if server.leader else "follower",
+            "leader" if server.leader else "read-replica" if server.read_replica else "follower",
             "true" if server.voter else "false",
             server.protocol_version or "<=1",
             str(indexes.get(server.id) or "-"),

@@ -38,7 +38,10 @@ def show_state(parsed: Parsed) -> None:
         "Leader": state.leader,
     }
     lines = [_line(label, value, 30) for label, value in cluster.items()]
-    lines += ["Voters:", *(f"   {voter}" for voter in state.voters), "Servers:"]
+    lines += ["Voters:", *(f"   {voter}" for voter in state.voters)]
+    if state.read_replicas:
+        lines += ["Read Replicas:", *(f"   {replica}" for replica in state.read_replicas)]
+    lines.append("Servers:")
     for server_id, server in sorted(state.servers.items()):
         lines += [f"   {server_id}", *_server_lines(server)]
     out("\n".join(lines))

@@ -25,6 +25,10 @@ _FOR_OTHER_MACHINES = {"server", "client", "output"}
         "server, gateway or client. Repeat it for a server that is also a gateway. Default: the"
         " machine's present roles and the invitation's only role, or server on a first machine.",
     ),
+    bool_flag(
+        "read-replica",
+        "Make this server a read replica, which has no vote. -read-replica=false makes it a voter again.",
+    ),
     string_flag(
         "from-snapshot",
         "FILE or s3://BUCKET/KEY. Makes this machine the first server of a datacenter whose servers"

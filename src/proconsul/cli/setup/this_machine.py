@@ -44,6 +44,7 @@ def options_from(parsed: Parsed) -> SetupOptions:
         snapshot=parsed["from-snapshot"],
         host_dns=parsed.given.get(HOST_DNS),
         saves_snapshots=parsed.given.get(SNAPSHOTS),
+        is_read_replica=parsed.given.get("read-replica"),
         starts_empty=parsed["start-empty"],
         is_forced=parsed["force"],
         starts_units=not (parsed["dir"] or parsed["no-start"]),

@@ -970,6 +970,7 @@ class ServerRow(Model):
     metrics: list[models.MetricSeries] = json_field("Metrics")
     problem: models.Problem | None = json_field("Problem")
     snapshots: models.SnapshotsReport | None = json_field("Snapshots")
+    read_replica: bool = json_field("ReadReplica")
 
 
 class ServersReport(Model):

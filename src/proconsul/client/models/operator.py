@@ -43,6 +43,7 @@ class AutopilotOverview(Model):
     servers: dict[str, models.AutopilotServerState] = json_field("Servers")
     leader: str = json_field("Leader")
     voters: list[str] = json_field("Voters")
+    read_replicas: list[str] = json_field("ReadReplicas")
 
 
 class AutopilotServerHealth(Model):
@@ -110,6 +111,7 @@ class RaftServer(Model):
     leader: bool = json_field("Leader")
     protocol_version: str = json_field("ProtocolVersion")
     voter: bool = json_field("Voter")
+    read_replica: bool = json_field("ReadReplica")
 
 
 class RotationStatus(Model):

@@ -50,7 +50,7 @@ def _about_quorum(overview: Overview) -> Iterator[Finding]:
         yield servers.NOT_BOOTSTRAPPED.found()
     elif not overview.leader:
         reason = f"There is no leader, so writes fail. It takes {quorum} of {voters} voters to elect one."
-        down = [row.node for row in overview.servers if row.state is State.FAILS]
+        down = [row.node for row in overview.servers if row.voter and row.state is State.FAILS]
         remedy = restart_agent(overview.datacenter, down) + recover_quorum(overview.datacenter)
         yield routes.NO_LEADER.found(reason, remedy=_also_for_pods(remedy) if down else None)
     elif voters < 3:
@@ -85,7 +85,9 @@ def _about_server(overview: Overview, server: ServerRow) -> Iterator[Finding]:
         yield servers.SERVER_BEHIND.found(reason, node=node)
     elif server.state is State.DEGRADED and server.problem:  # The leader still reaches it.
         yield replace(server.problem.finding(), node=node, severity=Severity.WARNING)
-    elif not server.voter:
+    elif server.voter and server.read_replica:
+        yield servers.REPLICA_VOTES.found(f"The read replica {node} still has a vote.", node=node)
+    elif not (server.voter or server.read_replica):
         yield servers.NOT_VOTER.found(f"{node} has no vote.", node=node)
     if raft and (unapplied := raft.commit_index - raft.applied_index) > UNAPPLIED_MAX:
         reason = f"{node} has not yet applied {unapplied} committed entries."

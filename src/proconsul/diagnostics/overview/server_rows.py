@@ -104,6 +104,7 @@ class ServerRow(ReportRecord, frozen=True):
     metrics: Sequence[MetricSeries] = ()
     problem: Problem | None = None
     snapshots: SnapshotsReport | None = None
+    read_replica: bool = False
 
 
 class Overview(ReportRecord, frozen=True):

@@ -112,7 +112,14 @@ def _server(
     state = _state(health, reply.problem)
     problem = reply.problem
     row = ServerRow(
-        peer.node, peer.id, peer.address, peer.leader, peer.voter, state, problem=problem
+        peer.node,
+        peer.id,
+        peer.address,
+        peer.leader,
+        peer.voter,
+        state,
+        problem=problem,
+        read_replica=bool(peer.read_replica),
     )
     if health:
         # proconsul announces a version of Consul in gossip, so that number alone would mislead.

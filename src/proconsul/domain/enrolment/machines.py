@@ -64,6 +64,7 @@ class Applicant(GoStruct, frozen=True, gc=False):
     """From a listed machine that changes its roles: its signature of `role_claim`."""
     cluster_token: str = ""
     """From a server on Kubernetes: the secret with which the chart's installer will create its ACLs."""
+    is_read_replica: bool = False
 
     def role_claim(self, secret: str) -> TokenClaim:
         """Returns a claim that fits only this request and this invitation. A CSR alone could be replayed."""

@@ -6,11 +6,12 @@ Follows `agent/consul/autopilot` of Consul 1.8. Times are in nanoseconds. Serf's
 from __future__ import annotations
 
 from collections.abc import Iterable
-from typing import Any
+from typing import Annotated, Any
 
-from msgspec import Raw
+from msgspec import UNSET, Raw, UnsetType
 
 from proconsul.domain.base import GoStruct, Int64, bytes_of, raw_bytes
+from proconsul.domain.fields import Tag
 from proconsul.domain.operator.types import AutopilotConfig
 from proconsul.util.refusal import Refusal
 from proconsul.wire.gotime import ZERO_TIME_NS, decode_time, encode_time
@@ -37,6 +38,12 @@ class ServerHealth(GoStruct, frozen=True, gc=False):
     healthy: bool = False
     voter: bool = False
     raw_stable_since: Raw = raw_bytes(encode_time(ZERO_TIME_NS))
+    read_replica: Annotated[bool | UnsetType, Tag.NO_JSON] = UNSET
+
+    @property
+    def node_type(self) -> str:
+        """The role that the server is meant to have, by Consul's name."""
+        return "read-replica" if self.read_replica else "voter"
 
     @property
     def stable_since_ns(self) -> int:
@@ -78,7 +85,7 @@ def state_of(health: OperatorHealthReply) -> AutopilotState:
                 "NodeStatus": _NODE_STATUS.get(row.serf_status, "unknown"),
                 "Version": row.version,
                 "IsLeader": row.leader,
-                "NodeType": "voter",
+                "NodeType": row.node_type,
             },
             "State": "leader" if row.leader else "voter" if row.voter else "non-voter",
             "Stats": {

@@ -64,6 +64,7 @@ class RaftServer(GoStruct, frozen=True, gc=False):
     leader: bool = False
     protocol_version: str = ""
     voter: bool = False
+    read_replica: Annotated[bool | UnsetType, Tag.OMIT_EMPTY] = UNSET
 
 
 class RaftConfigurationResponse(GoStruct, frozen=True, gc=False):

@@ -48,9 +48,17 @@ class AgentFile:
             domain=written.get("domain", defaults.DOMAIN),
         )
 
+    def is_read_replica(self) -> bool:
+        """Returns the earlier choice. The stamp lacks it, so that older versions can still read that."""
+        return bool(self.settings().get("read_replica", False))
+
     def edited_keys(self, spec: MachineSpec) -> list[str]:
         """Returns the settings that `setup` has not written, and would not take over."""
-        machine = replace(spec.machine, is_server=SERVER in self.stamp.roles)
+        machine = replace(
+            spec.machine,
+            is_server=SERVER in self.stamp.roles,
+            is_read_replica=self.is_read_replica(),
+        )
         unedited = replace(spec, machine=machine, declined=()).agent_config(self.datacenter())
         ours = dict(_leaves(self._parse(unedited).tree))
         found = dict(_leaves(self._parse(self.text).tree))

@@ -102,7 +102,12 @@ def _applicant(spec: MachineSpec, key: str, gossip_port: int) -> Applicant:
     brings_state = spec.snapshot or (spec.data / "raft").exists()
     state = STARTS_EMPTY if spec.starts_empty else "" if brings_state else NEEDS_STATE
     return Applicant(
-        own.name, spec.roles, (own.address, gossip_port), agent_ca.signing_request(key), start=state
+        own.name,
+        spec.roles,
+        (own.address, gossip_port),
+        agent_ca.signing_request(key),
+        start=state,
+        is_read_replica=own.is_read_replica,
     )
 
 

@@ -47,6 +47,7 @@ class SetupOptions:
     snapshot: str = ""
     host_dns: bool | None = None
     saves_snapshots: bool | None = None
+    is_read_replica: bool | None = None
     starts_empty: bool = False
     is_forced: bool = False
     starts_units: bool = False
@@ -66,7 +67,9 @@ def resolve_spec(options: SetupOptions, earlier: AgentFile | None) -> MachineSpe
         "-wan-address", options.wan_address or _public_address(saved, options.directory) or address
     )
     return MachineSpec(
-        machine=texts.AgentMachine(name, address, SERVER in roles),
+        machine=texts.AgentMachine(
+            name, address, SERVER in roles, _is_read_replica(options, roles, earlier)
+        ),
         datacenter=datacenter,
         roles=roles,
         address_template=host.following_template(address, sockaddr.interfaces()),
@@ -110,6 +113,21 @@ def _check_options_of_roles(options: SetupOptions, roles: Sequence[str]) -> None
         raise CommandError(f"Only a server has state: add -role server, or leave {flag} out")
     if options.wan_address and GATEWAY not in roles:
         raise CommandError("Only a gateway has a -wan-address: add -role gateway, or leave it out")
+
+
+def _is_read_replica(
+    options: SetupOptions, roles: Sequence[str], earlier: AgentFile | None
+) -> bool:
+    is_first = options.snapshot or options.starts_empty or not (earlier or options.read_invitation)
+    is_possible = SERVER in roles and not is_first
+    if options.is_read_replica is None:
+        return is_possible and earlier is not None and earlier.is_read_replica()
+    if options.is_read_replica and not is_possible:
+        raise CommandError(
+            "A read replica is a further server of a working datacenter: give -role server and -join, or"
+            " leave -read-replica out"
+        )
+    return options.is_read_replica
 
 
 def _origin(line: InvitationLine | None, snapshot: str, saved: Stamp | None) -> str:

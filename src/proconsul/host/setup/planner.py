@@ -138,7 +138,10 @@ def _converge(
     datacenter = _with_servers_of_via(written, desired, installed.preview.ports.serf_lan)
     edits = earlier.edited_keys(desired)
     is_current = earlier.text.partition("\n")[2] == desired.agent_config(datacenter)
-    if saved == desired.stamp and (is_current or (edits and datacenter == written)):
+    has_options = (
+        saved == desired.stamp and earlier.is_read_replica() == desired.machine.is_read_replica
+    )
+    if has_options and (is_current or (edits and datacenter == written)):
         return
     if edits:
         raise CommandError(

@@ -158,6 +158,8 @@ async def autopilot_state(api: HttpApi, req: ApiRequest) -> Response:
         "Leader": next((server.id for server in servers if server.leader), ""),
         "Voters": [server.id for server in servers if server.voter],
     }
+    if replicas := [server.id for server in servers if server.read_replica]:
+        view["ReadReplicas"] = replicas
     return api.json(req, view)
 
 
@@ -167,10 +169,10 @@ def _state(server: ServerHealth) -> dict[str, Any]:
     return {
         **view,
         "NodeStatus": node_status,
-        "ReadReplica": False,
+        "ReadReplica": bool(server.read_replica),
         "Status": "leader" if is_leader else "voter" if is_voter else "non-voter",
         "Meta": {},
-        "NodeType": "voter",
+        "NodeType": server.node_type,
     }
 
 

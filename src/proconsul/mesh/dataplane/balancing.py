@@ -3,6 +3,7 @@
 consul-dataplane changes servers when a stream ends with `RESOURCE_EXHAUSTED`. As in Consul, a server keeps
 its share of all proxies plus 10%. Unlike Consul, it refuses no new proxy for that reason: after a crash the
 share is too small until gossip notices, and some proxies can reach only one server.
+While read replicas offer reads, the share of each voter is zero (ADR 69).
 """
 
 from __future__ import annotations
@@ -92,12 +93,19 @@ class Balancer:
         if servers and self._context.config.identity.node_id in gone:
             self._end(list(self._streams), "this server is leaving, please try another", now)
 
+    def _share(self) -> int:
+        """Returns how many proxies this server should keep."""
+        context = self._context
+        replicas = [server.id for server in self.servers if server.offers_reads]
+        if replicas and context.config.identity.node_id not in replicas:
+            return 0
+        sharing = len(replicas) or len(self.servers) or 1
+        return math.ceil(context.store.catalog.count_proxies() * MARGIN / sharing)
+
     def _balance(self, now: float) -> None:
         self._follow_servers(now)
         context = self._context
-        share = math.ceil(
-            context.store.catalog.count_proxies() * MARGIN / max(len(self.servers), 1)
-        )
+        share = self._share()
         context.metrics.gauge("consul.xds.server.idealStreamsMax", share)
         self._shed_at = {proxy: at for proxy, at in self._shed_at.items() if now - at < PINNED_S}
         if self._follows_leader():

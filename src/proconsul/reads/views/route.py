@@ -33,8 +33,9 @@ class ViewRoute:
     ) -> ResponseT:
         """Makes one attempt. Raises `ProconsulError`, also at the `deadline`."""
         is_local = request.datacenter == self._datacenter
-        leader = self._leader.for_views if is_local else None
-        server = leader or self._router.find_route(self._datacenter)
+        replica = self._router.read_replica()
+        leader = self._leader.for_views if is_local and replica is None else None
+        server = replica or leader or self._router.find_route(self._datacenter)
         if server is None:
             raise NoServersError
         if not server.has(Capability.VIEWS):
@@ -44,6 +45,8 @@ class ViewRoute:
         except ProconsulError as error:
             if leader is not None:
                 self._leader.failed(leader)
+            if replica is not None and may_repeat(method, error):
+                self._router.read_failed(replica, error, is_local=is_local)
             if is_local and may_repeat(method, error):
                 self._router.failed(server)
             raise
@@ -51,7 +54,7 @@ class ViewRoute:
         # A server that does not know the channel says nothing about the leader.
         if is_local and isinstance(response, ChannelEvents) and response.is_open:
             self._leader.follow(response.leader)
-            if not response.known_leader and is_cut_off(body):
+            if replica is None and not response.known_leader and is_cut_off(body):
                 await self._move_on(request.min_query_index)
         return response
 

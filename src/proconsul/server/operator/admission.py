@@ -172,6 +172,20 @@ class QuorumGuard:
         votes = has_vote(self._raft.configuration()[0], node_id) and not self._raft.abstains
         return not votes and bool(self._obstacle())
 
+    def avoids_promotion(self) -> bool:
+        """Returns True if this server has to seem unhealthy, since the leader would give it a vote.
+
+        Consul's community edition ignores the tag of a read replica. All our builds obey it.
+        """
+        config = self._context.config
+        configuration, _ = self._raft.configuration()
+        if config.read_replica and not has_vote(configuration, config.identity.node_id):
+            leader_id, _ = self._raft.leader or ("", "")
+            known = self._servers_for(voters(configuration))
+            if not any(server.id == leader_id and server.is_proconsul for server in known):
+                return True
+        return self.declines_vote()
+
     async def until_refused(self) -> str:
         """Returns the reason once this server has to leave. A voter reports it and avoids leading instead."""
         obstacle: Refusal | None = None

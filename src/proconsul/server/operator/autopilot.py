@@ -10,6 +10,7 @@ import asyncio
 import logging
 import math
 
+from msgspec import UNSET
 from msgspec.structs import replace
 
 from proconsul.cluster.server_members import server_of, servers_of
@@ -91,6 +92,7 @@ class Autopilot:
                     await self.look(config)
                     promoted = await self.promote(config)
                     await self.demote()
+                    await self._hand_over_as_replica()
                     if promoted or started >= next_prune:
                         next_prune = started + ROUND_S
                         await self.prune(config)
@@ -217,9 +219,9 @@ class Autopilot:
         return True
 
     async def demote(self) -> None:
-        """Takes the vote from one server that was upgraded in place to a version that may not vote.
+        """Takes the vote from one server that has returned as a read replica, or with an unknown version.
 
-        This waits while the other voters have no healthy majority. Meanwhile, our servers do not elect it.
+        This waits while the other voters have no healthy majority.
         """
         configuration, index = self._raft.configuration()
         voters = {peer.id for peer in configuration.servers if peer.suffrage is Suffrage.VOTER}
@@ -227,12 +229,29 @@ class Autopilot:
         members = self._members(voters - {self._context.config.identity.node_id})
         for _, server in members.values():
             others = voters - {server.id}
-            if not may_vote(server) and 2 * len(others & healthy) > len(others):
+            loses_vote = not may_vote(server) or self._is_proven_replica(server)
+            if loses_vote and 2 * len(others & healthy) > len(others):
                 log.warning(
                     "Demoting server to non-voter: name=%s version=%s", server.name, server.build
                 )
                 await self._raft.demote_voter(server.id, self._deadline(), index)
                 return
+
+    def _is_proven_replica(self, server: ServerMeta) -> bool:
+        """The tags of a server that does not describe itself come from gossip, and could be forged."""
+        return server.non_voter and any(
+            row.meta.id == server.id and row.describes_itself
+            for row in self._gossip.verified_lan.servers()
+        )
+
+    async def _hand_over_as_replica(self) -> None:
+        """A read replica that still has its vote leads only until an ordinary voter is healthy."""
+        rows = self.health.servers or ()
+        successors = [row.id for row in rows if row.voter and row.healthy and not row.read_replica]
+        if successors and any(row.leader and row.read_replica for row in rows):
+            await self._raft.leadership_transfer(
+                self._deadline(), self._context.rng.choice(successors)
+            )
 
     # -- dead servers
 
@@ -244,7 +263,9 @@ class Autopilot:
         failed, nonvoters = self._failed(peers)
         for member in nonvoters:
             await self._force_leave(member)
-        stale = self._stale(peers)
+        unknown = self._stale(peers)
+        stale = [peer for peer in unknown if peer.suffrage is Suffrage.VOTER]
+        await self._remove_stale([peer for peer in unknown if peer not in stale])
         dead = len(failed) + len(stale)
         voters = sum(peer.suffrage is Suffrage.VOTER for peer in peers)
         if not dead:
@@ -256,7 +277,10 @@ class Autopilot:
             failed = []
         for member in failed:
             await self._force_leave(member)
-        for peer in stale:
+        await self._remove_stale(stale)
+
+    async def _remove_stale(self, peers: list[RaftPeer]) -> None:
+        for peer in peers:
             if await self._gossip.verified_lan.responds(peer):
                 continue
             log.info("Attempting removal of stale server: id=%s address=%s", peer.id, peer.address)
@@ -277,6 +301,9 @@ class Autopilot:
         """Returns the failed members in two lists: voters, and servers without a vote."""
         nonvoters = {peer.id for peer in peers if peer.suffrage is not Suffrage.VOTER}
         servers = self._members().values()
+        nonvoters |= {meta.id for _, meta in servers if meta.non_voter} - {
+            peer.id for peer in peers
+        }
         failed = [row for row in servers if row[0].status is MemberStatus.FAILED]
         return (
             [member for member, meta in failed if meta.id not in nonvoters],
@@ -324,7 +351,13 @@ def _row(
     )
     if known is not None:
         member, meta = known
-        row = replace(row, name=member.name, serf_status=int(member.status), version=meta.build)
+        row = replace(
+            row,
+            name=member.name,
+            serf_status=int(member.status),
+            version=meta.build,
+            read_replica=meta.non_voter or UNSET,
+        )
     if known is None or stats is None:
         return row
     contact_ns = ap.NEVER_NS

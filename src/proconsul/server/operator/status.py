@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Awaitable, Callable, Iterable
 
+from msgspec import UNSET
 from msgspec.structs import replace
 
 from proconsul.cluster.server_meta import ServerMeta
@@ -66,6 +67,7 @@ class RaftViews:
                     leader=s.address == leader,
                     protocol_version=str(member.raft_version) if member else "unknown",
                     voter=s.suffrage is Suffrage.VOTER,
+                    read_replica=True if member and member.non_voter else UNSET,
                 )
                 for s in configuration.servers
             ],

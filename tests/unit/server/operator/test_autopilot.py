@@ -397,3 +397,21 @@ async def test_a_follower_reports_the_health_by_the_leaders_log() -> None:
     assert await healthy() == []
     cluster.respond("s2", behind=-500)
     assert await healthy() == ["s2", "s3"]
+
+
+@pytest.mark.parametrize(
+    ("describes_itself", "healthy", "is_demoted"),
+    [(True, ["s2", "s3"], True), (True, ["s3"], False), (False, ["s2", "s3"], False)],
+)
+async def test_a_replica_loses_its_vote_by_its_own_word_if_the_quorum_holds(
+    describes_itself: bool, healthy: list[str], is_demoted: bool
+) -> None:
+    members = [_member("s1"), _member("s2"), _member("s3", read_replica="1")]
+    cluster = _Cluster(members, [_peer(member) for member in members])
+    replica = SimpleNamespace(meta=cluster.peers[2], describes_itself=describes_itself)
+    cluster.verified_lan.servers = lambda: [replica]
+    cluster.respond(*healthy)
+    pilot = _pilot(cluster)
+    await pilot.look(cluster.settings)
+    await pilot.demote()
+    assert cluster.done == [("demote", replica.meta.id)] * is_demoted

@@ -81,6 +81,13 @@ NOT_VOTER = Cause(
     "A server has no vote.",
     investigate("unless that is intended, wait until autopilot has seen it stable and promotes it"),
 )
+REPLICA_VOTES = Cause(
+    "replica-votes",
+    Component.SERVERS,
+    Severity.WARNING,
+    "A read replica keeps its earlier vote, because the quorum needs it or the leader is an older release.",
+    investigate("start, add or upgrade the other servers, or turn read_replica off on this one"),
+)
 VERSIONS_DIFFER = Cause(
     "versions-differ",
     Component.SERVERS,

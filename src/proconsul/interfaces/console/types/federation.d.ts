@@ -111,6 +111,7 @@ export interface Metric {
 
 export interface Server extends Member {
   Voter: boolean;
+  ReadReplica: boolean;
   Version: string;
   Health: { Healthy: boolean; LastContactMS: number | null; StableSince: string } | null;
   Raft: {

@@ -3,11 +3,12 @@
 from __future__ import annotations
 
 from datetime import datetime
-from typing import Any
+from typing import Annotated, Any
 
 from proconsul.domain.base import GoStruct
 from proconsul.domain.federation.promotion import ConflictSummary
 from proconsul.domain.federation.states import FederationState
+from proconsul.domain.fields import Tag
 from proconsul.domain.operator.types import ServiceUsage
 from proconsul.interfaces.http.shapes.common import ResultMeta
 
@@ -67,6 +68,7 @@ class AutopilotOverview(GoStruct, frozen=True):
     servers: dict[str, AutopilotServerState]
     leader: str
     voters: list[str]
+    read_replicas: Annotated[list[str] | None, Tag.OMIT_EMPTY] = None
 
 
 class UsageReport(GoStruct, frozen=True):

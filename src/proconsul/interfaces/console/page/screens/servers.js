@@ -84,7 +84,8 @@ function autopilot(settings) {
 /** @param {Server} server @param {string} dc @param {boolean} isLive */
 function serverCard(server, dc, isLive) {
   const { Node, Health, Raft, Disk, Problem } = server;
-  const role = server.Voter ? "Voter" : "No vote";
+  const withoutVote = server.ReadReplica ? "Read replica" : "No vote";
+  const role = server.Voter ? "Voter" : withoutVote;
   const content = [
     facts([
       ["Address", server.Address],

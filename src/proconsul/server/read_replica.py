@@ -1,0 +1,74 @@
+"""A read replica announces in gossip whether clients should read from it (ADR 69).
+
+Clients therefore need no probes. Autopilot decides about votes, and `cluster.router` chooses a replica.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+
+from proconsul.cluster.server_meta import READS_TAG, ServerMeta
+from proconsul.gossip.pool import GossipPool
+from proconsul.raft.core.membership import quorum, voters
+from proconsul.raft.node import RaftNode
+from proconsul.server.readiness import Readiness
+from proconsul.server.standing.poll import ServerPoll
+
+log = logging.getLogger("proconsul.server")
+
+CHECK_S = 1.0
+CHECKS_TO_OFFER = 10
+"""A replica has to pass this many checks in a row, so that a flapping one does not move all clients."""
+CHECKS_TO_WITHDRAW = 2
+
+
+def is_offering(server: ServerMeta, lan: GossipPool) -> bool:
+    """Returns True if a verified server still offers reads. Once it is cut off, only gossip can deny that."""
+    member = lan.member(server.name) if server.offers_reads else None
+    return member is not None and member.tags.get(READS_TAG) == "1"
+
+
+class ReadOffer:
+    """Keeps the tag `READS_TAG` of this server current."""
+
+    def __init__(
+        self, raft: RaftNode, readiness: Readiness, poll: ServerPoll, lan: GossipPool
+    ) -> None:
+        self._raft = raft
+        self._readiness = readiness
+        self._poll = poll
+        self._lan = lan
+        self._is_offered = False
+
+    async def run(self) -> None:
+        """Checks this server until it is cancelled. Raises `SerfError` and `Halted`."""
+        streak = 0
+        while True:
+            await asyncio.sleep(CHECK_S)
+            is_current = await self._is_current()
+            streak = 0 if is_current == self._is_offered else streak + 1
+            if streak < (CHECKS_TO_OFFER if is_current else CHECKS_TO_WITHDRAW):
+                continue
+            await self._lan.update_tags({READS_TAG: str(int(is_current))})
+            self._is_offered = is_current
+            streak = 0
+            if is_current:
+                log.info("this read replica is current, and takes the reads of clients")
+            else:
+                log.warning("this read replica does not follow the leader, so clients avoid it")
+
+    async def _is_current(self) -> bool:
+        if not self._readiness.has_caught_up():
+            return False
+        if self._raft.leader is not None and not self._readiness.stall.reason:
+            return True
+        return self._is_offered and await self._voters_lack_leader()
+
+    async def _voters_lack_leader(self) -> bool:
+        """During an election, the voters have no newer state, and more load would only delay them."""
+        configuration, _ = self._raft.configuration()
+        addresses = [peer.address for peer in voters(configuration)]
+        reports = await self._poll.query_all(addresses)
+        leaderless = {row.address for row in reports if not row.leader}
+        return len(leaderless.intersection(addresses)) >= quorum(configuration)
