@@ -57,7 +57,7 @@ class HandSource:
         self._changed = asyncio.Event()
 
     async def watch(
-        self, proxy_id: str, token: str, _domain: str, _node: str
+        self, proxy_id: str, token: str, _domain: str, _node: str, _has_tunnels: bool
     ) -> AsyncGenerator[ResourceSet, None]:
         if not proxy_id:
             raise UnknownProxyError("no proxy has the empty id")
@@ -125,7 +125,13 @@ class EnvoyProcess:
 
 @contextlib.asynccontextmanager
 async def running_envoy(
-    proxy_id: str, xds_port: int, folder: Path, *, drains_quickly: bool = False
+    proxy_id: str,
+    xds_port: int,
+    folder: Path,
+    *,
+    drains_quickly: bool = False,
+    has_tunnels: bool = False,
+    workers: int = 1,
 ) -> AsyncIterator[EnvoyProcess]:
     """Yields an Envoy that is still starting, so that several start concurrently.
 
@@ -134,12 +140,17 @@ async def running_envoy(
     """
     admin = ("127.0.0.1", free_port())
     bootstrap = Bootstrap(
-        proxy_id, "mesh-gateway", XdsAddress("127.0.0.1", xds_port), admin, token="a-token"
+        proxy_id,
+        "mesh-gateway",
+        XdsAddress("127.0.0.1", xds_port),
+        admin,
+        token="a-token",
+        has_tunnels=has_tunnels,
     )
     config = folder / f"{proxy_id}.json"
     config.write_bytes(bootstrap.as_json())
     log = folder / f"{proxy_id}.log"
-    options = ["--concurrency", "1", "-l", "warning"]
+    options = ["--concurrency", str(workers), "-l", "warning"]
     argv = envoy_argv(
         envoy_binary(), str(config), with_quick_drain(options) if drains_quickly else options
     )

@@ -5,7 +5,7 @@ from __future__ import annotations
 from dataclasses import dataclass, field, replace
 from datetime import UTC, datetime, timedelta
 
-from proconsul.domain.mesh.ca.spiffe import SigningId
+from proconsul.domain.mesh.ca.spiffe import GatewayId, SigningId
 from proconsul.domain.mesh.ca.types import IssuedCert
 from proconsul.pki import ca
 from proconsul.pki.certificates import key_pem_of
@@ -46,9 +46,15 @@ class Signer:
         return replace(root, pem=ca.cross_sign(root.pem, self._authority, 3, self.now, DAY))
 
     def leaf(self, service: str, *markers: str, datacenter: str = "dc1") -> IssuedCert:
-        key = generate()
         uri = f"{self.trust.uri}/ns/default/dc/{datacenter}/svc/{service}"
-        subject = ca.LeafSubject(service, uri, markers=markers)
+        return self._issue(ca.LeafSubject(service, uri, markers=markers))
+
+    def gateway_leaf(self, datacenter: str, *markers: str) -> IssuedCert:
+        uri = GatewayId(self.trust.host, datacenter).uri
+        return self._issue(ca.LeafSubject("gateway", uri, markers=markers))
+
+    def _issue(self, subject: ca.LeafSubject) -> IssuedCert:
+        key = generate()
         pem = ca.sign_leaf(
             ca.leaf_request(subject, key), subject, self._authority, 4, self.now, DAY
         )

@@ -68,10 +68,10 @@ def start_xds(
         settings = XdsConfig(acls=settings.acls, catalog_proxies=server.store.catalog.count_proxies)
 
     def watch(
-        proxy_id: str, token: str, domain: str, node: str
+        proxy_id: str, token: str, domain: str, node: str, has_tunnels: bool
     ) -> AsyncGenerator[ResourceSet, None]:
         if remote is None or go_lower(node) in ("", go_lower(config.node_name)):
-            return local.watch(proxy_id, token, domain)
+            return local.watch(proxy_id, token, domain, has_tunnels=has_tunnels)
         return remote.watch(proxy_id, token, domain, node)
 
     xds = XdsServer(settings, watch)
@@ -132,4 +132,5 @@ def _environment(agent: Agent, config: AgentConfig) -> ProxyEnvironment:
         protected=_protected_machine(agent, config),
         host=HostMonitor(),
         configured_target=agent.registrations.targets.of_sidecar,
+        node=identity.node_name,
     )

@@ -34,5 +34,7 @@ STATUS_CONCURRENCY = 32
 AGENT_CA_FILE = "tls/ca.pem"
 AGENT_CERT_FILE = "tls/agent.pem"
 
+TUNNELS_KEY = "reverse_tunnels"
+"""This key in the metadata of an Envoy's node says that its bootstrap has reverse tunnels (ADR 64)."""
 ADMIN_PORT_KEY = "x-proconsul-admin-port"
 """The gRPC header in which an Envoy reports the port of its admin interface."""

@@ -634,6 +634,10 @@ class DatacenterIndexedCheckServiceNodes(QueryMeta, frozen=True, gc=False):
     next_hops: dict[str, tuple[str, ...]] | UnsetType = UNSET
     """With relays: the datacenters whose gateways lead to each datacenter, in order (ADR 45)."""
     is_relay: bool | UnsetType = UNSET
+    outbound_only: tuple[str, ...] | UnsetType = UNSET
+    """The datacenters whose gateways must not be dialled (ADR 64)."""
+    tunnels_to: tuple[str, ...] | UnsetType = UNSET
+    """The relays, if this datacenter is outbound-only."""
     branches: tuple[str, ...] | UnsetType = UNSET
 
 

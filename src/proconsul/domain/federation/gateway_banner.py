@@ -45,6 +45,8 @@ class Banner(StrEnum):
     SERVERS_NOT_EXPOSED = "gateway servers-not-exposed\n"
     TOKEN_LACKS_READ = "gateway token-lacks-read\n"
     TOKEN_REFUSED = "gateway token-refused\n"
+    TUNNELS_UNSUPPORTED = "gateway tunnels-unsupported\n"
+    TUNNELS_UNCERTIFIED = "gateway tunnels-uncertified\n"
 
 
 def banner_node_at(host: str, port: int) -> str:

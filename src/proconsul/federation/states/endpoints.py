@@ -13,7 +13,7 @@ from proconsul.domain.catalog import types as c
 from proconsul.domain.catalog.bounds import long_name
 from proconsul.domain.federation import states as f
 from proconsul.domain.federation.branch_gateways import state_for_branch
-from proconsul.domain.federation.roles import ROLES
+from proconsul.domain.federation.roles import ROLES, Roles
 from proconsul.domain.log.messages import MessageType
 from proconsul.federation.states.anti_entropy import (
     FederationStateAntiEntropy,
@@ -108,12 +108,29 @@ class FederationStateEndpoints:
                     if topology.applies(here, name, runs_consul=self._routes.runs_consul(name))
                 }
                 response = replace(response, next_hops=hops, is_relay=here in topology.relays)
+                if roles.value.reachability(here).outbound_only:
+                    response = replace(response, tunnels_to=topology.relays)
+            if roles.value and roles.value.reachabilities:
+                response = _with_outbound_only(response, roles.value)
             if roles.value and (branches := roles.value.branches):
                 response = replace(response, branches=tuple(sorted(branches)))
             index = max(index, metadata.row(ROLES.key()).modify_index)
             return acl.result(index, response, watch.merged(roles.watch))
 
         return await self._scanner.scan("ListMeshGateways", request, call, query)
+
+
+def _with_outbound_only(
+    response: c.DatacenterIndexedCheckServiceNodes, roles: Roles
+) -> c.DatacenterIndexedCheckServiceNodes:
+    """A removal ends the declaration before the state is deleted, so such gateways are left out."""
+    gone = roles.removed.intersection(roles.reachabilities or ())
+    nodes = {
+        name: rows for name, rows in (response.datacenter_nodes or {}).items() if name not in gone
+    }
+    return replace(
+        response, datacenter_nodes=nodes, outbound_only=tuple(sorted(roles.outbound_only))
+    )
 
 
 def federation_states(

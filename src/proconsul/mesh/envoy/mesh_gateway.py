@@ -21,7 +21,7 @@ from proconsul.domain.federation.gateway_banner import (
 )
 from proconsul.domain.mesh.ca.stream_names import server_name as stream_name
 from proconsul.domain.mesh.config_entries.load_balancer import LoadBalancer
-from proconsul.mesh.envoy import clusters, timeouts
+from proconsul.mesh.envoy import clusters, timeouts, tunnel_relay, tunnel_spoke
 from proconsul.mesh.envoy.assembly import Assembly, Part
 from proconsul.mesh.envoy.balancing import balance_cluster
 from proconsul.mesh.envoy.endpoints import ClusterEndpoint, preferring_healthy
@@ -46,6 +46,7 @@ from proconsul.mesh.envoy.peer_routes import PeerRoutes, add_peer_routes
 from proconsul.mesh.envoy.resources import ResourceSet
 from proconsul.mesh.envoy.settings import Settings
 from proconsul.mesh.envoy.source_filters import Sources
+from proconsul.mesh.envoy.tunnels import GatewayTunnels, TunnelledGateway, add_secrets
 
 _NOBODY = Sources()
 
@@ -70,6 +71,9 @@ class RemoteDatacenter:
     is_checked: bool = False
     """True if checks choose among its gateways even without a detour, since a frozen one accepts TCP."""
     is_branch: bool = False
+    tunnelled: tuple[TunnelledGateway, ...] = ()
+    """The gateways of an outbound-only datacenter. It has no `gateways`."""
+    accepts_our_tunnels: bool = False
     is_between_branches: bool = False
     """True if ours is a branch, too. Checks of these routes would grow with the square of their number."""
 
@@ -129,10 +133,12 @@ class MeshGatewaySnapshot:
     """The callers of the routes to other datacenters."""
     cutoffs: int = 0
     """A rise ends the open connections from other datacenters to our services."""
+    tunnels: GatewayTunnels | None = None
 
 
 def mesh_gateway_resources(snapshot: MeshGatewaySnapshot, assembly: Assembly) -> ResourceSet:
     """Returns all Envoy resources of a mesh gateway. Equal configurations give equal bytes."""
+    snapshot, entrances = _add_tunnels(assembly, snapshot)
     routes: dict[str, GatewayRoute] = {}
     for route in _routes(snapshot):
         # Names come from registrations, and an odd one would make Envoy reject the whole listener.
@@ -152,6 +158,7 @@ def mesh_gateway_resources(snapshot: MeshGatewaySnapshot, assembly: Assembly) ->
         stream_servers=None,
         peer_routes=None,
         sources=_NOBODY,
+        tunnels=None,
     )
     for shard, services in groupby(snapshot.services, attrgetter("shard")):
         assembly.share_group(f"the shard {shard}", shard, _add_services, list(services), settings)
@@ -162,7 +169,7 @@ def mesh_gateway_resources(snapshot: MeshGatewaySnapshot, assembly: Assembly) ->
     add_source_filters(assembly, routes.values(), snapshot.sources)
     exported = add_exports(assembly, snapshot.exports)
     to_peers = add_peer_routes(assembly, snapshot.peer_routes, snapshot.limits)
-    assembly.add(
+    has_listener = assembly.add(
         "the listener",
         route_listeners,
         snapshot.binds,
@@ -170,9 +177,12 @@ def mesh_gateway_resources(snapshot: MeshGatewaySnapshot, assembly: Assembly) ->
         local_names,
         banner,
         exported,
-        to_peers,
+        [*to_peers, *entrances],
         snapshot.cutoffs,
     )
+    if has_listener and snapshot.tunnels and snapshot.tunnels.relays:
+        listener = assembly.resources[-1]
+        assembly.add("the exit", tunnel_spoke.exit_listener, listener, snapshot.tunnels.own_id)
     if snapshot.binds and (relayed := [route for route in routes.values() if route.has_transit]):
         assembly.add(
             "the transit",
@@ -183,6 +193,30 @@ def mesh_gateway_resources(snapshot: MeshGatewaySnapshot, assembly: Assembly) ->
             snapshot.is_dns_logical,
         )
     return assembly.finish()
+
+
+def _add_tunnels(
+    assembly: Assembly, snapshot: MeshGatewaySnapshot
+) -> tuple[MeshGatewaySnapshot, list[bytes]]:
+    """Returns the snapshot with stand-ins as the gateways of spokes, and the chains for their tunnels."""
+    tunnels = snapshot.tunnels
+    if tunnels is None or not snapshot.binds:
+        return snapshot, []
+    by_name = {row.name: row for row in snapshot.datacenters}
+    add_secrets(assembly, tunnels)
+    for relay in tunnels.relays:
+        gateways = by_name[relay.name].gateways
+        tunnel_spoke.add_relay(assembly, relay, gateways, snapshot.datacenter, tunnels.own_id)
+    spokes = {spoke: by_name[spoke.name].tunnelled for spoke in tunnels.spokes}
+    stand_ins, entrances = tunnel_relay.add_stand_ins(assembly, min(snapshot.binds), spokes)
+    for spoke, tunnelled in spokes.items():
+        found = [row for row in tunnelled if row.id in stand_ins]
+        by_name[spoke.name] = replace(
+            by_name[spoke.name],
+            gateways=tuple(stand_ins[row.id] for row in found),
+            server_gateways=tuple(stand_ins[row.id] for row in found if row.exposes_servers),
+        )
+    return replace(snapshot, datacenters=tuple(by_name.values())), entrances
 
 
 def _add_services(

@@ -26,7 +26,7 @@ from proconsul.domain.catalog.access_logs import AccessLogs
 from proconsul.domain.catalog.types import NodeService
 from proconsul.domain.mesh.config_entries.mesh import MeshConfigEntry, MeshHttpConfig
 from proconsul.domain.mesh.config_entries.tls_options import TlsOptions
-from proconsul.mesh.envoy import clusters, relays, tls
+from proconsul.mesh.envoy import clusters, relays, tls, tunnels
 from proconsul.mesh.envoy.access_logs import access_log
 from proconsul.mesh.envoy.assembly import Assembly, Part
 from proconsul.mesh.envoy.escape_hatches import TRACING_JSON, parse_resource
@@ -100,7 +100,7 @@ def apply_options(resources: ResourceSet, options: ProxyOptions, assembly: Assem
         for name, resource in by_name.items():
             if type_url == LISTENER:
                 _add_listener(assembly, resource, options, tracing)
-            elif type_url == CLUSTER:
+            elif type_url == CLUSTER and not name.startswith(tunnels.FIXED_CLUSTERS):
                 assembly.add(name, _cluster, resource, options)
             elif type_url == ROUTE and options.validates_clusters:
                 assembly.add(name, _validating_routes, resource)

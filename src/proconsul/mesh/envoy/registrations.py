@@ -18,6 +18,7 @@ from proconsul.domain.mesh.rules import health_of
 from proconsul.mesh.envoy.endpoints import ClusterEndpoint
 from proconsul.mesh.envoy.listeners import Bind
 from proconsul.mesh.envoy.settings import Settings
+from proconsul.mesh.envoy.tunnels import TunnelledGateway, tunnel_id
 from proconsul.util.address import is_ip
 
 ANY_ADDRESS = "0.0.0.0"  # an address to listen on, as in the reference
@@ -37,6 +38,17 @@ def endpoint_of(
     """Returns an instance's address for callers in its datacenter, or for those elsewhere (`wan`)."""
     host, port = node.best_address(wan=wan)
     return ClusterEndpoint(host, port, *health_of(node, only_passing=only_passing))
+
+
+def tunnelled_gateways(
+    datacenter: str, nodes: Iterable[CheckServiceNode]
+) -> tuple[TunnelledGateway, ...]:
+    """Returns the mesh gateways of an outbound-only datacenter, sorted and with distinct IDs."""
+    by_id = {tunnel_id(datacenter, row.node.node, row.service.id): row for row in nodes}
+    return tuple(
+        TunnelledGateway(name, endpoint_of(row, wan=True).healthy, exposes_servers(row.service))
+        for name, row in sorted(by_id.items())
+    )
 
 
 def binds_of(gateway: NodeService) -> tuple[Bind, ...]:

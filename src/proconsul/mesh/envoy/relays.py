@@ -24,7 +24,7 @@ from envoy.extensions.transport_sockets.proxy_protocol.v3.upstream_proxy_protoco
 from envoy.extensions.transport_sockets.raw_buffer.v3.raw_buffer_pb2 import RawBuffer
 
 from proconsul.domain.federation.gateway_banner import BANNER_PATTERN, client_hello
-from proconsul.mesh.envoy import clusters, listeners, timeouts
+from proconsul.mesh.envoy import clusters, listeners, timeouts, tunnels
 from proconsul.mesh.envoy.assembly import Part
 from proconsul.mesh.envoy.clusters import duration
 from proconsul.mesh.envoy.endpoints import RELAY_MATCH
@@ -33,7 +33,7 @@ from proconsul.mesh.envoy.resources import XdsResource, encode, pack
 
 TRANSIT = "transit"
 CHECKS = "mesh_gateway_checks"
-UNLOGGED = frozenset({CHECKS, f"mesh_gateway.{TRANSIT}"})
+UNLOGGED = frozenset({CHECKS, tunnels.STATISTICS, f"mesh_gateway.{TRANSIT}"})
 """The statistics prefixes of filters without access logs. The transit listener logs each relayed stream."""
 CHECK_INTERVAL_S = 1.5
 """Two checks in a row must fail, which takes at most 7.2 s on a near link."""

@@ -19,9 +19,10 @@ from dataclasses import dataclass, field, replace
 from pathlib import Path
 from typing import Any, NoReturn
 
+from proconsul.mesh.envoy_process.tunnel_extensions import tunnel_extensions
 from proconsul.mesh.statistics_socket import SECRET_HEADER
 from proconsul.runtime.memory_file import memory_file
-from proconsul.util.defaults import ADMIN_PORT_KEY
+from proconsul.util.defaults import ADMIN_PORT_KEY, TUNNELS_KEY
 from proconsul.util.errors import ProconsulError
 
 AGENT_CLUSTER = "local_agent"
@@ -87,13 +88,15 @@ class Bootstrap:
     """The proxy's node in the catalog, if it has no agent."""
     statistics_secret: str = field(default="", repr=False)
     """The secret with which the agent reads the statistics. If it is empty, the agent cannot."""
+    has_tunnels: bool = False
+    """True for a mesh gateway whose Envoy is known to have reverse tunnels."""
 
     def render(self) -> Mapping[str, Any]:
         """Returns the bootstrap in Envoy's JSON form."""
         # By default, Envoy would report itself ready after 15 s without any configuration.
         ads = {"ads": {}, "resource_api_version": "V3", "initial_fetch_timeout": "0s"}
         runtime = {"re2.max_program_size.error_level": REGEX_PROGRAM_SIZE_MAX}
-        document = {
+        document: dict[str, Any] = {
             "admin": self._admin(),
             "node": {
                 "cluster": self.cluster,
@@ -126,6 +129,9 @@ class Bootstrap:
         if is_older(self.envoy_version, _CONNECTION_MONITOR_SINCE):
             del document["overload_manager"]
             runtime["overload.global_downstream_max_connections"] = CONNECTIONS_MAX
+        if self.has_tunnels:
+            document["bootstrap_extensions"] = tunnel_extensions()
+            document["node"]["metadata"][TUNNELS_KEY] = "1"
         return document
 
     def as_json(self) -> bytes:

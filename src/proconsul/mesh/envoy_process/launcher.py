@@ -36,6 +36,7 @@ from proconsul.mesh.envoy_process.gateway_registration import GatewayOptions
 from proconsul.mesh.envoy_process.prometheus import PrometheusListener
 from proconsul.mesh.envoy_process.settings import configured
 from proconsul.mesh.envoy_process.template import TEMPLATE_SETTING, from_template
+from proconsul.mesh.envoy_process.tunnel_extensions import TUNNELS_SINCE
 from proconsul.mesh.proxy_lookup import (
     SIDECAR_KIND,
     catalog_registration,
@@ -49,6 +50,7 @@ from proconsul.util.address import Address, host_port
 from proconsul.util.command_errors import CommandError, error_prefix
 
 _INGRESS = "ingress-gateway"
+_MESH = "mesh-gateway"
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -174,6 +176,7 @@ class EnvoyLauncher:
             files = access.client_cert, access.client_key or access.client_cert
             certificate = trust.read_pair(*files, ("-client-cert", "-client-key"))
         admin, _, admin_socket = options.admin_bind.partition("unix://")
+        knows_tunnels = bool(version) and not is_older(version, TUNNELS_SINCE)
         return Bootstrap(
             proxy_id=self._proxy_id,
             node_name=options.node_name,
@@ -191,6 +194,7 @@ class EnvoyLauncher:
             server_name=access.tls_server_name,
             client_certificate=certificate,
             envoy_version=version,
+            has_tunnels=service.kind == _MESH and knows_tunnels,
         )
 
     def _read_authorities(self) -> str:

@@ -47,6 +47,8 @@ class ProxyEnvironment:
     """None for a proxy on another machine."""
     configured_target: Callable[[NodeService], ExternalTarget | None] = lambda _sidecar: None
     """Returns the target with TLS that the agent's files give a sidecar. Only its files may be read."""
+    node: str = ""
+    """The name of the agent's node."""
 
     @property
     def has_ipv6(self) -> bool:

@@ -67,7 +67,7 @@ def collect_exports(
     leaf = None
     if any(service.upstream for service in services):
         with inputs.section("the certificate of the gateway") as section:
-            section.value = inputs.get(_leaf)
+            section.value = inputs.get(gateway_leaf)
             if section.value is None and not inputs.is_waiting:
                 reason = 'the gateway has no certificate, for which its token needs mesh = "write"'
                 inputs.leave_out("the export of HTTP services", reason)
@@ -166,8 +166,8 @@ async def _exported(query: ProxyQuery) -> dict[str, frozenset[str]]:
     return peers
 
 
-async def _leaf(query: ProxyQuery) -> Leaf:
-    """Servers must federate through the gateway even while the CA signs nothing, so it is optional."""
+async def gateway_leaf(query: ProxyQuery) -> Leaf:
+    """Returns a mesh gateway's certificate. It is optional, as servers must federate even without a CA."""
     query.make_optional(FIRST_RESULT_S)
     request = LeafRequest(
         query.datacenter,

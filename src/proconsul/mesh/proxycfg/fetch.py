@@ -42,7 +42,12 @@ from proconsul.mesh.envoy.access import ServiceAccess, access_of, with_datacente
 from proconsul.mesh.envoy.endpoints import ClusterEndpoint
 from proconsul.mesh.envoy.mesh_gateway import LocalServer, RemoteDatacenter
 from proconsul.mesh.envoy.names import is_valid_sni
-from proconsul.mesh.envoy.registrations import endpoint_of, endpoints_of, exposes_servers
+from proconsul.mesh.envoy.registrations import (
+    endpoint_of,
+    endpoints_of,
+    exposes_servers,
+    tunnelled_gateways,
+)
 from proconsul.mesh.envoy.settings import Settings
 from proconsul.mesh.envoy.tls import Leaf, ProxyTrust
 from proconsul.mesh.proxycfg.deleted_subsets import GRACE_S, with_deleted_subsets
@@ -378,8 +383,10 @@ async def remote_datacenters(query: ProxyQuery) -> dict[str, RemoteDatacenter]:
     found = {}
     for name, nodes in sorted((response.datacenter_nodes or {}).items()):
         if name != query.datacenter:
-            exposing = [node for node in nodes or () if exposes_servers(node.service)]
-            gateways = endpoints_of(nodes or (), wan=True)
+            is_outbound_only = name in (response.outbound_only or ())
+            dialled = () if is_outbound_only else nodes or ()
+            exposing = [node for node in dialled if exposes_servers(node.service)]
+            gateways = endpoints_of(dialled, wan=True)
             for_servers = endpoints_of(exposing, wan=True)
             hops = (response.next_hops or {}).get(name, ())
             found[name] = RemoteDatacenter(
@@ -390,6 +397,8 @@ async def remote_datacenters(query: ProxyQuery) -> dict[str, RemoteDatacenter]:
                 has_transit=bool(hops and response.is_relay),
                 is_checked=name in (response.checked or ()),
                 is_branch=name in (response.branches or ()),
+                tunnelled=tunnelled_gateways(name, nodes or ()) if is_outbound_only else (),
+                accepts_our_tunnels=name in (response.tunnels_to or ()),
                 is_between_branches={name, query.datacenter} <= {*(response.branches or ())},
             )
     return found

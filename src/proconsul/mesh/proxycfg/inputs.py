@@ -40,6 +40,8 @@ class ProxyInputs:
     def __init__(self, queries: ProxyQueries) -> None:
         self.envoy_domain = ""
         """The trust domain in the names of the connected Envoy's clusters. It is empty for a new Envoy."""
+        self.envoy_has_tunnels = False
+        """True if the connected Envoy's bootstrap has the extensions for reverse tunnels."""
         self._queries = queries
         self._token = ""
         self._listening: dict[QueryKey, ProxyQuery] = {}

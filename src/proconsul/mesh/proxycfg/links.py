@@ -38,6 +38,13 @@ async def next_hops(query: ProxyQuery) -> dict[str, tuple[str, ...]]:
     return {row.name: row.next_hops for row in rows if {*row.next_hops} - {row.name}}
 
 
+async def outbound_only(query: ProxyQuery) -> frozenset[str]:
+    """Returns the datacenters that are reached only through their tunnels (ADR 64)."""
+    query.make_optional()
+    response = await query.next(methods.FEDERATION_STATE_LIST_MESH_GATEWAYS, DCSpecificRequest())
+    return frozenset(response.outbound_only or ())
+
+
 def sidecar_round_trip_ms(inputs: ProxyInputs, datacenter: str) -> int:
     """Returns the step that a sidecar allows for calls through gateways to another datacenter."""
     hops = (inputs.get(next_hops) or {}).get(datacenter, ())

@@ -63,6 +63,7 @@ from proconsul.mesh.proxycfg.mesh_instances import (
 )
 from proconsul.mesh.proxycfg.own_addresses import federation_sources, own_addresses
 from proconsul.mesh.proxycfg.peer_routes import collect_peer_routes, stream_servers
+from proconsul.mesh.proxycfg.tunnels import collect_tunnels
 from proconsul.util.address import host_port
 from proconsul.util.gocase import go_lower
 from proconsul.util.steps import Steps
@@ -113,6 +114,7 @@ def mesh_gateway_snapshot(
     own = (yield from own_addresses(gateway, inputs)) if has_branches else OwnAddresses()
     of_member = partial(permitted, GATEWAYS)
     of_branch = partial(_branch_gateways, permitted, own, inputs)
+    tunnels, fault = collect_tunnels(gateway, agent, trust, datacenters.values(), inputs)
     timeout_s = Settings(gateway.proxy.config).seconds("connect_timeout_ms")
     # The previous count lingers beside the new one, so their minimum rises after the delay.
     counts = frozenset({str(trust.cutoffs.datacenters)})
@@ -135,6 +137,8 @@ def mesh_gateway_snapshot(
         stream_servers=stream_servers(servers, inputs),
         peer_routes=to_peers.value,
         sources=sources,
+        tunnels=tunnels,
+        banner=fault,
         cutoffs=min(map(int, inputs.linger("cutoffs", counts, CUTOFF_DELAY_S))),
     )
 

@@ -203,16 +203,23 @@ class ProxySource:
             await run_steps(state.inputs.compute(state.token, collecting))
 
     async def watch(
-        self, proxy_id: str, token: str, naming_domain: str = "", *, stands_by: bool = True
+        self,
+        proxy_id: str,
+        token: str,
+        naming_domain: str = "",
+        *,
+        stands_by: bool = True,
+        has_tunnels: bool = False,
     ) -> AsyncGenerator[ResourceSet, None]:
         """Gives the proxy's resources as soon as all of them are known, and whenever they change.
 
-        With `stands_by`, the inputs stay current for the next Envoy.
+        With `stands_by`, the inputs stay current for the next Envoy. `has_tunnels` describes the bootstrap.
         Raises `UnknownProxyError` or `ProxyDeniedError`, immediately or whenever it becomes true.
         """
         proxy = await self._authorize(proxy_id, token)
         with self._standby.lend(proxy, token or self._default_token(), returns=stands_by) as state:
             state.inputs.attach(naming_domain)
+            state.inputs.envoy_has_tunnels = has_tunnels
             async with aclosing(self._follow(proxy_id, token, state)) as configurations:
                 async for resources in configurations:
                     yield resources  # noqa: ASYNC119 - the caller uses aclosing
@@ -252,7 +259,8 @@ class ProxySource:
                     state.token = reading.token(registered)
                 current_banner = partial(self._banner, proxy, token, reading.token(registered))
                 if (banner := await current_banner()) and snapshot is not None:
-                    snapshot = replace(snapshot, banner=banner)
+                    fault = snapshot.banner if banner is Banner.READY else None
+                    snapshot = replace(snapshot, banner=fault or banner)
                 if snapshot is not None and (snapshot, options) != (
                     builder.snapshot,
                     builder.options,

@@ -243,9 +243,8 @@ class Upstreams:
         self, target: chains.DiscoveryTarget, found: fetch.Instances | None
     ) -> UpstreamTarget:
         datacenter = target.datacenter
-        # A branch chooses the addresses of its instances and gateways, so we dial neither.
         is_branch = self._is_other_branch(datacenter)
-        through = self._datacenter if is_branch else first_gateways(target, self._datacenter)
+        through = self._first_gateways(target)
         identity = (
             "" if target.external else _identity(self._trust_domain, datacenter, target.service)
         )
@@ -288,6 +287,18 @@ class Upstreams:
             branch_roots=branch_roots,
             caller_datacenter=self._datacenter,
         )
+
+    def _first_gateways(self, target: chains.DiscoveryTarget) -> str:
+        """Returns the datacenter whose gateways the proxy dials, or "" if it dials the instances.
+
+        Neither is dialled in a branch, which chooses their addresses, or in an outbound-only datacenter.
+        """
+        here = self._datacenter
+        there = target.datacenter
+        through = here if self._is_other_branch(there) else first_gateways(target, here)
+        if here not in (there, through) and there in (self._inputs.get(links.outbound_only) or ()):
+            return here
+        return through
 
     def _gateways(self, datacenter: str) -> tuple[ClusterEndpoint, ...] | None:
         if datacenter != self._datacenter:

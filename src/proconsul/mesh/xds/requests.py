@@ -8,6 +8,7 @@ from google.protobuf.message import DecodeError
 
 from proconsul.mesh.xds.subscriptions import NAMES_MAX, DeltaRequest
 from proconsul.proto import xds_pb2
+from proconsul.util.defaults import TUNNELS_KEY
 from proconsul.util.errors import WireError
 
 NAME_CHARS_MAX = 4096
@@ -21,6 +22,8 @@ class ProxyId(NamedTuple):
     service_id: str = ""
     node: str = ""
     """The node in the catalog. It is empty for a proxy of the agent that gets the request."""
+    has_tunnels: bool = False
+    """True if its bootstrap has the extensions for reverse tunnels."""
 
 
 def decode_request(data: bytes) -> tuple[ProxyId, DeltaRequest]:
@@ -39,7 +42,8 @@ def decode_request(data: bytes) -> tuple[ProxyId, DeltaRequest]:
     node = next((row.value.string_value for row in metadata if row.key == "node_name"), "")
     if max(len(node), len(message.node.id)) > NAME_CHARS_MAX:
         raise WireError(f"the ID or the node name of a proxy exceeds {NAME_CHARS_MAX} characters")
-    return ProxyId(message.node.id, node), DeltaRequest(
+    has_tunnels = any(row.key == TUNNELS_KEY for row in metadata)
+    return ProxyId(message.node.id, node, has_tunnels), DeltaRequest(
         message.type_url,
         subscribe=(*message.subscribe, *(locator.name for locator in added)),
         unsubscribe=(*message.unsubscribe, *(locator.name for locator in removed)),

@@ -60,11 +60,11 @@ SMALL_LISTENERS_BYTES = 16 * 1024
 _LOGGED_CHARS_MAX = 4096
 _WARNINGS_MAX = 10
 
-ResourceWatch = Callable[[str, str, str, str], AsyncGenerator[ResourceSet, None]]
+ResourceWatch = Callable[[str, str, str, str, bool], AsyncGenerator[ResourceSet, None]]
 """Yields the resources of a proxy, by its id and the token of its Envoy, whenever they change.
 
 The third argument is the trust domain in the names of the clusters that Envoy already has, or "".
-The fourth is the node that Envoy names, or "".
+The fourth is the node that Envoy names, or "". The fifth is True if its bootstrap has reverse tunnels.
 The first set must be complete: an Envoy that reconnects after a restart of the agent would take anything
 less for the removal of the rest. Raises the errors of `envoy.errors`, immediately or later. It
 is closed when the proxy goes away. For the empty id, it only checks the token and raises one of these errors.
@@ -154,17 +154,18 @@ class XdsStream:
 
     async def _serve(self) -> None:
         client.set(("xds", self._call.peer.address[0], self._call.token))
-        (self._proxy_id, node), first = await self._first_request()
+        proxy, first = await self._first_request()
+        self._proxy_id = proxy.service_id
         if not self._proxy_id:
             raise WireError("the first request has no node id (the proxy's)")
         self._call.subject = self._proxy_id
-        self._call.node = node
+        self._call.node = proxy.node
         log.info("proxy %s connected", self._proxy_id)
         try:
             async with TaskScope(f"xds/{self._proxy_id}") as scope:
                 _ = scope.spawn("requests", self._read(first))
                 _ = scope.spawn(
-                    "resources", self._follow(trust_domain_of(first.initial_versions), node)
+                    "resources", self._follow(trust_domain_of(first.initial_versions), proxy)
                 )
                 del first  # it may have megabytes
                 await self._send()
@@ -178,7 +179,7 @@ class XdsStream:
         """Raises `GrpcError` if the token may not act for any proxy. Nothing is read from a denied peer."""
         try:
             async with contextlib.aclosing(
-                self._shared.watch("", self._call.token, "", "")
+                self._shared.watch("", self._call.token, "", "", False)
             ) as watching:
                 await anext(watching, None)
         except ProxyDeniedError as error:
@@ -251,10 +252,12 @@ class XdsStream:
             ", ".join(refusal.names[:10])[:_LOGGED_CHARS_MAX],
         )
 
-    async def _follow(self, naming_domain: str, node: str) -> None:
+    async def _follow(self, naming_domain: str, proxy: ProxyId) -> None:
         """Keeps the target up to date. An error ends the stream, and Envoy reconnects later."""
         try:
-            watching = self._shared.watch(self._proxy_id, self._call.token, naming_domain, node)
+            watching = self._shared.watch(
+                self._proxy_id, self._call.token, naming_domain, proxy.node, proxy.has_tunnels
+            )
             async with contextlib.aclosing(watching):
                 async for resources in watching:
                     self._subscriptions.update(resources)

@@ -28,7 +28,7 @@ def message() -> discovery_pb2.DeltaDiscoveryRequest:
 
 def test_all_fields_that_we_use_are_decoded() -> None:
     assert decode_request(message().SerializeToString()) == (
-        ("gw", ""),
+        ("gw", "", False),
         DeltaRequest("t", ("a", "b" * 300, "d"), ("c", "e"), {"v": "1", "w": "2"}, "n", "no"),
     )
 
@@ -55,7 +55,7 @@ def test_invalid_requests_are_refused(data: bytes, text: str) -> None:
 def test_the_name_of_a_node_is_read_and_bounded() -> None:
     request = message()
     request.node.metadata["node_name"] = "k1"
-    assert decode_request(request.SerializeToString())[0] == ("gw", "k1")
+    assert decode_request(request.SerializeToString())[0] == ("gw", "k1", False)
     request.node.metadata["node_name"] = "k" * 5000
     with pytest.raises(WireError, match="node name"):
         decode_request(request.SerializeToString())

@@ -1,0 +1,162 @@
+"""What both ends of a reverse tunnel agree on: names, TLS and HTTP/2 (ADR 64).
+
+A gateway of an outbound-only datacenter dials the gateways of the relays, which then send their streams back
+through that connection. `tunnel_relay` and `tunnel_spoke` have the resources of the two ends.
+"""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+
+from envoy.config.core.v3.base_pb2 import TransportSocket
+from envoy.config.core.v3.protocol_pb2 import Http2ProtocolOptions
+from envoy.extensions.transport_sockets.tls.v3.secret_pb2 import SdsSecretConfig, Secret
+from envoy.extensions.transport_sockets.tls.v3.tls_pb2 import (
+    DownstreamTlsContext,
+    UpstreamTlsContext,
+)
+from envoy.type.matcher.v3.string_pb2 import StringMatcher
+
+from proconsul.mesh.envoy import clusters, tls
+from proconsul.mesh.envoy.assembly import Assembly, Part
+from proconsul.mesh.envoy.clusters import duration
+from proconsul.mesh.envoy.leases import Leases, lease_name
+from proconsul.mesh.envoy.resources import FROM_AGENT, XdsResource, digest_of, pack
+from proconsul.util.printable import plain_name
+
+STATISTICS = "mesh_gateway_tunnels"
+"""The prefix of the filters that carry tunnels. The gateways' own filters log each call."""
+FIXED_CLUSTERS = ("tunnel~", "tunnel-relay~")
+"""No option of the proxy applies to clusters with these prefixes, since tunnels rely on their settings."""
+LEAF_SECRET = "tunnel-leaf"
+SILENCE_S_MAX = 8
+"""Both ends give up after this time without a response. At 600 ms, TCP has then sent a packet four times."""
+HANDSHAKE_TIMEOUT_S = 5.0
+SECRET_WAIT_S = 2.0
+"""A gateway starts without its certificate after this time, since it may need its routes to get one."""
+_CONNECTION_WINDOW_BYTES = 1 << 30
+"""Stalled readers block the other streams of a tunnel only when they have filled this window."""
+
+
+@dataclass(frozen=True, slots=True, order=True)
+class TunnelledGateway:
+    """A gateway of an outbound-only datacenter. Its address means nothing outside of that."""
+
+    id: str
+    """The result of `tunnel_id`."""
+    healthy: bool = True
+    exposes_servers: bool = True
+
+
+@dataclass(frozen=True, slots=True)
+class TunnelPeer:
+    """The datacenter at the other end of tunnels."""
+
+    name: str
+    identities: tuple[str, ...]
+    """The SPIFFE ID of its gateways in each of our trust domains."""
+    anchors_pem: str
+    """It is never empty."""
+    is_branch: bool = False
+    cutoffs: int = 0
+    """A rise ends its tunnels, and so does a change of `is_branch`."""
+
+    def leases(self, *parts: str) -> Leases:
+        """Returns the lease of a filter chain that carries its tunnels."""
+        kind = "branch" if self.is_branch else "member"
+        return Leases({lease_name("tunnel", kind, self.name, *parts): self.cutoffs})
+
+
+@dataclass(frozen=True, slots=True)
+class GatewayTunnels:
+    """The tunnels of one gateway. A relay has only `spokes`, and a spoke only `relays`."""
+
+    own_id: str
+    leaf: tls.Leaf | None
+    """Without it, a running Envoy keeps its last certificate, and a new one completes no handshake."""
+    spokes: tuple[TunnelPeer, ...] = ()
+    relays: tuple[TunnelPeer, ...] = ()
+
+
+def tunnel_id(datacenter: str, node: str, service_id: str) -> str:
+    """Returns the name of a gateway's tunnels, which is also the server name that it dials.
+
+    The names are reduced as in the federation state of a branch, so that both ends get the same result.
+    """
+    label = digest_of(f"{plain_name(node)}/{plain_name(service_id)}".lower().encode(), 8)
+    return f"{label}.{datacenter.lower()}.proconsul-tunnel"
+
+
+def add_secrets(assembly: Assembly, tunnels: GatewayTunnels) -> None:
+    """Adds the secrets to which `accepting` and `calling` refer."""
+    if tunnels.leaf:
+        assembly.add(LEAF_SECRET, _leaf_secret, tunnels.leaf)
+    for peer in (*tunnels.spokes, *tunnels.relays):
+        assembly.add(f"the anchors of {peer.name}", _peer_secret, peer)
+
+
+def _leaf_secret(leaf: tls.Leaf) -> Part:
+    """Yields the certificate that the gateway shows in both handshakes of a tunnel."""
+    secret = Secret(name=LEAF_SECRET)
+    secret.tls_certificate.certificate_chain.inline_string = leaf.chain_pem
+    secret.tls_certificate.private_key.inline_string = leaf.key_pem
+    yield XdsResource.of(secret.name, secret)
+
+
+def _peer_secret(peer: TunnelPeer) -> Part:
+    """Yields the secret that verifies a peer's gateways.
+
+    It has their identities, too, so that no cluster or listener changes with the trust domain.
+    """
+    validation = tls.validation(StringMatcher(exact=uri) for uri in peer.identities)
+    validation.trusted_ca.inline_string = peer.anchors_pem
+    name = _peer_secret_name(peer.name)
+    yield XdsResource.of(name, Secret(name=name, validation_context=validation))
+
+
+def accepting(peer: str) -> TransportSocket:
+    """Returns the socket of a TLS server that admits only the gateways of this datacenter."""
+    context = DownstreamTlsContext(
+        require_client_certificate={"value": True},
+        disable_stateless_session_resumption=True,
+        disable_stateful_session_resumption=True,
+    )
+    return _socket(context, peer)
+
+
+def calling(peer: str, server_name: str = "") -> TransportSocket:
+    """Returns the socket of a TLS client that accepts only the gateways of this datacenter."""
+    return _socket(UpstreamTlsContext(sni=server_name, max_session_keys={"value": 0}), peer)
+
+
+def http2_options(ping_interval_s: float) -> Http2ProtocolOptions:
+    """Returns the settings for one end. A tunnel takes all streams, as there may be no second one."""
+    return Http2ProtocolOptions(
+        allow_connect=True,
+        max_concurrent_streams={"value": 2 * clusters.CONNECTIONS_MAX},
+        initial_stream_window_size={"value": clusters.BUFFER_BYTES_MAX},
+        initial_connection_window_size={"value": _CONNECTION_WINDOW_BYTES},
+        connection_keepalive={
+            "interval": duration(ping_interval_s),
+            "timeout": duration(SILENCE_S_MAX),
+        },
+    )
+
+
+def _socket(context: tls.TlsContext, peer: str) -> TransportSocket:
+    common = context.common_tls_context
+    common.tls_params.tls_minimum_protocol_version = common.tls_params.TLSv1_3
+    common.tls_params.tls_maximum_protocol_version = common.tls_params.TLSv1_3
+    common.tls_certificate_sds_secret_configs.append(_sds(LEAF_SECRET))
+    common.validation_context_sds_secret_config.CopyFrom(_sds(_peer_secret_name(peer)))
+    return TransportSocket(name="envoy.transport_sockets.tls", typed_config=pack(context))
+
+
+def _sds(name: str) -> SdsSecretConfig:
+    secret = SdsSecretConfig(name=name, sds_config=FROM_AGENT)
+    secret.sds_config.initial_fetch_timeout.CopyFrom(duration(SECRET_WAIT_S))
+    return secret
+
+
+def _peer_secret_name(datacenter: str) -> str:
+    return f"tunnel:{datacenter}"

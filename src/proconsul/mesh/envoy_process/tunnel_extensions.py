@@ -1,0 +1,36 @@
+"""The part of a mesh gateway's bootstrap that reverse tunnels need (ADR 64).
+
+Every mesh gateway has it, so that a running one can get its first tunnel. The extensions open no socket and
+read no input until a listener or a cluster refers to them.
+"""
+
+from __future__ import annotations
+
+from typing import Any
+
+TUNNELS_SINCE = (1, 40)
+"""The first release of Envoy with all settings that we use."""
+TUNNELS_MAX = 128
+"""The most tunnels that a relay's gateway accepts from one gateway, which opens one per worker thread."""
+_NAME = "envoy.bootstrap.reverse_tunnel"
+_TYPE = "type.googleapis.com/envoy.extensions.bootstrap.reverse_tunnel"
+
+
+def tunnel_extensions() -> list[dict[str, Any]]:
+    """Returns the `bootstrap_extensions` for both ends of a tunnel, in Envoy's JSON form."""
+    relay = {
+        "@type": f"{_TYPE}.upstream_socket_interface.v3.UpstreamReverseConnectionSocketInterface",
+        "stat_prefix": "tunnel_relay",
+        "ping_failure_threshold": 2,
+        "max_connections_per_node": TUNNELS_MAX,
+    }
+    spoke = {
+        "@type": f"{_TYPE}.downstream_socket_interface.v3.DownstreamReverseConnectionSocketInterface",
+        "stat_prefix": "tunnel_spoke",
+        "maintain_interval": "1s",
+        "max_reconnect_backoff": "2s",
+    }
+    return [
+        {"name": f"{_NAME}.upstream_socket_interface", "typed_config": relay},
+        {"name": f"{_NAME}.downstream_socket_interface", "typed_config": spoke},
+    ]
