@@ -88,6 +88,7 @@ nav:
           - Read replicas: how-to/read-replicas.md
           - Hub and spoke, and detours: how-to/relays.md
           - Branches: how-to/branches.md
+          - Sites behind NAT or often offline: how-to/outbound-only.md
           - Peer with another cluster: how-to/peering.md
           - Change the primary: how-to/changing-the-primary.md
       - Secure:

@@ -198,7 +198,7 @@ class _Process:
 
         settings = build.server_config(config)
         if (data_dir := settings.state_dir) is not None:
-            last_seen.refuse_stale_data(data_dir, config.server_rejoin_age_max_s)
+            last_seen.refuse_stale_data(data_dir, config.server_rejoin_age_max_s, config.datacenter)
             _ = self._scope.supervise("last-seen", partial(last_seen.record_forever, data_dir))
         core = ServerCore(settings, metrics, limit, self._core_failed)
         self._generation = lambda: core.server.raft.lineage.generation

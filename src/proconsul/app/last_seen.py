@@ -11,6 +11,7 @@ import logging
 import time
 from pathlib import Path
 
+from proconsul.cluster import membership_file
 from proconsul.runtime import atomic_file
 from proconsul.runtime.wall_clock import until_clock_jumps
 from proconsul.server.takeover import pending_digest, raft_directory
@@ -23,11 +24,16 @@ RECORD_S = 3600.0
 _FILE = "last-seen"
 
 
-def refuse_stale_data(data_dir: Path, age_s_max: float) -> None:
-    """Raises `ConfigError` for old data, except in a recovery or a migration from Consul. It blocks."""
+def refuse_stale_data(data_dir: Path, age_s_max: float, datacenter: str) -> None:
+    """Raises `ConfigError` for old data. It blocks.
+
+    The exceptions are a recovery, a migration from Consul, and a datacenter that is often offline.
+    """
     path = raft_directory(data_dir) / _FILE
     if time.time() - _read(path) > age_s_max and not (
-        path.with_name("peers.json").exists() or pending_digest(data_dir)
+        path.with_name("peers.json").exists()
+        or pending_digest(data_dir)
+        or datacenter in membership_file.read(data_dir).roles.often_offline
     ):
         raise ConfigError(
             "refusing to rejoin cluster because server has been offline for more than the configured"

@@ -105,7 +105,7 @@ FIELDS: dict[type, str] = {
     connect.SignedResponse: "*issued_cert",
     AutoConfigRequest: "node",
     InitialRequest: "node",
-    invitations.InviteRequest: "target roles uses services spoke branch full",
+    invitations.InviteRequest: "target roles uses services spoke branch full outbound_only often_offline",
     invitations.InviteResponse: "invitation=invitation.id invitation.expires",
     invitations.RedeemRequest: "applicant.node applicant.roles applicant.address applicant.start",
     invitations.RevokeInvitationRequest: "",
@@ -122,7 +122,10 @@ FIELDS: dict[type, str] = {
     PromoteRequest: "target force dry_run",
     PromotionPlan: "epoch",
     ConfineRequest: "target dry_run keep_connections",
-    RelaysRequest: "relays add_spokes remove_spokes",
+    RelaysRequest: (
+        "relays add_spokes remove_spokes"
+        " add_outbound_only remove_outbound_only add_often_offline remove_often_offline"
+    ),
     RemovalRequest: "target undo dry_run force keep_connections",
     DCSpecificRequest: "",
     Empty: "",

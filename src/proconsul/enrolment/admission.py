@@ -21,10 +21,6 @@ def admitting_roles(record: Membership, request: InviteRequest, primary: str, no
     roles = _admitted(record, request, primary, now_s)
     if request.outbound_only:
         topology = roles.topology
-        if name in (primary, *topology.relays):
-            raise DomainError(
-                f"{name} is the primary or a relay, which others must dial: leave -outbound-only out"
-            )
         relays = topology.relays or [primary]
         roles = roles.with_topology(topology.changed(relays, (*topology.spokes, name), now_s))
     declared = roles.reachability(name)

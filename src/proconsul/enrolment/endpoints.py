@@ -11,6 +11,7 @@ from proconsul.domain.enrolment.auto_config import AutoConfigRequest, ClientSett
 from proconsul.domain.enrolment.initial_config import InitialRequest, InitialResponse
 from proconsul.domain.enrolment.machines import Site, SiteRequest
 from proconsul.domain.errors import DomainError
+from proconsul.domain.federation.roles import Roles
 from proconsul.domain.mesh.ca.types import CASignRequest
 from proconsul.domain.options import DCSpecificRequest
 from proconsul.enrolment import (
@@ -20,7 +21,7 @@ from proconsul.enrolment import (
     issuer,
     tokens,
 )
-from proconsul.enrolment.admission import adds_branch
+from proconsul.enrolment.admission import adds_branch, admitting_roles
 from proconsul.enrolment.redemption import Redemption
 from proconsul.enrolment.sites import Sites
 from proconsul.enrolment.token_recovery.claims import TokenClaims
@@ -28,6 +29,7 @@ from proconsul.rpc import methods
 from proconsul.rpc.table import Call, Cost, Empty, Endpoint
 from proconsul.server.branch_obstacles import check_federation
 from proconsul.server.context import ServerContext
+from proconsul.server.reachability_rules import check_reachability
 from proconsul.server.subsystem import Subsystem
 
 if TYPE_CHECKING:
@@ -124,7 +126,16 @@ class _Endpoints:
         if request.services:
             grants.check_servers(self._context)
         site = await self._sites.look_up(request.target)
-        return await invitations.create(self._context, request, site)
+        return await invitations.create(self._context, request, site, self._admitting(request))
+
+    def _admitting(self, request: inv.InviteRequest) -> Roles:
+        """Returns the roles after an invitation. Raises `DomainError` if it cannot give them."""
+        context = self._context
+        now_s = context.unix_ns() // 10**9
+        roles = admitting_roles(context.membership.refresh(), request, context.datacenter, now_s)
+        if refusal := check_reachability(context, self._gossip, roles):
+            raise DomainError(refusal.reason)
+        return roles
 
     async def list_all(self, _request: DCSpecificRequest, call: Call) -> inv.InvitationList:
         """Never blocks, because a status also changes without a commit."""

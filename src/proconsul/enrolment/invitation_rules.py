@@ -85,7 +85,7 @@ def check_roles(invitation: inv.Invitation, roles: Collection[str], held: Collec
 def check_branch(
     roles: Roles, invitation: inv.Invitation, applicant: Applicant, sender: str
 ) -> None:
-    """Raises `EnrolmentRefusedError` for what a branch must not get. `sender` is a branch, or ""."""
+    """Raises `EnrolmentRefusedError` for what a branch or spoke cannot get. `sender` is a branch, or ""."""
     name = invitation.datacenter
     if sender not in ("", name):
         raise EnrolmentRefusedError(
@@ -96,6 +96,11 @@ def check_branch(
         raise EnrolmentRefusedError(
             f"{name} is a branch, and the Helm chart needs a token that writes policies in the"
             " primary: invite the cluster under another name, without -branch"
+        )
+    if applicant.cluster_token and name in roles.outbound_only:
+        raise EnrolmentRefusedError(
+            f"{name} is outbound-only, but gateways on Kubernetes have no reverse tunnels: run"
+            f" `proconsul federation relays -no-outbound-only {name}`"
         )
 
 

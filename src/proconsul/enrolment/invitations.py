@@ -26,7 +26,6 @@ from proconsul.domain.federation.roles import Roles
 from proconsul.domain.federation.topology import Topology
 from proconsul.domain.system_metadata import Record
 from proconsul.enrolment import invitation_rules as rules
-from proconsul.enrolment.admission import admitting_roles
 from proconsul.enrolment.provisioning import trusted_roots
 from proconsul.enrolment.sites import primary_gateways
 from proconsul.pki.pins import pin_of
@@ -52,16 +51,14 @@ def invitations_to(context: ServerContext, datacenter: str) -> list[inv.Invitati
 
 
 async def create(
-    context: ServerContext, request: inv.InviteRequest, site: Site
+    context: ServerContext, request: inv.InviteRequest, site: Site, admitting: Roles
 ) -> inv.InviteResponse:
-    """Stores an invitation and returns its line. Raises `DomainError` if no machine could use it."""
+    """Stores an invitation and the `admitting` roles. Raises `DomainError` if no machine could use it."""
     roles = tuple(role for role in ROLES if role in request.roles) or (SERVER, GATEWAY)
     pins = tuple(map(pin_of, trusted_roots(context)))
     _check_usable(context, request, roles, site)
     servers = (request.servers or 1) if SERVER in roles and not site.has_started else 0
     usual_uses = max(servers, USUAL_SERVERS) + USUAL_GATEWAYS if SERVER in roles else 1
-    now_s = context.unix_ns() // 10**9
-    admitting = admitting_roles(context.membership.refresh(), request, context.datacenter, now_s)
     gateways = primary_gateways(context, site.datacenter, admitting.topology)
     line = inv.InvitationLine(
         secret=secrets.token_urlsafe(SECRET_BYTES),

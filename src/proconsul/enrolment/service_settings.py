@@ -126,6 +126,7 @@ async def apply(
     holders = {row.datacenter for row in tokens}
     instances = [row for rows in catalogs.values() for row in rows or ()]
     unread = {datacenter for datacenter, rows in catalogs.items() if rows is None}
+    unread -= context.membership.roles.often_offline - {machine.datacenter}
     by_hand = {row.datacenter for row in instances} - holders
     own = MeshInstance(machine.datacenter, machine.node, settings.id)
     others = {f"{row.datacenter}/{row.node}" for row in tokens if not row.is_of(machine)}

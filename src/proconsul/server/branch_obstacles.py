@@ -98,7 +98,8 @@ async def check_federation(
 ) -> ObstacleReport:
     """Asks the full members whether `target` can become a branch, within `QUERY_S`.
 
-    For the first branch, all but `target` have to respond. From then on, their status shows any obstacle.
+    For the first branch, all but `target` and the often offline ones have to respond. From then on, their
+    status shows any obstacle.
     """
     found = list(local_obstacles(context, gossip).to_any_branch)
     record = context.membership.refresh()
@@ -110,7 +111,7 @@ async def check_federation(
         if isinstance(result, Obstacles):
             found += result.to_any_branch
             found += result.to_being_confined if name == target else ()
-        elif name == target or record.roles.branches:
+        elif name == target or name in record.roles.often_offline or record.roles.branches:
             unchecked.append(name)
         else:
             found.append(f"{name} cannot be checked ({result}): repair or remove it")

@@ -45,6 +45,8 @@ def _show(status: RotationStatus) -> None:
     if status.skipped:
         out(_rows("Skipped:", status.skipped))
         out(_LEFT_BEHIND)
+    if status.offline:
+        out(f"Offline, and will catch up: {', '.join(status.offline)}")
 
 
 @command(*CLIENT_FLAGS)

@@ -64,6 +64,7 @@ def invite(parsed: Parsed) -> None:
 
     $ proconsul federation invite dc2
     $ proconsul federation invite -branch shop7
+    $ proconsul federation invite -branch -outbound-only -often-offline ship3
     $ proconsul federation invite -role client -service web -uses 20 -ttl 8h dc1
     $ proconsul federation invite -kubernetes https://192.0.2.10:6443 dc3
     """
@@ -76,6 +77,10 @@ def invite(parsed: Parsed) -> None:
             raise UsageError(
                 "A Kubernetes cluster cannot be a branch, because its components need global tokens:"
                 " leave -branch out, or make it a peer"
+            )
+        if parsed["outbound-only"]:
+            raise UsageError(
+                "Gateways on Kubernetes have no reverse tunnels: leave -outbound-only out, and open a port"
             )
         kubernetes.check_cluster(parsed["kubernetes"], namespace)
         if parsed["role"] or parsed["service"]:
@@ -107,6 +112,11 @@ def invite(parsed: Parsed) -> None:
         _print_for_cluster(parsed, created, namespace)
     else:
         out(created.line)
+    _explain(parsed, created)
+
+
+def _explain(parsed: Parsed, created: CreatedInvitation) -> None:
+    datacenter = created.datacenter
     machines = "1 machine" if created.uses == 1 else f"{created.uses} machines"
     err(
         f"==> Invitation {created.id} admits {machines} to {datacenter} as"
@@ -116,6 +126,11 @@ def invite(parsed: Parsed) -> None:
         err(
             f"==> {datacenter} is a branch. Allow its calls to other datacenters with"
             f" `proconsul intention create dc:{datacenter}/SERVICE DESTINATION`."
+        )
+    if parsed["outbound-only"]:
+        err(
+            "==> `proconsul setup` needs no -wan-address there. If the site is one machine that changes"
+            " networks, such as a laptop, add -address 127.0.0.1."
         )
     if created.services:
         err(f"==> They may run {', '.join(created.services)}.")

@@ -234,6 +234,8 @@ def _lines(report: RevocationReport, parsed: Parsed) -> Iterator[str]:
         yield fill(printable(report.connections), 100, break_on_hyphens=False)
     if report.confirmed:
         yield f"Confirmed by {', '.join(report.confirmed)}."
+    if offline := printable(", ".join(report.offline)):
+        yield f"NOT CONFIRMED by the often offline {offline}, which follow when they return."
     for datacenter, reason in report.unconfirmed.items():
         yield printable(f"NOT CONFIRMED by {datacenter}: {reason}")
     if report.unconfirmed:

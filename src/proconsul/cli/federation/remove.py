@@ -19,7 +19,9 @@ from proconsul.util.printable import printable
 @command(
     bool_flag("dry-run", "Print the report, and change nothing."),
     bool_flag("undo", "Admit the name again. With a managed CA, use `federation invite` instead."),
-    bool_flag("force", "Keep the name out even if the primary does not know it."),
+    bool_flag(
+        "force", "Go on even if the name is unknown, or is the last relay of an outbound-only site."
+    ),
     bool_flag(
         "keep-connections", "Close no open connections, because the datacenter is not stolen."
     ),

@@ -212,9 +212,14 @@ class FederationOperations(ApiGroup[ClientT]):
         relays: Sequence[str] | None = None,
         add_spokes: Sequence[str] | None = None,
         remove_spokes: Sequence[str] | None = None,
+        add_outbound_only: Sequence[str] | None = None,
+        remove_outbound_only: Sequence[str] | None = None,
+        add_often_offline: Sequence[str] | None = None,
+        remove_often_offline: Sequence[str] | None = None,
         body: models.RelaysChange | Mapping[str, Any] | None = None,
     ) -> ApiCall[models.RelayTopology]:
-        """Replaces the `Relays` if they are given, and applies `AddSpokes` and `RemoveSpokes`.
+        """Replaces the `Relays` if they are given, and adds and removes the spokes, and the
+        outbound-only and often offline datacenters.
 
         It returns the result, or 409 with the reason and the remedy.
 
@@ -224,7 +229,16 @@ class FederationOperations(ApiGroup[ClientT]):
             "PUT",
             "/v1/operator/federation/relays",
             body=object_body(
-                body, {"Relays": relays, "AddSpokes": add_spokes, "RemoveSpokes": remove_spokes}
+                body,
+                {
+                    "Relays": relays,
+                    "AddSpokes": add_spokes,
+                    "RemoveSpokes": remove_spokes,
+                    "AddOutboundOnly": add_outbound_only,
+                    "RemoveOutboundOnly": remove_outbound_only,
+                    "AddOftenOffline": add_often_offline,
+                    "RemoveOftenOffline": remove_often_offline,
+                },
             ),
             returns="RelayTopology",
         )

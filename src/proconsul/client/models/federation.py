@@ -827,6 +827,8 @@ class RelayTopology(Model):
 
     relays: list[str] = json_field("Relays")
     spokes: list[str] = json_field("Spokes")
+    outbound_only: list[str] = json_field("OutboundOnly")
+    often_offline: list[str] = json_field("OftenOffline")
 
 
 class RelaysChange(Model):
@@ -835,6 +837,10 @@ class RelaysChange(Model):
     relays: list[str] = json_field("Relays")
     add_spokes: list[str] = json_field("AddSpokes")
     remove_spokes: list[str] = json_field("RemoveSpokes")
+    add_outbound_only: list[str] = json_field("AddOutboundOnly")
+    remove_outbound_only: list[str] = json_field("RemoveOutboundOnly")
+    add_often_offline: list[str] = json_field("AddOftenOffline")
+    remove_often_offline: list[str] = json_field("RemoveOftenOffline")
 
 
 class RemovalReport(Model):

@@ -72,6 +72,7 @@ class RevocationReport(Model):
     unconfirmed: dict[str, str] = json_field("Unconfirmed")
     exposures: list[models.Exposure] = json_field("Exposures")
     connections: str = json_field("Connections")
+    offline: list[str] = json_field("Offline")
 
 
 class ServiceSettings(Model):

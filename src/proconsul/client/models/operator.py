@@ -122,6 +122,7 @@ class RotationStatus(Model):
     confirmed: int = json_field("Confirmed")
     waiting: list[models.Awaited] = json_field("Waiting")
     skipped: list[models.Awaited] = json_field("Skipped")
+    offline: list[str] = json_field("Offline")
 
 
 class ServiceUsage(Model):

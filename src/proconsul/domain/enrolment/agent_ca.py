@@ -312,3 +312,5 @@ class RotationStatus(GoStruct, frozen=True):
     confirmed: int = 0
     waiting: tuple[Awaited, ...] = ()
     skipped: tuple[Awaited, ...] = ()
+    offline: tuple[str, ...] = ()
+    """The often offline datacenters that do not answer. They are in neither list."""

@@ -99,6 +99,8 @@ class RevocationReport(GoStruct, frozen=True):
     exposures: tuple[Exposure, ...] = ()
     connections: str = ""
     """A sentence that says which open connections of the mesh are closed."""
+    offline: tuple[str, ...] = ()
+    """The often offline datacenters that have not confirmed. The machine's own is in `unconfirmed`."""
 
 
 def enrolments(record: Membership) -> list[list[ListedMachine]]:

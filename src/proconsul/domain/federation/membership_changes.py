@@ -69,6 +69,15 @@ def _of_roles(before: Roles, after: Roles) -> Iterator[MembershipChange]:
         yield {"op": "set-relays", "relays": ",".join(new.relays)}
     for name in sorted({*old.spokes} ^ {*new.spokes}):
         yield {"op": "add-spoke" if name in new.spokes else "remove-spoke", "datacenter": name}
+    yield from _of_declarations("outbound-only", before.outbound_only, after.outbound_only)
+    yield from _of_declarations("often-offline", before.often_offline, after.often_offline)
+
+
+def _of_declarations(
+    kind: str, before: frozenset[str], after: frozenset[str]
+) -> Iterator[MembershipChange]:
+    for name in sorted(before ^ after):
+        yield {"op": f"add-{kind}" if name in after else f"remove-{kind}", "datacenter": name}
 
 
 def _of_trust(before: Trust, after: Trust) -> Iterator[MembershipChange]:

@@ -16,7 +16,7 @@ from msgspec.structs import replace
 from proconsul.compat.capabilities import Capability
 from proconsul.domain.federation.branch_names import BranchName, latest_names
 from proconsul.domain.federation.reachability import Reachability
-from proconsul.domain.federation.topology import Topology
+from proconsul.domain.federation.topology import RelaysResponse, Topology
 from proconsul.domain.system_metadata import Record
 from proconsul.util.gocase import go_lower
 
@@ -168,6 +168,17 @@ class Roles(Struct, frozen=True):
             return declared
         relays = (name for name in declared.relays if name not in forced)
         return declared.changed(relays, forced.union(declared.spokes))
+
+    def describe_relays(self, refusal: str = "") -> RelaysResponse:
+        """Returns what `federation relays` shows."""
+        topology = self.topology
+        return RelaysResponse(
+            relays=topology.relays,
+            spokes=topology.spokes,
+            refusal=refusal,
+            outbound_only=tuple(sorted(self.outbound_only)),
+            often_offline=tuple(sorted(self.often_offline)),
+        )
 
     @property
     def latest(self) -> Promotion:

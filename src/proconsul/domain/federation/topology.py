@@ -3,9 +3,11 @@
 from __future__ import annotations
 
 from collections.abc import Collection, Iterable
+from typing import Annotated
 
 from msgspec import Struct
 
+from proconsul.compat.capabilities import Capability
 from proconsul.domain.base import GoStruct
 from proconsul.domain.options import WriteRequest
 
@@ -65,6 +67,16 @@ class RelaysRequest(WriteRequest, frozen=True):
     relays: tuple[str, ...] | None = None
     add_spokes: tuple[str, ...] = ()
     remove_spokes: tuple[str, ...] = ()
+    add_outbound_only: Annotated[tuple[str, ...], Capability.REACHABILITY] = ()
+    remove_outbound_only: Annotated[tuple[str, ...], Capability.REACHABILITY] = ()
+    add_often_offline: Annotated[tuple[str, ...], Capability.REACHABILITY] = ()
+    remove_often_offline: Annotated[tuple[str, ...], Capability.REACHABILITY] = ()
+
+    @property
+    def declared(self) -> tuple[str, ...]:
+        """The datacenters whose reachability it changes."""
+        added = *self.add_outbound_only, *self.add_often_offline
+        return *added, *self.remove_outbound_only, *self.remove_often_offline
 
 
 class RelaysResponse(GoStruct, frozen=True):
@@ -73,3 +85,5 @@ class RelaysResponse(GoStruct, frozen=True):
     relays: tuple[str, ...] = ()
     spokes: tuple[str, ...] = ()
     refusal: str = ""
+    outbound_only: tuple[str, ...] = ()
+    often_offline: tuple[str, ...] = ()

@@ -37,8 +37,8 @@ log = logging.getLogger("proconsul.agent_ca")
 
 POLL_S = 1.0
 PROGRESS_S = 5.0
-BRANCH_GRACE_S = 20.0
-"""How long branches alone may hold a phase back. They are then skipped, and catch up by themselves."""
+GRACE_S = 20.0
+"""How long branches and often offline datacenters may hold a phase back. They then catch up by themselves."""
 
 
 class Rotation:
@@ -48,7 +48,7 @@ class Rotation:
         self._context = context
         self._follower = follower
         self._grace: tuple[tuple[int, ...], float] = (), 0.0
-        """The `Trust.progress` at which only branches were awaited, and the loop's time when that ends."""
+        """The `Trust.progress` at which only such sites were awaited, and the loop's time when that ends."""
 
     def _trust(self) -> Trust:
         state = ca_state(self._context)
@@ -59,7 +59,11 @@ class Rotation:
         """Asks all datacenters how far they are."""
         call.authorizer.require("operator:read")
         trust = self._trust()
-        return _evaluate(trust, await self._progress(trust))
+        reports = await self._progress(trust)
+        excused = self._context.membership.roles.often_offline
+        offline = sorted(name for name in excused if isinstance(reports.get(name), Refusal))
+        present = {name: report for name, report in reports.items() if name not in offline}
+        return replace(_evaluate(trust, present), offline=tuple(offline))
 
     async def rotate(self, request: RotateRequest, call: Call) -> bool:
         """Starts a rotation, or adds to the names that the running one skips.
@@ -126,17 +130,19 @@ class Rotation:
                 await asyncio.sleep(POLL_S)
 
     async def _advance(self, trust: Trust) -> None:
-        branches = self._context.membership.roles.branches
-        left_behind = branches.intersection(trust.skipped)
+        roles = self._context.membership.roles
+        branches = roles.branches
+        dispensable = (branches | roles.often_offline) - {self._context.datacenter}
+        left_behind = dispensable.intersection(trust.skipped)
         waiting = _evaluate(trust, await self._progress(trust, left_behind)).waiting
         awaited = {row.name.partition("/")[0] for row in waiting}
-        if not awaited <= branches or (awaited and not self._has_grace_ended(trust)):
+        if not awaited <= dispensable or (awaited and not self._has_grace_ended(trust)):
             return
         async with self._follower.lock:
             # A branch could announce one signer after another.
             if _without_signers(self._trust(), branches) == _without_signers(trust, branches):
                 if awaited:
-                    log.warning("the rotation goes on without these branches: %s", sorted(awaited))
+                    log.warning("the rotation goes on without these sites: %s", sorted(awaited))
                     trust = replace(trust, skipped=(*trust.skipped, *awaited))
                 await commit_trust(self._context, trust.advanced())
                 log.info("rotation of the agents' CA: phase=%s", trust.advanced().phase)
@@ -144,7 +150,7 @@ class Rotation:
     def _has_grace_ended(self, trust: Trust) -> bool:
         now = asyncio.get_running_loop().time()
         if self._grace[0] != trust.progress:
-            self._grace = trust.progress, now + BRANCH_GRACE_S
+            self._grace = trust.progress, now + GRACE_S
         return now >= self._grace[1]
 
     async def _progress(

@@ -96,11 +96,14 @@ class _Machines:
             if not request.dry_run:
                 await self._commit(rows, invitations, cuts=not request.keep_connections)
         errors = {} if request.dry_run else await self._spread()
+        failed = {name: error.reason for name, error in errors.items() if error}
+        offline = self._membership.roles.often_offline.intersection(failed) - {target}
         return m.RevocationReport(
             machine=m.summarize(self._membership.current, rows),
             closed_invitation=", ".join(invitations),
             confirmed=tuple(name for name, error in errors.items() if not error),
-            unconfirmed={name: error.reason for name, error in errors.items() if error},
+            unconfirmed={name: reason for name, reason in failed.items() if name not in offline},
+            offline=tuple(sorted(offline)),
             exposures=tuple(machine_exposures(self._context, rows[0])),
             connections=revocation_effect(
                 self._context, rows[0], cuts=not request.keep_connections

@@ -199,7 +199,8 @@ class RecoveryGate:
         }
         earlier.discard(self._context.datacenter)
         unheard = earlier - self._exchange.exchanged_at.keys()
-        return unheard != earlier and unheard <= self._context.membership.roles.branches
+        roles = self._context.membership.roles
+        return unheard != earlier and unheard <= roles.branches | roles.often_offline
 
     def _unheard(self) -> str:
         recovery = self._context.store.metadata.get(RECOVERY).value

@@ -7,12 +7,14 @@ import logging
 from functools import partial
 
 from proconsul.compat.capabilities import Capability
+from proconsul.domain.federation.roles import Roles
 from proconsul.domain.federation.states import exposed
 from proconsul.domain.federation.topology import RELAYS_MAX, RelaysRequest, RelaysResponse, Topology
 from proconsul.rpc import methods
 from proconsul.rpc.table import Call, Cost, Endpoint
 from proconsul.server.context import ServerContext
 from proconsul.server.gossip import ServerGossip
+from proconsul.server.reachability_rules import check_reachability
 from proconsul.server.subsystem import Subsystem
 from proconsul.util.refusal import Refusal
 
@@ -29,25 +31,55 @@ async def _change(
     call.authorizer.require("operator:write")
     async with lock:
         roles = context.membership.refresh().roles
+        now_s = context.unix_ns() // 10**9
         old = roles.topology
-        spokes = {*old.spokes, *roles.branches, *request.add_spokes} - {*request.remove_spokes}
-        new = old.changed(
-            old.relays if request.relays is None else request.relays,
-            spokes,
-            context.unix_ns() // 10**9,
-        )
+        new = _topology(roles, request, context.datacenter, now_s)
         if refusal := _check_names(context, request, old, new) or _check_servers(
             context, gossip, new
         ):
-            return RelaysResponse(old.relays, old.spokes, refusal.reason)
-        if new != old:
-            await context.membership.commit(roles.with_topology(new))
+            return roles.describe_relays(refusal.reason)
+        after = _declared(roles, request, now_s).with_topology(new)
+        if refusal := _check_spokes(after, new) or check_reachability(context, gossip, after):
+            return roles.describe_relays(refusal.reason)
+        if after != roles:
+            await context.membership.commit(after)
             log.warning(
                 "an operator changed the routes: relays=%s spokes=%s",
                 ",".join(new.relays),
                 ",".join(new.spokes),
             )
-    return RelaysResponse(new.relays, new.spokes)
+    return after.describe_relays()
+
+
+def _topology(roles: Roles, request: RelaysRequest, primary: str, now_s: int) -> Topology:
+    """Returns the requested topology. The primary relays for an outbound-only site if nobody else does."""
+    old = roles.topology
+    present = old.relays or ((primary,) if request.add_outbound_only else ())
+    spokes = {*old.spokes, *roles.branches, *roles.outbound_only}
+    spokes.update(request.add_spokes, request.add_outbound_only)
+    relays = present if request.relays is None else request.relays
+    return old.changed(relays, spokes.difference(request.remove_spokes), now_s)
+
+
+def _declared(roles: Roles, request: RelaysRequest, now_s: int) -> Roles:
+    outbound = roles.outbound_only.union(request.add_outbound_only) - {
+        *request.remove_outbound_only
+    }
+    offline = roles.often_offline.union(request.add_often_offline) - {*request.remove_often_offline}
+    for name in request.declared:
+        roles = roles.with_reachability(
+            name, now_s, outbound_only=name in outbound, often_offline=name in offline
+        )
+    return roles
+
+
+def _check_spokes(after: Roles, new: Topology) -> Refusal | None:
+    if name := min(after.outbound_only.difference(new.spokes, new.relays), default=""):
+        return Refusal(
+            f"{name} is outbound-only, so it is a spoke and needs a relay: keep both, or open its port"
+            f" and add -no-outbound-only {name}"
+        )
+    return None
 
 
 def _check_names(
@@ -57,7 +89,9 @@ def _check_names(
     known = {row.datacenter for row in states} | {
         machine.datacenter for machine in context.membership.current.members()
     }
-    branches = context.membership.roles.branches
+    roles = context.membership.roles
+    known = (known | roles.often_offline) - roles.removed
+    branches = roles.branches
     if name := min(branches.intersection(new.relays), default=""):
         return Refusal(f"{name} is a branch, which never relays: name a full member")
     if name := min(branches.difference(new.spokes), default=""):
@@ -67,7 +101,7 @@ def _check_names(
         )
     if len(new.relays) > RELAYS_MAX:
         return Refusal(f"at most {RELAYS_MAX} datacenters can be relays: name fewer")
-    for name in (*new.relays, *request.add_spokes, *request.remove_spokes):
+    for name in (*new.relays, *request.add_spokes, *request.remove_spokes, *request.declared):
         if name not in known | {*old.relays, *old.spokes}:
             return Refusal(
                 f"there is no datacenter {name[:64]!r}: choose from {', '.join(sorted(known))}"
@@ -98,15 +132,25 @@ def _check_servers(context: ServerContext, gossip: ServerGossip, new: Topology) 
     return None
 
 
-async def _relay_for_branches(context: ServerContext) -> None:
-    """Makes the primary the relay if a removal, a split or an old snapshot leaves branches without one."""
+def with_default_relay(roles: Roles, primary: str) -> Roles:
+    """Returns the roles in which the primary relays, if datacenters that need a relay have none.
+
+    A primary that was outbound-only is then dialled directly. The versions are as low as possible, so that
+    any choice of an operator prevails.
+    """
+    dependent = roles.branches | roles.outbound_only
+    if not dependent or roles.topology.relays or roles.is_branch(primary):
+        return roles
+    relayed = roles.with_topology(roles.topology.changed([primary], dependent))
+    return relayed.with_reachability(primary, 0, outbound_only=False, often_offline=False)
+
+
+async def _keep_a_relay(context: ServerContext) -> None:
+    """Makes the primary the relay if a removal, a split or an old snapshot has left none."""
     while True:
         record = context.membership.refresh()
-        roles = record.roles
-        if roles.branches and not roles.topology.relays and not context.is_branch:
-            # The version is as low as possible, so that any choice of an operator prevails.
-            topology = roles.topology.changed([context.datacenter], roles.branches)
-            await context.membership.commit(roles.with_topology(topology))
+        if (roles := with_default_relay(record.roles, context.datacenter)) is not record.roles:
+            await context.membership.commit(roles)
         await context.membership.next_change(record)
 
 
@@ -115,5 +159,5 @@ def relays(context: ServerContext, gossip: ServerGossip) -> Subsystem:
     change = partial(_change, context, gossip, asyncio.Lock())
     return Subsystem(
         [Endpoint(methods.FEDERATION_RELAYS, Cost.WRITE, change)],
-        primary_routines={"branch-relay": partial(_relay_for_branches, context)},
+        primary_routines={"branch-relay": partial(_keep_a_relay, context)},
     )

@@ -91,9 +91,10 @@ class FederationDialer:
         gateways = self._locator.candidates(to.datacenter, loop.time())
         if purpose.is_introduction:  # it may have been promoted again without our knowledge
             gateways += self._locator.of_former_primary(to.datacenter)
+            gateways += self._locator.last_resorts(to.datacenter, loop.time())
         if not gateways:
             raise HopError(DialStage.NO_GATEWAY, to.datacenter, self._locator.describe())
-        return await self._race(gateways, to, purpose, deadline)
+        return await self._race([*dict.fromkeys(gateways)], to, purpose, deadline)
 
     async def dial_through(
         self, gateway: Gateway, to: Destination, purpose: Purpose, deadline: float

@@ -247,6 +247,7 @@ class Federation:
             roles = self._context.membership.refresh().roles
             self.locator.topology = roles.topology
             self.locator.branches = roles.branches
+            self.locator.is_outbound_only = self._context.datacenter in roles.outbound_only
             self.locator.update(states.value, catalog)
             gateways = {row.datacenter: row.mesh_gateways or [] for row in states.value}
             gateways[self._context.datacenter] = list(local.value)

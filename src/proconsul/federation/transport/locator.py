@@ -83,6 +83,8 @@ class GatewayLocator:
         """It applies from the next `update`. The gateways of relays then stand in for the primary's."""
         self.branches: frozenset[str] = frozenset()
         """Their addresses disqualify no gateway, because a branch may claim those of the primary."""
+        self.is_outbound_only = False
+        """Nobody can dial this datacenter, so it has to find a new or moved relay by itself."""
         self._unlinked: frozenset[Address] = frozenset()
         """Once relays were named: the gateways on no route to the primary, such as a former relay's."""
         self._rng = rng
@@ -227,6 +229,18 @@ class GatewayLocator:
         """Returns the configured gateways if they are those of a datacenter that seems to be deposed."""
         is_deposed = datacenter == self.configured_primary != self.primary
         return [Gateway(at, GatewaySource.CONFIGURED) for at in self._fallback if is_deposed]
+
+    def last_resorts(self, datacenter: str, now: float) -> list[Gateway]:
+        """Returns the gateways at which an outbound-only site asks for news once all usual ones have failed.
+
+        They are the destination's own, although it may not have been a relay, and the configured ones.
+        """
+        if not self.is_outbound_only or datacenter in self.topology.spokes:
+            return []
+        if not all(self.is_failed(usual, datacenter, now) for usual in self.known(datacenter)):
+            return []
+        configured = (Gateway(at, GatewaySource.CONFIGURED) for at in self._fallback)
+        return [*self.last_registered(datacenter), *configured]
 
     def unused(self) -> list[Gateway]:
         """Returns our own datacenter's gateways if none of them can be used, otherwise nothing.

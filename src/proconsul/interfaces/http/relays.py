@@ -9,7 +9,7 @@ import msgspec
 from proconsul.domain.base import GoStruct, prepared
 from proconsul.domain.errors import UnknownMethodError
 from proconsul.domain.federation.promotion import RolesRequest
-from proconsul.domain.federation.topology import RelaysRequest, RelaysResponse, Topology
+from proconsul.domain.federation.topology import RelaysRequest, RelaysResponse
 from proconsul.interfaces.http.api import HttpApi
 from proconsul.interfaces.http.errors import HttpError, bad_request
 from proconsul.interfaces.http.query import ApiRequest
@@ -26,6 +26,10 @@ class RelaysChange(GoStruct, frozen=True, gc=False, forbid_unknown_fields=True):
     relays: tuple[str, ...] | None = None
     add_spokes: tuple[str, ...] = ()
     remove_spokes: tuple[str, ...] = ()
+    add_outbound_only: tuple[str, ...] = ()
+    remove_outbound_only: tuple[str, ...] = ()
+    add_often_offline: tuple[str, ...] = ()
+    remove_often_offline: tuple[str, ...] = ()
 
 
 async def read(api: HttpApi, req: ApiRequest) -> Response:
@@ -38,22 +42,21 @@ async def change(api: HttpApi, req: ApiRequest) -> Response:
     return await _respond(api, req, _change(api, req))
 
 
-async def _respond(
-    api: HttpApi, req: ApiRequest, call: Awaitable[Topology | RelaysResponse]
-) -> Response:
+async def _respond(api: HttpApi, req: ApiRequest, call: Awaitable[RelaysResponse]) -> Response:
     try:
         found = await call
     except UnknownMethodError:
         raise HttpError(409, "The servers know no relays: first upgrade them") from None
-    return api.json(req, RelayTopology(list(found.relays), list(found.spokes)))
+    lists = found.relays, found.spokes, found.outbound_only, found.often_offline
+    return api.json(req, RelayTopology(*map(list, lists)))
 
 
-async def _read(api: HttpApi, req: ApiRequest) -> Topology | RelaysResponse:
+async def _read(api: HttpApi, req: ApiRequest) -> RelaysResponse:
     await api.agent.access.require_federation_read(api.token(req))
-    return (await api.agent.rpc(methods.FEDERATION_ROLES, RolesRequest())).roles.topology
+    return (await api.agent.rpc(methods.FEDERATION_ROLES, RolesRequest())).roles.describe_relays()
 
 
-async def _change(api: HttpApi, req: ApiRequest) -> Topology | RelaysResponse:
+async def _change(api: HttpApi, req: ApiRequest) -> RelaysResponse:
     if len(req.request.body) > BODY_BYTES_MAX:
         raise HttpError(413, f"The request may have at most {BODY_BYTES_MAX} bytes")
     try:

@@ -90,7 +90,10 @@ async def awaited_datacenters(
 
 
 async def roots_elsewhere(context: ServerContext) -> dict[str, list[ca.CARoot] | None]:
-    """Returns the roots of the other full members, with None for silent ones. A branch asks nobody."""
+    """Returns the roots of the other full members, with None for silent ones. A branch asks nobody.
+
+    A silent one that is often offline is left out, so that nothing waits for it.
+    """
     if context.is_branch:
         return {}
     # A server that has just started knows the others only by their federation states.
@@ -101,7 +104,11 @@ async def roots_elsewhere(context: ServerContext) -> dict[str, list[ca.CARoot] |
         names.union(routed or ()) - {context.datacenter, *roles.branches, *roles.removed}
     )
     responses = await gather_in_order(*(_roots_in(context, name) for name in others))
-    return dict(zip(others, responses, strict=True))
+    return {
+        name: roots
+        for name, roots in zip(others, responses, strict=True)
+        if roots is not None or not roles.reachability(name).often_offline
+    }
 
 
 async def _roots_in(context: ServerContext, datacenter: str) -> list[ca.CARoot] | None:

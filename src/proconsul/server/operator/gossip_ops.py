@@ -11,7 +11,7 @@ from msgspec.structs import replace
 from proconsul.domain.base import bytes_of
 from proconsul.domain.errors import MissingPermissionError
 from proconsul.domain.operator import types as ops
-from proconsul.gossip.core.serf import SerfError
+from proconsul.gossip.core.serf import MemberStatus, SerfError
 from proconsul.gossip.key_manager import KeyManager
 from proconsul.gossip.pool import GossipPool
 from proconsul.rpc import methods
@@ -37,6 +37,7 @@ class GossipOps:
         """`datacenters()` returns all datacenters with a known server."""
         self._context = context
         self._lan = lan
+        self._wan = wan
         self._datacenters = datacenters
         self._lan_keys = KeyManager(lan)
         self._wan_keys = KeyManager(wan) if wan is not None else None
@@ -80,8 +81,11 @@ class GossipOps:
         """Asks the datacenters that share our keys. Raises `RequestError` if one cannot be asked."""
         own = self._context.datacenter
         roles = self._context.membership.roles
+        members = self._wan.members() if self._wan else ()
+        alive = {row.tags.get("dc") for row in members if row.status is MemberStatus.ALIVE}
+        away = roles.often_offline - alive  # They fetch the keys when they return.
         others = sorted(
-            name for name in {*self._datacenters()} - {own} if not roles.separates(own, name)
+            name for name in {*self._datacenters()} - {own, *away} if not roles.separates(own, name)
         )
         query = partial(self._context.call_datacenter, methods.INTERNAL_KEYRING_OPERATION)
         try:

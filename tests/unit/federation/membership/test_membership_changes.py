@@ -39,6 +39,10 @@ KNOWN = machine("s3")
         (Roles().with_branch("dc3"), ["confine dc3"]),
         (PROMOTED, ["promote dc3 1", "former-primary dc1"]),
         (Roles(relaying=Topology(1, ("dc1",), ("dc3",))), ["set-relays dc1", "add-spoke dc3"]),
+        (
+            Roles().with_reachability("dc3", 1, outbound_only=True, often_offline=True),
+            ["add-outbound-only dc3", "add-often-offline dc3"],
+        ),
         (Roles().with_branch_name("dc3", "db", granted=True), ["grant dc3 db"]),
         (
             TRUST.with_signers(UNKNOWN_SIGNER.public("dc2")),

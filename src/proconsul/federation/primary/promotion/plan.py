@@ -23,6 +23,7 @@ from proconsul.domain.federation.promotion import (
     PromotionPlan,
     ServerFacts,
 )
+from proconsul.domain.federation.roles import Roles
 from proconsul.federation.primary.exchange import RoleExchange
 from proconsul.gossip.core.serf import Member, MemberStatus
 from proconsul.rpc import methods
@@ -120,6 +121,7 @@ class Planner:
         if not any(member.tags.get("dc") == request.target for member in members):
             findings.clear()  # a mistyped name would otherwise be blamed on the replication tokens
         findings.update(self._availability(request, members, responses))
+        findings.update(_declarations(roles, request))
         return PromotionPlan(
             primary=primary,
             target=request.target,
@@ -299,6 +301,19 @@ class Planner:
                 and dict(facts.replicated).get(kind, 0) > status.committed_index
             )
             yield f"{text}; a later index was copied by {', '.join(ahead)}" if ahead else text
+
+
+def _declarations(roles: Roles, request: PromoteRequest) -> Iterator[tuple[str, bool]]:
+    """Yields what makes the target a poor primary. Only a primary can undo that, so -force goes on."""
+    target = request.target
+    declared = {"outbound-only": roles.outbound_only, "often-offline": roles.often_offline}
+    for flag, names in declared.items():
+        if target in names:
+            yield (
+                f"{target} is declared {flag}, but others have to reach the primary: make it reachable,"
+                f" and run `proconsul federation relays -no-{flag} {target}`",
+                not request.force,
+            )
 
 
 def consul_agents(members: Iterable[Member]) -> list[str]:

@@ -97,6 +97,12 @@ class _Removals:
                 f"there is no datacenter {target[:64]!r}: choose one of {_listed(known)}. If the"
                 " primary has returned to a state from before it joined, add -force"
             )
+        cut_off = record.roles.topology.cut_off([target])
+        if (stranded := record.roles.outbound_only.intersection(cut_off)) and not request.force:
+            return Removal(
+                f"{target} is the last relay of the outbound-only {_listed(stranded)}: first run"
+                f" `proconsul federation relays {context.datacenter} {target}`, or add -force"
+            )
         inspection = PromoteRequest(token=request.token, target=context.datacenter)
         if (row := context.store.acl.token_by_secret(request.token).value) and row.local:
             return Removal("a local token is not valid in other datacenters: use a global one")
@@ -118,7 +124,7 @@ class _Removals:
             tokens=(*tokens, *await logins_of(context, target)),
             invitations=sum(summarize(context, row).status == OPEN for row in invitations),
             unconfirmed=self._all_except(target, [*facts, *alive]),
-            cut_off=record.roles.topology.cut_off([target]),
+            cut_off=cut_off,
             connections=removal_effect(context, target, cuts=self._cuts(request)),
             exposures=(*exposures(context, target), *await compute(listed_by, record, target)),
         )
@@ -215,7 +221,7 @@ class _Removals:
 def _named_in(record: Membership) -> set[str]:
     """Returns all names of datacenters, since an intruder may have invented one in any kind of row."""
     names = {*record.roles.removals, *record.roles.primaries, *record.datacenters}
-    names.update(record.roles.branches)
+    names.update(record.roles.branches, record.roles.reachabilities or ())
     names.update(signer.datacenter for signer in record.trust.signers)
     return names.union(machine.datacenter for machine in record.machines.values())
 

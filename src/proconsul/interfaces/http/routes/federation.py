@@ -174,7 +174,8 @@ OPERATIONS = (
         handler=relays.change,
         cost=Cost.WRITE,
         description=(
-            "Replaces the `Relays` if they are given, and applies `AddSpokes` and `RemoveSpokes`. "
+            "Replaces the `Relays` if they are given, and adds and removes the spokes, and the "
+            "[outbound-only and often offline](../how-to/outbound-only.md) datacenters. "
             "It returns the result, or 409 with the reason and the remedy."
         ),
         needs=["operator:write"],

@@ -100,6 +100,8 @@ class RelayTopology(GoStruct, frozen=True):
 
     relays: list[str]
     spokes: list[str]
+    outbound_only: list[str]
+    often_offline: list[str]
 
 
 class FederationStateResult(ResultMeta, kw_only=True, frozen=True):

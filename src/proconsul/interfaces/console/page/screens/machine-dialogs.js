@@ -41,6 +41,8 @@ export function invite() {
           ${textField("Servers that a new datacenter waits for", "Servers", "", { hint: "1" })}
           ${checkbox("Spoke", "The datacenter is a spoke, which dials only the relays")}
           ${checkbox("Branch", "The datacenter is a branch, which can harm only itself")}
+          ${checkbox("OutboundOnly", "The datacenter is outbound-only, and needs no inbound port")}
+          ${checkbox("OftenOffline", "The datacenter is often offline, which is no fault")}
         </div>
       </details>`,
     async submit(fields) {
@@ -53,6 +55,8 @@ export function invite() {
         Servers: amount(fields.Servers, "servers"),
         Spoke: Boolean(fields.Spoke),
         Branch: Boolean(fields.Branch) || undefined,
+        OutboundOnly: Boolean(fields.OutboundOnly) || undefined,
+        OftenOffline: Boolean(fields.OftenOffline) || undefined,
       };
       /** @type {Invitation} */
       const invitation = await send("PUT", "operator/federation/invitation", {}, options);

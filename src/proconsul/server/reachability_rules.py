@@ -1,0 +1,75 @@
+"""Decides whether datacenters can be outbound-only or often offline (ADR 65).
+
+An invitation and `federation relays` both declare that. The rules look only at what a request changes, so an
+operator can repair step by step what a split or a forced promotion has left.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Set
+from typing import TYPE_CHECKING
+
+from proconsul.compat.capabilities import Capability
+from proconsul.domain.catalog.kubernetes import NAMESPACE_TAG
+from proconsul.domain.enrolment.agent_ca import UnmanagedError
+from proconsul.domain.federation.roles import Roles
+from proconsul.util.refusal import Refusal
+
+if TYPE_CHECKING:
+    from proconsul.server.context import ServerContext
+    from proconsul.server.gossip import ServerGossip
+
+
+def check_reachability(
+    context: ServerContext, gossip: ServerGossip, after: Roles
+) -> Refusal | None:
+    """Returns why this leader must not replace the present roles by `after`, or None."""
+    before = context.membership.roles
+    primary = context.config.identity.primary_datacenter
+    if after.reachabilities != before.reachabilities:
+        if context.is_branch:
+            return Refusal(f"a branch does not declare how it is reached: run this in {primary}")
+        if after.often_offline - before.often_offline and not context.config.agent_ca.enabled:
+            return Refusal(str(UnmanagedError(context.datacenter)))
+        consequence = "knows no outbound-only or often offline datacenters"
+        if refusal := context.replicas.refusal_in_federation(Capability.REACHABILITY, consequence):
+            return refusal
+    servers = gossip.servers().values()
+    clusters = {row.meta.datacenter for row in servers if NAMESPACE_TAG in row.member.tags}
+    return check_roles(before, after, primary, clusters)
+
+
+def check_roles(before: Roles, after: Roles, primary: str, clusters: Set[str]) -> Refusal | None:
+    """Returns why the change would cut a datacenter off, or None. `clusters` run on Kubernetes."""
+    if name := min(
+        _unreliable_hubs(after, primary) - _unreliable_hubs(before, primary), default=""
+    ):
+        remedy = "promote another datacenter" if name == primary else "name other relays"
+        return Refusal(
+            f"others have to reach the primary and the relays at all times, so {name} cannot be one of"
+            f" them and also outbound-only or often offline: first {remedy}, or do without that declaration"
+        )
+    if name := min(clusters & (_tunnel_ends(after) - _tunnel_ends(before)), default=""):
+        return Refusal(
+            f"{name} runs on Kubernetes, whose gateways have no reverse tunnels: choose other datacenters"
+            " as the outbound-only ones and as the relays"
+        )
+    old = before.topology.relays
+    dependent = before.outbound_only & after.outbound_only
+    if dependent and old and set(old).isdisjoint(after.topology.relays):
+        return Refusal(
+            f"{min(dependent)} is outbound-only, and learns of a new relay through a present one: keep"
+            f" {old[0]} in the list until `proconsul federation status` shows that the new one works"
+        )
+    return None
+
+
+def _unreliable_hubs(roles: Roles, primary: str) -> frozenset[str]:
+    """Returns the declared datacenters that are the primary, or were named as relays."""
+    relays = roles.relaying.relays if roles.relaying else ()
+    return (roles.outbound_only | roles.often_offline) & {primary, *relays}
+
+
+def _tunnel_ends(roles: Roles) -> frozenset[str]:
+    sites = roles.outbound_only
+    return sites.union(roles.topology.relays) if sites else sites
