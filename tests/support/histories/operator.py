@@ -18,6 +18,7 @@ from proconsul.domain.federation.remedies import (
     GIVEN_UP,
     GONE,
     NO_HELP,
+    NO_PORT,
     OLD_DISKS,
     SERVERS_MOVED,
     STILL_STRANDED,
@@ -285,7 +286,7 @@ class Operator:
             return False
         if step["Action"] == "restore-anew":
             return step["Datacenter"] in self._outdated
-        return step["Condition"] not in (GONE, GIVEN_UP, OLD_DISKS) and not (
+        return step["Condition"] not in (GONE, GIVEN_UP, OLD_DISKS, NO_PORT) and not (
             is_first and step["Condition"] == NO_HELP
         )
 

@@ -26,6 +26,7 @@ _PLACEHOLDERS = WAN_ADDRESS, LAN_ADDRESS, SECRET, SECRET_FILE, OUR_NAME, PEERING
 """The arguments that only the operator knows. `SECRET` and the token are printed by the preceding step."""
 
 # The conditions of a second attempt, and of giving up a machine or a datacenter.
+NO_PORT = "no port can be forwarded to it"
 NO_HELP = "that does not help"
 GONE = "it is gone for good"
 

@@ -19,6 +19,7 @@ from proconsul.domain.federation.gateway_banner import Banner
 from proconsul.domain.federation.remedies import (
     LAN_ADDRESS,
     NO_HELP,
+    NO_PORT,
     SECRET_FILE,
     WAN_ADDRESS,
     Action,
@@ -227,7 +228,7 @@ class GatewayGroup(Struct, frozen=True):
         remedy = self.remedies(suspects, caller)
         if self.is_managed and not is_hub:
             declare = run("", "federation", "relays", "-outbound-only", self.datacenter)
-            remedy += provided("no port can be forwarded to it", declare)
+            remedy += provided(NO_PORT, declare)
         return Failure.at(
             DialStage.SNI,
             routes.UNREACHABLE_FROM_OUTSIDE,
