@@ -50,14 +50,14 @@ class Link:
         self._fill_pool()
 
     def name_relays(self, *names: str) -> None:
-        """Returns when the gateways of both ends have checked all their routes."""
+        """Returns when the gateways of both ends have checked their routes, except for the last."""
         self.mesh.primary.execute(calls.federation.set_relays(relays=names))
 
         def check() -> None:
             for here, there in BOTH_WAYS:
                 pattern = rf"^cluster\.(server\.)?{there}\..*health_check\.healthy"
                 stat = partial(cluster_stat, self.world, self.world.gateways(here)[0])
-                if (healthy := stat(pattern)) != 2 * (1 + len(names)) or stat("warming_clusters"):
+                if (healthy := stat(pattern)) != 2 * len(names) or stat("warming_clusters"):
                     raise Missing(f"{here} has {healthy} routes for servers and services")
 
         until(check, "the gateways follow the setting")
@@ -91,6 +91,12 @@ class Link:
             assert until(partial(self._is_relayed, relay, kind), kind), kind
 
     def returns(self, relay: str, kinds: tuple[str, ...] = ALL) -> None:
+        """Waits until all traffic takes the direct link again."""
+        self.avoids(relay, kinds)
+        for here, there in BOTH_WAYS:
+            wait_for_route(self.world, here, there, there)
+
+    def avoids(self, relay: str, kinds: tuple[str, ...] = ALL) -> None:
         """Measures from now until each kind of traffic avoids the relay."""
         began = time.monotonic()
         times: dict[str, float] = {}
@@ -102,10 +108,8 @@ class Link:
             if len(times) < len(kinds):
                 raise Missing(f"only {list(times)} do")
 
-        until(check, "all take the direct link", interval_s=0.5)
-        _report("direct again", times, RETURN_S)
-        for here, there in BOTH_WAYS:
-            wait_for_route(self.world, here, there, there)
+        until(check, f"all avoid {relay}", interval_s=0.5)
+        _report("first choice again", times, RETURN_S)
 
     @contextmanager
     def open_connection(self) -> Iterator[Callable[[], None]]:

@@ -16,7 +16,7 @@ from proconsul.dev import netns
 from proconsul.dev.detour_proof import wait_for_route
 from proconsul.dev.waiting import Missing, until
 from proconsul.testing.worlds import AclSpec, DatacenterSpec, WanLink, Worlds, WorldSpec, world_spec
-from tests.e2e.detours import BOTH_WAYS, CALLS, ONE_WAY, Link
+from tests.e2e.detours import ALL, BOTH_WAYS, CALLS, ONE_WAY, Link
 from tests.e2e.e2e_support import cluster_stat, command, measured
 from tests.e2e.mesh_cases import becomes
 from tests.e2e.nearest_deployment import PORTS, Deployment
@@ -105,6 +105,29 @@ def test_the_second_relay_takes_over_from_the_first(worlds: Worlds) -> None:
                 for host in hosts_of(world, "dc3"):
                     world.kill_host(host)
                 link.detours("dc4")
+
+
+@pytest.mark.soak
+@pytest.mark.timeout(900)
+def test_a_spoke_gets_around_each_fault_on_either_side_of_its_first_relay(worlds: Worlds) -> None:
+    faults = {
+        "all packets": [],
+        "new connections": ["-p", "tcp", "--syn"],
+        "large packets": ["-m", "length", "--length", "1401:65535"],
+    }
+    with worlds(world_spec(4, acl=AclSpec())) as world:
+        link = Link(world)
+        link.name_relays("dc3", "dc4")
+        link.mesh.primary.execute(calls.federation.set_relays(add_spokes=["dc2"]))
+        wait_for_route(world, "dc2", "dc1", "dc3")
+        for name, match in faults.items():
+            for direction in (("dc3", "dc1"), ("dc2", "dc3")):
+                print(f"[measured] {' to '.join(direction)} drops {name}")
+                link.avoids("dc4")
+                netns.run([*link.network.cut_link_command(*direction, on=True), *match])
+                # The other kinds go on using their established connections.
+                link.detours("dc4", ("tcp",) if name == "new connections" else ALL)
+                netns.run([*link.network.cut_link_command(*direction, on=False), *match])
 
 
 @pytest.mark.soak

@@ -22,8 +22,8 @@ from proconsul.domain.mesh.gateways import GatewayService, IndexedGatewayService
 from proconsul.domain.mesh.intentions.entries import intentions_of
 from proconsul.domain.mesh.intentions.types import IndexedIntentionMatches
 from proconsul.federation.transport.routes import is_refused
+from proconsul.mesh.envoy.link_checks import CHECK_INTERVAL_S
 from proconsul.mesh.envoy.names import source_hint
-from proconsul.mesh.envoy.relays import CHECK_INTERVAL_S
 from proconsul.mesh.proxycfg.host import HostMonitor
 from proconsul.rpc import methods
 from tests.interop.envoy_support import Client

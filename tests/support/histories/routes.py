@@ -111,11 +111,17 @@ class Routes:
         works = self._federation.has_link
         with suppress(AssertionError):
             setting = Setting.of(self._federation.server())
-        return all(
-            (setting.is_direct(a, b) and works(a, b))
-            or any(works(a, by) and works(by, b) for by in {*setting.relays} & {*names} - {a, b})
-            for a, b in permutations(names, 2)
-        )
+        relays = [name for name in setting.relays if name in names]
+
+        def has_route(a: str, b: str) -> bool:
+            if setting.is_direct(a, b):
+                return works(a, b) or any(
+                    works(a, by) and works(by, b) for by in {*relays} - {a, b}
+                )
+            first = next((by for by in relays if works(a, by)), None)
+            return first is not None and has_route(first, b)
+
+        return all(has_route(a, b) for a, b in permutations(names, 2))
 
     # -- invariants
 
@@ -138,7 +144,8 @@ class Routes:
         """
         for trail in self._federation.network.trails:
             assert len({*trail.gateways}) == len(trail.gateways), f"a loop: {trail}"
-            assert trail.transits <= 1, f"more than one transit: {trail}"
+            # The first relay removes at most two PROXY headers, and the second removes one.
+            assert trail.transits <= 3, f"more than two relays: {trail}"
             configured = {trail.gateways[0].datacenter}
             if (trail.origin, trail.gateways[0]) not in self.given_by_via:
                 configured &= self._federation.open_to_servers

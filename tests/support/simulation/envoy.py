@@ -217,44 +217,49 @@ class Envoy:
             return b""
         if "tcp_proxy" not in filters:
             return rules.response(filters)
-        cluster = name if "sni_cluster" in filters else filters["tcp_proxy"].cluster
+        cluster = self._member(name if "sni_cluster" in filters else filters["tcp_proxy"].cluster)
         self._picks[cluster] += 1
-        address, is_marked = self._pick(cluster, self._picks[cluster])
-        return self._ask(address, marks + is_marked, name, trail)
+        address, added = self._pick(cluster, self._picks[cluster])
+        return self._ask(address, marks + added, name, trail)
 
-    def _pick(self, name: str, turn: int, attempt: int = 0) -> tuple[Address, bool]:
-        """Returns an endpoint of a cluster, and whether it gets a PROXY header."""
+    def _member(self, name: str) -> str:
+        """Returns the first member of an aggregate whose checks do not all fail, or else `name`."""
+        kind = self._get(CLUSTER, name).cluster_type
+        if not kind.name.endswith(".aggregate"):
+            return name
+        members = rules.settings(kind).clusters
+        return next(m for m in members if m not in self._checked or self._checked[m].healthy())
+
+    def _pick(self, name: str, turn: int, attempt: int = 0) -> tuple[Address, int]:
+        """Returns an endpoint of a cluster, and the number of PROXY headers that it gets."""
         if checked := self._checked.get(name):
             endpoints = checked.usable()
         else:
             cluster = self._get(CLUSTER, name)
             assignment = self._assignment(cluster)
-            endpoints = [(at, False) for at in rules.usable(assignment)]
+            endpoints = [(at, 0) for at in rules.usable(assignment)]
             if relays := rules.relays(cluster, assignment):  # Envoy ejects one that fails.
-                endpoints = [(relays[attempt % len(relays)], True)]
+                endpoints = [relays[attempt % len(relays)]]
         if not endpoints:
             raise StreamError(f"{name}: no endpoints")
         return endpoints[turn % len(endpoints)]
 
-    async def _connect(self, name: str, proxy: Any, trail: Trail) -> Any:
-        cluster = self._get(CLUSTER, name)
+    async def _connect(self, target: str, proxy: Any, trail: Trail) -> Any:
         problem = ""
-        # The first member of an aggregate is the best healthy one.
-        if cluster.HasField("cluster_type"):
-            return await self._connect(
-                rules.settings(cluster.cluster_type).clusters[0], proxy, trail
-            )
+        name = self._member(target)
         self._picks[name] = first = self._picks[name] + 1
         for attempt in range(proxy.max_connect_attempts.value or 1):
+            name = self._member(target)
+            cluster = self._get(CLUSTER, name)
             deadline = self._process.time() + cluster.connect_timeout.ToMilliseconds() / 1000
-            address, is_marked = self._pick(name, first + attempt, attempt)
+            address, marks = self._pick(name, first + attempt, attempt)
             try:
                 stream = await tcp.connect(address, deadline)
                 stream.transport.peer.trail = trail
                 if checked := self._checked.get(name):
                     checked.track(address, stream)
-                if is_marked:
-                    stream.write_nowait(MARK)
+                if marks:
+                    stream.write_nowait(MARK * marks)
                 if cluster.HasField("transport_socket"):
                     stream, _ = await self._secure(stream, cluster.transport_socket, accepts=False)
                 return stream

@@ -21,8 +21,9 @@ log = logging.getLogger("proconsul.simulation.envoy")
 @dataclass
 class _Endpoint:
     address: Address
+    is_checked: bool
     priority: int = 0
-    is_marked: bool = False
+    marks: int = 0
     is_listed: bool = True
     is_listed_healthy: bool = True
     passes: bool | None = None
@@ -48,15 +49,8 @@ class CheckedCluster:
         parts = (bytes.fromhex(part.text) for part in check.tcp_health_check.receive)
         self._expected = re.compile(b".*".join(map(re.escape, parts)), re.DOTALL)
         self._thresholds = check.unhealthy_threshold.value, check.healthy_threshold.value
-        durations = (
-            check.timeout,
-            check.interval,
-            check.unhealthy_edge_interval,
-            check.healthy_edge_interval,
-        )
-        self._timeout_s, self._interval_s, *self._edges_s = (
-            duration.ToMilliseconds() / 1000 for duration in durations
-        )
+        self._settings = check
+        self._has_traffic = False
         self._trail = Trail(process.host, self._name, (process.host,))
         self._endpoints: dict[Address, _Endpoint] = {}
 
@@ -66,12 +60,17 @@ class CheckedCluster:
             endpoint.is_listed = False
         for group in assignment.endpoints:
             for row in group.lb_endpoints:
-                if (address := rules.address(row.endpoint)) not in self._endpoints:
-                    self._endpoints[address] = _Endpoint(address)
-                    self._process.call_soon(self._check, self._endpoints[address])
-                endpoint = self._endpoints[address]
+                address = rules.address(row.endpoint)
+                is_checked = not row.endpoint.health_check_config.disable_active_health_check
+                endpoint = self._endpoints.get(address)
+                if endpoint is None or endpoint.is_checked != is_checked:
+                    endpoint = self._endpoints[address] = _Endpoint(address, is_checked)
+                    if is_checked:
+                        self._process.call_soon(self._check, endpoint)
+                    else:
+                        endpoint.passes = True
                 endpoint.priority = group.priority
-                endpoint.is_marked = rules.gets_mark(self.cluster, row)
+                endpoint.marks = rules.marks(self.cluster, row)
                 endpoint.is_listed = True
                 endpoint.is_listed_healthy = row.health_status != UNHEALTHY
         self._prune()
@@ -87,25 +86,30 @@ class CheckedCluster:
     def stop(self) -> None:
         self._endpoints.clear()
 
-    def usable(self) -> list[tuple[Address, bool]]:
-        """Returns the healthy endpoints of the first priority that has some, and whether each gets a mark."""
-        healthy = [row for row in self._endpoints.values() if row.passes and row.is_listed_healthy]
+    def healthy(self) -> list[_Endpoint]:
+        return [row for row in self._endpoints.values() if row.passes and row.is_listed_healthy]
+
+    def usable(self) -> list[tuple[Address, int]]:
+        """Returns the healthy endpoints of the first priority that has some, with their numbers of marks."""
+        healthy = self.healthy()
         if not healthy and self._may_panic:
-            return [(row.address, row.is_marked) for row in self._endpoints.values()]
+            return [(row.address, row.marks) for row in self._endpoints.values()]
         first = min((row.priority for row in healthy), default=0)
-        return [(row.address, row.is_marked) for row in healthy if row.priority == first]
+        return [(row.address, row.marks) for row in healthy if row.priority == first]
 
     def track(self, address: Address, stream: Any) -> None:
         """Notes a connection, so that failed checks can close it."""
+        self._has_traffic = True
         endpoint = self._endpoints.get(address)
         if endpoint and self.cluster.close_connections_on_host_health_failure:
             endpoint.streams[stream] = None
             stream.on_lost = lambda: endpoint.streams.pop(stream)
 
     def _check(self, endpoint: _Endpoint) -> None:
-        response = self._ask(endpoint.address, endpoint.is_marked, self._name, self._trail)
+        response = self._ask(endpoint.address, endpoint.marks, self._name, self._trail)
         passes = bool(self._expected.search(response or b""))
-        taken_s = self._timeout_s if response is None else 4 * WAN_DELAY_S
+        timeout_s = self._settings.timeout.ToMilliseconds() / 1000
+        taken_s = timeout_s if response is None else 4 * WAN_DELAY_S
         if passes and endpoint.passes is None:  # It stands in for the warming of a new cluster.
             taken_s = 0
         self._process.call_later(taken_s, self._record, endpoint, passes)
@@ -121,5 +125,16 @@ class CheckedCluster:
             for stream in () if passes else list(endpoint.streams):
                 stream.abort()
             self._prune()
-        pause_s = self._edges_s[passes] if endpoint.streak else self._interval_s
-        self._process.call_later(pause_s, self._check, endpoint)
+        self._process.call_later(self._pause_s(endpoint, passes), self._check, endpoint)
+
+    def _pause_s(self, endpoint: _Endpoint, passes: bool) -> float:
+        """Returns the first of the applicable intervals that is set."""
+        check = self._settings
+        if not self._has_traffic:
+            first = check.no_traffic_healthy_interval if passes else check.no_traffic_interval
+            intervals = [first, check.no_traffic_interval]
+        elif endpoint.streak:
+            intervals = [check.healthy_edge_interval if passes else check.unhealthy_edge_interval]
+        else:
+            intervals = [check.interval if passes else check.unhealthy_interval, check.interval]
+        return next(filter(None, (interval.ToMilliseconds() for interval in intervals))) / 1000

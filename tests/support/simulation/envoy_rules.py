@@ -85,19 +85,25 @@ def expects_mark(listener: Any) -> bool:
     return any(entry.name.endswith(".proxy_protocol") for entry in listener.listener_filters)
 
 
-def gets_mark(cluster: Any, endpoint: Any) -> bool:
-    """Returns True if connections to this endpoint begin with a PROXY header."""
+def marks(cluster: Any, endpoint: Any) -> int:
+    """Returns the number of PROXY headers with which connections to this endpoint begin."""
     own = dict(endpoint.metadata.filter_metadata.get("envoy.transport_socket_match") or {})
     for entry in cluster.transport_socket_matches:
         if dict(entry.match).items() <= own.items():
-            return entry.transport_socket.name.endswith(".upstream_proxy_protocol")
-    return False
+            return _headers(entry.transport_socket)
+    return 0
 
 
-def relays(cluster: Any, assignment: Any) -> list[Address]:
-    """Returns the endpoints that get a PROXY header, in the order of their priorities."""
+def _headers(socket: Any) -> int:
+    if not socket.name.endswith(".upstream_proxy_protocol"):
+        return 0
+    return 1 + _headers(settings(socket).transport_socket)
+
+
+def relays(cluster: Any, assignment: Any) -> list[tuple[Address, int]]:
+    """Returns the endpoints that get PROXY headers, and how many, in the order of their priorities."""
     rows = (row for group in assignment.endpoints for row in group.lb_endpoints)
-    return [address(row.endpoint) for row in rows if gets_mark(cluster, row)]
+    return [(address(row.endpoint), count) for row in rows if (count := marks(cluster, row))]
 
 
 def response(filters: dict[str, Any]) -> bytes:

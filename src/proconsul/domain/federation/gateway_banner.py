@@ -23,6 +23,8 @@ ROUTE_NODE = f"route.{BANNER_NODE}"
 """With relays, a gateway routes it like a server's name. A relay answers it with `RELAY_PREFIX` and its
 datacenter, so the caller learns the route that Envoy has chosen. Either text may come as the `Server` header
 of an HTTP response."""
+ONWARD_PROTOCOL = "proconsul-onward"
+"""With this ALPN name, a relay that may choose a second relay passes `ROUTE_NODE` on to its own next hop."""
 ADMITTED = "caller admitted"
 PADDED_PROTOCOL = "proconsul-padded"
 """With this ALPN name, a gateway pads its banner before the end of the line. Older gateways ignore it."""
@@ -55,19 +57,21 @@ def banner_node_at(host: str, port: int) -> str:
     return f"{label}.{BANNER_NODE}"
 
 
-def client_hello(name: str, *, is_padded: bool = False) -> bytes:
+def client_hello(name: str, *, is_padded: bool = False, protocol: str = "") -> bytes:
     """Returns the smallest ClientHello that asks for a name (RFC 5246, 7.4.1.2; RFC 6066, 3).
 
     It has no random bytes, because it is a part of Envoy's configuration, and no handshake follows.
-    With `is_padded`, it is large (RFC 7685), and asks for a large banner.
+    With `is_padded`, it is large (RFC 7685), and asks for a large banner. Otherwise it offers
+    `protocol` by ALPN, if that is set.
     """
 
     def vector(length_bytes: int, data: bytes) -> bytes:
         return len(data).to_bytes(length_bytes) + data
 
     extensions = b"\0\0" + vector(2, vector(2, b"\0" + vector(2, name.encode())))
+    if offered := PADDED_PROTOCOL if is_padded else protocol:
+        extensions += b"\0\x10" + vector(2, vector(2, vector(1, offered.encode())))
     if is_padded:
-        extensions += b"\0\x10" + vector(2, vector(2, vector(1, PADDED_PROTOCOL.encode())))
         extensions += b"\0\x15" + vector(2, bytes(PADDING_BYTES))
     session = vector(1, b"")
     suites = vector(2, b"\xc0\x2b")

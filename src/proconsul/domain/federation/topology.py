@@ -12,7 +12,7 @@ from proconsul.domain.base import GoStruct
 from proconsul.domain.options import WriteRequest
 
 RELAYS_MAX = 8
-"""Each relay adds health checks for every pair of datacenters."""
+"""Each relay adds health checks for every pair of datacenters that has a direct link."""
 
 
 class Topology(Struct, frozen=True, order=True):

@@ -20,7 +20,6 @@ from proconsul.domain.error_decoder import is_error
 from proconsul.domain.errors import AccessDeniedError
 from proconsul.domain.federation.gateway_banner import (
     BANNER_NODE,
-    ROUTE_NODE,
     Banner,
     GatewayAdmission,
     banner_node_at,
@@ -34,7 +33,7 @@ from proconsul.federation.status.reports import Peer
 from proconsul.federation.status.vantage import Vantage
 from proconsul.federation.transport.dialer import TlsConnect
 from proconsul.federation.transport.locator import Gateway, GatewaySource
-from proconsul.federation.transport.routes import is_refused, read_banner
+from proconsul.federation.transport.routes import is_refused, read_banner, trace_route
 from proconsul.net.stream import PeerInfo, PushStream
 from proconsul.rpc import methods
 from proconsul.rpc.caller import RpcCaller
@@ -226,18 +225,18 @@ class FederationProber:
             return None
 
     async def route_banners(self, gateways: Sequence[Gateway], datacenter: str) -> list[str]:
-        """Returns the response of the next hop that each of our gateways has chosen, or ""."""
-        calls = [self._read(gateway, datacenter, ROUTE_NODE) for gateway in gateways]
+        """Returns the response that names the route of each of our gateways, or ""."""
+        calls = [trace_route(partial(self._read, gateway, datacenter)) for gateway in gateways]
         return await run_concurrently("federation-status", calls)
 
-    async def _read(self, gateway: Gateway, datacenter: str, node: str) -> str:
+    async def _read(self, gateway: Gateway, datacenter: str, node: str, protocol: str = "") -> str:
         async with self._slots:
             until = self._until(
                 min(PROBE_S, 2 * self._timeout_s(datacenter))
             )  # it decides the cause
             try:
                 name = server_name(datacenter, self._domain, node)
-                return await read_banner(gateway.address, name, until)
+                return await read_banner(gateway.address, name, until, protocol)
             except (ProconsulError, OSError, ValueError):
                 return ""
 

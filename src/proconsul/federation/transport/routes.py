@@ -8,13 +8,14 @@ from __future__ import annotations
 
 import asyncio
 import logging
-from collections.abc import Callable
+from collections.abc import Awaitable, Callable
 from contextlib import suppress
 
 from proconsul.domain.federation.gateway_banner import (
     ADMITTED,
     BANNER_NODE,
     BANNER_PREFIX,
+    ONWARD_PROTOCOL,
     RELAY_PREFIX,
     ROUTE_NODE,
     GatewayAdmission,
@@ -35,12 +36,12 @@ INTERVAL_S = 2.0
 TIMEOUT_S = 3.0
 
 
-async def read_banner(gateway: Address, name: str, deadline: float) -> str:
+async def read_banner(gateway: Address, name: str, deadline: float, protocol: str = "") -> str:
     """Returns a gateway's own response to a server name. Raises `ProconsulError`, `OSError`, `ValueError`."""
     async with asyncio.timeout_at(deadline):
         stream = await tcp.connect(gateway, deadline)
         try:
-            await stream.write(client_hello(name))
+            await stream.write(client_hello(name, protocol=protocol))
             return bytes(await stream.read()).decode()
         finally:
             stream.abort()
@@ -60,16 +61,44 @@ async def is_refused(gateway: Address, role: GatewayAdmission, deadline: float) 
 async def next_hop(
     gateway: Address, datacenter: str, domain: str, topology: Topology, deadline: float
 ) -> str:
-    """Returns the datacenter that a local gateway dials for `datacenter` now: that one, a relay, or ""."""
-    with suppress(ProconsulError, OSError, ValueError):
-        banner = await read_banner(gateway, server_name(datacenter, domain, ROUTE_NODE), deadline)
-        return parse_hop(banner, datacenter, topology)
-    return ""
+    """Returns how a local gateway reaches `datacenter` now: that name if directly, the last relay, or "".
+
+    Each of up to three probes gets as much time as is now left until `deadline`.
+    """
+    clock = asyncio.get_running_loop().time
+    timeout_s = deadline - clock()
+
+    async def read(node: str, protocol: str) -> str:
+        with suppress(ProconsulError, OSError, ValueError):
+            name = server_name(datacenter, domain, node)
+            return await read_banner(gateway, name, clock() + timeout_s, protocol)
+        return ""
+
+    return parse_hop(await trace_route(read), datacenter, topology)
+
+
+async def trace_route(read: Callable[[str, str], Awaitable[str]]) -> str:
+    """Returns the response to `ROUTE_NODE` of a route's last relay, or of the destination if it has none.
+
+    Envoy does not check its last route, so this returns "" unless the destination responds, too.
+    `read(node, protocol)` returns the response to a name in the destination, or "".
+    """
+    first = await read(ROUTE_NODE, "")
+    if not _banner_text(first).startswith(RELAY_PREFIX):
+        return first
+    onward = await read(ROUTE_NODE, ONWARD_PROTOCOL)
+    if _banner_text(onward).startswith(BANNER_PREFIX):
+        return first
+    return onward if onward and await read(BANNER_NODE, "") else ""
+
+
+def _banner_text(response: str) -> str:
+    return response.rpartition("\r\nserver: ")[2].partition("\r\n")[0]
 
 
 def parse_hop(banner: str, datacenter: str, topology: Topology) -> str:
     """Returns the datacenter that has sent this response to the `ROUTE_NODE` of `datacenter`, or ""."""
-    text = banner.rpartition("\r\nserver: ")[2].partition("\r\n")[0]
+    text = _banner_text(banner)
     if text.startswith(BANNER_PREFIX):
         return datacenter
     return relay if (relay := text.removeprefix(RELAY_PREFIX)) in topology.relays else ""

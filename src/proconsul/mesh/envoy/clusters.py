@@ -2,22 +2,25 @@
 
 Follows the reference's agent/xds/{clusters,endpoints}.go, and adds what it lacks. There, one gateway or
 server that swallows packets can stop the others. Here, an address that accepts no connection is ejected,
-and pooled connections are renewed (ADR 50). Only `relays` adds active health checks, because they open
+and pooled connections are renewed (ADR 50). Only `link_checks` adds active health checks, because they open
 connections across the WAN all the time.
 """
 
 from __future__ import annotations
 
 import math
+from collections.abc import Sequence
 
 from envoy.config.cluster.v3 import circuit_breaker_pb2, outlier_detection_pb2
 from envoy.config.cluster.v3.cluster_pb2 import Cluster
 from envoy.config.core.v3 import address_pb2, base_pb2, socket_option_pb2
+from envoy.extensions.clusters.aggregate.v3 import cluster_pb2 as aggregate_pb2
 from envoy.extensions.upstreams.http.v3 import http_protocol_options_pb2
 from google.protobuf.duration_pb2 import Duration
 from google.protobuf.wrappers_pb2 import BoolValue, UInt32Value
 
 from proconsul.domain.mesh.discovery_chain.graph import HTTP_PROTOCOLS
+from proconsul.mesh.envoy.assembly import Part
 from proconsul.mesh.envoy.endpoints import ClusterEndpoint, Priority, assignment
 from proconsul.mesh.envoy.resources import FROM_AGENT, XdsResource, pack
 from proconsul.mesh.envoy.settings import Settings
@@ -173,6 +176,28 @@ def with_endpoints(
     source.CopyFrom(FROM_AGENT)
     source.initial_fetch_timeout.CopyFrom(duration(wait_s))
     return [XdsResource.of(cluster.name, cluster), endpoints]
+
+
+def with_inline_endpoints(cluster: Cluster, priorities: tuple[Priority, ...]) -> XdsResource:
+    """Returns a cluster that contains its endpoints, so that Envoy does not wait for them."""
+    endpoints, has_names = assignment(cluster.name, priorities)
+    cluster.load_assignment.MergeFromString(endpoints.body)
+    if has_names:
+        _resolve_by_dns(cluster)
+    return XdsResource.of(cluster.name, cluster)
+
+
+def aggregate(name: str, members: Sequence[str]) -> Part:
+    """Yields the cluster that leads to the first member that has a usable endpoint."""
+    cluster = Cluster(
+        name=name,
+        lb_policy=Cluster.CLUSTER_PROVIDED,
+        circuit_breakers=circuit_breakers(),
+        common_lb_config={"healthy_panic_threshold": {"value": 0}},
+    )
+    cluster.cluster_type.name = "envoy.clusters.aggregate"
+    cluster.cluster_type.typed_config.CopyFrom(pack(aggregate_pb2.ClusterConfig(clusters=members)))
+    yield XdsResource.of(name, cluster)
 
 
 def local_cluster(

@@ -40,6 +40,8 @@ class Priority(Struct, frozen=True):
     """If it is set, Envoy counts the HTTP responses of these endpoints under this name, too."""
     is_relay: bool = False
     """True for the gateways of a relay, whose metadata then match `RELAY_MATCH`."""
+    skips_checks: bool = False
+    """True if the cluster's active health checks leave these endpoints out."""
 
 
 def preferring_healthy(endpoints: tuple[ClusterEndpoint, ...]) -> Priority:
@@ -77,6 +79,8 @@ def assignment(cluster: str, priorities: tuple[Priority, ...]) -> tuple[XdsResou
         members[number].append(member)
         if endpoint.name:
             members[number][-1].endpoint.hostname = endpoint.name
+        if priorities[number].skips_checks:
+            members[number][-1].endpoint.health_check_config.disable_active_health_check = True
         if priorities[number].is_relay:
             members[number][-1].metadata.filter_metadata["envoy.transport_socket_match"].update(
                 RELAY_MATCH

@@ -19,14 +19,12 @@ from proconsul.domain.federation.gateway_banner import (
     ADMITTED,
     BANNER_NODE,
     PADDED_PROTOCOL,
-    PADDING_BYTES,
-    RELAY_PREFIX,
     ROUTE_NODE,
     GatewayAdmission,
     banner_node_at,
 )
 from proconsul.domain.federation.server_names import LOCAL_PROTOCOLS
-from proconsul.mesh.envoy import clusters, listeners, relays
+from proconsul.mesh.envoy import clusters, link_checks, listeners, relays
 from proconsul.mesh.envoy.assembly import Assembly, Part
 from proconsul.mesh.envoy.endpoints import ClusterEndpoint, Priority
 from proconsul.mesh.envoy.leases import Leases, set_leases
@@ -34,6 +32,7 @@ from proconsul.mesh.envoy.listeners import Bind
 from proconsul.mesh.envoy.resources import encode
 from proconsul.mesh.envoy.settings import Settings
 from proconsul.mesh.envoy.source_filters import Sources, guarded, source_filter
+from proconsul.mesh.envoy.uplinks import Uplink
 
 PROXY_CALLERS = "mesh_gateway.datacenters.proxies"
 SERVER_CALLERS = "mesh_gateway.datacenters.servers"
@@ -53,16 +52,16 @@ class GatewayRoute:
     has_banners: bool = False
     """True if the endpoints are gateways that can be asked for their banners one by one."""
     detours: tuple[Priority, ...] = ()
-    """If there are any, they replace `endpoints`, which may be their first."""
+    """If there are any, they replace `endpoints`, which may be their first. Only that may be empty."""
     check_name: str = ""
     """With relays: the server name by which Envoy checks the route."""
     has_transit: bool = False
     round_trip_ms: int = 0
     """The step for the slowest of the routes there."""
     direct_check_name: str = ""
-    """Without `detours`: the server name by which Envoy checks each of several gateways."""
-    has_checks: bool = True
-    """Without checks, Envoy takes the next detour only if it cannot connect."""
+    """With only a direct link: the server name by which Envoy checks each of several gateways."""
+    uplink: Uplink | None = None
+    """If it is set, it replaces `detours`, none of which is a direct link."""
 
     @property
     def is_public(self) -> bool:
@@ -92,43 +91,24 @@ def checked_priority(
     return Priority(gateways, datacenter, is_relay=is_relay)
 
 
-def transit_resources(
-    datacenter: str, binds: Sequence[Bind], routes: Sequence[GatewayRoute], is_dns_logical: bool
-) -> Part:
-    """Yields what a relay needs. Its clusters have no detours, which is what prevents loops."""
-    chains = []
-    for route in routes:
-        name = f"{relays.TRANSIT}~{route.cluster}"
-        cluster = clusters.new_cluster(name, route.connect_timeout_s, for_servers=route.for_servers)
-        _add_checks(cluster, route, is_transit=True)
-        yield from clusters.with_endpoints(
-            cluster, (checked_priority(route.endpoints),), is_dns_logical=is_dns_logical
-        )
-        chains.append(
-            _chain(name, route.server_names, relays.transit_limit(name), _forward(route, name))
-        )
-        chains.append(_chain(route.check_name, [route.check_name], _forward_check(name)))
-    if names := [f"{ROUTE_NODE}.{route.cluster}" for route in routes if route.for_servers]:
-        chains.append(_chain("route", names, relays.reliable_banner(RELAY_PREFIX + datacenter)))
-    yield from relays.transit_listener(binds, chains)
-
-
 def route_clusters(
     route: GatewayRoute, is_dns_logical: bool, limits: Mapping[str, int] | None
 ) -> Part:
     """Yields the route's cluster, and one for the banner of each of its gateways."""
+    if route.uplink:
+        yield from clusters.aggregate(route.cluster, route.uplink.members)
+        return
     cluster = clusters.new_cluster(
         route.cluster, route.connect_timeout_s, for_servers=route.for_servers
     )
     if not route.for_servers:
         clusters.set_limits(cluster, Settings(limits))
-    if route.has_checks and route.detours:
-        _add_checks(cluster, route, is_transit=False)
-    elif route.has_checks and route.direct_check_name:
-        relays.check_gateways(cluster, route.direct_check_name, route.round_trip_ms)
+    _add_checks(cluster, route)
     if route.is_remote:
         relays.mark_detours(cluster)
-    priorities = route.detours or (Priority(route.endpoints),)
+    *earlier, last = route.detours or (Priority(route.endpoints),)
+    # Nothing could replace the last route, so its checks would decide nothing.
+    priorities = *earlier, structs.replace(last, skips_checks=bool(earlier))
     yield from clusters.with_endpoints(cluster, priorities, is_dns_logical=is_dns_logical)
     addresses = {
         ((row.name or row.host).lower(), row.port): row.host.lower()
@@ -143,17 +123,19 @@ def route_clusters(
             )
 
 
-def _add_checks(cluster: Cluster, route: GatewayRoute, *, is_transit: bool) -> None:
-    """Checks are padded only if there is another route, because that multiplies their traffic."""
-    relays.check_routes(
-        cluster,
-        route.check_name,
-        route.round_trip_ms,
-        is_binding=is_transit or route.for_servers,
-        is_padded=not is_transit and len(route.detours) > 1,
-    )
-    # Servers reconnect by the detour. A service's connection cannot move, but may outlast the outage.
-    cluster.close_connections_on_host_health_failure = route.for_servers
+def _add_checks(cluster: Cluster, route: GatewayRoute) -> None:
+    if len(route.detours) > 1:
+        link_checks.check_routes(
+            cluster, route.check_name, route.round_trip_ms, for_servers=route.for_servers
+        )
+        if route.for_servers or route.has_transit:
+            link_checks.make_binding(cluster)
+    elif route.is_public:
+        link_checks.check_addresses(
+            cluster, route.check_name, route.round_trip_ms, has_several=len(route.endpoints) > 1
+        )
+    elif route.direct_check_name and route.endpoints:
+        link_checks.check_gateways(cluster, route.direct_check_name, route.round_trip_ms)
 
 
 def route_listeners(
@@ -174,7 +156,7 @@ def route_listeners(
     by_name = listeners.network_filter("sni_cluster", sni_cluster_pb2.SniCluster())
     proxy = listeners.tcp_filter("mesh_gateway.services", "unknown", listeners.SERVICE_ATTEMPTS_MAX)
     services = listener_components_pb2.FilterChain.FromString(
-        _chain("services", [local_names], by_name, proxy)
+        sni_chain("services", [local_names], by_name, proxy)
     )
     if cutoffs:
         set_leases(services, Leases({services.name: cutoffs}))
@@ -189,10 +171,11 @@ def route_listeners(
     # prefers this chain if the client offers any of its protocols.
     names = [local_names, *exported[1], *(name for route in routes for name in route.server_names)]
     refusal = listeners.network_filter("direct_response", direct_response_pb2.Config())
-    chains.append(_chain("local-protocols", names, refusal, protocols=LOCAL_PROTOCOLS))
+    chains.append(sni_chain("local-protocols", names, refusal, protocols=LOCAL_PROTOCOLS))
     if remote := [f"*.{BANNER_NODE}.{route.cluster}" for route in routes if route.has_banners]:
         proxy = listeners.tcp_filter("mesh_gateway.banners", "unknown", attempts=2)
-        chains.append(_chain("remote-banners", remote, *guarded(PROXY_CALLERS, by_name, proxy)))
+        name = f"remote-banners-{len(remote)}"  # or each new datacenter would leave a retired chain
+        chains.append(sni_chain(name, remote, *guarded(PROXY_CALLERS, by_name, proxy)))
     if banner is not None:
         chains += _banner_chains(*banner, has_relays=any(route.check_name for route in routes))
     return listeners.gateway_listeners(binds, "mesh_gateway", chains)
@@ -201,23 +184,24 @@ def route_listeners(
 def _banner_chains(name: str, text: str, *, has_relays: bool) -> Iterable[bytes]:
     names = [name, f"*.{name}"]
     response = direct_response_pb2.Config(response={"inline_string": text})
-    yield _chain("banner", names, listeners.network_filter("direct_response", response))
+    yield sni_chain("banner", names, listeners.network_filter("direct_response", response))
     checks = [f"{label}.{name}" for label in ("servers", "services")]
-    yield _chain("checks", checks, relays.reliable_banner(text.strip()))
+    yield sni_chain("checks", checks, relays.reliable_banner(text.strip()))
     if has_relays:
-        yield _chain("route", [f"route.{name}"], relays.reliable_banner(text.strip()))
-    padded = relays.reliable_banner(f"{text.strip()} {'.' * PADDING_BYTES}")
-    yield _chain("padded-banner", names + checks, padded, protocols=[PADDED_PROTOCOL])
+        yield sni_chain("route", [f"route.{name}"], relays.reliable_banner(text.strip()))
+    padded = relays.reliable_banner(text.strip(), is_padded=True)
+    yield sni_chain("padded-banner", names + checks, padded, protocols=[PADDED_PROTOCOL])
 
 
 def _route_chains(route: GatewayRoute) -> Iterable[bytes]:
-    filters = [_forward(route, route.cluster)]
+    filters = [forward(route, route.cluster)]
     if route.is_remote:
         filters = guarded(SERVER_CALLERS if route.for_servers else PROXY_CALLERS, *filters)
-    yield _chain(route.cluster, route.server_names, *filters)
+    yield sni_chain(route.cluster, route.server_names, *filters)
     if route.for_servers and route.check_name:
         name = f"{ROUTE_NODE}.{route.cluster}"
-        yield _chain(name, [name], *guarded(SERVER_CALLERS, _forward_check(route.cluster)))
+        names = [name, f"{BANNER_NODE}.{route.cluster}"]
+        yield sni_chain(name, names, *guarded(SERVER_CALLERS, forward_check(route.cluster)))
 
 
 def _admission_chains() -> Iterable[bytes]:
@@ -228,10 +212,11 @@ def _admission_chains() -> Iterable[bytes]:
         (GatewayAdmission.PROXIES, guarded(PROXY_CALLERS, response)),
         (GatewayAdmission.SERVERS, guarded(SERVER_CALLERS, response)),
     ):
-        yield _chain(name, [name], *filters)
+        yield sni_chain(name, [name], *filters)
 
 
-def _forward(route: GatewayRoute, cluster: str) -> Filter:
+def forward(route: GatewayRoute, cluster: str) -> Filter:
+    """Returns the filter that passes the calls of a route on to a cluster."""
     attempts = (
         listeners.SERVER_ATTEMPTS_MAX if route.for_servers else listeners.SERVICE_ATTEMPTS_MAX
     )
@@ -240,14 +225,15 @@ def _forward(route: GatewayRoute, cluster: str) -> Filter:
     )
 
 
-def _forward_check(cluster: str) -> Filter:
+def forward_check(cluster: str) -> Filter:
     """Forwards checks, so that they are neither logged nor counted as calls."""
     return listeners.tcp_filter(relays.CHECKS, cluster, listeners.SERVICE_ATTEMPTS_MAX)
 
 
-def _chain(
+def sni_chain(
     name: str, server_names: Sequence[str], *filters: Filter, protocols: Sequence[str] = ()
 ) -> bytes:
+    """Returns an encoded filter chain for these server names, and for any of these ALPN names."""
     return encode(
         listener_components_pb2.FilterChain(
             name=name,

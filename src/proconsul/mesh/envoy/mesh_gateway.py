@@ -32,7 +32,6 @@ from proconsul.mesh.envoy.gateway_routes import (
     checked_priority,
     route_clusters,
     route_listeners,
-    transit_resources,
 )
 from proconsul.mesh.envoy.listeners import Bind
 from proconsul.mesh.envoy.names import (
@@ -46,7 +45,9 @@ from proconsul.mesh.envoy.peer_routes import PeerRoutes, add_peer_routes
 from proconsul.mesh.envoy.resources import ResourceSet
 from proconsul.mesh.envoy.settings import Settings
 from proconsul.mesh.envoy.source_filters import Sources
+from proconsul.mesh.envoy.transit import add_transit
 from proconsul.mesh.envoy.tunnels import GatewayTunnels, TunnelledGateway, add_secrets
+from proconsul.mesh.envoy.uplinks import Uplink, uplink_clusters
 
 _NOBODY = Sources()
 
@@ -74,8 +75,6 @@ class RemoteDatacenter:
     tunnelled: tuple[TunnelledGateway, ...] = ()
     """The gateways of an outbound-only datacenter. It has no `gateways`."""
     accepts_our_tunnels: bool = False
-    is_between_branches: bool = False
-    """True if ours is a branch, too. Checks of these routes would grow with the square of their number."""
 
 
 @dataclass(frozen=True, slots=True, order=True)
@@ -144,9 +143,10 @@ def mesh_gateway_resources(snapshot: MeshGatewaySnapshot, assembly: Assembly) ->
         # Names come from registrations, and an odd one would make Envoy reject the whole listener.
         if route.cluster not in routes and is_valid_sni(route.cluster):
             routes[route.cluster] = route
-            assembly.add(
-                route.cluster, route_clusters, route, snapshot.is_dns_logical, snapshot.limits
-            )
+    for uplink in dict.fromkeys(route.uplink for route in routes.values() if route.uplink):
+        assembly.add(uplink.members[0], uplink_clusters, uplink, snapshot.limits)
+    for route in routes.values():
+        assembly.add(route.cluster, route_clusters, route, snapshot.is_dns_logical, snapshot.limits)
     settings = replace(
         snapshot,
         binds=(),
@@ -184,13 +184,13 @@ def mesh_gateway_resources(snapshot: MeshGatewaySnapshot, assembly: Assembly) ->
         listener = assembly.resources[-1]
         assembly.add("the exit", tunnel_spoke.exit_listener, listener, snapshot.tunnels.own_id)
     if snapshot.binds and (relayed := [route for route in routes.values() if route.has_transit]):
-        assembly.add(
-            "the transit",
-            transit_resources,
-            snapshot.datacenter,
-            snapshot.binds,
+        add_transit(
+            assembly,
             relayed,
-            snapshot.is_dns_logical,
+            datacenter=snapshot.datacenter,
+            binds=snapshot.binds,
+            is_dns_logical=snapshot.is_dns_logical,
+            limits=snapshot.limits,
         )
     return assembly.finish()
 
@@ -238,29 +238,30 @@ def _add_services(
 
 def _routes(snapshot: MeshGatewaySnapshot) -> Iterable[GatewayRoute]:
     own = snapshot.datacenter.lower()
+    by_name = {row.name: row for row in snapshot.datacenters}
     for datacenter in sorted(snapshot.datacenters):
         if datacenter.name.lower() == own:
             continue
         suffix = datacenter_sni(datacenter.name, snapshot.trust_domain)
-        hop_s = timeouts.hop_timeout_s(datacenter.round_trip_ms)
-        timeout_s = snapshot.connect_timeout_s or hop_s
+        hops = [by_name[name] for name in datacenter.next_hops if name in by_name]
+        timeout_s = _connect_timeout_s(snapshot, datacenter.round_trip_ms, for_servers=False)
         route = GatewayRoute(
             suffix, (f"*.{suffix}",), datacenter.gateways, timeout_s, for_servers=False
         )
         if datacenter.is_checked:
             check = server_sni(datacenter.name, snapshot.domain, f"services.{BANNER_NODE}")
             route = replace(route, direct_check_name=check)
-        yield _with_relays(route, datacenter, snapshot)
+        yield _with_relays(route, datacenter, hops, snapshot)
         if snapshot.wan_federation:
             servers = server_sni(datacenter.name, snapshot.domain)
             route = GatewayRoute(
                 servers,
                 (f"*.{servers}", servers),
                 datacenter.server_gateways,
-                max(hop_s, clusters.REMOTE_CONNECT_TIMEOUT_S),
+                _connect_timeout_s(snapshot, datacenter.round_trip_ms, for_servers=True),
                 has_banners=snapshot.banner is not None,
             )
-            yield _with_relays(route, datacenter, snapshot)
+            yield _with_relays(route, datacenter, hops, snapshot)
     if snapshot.stream_servers is not None:
         name = stream_name(own, snapshot.trust_domain).lower()
         yield GatewayRoute(
@@ -275,27 +276,62 @@ def _routes(snapshot: MeshGatewaySnapshot) -> Iterable[GatewayRoute]:
             yield GatewayRoute(name, (name,), (server.endpoint,), clusters.SERVER_CONNECT_TIMEOUT_S)
 
 
+def _connect_timeout_s(
+    snapshot: MeshGatewaySnapshot, round_trip_ms: int, *, for_servers: bool
+) -> float:
+    hop_s = timeouts.hop_timeout_s(round_trip_ms)
+    if for_servers:
+        return max(hop_s, clusters.REMOTE_CONNECT_TIMEOUT_S)
+    return snapshot.connect_timeout_s or hop_s
+
+
 def _with_relays(
-    route: GatewayRoute, to: RemoteDatacenter, snapshot: MeshGatewaySnapshot
+    route: GatewayRoute,
+    to: RemoteDatacenter,
+    hops: list[RemoteDatacenter],
+    snapshot: MeshGatewaySnapshot,
 ) -> GatewayRoute:
     route = replace(route, is_remote=True, round_trip_ms=to.round_trip_ms)
     if not to.next_hops:
         return route
-    gateways = {
-        row.name: row.server_gateways if route.for_servers else row.gateways
-        for row in snapshot.datacenters
-    }
     detours = tuple(
-        checked_priority(gateways.get(name, ()), name, is_relay=name != to.name)
-        for name in to.next_hops
+        checked_priority(gateways, hop.name, is_relay=hop.name != to.name)
+        for hop in hops
+        if (gateways := hop.server_gateways if route.for_servers else hop.gateways)
+        or hop.name == to.name
     )
     node = f"{'servers' if route.for_servers else 'services'}.{BANNER_NODE}"
-    route = replace(route, has_transit=to.has_transit, has_checks=not to.is_between_branches)
-    return replace(
-        route,
-        endpoints=route.endpoints if to.name in to.next_hops else (),
-        detours=() if to.next_hops == (to.name,) and not route.is_public else detours,
-        check_name=server_sni(to.name, snapshot.domain, node),
+    check_name = server_sni(to.name, snapshot.domain, node)
+    route = replace(route, has_transit=to.has_transit, check_name=check_name)
+    if to.next_hops == (to.name,) and not route.is_public:
+        return route
+    route = replace(route, detours=detours)
+    if to.name in to.next_hops:
+        return route
+    return replace(route, endpoints=(), uplink=_uplink(route, hops, snapshot))
+
+
+def _uplink(
+    route: GatewayRoute, relays: list[RemoteDatacenter], snapshot: MeshGatewaySnapshot
+) -> Uplink | None:
+    """Returns None if checks have nothing to choose. As on a direct link, servers try gateways in turn."""
+    if route.for_servers:
+        choices = len(route.detours)
+        suffix = server_sni(snapshot.datacenter, snapshot.domain)
+    else:
+        choices = sum(len(relay.endpoints) for relay in route.detours)
+        suffix = datacenter_sni(snapshot.datacenter, snapshot.trust_domain)
+    if choices < 2:
+        return None
+    round_trip_ms = max(relay.round_trip_ms for relay in relays)
+    return Uplink(
+        suffix=suffix,
+        relays=route.detours,
+        connect_timeout_s=_connect_timeout_s(
+            snapshot, round_trip_ms, for_servers=route.for_servers
+        ),
+        round_trip_ms=round_trip_ms,
+        for_servers=route.for_servers,
     )
 
 

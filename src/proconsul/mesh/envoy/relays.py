@@ -23,62 +23,29 @@ from envoy.extensions.transport_sockets.proxy_protocol.v3.upstream_proxy_protoco
 )
 from envoy.extensions.transport_sockets.raw_buffer.v3.raw_buffer_pb2 import RawBuffer
 
-from proconsul.domain.federation.gateway_banner import BANNER_PATTERN, client_hello
-from proconsul.mesh.envoy import clusters, listeners, timeouts, tunnels
+from proconsul.domain.federation.gateway_banner import BANNER_NODE, PADDING_BYTES
+from proconsul.mesh.envoy import clusters, listeners, tunnels
 from proconsul.mesh.envoy.assembly import Part
-from proconsul.mesh.envoy.clusters import duration
 from proconsul.mesh.envoy.endpoints import RELAY_MATCH
 from proconsul.mesh.envoy.listeners import Bind
 from proconsul.mesh.envoy.resources import XdsResource, encode, pack
 
 TRANSIT = "transit"
+"""The listener for streams with one PROXY header, which go straight to their destination."""
+ONWARD = "onward"
+"""The listener for streams with two PROXY headers, which may pass a second relay."""
+LINK_NAME = f"link.{BANNER_NODE}"
+"""Both listeners respond to this server name with a banner, and no other listener does."""
 CHECKS = "mesh_gateway_checks"
-UNLOGGED = frozenset({CHECKS, tunnels.STATISTICS, f"mesh_gateway.{TRANSIT}"})
-"""The statistics prefixes of filters without access logs. The transit listener logs each relayed stream."""
-CHECK_INTERVAL_S = 1.5
-"""Two checks in a row must fail, which takes at most 7.2 s on a near link."""
-UNUSED_INTERVAL_S = 15.0
-"""The interval for a datacenter without detours, until its first call."""
+UNLOGGED = frozenset(
+    {CHECKS, tunnels.STATISTICS, f"mesh_gateway.{TRANSIT}", f"mesh_gateway.{ONWARD}"}
+)
+"""The statistics prefixes of filters without access logs. The last listener logs each relayed stream."""
 CHECKS_RESERVED = 1024
 """The number of connections that a relay's circuit breaker for a destination reserves for checks."""
 
 
-def check_routes(
-    cluster: Cluster, server_name: str, round_trip_ms: int, *, is_binding: bool, is_padded: bool
-) -> None:
-    """Makes a gateway use those endpoints through which this name yields a banner.
-
-    If there is none, it refuses connections if the checks are binding, and otherwise tries all endpoints.
-    Padded checks also fail on a link that drops large packets.
-    """
-    hello = client_hello(server_name, is_padded=is_padded)
-    cluster.health_checks.add(
-        timeout=duration(timeouts.check_timeout_s(round_trip_ms, is_binding=is_binding)),
-        interval=duration(CHECK_INTERVAL_S),
-        no_traffic_interval=duration(CHECK_INTERVAL_S),
-        interval_jitter=duration(0.1),
-        unhealthy_edge_interval=duration(0.05),
-        unhealthy_threshold={"value": 2},
-        healthy_edge_interval=duration(0.5),
-        healthy_threshold={"value": 2},
-        reuse_connection={"value": False},  # a firewall may keep only established connections
-        tcp_health_check={
-            "send": {"text": hello.hex()},  # Envoy would not send "binary"
-            "receive": [{"text": part.encode().hex()} for part in BANNER_PATTERN],
-        },
-    )
-    if is_binding:
-        cluster.ClearField("outlier_detection")  # one lost packet would leave no route
-        cluster.common_lb_config.healthy_panic_threshold.value = 0
-
-
-def check_gateways(cluster: Cluster, server_name: str, round_trip_ms: int) -> None:
-    """Makes a gateway prefer those gateways of another datacenter that respond."""
-    check_routes(cluster, server_name, round_trip_ms, is_binding=False, is_padded=False)
-    cluster.health_checks[0].no_traffic_healthy_interval.CopyFrom(duration(UNUSED_INTERVAL_S))
-
-
-def reliable_banner(text: str) -> Filter:
+def reliable_banner(text: str, *, is_padded: bool = False) -> Filter:
     """Returns a filter whose response contains `text`, and is retransmitted if it is lost.
 
     `direct_response` closes with the ClientHello unread, which resets the connection. The HTTP filter reads
@@ -87,62 +54,68 @@ def reliable_banner(text: str) -> Filter:
     manager = http_pb2.HttpConnectionManager(
         stat_prefix=CHECKS,
         codec_type="HTTP1",
-        server_name=text,
+        server_name=f"{text} {'.' * PADDING_BYTES}" if is_padded else text,
         route_config={"name": "none"},
         http_filters=[{"name": "envoy.filters.http.router", "typed_config": pack(Router())}],
     )
     return listeners.network_filter("http_connection_manager", manager)
 
 
-def mark_detours(cluster: Cluster) -> None:
-    """Sends a PROXY header to the endpoints that are relays.
+def mark_detours(cluster: Cluster, marks: int = 1) -> None:
+    """Sends PROXY headers to the endpoints that are relays: one for each relay that a stream may pass.
 
     A cluster needs this before it has any. Envoy gives new endpoints to the old version of a cluster, too,
     and uses that until the first checks of the new version have ended.
     """
-    plain = TransportSocket(
+    socket = TransportSocket(
         name="envoy.transport_sockets.raw_buffer", typed_config=pack(RawBuffer())
     )
-    marked = ProxyProtocolUpstreamTransport(config={"version": "V2"}, transport_socket=plain)
-    socket = TransportSocket(
-        name="envoy.transport_sockets.upstream_proxy_protocol", typed_config=pack(marked)
-    )
+    for _ in range(marks):
+        marked = ProxyProtocolUpstreamTransport(config={"version": "V2"}, transport_socket=socket)
+        socket = TransportSocket(
+            name="envoy.transport_sockets.upstream_proxy_protocol", typed_config=pack(marked)
+        )
     cluster.transport_socket_matches.add(name="relay", transport_socket=socket).match.update(
         RELAY_MATCH
     )
 
 
-def transit_limit(cluster: str) -> Filter:
-    """Returns a filter that refuses calls before checks would fail, which would stop the route."""
+def transit_limit(cluster: str, own_limit: int | None = None) -> Filter:
+    """Returns a filter that leaves room in a cluster for checks, and for the relay's own calls.
+
+    Relayed calls get half of `own_limit`, which is the cluster's circuit breaker if an operator has set one.
+    """
     calls_max = clusters.CONNECTIONS_MAX - CHECKS_RESERVED
+    if own_limit is not None:
+        calls_max = max(own_limit // 2, 1)
     limit = ConnectionLimit(stat_prefix=cluster, max_connections={"value": calls_max})
     return listeners.network_filter("connection_limit", limit)
 
 
-def transit_chain() -> bytes:
-    """Returns the filter chain by which a relay's own listener passes marked streams on."""
-    proxy = listeners.tcp_filter(f"mesh_gateway.{TRANSIT}", TRANSIT, attempts=1)
+def transit_chain(name: str = TRANSIT) -> bytes:
+    """Returns the filter chain that passes marked streams on to `TRANSIT` or `ONWARD`."""
+    proxy = listeners.tcp_filter(f"mesh_gateway.{name}", name, attempts=1)
     return encode(
         FilterChain(
-            name=TRANSIT, filter_chain_match={"transport_protocol": "raw_buffer"}, filters=[proxy]
+            name=name, filter_chain_match={"transport_protocol": "raw_buffer"}, filters=[proxy]
         )
     )
 
 
-def transit_listener(binds: Sequence[Bind], chains: Iterable[bytes]) -> Part:
-    """Yields the listener behind `transit_chain`, and its cluster.
+def transit_listener(name: str, binds: Sequence[Bind], chains: Iterable[bytes]) -> Part:
+    """Yields the listener behind `transit_chain`, which removes one PROXY header, and its cluster.
 
     The socket is abstract, so it needs no writable directory. Its name is as unique as the gateway's address.
     """
-    path = f"@proconsul-{TRANSIT}-{min(binds).host}:{min(binds).port}"
-    listener = listeners.inspecting_listener(Bind(TRANSIT, "", 0, path), chains)
+    path = f"@proconsul-{name}-{min(binds).host}:{min(binds).port}"
+    listener = listeners.inspecting_listener(Bind(name, "", 0, path), chains)
     listener.ClearField("socket_options")  # they are for TCP
-    listener.stat_prefix = f"mesh_gateway.{TRANSIT}"
+    listener.stat_prefix = f"mesh_gateway.{name}"
     header = ListenerFilter(
         name="envoy.filters.listener.proxy_protocol", typed_config=pack(ProxyProtocol())
     )
     listener.listener_filters.insert(0, header)
-    cluster = clusters.socket_cluster(TRANSIT, path, clusters.SERVER_CONNECT_TIMEOUT_S, "tcp")
+    cluster = clusters.socket_cluster(name, path, clusters.SERVER_CONNECT_TIMEOUT_S, "tcp")
     # Each destination has its own circuit breaker. A common one would let a busy route fail all checks.
     yield clusters.with_capacity(cluster, 2**32 - 1)
     yield XdsResource.of(listener.name, listener)

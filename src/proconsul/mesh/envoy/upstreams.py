@@ -15,7 +15,6 @@ from collections.abc import Mapping, Sequence
 from typing import Any
 
 from envoy.config.cluster.v3.cluster_pb2 import Cluster
-from envoy.extensions.clusters.aggregate.v3 import cluster_pb2 as aggregate_pb2
 from msgspec import Struct
 from msgspec.structs import replace
 
@@ -36,7 +35,7 @@ from proconsul.mesh.envoy.endpoints import ClusterEndpoint, Priority, assignment
 from proconsul.mesh.envoy.escape_hatches import parse_resource
 from proconsul.mesh.envoy.leases import ANY, Leases, lease_name
 from proconsul.mesh.envoy.names import caller_hints, entry_cluster, target_cluster
-from proconsul.mesh.envoy.resources import XdsResource, pack
+from proconsul.mesh.envoy.resources import XdsResource
 from proconsul.mesh.envoy.settings import Settings
 
 
@@ -162,7 +161,7 @@ def add_clusters(assembly: Assembly, source: str, upstream: ResolvedUpstream) ->
             )
         if (entry := entry_cluster(chain, key)) != first:
             order = [first, *names[best + 1 :], *names[1 : best + 1]]
-            assembly.add(entry, _aggregate, entry, order)
+            assembly.add(entry, clusters.aggregate, entry, order)
 
 
 def _stages(upstream: ResolvedUpstream, resolver: DiscoveryResolver) -> list[list[UpstreamTarget]]:
@@ -326,16 +325,3 @@ def _cluster(wanted: _Cluster, targets: Sequence[UpstreamTarget]) -> Part:
     resources = clusters.with_endpoints(cluster, priorities, wait_s=wanted.endpoints_wait_s)
     is_known = any(target.endpoints is not None for target in targets)
     yield from resources if is_known else resources[:1]
-
-
-def _aggregate(name: str, members: Sequence[str]) -> Part:
-    """Yields the cluster that leads to the first member that has a usable endpoint."""
-    cluster = Cluster(
-        name=name,
-        lb_policy=Cluster.CLUSTER_PROVIDED,
-        circuit_breakers=clusters.circuit_breakers(),
-        common_lb_config={"healthy_panic_threshold": {"value": 0}},
-    )
-    cluster.cluster_type.name = "envoy.clusters.aggregate"
-    cluster.cluster_type.typed_config.CopyFrom(pack(aggregate_pb2.ClusterConfig(clusters=members)))
-    yield XdsResource.of(name, cluster)

@@ -399,7 +399,6 @@ async def remote_datacenters(query: ProxyQuery) -> dict[str, RemoteDatacenter]:
                 is_branch=name in (response.branches or ()),
                 tunnelled=tunnelled_gateways(name, nodes or ()) if is_outbound_only else (),
                 accepts_our_tunnels=name in (response.tunnels_to or ()),
-                is_between_branches={name, query.datacenter} <= {*(response.branches or ())},
             )
     return found
 
