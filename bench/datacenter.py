@@ -80,15 +80,20 @@ def _node(service: int, instance: int) -> str:
     return f"n{(service * INSTANCES + instance) % NODES}"
 
 
-def _fill(host: str) -> None:
+def write_policy(host: str, name: str, rules: str) -> None:
+    """Creates an ACL policy at a server that has just started. Raises SystemExit."""
     # Consul 1.8 refuses this in its first seconds, until it has left the legacy mode of ACLs.
-    policy = json.dumps({"Name": "application", "Rules": RULES}).encode()
+    policy = json.dumps({"Name": name, "Rules": rules}).encode()
     beside.until(
         "a policy is written",
         lambda: (
             beside.request(host, "PUT", "/v1/acl/policy", policy, token=beside.MASTER)[0] == 200
         ),
     )
+
+
+def _fill(host: str) -> None:
+    write_policy(host, "application", RULES)
     put(host, "/v1/acl/token", {"SecretID": APPLICATION, "Policies": [{"Name": "application"}]})
     fill_keys(host)
     nodes = ({"Node": f"n{n}", "Address": f"10.1.{n >> 8}.{n & 255}"} for n in range(NODES))

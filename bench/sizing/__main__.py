@@ -27,10 +27,9 @@ from unittest.mock import patch
 import uvloop
 
 from bench import beside
-from bench.datacenter import secured
+from bench.datacenter import secured, write_policy
 from bench.http_session import session
 from bench.sizing.simulated_client import INSTANCES, SimulatedClient, handshake_step
-from bench.table.quorum import put
 from proconsul.cluster.server_meta import parse_server
 from proconsul.config.load import load_config
 from proconsul.runtime.open_files import AGENT_FILES, allow_open_files
@@ -49,11 +48,11 @@ HEADER = """\
 |---:|---:|---:|---:|---:|---:|---:|---:|---:|"""
 
 
-async def start_clients(
-    config: AgentConfig, count: int, group: asyncio.TaskGroup, delays_s: list[float]
+async def register_clients(
+    config: AgentConfig, count: int, group: asyncio.TaskGroup
 ) -> list[SimulatedClient]:
-    """Returns the clients once all have registered their instances and watch others."""
-    put(HOST, "/v1/acl/policy", {"Name": "services", "Rules": RULES})
+    """Returns the clients once all have registered their instances at the server at `HOST`."""
+    write_policy(HOST, "services", RULES)
     members = beside.request(HOST, "GET", "/v1/agent/members", token=beside.MASTER)[1]
     server = parse_server("server", HOST, json.loads(members)[0]["Tags"])
 
@@ -66,15 +65,23 @@ async def start_clients(
         await client.register(server, group)
         return client
 
-    batches = [slice(first, first + STARTS_AT_ONCE) for first in range(0, count, STARTS_AT_ONCE)]
     clients = []
+    for first in range(0, count, STARTS_AT_ONCE):
+        clients += await asyncio.gather(*map(start, range(count)[first : first + STARTS_AT_ONCE]))
+    return clients
+
+
+async def start_clients(
+    config: AgentConfig, count: int, group: asyncio.TaskGroup, delays_s: list[float]
+) -> list[SimulatedClient]:
+    """Returns the clients once all have registered their instances and watch others."""
     began = time.monotonic()
-    for batch in batches:
-        clients += await asyncio.gather(*map(start, range(count)[batch]))
-    for batch in batches:
-        for client in clients[batch]:
+    clients = await register_clients(config, count, group)
+    for first in range(0, count, STARTS_AT_ONCE):
+        batch = clients[first : first + STARTS_AT_ONCE]
+        for client in batch:
             client.watch(group, delays_s.append)
-        await until_current(clients[batch], began)
+        await until_current(batch, began)
     return clients
 
 

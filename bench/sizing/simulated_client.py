@@ -143,6 +143,16 @@ class SimulatedClient:
         """Changes the check of an instance. Its output is the time of the change."""
         self._state.update_check(service, PASSING, str(time.monotonic()), time.monotonic())
 
+    def disconnect(self) -> None:
+        """Breaks the connection to the server, and continues as after a restart of that server."""
+        self._core.pool.disconnect("dc1")
+        self.sync.server_joined()
+
+    @property
+    def is_connected(self) -> bool:
+        """True if the client has a connection to the server."""
+        return len(self._core.pool) > 0
+
     def is_current(self, since: float) -> bool:
         """Returns True if a server has confirmed all views after that time on the monotonic clock."""
         age_ns = int((time.monotonic() - since) * 1e9)

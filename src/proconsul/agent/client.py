@@ -149,6 +149,7 @@ class ClientCore:
                 fetch=fetch,
                 scope=self._scope,
                 limits=config.blocking,
+                members=self.lan.member_count,
             )
 
     def _lan_pool(self, lan: GossipSettings) -> GossipPool:

@@ -23,6 +23,7 @@ from proconsul.reads.views.view import View, ViewKey
 from proconsul.rpc import methods
 from proconsul.rpc.routing.cross_dc import CALL_S
 from proconsul.rpc.table import Method, ResponseT
+from proconsul.runtime.backoff import Backoff
 from proconsul.runtime.budget import ByteBudget
 from proconsul.runtime.scheduler import run_steps
 from proconsul.runtime.scope import TaskScope
@@ -43,6 +44,14 @@ MOVE_S = 0.1
 RETRY_S = 0.5
 REFUSED_S = 5.0
 
+# The pause after a failure doubles up to `BACKOFF_S_MAX`. In a large datacenter, it grows until all clients
+# together open about `OPENS_PER_S` channels a second, so that retries cannot keep a server overloaded.
+BACKOFF_S_MAX = 2.0
+OPENS_PER_S = 200
+
+STABLE_S = 10.0
+"""Only a channel that has worked this long resets the backoff, because opening it is the expensive part."""
+
 BUSY_AGE_NS = 30 * 10**9
 """A view of this age is dropped if its server is busy. Otherwise `?cached` would take that for an outage."""
 
@@ -62,7 +71,16 @@ class SendToServer(Protocol):
 class ViewChannel:
     """The views of one datacenter. `run` feeds them."""
 
-    def __init__(self, datacenter: str, send: SendToServer, memory: ByteBudget[View]) -> None:
+    def __init__(
+        self,
+        datacenter: str,
+        send: SendToServer,
+        memory: ByteBudget[View],
+        members: Callable[[], int],
+    ) -> None:
+        """`members()` returns the number of agents in the local datacenter."""
+        self._members = members
+        self._backoff = Backoff(RETRY_S / 4, BACKOFF_S_MAX, jitter=0.5)
         self._datacenter = datacenter
         self._send = send
         self._memory = memory
@@ -130,10 +148,14 @@ class ViewChannel:
                     if view.is_live:
                         view.is_live = False
                         view.lost_at = self._current_at
+            if self._current_at - began >= STABLE_S:
+                self._backoff.reset()
             pause_s = MOVE_S
             if error is not None:
                 self._failed(error)
                 pause_s = (REFUSED_S if self.is_refused else RETRY_S) * random.uniform(0.5, 1.5)
+                self._backoff.max_s = max(BACKOFF_S_MAX, self._members() / OPENS_PER_S)
+                await self._backoff.wait()
             await asyncio.sleep(began + pause_s - self._clock())
 
     def _failed(self, error: ProconsulError) -> None:

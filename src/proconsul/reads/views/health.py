@@ -36,7 +36,7 @@ from proconsul.util.synchronous import WOULD_WAIT, run_synchronously
 
 BYTES_MAX = 64 << 20
 """The encoded size of all rows. They need about three times as much memory."""
-DATACENTERS_MAX = 64
+DATACENTERS_MAX = 256
 KEY_CHARS_MAX = 200
 """The limit for the datacenter, the service, the token and the peer together."""
 
@@ -71,8 +71,10 @@ class HealthViews:
         fetch: Callable[[ServiceSpecificRequest], Awaitable[c.IndexedCheckServiceNodes]],
         scope: TaskScope,
         limits: BlockingLimits = _LIMITS,
+        members: Callable[[], int] = lambda: 1,
     ) -> None:
-        """`fetch(request)` makes the ordinary RPC."""
+        """`fetch(request)` makes the ordinary RPC. `members()` counts the agents of the datacenter."""
+        self._members = members
         self._datacenter = datacenter
         self._send = send
         self._fetch = fetch
@@ -220,7 +222,8 @@ class HealthViews:
     def _open(self, datacenter: str) -> ViewChannel | None:
         if len(self._channels) >= DATACENTERS_MAX or self._scope.closed:
             return None
-        channel = self._channels[datacenter] = ViewChannel(datacenter, self._send, self._memory)
+        channel = ViewChannel(datacenter, self._send, self._memory, self._members)
+        self._channels[datacenter] = channel
 
         async def feed() -> None:
             await channel.run()

@@ -1,0 +1,27 @@
+"""The rows whose goal is Consul's figure from the same run.
+
+PROCONSUL_CURRENT_CONSUL_BIN names the Consul to compare with. The default is the one of `make peers`.
+"""
+
+from __future__ import annotations
+
+import os
+import statistics
+from collections.abc import Mapping, Sequence
+
+from bench import beside
+from bench.sites.figure import Figure
+
+
+def programs() -> list[beside.Program]:
+    """Returns this work tree and Consul."""
+    default = str(beside.ROOT / ".peers/root/usr/bin/consul")
+    consul = os.environ.get("PROCONSUL_CURRENT_CONSUL_BIN") or default
+    return [beside.ours("ours", beside.ROOT), beside.Program("consul", (consul,))]
+
+
+def beside_consul(work: str, rounds_ms: Mapping[str, Sequence[float]]) -> Figure:
+    """Compares the medians. The keys are the titles of `programs`, in that order."""
+    _, consul = rounds_ms
+    ours_ms, consul_ms = map(statistics.median, rounds_ms.values())
+    return Figure(work, f"{ours_ms:.1f} ms", f"{consul}: {consul_ms:.1f} ms", ours_ms <= consul_ms)
