@@ -22,7 +22,8 @@ from proconsul.domain.federation.membership_rows import (
 )
 from proconsul.domain.federation.promotion import RolesResponse
 from proconsul.domain.federation.roles import Promotion, Roles
-from proconsul.federation.membership.protocol import ExchangeSession, Hello, Summary
+from proconsul.federation.membership.protocol import ExchangeSession, Hello
+from proconsul.federation.membership.summary import Summary
 from proconsul.pki import agent_ca
 from proconsul.pki.agent_listings import sign_listing
 from proconsul.pki.agent_proofs import split_key

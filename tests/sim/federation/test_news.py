@@ -7,6 +7,7 @@ from io import BytesIO
 
 import pytest
 
+from proconsul.cluster import membership_file
 from proconsul.compat.capabilities import Capability
 from proconsul.domain.base import raw_time
 from proconsul.domain.federation import states as f
@@ -207,7 +208,7 @@ def test_a_server_with_a_damaged_file_gets_the_record_back(federation: Federatio
     s2.power_off()
     (s2.data / "membership.json").write_text("{")
     s2.power_on()
-    federation.until(lambda: "dc1/s3/" in (s2.data / "membership.json").read_text())
+    federation.until(lambda: membership_file.read(s2.data).members("dc1", "s3"))
     federation.until(s2.is_ready)
 
 

@@ -16,7 +16,8 @@ from proconsul.domain.base import decode, encode
 from proconsul.domain.errors import DomainError
 from proconsul.domain.federation.membership import Membership, Row
 from proconsul.domain.federation.roles import Roles
-from proconsul.federation.membership.protocol import ExchangeSession, Hello, Summary
+from proconsul.federation.membership.protocol import ExchangeSession, Hello
+from proconsul.federation.membership.summary import Summary
 from proconsul.mesh.envoy.resources import LISTENER
 from proconsul.net import tcp, trust
 from proconsul.net.tls import client_handshake

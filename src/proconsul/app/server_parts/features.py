@@ -56,6 +56,8 @@ class FederationParts:
             keyring=gossip.wan.keyring if gossip.wan else None,
         )
         self.recorder = Recorder(context, cluster.network, cluster.routes)
+        if tunnel:
+            tunnel.on_retire = self.membership_exchange.renew
         self.status_reporter = StatusReporter(
             context,
             network=cluster.network,

@@ -1,6 +1,6 @@
 """Decides which servers may exchange the membership record, and which of their rows are accepted.
 
-The rules take values and change nothing. `exchange` applies their results.
+The rules take values and change nothing. `gate` applies their results.
 """
 
 from __future__ import annotations
@@ -98,7 +98,9 @@ def authorized_updates(
     )
     found = own.merged(verify_signatures(record.merged(own), updates, issuers))
     # The row of a server that no primary has signed yet arrives with a later exchange.
-    listed = record.machines.keys() | found.machines.keys()
-    return replace(
-        found, generations={row.id: row for row in updates.generations.values() if row.id in listed}
-    )
+    generations = {
+        key: row
+        for key, row in updates.generations.items()
+        if key in record.machines or key in found.machines
+    }
+    return replace(found, generations=generations)

@@ -1,4 +1,4 @@
-"""One server's state for its exchanges with branches: the digests of their views, and their rate limits."""
+"""One server's rate limits for its exchanges with branches."""
 
 from __future__ import annotations
 
@@ -9,12 +9,10 @@ from itertools import islice
 
 from proconsul.domain.errors import DomainError
 from proconsul.domain.federation.branch_rows import reported_by
-from proconsul.domain.federation.branch_views import view_for
 from proconsul.domain.federation.membership import Membership, Row
 from proconsul.domain.federation.membership_rows import Revocation, Revoked
 from proconsul.domain.federation.mesh_trust import BranchRoots
 from proconsul.federation.membership.branch_authority import signed_updates
-from proconsul.federation.membership.protocol import Summary
 from proconsul.server.membership import MembershipTracker
 from proconsul.util.throttle import LogDeduplicator, TokenBucket
 
@@ -32,7 +30,9 @@ ROOT_CHANGES_BURST = 12
 BYTES_PER_S = 64 << 10
 BYTES_BURST = 8 << 20
 TRANSFER_BYTES = 64 << 10
-"""Is added for each transfer that a branch begins, since its view has to be computed."""
+"""Is added for each transfer that a branch begins, since its rows have to be compared and verified."""
+EXCHANGE_BYTES = 4 << 10
+"""Is added for each exchange without rows, which needs no handshake on an open connection."""
 
 
 class BranchBorder:
@@ -40,9 +40,6 @@ class BranchBorder:
 
     def __init__(self, membership: MembershipTracker) -> None:
         self._membership = membership
-        self._digested = Membership()
-        self._digests: dict[str, str] = {}
-        """By branch, for `_digested`. The views themselves would need too much memory."""
         self._batches = defaultdict[str, TokenBucket](
             lambda: TokenBucket(BATCHES_PER_S, BATCHES_BURST)
         )
@@ -51,15 +48,6 @@ class BranchBorder:
         )
         self._bytes = defaultdict[str, TokenBucket](lambda: TokenBucket(BYTES_PER_S, BYTES_BURST))
         self._warnings = LogDeduplicator()
-
-    def digest(self, record: Membership, branch: str) -> str:
-        """Returns the digest of a branch's view."""
-        if self._digested is not record:
-            self._digested = record
-            self._digests = {}
-        if branch not in self._digests:
-            self._digests[branch] = Summary(view_for(record, branch)).digest
-        return self._digests[branch]
 
     def admit(self, branch: str, size: int) -> None:
         """Counts bytes from an authenticated branch. Raises `DomainError` above its rate."""

@@ -1,13 +1,13 @@
-"""One exchange of the membership record between two servers, on a stream with mutual TLS.
+"""The messages by which two servers exchange the membership record, on a stream with mutual TLS.
 
-It is push-pull anti-entropy (Demers et al., 1987) in up to three round trips: a `Hello`, the hashes of all
-rows, and the rows that the other side lacks. The caller speaks first. Each message is JSON after a
-big-endian length of four bytes.
+It is push-pull anti-entropy (Demers et al., 1987). The first exchange begins with a `Hello` from each side,
+and later ones with an `Update`. If the copies still differ, the sides swap the digests of their buckets, the
+hashes of the rows in those that differ, and the missing rows. Older builds skip the buckets, and close the
+stream after one exchange. The caller speaks first. Each message is JSON after a 4-byte big-endian length.
 """
 
 from __future__ import annotations
 
-import hashlib
 from collections.abc import Callable
 from typing import TypeVar
 
@@ -17,6 +17,7 @@ from proconsul.domain.base import prepared
 from proconsul.domain.federation.membership import Membership
 from proconsul.domain.federation.membership_rows import Endorsement, ListedMachine, Revocation
 from proconsul.domain.federation.promotion import RolesResponse
+from proconsul.federation.membership.summary import BUCKETS, Summary
 from proconsul.net.stream import Stream
 from proconsul.util.errors import WireError
 
@@ -24,6 +25,7 @@ T = TypeVar("T")
 
 HELLO_BYTES_MAX = 256 << 10
 """It is read before the sender is known to be listed."""
+UPDATE_BYTES_MAX = 512 << 10
 PROOFS_MAX = 8
 MESSAGE_BYTES_MAX = 64 << 20
 """Enough for 80,000 machines."""
@@ -44,6 +46,10 @@ class Hello(msgspec.Struct, frozen=True):
     """The fingerprints of its keys for the WAN pool, the primary one first. Only diagnoses use them."""
     revocation: Revocation | None = msgspec.field(default=None, name="ended")
     """The receiver's own revocation. The exchange ends with this hello."""
+    has_tree: bool = False
+    """True if the sender compares buckets before rows."""
+    stays: bool = False
+    """True if the sender offers further exchanges on this stream."""
 
     @property
     def proofs(self) -> Membership:
@@ -52,17 +58,23 @@ class Hello(msgspec.Struct, frozen=True):
         return Membership.of(*machines[:PROOFS_MAX], *self.endorsements[-PROOFS_MAX:])
 
 
-class Summary:
-    """The encoded rows of a copy by their hashes, and one digest of them all."""
+class Update(msgspec.Struct, frozen=True, omit_defaults=True):
+    """Begins a further exchange. A heartbeat has only `root`."""
 
-    def __init__(self, record: Membership) -> None:
-        self.record = record
-        self.rows = {_hash(key + value): (key, value) for key, value in record.encode().items()}
-        self.digest = _hash("".join(sorted(self.rows)))
+    root: str
+    """The root of the sender's tree. In the response, it includes the accepted `rows` of the caller."""
+    rows: dict[str, str] = msgspec.field(default_factory=dict)
+    """The encoded rows that have changed since the last exchange."""
+    federation: RolesResponse | None = None
+    gossip_keys: tuple[str, ...] | None = None
 
-
-def _hash(text: str) -> str:
-    return hashlib.sha256(text.encode()).hexdigest()[:32]
+    def applied_to(self, hello: Hello) -> Hello:
+        """Returns the sender's hello with the fields that have changed."""
+        return msgspec.structs.replace(
+            hello,
+            federation=self.federation or hello.federation,
+            gossip_keys=hello.gossip_keys if self.gossip_keys is None else self.gossip_keys,
+        )
 
 
 class ExchangeSession:
@@ -82,10 +94,21 @@ class ExchangeSession:
                 own = msgspec.structs.replace(own, **{optional: ()})
         return await self._swap(own, Hello, authenticate, HELLO_BYTES_MAX)
 
-    async def reconcile(self, own: Summary, learn: Callable[[Membership], None]) -> None:
+    async def reconcile(
+        self, own: Summary, learn: Callable[[Membership], None], *, by_tree: bool = False
+    ) -> None:
         """Passes the missing rows to `learn`. When the caller's side returns, both sides have them."""
-        theirs = await self._swap(frozenset(own.rows), frozenset[str], lambda _: None)
-        missing = dict(row for digest, row in own.rows.items() if digest not in theirs)
+        if by_tree:
+            buckets = await self._swap(
+                own.bucket_digests, list[str], lambda _: None, UPDATE_BYTES_MAX
+            )
+            if len(buckets) != BUCKETS:
+                raise WireError(f"a tree in the membership exchange has {len(buckets)} buckets")
+            offered = own.differing_rows(buckets)
+        else:
+            offered = own.rows
+        theirs = await self._swap(frozenset(offered), frozenset[str], lambda _: None)
+        missing = dict(row for digest, row in offered.items() if digest not in theirs)
         await self._swap(missing, dict[str, str], lambda rows: learn(Membership.decode(rows)))
 
     async def _swap(
@@ -93,7 +116,15 @@ class ExchangeSession:
     ) -> T:
         """The called side responds only after `handle` has returned."""
         if self._is_caller:
-            await self._send(own)
+            await self.send(own)
+        theirs = await self.receive(kind, bytes_max)
+        handle(theirs)
+        if not self._is_caller:
+            await self.send(own)
+        return theirs
+
+    async def receive(self, kind: type[T], bytes_max: int) -> T:
+        """Returns the next message."""
         size = int.from_bytes(await self._stream.read_exactly(4))
         if size > bytes_max:
             raise WireError(f"a message of {size} bytes is too large for the membership exchange")
@@ -104,11 +135,9 @@ class ExchangeSession:
             )
         except (msgspec.DecodeError, ValueError, RecursionError) as error:
             raise WireError(f"invalid message in the membership exchange: {error}") from error
-        handle(theirs)
-        if not self._is_caller:
-            await self._send(own)
         return theirs
 
-    async def _send(self, message: object) -> None:
+    async def send(self, message: object) -> None:
+        """Writes one message."""
         data = msgspec.json.encode(message)
         await self._stream.write(len(data).to_bytes(4) + data)

@@ -95,7 +95,11 @@ class RoleExchange:
         )
         if roles is None:
             return False
-        self._membership.learn_from(datacenter, Membership(roles))
+        if roles not in (
+            record.roles,
+            Roles(),
+        ):  # Each message of the membership exchange gets here.
+            self._membership.learn_from(datacenter, Membership(roles))
         return True
 
     def _digest(self) -> str:

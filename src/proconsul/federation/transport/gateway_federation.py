@@ -96,6 +96,8 @@ class Federation:
         self.join_errors: dict[str, str] = {}
         self._gossiped_at: dict[str, float] = {}
         """When each datacenter last tried to join us. The names come from verified certificates."""
+        self.on_retire: Callable[[str], None] = lambda _datacenter: None
+        """Renews the connections to a datacenter that are in no pool."""
         self._was_normal = False
         self._evacuation = Evacuation(identity.datacenter)
         self._greeter = Greeter(self._join)
@@ -171,6 +173,7 @@ class Federation:
 
     def _retire(self, connections: ConnectionPool, datacenter: str) -> None:
         connections.retire(datacenter)
+        self.on_retire(datacenter)
         if self.transport is not None:
             self.transport.retire(datacenter)
 

@@ -22,7 +22,8 @@ from proconsul.domain.federation.recovery import GossipKeys
 from proconsul.domain.federation.roles import Roles
 from proconsul.domain.federation.server_names import server_name
 from proconsul.federation.membership.branch_authority import VERIFIED_ROWS_MAX, signed_updates
-from proconsul.federation.membership.protocol import ExchangeSession, Hello, Summary
+from proconsul.federation.membership.protocol import ExchangeSession, Hello
+from proconsul.federation.membership.summary import Summary
 from proconsul.federation.states.recorded import is_plausible
 from proconsul.federation.transport.gateway_connect import GatewayConnect, GatewayTraffic
 from proconsul.net.stream import PushStream

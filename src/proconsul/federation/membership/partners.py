@@ -1,0 +1,184 @@
+"""Decides which datacenters a server calls, and which changes it passes on without delay (ADR 67).
+
+Enrolments travel along a tree with the primary at its root, and heartbeats repair what the tree misses, as in
+Plumtree (Leitão et al., 2007). All other changes are flooded.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import math
+from collections.abc import Mapping, Set
+
+from msgspec.structs import replace
+
+from proconsul.cluster.router import Router
+from proconsul.compat.capabilities import Capability
+from proconsul.domain.federation.membership import Membership
+from proconsul.domain.federation.recovery import RECOVERY
+from proconsul.domain.federation.roles import Roles
+from proconsul.federation.membership.link import Link
+from proconsul.federation.transport.names import ANY_NODE, PLACEHOLDER_ADDRESS
+from proconsul.rpc.dialer import Destination
+from proconsul.server.context import ServerContext
+from proconsul.server.routes import ServerRoutes
+
+SUBSTITUTES = 2
+SUBSTITUTES_TRIED_MAX = 8
+"""A spoke that is itself cut off would otherwise dial all datacenters."""
+UNREACHABLE_S = 3.0
+"""A shorter failure, as during a restart, does not make all spokes call each other."""
+VISIT_S = 120.0
+"""How long a single exchange with a datacenter that is not a partner is attempted."""
+RANDOM_VISIT_INTERVAL_S = 3600.0
+"""These visits join the parts of a federation that disagree about its topology."""
+
+
+def choose_partners(
+    roles: Roles, here: str, primary: str, *, others: Set[str], unreachable: Set[str]
+) -> set[str]:
+    """Returns those of the `others` to which the datacenter `here` keeps a connection.
+
+    These are the primary and the neighbours in the topology. A relay's gateways also work without its
+    servers. So if neither the primary nor a relay responds, all meet at the first datacenters of one order.
+    """
+    topology = roles.topology
+    spokes = frozenset(topology.spokes)
+    hubs = {primary, *topology.relays}
+    if here in hubs or not spokes:
+        return set(others)
+    chosen = hubs.intersection(others)
+    has_hub = not chosen <= unreachable
+    if here not in spokes:
+        chosen |= others - spokes
+    if has_hub:
+        return chosen
+
+    def rank(name: str) -> tuple[bool, bool, bool, str]:
+        return roles.is_branch(name), roles.reachability(name).often_offline, name in spokes, name
+
+    substitutes: set[str] = set()
+    for name in sorted(others - hubs, key=rank)[:SUBSTITUTES_TRIED_MAX]:
+        if len(substitutes - unreachable) < SUBSTITUTES:
+            substitutes.add(name)
+    return chosen | substitutes
+
+
+def is_urgent(before: Membership, after: Membership) -> bool:
+    """Returns False if a change only adds machines, tokens and grants, which takes no permission away."""
+    changes = after.since(before)
+    return (
+        replace(changes, machines={}, tokens={}, grants={}) != Membership()
+        or any(key in before.machines for key in changes.machines)
+        or not all(grant.is_active for grant in changes.grants.values())
+    )
+
+
+class PartnerSelection:
+    """Chooses the servers to which one server has links."""
+
+    def __init__(self, context: ServerContext, router: Router, routes: ServerRoutes) -> None:
+        self._context = context
+        self._router = router
+        self._routes = routes
+        self._visits: dict[str, float] = {}
+        """By datacenter: the loop's time since which one exchange is due, even if it is no partner."""
+        self._random_visit_at = math.inf
+        self._own_change_at = -math.inf
+        """The time of our last change for which no visits were planned."""
+
+    def note_own_change(self) -> None:
+        """Makes this leader visit all datacenters, unless the change reaches the primary.
+
+        They accept some rows only from their owner and from the primary.
+        """
+        self._own_change_at = asyncio.get_running_loop().time()
+
+    def partners(self, links: Mapping[str, Link]) -> set[Destination]:
+        """Returns the servers to call now. `links` are the present ones to other datacenters."""
+        if self._context.is_leader:
+            return self._remote_partners(links)
+        identity = self._context.config.identity
+        leader = self._routes.leader()
+        local = {
+            server.destination
+            for server in self._router.candidates(identity.datacenter)
+            if server.has(Capability.MEMBERSHIP) and server.node != identity.node_name
+        }
+        if leader in local:
+            return {leader}
+        return (
+            local | self._remote_partners(links) if self._context.config.agent_ca.enabled else set()
+        )
+
+    def all_remote(self) -> list[Destination]:
+        """Returns a server of each datacenter with which we may exchange the record, sorted."""
+        return list(filter(None, map(self._destination, sorted(self._other_datacenters()))))
+
+    def _remote_partners(self, links: Mapping[str, Link]) -> set[Destination]:
+        context = self._context
+        recovery = context.store.metadata.get(RECOVERY).value
+        if (
+            recovery and not recovery.is_confirmed
+        ):  # It needs the copy of every datacenter (ADR 40).
+            return set(self.all_remote())
+        since = asyncio.get_running_loop().time() - UNREACHABLE_S
+        unreachable = {name for name, link in links.items() if link.failing_since <= since}
+        others = self._other_datacenters()
+        self._plan_visits(others, links, unreachable)
+        names = choose_partners(
+            context.membership.roles,
+            context.datacenter,
+            context.config.identity.primary_datacenter,
+            others=others,
+            unreachable=unreachable,
+        )
+        return set(filter(None, map(self._destination, names | others.intersection(self._visits))))
+
+    def _plan_visits(
+        self, others: Set[str], links: Mapping[str, Link], unreachable: Set[str]
+    ) -> None:
+        now = asyncio.get_running_loop().time()
+        primary = self._context.config.identity.primary_datacenter
+        changed_at = self._own_change_at
+        self._visits = {
+            name: since
+            for name, since in self._visits.items()
+            if now < since + VISIT_S and not (name in links and links[name].delivered_at >= since)
+        }
+        if primary in unreachable and links[primary].delivered_at < changed_at:
+            is_online = any(link.delivered_at >= changed_at for link in links.values())
+            if is_online:
+                self._visits = dict.fromkeys(others, now)
+                self._own_change_at = -math.inf
+        if now >= self._random_visit_at:
+            self._random_visit_at = math.inf
+            if strangers := sorted(others - links.keys()):
+                self._visits[self._context.rng.choice(strangers)] = now
+        self._random_visit_at = min(self._random_visit_at, now + RANDOM_VISIT_INTERVAL_S)
+
+    def _other_datacenters(self) -> set[str]:
+        context = self._context
+        record = context.membership.current
+        primary = context.config.identity.primary_datacenter
+        names = {primary, *record.datacenters, *self._router.datacenters()} - record.roles.removed
+        if context.is_branch:
+            names -= record.roles.branches
+        return names - {context.datacenter}
+
+    def _destination(self, name: str) -> Destination | None:
+        """Returns None unless the datacenter is known to have this protocol."""
+        config = self._context.config
+        record = self._context.membership.current
+        known = self._router.candidates(name)
+        capable = [row.destination for row in known if row.has(Capability.MEMBERSHIP)]
+        if not config.federates_through_gateways:
+            return next(iter(capable), None)
+        # The primary admits no other protocol until it has our row.
+        is_needed = record.is_strict and name == config.identity.primary_datacenter
+        is_recorded = is_needed or name in record.datacenters
+        if not (capable or (is_recorded and (config.agent_ca.enabled or not known))):
+            return None
+        # The address is used only for a datacenter that is reached without gateways.
+        address = min((to.address for to in capable), default=PLACEHOLDER_ADDRESS)
+        return Destination(name, ANY_NODE, address)
