@@ -74,6 +74,11 @@ class CopyGuard:
         """An agent that stops makes no claim, so that a successor may start meanwhile."""
         core.lan.on_request = self._respond
 
+    @property
+    def former_hosts(self) -> set[str]:
+        """The IP addresses from which this agent has moved lately."""
+        return {address.host for address in self._record.former}
+
     async def check(self) -> None:
         """Returns within `QUERY_S` unless an earlier copy responds. Then it raises `FencedError`."""
         pending = set(self._query(self._record.former))

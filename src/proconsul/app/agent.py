@@ -28,6 +28,7 @@ from proconsul.agent.copy_guard import CopyGuard, FencedError
 from proconsul.agent.core import AgentCore
 from proconsul.agent.tokens import AgentTokens
 from proconsul.app import build
+from proconsul.app.address_change import move_gateway, wait_for_new_address
 from proconsul.app.auto_reload import reload_when_changed
 from proconsul.app.gossip import lan_settings
 from proconsul.app.grpc import GrpcInterface
@@ -143,6 +144,11 @@ class _Process:
                 return self._exit_status
             renewer = self._renewer(agent)
             await copies.check()
+            if renewer is not None:
+                await move_gateway(
+                    Path(config.data_dir), copies.former_hosts, config.addresses.advertise
+                )
+                _ = self._scope.supervise("own-address", self._restart_at_new_address)
             await agent.start(services, checks)
             self._has_started = True
             _ = self._scope.supervise("copies", partial(self._watch_copies, copies))
@@ -268,6 +274,10 @@ class _Process:
             await copies.watch(self._generation, self._agent.anti_entropy.trigger_full)
         except FencedError as error:
             self._fail(str(error), os.EX_CONFIG)
+
+    async def _restart_at_new_address(self) -> None:
+        address = await wait_for_new_address(self._config)
+        self._fail(f"shutting down: this machine has moved to {address}. Start the agent again")
 
     def _replaced(self) -> None:
         """The agent would otherwise compete with its successor for the name in gossip."""

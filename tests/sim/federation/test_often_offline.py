@@ -76,9 +76,8 @@ def test_a_ship_returns_after_all_keys_and_the_primary_have_changed(
 
     for machine in ship:
         machine.clock_offset_s = s1.clock_offset_s
-    if absence == "off":
-        u1.move()
     u1.move_gateway()
+    u1.change_address()
     federation.heal()
     for machine in ship:
         machine.power_on()
@@ -111,3 +110,15 @@ def test_procedures_wait_for_an_absent_member_until_it_is_declared(federation: F
     assert "NOT CONFIRMED by the often offline dc2" in s1.run(commands[0])
     t1.power_on()
     federation.until(t1.status)
+
+
+@pytest.mark.slow
+@starts_from(two_datacenters)
+def test_a_running_machine_and_its_gateway_follow_a_new_address(federation: Federation) -> None:
+    s1, t1 = federation.machines.values()
+    gateway = t1.running["gateway"]
+    t1.change_address()
+    path = "/v1/health/service/mesh-gateway?passing&dc=dc2"
+    federation.until(lambda: [row["Service"]["Address"] for row in s1.get(path)] == [t1.address])
+    federation.until(t1.status)
+    assert t1.running["gateway"] is gateway

@@ -303,11 +303,15 @@ class Machine(Host):
         """Reboots the machine with a new private address. Nobody edits its files."""
         was_on = self.is_on
         self.power_off()
+        self.change_address()
+        if was_on:
+            self.power_on()
+
+    def change_address(self) -> None:
+        """Gives the machine a new private address, while its processes keep running."""
         del self.network.hosts[self.address]
         self.address = self.federation.new_address(self.datacenter)
         self.network.hosts[self.address] = self
-        if was_on:
-            self.power_on()
 
     def swap_addresses(self, other: Machine) -> None:
         """Reboots both machines, each with the private address of the other."""

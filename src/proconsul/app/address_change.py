@@ -1,0 +1,68 @@
+"""Lets an enrolled machine follow a change of its address while it runs, as after a suspend (ADR 65).
+
+Raft, gossip and the check for copies take a new address only at a start. So the agent exits, and its service
+manager restarts it. The gateway's Envoy keeps running, and gets its new listener by xDS.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Collection
+from contextlib import suppress
+from pathlib import Path
+
+from msgspec.structs import asdict, replace
+
+from proconsul.agent.services.persisted import Persisted, Registration
+from proconsul.config.load import load_config
+from proconsul.domain.catalog.types import HealthCheck, NodeService
+from proconsul.domain.enrolment.machines import GATEWAY_SERVICE
+from proconsul.mesh.envoy_process.gateway_addresses import can_bind
+from proconsul.settings.agent import AgentConfig
+from proconsul.util.errors import ConfigError
+
+CHECK_S = 5.0
+
+
+async def wait_for_new_address(config: AgentConfig) -> str:
+    """Returns the address that `bind_addr` yields once the machine has lost the present one."""
+    while True:
+        await asyncio.sleep(CHECK_S)
+        if can_bind(config.addresses.bind):
+            continue
+        with suppress(ConfigError):  # Without a network, the template yields nothing.
+            address = (await asyncio.to_thread(load_config, config.argv)).config.addresses.bind
+            if address != config.addresses.bind and can_bind(address):
+                return address
+
+
+async def move_gateway(data_dir: Path, former: Collection[str], address: str) -> None:
+    """Replaces the agent's `former` addresses in the stored registration of its gateway, if they are lost.
+
+    Await it before the registrations are restored. Raises `NotKeptError`.
+    """
+    moves = {host: address for host in former if not can_bind(host)}
+    if not moves:
+        return
+    files = Persisted(data_dir)
+
+    def rewrite(registration: Registration) -> None:
+        for stored in files.services():
+            if stored.service.id == GATEWAY_SERVICE and stored.service.address in moves:
+                registration.service(_moved(stored.service, moves), stored.token)
+        for row in files.checks():
+            if row.check.service_id == GATEWAY_SERVICE and row.chk_type:
+                host, _, port = row.chk_type.tcp.rpartition(":")
+                if host in moves:
+                    how = replace(row.chk_type, tcp=f"{address}:{port}")
+                    registration.check(HealthCheck(**asdict(row.check)), how, row.token)
+
+    await files.keep(rewrite)
+
+
+def _moved(service: NodeService, moves: dict[str, str]) -> NodeService:
+    tagged = {
+        tag: replace(row, address=moves.get(row.address, row.address))
+        for tag, row in (service.tagged_addresses or {}).items()
+    }
+    return replace(service, address=moves[service.address], tagged_addresses=tagged)
