@@ -2,12 +2,22 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterator
+from contextlib import closing
+from pathlib import Path
+
 import pytest
 
 from tests.interop.agent_support import OURS, THEIRS, Agents, needs_consul, until
 from tests.interop.quorum_support import insist, voters
 
 pytestmark = [*needs_consul, pytest.mark.extended]
+
+
+@pytest.fixture
+def agents(tmp_path: Path) -> Iterator[Agents]:
+    with closing(Agents(tmp_path)) as found:
+        yield found
 
 
 def test_a_leader_of_consul_promotes_a_later_server_but_not_the_replica(agents: Agents) -> None:

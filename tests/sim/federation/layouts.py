@@ -48,3 +48,10 @@ def hub_and_branch(federation: Federation) -> None:
     """The primary dc1, which relays, and the branch dc2. Each is one machine."""
     federation.add_datacenter("dc1", s1="server,gateway")
     federation.add_branch("dc2", t1="server,gateway")
+
+
+def outbound_sites(federation: Federation) -> None:
+    """The primary dc1 relays for two sites behind NAT: the full member dc2, and the branch dc3."""
+    only_primary(federation)
+    federation.add_outbound_only("dc2", t1="server,gateway")
+    federation.add_outbound_only("dc3", "-branch", u1="server,gateway")

@@ -11,33 +11,27 @@ import asyncio
 import json
 import logging
 import re
-import ssl
 from collections import Counter
 from contextlib import aclosing, suppress
 from functools import lru_cache, partial
 from typing import Any
-from urllib.parse import urlsplit
-
-from envoy.extensions.transport_sockets.tls.v3.tls_spiffe_validator_config_pb2 import (
-    SPIFFECertValidatorConfig,
-)
 
 from proconsul.mesh.envoy.resources import CLUSTER, ENDPOINT, FILTER, LISTENER, SECRET, ResourceSet
-from proconsul.net import tcp, trust
+from proconsul.net import tcp
 from proconsul.net.buffer import StreamError
-from proconsul.net.tls import client_handshake, server_handshake
 from proconsul.util.address import Address
 from proconsul.util.errors import ProconsulError
 from tests.support.simulation import envoy_rules as rules
 from tests.support.simulation.envoy_checks import CheckedCluster
 from tests.support.simulation.envoy_leases import LeasedConnections
+from tests.support.simulation.envoy_tls import secure
+from tests.support.simulation.envoy_tunnels import Tunnels, is_dialling, is_reverse
 from tests.support.simulation.kernel import current
 from tests.support.simulation.network import Trail
 
 log = logging.getLogger("proconsul.simulation.envoy")
 
 RECONNECT_S = 1.0
-HANDSHAKE_S = 10.0
 MARK = b"\r\n\r\n\0\r\nQUIT\n\x20\0\0\0"
 """A PROXY header without addresses."""
 _NOT_TLS = "raw_buffer", "", ()
@@ -53,7 +47,11 @@ class Envoy:
         self._id = json.loads(bootstrap)["node"]["id"]
         token = re.search(rb'"x-consul-token",\s*"value": "(.*?)"', bootstrap)
         self._token = token[1].decode() if token else ""
+        self._has_tunnels = b"envoy.bootstrap.reverse_tunnel" in bootstrap
         self.resources = ResourceSet()
+        self.secrets: dict[str, Any] = {}
+        """Envoy keeps a secret that the agent no longer sends."""
+        self.tunnels = Tunnels(self, self._process)
         self._listeners: dict[Address, Any] = {}
         self._ports: dict[Address, Any] = {}
         self._picks = Counter[str]()
@@ -77,7 +75,7 @@ class Envoy:
         known = re.search(r"[0-9a-f-]{36}\.consul", " ".join(self.resources.of_type(CLUSTER)))
         try:
             async with aclosing(
-                watch(self._id, self._token, known[0] if known else "", "")
+                watch(self._id, self._token, known[0] if known else "", "", self._has_tunnels)
             ) as updates:
                 async for resources in updates:
                     self._process.call_soon(self._apply, resources)
@@ -87,8 +85,10 @@ class Envoy:
     def _apply(self, resources: ResourceSet) -> None:
         self.resources = resources
         process = self._process
-        listeners = (self._get(LISTENER, name) for name in resources.of_type(LISTENER))
-        self._listeners = {rules.address(listener): listener for listener in listeners}
+        self.secrets.update(resources.of_type(SECRET))
+        listeners = [self._get(LISTENER, name) for name in resources.of_type(LISTENER)]
+        self.tunnels.update(list(filter(is_dialling, listeners)))
+        self._listeners = {rules.address(row): row for row in listeners if not is_dialling(row)}
         for address in self._ports.keys() - self._listeners.keys():
             self._ports.pop(address).close()
         for address in self._listeners.keys() - self._ports.keys():
@@ -146,16 +146,17 @@ class Envoy:
             if chain.HasField("transport_socket"):
                 stream, caller = await self._secure(stream, chain.transport_socket, accepts=True)
             if self._process is self._process.host.running.get("gateway"):
-                trail = self._extend(trail, hello[1], is_transit)
+                trail = self._extend(trail, address, hello[1], is_transit)
             await self._filter(stream, filters, hello[1], caller, trail)
         except (ProconsulError, TimeoutError) as error:
             log.info("%s closes a connection: %s", self._id, error)
             stream.abort()
 
-    def _extend(self, trail: Trail, name: str, is_transit: bool) -> Trail:
+    def _extend(self, trail: Trail, address: Address, name: str, is_transit: bool) -> Trail:
         """Records that a stream has arrived at a listener of this gateway."""
         host = self._process.host
-        gateways = trail.gateways if is_transit else (*trail.gateways, host)
+        is_internal = address[0].startswith("127.") and trail.gateways[-1:] == (host,)
+        gateways = trail.gateways if is_transit or is_internal else (*trail.gateways, host)
         trail = Trail(trail.origin, name or trail.name, gateways, trail.transits + is_transit)
         host.network.trails[trail] = self._process.time()
         if len(gateways) > HOPS_MAX:
@@ -184,6 +185,8 @@ class Envoy:
                     stream.attach(_Relay(upstream))
                     upstream.attach(_Relay(stream))
                     return
+                case "reverse_tunnel":
+                    await self.tunnels.accept(stream, settings, trail)
                 case "connection_limit":
                     pass
                 case unknown:
@@ -211,13 +214,20 @@ class Envoy:
         is_transit = rules.expects_mark(self._listeners[address])
         if (marks := marks - is_transit) < 0:
             return b""
-        trail = self._extend(trail, name, is_transit)
+        trail = self._extend(trail, address, name, is_transit)
         _, filters = self._filters(address, *(_NOT_TLS if marks else ("tls", name, ())))
         if "sources" in filters and not rules.admits(filters["sources"].rules, source, name):
             return b""
         if "tcp_proxy" not in filters:
             return rules.response(filters)
         cluster = self._member(name if "sni_cluster" in filters else filters["tcp_proxy"].cluster)
+        if is_reverse(resource := self._get(CLUSTER, cluster)):
+            tunnel = self.tunnels.of(resource)
+            return (
+                tunnel.spoke._ask(tunnel.exit, marks, name, trail)
+                if tunnel.path.is_open()
+                else None
+            )
         self._picks[cluster] += 1
         address, added = self._pick(cluster, self._picks[cluster])
         return self._ask(address, marks + added, name, trail)
@@ -245,6 +255,8 @@ class Envoy:
         return endpoints[turn % len(endpoints)]
 
     async def _connect(self, target: str, proxy: Any, trail: Trail) -> Any:
+        if is_reverse(cluster := self._get(CLUSTER, target)):
+            return self.tunnels.of(cluster).open_stream(self._process, trail)
         problem = ""
         name = self._member(target)
         self._picks[name] = first = self._picks[name] + 1
@@ -269,34 +281,7 @@ class Envoy:
         raise StreamError(f"{name}: {problem}")
 
     async def _secure(self, stream: Any, socket: Any, *, accepts: bool) -> tuple[Any, str]:
-        """Returns the stream with TLS, and the peer's SPIFFE ID."""
-        settings = rules.settings(socket)
-        common = settings.common_tls_context
-        deadline = self._process.time() + HANDSHAKE_S
-        validation = common.combined_validation_context
-        roots = self._get(SECRET, validation.validation_context_sds_secret_config.name)
-        leaf = self._get(SECRET, common.tls_certificate_sds_secret_configs[0].name).tls_certificate
-        # With Envoy's SPIFFE validator, the roots are those of its trust domains. Ours all have the same.
-        spiffe = SPIFFECertValidatorConfig()
-        roots.validation_context.custom_validator_config.typed_config.Unpack(spiffe)
-        domains = {domain.name: domain.trust_bundle for domain in spiffe.trust_domains}
-        authority = next(iter(domains.values()), roots.validation_context.trusted_ca)
-        sources = authority, leaf.certificate_chain, leaf.private_key
-        context = _context(accepts, *(source.inline_string for source in sources))
-        if accepts:
-            stream = await server_handshake(stream, context, deadline=deadline)
-        else:
-            context.set_alpn_protocols(list(common.alpn_protocols))
-            stream = await client_handshake(
-                stream, context, deadline=deadline, server_name=settings.sni, needed_name=None
-            )
-        peer = dict(stream._ssl.getpeercert()["subjectAltName"]).get("URI", "")
-        names = validation.default_validation_context.match_typed_subject_alt_names
-        is_foreign = bool(domains) and urlsplit(peer).netloc not in domains
-        if is_foreign or (names and not any(rules.matches(name.matcher, peer) for name in names)):
-            stream.abort()
-            raise StreamError(f"the certificate of {peer} is not accepted")
-        return stream, peer
+        return await secure(stream, socket, self.secrets, accepts=accepts)
 
 
 class _Relay:
@@ -316,17 +301,6 @@ class _Relay:
 
     def connection_lost(self, _error: Exception) -> None:
         self._target.abort()
-
-
-@lru_cache(64)
-def _context(accepts: bool, roots: str, chain: str, key: str) -> ssl.SSLContext:
-    if accepts:
-        context = trust.server_context([roots], verify=True)
-        context.num_tickets = 0
-    else:
-        context = trust.client_context([roots], check_name=False)
-    trust.load_pair(context, chain, key)
-    return context
 
 
 async def _inspect(stream: tcp.TcpStream) -> tuple[str, str, tuple[str, ...]]:

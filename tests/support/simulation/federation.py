@@ -33,7 +33,7 @@ from tests.support.simulation.commands import Result
 from tests.support.simulation.journal import Journal
 from tests.support.simulation.kernel import START_S
 from tests.support.simulation.machine import Machine
-from tests.support.simulation.network import Network
+from tests.support.simulation.network import Nat, Network
 from tests.support.simulation.seams import simulated_system
 
 LAN_PORTS = frozenset((8300, 8301, 8302, 8443, *range(21000, 21256)))
@@ -154,6 +154,15 @@ class Federation:
         """Keeps `sources` from reaching `targets`. Connections that the targets dial still work."""
         self.network.cuts.update(product(sources, targets))
 
+    def forget_connections(self, datacenter: str) -> None:
+        """The datacenter's NAT loses its mappings, and tells nobody."""
+        nat = self.network.nats[datacenter]
+        self.network.replace_nat(datacenter, Nat(nat.address, nat.restarts + 1))
+
+    def move_nat(self, datacenter: str) -> None:
+        """The datacenter's NAT gets another public address."""
+        self.network.replace_nat(datacenter, Nat(self.new_address()))
+
     def heal(self) -> None:
         self.network.cuts.clear()
         self.broken_links.clear()
@@ -191,12 +200,26 @@ class Federation:
 
     def add_branch(self, datacenter: str, **roles: str) -> list[Machine]:
         """Invites a branch, and waits until the primary can write to it."""
+        return self.add_site(datacenter, "-branch", **roles)
+
+    def add_outbound_only(self, datacenter: str, options: str = "", **roles: str) -> list[Machine]:
+        """Invites a site behind a NAT that forwards nothing. `options` are further ones of `invite`."""
+        return self.add_site(datacenter, f"-outbound-only {options}", **roles)
+
+    def add_site(self, datacenter: str, options: str, **roles: str) -> list[Machine]:
+        """Invites a spoke with these options, and waits until the primary can write to it."""
         self.relays = self.relays or {self.primary}
         self.spokes.add(datacenter)
-        self.branches.add(datacenter)
+        if "-branch" in options:
+            self.branches.add(datacenter)
+        if "-outbound-only" in options:
+            self.network.nats[datacenter] = Nat(self.new_address())
         for name, role in roles.items():
             machine = self.machine(datacenter, name, role)
-            self.join(machine, self.invite(datacenter, f"-branch -uses 1 -role {role}"))
+            self.join(
+                machine,
+                self.invite(datacenter, f"{options} -uses 1 -role {','.join(machine.roles)}"),
+            )
             if machine.is_gateway:  # Only then do invitations have the addresses of its servers.
                 self.until(lambda: self.server().get(f"/v1/status/leader?dc={datacenter}"))
         self.until(lambda: self.has_all_voters(datacenter))

@@ -168,6 +168,11 @@ class Machine(Host):
         """Runs `federation status`. The result is true if it is green."""
         return self.try_run("federation status")
 
+    def tunnelled(self) -> set[Host]:
+        """Returns the machines that have a reverse tunnel to this gateway."""
+        envoy = getattr(self.running.get("gateway"), "program", None)
+        return {tunnel.path.source for tunnel in envoy.tunnels.accepted} if envoy else set()
+
     @property
     def agent(self) -> Any:
         """The running `Agent`. Await its methods with `wait(..., unit="agent")`."""
@@ -187,7 +192,8 @@ class Machine(Host):
         """Runs `proconsul setup OPTIONS` for this name, address and roles, and starts what it prints."""
         self.is_on = True
         self.stop("agent", "gateway")
-        wan = f"-wan-address {self.public_address}" if self.is_gateway else ""
+        is_dialled = self.is_gateway and self.datacenter not in self.network.nats
+        wan = f"-wan-address {self.public_address}" if is_dialled else ""
         result = self.try_run(
             f"setup -dir {self.directory} -datacenter {self.datacenter} -node {self.name}"
             f" -role {','.join(self.roles)} -address {self.address} {wan} -snapshots=false {options}"

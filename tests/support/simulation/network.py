@@ -45,6 +45,29 @@ class Trail(NamedTuple):
     """How many of them took it into their transit listener."""
 
 
+class Nat(NamedTuple):
+    """A router before a datacenter that forwards no port. Replacing it drops all its connections silently."""
+
+    address: str
+    restarts: int = 0
+
+
+class NetworkPath(NamedTuple):
+    """How a connection was dialled."""
+
+    source: Host
+    address: Address
+    target: Host
+    nat: Nat | None
+
+    def is_open(self) -> bool:
+        source, address, target, nat = self
+        network = source.network
+        if nat is not None and network.nats.get(source.datacenter) != nat:
+            return False
+        return network.route(source, address) is target
+
+
 class Network:
     """The hosts, and the rules by which they reach each other."""
 
@@ -58,6 +81,10 @@ class Network:
         """By private and by public IP address."""
         self.cuts: set[tuple[Host, Host]] = set()
         """Datagrams from the first to the second host are lost, and connections that it dials stall."""
+        self.nats: dict[str, Nat] = {}
+        """By datacenter."""
+        self.dropped_by_nat: set[tuple[Host, Host]] = set()
+        """The hosts that have tried to reach one behind a NAT from outside, each with that one."""
         self.trails: dict[Trail, float] = {}
         """When each was last seen, by the kernel's clock."""
         self.wiretaps: dict[str, dict[object, bytearray]] = {}
@@ -70,9 +97,20 @@ class Network:
         if source.owns(address[0]):
             return source
         target = self.hosts.get(address[0])
+        if target and target.datacenter in self.nats and source.datacenter != target.datacenter:
+            self.dropped_by_nat.add((source, target))
+            return None
         if target is None or not (source.is_on and target.is_on) or (source, target) in self.cuts:
             return None
         return target if self.firewall(source, target, address) else None
+
+    def replace_nat(self, datacenter: str, nat: Nat) -> None:
+        """Idle connections notice the loss of their mapping only by TCP's keepalive."""
+        former, self.nats[datacenter] = self.nats[datacenter], nat
+        for process in self.kernel.processes:
+            for end in process.sockets:
+                if isinstance(end, Connection) and end.path.nat == former:
+                    process.call_later(KEEPALIVE_IDLE_S, end._send, _KEEPALIVE)
 
 
 class Host:
@@ -135,15 +173,12 @@ class Host:
             raise os_error(errno.ETIMEDOUT)
         if (port := target.port_at("tcp", address)) is None:
             raise os_error(errno.ECONNREFUSED)
-        source = self.source_address or self.address
+        nat = (
+            None if target.datacenter == self.datacenter else self.network.nats.get(self.datacenter)
+        )
+        source = nat.address if nat else self.source_address or self.address
         local = (address[0] if self.owns(address[0]) else source, next(self._ephemeral))
-        path = self, address, target
-        near = Connection(process, path, local, address)
-        far = Connection(port.process, path, port.getsockname(), local)
-        near.peer = far
-        far.peer = near
-        far.context = port.context.copy()
-        port.process.call_soon(far.open, port.receiver, context=far.context)
+        near = port.accept(process, NetworkPath(self, address, target, nat), local, address)
         near.open(factory)
         return near, near.protocol
 
@@ -162,6 +197,18 @@ class Port:
 
     def getsockname(self) -> Address:
         return self._key[1:]
+
+    def accept(
+        self, caller: Process, path: NetworkPath, local: Address, remote: Address
+    ) -> Connection:
+        """Returns the caller's end of a new connection, which it has to `open`."""
+        near = Connection(caller, path, local, remote)
+        far = Connection(self.process, path, self.getsockname(), local)
+        near.peer = far
+        far.peer = near
+        far.context = self.context.copy()
+        self.process.call_soon(far.open, self.receiver, context=far.context)
+        return near
 
     def sendto(self, data: bytes, address: Address) -> None:
         host = self.process.host
@@ -185,19 +232,21 @@ class Port:
 
 
 class Connection(asyncio.Transport):
-    """One end of a TCP connection. `path` has the dialling host, the dialled address and its host."""
+    """One end of a TCP connection."""
 
-    def __init__(self, process: Process, path: Any, local: Address, remote: Address) -> None:
+    def __init__(
+        self, process: Process, path: NetworkPath, local: Address, remote: Address
+    ) -> None:
         super().__init__({"sockname": local, "peername": remote})
         self.process = process
         self.context = copy_context()
-        self._path = path
+        self.path = path
         self.peer: Connection
-        self.trail = Trail(path[0])
+        self.trail = Trail(path.source)
         """At the accepting end. A proxy replaces it by that of the stream that it forwards."""
         self.protocol: Any = None
         self._network = process.host.network
-        self._delay_s = path[0].delay_s(path[2])
+        self._delay_s = path.source.delay_s(path.target)
         self._unsent: list[Any] = []
         self._unread: deque[Any] = deque()
         self._is_closed = self._is_paused = self._has_sent_fin = False
@@ -248,8 +297,7 @@ class Connection(asyncio.Transport):
             self._unsent.append(segment)
 
     def _transmit(self, waited_s: float) -> None:
-        source, address, target = self._path
-        if self._network.route(source, address) is target:
+        if self.path.is_open():
             segments = self._unsent
             self._unsent = []
             receiver = self.peer
