@@ -12,6 +12,7 @@ from proconsul.cli.command import columnize
 from proconsul.config.goflags import Parsed, parse
 from proconsul.domain.base import prepared
 from proconsul.util.command_errors import UsageError, error_prefix
+from proconsul.util.listing import some_names
 from proconsul.util.printable import printable
 
 if TYPE_CHECKING:
@@ -72,7 +73,7 @@ def findings(rows: Iterable[DatacenterFinding]) -> Iterator[str]:
     for row in rows:
         datacenters.setdefault((row.reason, row.remedy), []).append(row.datacenter)
     for (reason, remedy), names in datacenters.items():
-        lines = f"{', '.join(names)}: {reason}", f"  what to do: {remedy}"
+        lines = f"{some_names(names)}: {reason}", f"  what to do: {remedy}"
         yield "\n".join(
             textwrap.fill(printable(line), LINE_CHARS, subsequent_indent="  ") for line in lines
         )
@@ -93,5 +94,5 @@ def topology_lines(
     """Yields a line that names the relays, spokes and branches, if there are any."""
     if relays:
         full = [name for name in spokes if name not in branches]
-        line = f"Relays: {', '.join(relays)}; spokes: {', '.join(full) or 'none'}"
-        yield printable(f"{line}; branches: {', '.join(branches)}" if branches else line)
+        line = f"Relays: {', '.join(relays)}; spokes: {some_names(full) or 'none'}"
+        yield printable(f"{line}; branches: {some_names(branches)}" if branches else line)

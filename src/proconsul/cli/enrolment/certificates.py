@@ -53,7 +53,7 @@ def list_all(parsed: Parsed) -> int:
         for row in rows
     ):
         return 1
-    return 2 if report.gaps else 0
+    return 0 if all(gap.is_absence for gap in report.gaps) else 2
 
 
 def _horizon(within: str) -> datetime:

@@ -11,6 +11,7 @@ from proconsul.util.command_errors import CommandError
 from proconsul.util.printable import printable
 
 NAMES_MAX = 10
+GROUPS_MAX = 12
 FAULTS_MAX = 4
 """For how many faults a command asks. Each request reads all catalogs."""
 
@@ -43,9 +44,11 @@ def _lines(report: models.Impact) -> Iterator[str]:
             f"affected calls from {call.datacenter} to {call.destination_datacenter}, {failover}"
         )
         groups.setdefault(label, []).append(f"{call.source} -> {call.destination}")
-    for label, names in groups.items():
+    for label, names in list(groups.items())[:GROUPS_MAX]:
         more = f" and {len(names) - NAMES_MAX} more" if len(names) > NAMES_MAX else ""
         yield f"{label}: {', '.join(names[:NAMES_MAX])}{more}"
+    if len(groups) > GROUPS_MAX:
+        yield f"and {len(groups) - GROUPS_MAX} more groups of services and calls"
     if not groups:
         yield "affected services: none are known"
     if any(gap.cause == "denied" for gap in report.gaps):

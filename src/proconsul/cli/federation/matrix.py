@@ -3,14 +3,17 @@
 from __future__ import annotations
 
 import json
+from collections import Counter
 from collections.abc import Iterator, Sequence
 
 from proconsul.cli.command import CLIENT_FLAGS, command, connect, out
+from proconsul.cli.federation.digest import ALL_FLAG, headline
 from proconsul.cli.federation.impact import FAULTS_MAX, affected
 from proconsul.cli.mesh import why as mesh_why
 from proconsul.cli.reports import decode_report, failing_part, table, topology_lines, two_ends
 from proconsul.config.goflags import Parsed, bool_flag
 from proconsul.diagnostics.explanation.report import Report
+from proconsul.diagnostics.overview.findings import State
 from proconsul.diagnostics.overview.matrix import MatrixReport
 from proconsul.diagnostics.overview.matrix_rows import (
     Link,
@@ -20,15 +23,16 @@ from proconsul.diagnostics.overview.matrix_rows import (
 )
 from proconsul.domain.diagnosis.causes import routes
 from proconsul.util.command_errors import UsageError, error_prefix
+from proconsul.util.listing import TABULATED_MAX, some_names
 from proconsul.util.printable import printable
 
 _EXIT_STATUS = {"works": 0, "fails": 1, "unknown": 2, "degraded": 3, "depends": 3}
 _FLAGS = (bool_flag("json", "Print the report as JSON."), *CLIENT_FLAGS)
 
 
-@command(*_FLAGS, failed=2)
+@command(ALL_FLAG, *_FLAGS, failed=2)
 def matrix(parsed: Parsed) -> int:
-    """Shows all datacenters with their servers, gateways and replication, and for each pair
+    """Shows all datacenters with their servers, gateways and replication, and for each link
     in each direction the round-trip time or the hop that fails. The exit status is 0 if
     all works, 1 if something fails, 2 if that is not known, and 3 if it is degraded.
 
@@ -70,6 +74,28 @@ def test(parsed: Parsed) -> int:
 
 
 def _paragraphs(parsed: Parsed, report: MatrixReport) -> Iterator[str]:
+    if len(report.datacenters) > TABULATED_MAX and not parsed["all"]:
+        yield from _counts(report)
+    else:
+        yield from _tables(report)
+    yield from _causes(parsed, report)
+    if report.omitted:
+        yield f"{report.omitted} more datacenters are not shown."
+
+
+def _counts(report: MatrixReport) -> Iterator[str]:
+    groups: dict[str, list[str]] = {}
+    for row in sorted(report.datacenters, key=lambda row: -list(State).index(row.state)):
+        groups.setdefault(_state(row), []).append(row.name)
+    yield from headline(groups)
+    links = Counter(link.state for link in report.links)
+    yield "Links: " + ", ".join(
+        f"{state} {links[state]}" for state in reversed(State) if links[state]
+    )
+    yield from topology_lines(report.relays or (), report.spokes or (), report.branches or ())
+
+
+def _tables(report: MatrixReport) -> Iterator[str]:
     datacenters = report.datacenters
     branches = report.branches or ()
     yield from table(
@@ -77,32 +103,33 @@ def _paragraphs(parsed: Parsed, report: MatrixReport) -> Iterator[str]:
         [_summary(row, report) for row in datacenters],
     )
     yield from topology_lines(report.relays or (), report.spokes or (), branches)
-    names = [row.name for row in datacenters if row.name not in branches]
+    is_large = len(datacenters) > TABULATED_MAX
+    noun, outer = ("spoke", report.spokes or ()) if is_large else ("branch", branches)
+    names = [row.name for row in datacenters if row.name not in outer]
     cells = {(link.source, link.to): _cell(link) for link in report.links}
     if any(source in names and to in names for source, to in cells):
         grid = [[source, *(cells.get((source, to), "-") for to in names)] for source in names]
         yield from table(["From \\ To", *names], grid)
-    # Branches have no columns in the grid, because there may be a hundred of them.
+    # These have no columns in the grid, because there may be hundreds of them.
+    ends = [*names, *{report.datacenter}.difference(names)]
     pairs = [
-        [branch, name, cells.get((branch, name), "-"), cells.get((name, branch), "-")]
-        for branch in branches
-        for name in names
+        [site, name, cells.get((site, name), "-"), cells.get((name, site), "-")]
+        for site in outer
+        for name in ends
+        if (site, name) in cells or (name, site) in cells
     ]
-    yield from table(["Branch", "Link with", "From the branch", "To the branch"], pairs)
+    yield from table([noun.title(), "Link with", f"From the {noun}", f"To the {noun}"], pairs)
     replicas = [
         [row.name, kind.kind, _state(kind), _lag(kind), kind.last_success or "never"]
         for row in datacenters
         for kind in row.replication
     ]
     yield from table(["Replica", "Kind", "State", "Lag", "Last success"], replicas)
-    yield from _causes(parsed, report)
-    if report.omitted:
-        yield f"{report.omitted} more datacenters are not shown."
 
 
 def _summary(row: MatrixDatacenter, report: MatrixReport) -> list[str]:
     role = " (branch)" if row.name in (report.branches or ()) else ""
-    is_old = row.view in {"unreachable", "pending"} and row.last_seen_seconds is not None
+    is_old = row.view in {"unreachable", "pending", "offline"} and row.last_seen_seconds is not None
     return [
         row.name + (" (primary)" if row.name == report.primary_datacenter else role),
         _state(row),
@@ -127,8 +154,8 @@ def _count(members: Sequence[MatrixRow]) -> str:
 def _cell(link: Link) -> str:
     if link.problem and link.state == "fails":
         return f"FAILS ({failing_part(link.problem)})"
-    if link.state == "unknown":
-        return "unknown"
+    if link.state in (State.UNKNOWN, State.OFFLINE):
+        return link.state.value
     text = f"{link.round_trip_ms or 0:.1f} ms" + (f" via {link.via}" if link.via else "")
     if link.problem:
         text += " DETOUR" if link.problem.cause == routes.DETOUR.code else " DEGRADED"
@@ -148,7 +175,7 @@ def _causes(parsed: Parsed, report: MatrixReport) -> Iterator[str]:
         lines = [f"{cause.title}:", f"  {problem.cause}: {problem.reason}"]
         lines.append(f"  severity: {cause.state.severity}")
         if cause.symptoms:
-            lines.append(f"  noticed at: {', '.join(cause.symptoms)}".replace("→", "to"))
+            lines.append(f"  noticed at: {some_names(cause.symptoms)}".replace("→", "to"))
         lines.append(f"  what to do: {problem.remedy or 'Ask again.'}")
         lines += affected(parsed, cause.links) if position < FAULTS_MAX else ()
         yield "\n".join(map(printable, lines))

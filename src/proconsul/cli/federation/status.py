@@ -5,7 +5,10 @@ from __future__ import annotations
 import json
 from collections.abc import Iterator, Sequence
 
+from msgspec.structs import replace
+
 from proconsul.cli.command import CLIENT_FLAGS, columnize, command, connect, out
+from proconsul.cli.federation.digest import ALL_FLAG, headline, notable_rows, status_groups
 from proconsul.cli.federation.impact import FAULTS_MAX, affected
 from proconsul.cli.reports import decode_report, failing_part, table, topology_lines
 from proconsul.config.goflags import Parsed, bool_flag
@@ -24,19 +27,20 @@ from proconsul.federation.status.status_report import (
 from proconsul.federation.status.summary import conflicts_finding, findings_of, namesake_finding
 from proconsul.peering.status.report import DEGRADED, PeeringReport, PeerProblem
 from proconsul.util.command_errors import error_prefix
+from proconsul.util.listing import TABULATED_MAX, some_names
 from proconsul.util.printable import printable
 
 _DASH = "-"
 
 
-@command(bool_flag("json", "Print the report as JSON."), *CLIENT_FLAGS, failed=2)
+@command(bool_flag("json", "Print the report as JSON."), ALL_FLAG, *CLIENT_FLAGS, failed=2)
 def show(parsed: Parsed) -> int:
     """Shows every datacenter as seen from the agent's server: reachable, or which hop on
     the way fails, why, what to do about it, and which services are affected.
     The exit status is 0 if all are reachable in both directions, their servers advance,
     replicate and agree on the primary, and the clocks, certificates and tokens of all
     listed machines are right, and all cluster peerings work. It is 1 otherwise, and 2 if
-    the agent did not answer.
+    the agent did not answer. An often-offline datacenter that is away is no fault.
 
     $ proconsul federation status
     $ proconsul federation status -json
@@ -44,7 +48,11 @@ def show(parsed: Parsed) -> int:
     with error_prefix("Error querying federation status"):
         document = connect(parsed).federation.status().raw
         report = decode_report(document, FederationStatus)
-    out(json.dumps(document, indent=4) if parsed["json"] else "\n".join(render(report)))
+    out(
+        json.dumps(document, indent=4)
+        if parsed["json"]
+        else "\n".join(render(report, shows_all=parsed["all"]))
+    )
     if not parsed["json"]:
         _show_impact(parsed, report)
     return 0 if report.healthy else 1
@@ -61,12 +69,12 @@ def _show_impact(parsed: Parsed, report: FederationStatus) -> None:
             links.setdefault(fault, []).append("/".join(ends))
     for fault, cut in list(links.items())[:FAULTS_MAX]:
         part = fault.strip("/").replace("/", " of ")
-        routes = ", ".join(cut).replace("/", " to ")
+        routes = some_names(cut).replace("/", " to ")
         out("\n".join(["", f"Cause: {part} (cuts {routes})", *affected(parsed, cut)]))
 
 
-def render(report: FederationStatus) -> Iterator[str]:
-    """Yields the lines of the report in its readable form."""
+def render(report: FederationStatus, *, shows_all: bool = False) -> Iterator[str]:
+    """Yields the lines of the report in its readable form. Of many datacenters, each fault is shown once."""
     role = "primary" if report.datacenter == report.primary_datacenter else "secondary"
     role = "branch" if report.datacenter in report.branches else role
     leader = "leader" if report.leader else "follower"
@@ -87,10 +95,15 @@ def render(report: FederationStatus) -> Iterator[str]:
             yield f"Certificate of {certificate.use} ends at {certificate.valid_until}"
             yield f"  {certificate.subject}: {certificate.remedy}"
     yield ""
+    if len(report.datacenters) > TABULATED_MAX and not shows_all:
+        groups = status_groups(report).items()
+        yield from headline({state: [row.datacenter for row in rows] for state, rows in groups})
+        yield ""
+        report = replace(report, datacenters=tuple(notable_rows(report)))
     yield columnize(
         [
             ["Datacenter", "Reachable", "RTT", "Leader", "Servers", "Gateways", "Failing hop"],
-            *(_summary(row) for row in report.datacenters),
+            *(_summary(row, row.datacenter in report.outbound_only) for row in report.datacenters),
         ]
     )
     ranked = root_causes_first(findings_of(report))
@@ -104,7 +117,7 @@ def render(report: FederationStatus) -> Iterator[str]:
         elsewhere = {
             fault: name for fault, name in explained_under.items() if name != row.datacenter
         }
-        yield from _details(row, elsewhere, reasons)
+        yield from () if row.offline else _details(row, elsewhere, reasons)
     if report.peering:
         yield from _peers(report.peering)
     yield from map(_namesake, report.namesakes)
@@ -216,12 +229,16 @@ def _replication(status: ReplicationRow | None, *, is_cut: bool) -> Iterator[str
             yield f"  remedy: {status.remedy}"
 
 
-def _summary(row: DatacenterRow) -> list[str]:
+def _summary(row: DatacenterRow, is_outbound_only: bool) -> list[str]:
     alive = row.alive_servers
     failed = row.failed_servers
-    role = " (primary)" if row.primary else " (branch)" if row.branch else ""
+    role = "own" if row.local else "primary" if row.primary else "branch" if row.branch else ""
+    roles = ", ".join(filter(None, (role, "outbound-only" if is_outbound_only else "")))
+    name = f"{row.datacenter} ({roles})" if roles else row.datacenter
+    if row.offline:
+        return [name, "offline", *[_DASH] * 4, f"last contact {row.last_seen or 'not known here'}"]
     return [
-        row.datacenter + (" (own)" if row.local else role),
+        name,
         "NO" if not row.reachable else "PARTLY" if row.problems else "yes",
         _milliseconds(row.round_trip_ms) + (f" via {row.via}" if row.via else ""),
         row.leader or _DASH,

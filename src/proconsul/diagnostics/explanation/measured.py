@@ -103,7 +103,7 @@ def explain_denial(facts: Facts, hop: Hop, service: str) -> Hop:
         return hop
     if intention_hop(facts, service, there, (), copy=here).verdict is not Verdict.WORKS:
         return hop
-    report = _probe_report(facts, there).response
+    report = _probe_report(facts, there, here).response
     if (
         error := next((row.last_error for row in report.replicas if row.last_error), "")
         if report
@@ -118,9 +118,9 @@ def _verdict(hops: Sequence[Hop]) -> Verdict:
     return worst(hop.verdict for hop in hops)
 
 
-def _probe_report(facts: Facts, datacenter: str) -> Fact:
+def _probe_report(facts: Facts, datacenter: str, towards: str) -> Fact:
     """Returns the servers' probes, or without `operator:read` their part about links."""
-    request = ServerReportRequest(datacenter=datacenter)
+    request = ServerReportRequest(datacenter=datacenter, towards=towards)
     found = facts.get(methods.INTERNAL_FEDERATION_SURVEY, request)
     if is_error(found.error, AccessDeniedError):
         links = facts.get(methods.INTERNAL_FEDERATION_LINKS, request)
@@ -142,7 +142,7 @@ def _with_relay(facts: Facts, target: DiscoveryTarget, hops: list[Hop]) -> list[
     first = first_gateways(target, here)
     if not first or (choices := next_hops(facts, there)) == (there,):
         return hops
-    report = _probe_report(facts, here).response
+    report = _probe_report(facts, here, there).response
     if not (probe := report and report.status.towards(there)):
         return hops
     if first == here:
@@ -155,7 +155,7 @@ def _with_relay(facts: Facts, target: DiscoveryTarget, hops: list[Hop]) -> list[
 
 def _federation(facts: Facts, here: str, there: str) -> Iterator[Hop]:
     """Yields the first fault that the servers of `here` find on the route to `there`."""
-    found = _probe_report(facts, here)
+    found = _probe_report(facts, here, there)
     if found.error:
         if is_error(found.error, AccessDeniedError) or facts.home != here:
             yield found.unknown_hop(Hop("probes", here), "operator:read")

@@ -9,7 +9,7 @@ from typing import Any, TypeVar
 
 from proconsul.diagnostics.inventory.rows import DatacenterFinding
 from proconsul.domain.acl.enforce import ACLAuthorizationRequest, RemoteACLAuthorizationRequest
-from proconsul.domain.diagnosis.causes import requests
+from proconsul.domain.diagnosis.causes import requests, routes
 from proconsul.domain.diagnosis.findings import Cause
 from proconsul.domain.errors import AccessDeniedError, DisabledError, UnknownMethodError
 from proconsul.domain.federation.history import LastKnown, LastKnownRequest
@@ -52,6 +52,12 @@ class InventoryClient:
         """The branches among the other datacenters that `everywhere` asks."""
         self.unasked: frozenset[str] = frozenset()
         """The datacenters that `everywhere` has left out, because ours is a branch."""
+        self.names: list[str] = []
+        """The datacenters that `everywhere` has found."""
+        self.known = LastKnown()
+        """What our servers remembered when `everywhere` began."""
+        self.offline: set[str] = set()
+        """The often-offline datacenters that `everywhere` has found to be away."""
 
     async def call(
         self,
@@ -91,11 +97,15 @@ class InventoryClient:
             return LastKnown()
 
     async def optional(
-        self, noun: str, method: Method[RequestT, ResponseT], request: RequestT
+        self,
+        noun: str,
+        method: Method[RequestT, ResponseT],
+        request: RequestT,
+        timeout_s: float = RESPONSE_TIMEOUT_S,
     ) -> ResponseT | None:
         """Returns the response, or None on failure. A failure adds a gap, unless the feature is disabled."""
         try:
-            return await self.call(method, request)
+            return await self.call(method, request, timeout_s)
         except FAILURES as error:
             if not isinstance(error, DisabledError):
                 self._note_failure(
@@ -130,18 +140,34 @@ class InventoryClient:
                 async with asyncio.timeout(
                     BRANCH_TIMEOUT_S if datacenter in self.branches else None
                 ):
-                    await self.ping(datacenter)
-                    return await collect(datacenter)
+                    if await self._is_present(datacenter):
+                        return await collect(datacenter)
             except FAILURES as error:
                 self._note_failure(datacenter, "The servers did not answer", error)
                 return None
+            self.offline.add(datacenter)
+            self.gaps.append(DatacenterFinding.of(routes.OFFLINE.found(datacenter=datacenter)))
+            return None
 
-        known = await self.datacenters()
-        await self._find_branches(known)
-        names = [name for name in known if name != skipped]
+        self.names = await self.datacenters()
+        self.known = await self.last_known()
+        await self._find_branches(self.names)
+        names = [name for name in self.names if name != skipped]
         found = await run_concurrently("all datacenters", map(attempt, names))
         self.gaps.sort(key=lambda gap: gap.datacenter)
         return dict(zip(names, found, strict=True))
+
+    async def _is_present(self, datacenter: str) -> bool:
+        """Returns False for a silent datacenter that is often offline. Raises `FAILURES` for another."""
+        if self.known.is_away(datacenter):
+            return False
+        try:
+            await self.ping(datacenter)
+        except FAILURES:
+            if datacenter in self.known.often_offline:
+                return False
+            raise
+        return True
 
     async def _find_branches(self, asked: list[str]) -> None:
         with suppress(*FAILURES):  # there are no federation states

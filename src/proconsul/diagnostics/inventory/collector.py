@@ -12,7 +12,12 @@ from typing import NamedTuple
 import msgspec
 
 from proconsul.diagnostics.inventory.branches import require_small
-from proconsul.diagnostics.inventory.client import FAILURES, PING_S, InventoryClient
+from proconsul.diagnostics.inventory.client import (
+    FAILURES,
+    PING_S,
+    RESPONSE_TIMEOUT_S,
+    InventoryClient,
+)
 from proconsul.diagnostics.inventory.facts import DatacenterFacts
 from proconsul.diagnostics.overview.matrix_rows import round_trip_ms
 from proconsul.domain.base import prepared
@@ -21,7 +26,7 @@ from proconsul.domain.federation.history import DATACENTERS_MAX
 from proconsul.domain.federation.promotion import RolesRequest
 from proconsul.domain.federation.roles import Roles
 from proconsul.domain.federation.states import ServerReportRequest
-from proconsul.domain.federation.topology import RELAYS_MAX
+from proconsul.domain.federation.topology import RELAYS_MAX, Topology
 from proconsul.domain.mesh.config_entries.kinds import (
     ENTRY_TYPES,
     SERVICE_FAILOVER,
@@ -30,12 +35,16 @@ from proconsul.domain.mesh.config_entries.kinds import (
 )
 from proconsul.domain.mesh.intentions.types import Intention
 from proconsul.domain.options import DCSpecificRequest, ServiceDumpRequest
+from proconsul.federation.status.coverage import report_timeout_s
 from proconsul.federation.status.reports import ProbeReport
 from proconsul.gossip.core.serf.coordinate import VivaldiCoordinate
 from proconsul.rpc import methods
 from proconsul.rpc.table import Empty
 from proconsul.runtime.workers import compute
 from proconsul.util.errors import WireError
+
+ASKED_SPOKES_MAX = 32
+"""With more spokes, their routes are taken from the topology, since each would list all gateways."""
 
 
 class _MeshSettings(NamedTuple):
@@ -71,11 +80,12 @@ async def collect(
             found.ranking = await client.call(methods.INTERNAL_NEAREST_DATACENTERS, request)
         queries = (await client.call(methods.PREPARED_QUERY_LIST, request)).queries
         await client.check_read_permissions(name, "service", "node", "query")
-        with suppress(*FAILURES):  # there are no federation states
-            gateways = await client.call(methods.FEDERATION_STATE_LIST_MESH_GATEWAYS, request)
-            found.next_hops = gateways.next_hops or {}
-        if with_servers and found.next_hops:
-            found.used_hops = await _used_hops(client, name)
+        topology = client.known.topology or Topology()
+        if name in topology.spokes and len(topology.spokes) > ASKED_SPOKES_MAX:
+            found.next_hops = dict.fromkeys(client.names, topology.relays)
+            found.next_hops |= {to: topology.next_hops(name, to) for to in (name, *topology.relays)}
+        else:
+            await _add_routes(client, found, with_probes=with_servers)
         if with_servers:
             raft = await client.optional(
                 "servers", methods.OPERATOR_RAFT_GET_CONFIGURATION, request
@@ -97,7 +107,8 @@ async def collect(
     # Calls to these are unknown, and do not count as failing.
     datacenters |= dict.fromkeys(sorted(client.unasked))
     for found in filter(None, datacenters.values()):
-        found.nearest = await compute(_nearest, found.name, list(datacenters), maps or ())
+        if found.queries:
+            found.nearest = await compute(_nearest, found.name, list(datacenters), maps or ())
     return datacenters
 
 
@@ -113,9 +124,23 @@ async def _mesh_settings(client: InventoryClient, datacenter: str) -> _MeshSetti
     return _MeshSettings(entries, listed.intentions or (), roles)
 
 
+async def _add_routes(
+    client: InventoryClient, found: DatacenterFacts, *, with_probes: bool
+) -> None:
+    with suppress(*FAILURES):  # there are no federation states
+        request = DCSpecificRequest(datacenter=found.name)
+        gateways = await client.call(methods.FEDERATION_STATE_LIST_MESH_GATEWAYS, request)
+        found.next_hops = gateways.next_hops or {}
+    if with_probes and found.next_hops:
+        found.used_hops = await _used_hops(client, found.name)
+
+
 async def _used_hops(client: InventoryClient, name: str) -> dict[str, tuple[str, float | None]]:
-    request = ServerReportRequest(datacenter=name)
-    response = await client.optional("routes in use", methods.INTERNAL_FEDERATION_SURVEY, request)
+    request = ServerReportRequest(datacenter=name, neighbours_only=True)
+    timeout_s = max(RESPONSE_TIMEOUT_S, report_timeout_s(len(client.names)))
+    response = await client.optional(
+        "routes in use", methods.INTERNAL_FEDERATION_SURVEY, request, timeout_s
+    )
     if response is None:
         return {}
     try:

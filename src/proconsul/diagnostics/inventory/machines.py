@@ -8,6 +8,7 @@ from msgspec.structs import replace
 
 from proconsul.diagnostics.inventory.client import InventoryClient
 from proconsul.domain.federation import machines as m
+from proconsul.domain.federation.history import LastKnown
 from proconsul.domain.options import DCSpecificRequest
 from proconsul.rpc import methods
 from proconsul.runtime.workers import compute
@@ -28,21 +29,22 @@ async def with_contacts(client: InventoryClient, listed: m.MachineList) -> m.Mac
         return listed
     responses = await client.everywhere(fetch)
     responses |= dict.fromkeys(client.unasked, m.MachineContacts())
-    last_known = await client.last_known()
-    return await compute(_merge, listed, responses, last_known.last_seen)
+    return await compute(_merge, listed, responses, client.known)
 
 
 def _merge(
     listed: m.MachineList,
     responses: Mapping[str, m.MachineContacts | None],
-    last_seen_s: Mapping[str, float],
+    known: LastKnown,
 ) -> m.MachineList:
     def contact_of(machine: m.MachineSummary) -> m.MachineContact | None:
         if machine.state != m.ACTIVE:
             return None  # The member with its name may be its successor.
         if (response := responses.get(machine.datacenter)) is None:
-            seen = m.format_seconds(int(last_seen_s.get(machine.datacenter, 0)))
-            return m.MachineContact(m.DATACENTER_UNREACHABLE, last_seen=seen)
+            seen = m.format_seconds(int(known.last_seen.get(machine.datacenter, 0)))
+            is_away = machine.datacenter in known.often_offline
+            status = m.DATACENTER_OFFLINE if is_away else m.DATACENTER_UNREACHABLE
+            return m.MachineContact(status, last_seen=seen)
         return response.by_node.get(machine.node, m.MachineContact(m.NOT_CHECKED))
 
     machines = (replace(machine, contact=contact_of(machine)) for machine in listed.machines)

@@ -23,7 +23,7 @@ from proconsul.diagnostics.inventory.service_rows import ServiceRow, as_unknown,
 from proconsul.domain.acl.authorizer import Authorizer
 from proconsul.domain.base import GoStruct
 from proconsul.domain.catalog.types import ServiceDump
-from proconsul.domain.diagnosis.causes import requests
+from proconsul.domain.diagnosis.causes import requests, routes
 from proconsul.domain.errors import RetryElsewhereError
 from proconsul.domain.options import ServiceDumpRequest
 from proconsul.rpc import methods
@@ -36,6 +36,8 @@ FIRST_RESPONSE_TIMEOUT_S = 0.5
 PAUSE_S = 1.0
 """The pause between two reads of a catalog. It grows by as much for each `INSTANCES_PER_PAUSE`."""
 INSTANCES_PER_PAUSE = 5000
+PINGS_PER_S_MAX = 20
+"""The limit for all datacenters together. It also applies to the retries of those that fail."""
 BLOCK_S = 60
 IDLE_S = 30.0
 LISTS_MAX = 32
@@ -168,6 +170,7 @@ class _List:
             except FAILURES as error:
                 index = 0
                 size = await self._note_failure(name, error)
+                await asyncio.sleep(self._ping_interval_s - PING_S)
             await asyncio.sleep(PAUSE_S * (1 + size / INSTANCES_PER_PAUSE))
 
     async def _note_failure(self, name: str, error: Exception) -> int:
@@ -179,6 +182,7 @@ class _List:
             self._read.pop(name, None)
         else:
             known = await self._client.last_known(name)
+            cause = routes.OFFLINE.code if name in known.often_offline else cause
             last_rows = (self._rows if known.services is None else self._read).get(name, {})
             rows = await compute(as_unknown, name, last_rows, known.services or ())
             if unix_s := known.last_seen.get(name):
@@ -222,10 +226,14 @@ class _List:
             while not reading.done():
                 await self._client.ping(name)
                 self._heard[name] = datetime.now(UTC).replace(microsecond=0)
-                await scope.join(PING_S)
+                await scope.join(self._ping_interval_s)
         if isinstance(result := reading.result(), Exception):
             raise result
         return result
+
+    @property
+    def _ping_interval_s(self) -> float:
+        return max(PING_S, len(self._contacts) / PINGS_PER_S_MAX)
 
     def _announce(self) -> None:
         self._version += 1

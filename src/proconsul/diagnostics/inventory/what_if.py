@@ -86,7 +86,7 @@ def what_if(inventory: Inventory, loss: Loss) -> Prediction:
     loses_quorum = any(quorum.lost and quorum.datacenter in remaining for quorum in quorums)
     if NOWHERE in worst or loses_quorum or not remaining:
         verdict = "outage"
-    elif gaps or UNKNOWN in worst:
+    elif UNKNOWN in worst or not all(gap.is_absence for gap in gaps):
         verdict = UNKNOWN
     else:
         verdict = "degraded" if worst or quorums or effects else "unaffected"

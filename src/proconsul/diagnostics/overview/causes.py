@@ -72,7 +72,7 @@ def root_causes(
     """
     symptoms = [symptom for datacenter in datacenters for symptom in _of_members(datacenter)]
     for link in sorted(links, key=lambda link: link.source != home):
-        if link.problem and link.state is not State.UNKNOWN:
+        if link.problem and link.state not in (State.UNKNOWN, State.OFFLINE):
             fault = link.problem.fault or f"{Component.DATACENTER}/{link.to}"
             label = f"{link.source} → {link.to}"
             cut = f"{link.source}/{link.to}"
@@ -197,7 +197,7 @@ def _of_whole(datacenter: rows.MatrixDatacenter) -> Iterator[_Symptom]:
         and datacenter.state is State.DEGRADED
         and (not problem.fault or problem.part == HEALTH)
     )
-    if problem and view is not Freshness.PENDING and not is_repeated:
+    if problem and view not in (Freshness.PENDING, Freshness.OFFLINE) and not is_repeated:
         part = _VIEW if view in {Freshness.DENIED, Freshness.LIMITED} else Component.DATACENTER
         fails_inside = view is Freshness.LIVE and datacenter.state is State.FAILS
         fault = problem.fault or f"{part}/{name}"
@@ -229,6 +229,9 @@ def _consequences(
 ) -> Iterator[tuple[str, str]]:
     """Yields pairs of a fault and the fault that explains it. The first explanation counts."""
     cuts = {symptom.link: symptom.fault for symptom in symptoms if symptom.link}
+    outgoing: dict[str, list[str]] = {}
+    for link, fault in sorted(cuts.items()):
+        outgoing.setdefault(link.partition("/")[0], []).append(fault)
     keys = f"{Component.GOSSIP_KEY}/"
     unrouted = routes.GATEWAY_ROUTES_NOTHING.code
     without_servers = {symptom.fault for symptom in symptoms if symptom.problem.cause == unrouted}
@@ -246,8 +249,7 @@ def _consequences(
             yield (gateway, servers) if nodes[servers] else (servers, gateway)
         if cut := cuts.get(f"{home}/{name}") or (keys if keys in nodes else ""):
             yield from ((vague, cut), (f"{_VIEW}/{name}", cut))
-        outgoing = (cuts.get(f"{name}/{other.name}") for other in datacenters)
-        yield from ((vague, cause) for cause in (*known, *outgoing) if cause)
+        yield from ((vague, cause) for cause in (*known, *outgoing.get(name, ())))
         if cut := cuts.get(f"{name}/{primary}") or cuts.get(f"{name}/{name}", ""):
             yield f"{Component.REPLICATION}/{name}", cut
     yield from _mutual_blame(cuts, nodes)
@@ -277,6 +279,8 @@ def _cause(fault: str, symptoms: Sequence[_Symptom]) -> RootCause:
         title = f"The link between {place} is broken"
     elif cause_named(own[0].problem.cause) in maintenance.PLANNED:
         title = "A gateway is in maintenance"
+    elif own[0].problem.cause == routes.NO_TUNNEL.code and kind == Component.GATEWAY:
+        title = f"{place} has no tunnel"
     elif len(members) > 1:
         title = f"{len(members)} {kind.removesuffix('s')}s of {place} fail"
     elif members:

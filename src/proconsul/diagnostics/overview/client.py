@@ -19,6 +19,7 @@ from proconsul.domain.federation.states import ServerReport, ServerReportRequest
 from proconsul.domain.operator.types import RaftServer
 from proconsul.domain.options import DatacentersRequest, DCSpecificRequest
 from proconsul.federation.status.collector import SERVERS_MAX
+from proconsul.federation.status.coverage import EVERYWHERE, Coverage
 from proconsul.federation.status.reports import ProbeReport, ServerDetails
 from proconsul.rpc import methods
 from proconsul.rpc.caller import RpcCaller
@@ -77,24 +78,30 @@ class ProbeClient:
             else ProbeResult(problem=reply.problem)
         )
 
-    async def probe_report(self, datacenter: str, node: str) -> ProbeResult[ProbeReport]:
+    async def probe_report(
+        self,
+        datacenter: str,
+        node: str,
+        coverage: Coverage = EVERYWHERE,
+        timeout_s: float = PROBE_REPORT_TIMEOUT_S,
+    ) -> ProbeResult[ProbeReport]:
         """Returns the probes of one server, or of any if `node` is empty."""
         return await self._report(
-            methods.INTERNAL_FEDERATION_SURVEY,
-            datacenter,
-            node,
-            ProbeReport,
-            PROBE_REPORT_TIMEOUT_S,
+            methods.INTERNAL_FEDERATION_SURVEY, datacenter, node, ProbeReport, timeout_s, coverage
         )
 
     async def best_probe_report(
-        self, datacenter: str, peers: ProbeResult[list[RaftServer]]
+        self,
+        datacenter: str,
+        peers: ProbeResult[list[RaftServer]],
+        coverage: Coverage = EVERYWHERE,
+        timeout_s: float = PROBE_REPORT_TIMEOUT_S,
     ) -> ProbeResult[ProbeReport]:
         """Prefers the leader, because only it replicates, and all agents then share its probes."""
         leader = leader_of(peers.value or [])
-        reply = await self.probe_report(datacenter, leader)
+        reply = await self.probe_report(datacenter, leader, coverage, timeout_s)
         if leader and reply.problem and reply.cause != requests.DENIED.code:
-            reply = await self.probe_report(datacenter, "")
+            reply = await self.probe_report(datacenter, "", coverage, timeout_s)
         return ProbeResult(problem=peers.problem) if reply.problem and peers.problem else reply
 
     async def details(self, datacenter: str, node: str) -> ProbeResult[ServerDetails]:
@@ -121,8 +128,15 @@ class ProbeClient:
         node: str,
         kind: type[T],
         timeout_s: float,
+        coverage: Coverage = EVERYWHERE,
     ) -> ProbeResult[T]:
-        request = ServerReportRequest(datacenter=datacenter, node=node, token=self.token)
+        request = ServerReportRequest(
+            datacenter=datacenter,
+            node=node,
+            token=self.token,
+            towards=coverage.towards,
+            neighbours_only=coverage.neighbours_only,
+        )
         asked = f"{node} in {datacenter}" if node else datacenter
         reply = await self._call(method, request, asked, timeout_s)
         try:

@@ -18,6 +18,8 @@ from proconsul.rpc.dialer import DialStage
 class State(StrEnum):
     """The health of a part of the federation, from the best case to the worst."""
 
+    OFFLINE = "offline"
+    """An often-offline datacenter is away, which does not make the whole any worse."""
     WORKS = "works"
     UNKNOWN = "unknown"
     DEGRADED = "degraded"
@@ -26,11 +28,12 @@ class State(StrEnum):
     @classmethod
     def of(cls, severity: Severity) -> State:
         """Returns the state of a part whose worst finding has this severity."""
-        return next(state for state in cls if state.severity is severity)
+        return next(state for state in reversed(cls) if state.severity is severity)
 
     @property
     def severity(self) -> Severity:
         return {
+            State.OFFLINE: Severity.NOTE,
             State.WORKS: Severity.NOTE,
             State.UNKNOWN: Severity.UNKNOWN,
             State.DEGRADED: Severity.WARNING,
@@ -44,6 +47,7 @@ class Freshness(StrEnum):
     LIVE = "live"
     PENDING = "pending"
     UNREACHABLE = "unreachable"
+    OFFLINE = "offline"
     DENIED = "denied"
     LIMITED = "limited"
 
@@ -93,6 +97,8 @@ class Problem(ReportRecord, frozen=True):
         """The view of a datacenter that gave this problem instead of its report."""
         if self.cause == requests.DENIED.code:
             return Freshness.DENIED
+        if self.cause == routes.OFFLINE.code:
+            return Freshness.OFFLINE
         is_limited = self.cause == requests.CANNOT_PROBE.code
         return Freshness.LIMITED if is_limited else Freshness.UNREACHABLE
 

@@ -9,6 +9,7 @@ from __future__ import annotations
 import asyncio
 import time
 from collections.abc import Callable
+from contextlib import nullcontext
 from functools import partial
 
 from msgspec.structs import replace
@@ -19,15 +20,25 @@ from proconsul.diagnostics.overview.matrix import PENDING, Matrix, Observation, 
 from proconsul.domain.diagnosis.causes import requests
 from proconsul.domain.federation.history import within_limits
 from proconsul.domain.federation.remedies import look_there
+from proconsul.federation.status.coverage import Coverage, report_timeout_s
+from proconsul.federation.status.reports import ProbeSummary
 from proconsul.runtime.single_flight import SingleFlight, Spawn
 
 REFRESH_S = 2.0
 """The pause between the response of a datacenter and the next request."""
+POLLS_PER_S_MAX = 4
+"""Each report probes the relays with new connections, so a large federation is polled less often."""
+POLLS_MAX = 16
+"""How many other datacenters make their reports at a time."""
+COMPOSED_PER_S_MAX = 200
+"""Limits the datacenters that are evaluated each second, by reusing a large matrix for longer."""
 TICK_S = 0.25
 """How long a new matrix waits for responses, and how long it is reused."""
 FOLLOWING_S = 10.0
 """A client that returns within this time with the current index keeps its picture while it is refreshed."""
 COMPLETE_S = 20.0
+COMPLETE_S_MAX = 55.0
+"""The same for a large federation. Clients give up after a minute."""
 WAIT_S_MAX = 60.0
 
 
@@ -47,6 +58,7 @@ class LiveMatrix:
         self._polls: dict[str, SingleFlight[None]] = {}
         """Has the same keys as `_observations`, and always the agent's own datacenter."""
         self._listing = SingleFlight.of_task("matrix-datacenters", self._list, spawn, REFRESH_S)
+        self._slots = asyncio.Semaphore(POLLS_MAX)
         self._listed: list[str] = []
         self._last_seen: dict[str, float] = {}
         self._matrix = SingleFlight.of_task("matrix", self._compose, spawn, TICK_S)
@@ -59,11 +71,15 @@ class LiveMatrix:
         If `seen_index` is 0, it waits until no view is pending instead.
         """
         clock = asyncio.get_running_loop().time
-        deadline = clock() + (min(wait_s or WAIT_S_MAX, WAIT_S_MAX) if seen_index else COMPLETE_S)
+        started = clock()
         if seen_index and seen_index == self._index and clock() - self._composed_at < FOLLOWING_S:
             self._composed_at = clock()
         while True:
             index, matrix = await self._matrix
+            complete_s = min(max(COMPLETE_S, report_timeout_s(len(self._polls))), COMPLETE_S_MAX)
+            deadline = started + (
+                min(wait_s or WAIT_S_MAX, WAIT_S_MAX) if seen_index else complete_s
+            )
             is_complete = all(row.view is not Freshness.PENDING for row in matrix.datacenters)
             if (index != seen_index if seen_index else is_complete) or clock() >= deadline:
                 return index, matrix
@@ -73,12 +89,13 @@ class LiveMatrix:
         clock = asyncio.get_running_loop().time
         if clock() - self._composed_at > REFRESH_S:  # nobody has looked, so all data are old
             for name, last in self._observations.items():
-                if self._wall() - last.seen_at > REFRESH_S:
+                if self._wall() - last.seen_at > REFRESH_S and not self._polls[name].start().done():
                     self._observations[name] = replace(
                         last, view=Freshness.PENDING, problem=PENDING
                     )
         await asyncio.wait([self._listing.start()], timeout=TICK_S)
         self._follow_datacenters()
+        self._throttle()
         await asyncio.wait([poll.start() for poll in self._polls.values()], timeout=TICK_S)
         self._follow_datacenters()  # our own probe report may have named more of them
         observations = {
@@ -104,7 +121,7 @@ class LiveMatrix:
         probe_report = self._observations.get(home, Observation()).probe_report
         probed = [row.datacenter for row in probe_report.status.datacenters] if probe_report else []
         names = [home, *sorted({*self._listed, *probed, *self._last_seen} - {home})]
-        wanted = set(within_limits(names, self._branches()))
+        wanted = set(within_limits(names, set(self._own_status().branches)))
         self.omitted = len(names) - len(wanted)
         for name in self._polls.keys() - wanted:
             del self._polls[name], self._observations[name]
@@ -113,12 +130,25 @@ class LiveMatrix:
             poll = partial(self._poll, name)
             self._polls[name] = SingleFlight.of_task(f"matrix-{name}", poll, self._spawn, REFRESH_S)
 
-    def _branches(self) -> tuple[str, ...]:
+    def _own_status(self) -> ProbeSummary:
         own = self._observations.get(self._client.home, Observation()).probe_report
-        return own.status.branches if own else ()
+        return own.status if own else ProbeSummary("", "", ())
+
+    def _throttle(self) -> None:
+        """Sets the pauses. Our own report notices outages, and which datacenters have returned."""
+        total = len(self._polls)
+        self._matrix.fresh_s = max(TICK_S, min(total / COMPOSED_PER_S_MAX, REFRESH_S / 2))
+        reached = {row.datacenter for row in self._own_status().datacenters if row.reachable}
+        for name, poll in self._polls.items():
+            has_returned = (
+                name in reached and self._observations[name].view is Freshness.UNREACHABLE
+            )
+            is_urgent = name == self._client.home or has_returned
+            poll.fresh_s = REFRESH_S if is_urgent else max(REFRESH_S, total / POLLS_PER_S_MAX)
 
     async def _poll(self, name: str) -> None:
-        if name != self._client.home and self._client.home in self._branches():
+        is_own = name == self._client.home
+        if not is_own and self._client.home in self._own_status().branches:
             finding = requests.CANNOT_PROBE.found(
                 f"A branch gets no reports of {name}.", remedy=look_there(name)
             )
@@ -128,7 +158,12 @@ class LiveMatrix:
                 )
             return
         peers = await self._client.peers(name)
-        probe_report = await self._client.best_probe_report(name, peers)
+        # A silent datacenter takes no slot, so that it delays no other.
+        async with self._slots if peers.value and not is_own else nullcontext():
+            is_spoke = not is_own and name in self._own_status().spokes
+            timeout_s = report_timeout_s(1 if is_spoke else len(self._polls)) + 2
+            coverage = Coverage(neighbours_only=not is_own)
+            probe_report = await self._client.best_probe_report(name, peers, coverage, timeout_s)
         if name not in self._observations:
             return
         view = probe_report.problem.view if probe_report.problem else Freshness.LIVE

@@ -25,11 +25,14 @@ from proconsul.domain.diagnosis.causes import requests
 from proconsul.domain.diagnosis.findings import Component
 from proconsul.domain.diagnosis.route_cause import ProbeReach
 from proconsul.domain.federation.remedies import investigate
+from proconsul.domain.federation.topology import Topology
 from proconsul.domain.operator.types import RaftServer
+from proconsul.federation.status.coverage import neighbours
 from proconsul.federation.status.reports import DatacenterProbe, ProbeReport, ProbeSummary
 from proconsul.federation.status.summary import probed_findings
 from proconsul.rpc.dialer import DialStage
 from proconsul.util.clock import rfc3339
+from proconsul.util.defaults import STATUS_CONCURRENCY
 
 OVERDUE_S = 5.0
 """If the route is cut, an older report counts as outdated, even before the next request has failed."""
@@ -63,6 +66,8 @@ class Matrix(Struct, frozen=True):
     relays: tuple[str, ...] = ()
     spokes: tuple[str, ...] = ()
     branches: tuple[str, ...] = ()
+    outbound_only: tuple[str, ...] = ()
+    often_offline: tuple[str, ...] = ()
 
 
 class MatrixReport(ReportRecord, frozen=True):
@@ -78,6 +83,8 @@ class MatrixReport(ReportRecord, frozen=True):
     relays: tuple[str, ...] | UnsetType = UNSET
     spokes: tuple[str, ...] | UnsetType = UNSET
     branches: tuple[str, ...] | UnsetType = UNSET
+    outbound_only: tuple[str, ...] | UnsetType = UNSET
+    often_offline: tuple[str, ...] | UnsetType = UNSET
 
 
 def compose(home: str, observations: Mapping[str, Observation], now: float) -> Matrix:
@@ -86,6 +93,7 @@ def compose(home: str, observations: Mapping[str, Observation], now: float) -> M
     own = observations[home]
     outside = own if own.view is Freshness.LIVE else Observation()
     status = own.probe_report.status if own.probe_report else ProbeSummary("", "", ())
+    away = {row.datacenter: Problem.of(row) for row in status.datacenters if row.offline}
     datacenters = []
     links = []
     hashes = []
@@ -96,12 +104,19 @@ def compose(home: str, observations: Mapping[str, Observation], now: float) -> M
         is_overdue = (
             observation.view is not Freshness.DENIED and now - observation.seen_at > OVERDUE_S
         )
-        if name != home and is_overdue and probe and probe.is_cut:
+        if name in away:
+            observation = Observation(
+                Freshness.OFFLINE, away[name], last_seen=observation.last_seen
+            )
+        elif name != home and is_overdue and probe and probe.is_cut:
             observation = replace(
                 observation, view=Freshness.UNREACHABLE, problem=Problem.of(probe)
             )
         datacenter = _datacenter(name, observation, outside, now)
-        outgoing = [_link(name, to, observation) for to in _targets(name, home, names, status)]
+        outgoing = [
+            _link(name, to, observation, away.get(name) or away.get(to))
+            for to in sorted(_targets(name, home, observations, status) - {name})
+        ]
         if name != home and name in status.branches:
             outgoing = [_link_of_branch(link, outside) for link in outgoing]
         datacenters.append(datacenter)
@@ -109,7 +124,13 @@ def compose(home: str, observations: Mapping[str, Observation], now: float) -> M
         states.update(row.state for row in (datacenter, *outgoing))
         hashes.append(hash(tuple(_watched_fields(datacenter, outgoing))))
     primary = status.primary_datacenter
-    topology = (status.relays, status.spokes, status.branches)
+    topology = (
+        status.relays,
+        status.spokes,
+        status.branches,
+        status.outbound_only,
+        status.often_offline,
+    )
     reported = probed_findings(status, home) if own.view is Freshness.LIVE else {}
     causes = root_causes(
         home, primary, datacenters, links, reported=reported, branches=status.branches
@@ -120,16 +141,28 @@ def compose(home: str, observations: Mapping[str, Observation], now: float) -> M
     )
 
 
-def _targets(source: str, home: str, names: Sequence[str], status: ProbeSummary) -> list[str]:
-    """Returns the ends of the links that we can know. A branch probes only the primary and the relays."""
+def _targets(
+    source: str, home: str, observations: Mapping[str, Observation], status: ProbeSummary
+) -> set[str]:
+    """Returns the ends of the routes that `source` probes, as `Coverage` selects them."""
+    names = observations.keys()
     if source in status.branches:
-        return sorted({status.primary_datacenter, *status.relays}.intersection(names))
-    return [] if home in status.branches else [name for name in names if name != source]
+        return {status.primary_datacenter, *status.relays} & names
+    if source == home:
+        return set(names)
+    if home in status.branches:
+        return set()
+    report = observations[source].probe_report
+    probed = {row.datacenter for row in report.status.datacenters} & names if report else set()
+    if not status.datacenters and len(names) > STATUS_CONCURRENCY:
+        return probed  # The topology is not known yet, and all pairs would be too many.
+    topology = Topology(relays=status.relays, spokes=status.spokes)
+    return probed | neighbours(topology, source, status.primary_datacenter, names)
 
 
 def _link_of_branch(link: rows.Link, outside: Observation) -> rows.Link:
     """Blames a failed link on the branch that reports it, unless our own probe of the other end fails."""
-    if link.problem is None or link.state is State.UNKNOWN:
+    if link.problem is None or link.state in (State.UNKNOWN, State.OFFLINE):
         return link
     probe = outside.towards(link.to)
     if probe and (own := rows.evaluate_link(probe))[0] is link.state:
@@ -139,7 +172,9 @@ def _link_of_branch(link: rows.Link, outside: Observation) -> rows.Link:
     )
 
 
-def _link(source: str, to: str, observation: Observation) -> rows.Link:
+def _link(source: str, to: str, observation: Observation, absence: Problem | None) -> rows.Link:
+    if absence:
+        return rows.Link(State.OFFLINE, absence, source, to)
     probe = observation.towards(to)
     round_trip_ms = rows.round_trip_ms(probe) if probe else None
     if observation.view is not Freshness.LIVE:
@@ -166,7 +201,7 @@ def _datacenter(
     observer = observation if is_live else outside
     probe = observer.towards(name)
     leader = leader_of(observation.peers)
-    if probe and observer.probe_report:
+    if probe and observer.probe_report and not probe.offline:
         servers = rows.servers(probe, leader, from_inside=is_live)
         evaluate = rows.own_gateways if is_live else rows.far_gateways
         gateways = evaluate(probe, observer.probe_report.gateways.get(name, ()))
@@ -230,6 +265,8 @@ def _evaluate(
     outside: DatacenterProbe | None,
 ) -> rows.Evaluation:
     """`outside` is our datacenter's probe, which has also compared the beliefs of both."""
+    if observation.view is Freshness.OFFLINE:
+        return State.OFFLINE, observation.problem
     if probe and not probe.reachable:
         is_near = probe.reach is ProbeReach.FIRST_GATEWAY
         return State.UNKNOWN if is_near else State.FAILS, Problem.of(probe)

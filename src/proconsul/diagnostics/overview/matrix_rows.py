@@ -79,6 +79,8 @@ def round_trip_ms(probe: DatacenterProbe) -> float | None:
 
 def evaluate_link(probe: DatacenterProbe) -> Evaluation:
     """Evaluates the route from one datacenter to another."""
+    if probe.offline:
+        return State.OFFLINE, Problem.of(probe)
     if faults := probe.outbound_faults():
         return State.FAILS, Problem.of(faults[0])
     if probe.detour:
@@ -123,7 +125,7 @@ def far_gateways(
     """Evaluates the gateways of a datacenter that does not report, by the route that leads through them."""
     if not probe.is_cut or probe.reach is ProbeReach.SERVER:
         return [gateway_row(gateway, _checked(gateway, probe)) for gateway in registered]
-    are_gone = probe.cause == routes.REMOTE_GATEWAY_UNREACHABLE.code
+    are_gone = probe.cause in (routes.REMOTE_GATEWAY_UNREACHABLE.code, routes.NO_TUNNEL.code)
     evaluation = (State.FAILS if are_gone else State.UNKNOWN, Problem.of(probe))
     last = [RegisteredGateway("", "", row.address, row.address) for row in probe.remote_gateways]
     return [gateway_row(gateway, evaluation) for gateway in registered or last]

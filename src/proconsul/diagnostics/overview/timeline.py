@@ -10,6 +10,7 @@ from datetime import UTC, datetime
 from proconsul.diagnostics.overview.client import ProbeClient, ProbeResult
 from proconsul.diagnostics.overview.findings import Freshness, Problem
 from proconsul.domain.base import ReportRecord
+from proconsul.domain.diagnosis.causes import requests, routes
 from proconsul.domain.federation import history as h
 from proconsul.runtime.scope import run_concurrently
 from proconsul.runtime.workers import compute
@@ -50,9 +51,17 @@ async def collect(client: ProbeClient) -> Timeline:
     seen = {name for history in own.value or () for name in history.last_seen}
     listed = {*((await client.datacenters()).value or ()), *seen} - {client.home}
     names = sorted(listed, key=lambda name: (name not in seen, name))
-    # Our servers have already limited the ones that they have seen.
     names = names[: max(h.DATACENTERS_MAX, len(seen))]
-    others = await run_concurrently("timeline", (_histories(client, name) for name in names))
+    known = (await client.last_known()).value or h.LastKnown()
+
+    async def fetch(name: str) -> ProbeResult[list[h.ServerHistory]]:
+        if not known.is_away(name):
+            result = await _histories(client, name)
+            if result.cause != requests.SILENT.code or name not in known.often_offline:
+                return result
+        return ProbeResult(problem=Problem.from_finding(routes.OFFLINE.found(datacenter=name)))
+
+    others = await run_concurrently("timeline", map(fetch, names))
     results = {client.home: own, **dict(zip(names, others, strict=True))}
     return await compute(_compose, client.home, results, time.time())
 

@@ -24,6 +24,7 @@ from proconsul.domain.error_decoder import is_error
 from proconsul.domain.errors import AclNotFoundError
 from proconsul.domain.federation.remedies import investigate
 from proconsul.domain.peering.report_names import peer_label
+from proconsul.federation.status.coverage import Coverage
 from proconsul.federation.status.reports import DatacenterProbe, Probe, ServerProbe
 
 
@@ -100,9 +101,9 @@ class PathTest:
         here = self._here
         client = self._client
         if self._source.server:
-            reply = await client.probe_report(here, self._source.server)
+            reply = await client.probe_report(here, self._source.server, Coverage(there))
         else:
-            reply = await client.best_probe_report(here, await client.peers(here))
+            reply = await client.best_probe_report(here, await client.peers(here), Coverage(there))
         if reply.value is None:
             assert reply.problem is not None
             return [_path(there, [_unknown_hop(Hop("source", here), reply.problem)])]

@@ -12,6 +12,7 @@ from typing import Annotated, TypeAlias
 from msgspec import Meta, field
 
 from proconsul.domain.base import GoStruct
+from proconsul.domain.federation.topology import Topology
 from proconsul.domain.options import QueryOptions
 
 DATACENTERS_MAX = 1024
@@ -122,6 +123,8 @@ class LastKnown(GoStruct, frozen=True):
     silent: tuple[str, ...] = ()
     """The neighbours that have not responded to the last ping."""
     often_offline: tuple[str, ...] = ()
+    topology: Topology | None = None
+    """It is left out of a response about one datacenter."""
 
     def is_away(self, datacenter: str) -> bool:
         """Returns True for an often-offline datacenter that is known to be silent, and need not be asked."""

@@ -25,6 +25,7 @@ UNREACHABLE = "unreachable"
 LEFT = "left"
 NOT_SEEN = "not-seen"
 NOT_CHECKED = "not-checked"
+DATACENTER_OFFLINE = "datacenter-offline"
 DATACENTER_UNREACHABLE = "datacenter-unreachable"
 
 

@@ -6,18 +6,22 @@ of them, so that reports can show it once. The name consists of the kind of comp
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 
 from msgspec.structs import replace
 
+from proconsul.domain.diagnosis.causes import routes
 from proconsul.domain.diagnosis.findings import Component
 from proconsul.domain.diagnosis.route_cause import Side
 from proconsul.domain.federation.remedies import Action, look_there
-from proconsul.federation.status.failures import Failure
+from proconsul.federation.status.failures import Failure, ProbeT
+from proconsul.federation.status.status_report import DatacenterRow
 from proconsul.rpc.dialer import DialStage
 from proconsul.util.printable import plain_name, plain_text
 
 OFFERED_MAX = 8
+ISOLATING_MIN = 6
+"""If at least this many links are silent and none works, the fault is taken to be at our end."""
 
 
 def link(*ends: str) -> str:
@@ -76,3 +80,26 @@ def blame_branch(failure: Failure, branch: str) -> Failure:
         offered=tuple(map(plain_name, failure.offered[:OFFERED_MAX])),
         fault=f"{cause.component}/{branch}",
     )
+
+
+def with_isolation(rows: Sequence[DatacenterRow], here: str) -> Sequence[DatacenterRow]:
+    """Returns the rows with one fault of our uplink, if all other datacenters seem to have failed."""
+    silences = routes.REMOTE_GATEWAY_UNREACHABLE.code, routes.NO_TUNNEL.code
+    others = [row for row in rows if not (row.local or row.offline)]
+    silent = {row.datacenter for row in others if row.cause in silences}
+    if len(silent) < ISOLATING_MIN or not all(row.is_cut for row in others):
+        return rows
+    fault = f"{Component.GATEWAY}/{here}"
+    reason = f"the gateways of {here} work from inside, but reach no other datacenter"
+    remedy = routes.ISOLATED.remedy_for(datacenter=here)
+    failure = Failure.at(DialStage.SNI, routes.ISOLATED, reason, remedy)
+
+    def blamed(probe: ProbeT) -> ProbeT:
+        return replace(failure.describe(probe), fault=fault) if probe.cause else probe
+
+    def isolated(row: DatacenterRow) -> DatacenterRow:
+        servers = tuple(map(blamed, row.servers))
+        gateways = tuple(map(blamed, row.gateways))
+        return replace(blamed(row), servers=servers, gateways=gateways, cut_by=(fault,))
+
+    return [isolated(row) if row.datacenter in silent else row for row in rows]

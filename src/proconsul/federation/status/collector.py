@@ -16,6 +16,7 @@ from msgspec.structs import replace
 from proconsul.domain.diagnosis.causes import routes
 from proconsul.domain.federation.gateway_banner import Banner
 from proconsul.domain.federation.history import STRANGERS_MAX
+from proconsul.federation.status.blame import with_isolation
 from proconsul.federation.status.datacenter import DatacenterStatus
 from proconsul.federation.status.failures import is_silent
 from proconsul.federation.status.probe import GATEWAYS_MAX, FederationProber
@@ -88,7 +89,10 @@ class _Survey:
         """Returns the rows, sorted by name. Branches are probed last, so that they delay no full member."""
         names = sorted(self._members, key=lambda name: (name in self._server.branches, name))
         rows = await run_concurrently("federation-status", map(self._row, names))
-        return tuple(sorted(self._relays.with_return_routes(rows), key=lambda row: row.datacenter))
+        joined = with_isolation(
+            list(self._relays.with_return_routes(rows)), self._server.datacenter
+        )
+        return tuple(sorted(joined, key=lambda row: row.datacenter))
 
     def _start(self, name: str) -> DatacenterStatus:
         server = self._server

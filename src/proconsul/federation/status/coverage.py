@@ -12,6 +12,7 @@ from collections.abc import Collection
 from msgspec import Struct
 
 from proconsul.domain.federation.roles import Roles
+from proconsul.domain.federation.topology import Topology
 from proconsul.util.defaults import STATUS_CONCURRENCY, STATUS_S
 
 
@@ -20,13 +21,12 @@ def report_timeout_s(datacenters: int) -> float:
     return STATUS_S * max(1, math.ceil(datacenters / STATUS_CONCURRENCY))
 
 
-def neighbours(roles: Roles, here: str, primary: str, names: Collection[str]) -> set[str]:
+def neighbours(topology: Topology, here: str, primary: str, names: Collection[str]) -> set[str]:
     """Returns those of `names` that have a link with `here`. The primary is a neighbour of all."""
-    topology = roles.topology
     if here in (primary, *topology.relays):
         return set(names)
-    if here in topology.spokes or roles.is_branch(here):
-        return {here, primary, *topology.relays}.intersection(names)
+    if here in topology.spokes:
+        return {name for name in (here, primary, *topology.relays) if name in names}
     return set(names) - ({*topology.spokes} - {primary})
 
 
@@ -46,7 +46,7 @@ class Coverage(Struct, frozen=True):
             return {*hubs, self.towards}.intersection(names)
         if not self.neighbours_only:
             return set(names)
-        near = neighbours(roles, here, primary, names)
+        near = neighbours(roles.topology, here, primary, names)
         # One relayed route shows whether the relay forwards for us. Each spoke takes the next by name.
         relayed = set(names) - near - roles.branches - roles.often_offline
         return near.union(sorted(relayed, key=lambda name: (name < here, name))[:1])

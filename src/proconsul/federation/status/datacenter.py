@@ -106,7 +106,11 @@ class DatacenterStatus:
 
     def offline_row(self) -> DatacenterRow:
         """Returns the row of a datacenter that is away."""
-        return DatacenterRow(datacenter=self._name, branch=self._is_untrusted, offline=True)
+        name = self._name
+        reason = f"the datacenter {name} is offline, which is declared to be normal"
+        remedy = routes.OFFLINE.remedy_for(datacenter=name)
+        row = DatacenterRow(datacenter=name, branch=self._is_untrusted, offline=True)
+        return Failure.at(DialStage.SNI, routes.OFFLINE, reason, remedy).describe(row)
 
     async def probe(self) -> None:
         """Probes the route of normal calls, each gateway and each server concurrently."""

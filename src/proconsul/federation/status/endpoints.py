@@ -165,8 +165,8 @@ class _ProbeReports:
         roles = context.membership.roles
         primary = context.config.identity.primary_datacenter
         coverage = Coverage(neighbours_only=request.neighbours_only)
-        if request.towards in names and len(names) > STATUS_CONCURRENCY:
-            coverage = Coverage(request.towards)  # The whole report would take longer.
+        if request.towards and len(names) > STATUS_CONCURRENCY:  # The whole report takes longer.
+            coverage = Coverage(request.towards if request.towards in names else context.datacenter)
         elif coverage.select(roles, context.datacenter, primary, names) == names:
             coverage = EVERYWHERE
         if coverage not in self._reports:

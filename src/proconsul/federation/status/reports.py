@@ -123,14 +123,12 @@ class DatacenterProbe(Probe, frozen=True):
     has_peers: bool = False
     """True if it has or names peers. Their report depends on the token, so it is fetched separately."""
     offline: bool = False
-    """True for an often-offline datacenter that is away. It is not reachable, and has no failures."""
+    """True for an often-offline datacenter that is away. It is not reachable, and has only the cause `offline`."""
     last_seen: str | None = None
     """When an unreachable neighbour last responded to the server, in RFC 3339."""
 
     def outbound_faults(self) -> list[Probe]:
         """Returns what stops calls towards the datacenter."""
-        if self.offline:
-            return []
         return [row for row in (self, *self.problems) if not row.reachable and not row.inbound]
 
     @property

@@ -194,7 +194,7 @@ class FederationStatus(ProbeSummary, frozen=True, kw_only=True):
         for row in sorted(self.datacenters, key=lambda row: not row.local):
             gateways = () if row.reachable else row.gateways  # they may fail for different reasons
             parts = *row.findings, row, *row.problems, *row.servers, *gateways, *row.warnings
-            yield from (part.steps for part in parts if part.steps)
+            yield from (part.steps for part in parts if part.steps and not row.offline)
         if self.replication:
             yield from (problem.steps for problem in self.replication.problems or ())
 

@@ -57,8 +57,8 @@ def probed_findings(status: ProbeSummary, here: str) -> dict[Finding, Probe]:
 
 
 def _stoppers(row: DatacenterProbe) -> list[Probe]:
-    """Returns the failures that stop calls from or to the datacenter."""
-    return [probe for probe in (row, *row.problems) if probe.cause]
+    """Returns the failures that stop calls from or to the datacenter. An absence is no failure."""
+    return [probe for probe in (row, *row.problems) if probe.cause and not row.offline]
 
 
 def _of_datacenter(

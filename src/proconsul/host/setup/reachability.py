@@ -20,7 +20,11 @@ def choose_witness(machine: LocalMachine, own: ProbeReport) -> str | Finding:
 
     `own` has the probes of this machine's servers, for which the others have dialled back.
     """
-    others = [row for row in own.status.datacenters if row.datacenter != machine.datacenter]
+    others = [
+        row
+        for row in own.status.datacenters
+        if row.datacenter != machine.datacenter and not row.offline
+    ]
     if not others:
         return machine.found(causes.GATEWAY_UNVERIFIED, "there is no other datacenter yet")
     if working := [row for row in others if row.reachable and not (row.problems or row.via)]:

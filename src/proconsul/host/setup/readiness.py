@@ -139,13 +139,15 @@ def _find_witness(machine: LocalMachine, client: Client, address: str) -> str | 
                 node=machine.node,
                 service=GATEWAY_SERVICE,
             )
-        ours = to_report(client.federation.links(), ProbeReport)
+        ours = to_report(client.federation.links(neighbours=True), ProbeReport)
         witness = choose_witness(machine, ours)
         if isinstance(witness, Finding):
             return witness
         if client.acl.own_token().local:  # Only a branch's machines have local tokens.
             return branch_finding(machine, witness, ours) or witness
-        theirs = to_report(client.federation.links(dc=witness), ProbeReport)
+        theirs = to_report(
+            client.federation.links(dc=witness, towards=machine.datacenter), ProbeReport
+        )
     except ApiError as error:
         return machine.found(
             causes.LINKS_UNKNOWN, f"the servers did not report: {error.body or error}"

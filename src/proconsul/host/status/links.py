@@ -13,6 +13,7 @@ from proconsul.federation.status.summary import findings_of, probed_findings
 from proconsul.host.status.observations import LocalMachine, ObservedLinks, Unobserved
 from proconsul.host.status.rows import StatusRow
 from proconsul.peering.status.report import PeerRow
+from proconsul.util.listing import TABULATED_MAX
 
 
 def link_rows(machine: LocalMachine, links: ObservedLinks | Unobserved) -> Iterator[StatusRow]:
@@ -59,11 +60,32 @@ def _datacenter_rows(
         if not is_explained and finding not in shown:
             subject = "Warning" if is_healthy else f"Datacenter {finding.datacenter or here}"
             yield StatusRow(subject, finding.reason, finding, is_tolerated=is_healthy)
-    yield from links
+    yield from _grouped(links) if len(links) > TABULATED_MAX else links
+
+
+def _grouped(links: Sequence[StatusRow]) -> Iterator[StatusRow]:
+    """Yields one row for the links of each fault, and then one each for the offline and the working ones."""
+    groups: dict[str, list[StatusRow]] = {}
+    for link in sorted(links, key=lambda link: (link.finding is None, link.is_tolerated)):
+        key = (link.finding.fault or link.subject) if link.finding else link.state.partition(",")[0]
+        groups.setdefault(key, []).append(link)
+    for key, (first, *others) in groups.items():
+        if others:
+            subject = f"{len(others) + 1} links"
+            yield StatusRow(
+                subject,
+                first.state if first.finding else key,
+                first.finding,
+                is_tolerated=first.is_tolerated,
+            )
+        else:
+            yield first
 
 
 def _link_row(probe: DatacenterProbe, findings: Sequence[Finding], *, is_branch: bool) -> StatusRow:
     subject = f"Link to {probe.datacenter}" + (" (branch)" if is_branch else "")
+    if probe.offline:
+        return StatusRow(subject, f"offline, last contact {probe.last_seen or 'not known here'}")
     own = [finding for finding in findings if finding.datacenter == probe.datacenter]
     faults = [finding for finding in own if finding.severity.is_fault] or own
     if faults and (probe.cause or probe.problems):
@@ -93,7 +115,7 @@ def cut_datacenters(links: ObservedLinks | Unobserved, here: str) -> set[str]:
     cut = {name for name, has_leader in links.has_leader.items() if not has_leader}
     for probe in links.probes.datacenters if links.probes else ():
         causes = {fault.finding().cause for fault in probe.outbound_faults()} - {routes.NO_LEADER}
-        if probe.datacenter != here and not causes.isdisjoint(routes.CUTS):
+        if probe.datacenter != here and (probe.offline or not causes.isdisjoint(routes.CUTS)):
             cut.add(probe.datacenter)
     return cut
 

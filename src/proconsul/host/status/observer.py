@@ -38,6 +38,8 @@ from proconsul.host.status.system import describe_machine, observe_system
 T = TypeVar("T")
 
 QUICK_S = 3.0
+LINKS_S = 60.0
+"""Enough for the probes of 200 datacenters."""
 REPORT_S = 20.0
 
 
@@ -122,11 +124,11 @@ class _AgentObserver:
 
     def links(self) -> ObservedLinks:
         if self._machine.config.server:
-            client = self._machine.agent(AgentTokenKind.AGENT_MASTER, REPORT_S)
+            client = self._machine.agent(AgentTokenKind.AGENT_MASTER, LINKS_S)
             return ObservedLinks(to_report(client.federation.status(), FederationStatus))
         try:
             return ObservedLinks(
-                to_report(self._reader(REPORT_S).federation.links(), ProbeReport).status
+                to_report(self._reader(LINKS_S).federation.links(), ProbeReport).status
             )
         except ApiError:
             names = set(self._reader().catalog.datacenters()) - {self._machine.config.datacenter}

@@ -98,6 +98,7 @@ class _Rewriter:
             "Steps": look_there(branch),
             "LastError": f"{branch} reports an error",  # The text would select a remedy.
             "Promotions": (),
+            "Offline": False,
         }
         # A finding about peers may lack a place, and could then explain those of all datacenters.
         causes = declared_in(vars(peering)) if method in _ABOUT_PEERS else CAUSES

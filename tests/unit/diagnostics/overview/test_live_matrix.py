@@ -12,7 +12,6 @@ from proconsul.diagnostics.overview.live_matrix import LiveMatrix
 from proconsul.diagnostics.overview.viewers import TOKENS_MAX, Viewers
 from proconsul.domain.error_decoder import remote_error
 from proconsul.domain.errors import DomainError, PermissionDeniedError
-from proconsul.domain.federation.history import DATACENTERS_MAX
 from proconsul.rpc import methods
 from proconsul.runtime.scope import TaskScope
 from proconsul.runtime.single_flight import SingleFlight
@@ -115,9 +114,12 @@ async def test_servers_of_consul_at_home_limit_all_views(
     assert {(row.view, len(row.servers)) for row in matrix.datacenters} == {("limited", 3)}
 
 
-@pytest.mark.parametrize("datacenters", [DATACENTERS_MAX + 2])
-async def test_datacenters_above_the_limit_are_counted(servers: Servers, live: LiveMatrix) -> None:
-    assert len((await live.get(0, 0))[1].datacenters) == DATACENTERS_MAX
+@pytest.mark.parametrize("datacenters", [6])
+async def test_datacenters_above_the_limit_are_counted(
+    servers: Servers, live: LiveMatrix, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("proconsul.domain.federation.history.DATACENTERS_MAX", 4)
+    assert len((await live.get(0, 0))[1].datacenters) == 4
     assert live.omitted == 2
 
 

@@ -210,6 +210,16 @@ NO_TUNNEL = RouteCause(
     ),
     part="tunnel",
 )
+ISOLATED = RouteCause(
+    "isolated",
+    Component.GATEWAY,
+    Severity.CRITICAL,
+    "Our gateways work from inside, but none of many other datacenters responds to them.",
+    investigate("check the uplink and the firewall of the gateways of {datacenter}"),
+    side=Side.SOURCE,
+    reach=ProbeReach.FIRST_GATEWAY,
+    part="uplink",
+)
 OFFLINE = RouteCause(
     "offline",
     Component.DATACENTER,

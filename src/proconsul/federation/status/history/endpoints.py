@@ -58,7 +58,10 @@ def history(
             seen = {name: seen[name] for name in seen.keys() & {request.about}}
             often_offline &= {request.about}
             silent &= {request.about}
-        return h.LastKnown(seen, visible, tuple(sorted(silent)), tuple(sorted(often_offline)))
+        topology = None if request.about else context.membership.roles.topology
+        return h.LastKnown(
+            seen, visible, tuple(sorted(silent)), tuple(sorted(often_offline)), topology
+        )
 
     reports = {
         shown: SingleFlight.of_task("history", partial(make_report, shown), context.spawn, SAMPLE_S)

@@ -16,7 +16,7 @@ from proconsul.cluster.server_meta import ServerMeta
 from proconsul.compat.capabilities import Capability
 from proconsul.domain.base import GoStruct
 from proconsul.domain.federation import history as h
-from proconsul.federation.status.coverage import neighbours
+from proconsul.federation.status.coverage import EVERYWHERE, neighbours
 from proconsul.federation.status.history.files import HistoryFile
 from proconsul.rpc.routing.outages import SERVERS_MAX
 from proconsul.runtime.scope import TaskScope, run_concurrently
@@ -129,7 +129,8 @@ class Recorder:
             while True:
                 primary = self._context.config.identity.primary_datacenter
                 roles = self._context.membership.roles
-                names = neighbours(roles, self._here, primary, self.datacenters())
+                allowed = EVERYWHERE.select(roles, self._here, primary, self.datacenters())
+                names = neighbours(roles.topology, self._here, primary, allowed)
                 for name in names - probes.keys():
                     probes[name] = scope.spawn(name, self._probe_link(name))
                 for name in probes.keys() - names:

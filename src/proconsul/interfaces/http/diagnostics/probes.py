@@ -36,6 +36,8 @@ async def matrix(api: HttpApi, req: ApiRequest) -> Response:
         relays=found.relays or UNSET,
         spokes=found.spokes if found.relays else UNSET,
         branches=found.branches or UNSET,
+        outbound_only=found.outbound_only or UNSET,
+        often_offline=found.often_offline or UNSET,
     )
     return api.json(req, report_as_rows(report), b"X-Consul-Index: %d\r\n" % index)
 
@@ -60,7 +62,12 @@ async def history(api: HttpApi, req: ApiRequest) -> Response:
 
 async def links(api: HttpApi, req: ApiRequest) -> Response:
     """Reports whether the servers of a datacenter reach the others, and whether those reach them."""
-    request = ServerReportRequest(datacenter=api.datacenter(req), token=api.token(req))
+    request = ServerReportRequest(
+        datacenter=api.datacenter(req),
+        token=api.token(req),
+        towards=_name(req, "towards"),
+        neighbours_only="neighbours" in req.params,
+    )
     report = await api.agent.rpc(methods.INTERNAL_FEDERATION_LINKS, request)
     return api.json(req, json.decode(report.document))
 

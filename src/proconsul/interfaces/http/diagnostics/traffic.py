@@ -58,7 +58,8 @@ async def metrics(api: HttpApi, req: ApiRequest) -> Response:
     client = InventoryClient(api.agent.rpc, api.token(req))
     async with api.inventories.slot():
         parts = await client.everywhere(partial(_ask_leader, client, methods.TRAFFIC_SAMPLES))
-        body = await compute(expose_samples, parts, client.branches)
+        present = {name: part for name, part in parts.items() if name not in client.offline}
+        body = await compute(expose_samples, present, client.branches)
     return Response(200, body, f"Content-Type: {PROMETHEUS_CONTENT_TYPE}\r\n".encode())
 
 

@@ -79,6 +79,10 @@ OPERATIONS = (
         ),
         needs=["service:read on all services", "node:read on all nodes"],
         supports=Supports.DC,
+        parameters=[
+            QueryParameter("towards", str, "The only datacenter whose route is needed"),
+            QueryParameter("neighbours", bool, "Routes through relays are not needed"),
+        ],
         returns=Deferred("proconsul.federation.status.reports", "ProbeReport"),
     ),
     ApiOperation(
