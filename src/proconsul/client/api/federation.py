@@ -379,15 +379,24 @@ class FederationOperations(ApiGroup[ClientT]):
         )
 
     @operation
-    def links(self, *, dc: str | None = None) -> ApiCall[models.ProbeReport]:
+    def links(
+        self, *, towards: str | None = None, neighbours: bool = False, dc: str | None = None
+    ) -> ApiCall[models.ProbeReport]:
         """Reports on the links of a datacenter.
 
         The links describes the response.
 
         Permissions: service:read on all services, node:read on all nodes.
+
+        Args:
+            towards: The only datacenter whose route is needed
+            neighbours: Routes through relays are not needed
         """
         return ApiCall(
-            "GET", "/v1/internal/federation/links", query={"dc": dc or None}, returns="ProbeReport"
+            "GET",
+            "/v1/internal/federation/links",
+            query={"towards": towards or None, "neighbours": neighbours or None, "dc": dc or None},
+            returns="ProbeReport",
         )
 
     @operation

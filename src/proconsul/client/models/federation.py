@@ -214,6 +214,8 @@ class DatacenterProbe(Model):
     warnings: list[models.Probe] = json_field("Warnings")
     via: str = json_field("Via")
     has_peers: bool = json_field("HasPeers")
+    offline: bool = json_field("Offline")
+    last_seen: str | None = json_field("LastSeen")
 
 
 class DatacenterRow(Model):
@@ -244,6 +246,8 @@ class DatacenterRow(Model):
     warnings: list[models.WarningRow] = json_field("Warnings")
     via: str = json_field("Via")
     has_peers: bool = json_field("HasPeers")
+    offline: bool = json_field("Offline")
+    last_seen: str | None = json_field("LastSeen")
     gateway_of: str = json_field("GatewayOf")
     primary: bool = json_field("Primary")
     local: bool = json_field("Local")
@@ -335,6 +339,8 @@ class FederationStatus(Model):
     relays: list[str] = json_field("Relays")
     spokes: list[str] = json_field("Spokes")
     branches: list[str] = json_field("Branches")
+    outbound_only: list[str] = json_field("OutboundOnly")
+    often_offline: list[str] = json_field("OftenOffline")
     datacenters: list[models.DatacenterRow] = json_field("Datacenters")
     datacenter: str = json_field("Datacenter")
     leader: bool = json_field("Leader")
@@ -565,6 +571,8 @@ class MatrixReport(Model):
     relays: list[str] = json_field("Relays")
     spokes: list[str] = json_field("Spokes")
     branches: list[str] = json_field("Branches")
+    outbound_only: list[str] = json_field("OutboundOnly")
+    often_offline: list[str] = json_field("OftenOffline")
 
 
 class MatrixServer(Model):
@@ -731,6 +739,8 @@ class ProbeSummary(Model):
     relays: list[str] = json_field("Relays")
     spokes: list[str] = json_field("Spokes")
     branches: list[str] = json_field("Branches")
+    outbound_only: list[str] = json_field("OutboundOnly")
+    often_offline: list[str] = json_field("OftenOffline")
 
 
 class Problem(Model):

@@ -14,11 +14,11 @@ from contextlib import nullcontext
 from msgspec.structs import replace
 
 from proconsul.domain.diagnosis.causes import routes
-from proconsul.domain.federation.gateway_banner import Banner
 from proconsul.domain.federation.history import STRANGERS_MAX
 from proconsul.federation.status.blame import with_isolation
 from proconsul.federation.status.datacenter import DatacenterStatus
 from proconsul.federation.status.failures import is_silent
+from proconsul.federation.status.faults import ROUTING_BANNERS
 from proconsul.federation.status.probe import GATEWAYS_MAX, FederationProber
 from proconsul.federation.status.relays import ObservedRoute, RelayDiagnosis
 from proconsul.federation.status.rows import replication_row
@@ -154,7 +154,7 @@ async def dial_back(server: Vantage, datacenter: str, node: str) -> str:
     for outcome, at_home in zip(outcomes, outcomes[len(gateways) :], strict=False):
         if outcome.failure is None:
             return ""
-        if at_home.banner not in (None, Banner.READY):
+        if at_home.banner not in ROUTING_BANNERS:
             cause = routes.GATEWAY_TOKEN
         elif at_home.is_ok:
             has_arrived = outcome.banner and is_silent(outcome.failure)

@@ -138,6 +138,8 @@ class DatacenterStatus:
         self._leader = first[0] or ""
         self._whole_route = first[1]
         self._through = dict(zip(self._gateways, rest, strict=False))
+        obstacle = self._group.tunnel_obstacle({o.banner for o in self._through.values()})
+        self.route = replace(self.route, tunnel_obstacle=obstacle)
         self._servers = rest[len(self._gateways) :]
         if self._is_own:
             for gateway, outcome in self._through.items():
@@ -296,7 +298,8 @@ class DatacenterStatus:
         if cause is routes.BEYOND_GATEWAY and self.route.has_link:
             ours = home._group
             if ours.is_outbound_only:
-                return ours.no_tunnel(self._group)
+                stated = home.route.tunnel_obstacle or self.route.tunnel_obstacle
+                return stated or ours.no_tunnel(self._group)
             is_hub = server.datacenter in (server.primary_datacenter, *server.topology.relays)
             return ours.no_return_route(name, is_hub=is_hub)
         if cause is routes.GOSSIP_KEY:
@@ -429,6 +432,7 @@ class DatacenterStatus:
             yield self._group.lost_agent() if self._group.has_lost_agents else None
         if self._is_own and self._used:
             yield self._local_failure(home)
+            yield self.route.tunnel_obstacle
         for outcome in self._through.values() if self._is_own else ():
             if outcome.failure and outcome.failure.cause is routes.GATEWAY_TOKEN:
                 yield outcome.failure

@@ -5,7 +5,7 @@ This module decides nothing.
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Sequence
+from collections.abc import Collection, Iterator, Sequence
 
 from msgspec import Struct
 from msgspec.structs import replace
@@ -40,6 +40,8 @@ from proconsul.util.address import host_port
 
 SKEW_S_MAX = 30.0
 """Half of the minute by which the mesh's certificates are backdated (`pki.ca.BACKDATE`)."""
+ROUTING_BANNERS = None, Banner.READY, Banner.TUNNELS_UNSUPPORTED, Banner.TUNNELS_UNCERTIFIED
+"""With these, a gateway states no fault of its ordinary routes."""
 _GATEWAY_COMMAND = (
     "proconsul",
     "connect",
@@ -158,7 +160,7 @@ class GatewayGroup(Struct, frozen=True):
 
     def announced(self, banner: Banner | None) -> Failure | None:
         """Returns the fault that a gateway states in its banner, if any."""
-        if banner in (None, Banner.READY):
+        if banner in ROUTING_BANNERS:
             return None
         if banner is Banner.SERVERS_NOT_EXPOSED:
             reason = f"{self.name} was started without -expose-servers"
@@ -202,6 +204,23 @@ class GatewayGroup(Struct, frozen=True):
             gateway=gateway,
             suspects=suspects,
         )
+
+    def tunnel_obstacle(self, banners: Collection[Banner | None]) -> Failure | None:
+        """Returns why these gateways can have no tunnels, if one of them states it in its banner."""
+        name = self.datacenter
+        if Banner.TUNNELS_UNSUPPORTED in banners:
+            cause = routes.TUNNELS_UNSUPPORTED
+            problem = "its Envoy was started without support for them"
+            first = self.restart()
+        elif Banner.TUNNELS_UNCERTIFIED in banners:
+            cause = routes.TUNNELS_UNCERTIFIED
+            problem = "it has no certificate for them"
+            first = wait("the gateway requests one automatically")
+        else:
+            return None
+        reason = f"{self.name} needs tunnels for an outbound-only datacenter, but {problem}"
+        remedy = first + provided(NO_HELP, cause.remedy_for(datacenter=name))
+        return Failure.at(DialStage.SNI, cause, reason, remedy, gateway_of=name)
 
     def no_tunnel(self, relay: GatewayGroup) -> Failure:
         """These gateways are outbound-only, and those of `relay` do not reach them."""

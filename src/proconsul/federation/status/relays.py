@@ -9,6 +9,7 @@ from __future__ import annotations
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass
 
+from msgspec import Struct
 from msgspec.structs import replace
 
 from proconsul.domain.diagnosis.causes import routes
@@ -25,10 +26,14 @@ from proconsul.federation.transport.routes import parse_hop
 from proconsul.rpc.dialer import DialStage
 
 _NO_ANSWER = SuspectedFault.WAN_ADDRESS, SuspectedFault.FIREWALL, SuspectedFault.GATEWAY_DOWN
+_TUNNEL_CODES = (
+    routes.NO_TUNNEL.code,
+    routes.TUNNELS_UNSUPPORTED.code,
+    routes.TUNNELS_UNCERTIFIED.code,
+)
 
 
-@dataclass(frozen=True, slots=True)
-class ObservedRoute:
+class ObservedRoute(Struct, frozen=True):
     """What our gateways have shown about their route to one datacenter, which may be our own."""
 
     gateways: GatewayGroup
@@ -38,6 +43,8 @@ class ObservedRoute:
     """Those that they dial now. It is empty if none leads there, and without relays."""
     ignores_relays: bool = False
     """True if a gateway there has responded like one without the setting."""
+    tunnel_obstacle: Failure | None = None
+    """Why the gateways there can have no tunnels, according to their banners."""
 
     def with_banners(self, banners: Sequence[str], topology: Topology) -> ObservedRoute:
         """Adds the responses to `ROUTE_NODE`. A gateway that has the setting wraps its own in HTTP."""
@@ -101,7 +108,7 @@ class RelayDiagnosis:
             for row in rows
             for problem in row.problems
             if problem.inbound
-            and problem.cause in (routes.UNREACHABLE_FROM_OUTSIDE.code, routes.NO_TUNNEL.code)
+            and problem.cause in (routes.UNREACHABLE_FROM_OUTSIDE.code, *_TUNNEL_CODES)
         }
         for row in rows:
             route = self.routes[row.datacenter]
@@ -128,9 +135,9 @@ class RelayDiagnosis:
         group = route.gateways
         fault = f"{Component.GATEWAY}/{target}"
         if group.is_outbound_only:
-            relay = self.routes[source].gateways
+            relay = self.routes[source]
             fault = blame.link(source, target) if route.used else fault
-            return replace(group.no_tunnel(relay), fault=fault)
+            return relay.tunnel_obstacle or replace(group.no_tunnel(relay.gateways), fault=fault)
         reason = (
             f"the gateways of {source} get no answer from {group.name} at {group.wan_addresses}"
         )

@@ -123,7 +123,7 @@ class DatacenterProbe(Probe, frozen=True):
     has_peers: bool = False
     """True if it has or names peers. Their report depends on the token, so it is fetched separately."""
     offline: bool = False
-    """True for an often-offline datacenter that is away. It is not reachable, and has only the cause `offline`."""
+    """True for an often-offline datacenter that is away. It is not reachable, which is no fault."""
     last_seen: str | None = None
     """When an unreachable neighbour last responded to the server, in RFC 3339."""
 

@@ -210,6 +210,22 @@ NO_TUNNEL = RouteCause(
     ),
     part="tunnel",
 )
+TUNNELS_UNSUPPORTED = RouteCause(
+    "tunnels-unsupported",
+    Component.GATEWAY,
+    Severity.CRITICAL,
+    "A gateway needs tunnels, but its Envoy or its bootstrap has none. Its other routes work.",
+    investigate("install Envoy 1.40 or later, and start it without a bootstrap template"),
+    part="tunnel",
+)
+TUNNELS_UNCERTIFIED = RouteCause(
+    "tunnels-uncertified",
+    Component.GATEWAY,
+    Severity.CRITICAL,
+    "A gateway needs tunnels, but has no certificate for them. Its other routes work.",
+    investigate('give its token `mesh = "write"`, and check that the CA of {datacenter} signs'),
+    part="tunnel",
+)
 ISOLATED = RouteCause(
     "isolated",
     Component.GATEWAY,

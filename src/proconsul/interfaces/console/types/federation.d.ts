@@ -55,6 +55,8 @@ export interface Matrix {
   Relays?: string[];
   Spokes?: string[];
   Branches?: string[];
+  OutboundOnly?: string[];
+  OftenOffline?: string[];
 }
 
 export interface Cause {

@@ -76,3 +76,11 @@ export function title(name) {
 export function shortened(text, length) {
   return text.length > length ? `${text.slice(0, length - 1)}…` : text;
 }
+
+/**
+ * Returns "a, b, c, d, e and 7 more".
+ * @param {string[]} names
+ */
+export function someNames(names, shownMax = 5) {
+  return names.slice(0, shownMax).join(", ") + (names.length > shownMax ? ` and ${names.length - shownMax} more` : "");
+}

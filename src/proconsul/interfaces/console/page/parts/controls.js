@@ -10,6 +10,9 @@ import { agentFeed } from "./reads.js";
 /** @typedef {string | [value: string, label: string]} Option */
 /** @typedef {{target: HTMLInputElement}} Input */
 
+/** With more datacenters, one is chosen by typing a part of its name. */
+export const MENU_SITES_MAX = 12;
+
 /** @param {View} label @param {() => unknown} action @param {"" | "primary" | "danger"} kind */
 export function button(label, action, kind = "") {
   return html`<button type="button" class=${kind} onclick=${() => action()}>${label}</button>`;
@@ -131,5 +134,30 @@ export function chosenDatacenter() {
 
 export function datacenterPicker() {
   const chosen = chosenDatacenter();
-  return picker("Datacenter", "dc", [...new Set([...datacenterNames(), chosen])], chosen);
+  return sitePicker("dc", [...new Set([...datacenterNames(), chosen])], chosen);
+}
+
+/**
+ * Chooses a datacenter for the parameter `name`. Enter takes the first name that contains the typed text.
+ * @param {string} name
+ * @param {Option[]} options
+ */
+export function sitePicker(name, options, value = parameter(name)) {
+  if (options.length <= MENU_SITES_MAX) return picker("Datacenter", name, options, value);
+  const pairs = options.map((option) => (typeof option === "string" ? [option, option] : option));
+  /** @param {Input} event */
+  function change({ target }) {
+    const typed = target.value.trim().toLowerCase();
+    const matches = pairs.filter(([, label]) => label.toLowerCase().includes(typed));
+    const match = matches.find(([site]) => site === typed) ?? matches[0];
+    target.value = "";
+    if (typed && match) choose({ [name]: match[0] });
+  }
+  return html`
+    <div class="search site-picker">
+      ${icon("federation")}
+      <input aria-label="Datacenter" list="sites-${name}" onchange=${change} autocomplete="off" spellcheck="false"
+        placeholder=${pairs.find(([site]) => site === value)?.[1] ?? value} />
+      <datalist id="sites-${name}">${pairs.map(([, label]) => html`<option value=${label} />`)}</datalist>
+    </div>`;
 }

@@ -3,7 +3,7 @@
 import { html } from "../lib/html.js";
 
 /** @import {View} from "../lib/html.js" */
-/** @typedef {"good" | "warn" | "bad" | "unknown"} Tone */
+/** @typedef {"good" | "warn" | "bad" | "unknown" | "offline"} Tone */
 /** @typedef {keyof typeof PATHS} IconName */
 
 const CIRCLE = "M8 1.7a6.3 6.3 0 1 0 0 12.6A6.3 6.3 0 0 0 8 1.7";
@@ -14,6 +14,7 @@ export const PATHS = {
   warn: "M8 2l6.5 11.5h-13zM8 6.5v3M8 11.5v.1",
   bad: "M2.2 2.2h11.6v11.6H2.2zM5.7 5.7l4.6 4.6M10.3 5.7l-4.6 4.6",
   unknown: "M8 1.3L14.7 8 8 14.7 1.3 8zM6 8h4",
+  offline: "M13.5 9.6A5.8 5.8 0 1 1 6.4 2.5a5 5 0 0 0 7.1 7.1",
   federation: "M6 1.5h4v4H6zM1.5 10.5h4v4h-4zM10.5 10.5h4v4h-4zM6.8 5.5l-3 5M9.2 5.5l3 5M5.5 12.5h5",
   peers: "M5.5 4a4 4 0 1 0 0 8 4 4 0 0 0 0-8M10.5 4a4 4 0 1 0 0 8 4 4 0 0 0 0-8",
   path: "M2 13h8.5a2.3 2.3 0 0 0 0-4.6h-5a2.2 2.2 0 0 1 0-4.4H14M12 2l2 2-2 2",
@@ -47,6 +48,7 @@ const TONES = {
   fails: "bad",
   failed: "bad",
   deny: "bad",
+  offline: "offline",
 };
 
 /** @param {string} state @returns {Tone} */

@@ -50,7 +50,7 @@ export function figures(entries) {
  * @returns {[string, View, Tone | false]}
  */
 export function tally(label, parts) {
-  const words = { fails: "failing", degraded: "degraded", unknown: "unknown", works: "healthy" };
+  const words = { fails: "failing", degraded: "degraded", unknown: "unknown", works: "healthy", offline: "offline" };
   const [worst, ...others] = Object.entries(words)
     .map(([state, word]) => ({ state, word, amount: parts.filter(({ State }) => State === state).length }))
     .filter(({ amount }) => amount);

@@ -1,6 +1,6 @@
 /** The pages for a read without a current answer: loading, empty, refused, agent gone, datacenter unreachable. */
 
-import { relative } from "../lib/format.js";
+import { relative, someNames } from "../lib/format.js";
 import { html } from "../lib/html.js";
 import { link, parameter } from "../lib/route.js";
 import { button } from "./controls.js";
@@ -132,11 +132,20 @@ function failure(feed, error) {
  * @param {Remark[]} gaps
  */
 export function gapNotices(gaps) {
-  return gaps.map((gap) =>
-    notice(gap.Cause === "denied" ? "unknown" : "warn", `The answer for ${gap.Datacenter} is incomplete`, [
-      gap.Cause === "unreachable" ? "Its servers do not answer." : prose(gap.Reason),
+  const alike = Map.groupBy(gaps, ({ Cause, Reason }) => (Cause === "unreachable" ? Cause : Reason));
+  return [...alike.values()].map((group) => {
+    const [gap] = group;
+    const names = group.map(({ Datacenter }) => Datacenter);
+    if (gap.Cause === "offline") return offlineNotice(names);
+    return notice(gap.Cause === "denied" ? "unknown" : "warn", `The answer for ${someNames(names)} is incomplete`, [
+      gap.Cause === "unreachable" ? `${names.length > 1 ? "Their" : "Its"} servers do not answer.` : prose(gap.Reason),
       remedy(gap.Remedy),
       gap.Cause === "unreachable" && [outageLinks(gap.Datacenter), rawError({ message: gap.Reason })],
-    ]),
-  );
+    ]);
+  });
+}
+
+/** @param {string[]} names The often-offline datacenters that are away. */
+export function offlineNotice(names) {
+  return notice("offline", `Offline, which is no fault: ${someNames(names)}`);
 }

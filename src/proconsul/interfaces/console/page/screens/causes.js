@@ -1,11 +1,11 @@
 /** What is wrong in the federation: each cause once, with its symptoms and the services that it affects. */
 
-import { count, title } from "../lib/format.js";
+import { count, someNames, title } from "../lib/format.js";
 import { html } from "../lib/html.js";
 import { poll } from "../lib/live.js";
 import { link } from "../lib/route.js";
 import { marked, status } from "../parts/icons.js";
-import { anchor, card, chips, notice, prose, rawError, remedy } from "../parts/layout.js";
+import { anchor, card, chips, note, notice, prose, rawError, remedy } from "../parts/layout.js";
 import { peeringFeed } from "../parts/reads.js";
 import { peerCause } from "./peers.js";
 
@@ -19,16 +19,21 @@ const DETAILED_MAX = 3;
 const SERVICES_MAX = 10;
 const CALLS_MAX = 4;
 
+/** The ID of the cause that was opened last, which also shows its affected services. */
+let opened = "";
+
 /** @param {Matrix} matrix */
-export function causes({ Causes, Datacenters, State }) {
+export function causes({ Causes, Datacenters, State }, detailedMax = DETAILED_MAX) {
   const peered = Datacenters.filter(({ HasPeers }) => HasPeers).map(({ Name }) => Name);
   const ofPeers = peered.flatMap(peerCauses);
   if (Causes.length || ofPeers.length) {
     const total = html`<span class="muted" role="status">${count(Causes.length + ofPeers.length, "cause")}</span>`;
-    return card("Needs attention", [Causes.slice(0, CAUSES_MAX).map(cause), ofPeers.slice(0, CAUSES_MAX)], total);
+    const shown = Causes.slice(0, CAUSES_MAX).map((each, at) => cause(each, at < detailedMax));
+    const rest = Causes.length > CAUSES_MAX && note("`proconsul federation matrix` lists all causes.");
+    return card("Needs attention", [shown, ofPeers.slice(0, CAUSES_MAX), rest], total);
   }
   const silent = Datacenters.filter(({ View }) => View === "pending").map(({ Name }) => Name);
-  if (silent.length) return notice("unknown", "Measuring…", `Waiting for ${silent.join(", ")}.`);
+  if (silent.length) return notice("unknown", "Measuring…", `Waiting for ${someNames(silent)}.`);
   if (State !== "works") return notice("unknown", "No problem is known", "Some links cannot be measured.");
   const unchecked = peered.filter((dc) => !peeringFeed(dc).value).join(", ");
   if (unchecked) return notice("unknown", "No problem is known", `The peers of ${unchecked} have not been checked.`);
@@ -48,16 +53,21 @@ function peerCauses(dc) {
   });
 }
 
-/** @param {Cause} cause @param {number} at */
-function cause({ ID, Title, State, Problem, Symptoms, Links }, at) {
+/** @param {Cause} cause @param {boolean} isDetailed */
+function cause({ ID, Title, State, Problem, Symptoms, Links }, isDetailed) {
+  /** @param {ToggleEvent} event */
+  function toggle({ newState }) {
+    if (newState === "open") opened = ID;
+    else if (opened === ID) opened = "";
+  }
   const [from, to] = Links[0]?.split("/") ?? [];
   return html`
-    <details key=${ID} class="cause" open=${at < DETAILED_MAX}>
+    <details key=${ID} class="cause" open=${isDetailed} ontoggle=${toggle}>
       <summary>${marked(State === "works" ? "note" : State, Title)}</summary>
       <p>${prose(Problem.Reason)}</p>
       ${remedy(Problem.Remedy)}
       ${Symptoms.length > 0 && html`<p>${chips(Symptoms, 6)}</p>`}
-      ${Links.length > 0 && at < DETAILED_MAX && html`<div class="impact">${impact(Links)}</div>`}
+      ${Links.length > 0 && (isDetailed || ID === opened) && html`<div class="impact">${impact(Links)}</div>`}
       ${!Links.length && State === "degraded" && html`<p class="muted">${Problem.Cause === "detour" ? "Calls arrive, except in the gateway mode remote." : "It cuts no link between datacenters."}</p>`}
       <p>
         ${from && [anchor(link("path-test", { from, to }), "Test the path"), " · "]}
@@ -75,13 +85,13 @@ function impact(links) {
   const groups = Map.groupBy(Services, (row) => `${row.RemainsIn.length ? "Also" : "Not"} available elsewhere`);
   const places = [...new Set(Services.map(({ Datacenter }) => Datacenter))].sort();
   const amount = count(new Set(Services.map(({ Name }) => Name)).size, "service");
-  const silent = new Set(Gaps.filter((gap) => gap.Cause !== "denied").map(({ Datacenter }) => Datacenter));
+  const silent = new Set(Gaps.filter((gap) => !["denied", "offline"].includes(gap.Cause)).map(({ Datacenter }) => Datacenter));
   return html`
-    <b>${Services.length ? `Affects ${amount} in ${places.join(", ")}` : "No affected service is known"}</b>
+    <b>${Services.length ? `Affects ${amount} in ${someNames(places)}` : "No affected service is known"}</b>
     ${[...groups].map(([label, rows]) => html`<div><p class="muted">${label}</p>${serviceLinks(rows)}</div>`)}
     ${Calls.length > 0 && html`<div><p class="muted">Calls on this route</p>${Calls.slice(0, CALLS_MAX).map(call)}</div>`}
     ${Calls.length > CALLS_MAX && html`<p class="muted">and ${Calls.length - CALLS_MAX} more</p>`}
-    ${silent.size > 0 && html`<p class="muted">Calls from ${[...silent].join(", ")} are not known.</p>`}
+    ${silent.size > 0 && html`<p class="muted">Calls from ${someNames([...silent])} are not known.</p>`}
     ${Gaps.some((gap) => gap.Cause === "denied") && html`<p class="muted">Your token may not see all of them.</p>`}`;
 }
 

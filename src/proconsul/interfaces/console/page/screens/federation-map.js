@@ -12,9 +12,6 @@ import { peerBands, peersOf } from "./federation-peers.js";
 
 /** With more datacenters, the map has only their names, the arrows of the chosen one, and those that fail. */
 const DETAILED_MAX = 5;
-/** With more datacenters, their names stand in rows, and only the matrix shows the links. */
-const RING_MAX = 10;
-const CELL = { x: 146, y: 48 };
 const MARKS_MAX = 7;
 const PHONE_PX = 760;
 
@@ -25,13 +22,13 @@ export function federationMap(matrix, chosen) {
   const names = matrix.Datacenters.map(({ Name }) => Name);
   const { Relays = [], Spokes = [] } = matrix;
   const others = names.filter((name) => !Spokes.includes(name));
-  const isStar = total > 3 && total <= RING_MAX && others.length === 1;
-  const places = total > RING_MAX ? inRows(total, layout) : onEllipse(isStar ? total - 1 : total, layout);
+  const isStar = total > 3 && others.length === 1;
+  const places = onEllipse(isStar ? total - 1 : total, layout);
   if (isStar) places.splice(names.indexOf(others[0]), 0, { x: layout.size.x / 2, y: layout.size.y / 2 });
   // From four datacenters on, the arrows of a ring cross in the middle.
   const labelShare = total > 3 && !isStar ? 0.27 : 0.5;
   const placeOf = (/** @type {string} */ name) => places[names.indexOf(name)];
-  const shown = (total > RING_MAX ? [] : matrix.Links).filter(
+  const shown = matrix.Links.filter(
     (route) =>
       total <= DETAILED_MAX ||
       isStar ||
@@ -44,7 +41,7 @@ export function federationMap(matrix, chosen) {
       [From, To].some((name) => Relays.includes(name)) || [From, To].every((name) => others.includes(name)),
   );
   const detours = shown.filter(isDetour).map(({ From, Via = "", To }) => [From, Via, To].map(placeOf).filter(Boolean));
-  const peers = peerBands(peersOf(matrix), layout.size, total > RING_MAX ? undefined : placeOf);
+  const peers = peerBands(peersOf(matrix), layout.size, placeOf);
   return html`
     <svg class="map" viewBox="0 ${-peers.above} ${layout.size.x} ${peers.above + layout.size.y + peers.below}"
       role="group" aria-label="Map of the federation">
@@ -71,7 +68,7 @@ function isDetour({ State, Problem }) {
 }
 
 /** @param {Matrix} matrix @param {Datacenter} datacenter */
-function roles({ PrimaryDatacenter, Relays, Spokes, Branches }, { Name }) {
+export function roles({ PrimaryDatacenter, Relays, Spokes, Branches }, { Name }) {
   const all = [
     Name === PrimaryDatacenter && "primary",
     Relays?.includes(Name) && "relay",
@@ -95,11 +92,10 @@ export function linkText({ State, RoundTripMS, Problem, Via }) {
 function layoutFor(total) {
   const isPhone = innerWidth <= PHONE_PX;
   const isDetailed = total <= DETAILED_MAX && !isPhone;
-  const width = isPhone && (total <= DETAILED_MAX || total > RING_MAX) ? 420 : 780;
+  const width = isPhone && total <= DETAILED_MAX ? 420 : 780;
   let height = total === 3 ? 410 : 580;
   if (isPhone && total <= DETAILED_MAX) height = 240;
   if (total <= 2) height = 220;
-  if (total > RING_MAX) height = CELL.y * (Math.ceil(total / Math.floor(width / CELL.x)) + 1);
   return {
     size: { x: width, y: height },
     box: isDetailed ? { x: 216, y: 118 } : { x: 124, y: 36 },
@@ -130,18 +126,9 @@ function stretched(values, length, margin) {
   );
 }
 
-/** @param {number} total @param {Layout} layout */
-function inRows(total, { size }) {
-  const columns = Math.floor(size.x / CELL.x);
-  return Array.from({ length: total }, (_, at) => ({
-    x: (((at % columns) + 0.5) * size.x) / columns,
-    y: (Math.floor(at / columns) + 1) * CELL.y,
-  }));
-}
-
 /** @param {Datacenter} datacenter @param {string} caption */
 function details({ View, LastSeenSeconds, Leader, Servers, Gateways }, caption) {
-  const isSilent = ["unreachable", "pending", "denied"].includes(View);
+  const isSilent = ["unreachable", "pending", "denied", "offline"].includes(View);
   const age = LastSeenSeconds === null ? "unknown" : `${duration(LastSeenSeconds)} ago`;
   return html`
     <text class="caption" x="203" y="22" text-anchor="end">${caption}</text>

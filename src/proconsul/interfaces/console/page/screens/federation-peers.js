@@ -29,10 +29,10 @@ export function peersOf({ Datacenters }) {
  * Returns the drawing of the peers, and the heights that it adds above and below a map of this size.
  * @param {MapPeer[]} peers
  * @param {Point} size
- * @param {((datacenter: string) => Point) | undefined} placeOf Without it, all stand below and have no lines.
+ * @param {(datacenter: string) => Point} placeOf
  */
 export function peerBands(peers, size, placeOf) {
-  const homeOf = (/** @type {MapPeer} */ peer) => placeOf?.(peer.Datacenter) ?? { x: size.x / 2, y: size.y };
+  const homeOf = (/** @type {MapPeer} */ peer) => placeOf(peer.Datacenter);
   const columns = Math.floor(size.x / CELL.x);
   const sorted = peers.toSorted((a, b) => homeOf(a).x - homeOf(b).x);
   const heights = { above: 0, below: 0 };
@@ -52,7 +52,7 @@ export function peerBands(peers, size, placeOf) {
       }
     }
   }
-  return { ...heights, drawing: [placeOf && lines, boxes] };
+  return { ...heights, drawing: [lines, boxes] };
 }
 
 /**

@@ -4,18 +4,22 @@ import { count, duration, title } from "../lib/format.js";
 import { html } from "../lib/html.js";
 import { link, parameter } from "../lib/route.js";
 import { marked, status, toneOf } from "../parts/icons.js";
-import { anchor, card, figures, heading, note, notice, tally } from "../parts/layout.js";
+import { anchor, card, figures, heading, note, notice, prose, remedy, tally } from "../parts/layout.js";
 import { matrixFeed, OPERATOR_READ } from "../parts/reads.js";
 import { answered } from "../parts/states.js";
 import { causes } from "./causes.js";
-import { federationMap, linkText } from "./federation-map.js";
+import { federationMap } from "./federation-map.js";
 import { peersOf } from "./federation-peers.js";
+import { linkCell, siteList, siteMap } from "./federation-sites.js";
 
-/** @import {Datacenter, Link, Matrix, Replication} from "../../types/federation.js" */
+/** @import {Datacenter, Matrix, Replication} from "../../types/federation.js" */
 /** @import {View} from "../lib/html.js" */
 
 /** In a larger federation, only the members of the chosen datacenter are listed. */
 const LISTED_MAX = 4;
+/** With more datacenters, the map groups them by state, and the grid of round trips has no spokes. */
+const RING_MAX = 10;
+const GRID_MAX = 64;
 
 /** @type {WeakMap<Matrix, View>} A matrix can have thousands of cells, so it is described once per answer. */
 const grids = new WeakMap();
@@ -31,7 +35,6 @@ export function federation() {
 function overview(matrix) {
   const all = matrix.Datacenters;
   const chosen = all.find(({ Name }) => Name === (parameter("dc") || matrix.Datacenter)) ?? all[0];
-  const listed = all.filter((other) => other === chosen || (!parameter("dc") && all.length <= LISTED_MAX));
   const peers = peersOf(matrix);
   if (!grids.has(matrix)) grids.set(matrix, grid(matrix));
   return html`
@@ -49,17 +52,41 @@ function overview(matrix) {
       ),
       ...(peers.length ? [tally("Peers", peers)] : []),
     ])}
+    ${all.length > RING_MAX ? manySites(matrix, chosen) : fewSites(matrix, chosen)}`;
+}
+
+/** @param {Matrix} matrix @param {Datacenter} chosen */
+function fewSites(matrix, chosen) {
+  const all = matrix.Datacenters;
+  const listed = all.filter((other) => other === chosen || (!parameter("dc") && all.length <= LISTED_MAX));
+  return html`
     <div class="with-aside">
       <div class="stack">
         <div class="card canvas">${federationMap(matrix, chosen?.Name)}</div>
-        ${all.length > 1 && [card("Round trips", grids.get(matrix)), card("Replication lag", replication(all))]}
+        ${all.length > 1 && [grids.get(matrix), card("Replication lag", replication(all))]}
       </div>
       <div class="stack">${causes(matrix)}${listed.map((datacenter) => members(datacenter, matrix))}</div>
     </div>`;
 }
 
-/** @param {Datacenter} datacenter @param {Matrix} matrix */
-function members({ Name, View, LastSeenSeconds, Servers, Gateways }, { Branches }) {
+/** @param {Matrix} matrix @param {Datacenter} chosen */
+function manySites(matrix, chosen) {
+  const { Problem } = chosen;
+  const problem = Problem && html`<div class="padded"><p>${prose(Problem.Reason)}</p>${remedy(Problem.Remedy)}</div>`;
+  return html`
+    <div class="with-aside many-sites">
+      <div class="card canvas">${siteMap(matrix, chosen.Name)}</div>
+      <div class="stack" tabindex="0" role="group" aria-label="Causes">
+        ${parameter("dc") && members(chosen, matrix, problem)}
+        ${causes(matrix, matrix.Causes.length > 1 ? 0 : 1)}
+      </div>
+    </div>
+    ${siteList(matrix, chosen.Name)}
+    ${grids.get(matrix)}`;
+}
+
+/** @param {Datacenter} datacenter @param {Matrix} matrix @param {View} [problem] */
+function members({ Name, View, LastSeenSeconds, Servers, Gateways }, { Branches, OutboundOnly }, problem) {
   const rows = [
     ...Servers.toSorted((a, b) => a.Node.localeCompare(b.Node)).map((server) => ({
       ...server,
@@ -67,9 +94,12 @@ function members({ Name, View, LastSeenSeconds, Servers, Gateways }, { Branches 
     })),
     ...Gateways.map((gateway) => ({ ...gateway, role: "Gateway" })),
   ];
+  const hasTunnels = OutboundOnly?.includes(Name);
   const age = LastSeenSeconds === null ? "" : `It was last seen ${duration(LastSeenSeconds)} ago.`;
   const content = html`
     ${View === "unreachable" && note(`${Name} cannot be reached. ${age}`)}
+    ${View === "offline" ? note(`${Name} is offline, which is no fault. ${age}`) : problem}
+    ${hasTunnels && note(`${Name} is outbound-only. Calls reach it through its tunnels to the relays.`)}
     ${Branches?.includes(Name) && note(`${Name} is a branch. It reports only on itself and its links.`)}
     <ul class="rows">
       ${rows.map(
@@ -77,7 +107,7 @@ function members({ Name, View, LastSeenSeconds, Servers, Gateways }, { Branches 
         <li class="spread">
           <div>
             ${marked(row.State, anchor(link("nodes", { dc: Name, node: row.Node }), row.Node || row.Address))}
-            <p class="muted indented">${row.WANAddress || row.Address}</p>
+            <p class="muted indented">${(!hasTunnels && row.WANAddress) || row.Address}</p>
           </div>
           <span class="chip">${row.role}</span>
         </li>`,
@@ -88,15 +118,11 @@ function members({ Name, View, LastSeenSeconds, Servers, Gateways }, { Branches 
 
 /** @param {Matrix} matrix */
 function grid(matrix) {
-  const names = matrix.Datacenters.map(({ Name }) => Name);
+  const all = matrix.Datacenters.map(({ Name }) => Name);
+  const names = all.length > RING_MAX ? all.filter((name) => !matrix.Spokes?.includes(name)) : all;
+  if (names.length < 2 || names.length > GRID_MAX) return "";
   const links = new Map(matrix.Links.map((route) => [`${route.From} ${route.To}`, route]));
-  return crossTable("From ↓ to →", names, names, (from, to) => linkCell(links.get(`${from} ${to}`)));
-}
-
-/** @param {Link | undefined} route */
-function linkCell(route) {
-  if (!route) return html`<span class="muted">–</span>`;
-  return anchor(link("path-test", { from: route.From, to: route.To }), marked(route.State, linkText(route)));
+  return card("Round trips", crossTable("From ↓ to →", names, names, (from, to) => linkCell(links.get(`${from} ${to}`))));
 }
 
 /** @param {Datacenter[]} all */

@@ -24,7 +24,8 @@ const EVERY_MS = 10_000;
 const WIDE_PX = 1100;
 const STATES = ["active", "revoked", "replaced", "removed"];
 /** @type {Record<string, Tone>} */
-const TONES = { connected: "good", unreachable: "bad", "datacenter-unreachable": "warn" };
+const TONES = { connected: "good", unreachable: "bad", "datacenter-unreachable": "warn", "datacenter-offline": "offline" };
+const FAULTS = ["datacenter-unreachable", "unreachable"];
 
 export function machines() {
   /** @type {Feed<MachineList>} */
@@ -52,6 +53,7 @@ function overview({ Machines, Managed, Complete }) {
   /** @type {[string, string][]} */
   const states = STATES.map((name) => [name, title(name)]);
   const rows = searched(Machines, searchText).filter((row) => !state || row.State === state);
+  rows.sort((a, b) => FAULTS.indexOf(b.Contact?.Status ?? "") - FAULTS.indexOf(a.Contact?.Status ?? ""));
   return html`
     ${!Complete && notice("warn", "Machines may be missing", "Upgrade the servers of all datacenters.")}
     <section class="card">

@@ -4,7 +4,7 @@ import { path } from "../lib/api.js";
 import { html } from "../lib/html.js";
 import { poll, watch } from "../lib/live.js";
 import { link } from "../lib/route.js";
-import { button, chosenDatacenter, switcher } from "../parts/controls.js";
+import { button, chosenDatacenter, MENU_SITES_MAX, sitePicker, switcher } from "../parts/controls.js";
 import { checkSummary, currentChecks } from "../parts/health.js";
 import { icon, status, toneOf } from "../parts/icons.js";
 import { anchor, card, chips, heading, note } from "../parts/layout.js";
@@ -30,6 +30,8 @@ export function service(name) {
   const row = list?.Services.find(({ Name }) => Name === name);
   const places = [...Object.keys(row?.Instances ?? {}), ...(row?.Unknown ?? [])];
   const dc = places.includes(chosenDatacenter()) ? chosenDatacenter() : (places[0] ?? chosenDatacenter());
+  /** @type {[string, string][]} */
+  const options = places.map((place) => [place, row?.Unknown.includes(place) ? `${place} (unknown)` : place]);
   const create =
     may("intention:write", name, primary()) && button("New intention", () => editIntention({ DestinationName: name }));
   return [
@@ -38,12 +40,7 @@ export function service(name) {
     card(
       "Instances",
       answered(servicesFeed(), CATALOG_READ, () => instances(name, dc)),
-      switcher(
-        "Datacenter",
-        "dc",
-        places.map((place) => [place, row?.Unknown.includes(place) ? `${place} (unknown)` : place]),
-        dc,
-      ),
+      places.length > MENU_SITES_MAX ? sitePicker("dc", options, dc) : switcher("Datacenter", "dc", options, dc),
     ),
     card("Intentions", intentionsOf(name), create),
   ];

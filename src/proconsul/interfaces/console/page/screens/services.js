@@ -1,15 +1,15 @@
 /** The services of all datacenters in one list. Search and filters work in the browser, without a request. */
 
-import { count, number, relative, title } from "../lib/format.js";
+import { count, number, relative, someNames, title } from "../lib/format.js";
 import { html } from "../lib/html.js";
 import { instanceSummary } from "../lib/instances.js";
 import { link, parameter } from "../lib/route.js";
-import { picker, searchBox, searched, switcher } from "../parts/controls.js";
+import { picker, searchBox, searched, sitePicker, switcher } from "../parts/controls.js";
 import { WORST_FIRST } from "../parts/health.js";
 import { marked, status, toneOf } from "../parts/icons.js";
 import { anchor, chips, heading, notice } from "../parts/layout.js";
 import { CATALOG_READ, servicesFeed } from "../parts/reads.js";
-import { answered, empty, outageLinks } from "../parts/states.js";
+import { answered, empty, offlineNotice, outageLinks } from "../parts/states.js";
 import { table } from "../parts/table.js";
 import { service } from "./service.js";
 
@@ -25,7 +25,9 @@ export function services() {
   return [
     heading("Services", "Every service of every datacenter."),
     answered(servicesFeed(), CATALOG_READ, (list) => [
-      list.Datacenters.map((datacenter) => datacenterNotice(datacenter, list.Services)),
+      [...Map.groupBy(list.Datacenters, ({ Status }) => Status).values()]
+        .sort(([a], [b]) => Number(a.Status === "offline") - Number(b.Status === "offline"))
+        .map((group) => datacenterNotice(group, list.Services)),
       list.Services.length
         ? serviceList(list)
         : empty("services", "Add one with `proconsul services register`.", CATALOG_READ),
@@ -33,11 +35,21 @@ export function services() {
   ];
 }
 
-/** @param {ServiceList["Datacenters"][number]} datacenter @param {ServiceRow[]} all */
-function datacenterNotice({ Name, Status, Error, LastContact }, all) {
-  if (Status === "loading") return notice("unknown", `Waiting for ${Name}`);
-  if (Status === "denied") return notice("warn", `${Name} refuses your token`, Error);
+/** @param {ServiceList["Datacenters"]} group They have the same status. @param {ServiceRow[]} all */
+function datacenterNotice(group, all) {
+  const [{ Name, Status, Error, LastContact }] = group;
+  const names = group.map((datacenter) => datacenter.Name);
+  const refuse = names.length > 1 ? "refuse" : "refuses";
+  if (Status === "loading") return notice("unknown", `Waiting for ${someNames(names)}`);
+  if (Status === "denied") return notice("warn", `${someNames(names)} ${refuse} your token`, Error);
+  if (Status === "offline") return offlineNotice(names);
   if (Status === "ok") return "";
+  if (names.length > 1) {
+    return notice("bad", `${names.length} datacenters do not answer: ${someNames(names)}`, [
+      html`<p>Their services are listed as unknown, as far as they are known here.</p>`,
+      outageLinks(Name),
+    ]);
+  }
   const seen = LastContact ? `It was last seen ${relative(LastContact)}. ` : "";
   const shown = all.some(({ Unknown }) => Unknown.includes(Name))
     ? "The services that it had are listed as unknown."
@@ -48,10 +60,15 @@ function datacenterNotice({ Name, Status, Error, LastContact }, all) {
   ]);
 }
 
-/** @param {ServiceRow[]} all */
-function select(all) {
+/** @param {ServiceRow[]} all @param {ServiceList["Datacenters"]} datacenters */
+function select(all, datacenters) {
   const [place, kind] = [parameter("in"), parameter("kind")];
-  const matching = searched(all, (row) => `${row.Name} ${row.Tags.join(" ")}`).filter(
+  const away = new Set(datacenters.filter(({ Status }) => Status === "offline").map(({ Name }) => Name));
+  // An offline datacenter does not make a service unknown that runs elsewhere.
+  const present = all.map((row) =>
+    place || !away.size || !Object.keys(row.Instances).length ? row : { ...row, Unknown: row.Unknown.filter((name) => !away.has(name)) },
+  );
+  const matching = searched(present, (row) => `${row.Name} ${row.Tags.join(" ")}`).filter(
     (row) =>
       (!place || Object.hasOwn(row.Instances, place) || row.Unknown.includes(place)) && (!kind || kindOf(row) === kind),
   );
@@ -64,7 +81,7 @@ function select(all) {
 
 /** @param {ServiceList} list */
 function serviceList({ Datacenters, Services }) {
-  if (selection?.all !== Services || selection.address !== location.hash) selection = select(Services);
+  if (selection?.all !== Services || selection.address !== location.hash) selection = select(Services, Datacenters);
   const { matching, byHealth } = selection;
   const [place, health] = [parameter("in"), parameter("health")];
   const rows = health ? (byHealth.get(health) ?? []) : matching;
@@ -83,7 +100,7 @@ function serviceList({ Datacenters, Services }) {
       <header class="filters">
         ${searchBox("Search names and tags")}
         ${switcher("Health", "health", [["", "All"], ...states])}
-        ${picker("Datacenter", "in", [["", "All datacenters"], ...Datacenters.map(({ Name }) => Name)])}
+        ${sitePicker("in", [["", "All datacenters"], ...Datacenters.map(({ Name }) => Name)])}
         ${picker("Kind", "kind", [["", "All kinds"], "In the mesh", "Plain", "Gateway", "Proxy"])}
         <span class="muted" role="status">${count(rows.length, isPartial ? "known service" : "service")}</span>
       </header>

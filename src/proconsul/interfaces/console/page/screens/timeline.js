@@ -4,10 +4,10 @@ import { count, duration } from "../lib/format.js";
 import { html } from "../lib/html.js";
 import { poll } from "../lib/live.js";
 import { parameter } from "../lib/route.js";
-import { picker, switcher } from "../parts/controls.js";
+import { sitePicker, switcher } from "../parts/controls.js";
 import { marked, status, toneOf } from "../parts/icons.js";
 import { card, heading } from "../parts/layout.js";
-import { OPERATOR_READ } from "../parts/reads.js";
+import { agentFeed, OPERATOR_READ } from "../parts/reads.js";
 import { answered } from "../parts/states.js";
 import { table } from "../parts/table.js";
 
@@ -24,18 +24,24 @@ const STEPS_S = [15, 30, 60, 120, 300, 600, 1800, 3600, 7200, 21_600, 43_200, 86
 const TICKS_MAX = 7;
 /** With more lanes, only leaders and the lanes with a failure are drawn, until a datacenter is chosen. */
 const LANES_MAX = 60;
+/** With more datacenters, only those with a failure are drawn. */
+const GROUPS_MAX = 12;
+const EVERY_MS = 4000;
+/** Each read asks the servers of every datacenter, so a large federation is read less often. */
+const PER_DATACENTER_MS = 100;
 
 /** @type {{history: History, address: string, view: View} | undefined} The lanes are described once per answer. */
 let drawn;
 
 export function timeline() {
-  const feed = poll("internal/federation/history", {}, { everyMs: 4000 });
+  const feed = poll("internal/federation/history", {}, { everyMs: EVERY_MS });
+  feed.options.everyMs = Math.max(EVERY_MS, (feed.value?.Datacenters.length ?? 0) * PER_DATACENTER_MS);
   /** @type {[string, string][]} */
   const ranges = Object.keys(RANGES_S).map((name) => [name, name]);
   const names = feed.value?.Datacenters.map((/** @type {{Name: string}} */ row) => row.Name) ?? [];
   return [
     heading("Timeline", "Leaders, links, peers, gateways and servers, as the servers recorded them.", [
-      picker("Datacenter", "in", [["", "All datacenters"], ...names]),
+      sitePicker("in", [["", "All datacenters"], ...names]),
       switcher("Period", "last", [["", "Recent"], ...ranges, ["all", "All"]]),
     ]),
     answered(feed, OPERATOR_READ, overview),
@@ -111,18 +117,22 @@ function isNews({ before, State, Kind }) {
 
 /** @param {History} history @param {Span[]} spans @param {Period} period */
 function chart({ Datacenters }, spans, period) {
-  const isCrowded = !parameter("in") && new Set(spans.map(laneOf)).size > LANES_MAX;
+  const isCrowded = new Set(spans.map(laneOf)).size > LANES_MAX;
   const byDatacenter = Map.groupBy(spans, (span) => span.Datacenter);
-  const shown = Datacenters.filter(({ Name }) => byDatacenter.has(Name) || ["", Name].includes(parameter("in")));
+  const chosen = Datacenters.filter(({ Name }) => byDatacenter.has(Name) || ["", Name].includes(parameter("in")));
+  const failed = chosen.filter(({ Name, View }) => !["live", "offline"].includes(View) || byDatacenter.get(Name)?.some(({ State }) => State === "fails"));
+  const shown = chosen.length > GROUPS_MAX ? [...new Set([...chosen.filter(({ Name }) => Name === (parameter("in") || agentFeed().value?.Datacenter)), ...failed])].slice(0, GROUPS_MAX) : chosen;
   const marks = ticks(period).map(([atMs, text]) => html`<span style="left: ${percent(atMs, period)}%">${text}</span>`);
   return html`
     <section class="card timeline" aria-label="Lanes">
       <div class="lane axis" aria-hidden="true"><span>Your local time</span><div>${marks}</div><span>Down for</span></div>
-      ${shown.map((source) => group(source, byDatacenter.get(source.Name) ?? [], period, isCrowded))}
+      ${shown.map((source) => group(source, byDatacenter.get(source.Name) ?? [], period, isCrowded && source.Name !== parameter("in")))}
       <footer>
         <span><i class="span good" />Works</span><span><i class="span bad" />Fails</span>
-        <span><i class="span unknown" />Unknown</span><span><i class="pin start" />Restart</span>
+        <span><i class="span unknown" />Unknown</span><span><i class="span offline" />Offline</span>
+        <span><i class="pin start" />Restart</span>
         <span><i class="pin primary" />Promotion</span><span><i class="pin bundle" />New trust bundle</span>
+        ${shown.length < chosen.length && html`<span>${shown.length} of ${chosen.length} datacenters are drawn, and ${failed.length} had failures.</span>`}
         ${isCrowded && html`<span>Choose a datacenter to see its lanes without failures.</span>`}
       </footer>
     </section>`;
@@ -135,7 +145,7 @@ function group({ Name, View, LastSeen, Problem }, spans, period, isCrowded) {
     .filter((all) => kinds.includes(all[0].Kind) && all.some(({ State }) => State !== "removed"))
     .filter((all) => !isCrowded || all.some(({ Kind, State }) => Kind === "leader" || State === "fails"))
     .sort(([a], [b]) => kinds.indexOf(a.Kind) - kinds.indexOf(b.Kind) || a.Subject.localeCompare(b.Subject));
-  const isSilent = View === "unreachable";
+  const isSilent = View === "unreachable" || View === "offline";
   const seenMs = LastSeen ? Date.parse(LastSeen) : period.fromMs;
   const seen = LastSeen ? `Last seen ${duration(Math.max(0, period.toMs - seenMs) / 1000)} ago` : "No answer";
   const remark = isSilent ? `${seen}. Its own history appears when it answers again.` : Problem?.Reason;
@@ -144,7 +154,7 @@ function group({ Name, View, LastSeen, Problem }, spans, period, isCrowded) {
     <div key=${Name} class="lanes" role="group" aria-label=${Name}>
       <div class="lane"><h2>${Name}</h2><div>${pins}</div></div>
       ${lanes.map((all) => lane(isSilent ? unknownSince(all, seenMs) : all, period))}
-      ${remark && html`<p class="muted">${status(isSilent ? "bad" : "unknown", remark)}</p>`}
+      ${remark && html`<p class="muted">${status(View === "unreachable" ? "bad" : toneOf(View), remark)}</p>`}
     </div>`;
 }
 
@@ -203,7 +213,7 @@ function sentence(span) {
   if (Kind === "peer") return peerSentence(span);
   if (Kind === "leader") return Detail ? `${Detail} became the leader` : `${Datacenter} had no leader`;
   const part = Kind === "link" ? `Link ${Datacenter} → ${Subject}` : `${LANES[Kind]} ${nameOf(span)}`;
-  return `${part} ${{ works: "recovered", fails: "failed" }[State] ?? "was removed"}`;
+  return `${part} ${{ works: "recovered", fails: "failed", offline: "went offline" }[State] ?? "was removed"}`;
 }
 
 /** @param {Span} span */

@@ -6,7 +6,7 @@ import { poll } from "../lib/live.js";
 import { reportOf, samplesFeed } from "../lib/prometheus.js";
 import { link, linkWith, parameter } from "../lib/route.js";
 import { PEER, ServiceGraph } from "../lib/service-graph.js";
-import { picker, searchBox, searched, switcher } from "../parts/controls.js";
+import { searchBox, searched, sitePicker, switcher } from "../parts/controls.js";
 import { status } from "../parts/icons.js";
 import { anchor, card, figures, folded, heading, note, notice, prose, rawError, remedy } from "../parts/layout.js";
 import { mayOpen } from "../parts/permissions.js";
@@ -38,6 +38,9 @@ const GUIDE = "The guide “See the traffic between services” (`docs/how-to/tr
 
 /** @type {{inputs: unknown[], calls: Call[], graph: ServiceGraph} | undefined} It is kept until an input changes. */
 let latest;
+
+/** Silent datacenters get an empty lane only while there are fewer lanes than this. */
+const EMPTY_LANES_MAX = 12;
 
 export function traffic() {
   const focus = parameter("service");
@@ -109,7 +112,7 @@ function distinctGaps(gaps) {
 function graphOf(list, reported, metrics) {
   const inputs = [list, reported, metrics];
   if (latest?.inputs.every((input, at) => input === inputs[at])) return latest.graph;
-  const silent = new Set(list.Datacenters.filter(({ Status }) => Status === "unreachable").map(({ Name }) => Name));
+  const silent = new Set(list.Datacenters.filter(({ Status }) => ["unreachable", "offline"].includes(Status)).map(({ Name }) => Name));
   for (const { Datacenter } of reported ?? []) silent.delete(Datacenter);
   const calls = [...(reported ?? []), ...(latest?.calls.filter(({ Datacenter }) => silent.has(Datacenter)) ?? [])];
   const report = Array.isArray(metrics) ? reportOf(metrics, list) : metrics;
@@ -216,7 +219,7 @@ function content(graph, list) {
           ["", "All"],
           ["yes", "Problems"],
         ])}
-        ${picker("Datacenter", "in", [["", "All datacenters"], ...list.Datacenters.map(({ Name }) => Name)])}
+        ${sitePicker("in", [["", "All datacenters"], ...list.Datacenters.map(({ Name }) => Name)])}
         <span class="muted" role="status">${count(edges.length, "call")}</span>
       </header>
       ${edges.length > DRAWN_MAX && note(`${cut} Search or choose a service to see others. The table has all.`)}
@@ -241,7 +244,8 @@ function picture(graph, edges, { Datacenters }) {
   names.sort((a, b) => rank(a) - rank(b) || a.localeCompare(b));
   const lanes = new Map(names.map((name) => [name, ""]));
   for (const { Name, Status } of Datacenters) {
-    if (Status !== "ok" && (isShown(Name) || lanes.has(Name))) lanes.set(Name, Status);
+    const getsEmptyLane = isShown(Name) && Status !== "offline" && lanes.size < EMPTY_LANES_MAX;
+    if (Status !== "ok" && (getsEmptyLane || lanes.has(Name))) lanes.set(Name, Status);
   }
   return drawing(vertices, edges, lanes);
 }

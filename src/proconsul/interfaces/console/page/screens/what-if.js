@@ -4,6 +4,7 @@ import { milliseconds } from "../lib/format.js";
 import { html } from "../lib/html.js";
 import { poll } from "../lib/live.js";
 import { choose, link, parameterList } from "../lib/route.js";
+import { MENU_SITES_MAX, searchBox, searched } from "../parts/controls.js";
 import { icon, status } from "../parts/icons.js";
 import { anchor, card, heading, notice, prose, remedy } from "../parts/layout.js";
 import { matrixFeed, OPERATOR_READ } from "../parts/reads.js";
@@ -31,6 +32,7 @@ const OUTCOMES = {
   "fails-over": ["good", "Fails over"],
   reduced: ["warn", "Fewer instances"],
 };
+const FOUND_MAX = 5;
 
 export function whatIf() {
   return [
@@ -40,16 +42,33 @@ export function whatIf() {
       OPERATOR_READ,
       (matrix) => html`
       <div class="with-index">
-        ${card("Take away", html`<ul class="rows">${matrix.Datacenters.map((datacenter) => choices(datacenter, matrix))}</ul>`)}
+        ${takeAway(matrix)}
         <div class="stack">${prediction()}</div>
       </div>`,
     ),
   ];
 }
 
+/**
+ * Of many datacenters, it offers those with a loss, and the first that match the search.
+ * @param {Matrix} matrix
+ */
+function takeAway(matrix) {
+  const all = matrix.Datacenters;
+  const isLarge = all.length > MENU_SITES_MAX;
+  const lost = Object.keys(SYMBOLS).flatMap(parameterList).flatMap((value) => value.split("/"));
+  const isSpoke = (/** @type {Datacenter} */ { Name }) => Number(matrix.Spokes?.includes(Name) ?? false);
+  const found = searched(all, ({ Name }) => Name).toSorted((a, b) => isSpoke(a) - isSpoke(b));
+  const shown = isLarge ? [...new Set([...found.slice(0, FOUND_MAX), ...all.filter(({ Name }) => lost.includes(Name))])] : all;
+  const list = html`<ul class="rows">${shown.map((datacenter) => choices(datacenter, matrix))}</ul>`;
+  return card("Take away", list, isLarge && searchBox(`Search ${all.length} datacenters`));
+}
+
 /** @param {Datacenter} datacenter @param {Matrix} matrix */
-function choices({ Name, Servers, Gateways }, { Links, Relays }) {
-  const links = Relays ? Links.filter(({ From, To, Via }) => From === Name && From < To && !Via) : [];
+function choices({ Name, Servers, Gateways }, { Links, Relays, Spokes = [] }) {
+  // A link is listed once, and under its spoke if it has one.
+  const isListed = (/** @type {string} */ to) => Spokes.includes(Name) ? Relays?.includes(to) : Name < to && !Spokes.includes(to);
+  const links = Relays ? Links.filter(({ From, To, Via }) => From === Name && isListed(To) && !Via) : [];
   const gatewayNodes = new Set(Gateways.map(({ Node }) => Node).filter(Boolean));
   return html`
     <li class="losses" aria-label=${Name}>

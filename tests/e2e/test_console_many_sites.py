@@ -1,0 +1,37 @@
+"""The console in Chromium, with 200 datacenters."""
+
+from __future__ import annotations
+
+import pytest
+from playwright.sync_api import expect
+
+from tests.e2e.console_browser import PHONE, chromium, tab
+from tests.e2e.console_many_sites import URL, responses_about, serve, troubled
+from tests.support import peers
+
+pytestmark = [pytest.mark.peer, pytest.mark.extended, pytest.mark.timeout(400)]
+
+VIOLATIONS = "axe.run({runOnly: ['wcag2a', 'wcag2aa']}).then(r => r.violations.map(v => v.id))"
+
+
+def test_the_faults_of_200_datacenters_come_first_and_each_site_can_be_found() -> None:
+    with chromium() as browser, tab(browser, URL) as console:
+        page = console.page
+        serve(page, responses_about(troubled(200)))
+        console.visit("federation")
+        expect(page.locator(".site-map a")).to_have_count(200)
+        expect(page.locator(".cause")).to_have_count(4)
+        expect(page.locator(".site-group").first).to_contain_text("4 failing")
+        expect(console.row("ship-000")).to_contain_text("Offline, last contact")
+        page.evaluate(peers.axe().read_text())
+        assert page.evaluate(VIOLATIONS) == []
+        page.get_by_role("searchbox").fill("shop-197")
+        expect(console.row("shop-197")).to_contain_text("Works")
+        console.resize(PHONE)
+        console.evaluates("document.documentElement.scrollWidth <= innerWidth", True)
+
+        console.visit("services")
+        expect(page.locator(".notice")).to_have_count(2)
+        page.get_by_role("combobox", name="Datacenter").fill("197")
+        page.keyboard.press("Enter")
+        console.evaluates("location.hash", "#/services?in=shop-197")
