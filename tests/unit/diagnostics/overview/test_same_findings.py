@@ -46,6 +46,8 @@ def status_with(row: DatacenterRow) -> FederationStatus:
 def faulty_rows() -> Iterator[tuple[Cause, Severity, DatacenterRow]]:
     """Yields each cause in each position of a report, with the severity that it has there."""
     for cause in (*declared_in(vars(routes)), *handshakes.ALL, FUTURE):
+        if cause is routes.OFFLINE:  # It never becomes a finding.
+            continue
         fields = {
             "cause": cause.code,
             "reason": "it fails",
