@@ -13,7 +13,7 @@ import asyncio
 import logging
 import math
 from collections import OrderedDict
-from collections.abc import Awaitable, Callable, Iterable, Mapping
+from collections.abc import Awaitable, Callable, Collection, Iterable, Mapping
 from itertools import islice
 
 from proconsul.cluster.server_meta import SERVERS_MAX, ServerMeta
@@ -308,15 +308,19 @@ class Router:
         others = [name for name in self.datacenters() if name not in distances]
         return [name for name in measured if self.has_datacenter(name)] + others
 
-    async def rebalance(self, ping: PingServer) -> None:
-        """Shuffles the lists of the gossip pools. Otherwise each branch would ping all others."""
+    async def rebalance(self, ping: PingServer, skipped: Collection[str] = ()) -> None:
+        """Shuffles the lists of the gossip pools, except those of the `skipped` datacenters."""
         for lists in (self._areas.get(AREA_LAN, {}), self._areas.get(AREA_WAN, {})):
-            for servers in list(lists.values()):
+            for servers in [lists[name] for name in lists if name not in skipped]:
                 await servers.rebalance(ping)
                 await asyncio.sleep(0)  # pings may fail without suspending
 
     async def rebalance_forever(
-        self, pool: ConnectionPool, ping_s: float, nodes: Callable[[], int]
+        self,
+        pool: ConnectionPool,
+        ping_s: float,
+        nodes: Callable[[], int],
+        skipped: Callable[[], Collection[str]] = tuple,
     ) -> None:
         """Shuffles at intervals that suit a cluster of `nodes()` nodes, until it is cancelled."""
 
@@ -326,7 +330,7 @@ class Router:
         while True:
             servers = len(self.servers(self._local_datacenter))
             await asyncio.sleep(rebalance_interval_s(servers, nodes(), self._rng))
-            await self.rebalance(ping)
+            await self.rebalance(ping, skipped())
 
     def _lists(self, datacenter: str) -> list[ServerList]:
         return self._known_lists(datacenter) or self._hinted_lists(datacenter)

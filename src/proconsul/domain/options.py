@@ -85,6 +85,8 @@ class DCSpecificRequest(QueryOptions, frozen=True, gc=False):
     kinds: list[str] | UnsetType | None = UNSET
     """`ConfigEntry.ListAll` of Consul 1.9 and later returns newer kinds only if they are named here."""
     peer_name: str | UnsetType = UNSET
+    delta_base: str | UnsetType = UNSET
+    """Only ours: the digest of a previous response, against which this one may be a delta (`rpc.delta`)."""
 
 
 class NodeSpecificRequest(QueryOptions, frozen=True, gc=False):

@@ -349,6 +349,10 @@ class GossipPool:
         """Forgets and ignores the members whose names match, until the next call."""
         await self._submit(lambda serf, now: serf.exclude(matches, now))
 
+    async def set_distant(self, matches: Callable[[str], bool] | None) -> None:
+        """Contacts only a few lasting neighbours among the members whose names match. None ends that."""
+        await self._submit(lambda serf, _now: serf.memberlist.set_distant(matches))
+
     async def set_tags(self, tags: Mapping[str, str]) -> None:
         """Replaces this node's tags. Raises `SerfError` if they are too long."""
         await self._submit(lambda serf, now: serf.set_tags(tags, now))

@@ -28,6 +28,7 @@ from proconsul.domain.acl.authorizer import EVERYTHING, NOBODY, Authorizer
 from proconsul.domain.base import encode
 from proconsul.domain.federation.server_names import is_server_name
 from proconsul.rpc.admission import Admission, Respond, decode_response
+from proconsul.rpc.delta import DeltaDecoder, DeltaEncoder
 from proconsul.rpc.dependencies import Dependencies, current
 from proconsul.rpc.dialer import Destination, HopError
 from proconsul.rpc.encoding import CACHE_S, encode_response
@@ -203,6 +204,8 @@ class Forwarder:
         self._rng = rng
         self._cross_dc = CrossDatacenter(server, metrics, config.blocking)
         self._encoder = Encoder(CACHE_S)
+        self._delta_encoder = DeltaEncoder()
+        self._delta_decoder = DeltaDecoder()
         self._forwarded_queries = ByteBudget[Hashable](config.queries_max)
         self._admission = Admission(
             self._known_authorizer, server.resolve_token_later, acls=config.acls
@@ -300,11 +303,14 @@ class Forwarder:
         if isinstance(response, Encoded):
             return [response.body]
         try:
-            return await encode_response(self._encoder, response)
+            parts = await encode_response(self._encoder, response)
         except BusyError as error:
             if endpoint.method.is_read:
                 raise
             raise errors.OutcomeUnknownError(str(error)) from error
+        if isinstance(base := getattr(request, "delta_base", None), str):
+            return await self._delta_encoder.encode(parts, base, branch)
+        return parts
 
     def call(
         self, method: Method[RequestT, ResponseT], request: RequestT, *, is_own: bool = False
@@ -405,7 +411,14 @@ class Forwarder:
         if not method.is_read:
             self._check_write(datacenter, request)
         request = self._without_local_token(method, request)
-        response = await self._cross_dc.send(method, datacenter, request, encode(request))
+
+        def send(sent: RequestT) -> Awaitable[bytes]:
+            return self._cross_dc.send(method, datacenter, sent, encode(sent))
+
+        if datacenter == self.primary_datacenter and hasattr(request, "delta_base"):
+            response = await self._delta_decoder.call(method.name, request, send)
+        else:
+            response = await send(request)
         return await decode_response(method, response, request)
 
     def _local_substitute(self, method: Method, *, is_own: bool) -> Endpoint | None:

@@ -25,6 +25,7 @@ from proconsul.runtime.loops import EventLoop
 from proconsul.runtime.scope import run_concurrently
 from proconsul.runtime.time_limit import wait_for_event
 from proconsul.server.context import ServerContext
+from proconsul.server.distant_sites import DistantSites
 from proconsul.server.listed_servers import ListedServers
 from proconsul.server.tags import server_tags
 from proconsul.server.verification.members import VerifiedMembers
@@ -110,6 +111,7 @@ class ServerGossip:
                 self.wan, verifier, self._is_other_datacenter, partial(self._route, AREA_WAN)
             )
         self.listed = ListedServers(context, router, connections)
+        self.distant = DistantSites(context, self.wan)
         self._lan_changed = asyncio.Event()
         self._cluster = ""
         self._context = context

@@ -63,7 +63,7 @@ class _Liveness:
 
 
 class ListedServers:
-    """Keeps these servers in the router, and pings them. A branch does not ping other branches."""
+    """Keeps these servers in the router, and pings them. A spoke does not ping other spokes."""
 
     def __init__(self, context: ServerContext, router: Router, connections: ConnectionPool) -> None:
         self._context = context
@@ -73,7 +73,7 @@ class ListedServers:
         self._watched: dict[ServerMeta, _Liveness] = {}
 
     def statuses(self) -> dict[ServerMeta, MemberStatus]:
-        """Returns the servers that are pinged. The status is `NONE` until the first result."""
+        """Returns the servers, but in a branch not those of other branches. `NONE` means not pinged yet."""
         return {server: liveness.status for server, liveness in self._watched.items()}
 
     def members(self) -> list[Member]:
@@ -110,15 +110,18 @@ class ListedServers:
                 record = context.membership.current
                 servers = list(listed_servers(record, context.config.identity))
                 self._route(servers)
+                distant = context.distant
+                pinged = [server for server in servers if server.datacenter not in distant]
+                kept = {server: self._watched.get(server) for server in pinged}
                 self._watched = {
-                    server: self._watched.get(server) or _Liveness()
+                    server: kept.get(server) or _Liveness()
                     for server in servers
                     if not record.roles.are_branches(context.datacenter, server.datacenter)
                 }
-                for gone in tasks.keys() - self._watched.keys():
+                for gone in tasks.keys() - kept.keys():
                     tasks.pop(gone).cancel()
                 for server, liveness in self._watched.items():
-                    if server not in tasks:
+                    if server in kept and server not in tasks:
                         tasks[server] = scope.spawn(server.name, self._watch(server, liveness))
                 await context.membership.next_change(record)
 

@@ -65,6 +65,7 @@ class ServerNetwork:
 
         `on_verified` sees the changes of the verified members of this datacenter.
         """
+        self._context = context
         self.router = router
         self.dialer: Dialer = tunnel.dialer if tunnel else direct
         """Opens the connections of all calls."""
@@ -95,6 +96,8 @@ class ServerNetwork:
         await self.gossip.start()
         _ = scope.supervise("flood-join", self.gossip.fill_wan_pool)
         _ = scope.supervise("listed-servers", self.gossip.listed.run)
+        _ = scope.supervise("gossip-neighbors", self.gossip.distant.limit_gossip)
+        _ = scope.supervise("relayed-round-trips", self.gossip.distant.follow_round_trips)
         _ = scope.supervise("router", self._rebalance)
 
     async def aclose(self) -> None:
@@ -103,4 +106,6 @@ class ServerNetwork:
         await self.connections.aclose()
 
     async def _rebalance(self) -> None:
-        await self.router.rebalance_forever(self.connections, PING_S, self.gossip.lan.member_count)
+        await self.router.rebalance_forever(
+            self.connections, PING_S, self.gossip.lan.member_count, lambda: self._context.distant
+        )

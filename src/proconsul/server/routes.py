@@ -39,7 +39,11 @@ class ServerRoutes:
         self.send = network.connections.rpc
         self.is_leaving = False
         self.outages = Outages(
-            scope, self.servers, network.connections.is_responsive, self._answers_again
+            scope,
+            self.servers,
+            network.connections.is_responsive,
+            self._answers_again,
+            is_watched=lambda datacenter: datacenter not in context.distant,
         )
         self.request_limits = RequestLimits(
             context.metrics, lambda: raft.is_leader, context.config.limits.request_limits

@@ -127,8 +127,10 @@ class Federation:
 
     def new_address(self, datacenter: str = "") -> str:
         """Returns a private address in a datacenter, or a public one."""
-        subnet = f"10.{re.sub('[^0-9]', '', datacenter) or 0}.0" if datacenter else "198.51.100"
-        return f"{subnet}.{next(self._serials)}"
+        block, host = divmod(next(self._serials) - 1, 254)
+        if datacenter:
+            return f"10.{re.sub('[^0-9]', '', datacenter) or 0}.{block}.{host + 1}"
+        return f"198.18.{block}.{host + 1}" if block else f"198.51.100.{host + 1}"
 
     def _firewall(self, source: Machine, target: Machine, address: Address) -> bool:
         """Has the rules of "The firewall" in docs/how-to/federation.md."""

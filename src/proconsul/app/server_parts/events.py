@@ -117,7 +117,7 @@ class ServerEvents:
                 self._context.primary_appeared.fire()
             has_alive = self._cluster.network.gossip.wan_index.has_alive(datacenter)
             is_lost = event.kind is MemberEventKind.FAILED and not has_alive
-            if is_lost and datacenter != identity.datacenter:
+            if is_lost and datacenter not in {identity.datacenter, *self._context.distant}:
                 # Saves the next call the time to find out.
                 error = ProconsulError("gossip reaches none of its servers")
                 self._cluster.routes.outages.suspect(datacenter, error)

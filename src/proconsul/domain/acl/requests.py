@@ -61,6 +61,7 @@ class ACLTokenListRequest(_Read, frozen=True, gc=False):
     role: str = ""
     auth_method: str = ""
     service_name: str | UnsetType = UNSET
+    delta_base: str | UnsetType = UNSET
 
 
 class ACLTokenListResponse(QueryMeta, frozen=True, gc=False):
@@ -139,6 +140,7 @@ class ACLPolicyListRequest(_Read, frozen=True, gc=False):
     """`include_unstored` adds built-in policies that were never used. Replication does not ask for them."""
 
     include_unstored: bool | UnsetType = UNSET
+    delta_base: str | UnsetType = UNSET
 
 
 class ACLPolicyListResponse(QueryMeta, frozen=True, gc=False):
@@ -191,6 +193,7 @@ class ACLRoleListRequest(_Read, frozen=True, gc=False):
     """Requests the roles with a policy, or all roles."""
 
     policy: str = ""
+    delta_base: str | UnsetType = UNSET
 
 
 class ACLRoleListResponse(QueryMeta, frozen=True, gc=False):

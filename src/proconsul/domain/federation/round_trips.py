@@ -22,6 +22,8 @@ class RoundTrips(GoStruct, frozen=True):
     """The response to `Internal.RoundTrips`: the step of each datacenter, unless it is 0."""
 
     steps_ms: dict[str, int] | None = None
+    measured_ms: dict[str, int] | None = None
+    """The times from which the steps follow. A spoke adds those of its relay to its own (ADR 66)."""
 
 
 def step_ms(round_trip_ms: float) -> int:

@@ -120,7 +120,9 @@ class RoleExchange:
                 await self._membership.next_change(record)
                 continue
             advertised = self._membership.roles
-            for pool in filter(None, (gossip.lan, gossip.wan)):
+            # Each new tag makes all servers verify this one, and the record reaches spokes anyway.
+            wan = None if self._context.distant else gossip.wan
+            for pool in filter(None, (gossip.lan, wan)):
                 await pool.update_tags({ROLES_TAG: self._digest()})
             is_party = (
                 self._identity.is_primary or self._identity.datacenter == advertised.latest.previous

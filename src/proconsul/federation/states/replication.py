@@ -86,7 +86,9 @@ class FederationStates:
             datacenter=primary, allow_stale=True, min_query_index=min_index, token=token
         )
         try:
-            remote = await self._context.call(methods.FEDERATION_STATE_LIST, request)
+            remote = await self._context.call_datacenter(
+                methods.FEDERATION_STATE_LIST, primary, request
+            )
         except (ProconsulError, TimeoutError):
             if self._locator is not None:
                 self._locator.replication_failed()

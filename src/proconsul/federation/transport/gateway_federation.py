@@ -270,7 +270,13 @@ class Federation:
             return
         changed = Signal()
         self.locator.on_change(changed.fire)
-        await WanJoiner(self._unknown_datacenters, wan.join, changed, self.join_errors).run()
+        await WanJoiner(
+            self._unknown_datacenters,
+            wan.join,
+            changed,
+            errors=self.join_errors,
+            distant=lambda: self._context.distant,
+        ).run()
 
     def _unknown_datacenters(self) -> list[str]:
         """Returns the datacenters that can be reached, but have no member that is alive in the WAN pool."""
@@ -286,7 +292,7 @@ class Federation:
             datacenter
             for datacenter in sorted(wanted - {identity.datacenter} - roles.removed)
             if not roles.separates(identity.datacenter, datacenter)
-            if self.locator.known(datacenter) and not gossip.wan_index.has_alive(datacenter)
+            if not gossip.wan_index.has_alive(datacenter) and self.locator.known(datacenter)
         ]
 
     async def _measure(self) -> None:

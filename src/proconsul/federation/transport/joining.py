@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import logging
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Collection, Sequence
 
 from proconsul.cluster.retry_join import JoinFunction, Resolver
 from proconsul.federation.transport.locator import GatewayLocator
@@ -20,6 +20,9 @@ log = logging.getLogger("proconsul.agent")
 WAN_CHECK_S = 2.0
 """How often a server checks that it knows an alive server of every datacenter."""
 
+DISTANT_S_MIN = 5.0
+DISTANT_S_MAX = 60.0
+"""The delays for joining other spokes. They are multiplied by the number of those that are missing."""
 
 NEED_CHECK_S = 1.0
 """How often to check whether the configured addresses are needed again. The check sends nothing."""
@@ -41,8 +44,13 @@ class WanJoiner:
         join: JoinFunction,
         changed: Signal,
         errors: dict[str, str] | None = None,
+        distant: Callable[[], Collection[str]] = tuple,
     ) -> None:
-        """`errors` is kept filled with the last error for each datacenter that is still wanted."""
+        """`errors` is kept filled with the last error for each datacenter that is still wanted.
+
+        The `distant()` datacenters are joined late and rarely, because gossip usually brings them.
+        """
+        self._distant = distant
         self._wanted = wanted
         self._join = join
         self._changed = changed
@@ -57,14 +65,19 @@ class WanJoiner:
             self._next = {dc: self._next[dc] for dc in wanted if dc in self._next}
             for joined in self._complaints.keys() - wanted:
                 del self._complaints[joined]
+            distant = set(wanted).intersection(self._distant())
+            for datacenter in sorted(distant - self._next.keys()):
+                backoff = Backoff(DISTANT_S_MIN, DISTANT_S_MAX)
+                self._next[datacenter] = (clock() + backoff.fail() * len(distant), backoff)
             for datacenter in wanted:
                 due, backoff = self._next.get(datacenter, (0.0, Backoff(RETRY_S_MIN, RETRY_S_MAX)))
-                if clock() < due:
+                if clock() < due or datacenter not in self._wanted():  # One join may bring all.
                     continue
                 if await self._attempt(datacenter):
                     self._next.pop(datacenter, None)
                 else:
-                    self._next[datacenter] = (clock() + backoff.fail(), backoff)
+                    factor = len(distant) if datacenter in distant else 1
+                    self._next[datacenter] = (clock() + backoff.fail() * factor, backoff)
             soonest = min((due for due, _ in self._next.values()), default=clock() + WAN_CHECK_S)
             if await self._changed.wait(max(RETRY_S_MIN / 4, min(WAN_CHECK_S, soonest - clock()))):
                 self._next.clear()

@@ -99,6 +99,8 @@ class GatewayLocator:
         self._failed: dict[tuple[Address, str], float] = {}
         self.bypassed: set[str] = set()
         """The datacenters that were dialled past our own gateways, until `RouteMonitor` has undone that."""
+        self.dialled: set[str] = set()
+        """The datacenters that got a new connection, until `RouteMonitor` has looked at its route."""
         self._replication_failures = 0
         self._is_leader = False
         self._logged = ""
@@ -189,6 +191,7 @@ class GatewayLocator:
 
     def worked(self, gateway: Gateway, datacenter: str) -> None:
         """Reports that a dial through `gateway` towards `datacenter` succeeded."""
+        self.dialled.add(datacenter)
         if gateway.source is not GatewaySource.CATALOG:
             self.bypassed.add(datacenter)
         if self._failed.pop((gateway.address, datacenter), None) is not None:

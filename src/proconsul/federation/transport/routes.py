@@ -33,6 +33,8 @@ from proconsul.util.errors import ProconsulError
 log = logging.getLogger("proconsul.federation")
 
 INTERVAL_S = 2.0
+SPOKE_INTERVAL_S = 20.0
+"""A route from or to a spoke is probed after a new connection, and at this interval while it is a detour."""
 TIMEOUT_S = 3.0
 
 
@@ -118,6 +120,7 @@ class RouteMonitor:
         self._dropped: set[str] = set()
         """The destinations that have just lost their relays. Envoy gets one interval to follow."""
         self._detours: dict[str, bool] = {}
+        self._probed_at: dict[str, float] = {}
 
     async def run(self) -> None:
         """Probes once relays were named, until it is cancelled."""
@@ -133,14 +136,15 @@ class RouteMonitor:
         context = self._context
         here = self._context.datacenter
         names = {state.datacenter for state in context.store.federation.all().value} - {here}
-        pairs = [
+        due = self._take_due(names, topology)
+        routes = [
             (name, gateway.address)
-            for name in sorted(names)
+            for name in sorted(due.union(name for name, _ in self._hops) & names)
             if topology.next_hops(here, name) != (name,)
-            if not context.membership.roles.are_branches(here, name)
             for gateway in self._locator.known(name)
             if gateway.source is GatewaySource.CATALOG
         ]
+        pairs = [(name, at) for name, at in routes if name in due]
         domain = context.config.identity.domain
         deadline = asyncio.get_running_loop().time() + TIMEOUT_S
         probes = (
@@ -153,10 +157,9 @@ class RouteMonitor:
             )
             for name, gateway in pairs
         )
-        before, self._hops = (
-            self._hops,
-            dict(zip(pairs, await run_concurrently("routes", probes), strict=True)),
-        )
+        found = dict(zip(pairs, await run_concurrently("routes", probes), strict=True))
+        before = self._hops
+        self._hops = {route: before[route] for route in routes if route in before} | found
         moved = {
             name for (name, at), hop in self._hops.items() if hop and hop != before.get((name, at))
         }
@@ -168,6 +171,22 @@ class RouteMonitor:
         self._detours = {name: self._detours[name] for name in names & self._detours.keys()}
         context.metrics.forget_gauges(("consul.federation.detour",), with_labels=True)
         self._report(topology)
+
+    def _take_due(self, names: set[str], topology: Topology) -> set[str]:
+        """Returns the destinations to probe now. A connection keeps its route, so most need no probe."""
+        here = self._context.datacenter
+        now = asyncio.get_running_loop().time()
+        due = self._locator.dialled.copy()  # Gossip's thread adds to it.
+        self._locator.dialled -= due
+        if here not in topology.spokes:
+            due |= names.difference(topology.spokes)
+        distant = self._context.distant
+        for (name, _), hop in self._hops.items():
+            is_settled = hop in topology.next_hops(here, name)[:1] if hop else name in distant
+            if not is_settled and now >= self._probed_at[name] + SPOKE_INTERVAL_S:
+                due.add(name)
+        self._probed_at.update(dict.fromkeys(due, now))
+        return due
 
     async def _end_bypass(self, name: str) -> None:
         """While our gateways had no route, this server may have dialled a relay's gateway itself."""

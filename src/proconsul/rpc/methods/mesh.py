@@ -44,7 +44,8 @@ INTERNAL_INTENTION_DESTINATIONS = Method("Internal.IntentionUpstreamsDestination
     o.ServiceSpecificRequest, c.IndexedServiceList)
 INTERNAL_SERVICE_GATEWAYS = Method("Internal.ServiceGateways",
     o.ServiceSpecificRequest, c.IndexedCheckServiceNodes)
-INTERNAL_ROUND_TRIPS = Method("Internal.RoundTrips", o.DCSpecificRequest, RoundTrips)
+INTERNAL_ROUND_TRIPS = Method("Internal.RoundTrips", o.DCSpecificRequest, RoundTrips,
+    branch=BranchAccess("Learns the round-trip times from there to the other datacenters."))
 INTERNAL_NEAREST_DATACENTERS = Method("Internal.NearestDatacenters", o.DCSpecificRequest, list[Neighbor])
 
 TRAFFIC_RATES = Method("Traffic.Rates", traffic.TrafficRequest, traffic.DatacenterTraffic,

@@ -27,6 +27,8 @@ PROBE_S = 2.0
 """How long the servers of a datacenter have to answer a probe."""
 PAUSE_S = 1.0
 """The time between two probes."""
+UNUSED_S = 60.0
+"""A datacenter that is not watched is probed only for this long after its `error` was last read."""
 SERVERS_MAX = 3
 """How many servers of a datacenter are probed concurrently."""
 PROBED_MAX = 256
@@ -45,6 +47,7 @@ class Outages:
         servers: Callable[[str], Sequence[Destination]],
         ping: PingDestination,
         on_end: Callable[[str], None],
+        is_watched: Callable[[str], bool] = lambda _datacenter: True,
     ) -> None:
         """`servers(datacenter)` returns the servers to probe. The probes run in `scope`.
 
@@ -54,20 +57,24 @@ class Outages:
         self._servers = servers
         self._ping = ping
         self._on_end = on_end
-        self._probed: set[str] = set()
+        self._is_watched = is_watched
+        self._probed: dict[str, float] = {}
+        """When each of the probed datacenters was last needed."""
         self._silent: dict[str, ProconsulError] = {}
         self._awaited: dict[Destination, set[asyncio.Timeout]] = {}
 
     def error(self, datacenter: str) -> ProconsulError | None:
         """Returns the error for calls to a silent datacenter, which are not sent; None for any other."""
-        error = self._silent.get(datacenter)
-        return error.with_traceback(None) if error is not None else None
+        if (error := self._silent.get(datacenter)) is None:
+            return None
+        self._probed[datacenter] = asyncio.get_running_loop().time()
+        return error.with_traceback(None)
 
     def suspect(self, datacenter: str, error: Exception) -> None:
         """Probes a datacenter that did not answer. It counts as silent if the probe also fails."""
         has_capacity = len(self._probed) < PROBED_MAX
         if has_capacity and datacenter not in self._probed and not self._scope.closed:
-            self._probed.add(datacenter)
+            self._probed[datacenter] = asyncio.get_running_loop().time()
             _ = self._scope.spawn(f"probe {datacenter}", self._probe(datacenter, error))
 
     @asynccontextmanager
@@ -97,7 +104,7 @@ class Outages:
     async def _probe(self, datacenter: str, error: Exception) -> None:
         skipped = 0
         try:
-            while servers := self._servers(datacenter):
+            while self._is_needed(datacenter) and (servers := self._servers(datacenter)):
                 skipped = skipped if skipped < len(servers) else 0
                 batch = servers[skipped : skipped + SERVERS_MAX]
                 if await self._probe_servers(batch, all_of_them=datacenter not in self._silent):
@@ -114,10 +121,14 @@ class Outages:
                     self._give_up([to for to in self._awaited if to.datacenter == datacenter])
                 await asyncio.sleep(PAUSE_S)
         finally:
-            self._probed.discard(datacenter)
+            del self._probed[datacenter]
             if self._silent.pop(datacenter, None) is not None:
                 log.info("datacenter is not skipped any more: datacenter=%s", datacenter)
                 self._on_end(datacenter)
+
+    def _is_needed(self, datacenter: str) -> bool:
+        unused_s = asyncio.get_running_loop().time() - self._probed[datacenter]
+        return unused_s < UNUSED_S or self._is_watched(datacenter)
 
     def _give_up(self, servers: Sequence[Destination]) -> None:
         now = asyncio.get_running_loop().time()

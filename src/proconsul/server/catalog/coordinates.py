@@ -31,6 +31,8 @@ log = logging.getLogger("proconsul.coordinate")
 DIMENSIONALITY = 8
 """The size of all Vivaldi coordinates, as Consul configures Serf."""
 STEPS_CACHE_S = 2.0
+MEASURED_MS_MAX = 60_000
+"""A forged coordinate may be at any distance."""
 COORDINATE_BATCH = 128
 COORDINATE_BATCHES_MAX = 5
 SEGMENTS_MAX = SEGMENT_CHARS_MAX = 64
@@ -53,7 +55,7 @@ class Coordinates:
         self._pending: dict[tuple[str, str], co.NodeCoordinate] = {}
         self._discarded = 0
         self._scanner = Scanner(context)
-        self._steps_ms: dict[str, int] = {}
+        self._round_trips = RoundTrips()
         self._steps_expire_at = 0.0
 
     async def update(self, request: co.CoordinateUpdateRequest, call: Call) -> Empty:
@@ -112,9 +114,14 @@ class Coordinates:
         if now >= self._steps_expire_at:
             times_s = _round_trips_s(self._gossip) if self._gossip else {}
             measured = {name: 1000 * statistics.median(times) for name, times in times_s.items()}
-            self._steps_ms = next_steps(self._steps_ms, measured)
+            self._round_trips = RoundTrips(
+                steps_ms=next_steps(self._round_trips.steps_ms or {}, measured),
+                measured_ms={
+                    name: round(min(ms, MEASURED_MS_MAX)) for name, ms in measured.items()
+                },
+            )
             self._steps_expire_at = now + STEPS_CACHE_S
-        return RoundTrips(steps_ms=self._steps_ms)
+        return self._round_trips
 
     async def list_nodes(self, request: o.DCSpecificRequest, call: Call) -> co.IndexedCoordinates:
         authorizer = call.authorizer
@@ -197,4 +204,4 @@ def _round_trips_s(gossip: ServerGossip) -> dict[str, list[float]]:
             if member is not None and member.status is not MemberStatus.LEFT:
                 datacenter = member.tags.get("dc", "")
                 round_trips_s.setdefault(datacenter, []).append(here.distance_to(there))
-    return round_trips_s
+    return round_trips_s | gossip.distant.round_trips_s(round_trips_s)

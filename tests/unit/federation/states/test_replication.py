@@ -113,6 +113,9 @@ class FakeServer:
             self.own[name] = replace(request.state, modify_index=self.next_index)
         self.sent.append(request)
 
+    async def call_datacenter(self, method: Method, _datacenter: str, request: Any) -> Any:
+        return await self.call(method, request)
+
     async def call(self, method: Method, request: Any) -> Any:
         if self.error is not None:
             raise self.error

@@ -193,6 +193,18 @@ def quick(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(joining, "WAN_CHECK_S", 0.01)
 
 
+@pytest.mark.virtual_time
+@pytest.mark.parametrize("count", [1, 20])
+async def test_joins_of_absent_spokes_share_one_rate(count: int) -> None:
+    names = [f"dc{number}" for number in range(count)]
+    joins = Joins(set(names))
+    joiner = WanJoiner(lambda: names, joins.join, Signal(), distant=lambda: names)
+    with pytest.raises(TimeoutError):
+        await asyncio.wait_for(joiner.run(), 120)
+    assert set(joins.tried) == set(names)
+    assert len(joins.tried) <= 120 / joining.DISTANT_S_MIN
+
+
 @pytest.mark.usefixtures("slow")
 async def test_changed_gateways_cut_the_wait_short() -> None:
     joins = Joins({"dc1", "dc3"})

@@ -13,6 +13,7 @@ from msgspec import Struct
 
 from proconsul.gossip.core.memberlist.config import MemberlistConfig
 from proconsul.gossip.core.memberlist.membership import MemberTable
+from proconsul.gossip.core.memberlist.overlay import Overlay
 from proconsul.gossip.core.memberlist.packets import PacketSender, Sealer
 from proconsul.gossip.core.memberlist.probe import Prober
 from proconsul.gossip.core.memberlist.streams import Streams
@@ -45,6 +46,8 @@ from proconsul.wire.memberlist_crypto import Keyring
 from proconsul.wire.memberlist_packet import unwrap_packet
 
 _SCALE_THRESHOLD = 32
+OVERLAY_ROWS_PER_INTERVAL = 8
+"""With an overlay, the interval of push/pull grows with the table, so that its bandwidth is constant."""
 PINGS_PER_PACKET_MAX = 4
 """Real members send one. Each ping causes a larger response, to an address that the sender chooses."""
 _PINGS = (int(MessageKind.PING), int(MessageKind.INDIRECT_PING))
@@ -204,6 +207,11 @@ class Memberlist:
         """Forgets and ignores the nodes whose names match."""
         self._now = now
         self._membership.exclude(matches, now)
+
+    def set_distant(self, matches: Callable[[str], bool] | None) -> None:
+        """Contacts only a few lasting neighbours among the names that match. None ends that."""
+        overlay = Overlay(self.config.name, self.nodes, matches) if matches else None
+        self._membership.overlay = overlay
 
     def declare_dead(self, peer: GossipNode, now: float) -> None:
         """Broadcasts that a member has failed, unless it has another address or a later incarnation."""
@@ -400,6 +408,8 @@ class Memberlist:
 
     def _tick_push_pull(self, now: float) -> None:
         scale = push_pull_scale(len(self._membership.nodes))
+        if self._membership.overlay:
+            scale = math.ceil(len(self.nodes) / OVERLAY_ROWS_PER_INTERVAL)
         interval_s = self.config.push_pull_interval_s * scale
         self._timers.add(now + interval_s, self._tick_push_pull)
         me = self.config.name

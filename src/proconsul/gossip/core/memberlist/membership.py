@@ -15,6 +15,7 @@ from collections.abc import Callable, Iterable, Iterator, Sequence
 
 from proconsul.gossip.core.memberlist.broadcast import BroadcastQueue
 from proconsul.gossip.core.memberlist.config import MemberlistConfig
+from proconsul.gossip.core.memberlist.overlay import Overlay
 from proconsul.gossip.core.memberlist.suspicion import Awareness, Suspicion, suspicion_timeout_s
 from proconsul.gossip.core.memberlist.timers import Timer, TimerHeap
 from proconsul.gossip.core.memberlist.types import Delegate, GossipNode, host_of, packed
@@ -70,6 +71,8 @@ class MemberTable:
         self._ring: list[GossipNode] = []
         """The same nodes in the order in which they are probed."""
         self._ring_index = 0
+        self.overlay: Overlay | None = None
+        """None if peers are chosen among all nodes."""
         self._names: dict[Address, str] = {}
         """The name of the node that was last alive at each address."""
         self._suspicions: dict[str, tuple[Suspicion, Timer]] = {}
@@ -375,6 +378,8 @@ class MemberTable:
             return None
         node = GossipNode(m.node, m.addr, m.port, m.meta, m.versions, _DEAD, 0, now)
         self.nodes[m.node] = node
+        if self.overlay:
+            self.overlay.add(m.node)
         ring = self._ring
         # A random place keeps the average time to detect a failure low.
         ring.append(node)
@@ -457,6 +462,7 @@ class MemberTable:
 
     def next_probe(self, now: float) -> GossipNode | None:
         """Returns the next node to probe. After each round, nodes that died long ago are forgotten."""
+        is_probed = self.overlay.probe_filter() if self.overlay else lambda _name: True
         checked = 0
         while checked < len(self._ring) + 1:
             if self._ring_index >= len(self._ring):
@@ -468,7 +474,7 @@ class MemberTable:
                 continue
             node = self._ring[self._ring_index]
             self._ring_index += 1
-            if node.name != self._config.name and not node.gone:
+            if node.name != self._config.name and not node.gone and is_probed(node.name):
                 return node
             checked += 1
         return None
@@ -481,6 +487,8 @@ class MemberTable:
             aged = node.gone and now - node.state_change > keep_s
             if aged and node.name != self._config.name:
                 del self.nodes[node.name]
+                if self.overlay:
+                    self.overlay.remove(node.name)
                 self._forget_address(node)
                 self._claims.pop(node.name, None)
             else:
@@ -490,7 +498,7 @@ class MemberTable:
 
     def random_nodes(self, count: int, wanted: Callable[[GossipNode], bool]) -> list[GossipNode]:
         """Returns up to `count` different nodes that are `wanted`, from at most 3n random draws."""
-        ring = self._ring
+        ring = list(self.overlay.neighbors().values()) if self.overlay else self._ring
         draw = self._rng.random
         size = len(ring)
         found: list[GossipNode] = []

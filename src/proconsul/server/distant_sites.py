@@ -1,0 +1,75 @@
+"""What a spoke's server does instead of watching all other spokes (ADR 66).
+
+It limits WAN gossip to a few neighbours. It thus measures no round trips to the rest, and asks a relay for
+them, through which all calls between spokes pass.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import statistics
+from collections.abc import Mapping
+from contextlib import suppress
+from functools import partial
+
+from proconsul.domain.options import DCSpecificRequest
+from proconsul.gossip.pool import GossipPool
+from proconsul.rpc import methods
+from proconsul.server.context import ServerContext
+from proconsul.util.errors import ProconsulError
+
+INTERVAL_S_MIN = 20.0
+INTERVAL_S_PER_SITE = 1.0
+"""The relay's response grows with the sites, so the interval does too."""
+
+
+class DistantSites:
+    """Both loops send nothing unless this datacenter is one of several spokes."""
+
+    def __init__(self, context: ServerContext, wan: GossipPool | None) -> None:
+        self._context = context
+        self._wan = wan
+        self._relay = ""
+        self._from_relay_ms: dict[str, int] = {}
+
+    def round_trips_s(self, measured: Mapping[str, list[float]]) -> dict[str, list[float]]:
+        """Returns the time to each other spoke: our `measured` one to the relay, plus the relay's."""
+        if self._relay not in measured:
+            return {}
+        first_s = statistics.median(measured[self._relay])
+        names = self._context.distant.intersection(self._from_relay_ms)
+        return {name: [first_s + self._from_relay_ms[name] / 1000] for name in names}
+
+    async def limit_gossip(self) -> None:
+        """Reports the other spokes to the WAN pool, until it is cancelled."""
+        membership = self._context.membership
+        reported = frozenset[str]()
+        while True:
+            record = membership.current
+            if self._wan is not None and (distant := self._context.distant) != reported:
+                await self._wan.set_distant(partial(_is_in, distant) if distant else None)
+                reported = distant
+            await membership.next_change(record)
+
+    async def follow_round_trips(self) -> None:
+        """Keeps the relay's measurements current, until it is cancelled."""
+        while True:
+            sites = len(self._from_relay_ms)
+            await asyncio.sleep(max(INTERVAL_S_MIN, sites * INTERVAL_S_PER_SITE))
+            if self._context.distant:
+                await self._fetch_round_trips()
+
+    async def _fetch_round_trips(self) -> None:
+        context = self._context
+        for relay in context.membership.roles.topology.relays:
+            request = DCSpecificRequest(datacenter=relay, allow_stale=True)
+            with suppress(ProconsulError, TimeoutError):
+                times = await context.call_datacenter(methods.INTERNAL_ROUND_TRIPS, relay, request)
+                if times.measured_ms:
+                    self._relay = relay
+                    self._from_relay_ms = times.measured_ms
+                    return
+
+
+def _is_in(datacenters: frozenset[str], member: str) -> bool:
+    return member.rpartition(".")[2] in datacenters
