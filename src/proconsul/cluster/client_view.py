@@ -10,6 +10,7 @@ from msgspec.structs import replace
 from proconsul.domain.enrolment.machines import REPLICATION
 from proconsul.domain.federation.membership import Membership
 from proconsul.domain.federation.membership_indexes import (
+    by_is_permanent,
     by_kind,
     by_name,
 )
@@ -36,9 +37,10 @@ def client_view(record: Membership, datacenter: str) -> Membership:
     subjects = {UNLISTED_KEYS.subject}.union(
         *((machine.key_id, machine.enrolment_id) for machine in servers)
     )
-    signers = lookup(record.revocations, by_kind, Revoked.SIGNER)
+    lasting = lookup(record.revocations, by_kind, Revoked.SIGNER)
+    lasting += lookup(record.revocations, by_is_permanent, True)
     found = [record.revocation(kind, subject) for subject in sorted(subjects) for kind in Revoked]
-    found += (row for row in signers if SCOPE_END not in row.subject)
+    found += (row for row in lasting if SCOPE_END not in row.subject)
     revocations = (replace(row, reason="") for row in found if row)
     trust = record.trust.pruned()
     endorsements = record.latest_endorsements()

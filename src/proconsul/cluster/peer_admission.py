@@ -98,7 +98,7 @@ class PeerAdmission:
         """Returns why a key does not count under this name and role, such as "is revoked", or None."""
         record = self.record
         if (machine := record.machine(datacenter, node, key_id)) is None:
-            if record.revocation(Revoked.KEY, key_id):
+            if record.revocation(Revoked.KEY, key_id, datacenter):
                 return Refusal("is revoked")
             return Refusal("is not listed") if record.is_strict else None
         if not record.is_active(machine, self.identity.datacenter):

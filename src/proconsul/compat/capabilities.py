@@ -90,6 +90,8 @@ class Capability(Flag):
     """Confines branches, and ties the identity of a service to its datacenter (ADR 61)."""
     REACHABILITY = 1 << 30
     """Serves datacenters that are outbound-only or often offline (ADR 64 and 65)."""
+    PRUNING = 1 << 34
+    """Enforces the tombstones of the membership record, and retires absent machines (ADR 68)."""
 
     @property
     def names(self) -> list[str]:

@@ -21,6 +21,7 @@ from proconsul.domain.catalog.definitions import ServiceBody
 from proconsul.domain.catalog.types import DIRECT, STRICT, NodeService
 from proconsul.domain.federation.roles import ROLES, Roles
 from proconsul.domain.federation.states import FederationStateRequest
+from proconsul.domain.federation.tombstones import TOMBSTONES
 from proconsul.domain.fields import Field, declared_fields
 from proconsul.domain.system_metadata import (
     ONLY_LISTED_KEYS,
@@ -50,6 +51,8 @@ def guarded_requirements(value: Any) -> list[Requirement]:
     row = value.entry if isinstance(value, SystemMetadataRequest) else value
     if isinstance(row, SystemMetadataEntry) and row.key == ONLY_LISTED_KEYS:
         return [Requirement("the list of machines", Capability.MEMBERSHIP)]
+    if isinstance(row, SystemMetadataEntry) and row.key.startswith(TOMBSTONES.key()):
+        return [Requirement("the tombstones of pruned machines", Capability.PRUNING)]
     if isinstance(row, SystemMetadataEntry) and row.key == ROLES.key() and row.value:
         value = ROLES.decode(row.value)
     if isinstance(value, Roles):  # an older server may drop a topology without relays

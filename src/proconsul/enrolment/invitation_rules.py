@@ -11,6 +11,7 @@ from proconsul.domain.errors import EnrolmentRefusedError
 from proconsul.domain.federation.membership import Membership
 from proconsul.domain.federation.membership_rows import ListedMachine, Revoked
 from proconsul.domain.federation.roles import Roles
+from proconsul.domain.federation.tombstones import fingerprint
 from proconsul.wire.gotime import format_time
 
 REMEDY = "create a new one with `proconsul federation invite`"
@@ -53,7 +54,7 @@ def format_expiry(invitation: inv.Invitation) -> str:
 
 
 def users_of(record: Membership, invitation: inv.Invitation) -> list[tuple[str, str]]:
-    """Returns the names and keys of the machines that have used it, including revoked ones."""
+    """Returns the names and keys of the machines that have used it, including revoked and pruned ones."""
     planned = {row.accessor_id for row in invitation.uses}
     listed = {
         machine.enrolment_id: (machine.node, machine.key_id)
@@ -67,6 +68,10 @@ def users_of(record: Membership, invitation: inv.Invitation) -> list[tuple[str, 
             )
         )
     }
+    pruned = record.pruned.users_of(invitation.id, invitation.datacenter)
+    if pruned:
+        pruned -= {fingerprint(Revoked.MACHINE, key) for key in (*planned, *listed)}
+        listed |= {value.hex(): ("(pruned)", value.hex()) for value in sorted(pruned)}
     return list(
         dict.fromkeys([*((row.node, row.key_hash) for row in invitation.uses), *listed.values()])
     )

@@ -13,6 +13,7 @@ from msgspec import Struct
 from msgspec.structs import replace
 
 from proconsul.domain.enrolment.agent_ca import AgentName
+from proconsul.domain.enrolment.invitations import Invitation
 from proconsul.domain.enrolment.machines import (
     CLIENT,
     GATEWAY,
@@ -95,7 +96,11 @@ def sign(context: ServerContext, datacenter: str, applicant: Applicant) -> tuple
 def is_key_revoked(record: Membership, key_id: str, datacenter: str = "") -> bool:
     """Returns True if a key must not be enrolled again, under any name."""
     earlier = record.holders_of(key_id, datacenter)
-    return bool(record.revocation(Revoked.KEY, key_id) or not all(map(record.is_active, earlier)))
+    return (
+        record.revocation(Revoked.KEY, key_id) is not None
+        or record.pruned.has(Revoked.KEY, key_id, datacenter)
+        or not all(map(record.is_active, earlier))
+    )
 
 
 def plan(
@@ -225,10 +230,10 @@ def _evidence(site: Site) -> str:
 
 
 async def _add_to_record(
-    context: ServerContext, machine: Machine, datacenter: str, invitation: str
+    context: ServerContext, machine: Machine, datacenter: str, invitation: Invitation
 ) -> ListedMachine:
     """Lists the machine unless it is listed, and revokes its predecessors."""
-    await role_changes.commit(context, datacenter, machine, invitation)
+    await role_changes.commit(context, datacenter, machine, invitation.id)
     holders = context.membership.refresh().members(datacenter, machine.node)
     listed = next(
         (listed for listed in holders if listed.key_id == machine.key_hash), None
@@ -239,7 +244,8 @@ async def _add_to_record(
         key_id=machine.key_hash,
         roles=machine.roles,
         enrolment_id=machine.accessor_id,
-        invitation=invitation,
+        invitation=invitation.id,
+        retire_after_s=invitation.retire_after_s,
     )
     replaced = {holder.enrolment_id for holder in holders} - {listed.enrolment_id}
     await context.membership.commit(
@@ -258,7 +264,7 @@ async def provision(
     site: Site,
     roster: Roster,
     certificate: str,
-    invitation: str,
+    invitation: Invitation,
 ) -> Enrolment:
     """Lists the machine and creates its tokens, unless an earlier attempt has done that."""
     listed = await _add_to_record(context, machine, site.datacenter, invitation)

@@ -151,7 +151,7 @@ class Redemption:
             site=site,
             roster=roster,
             certificate=certificate,
-            invitation=invitation.id,
+            invitation=invitation,
         )
         await grants.redeem(context, invitation, machine)
         if applicant.cluster_token:

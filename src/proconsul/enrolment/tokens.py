@@ -219,7 +219,8 @@ async def reconcile(context: ServerContext) -> None:
     revoked = [
         accessor
         for accessor, row in rows.items()
-        if not ledger.is_valid(listed.get(row.id, row)) and (is_primary or row.id in listed)
+        if not ledger.is_valid(listed.get(row.id, row))
+        and (is_primary or row.id in listed or ledger.record.pruned.covers_token(row))
     ]
     if revoked:
         await context.apply(MessageType.ACL_TOKEN_DELETE, r.ACLTokenBatchDeleteRequest(revoked))

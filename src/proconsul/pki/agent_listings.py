@@ -134,5 +134,5 @@ def _signed_bytes(row: ListedMachine | Endorsement | Generation) -> bytes:
         return json.encode(("proconsul endorsed trust 1", row.trust, *added))
     identity = row.datacenter, row.incarnation, row.node, row.roles, row.key_id
     enrolment = row.enrolment_id, row.invitation, row.enrolled_s
-    mark = () if row.branch is UNSET else (row.branch,)
-    return json.encode(("proconsul listed machine 1", *identity, *enrolment, *mark))
+    marks = (value for value in (row.branch, row.retire_after_s) if value is not UNSET)
+    return json.encode(("proconsul listed machine 1", *identity, *enrolment, *marks))

@@ -15,6 +15,7 @@ from proconsul.domain.federation.branch_rows import superseded_signers
 from proconsul.domain.federation.membership import Membership, Row
 from proconsul.domain.federation.membership_changes import MembershipChange, changes
 from proconsul.domain.federation.membership_rows import Revocation
+from proconsul.domain.federation.pruning import server_revocations
 from proconsul.domain.federation.roles import Roles
 from proconsul.domain.federation.token_ledger import TokenLedger
 from proconsul.domain.federation.trust_policy import TrustPolicy
@@ -115,6 +116,8 @@ class MembershipTracker:
             return
         if merged.roles.removals != before.roles.removals:
             merged = merged.merged(superseded_signers(before, merged.roles))
+        if len(merged.tombstones) > len(before.tombstones):
+            merged = merged.merged(server_revocations(before, merged, self._identity.datacenter))
         self.current = merged
         if sender:
             self.received_changes += 1

@@ -1,6 +1,6 @@
 """Leaves out the rows of other servers that could not be stored, shown, sent on or superseded.
 
-No row is ever deleted, so such a row would outlast the revocation of its sender.
+Such a row would outlast the revocation of its sender.
 `federation.membership.authority` decides who may report which of the well-formed rows.
 """
 
@@ -13,6 +13,7 @@ from dataclasses import dataclass
 from typing import TypeVar
 
 from msgspec import json
+from msgspec.structs import replace
 
 from proconsul.domain.enrolment.agent_ca import Root, Trust
 from proconsul.domain.enrolment.grants import Grant, name_problem
@@ -30,7 +31,9 @@ from proconsul.domain.federation.mesh_trust import (
     BranchRoots,
     MeshTrust,
 )
+from proconsul.domain.federation.pruning import BATCH_BYTES_MAX, BATCH_FINGERPRINTS_MAX
 from proconsul.domain.federation.roles import Roles
+from proconsul.domain.federation.tombstones import FINGERPRINT_BYTES, TombstoneBatch
 from proconsul.domain.federation.topology import RELAYS_MAX, Topology
 from proconsul.domain.federation.trust_policy import TrustPolicy
 from proconsul.util.gocase import go_lower
@@ -55,6 +58,10 @@ def well_formed(
     """Returns the well-formed rows that the datacenter `sender` has reported. Others cause a warning."""
     primaries = policy.primary_datacenter, rows.roles.latest.primary
     is_privileged = sender in (policy.datacenter, *primaries)
+    if record.roles.is_branch(policy.datacenter) and sender != policy.datacenter:
+        # Endorsements have those of other sites, whose cutoffs a branch already copies from the primary.
+        own = _where(rows.tombstones, lambda row: row.datacenter == policy.datacenter)
+        rows = replace(rows, tombstones=own)
     valid = _Validator(record, now_ns, is_privileged).filter(rows)
     if valid != rows:
         log.warning(
@@ -113,6 +120,7 @@ class _Validator:
             mesh=rows.mesh if self._is_valid_mesh(rows.mesh) else MeshTrust(),
             generations=valid_generations(self.record, rows, self.now_ns),
             branch_roots=_where(rows.branch_roots, lambda row: self._are_valid_roots(row, merged)),
+            tombstones=_where(rows.tombstones, lambda row: _is_valid_batch(row, merged)),
         )
 
     def _is_count(self, number: int) -> bool:
@@ -233,6 +241,17 @@ def _is_valid_machine(machine: ListedMachine, roles: Roles) -> bool:
             )
         )
         and 0 <= machine.enrolled_s <= UNIX_S_MAX
+        and 0 <= (machine.retire_after_s or 0) <= UNIX_S_MAX
+    )
+
+
+def _is_valid_batch(batch: TombstoneBatch, roles: Roles) -> bool:
+    return (
+        _has_existed(batch.datacenter, batch.incarnation, roles)
+        and batch.size <= BATCH_BYTES_MAX
+        and 0 <= batch.at_s <= UNIX_S_MAX
+        and not any(len(group.fingerprints) % FINGERPRINT_BYTES for group in batch.groups)
+        and 0 < len(list(batch.fingerprints())) <= BATCH_FINGERPRINTS_MAX
     )
 
 

@@ -8,6 +8,7 @@ from proconsul.compat.capabilities import Capability
 from proconsul.compat.servers import Requirement
 from proconsul.domain.errors import DomainError
 from proconsul.domain.federation.membership import KEY_PREFIXES, Membership
+from proconsul.domain.federation.tombstones import TOMBSTONES
 from proconsul.state.table import METADATA
 
 if TYPE_CHECKING:
@@ -61,8 +62,15 @@ class StoredMembership:
         Calls must not overlap. Raises Raft's errors, and `DomainError` beside a server of Consul.
         """
         changes = self._changes_for(record)
-        self._expected = dict(changes)
         self._written = record
+        if record.tombstones and not self._context.raft_servers().has(Capability.PRUNING):
+            # An older server would ignore the tombstones, so it has to keep the revocations.
+            prefix = TOMBSTONES.key()
+            changes = {
+                key: row for key, row in changes.items() if row and not key.startswith(prefix)
+            }
+            self._written = None
+        self._expected = dict(changes)
         try:
             for key, value in changes.items():
                 self._check_servers()

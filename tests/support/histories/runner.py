@@ -21,6 +21,7 @@ from tests.support.histories.refusals import Circumstances, Impossible, is_expec
 from tests.support.histories.routes import RETURN_S, SWITCH_S
 from tests.support.histories.steps import Steps
 from tests.support.simulation.federation import Federation, simulate
+from tests.support.simulation.pruning import try_to_prune
 from tests.support.simulation.replicas import assert_equal_replicas
 from tests.support.simulation.safety import SafetyViolation, require, without_retry
 from tests.support.simulation.services import Service, SharedService
@@ -72,6 +73,7 @@ class _Run:
         )
         self._steps = Steps(self._ledger, self._operator)
         self._has_faults = False
+        self._pruned = 0
         self._routes = self._operator.routes
         outcome.remedies = self._operator.remedies
         self._disk_steps = DiskSteps(self._ledger, self._operator)
@@ -97,7 +99,7 @@ class _Run:
         outcome.warnings = self._federation.journal.summary() if self.failures else ""
         operations = [row for site in ledger.registers.values() for row in site.operations]
         completed = sum(row.returned is not None for row in operations)
-        outcome.counts = {"operations": completed, **self._budgets.counts}
+        outcome.counts = {"operations": completed, "pruned": self._pruned, **self._budgets.counts}
         outcome.counts |= self._branches.attacker.counts if self._branches else {}
         outcome.excuses = sorted({e.name for site in ledger.copies.values() for e in site.excuses})
 
@@ -172,6 +174,7 @@ class _Run:
             self._branches.attack(is_working=was_calm and not self._has_faults)
         self._ledger.start_writes()
         self._federation.sleep(float(pause_s))
+        self._prune()
         self._note_agreement()
         if float(pause_s) >= SPREAD_S:
             self._settle()
@@ -199,6 +202,12 @@ class _Run:
             self._note(f"    refused: {refusal:.400}")
             if not is_expected(refusal, known | self._circumstances.after(arguments)):
                 self.failures.append(f"unexpected refusal of {kind} in {sorted(known)}: {refusal}")
+
+    def _prune(self) -> None:
+        """With an odd seed, leaders prune after each step, unless a check needs the markers of leaves."""
+        history = self._outcome.history
+        if history.seed % 2 and not (self._branches and "revoke" in str(history)):
+            self._pruned += sum(map(try_to_prune, self._ledger.machines))
 
     def _is_working(self) -> bool:
         routes = self._routes

@@ -44,6 +44,10 @@ _MADE_BY = string_flag(
     bool_flag("full", "Admits a removed branch again as a full member."),
     uint_flag("uses", "How many machines may join. Default: 5 if servers may join, else 1."),
     string_flag("ttl", "How long the invitation is valid. Default: 1h."),
+    string_flag(
+        "retire-after",
+        "Retires each of its clients for good after such an absence. Default: never.",
+    ),
     uint_flag(
         "servers",
         "How many servers a new datacenter awaits before it elects a leader. Default: 1, on Kubernetes 3.",
@@ -66,6 +70,7 @@ def invite(parsed: Parsed) -> None:
     $ proconsul federation invite -branch shop7
     $ proconsul federation invite -branch -outbound-only -often-offline ship3
     $ proconsul federation invite -role client -service web -uses 20 -ttl 8h dc1
+    $ proconsul federation invite -role client -uses 500 -ttl 720h -retire-after 1h dc1
     $ proconsul federation invite -kubernetes https://192.0.2.10:6443 dc3
     """
     datacenter = only_argument(parsed, "datacenter")
@@ -94,6 +99,7 @@ def invite(parsed: Parsed) -> None:
         uses=parsed.given.get("uses"),
         servers=parsed.given.get("servers"),
         ttl=parsed.given.get("ttl"),
+        retire_after=parsed.given.get("retire-after"),
         spoke=parsed["spoke"] or None,
         branch=parsed["branch"] or None,
         full=parsed["full"] or None,

@@ -49,8 +49,8 @@ _REVOKE_FLAGS = (
 
 @command(FORMAT_FLAG, *API_FLAGS)
 def list_all(parsed: Parsed) -> None:
-    """Lists the enrolled machines of all datacenters, including those that were revoked, replaced
-    or removed with their datacenter. With -stale, it works without a leader. It needs
+    """Lists the enrolled machines of all datacenters, including those that were revoked, replaced,
+    retired or removed in the last days. With -stale, it works without a leader. It needs
     operator = "read", and node:read for the address, version and last contact, which come from
     the gossip of each datacenter.
 

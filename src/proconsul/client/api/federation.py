@@ -35,12 +35,14 @@ class FederationOperations(ApiGroup[ClientT]):
         full: bool | None = None,
         outbound_only: bool | None = None,
         often_offline: bool | None = None,
+        retire_after: str | None = None,
         body: models.InvitationOptions | Mapping[str, Any] | None = None,
     ) -> ApiCall[models.CreatedInvitation]:
         """Creates an invitation.
 
         Only `Datacenter` is required; Invitations has the defaults. It returns the invitation, its
-        secret `Line`, and `Warnings` for the operator.
+        secret `Line`, and `Warnings` for the operator. `RetireAfter` is a duration for autoscaling
+        groups.
 
         Permissions: operator:write, acl:write.
         """
@@ -61,6 +63,7 @@ class FederationOperations(ApiGroup[ClientT]):
                     "Full": full,
                     "OutboundOnly": outbound_only,
                     "OftenOffline": often_offline,
+                    "RetireAfter": retire_after,
                 },
             ),
             returns="CreatedInvitation",

@@ -462,6 +462,7 @@ class InvitationOptions(Model):
     full: bool = json_field("Full")
     outbound_only: bool = json_field("OutboundOnly")
     often_offline: bool = json_field("OftenOffline")
+    retire_after: str | None = json_field("RetireAfter")
 
 
 class InvitationSummary(Model):

@@ -18,7 +18,7 @@ from proconsul.compat.capabilities import Capability
 from proconsul.domain.base import GoStruct, prepared
 from proconsul.domain.enrolment import syntax
 from proconsul.domain.enrolment.grants import check_names
-from proconsul.domain.enrolment.machines import ROLES, Applicant, Machine
+from proconsul.domain.enrolment.machines import CLIENT, ROLES, Applicant, Machine
 from proconsul.domain.errors import DomainError
 from proconsul.domain.options import WriteRequest
 from proconsul.util.address import Address
@@ -30,6 +30,8 @@ USES_MAX = 500
 """Each use rewrites the record, which lists all uses."""
 SERVERS_MAX = 9
 TTL_HOURS_MAX = 720
+RETIRE_MINUTES_MIN = 10
+"""A reboot, or the time between an enrolment and the first start, must not retire a machine."""
 OPEN = "open"
 USED = "used"
 EXPIRED = "expired"
@@ -114,6 +116,8 @@ class Invitation(msgspec.Struct, frozen=True):
     """The incarnation of `datacenter` for which the invitation was made."""
     services: Annotated[tuple[str, ...], Capability.GRANTS] = ()
     """The names that each of its machines is granted."""
+    retire_after_s: Annotated[int, Capability.PRUNING] = 0
+    """The absence after which each of its new machines is retired; 0 for never."""
 
     @property
     def id(self) -> str:
@@ -162,6 +166,7 @@ class InviteRequest(WriteRequest, frozen=True, gc=False):
     """Also declares `target` a spoke that accepts no connections."""
     often_offline: Annotated[bool, Capability.REACHABILITY] = False
     """Also declares that the absence of `target` is no fault."""
+    retire_after_ns: Annotated[int | None, Capability.PRUNING] = None
 
     def validate(self) -> None:
         """Raises `DomainError` for a value that no invitation may have."""
@@ -178,6 +183,16 @@ class InviteRequest(WriteRequest, frozen=True, gc=False):
         if self.ttl_ns is not None and not 0 < self.ttl_ns <= TTL_HOURS_MAX * HOUR_NS:
             raise DomainError(f"the lifetime must be positive, and at most {TTL_HOURS_MAX}h")
         check_names(self.services)
+        if self.retire_after_ns is None:
+            return
+        if set(self.roles) != {CLIENT}:
+            raise DomainError(
+                "only clients are retired after an absence: give only the role client"
+            )
+        if self.retire_after_ns < RETIRE_MINUTES_MIN * 60 * 10**9:
+            raise DomainError(
+                f"the absence before a retirement must be at least {RETIRE_MINUTES_MIN}m"
+            )
 
 
 class InviteResponse(GoStruct, frozen=True, gc=False):

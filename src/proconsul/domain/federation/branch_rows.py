@@ -9,7 +9,7 @@ from __future__ import annotations
 
 import re
 from collections import Counter
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 
 from msgspec.structs import replace
 
@@ -27,6 +27,7 @@ from proconsul.domain.federation.membership_indexes import (
     by_datacenter,
     by_enrolment,
     by_invitation,
+    by_is_permanent,
     by_key,
 )
 from proconsul.domain.federation.membership_rows import (
@@ -36,8 +37,9 @@ from proconsul.domain.federation.membership_rows import (
 )
 from proconsul.domain.federation.roles import Roles
 from proconsul.domain.federation.row_maps import grouped, lookup
+from proconsul.domain.federation.tombstones import TombstoneBatch
 
-# No row is ever deleted, so these count all that one incarnation of a branch has had.
+# These count the rows of one incarnation of a branch until it prunes them (ADR 68).
 MACHINES_MAX = 1000
 SERVERS_MAX = 50
 ROLE_CHANGES_MAX = 100
@@ -47,7 +49,11 @@ SCOPED_ROWS_MAX = 6000
 SIGNERS_MAX = 16
 """The limit under one root. Each revoked server costs one signer."""
 GATEWAYS_BYTES_MAX = 64 << 10
+TOMBSTONE_BYTES_MAX = 1 << 20
+PRUNED_SERVERS_MAX = 500
+"""These two limits count for the whole incarnation."""
 ENDORSED_REVOCATIONS_MAX = 128
+ENDORSED_TOMBSTONE_BYTES_MAX = 8 << 10
 _ID = re.compile(r"[a-z0-9-]{1,64}")
 
 
@@ -59,7 +65,23 @@ def endorsed_rows(record: Membership) -> Membership:
         if row.kind is not Revoked.TOKEN and _is_plain_id(row.subject)
     ]
     revocations.sort(key=lambda row: (row.at_s, row.id))
-    return Membership.of(record.roles, record.mesh, *revocations[-ENDORSED_REVOCATIONS_MAX:])
+    latest = revocations[-ENDORSED_REVOCATIONS_MAX:]
+    batches = [
+        row
+        for row in record.tombstones.values()
+        if not row.is_scoped and record.roles.admits(row.datacenter, row.incarnation)
+    ]
+    batches.sort(key=lambda row: (-row.at_s, row.id))
+    return Membership.of(
+        record.roles, record.mesh, *latest, *_fitting(batches, ENDORSED_TOMBSTONE_BYTES_MAX)
+    )
+
+
+def _fitting(batches: Iterable[TombstoneBatch], free_bytes: int) -> Iterator[TombstoneBatch]:
+    for batch in batches:
+        if batch.size <= free_bytes:
+            free_bytes -= batch.size
+            yield batch
 
 
 def reported_by(
@@ -97,6 +119,36 @@ def reported_by(
         generation = updates.generations.get(machine.id)
         if generation and machine.is_server and _is_news(record, generation):
             yield generation
+    yield from _pruning_rows(record, branch, updates)
+
+
+def _pruning_rows(
+    record: Membership, branch: str, updates: Membership
+) -> Iterator[Revocation | TombstoneBatch]:
+    """Their machines may be unknown here. The scope keeps them from covering the rows of others."""
+    scope = record.scope(branch)
+    permanent = {row.subject for row in lookup(record.revocations, by_is_permanent, True)}
+    free_servers = PRUNED_SERVERS_MAX - sum(subject.startswith(scope) for subject in permanent)
+    if free_servers <= 0:  # Tombstones add such rows, too.
+        return
+    yield from [
+        row.scoped(scope)
+        for row in lookup(updates.revocations, by_is_permanent, True)
+        if _is_plain_id(row.subject) and permanent.isdisjoint((row.subject, scope + row.subject))
+    ][:free_servers]
+
+    def own(copy: Membership) -> list[TombstoneBatch]:
+        place = branch, record.roles.incarnation(branch)
+        return [
+            row for row in copy.tombstones.values() if (row.datacenter, row.incarnation) == place
+        ]
+
+    used_bytes = sum(row.size for row in own(record) if row.is_scoped)
+    offered = (
+        row.with_scope(is_scoped=True) for row in own(updates) if row.id not in record.tombstones
+    )
+    new = (row for row in offered if row.id not in record.tombstones)
+    yield from _fitting(new, TOMBSTONE_BYTES_MAX - used_bytes)
 
 
 def accepts_signer(trust: Trust, roles: Roles, signer: KnownSigner) -> bool:
@@ -137,7 +189,11 @@ def _new_machines(record: Membership, branch: str, updates: Membership) -> Itera
     listed = lookup(record.machines, by_datacenter, branch)
     counts = Counter(row.is_server for row in listed if row.place[:2] == place)
     for machine in updates.machines.values():
-        if machine.place[:2] != place or not _is_plain(machine):
+        if (
+            machine.place[:2] != place
+            or not _is_plain(machine)
+            or record.pruned.covers_machine(machine)
+        ):
             continue
         known = record.machines.get(machine.id)
         if (known and known.merged(machine) == known) or _has_reserved_id(record, machine):
@@ -189,7 +245,7 @@ def _scoped_rows(
     for row in map(without_reason, updates.revocations.values()):
         is_own = subject_of(row) in subjects and all(map(_is_plain_id, row.subject.split("/", 1)))
         known = record.revocation(row.kind, row.subject, branch)
-        if is_own and (known is None or row < without_reason(known)):
+        if is_own and not row.is_permanent and (known is None or row < without_reason(known)):
             role_changes += bool(changed_enrolment(row))
             if role_changes <= ROLE_CHANGES_MAX or not changed_enrolment(row):
                 new.append(row.scoped(scope))

@@ -14,9 +14,14 @@ from proconsul.domain.enrolment.agent_ca import KnownSigner
 from proconsul.domain.federation.branch_gateways import row_for_branch
 from proconsul.domain.federation.exclusions import sparing
 from proconsul.domain.federation.membership import Membership
-from proconsul.domain.federation.membership_indexes import by_datacenter, by_enrolment
+from proconsul.domain.federation.membership_indexes import (
+    by_datacenter,
+    by_enrolment,
+    by_is_permanent,
+)
 from proconsul.domain.federation.membership_rows import (
     REPLACED,
+    RETIRED,
     SCOPE_END,
     UNLISTED_KEYS,
     Generation,
@@ -40,6 +45,7 @@ def common_view(record: Membership) -> Membership:
     # The row of a former server has to replace the one that the branch has.
     with_new_roles = filter(None, grouped(record.revocations, changed_enrolment))
     machines = record.servers() + lookup(record.machines, by_enrolment, *with_new_roles)
+    machines = [row for row in machines if not record.was_pruned_elsewhere(row)]
     subjects = subjects_of(machines, record.trust.signers) | {subject_of(UNLISTED_KEYS)}
     return Membership.of(
         record.roles,
@@ -50,6 +56,7 @@ def common_view(record: Membership) -> Membership:
         *machines,
         *_generations(record, machines),
         *map(without_reason, lookup(record.revocations, subject_of, *sorted(subjects))),
+        *lookup(record.revocations, by_is_permanent, True),
     )
 
 
@@ -72,6 +79,11 @@ def with_own_rows(common: Membership, record: Membership, branch: str) -> Member
             replace(row, enrolment_id=row.enrolment_id.removeprefix(scope))
             for row in lookup(record.grants, by_enrolment, *enrolments)
         ),
+        *(
+            row.with_scope(is_scoped=False)
+            for row in record.pruned.of_datacenter(branch)
+            if record.roles.admits(branch, row.incarnation)
+        ),
     )
     others = replace(
         common,
@@ -91,6 +103,7 @@ def sources_of_own_rows(record: Membership, branch: str) -> tuple[object, ...]:
         record.generations,
         record.revocations,
         record.grants,
+        record.tombstones,
     )
 
 
@@ -131,4 +144,5 @@ def changed_enrolment(row: Revocation) -> str:
 
 def without_reason(row: Revocation) -> Revocation:
     """Returns the row without the operator's private text."""
-    return row if row.reason == REPLACED else replace(row, reason="revoked")
+    is_public = row.reason in (REPLACED, RETIRED) or row.is_permanent
+    return row if is_public else replace(row, reason="revoked")

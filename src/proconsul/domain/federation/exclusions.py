@@ -7,7 +7,13 @@ from collections.abc import Iterable
 from urllib.parse import quote, unquote
 
 from proconsul.domain.federation.membership import Membership
-from proconsul.domain.federation.membership_rows import ListedMachine, Revocation, Revoked
+from proconsul.domain.federation.membership_rows import (
+    SCOPE_END,
+    SPARED,
+    ListedMachine,
+    Revocation,
+    Revoked,
+)
 from proconsul.domain.federation.roles import Roles, holder_name
 from proconsul.domain.mesh.ca.anchors import machine_marker
 from proconsul.domain.mesh.intentions.types import folded
@@ -17,7 +23,8 @@ MARKERS_MAX = 1024
 BRANCH_MARKERS_MAX = 128
 INCARNATIONS_MAX = 64
 """How many incarnations of one name are excluded. An intruder may have raised the count at will."""
-_SPARED = "spared"
+REVOKED_SERVER_S = 7 * 86400
+"""For this long after a server's revocation, replaced roots end early. A later rotation is routine."""
 
 
 def removed_holders(roles: Roles) -> set[str]:
@@ -49,13 +56,14 @@ def revoked_machines(record: Membership) -> list[ListedMachine]:
         for machine in record.machines.values()
         if (revocation := record.revocation(Revoked.KEY, machine.key_id, machine.datacenter))
         and record.revocation(Revoked.MACHINE, machine.enrolment_id, machine.datacenter)
+        and not record.pruned.has_enrolment(machine)
     )
     return list({(row.datacenter, row.enrolment_id): row for _, row in rows}.values())
 
 
 def sparing(machine: ListedMachine) -> Revocation:
     """Returns the row that keeps a machine's revocation from ending open connections."""
-    return Revocation(Revoked.MACHINE, f"{_SPARED}/{machine.enrolment_id}")
+    return Revocation(Revoked.MACHINE, f"{SPARED}/{machine.enrolment_id}")
 
 
 def cut_machines(record: Membership, machines: Iterable[ListedMachine]) -> list[ListedMachine]:
@@ -79,7 +87,33 @@ def revoked_services(record: Membership, machines: Iterable[ListedMachine]) -> C
     Such rows never cross the border of a branch.
     """
     enrolments = {machine.enrolment_id for machine in cut_machines(record, machines)}
-    enrolments.discard(_SPARED)  # A branch chooses the IDs of its machines.
-    rows = (row for row in record.revocations.values() if row.kind is Revoked.MACHINE)
-    subjects = (row.subject.rpartition("/") for row in rows)
-    return Counter(unquote(name) for enrolment, _, name in subjects if enrolment in enrolments)
+    services = services_by_enrolment(record) if enrolments else {}
+    return Counter(name for key, names in services.items() if key in enrolments for name in names)
+
+
+def pruned_services(record: Membership, revoked: Iterable[ListedMachine]) -> Counter[str]:
+    """Returns what pruning has taken from the `revoked_services` of the `revoked` machines.
+
+    A count must not fall, or the next revocation would leave older connections open. A confined datacenter's
+    tombstones do not cover the rows from its time as a full member, so those count without their machine.
+    """
+    if not record.tombstones:
+        return Counter()
+    listed = {machine.enrolment_id for machine in revoked}
+    return record.pruned.cut_services + Counter(
+        name
+        for key, names in services_by_enrolment(record).items()
+        if key not in listed and not record.revocation(Revoked.MACHINE, f"{SPARED}/{key}")
+        for name in names
+    )
+
+
+def services_by_enrolment(record: Membership) -> dict[str, list[str]]:
+    """Returns the names in all results of `service_revocations`."""
+    services: dict[str, list[str]] = {}
+    for row in record.revocations.values():
+        enrolment_id, _, name = row.subject.rpartition("/")
+        is_plain = enrolment_id not in ("", SPARED) and SCOPE_END not in enrolment_id
+        if row.kind is Revoked.MACHINE and is_plain:
+            services.setdefault(enrolment_id, []).append(unquote(name))
+    return services

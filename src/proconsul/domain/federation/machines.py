@@ -9,7 +9,7 @@ from msgspec import field
 
 from proconsul.domain.base import GoStruct
 from proconsul.domain.federation.membership import Membership
-from proconsul.domain.federation.membership_rows import REPLACED, ListedMachine, Revoked
+from proconsul.domain.federation.membership_rows import REPLACED, RETIRED, ListedMachine, Revoked
 from proconsul.domain.federation.removal import Exposure
 from proconsul.domain.options import WriteRequest
 from proconsul.wire.gotime import format_time
@@ -141,6 +141,8 @@ def summarize(
         Revoked.MACHINE, machine.enrolment_id, machine.datacenter
     )
     inactive_state = REVOKED if key_revocation else REPLACED if revocation else REMOVED
+    if revocation and revocation.reason == RETIRED:
+        inactive_state = RETIRED
     return MachineSummary(
         datacenter=machine.datacenter,
         node=machine.node,

@@ -6,7 +6,7 @@ whatever order they meet (a state-based CRDT; Shapiro et al., 2011). Nothing in 
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Mapping
+from collections.abc import Callable, Iterable, Mapping
 from typing import Any, Protocol, Self, TypeAlias, TypeVar
 
 from msgspec import Struct, field
@@ -23,6 +23,7 @@ from proconsul.domain.federation.membership_indexes import (
 )
 from proconsul.domain.federation.membership_rows import (
     ENDORSEMENTS_SHOWN,
+    PRUNED,
     REPLACED,
     SCOPE_END,
     UNLISTED_KEYS,
@@ -37,6 +38,7 @@ from proconsul.domain.federation.membership_rows import (
 from proconsul.domain.federation.mesh_trust import BranchRoots, MeshTrust
 from proconsul.domain.federation.roles import ROLES, Roles
 from proconsul.domain.federation.row_maps import differing_keys, lookup, updated
+from proconsul.domain.federation.tombstones import TOMBSTONES, TombstoneBatch, TombstoneTable
 from proconsul.domain.system_metadata import Record
 
 Row: TypeAlias = (
@@ -51,6 +53,7 @@ Row: TypeAlias = (
     | MeshTrust
     | Generation
     | BranchRoots
+    | TombstoneBatch
 )
 
 TRUST = Record("trust", Trust)
@@ -75,6 +78,7 @@ _RECORDS: tuple[Record[Any], ...] = (
     MESH_TRUST,
     GENERATIONS,
     BRANCH_ROOTS,
+    TOMBSTONES,
 )
 KEY_PREFIXES = tuple(record.key() for record in _RECORDS)
 """Each row of the record is a row of the system metadata, whose key begins with one of these."""
@@ -94,6 +98,8 @@ class Membership(Struct, frozen=True):
     mesh: MeshTrust = field(default_factory=MeshTrust)
     generations: Mapping[str, Generation] = field(default_factory=dict)
     branch_roots: Mapping[str, BranchRoots] = field(default_factory=dict)
+    tombstones: Mapping[str, TombstoneBatch] = field(default_factory=TombstoneTable)
+    """No result of `of` or `merged` has a row that these cover."""
 
     @classmethod
     def of(cls, *rows: Row) -> Membership:
@@ -105,7 +111,7 @@ class Membership(Struct, frozen=True):
                 roles = roles.merged(row)
             elif isinstance(row, Trust):
                 trust = trust.merged(row)
-        return cls(
+        record = cls(
             roles=roles,
             trust=trust,
             datacenters=_union({}, (row for row in rows if isinstance(row, Datacenter))),
@@ -118,6 +124,8 @@ class Membership(Struct, frozen=True):
             generations=_union({}, (row for row in rows if isinstance(row, Generation))),
             branch_roots=_union({}, (row for row in rows if isinstance(row, BranchRoots))),
         )
+        batches = {row.id: row for row in rows if isinstance(row, TombstoneBatch)}
+        return record._pruned_by(TombstoneTable.of(batches))
 
     @classmethod
     def decode(cls, rows: Mapping[str, str]) -> Membership:
@@ -135,6 +143,7 @@ class Membership(Struct, frozen=True):
         """Returns the rows of the system metadata. Removals and revocations come first."""
         rows = {ROLES.key(): ROLES.encode(self.roles)} if self.roles != Roles() else {}
         rows |= _encode(REVOCATIONS, self.revocations) | _encode(ENDORSEMENTS, self.endorsements)
+        rows |= _encode(TOMBSTONES, self.tombstones)
         if self.trust.roots:
             rows[TRUST.key()] = TRUST.encode(self.trust)
         if self.mesh.roots:
@@ -145,6 +154,11 @@ class Membership(Struct, frozen=True):
 
     def merged(self, other: Membership) -> Membership:
         """Returns the merge of both copies. It never undoes a removal, a revocation or an epoch."""
+        known = self.pruned
+        tombstones = known.merged(other.tombstones)
+        if tombstones is not known:
+            return self._pruned_by(tombstones).merged(other)
+        other = other._pruned_by(tombstones)
         return Membership(
             roles=self.roles if other.roles == Roles() else self.roles.merged(other.roles),
             trust=self.trust if other.trust == Trust() else self.trust.merged(other.trust),
@@ -157,7 +171,26 @@ class Membership(Struct, frozen=True):
             mesh=max(self.mesh, other.mesh),
             generations=_union(self.generations, other.generations.values()),
             branch_roots=_union(self.branch_roots, other.branch_roots.values()),
+            tombstones=tombstones,
         )
+
+    def _pruned_by(self, tombstones: TombstoneTable) -> Membership:
+        if not tombstones:
+            return self
+        return replace(
+            self,
+            machines=_without(self.machines, tombstones.covers_machine),
+            revocations=_without(self.revocations, tombstones.covers_revocation),
+            tokens=_without(self.tokens, tombstones.covers_token),
+            grants=_without(self.grants, tombstones.covers_grant),
+            generations=_without(self.generations, tombstones.covers_generation),
+            tombstones=tombstones,
+        )
+
+    @property
+    def pruned(self) -> TombstoneTable:
+        """The tombstones with their index."""
+        return TombstoneTable.of(self.tombstones)
 
     def since(self, other: Membership) -> Membership:
         """Returns the rows that `other` lacks, or has in another version.
@@ -215,13 +248,41 @@ class Membership(Struct, frozen=True):
             return ""
         return f"{datacenter}@{self.roles.incarnation(datacenter)}{SCOPE_END}"
 
+    def scope_of(self, machine: ListedMachine) -> str:
+        """Returns the scope of a machine's own incarnation, which may be an earlier one."""
+        if not self.roles.was_branch(machine.datacenter, machine.incarnation):
+            return ""
+        return f"{machine.datacenter}@{machine.incarnation}{SCOPE_END}"
+
+    def was_pruned_elsewhere(self, machine: ListedMachine) -> bool:
+        """Returns True for a server that has a permanent revocation. Branches get no tombstone for it."""
+        subjects = (scope + machine.enrolment_id for scope in ("", self.scope_of(machine)))
+        rows = (self.revocations.get(f"{Revoked.MACHINE}/{subject}") for subject in subjects)
+        return any(row and row.is_permanent for row in rows)
+
+    def is_pruned_name(self, datacenter: str, node: str) -> bool:
+        """Returns True if the machines of a name in lower case were pruned, and have no listed successor."""
+        is_pruned = self.pruned.has_name((datacenter, self.roles.incarnation(datacenter), node))
+        return is_pruned and not lookup(self.machines, by_name, (datacenter, node))
+
+    def shares_machine_with(self, other: Membership) -> bool:
+        """Returns True if this copy lists a machine of another one, or has pruned it."""
+        pruned = self.pruned
+        return any(
+            key in self.machines or pruned.has(Revoked.KEY, row.key_id)
+            for key, row in other.machines.items()
+        )
+
     def revocation(self, kind: Revoked, subject: str, datacenter: str = "") -> Revocation | None:
         """Returns the revocation of something, if any. Outside a branch, its things need `datacenter`."""
         found = self.revocations.get(f"{kind}/{subject}")
         scope = self.scope(datacenter)
         if scope and (scoped := self.revocations.get(f"{kind}/{scope}{subject}")):
             return min(filter(None, (found, replace(scoped, subject=subject))))
-        return found
+        if found or not self.tombstones or kind is Revoked.SIGNER:
+            return found
+        is_pruned = self.pruned.has(kind, subject, datacenter, self.roles.incarnation(datacenter))
+        return Revocation(kind, subject, 0, PRUNED) if is_pruned else None
 
     def invitations_of(self, machine: ListedMachine) -> set[str]:
         """Returns the IDs of the invitations with which a machine has joined or changed its roles."""
@@ -258,6 +319,10 @@ class Membership(Struct, frozen=True):
             if revocation := self.revocation(Revoked.MACHINE, machine.enrolment_id, datacenter):
                 is_replaced = self.replacement(machine.datacenter, machine.node, key_id)
                 return replace(revocation, reason=REPLACED if is_replaced else "revoked")
+        # A removed datacenter may go on by itself, so its servers get no notice.
+        batches = self.pruned.containing(Revoked.KEY, key_id, datacenter)
+        if any(self.roles.admits(row.datacenter, row.incarnation) for row in batches):
+            return Revocation(Revoked.KEY, key_id, 0, "revoked")
         return None
 
     def grant(self, enrolment_id: str, service: str, datacenter: str = "") -> Grant:
@@ -331,6 +396,10 @@ def _union(ours: Mapping[str, RowT], theirs: Iterable[RowT]) -> Mapping[str, Row
         if known != row and (merged := known.merged(row) if known else row) != known:
             changed[row.id] = merged
     return updated(ours, changed)
+
+
+def _without(rows: Mapping[str, RowT], is_covered: Callable[[RowT], bool]) -> Mapping[str, RowT]:
+    return updated(rows, {}, (key for key, row in rows.items() if is_covered(row)))
 
 
 def _encode(record: Record[RowT], rows: Mapping[str, RowT]) -> dict[str, str]:

@@ -44,6 +44,14 @@ def changes(before: Membership, after: Membership) -> Iterator[MembershipChange]
         }
     for roots in _changed(before.branch_roots, after.branch_roots):
         yield {"op": "set-branch-roots", "datacenter": roots.datacenter}
+    if len(after.tombstones) > len(before.tombstones):
+        for machine in (row for key, row in before.machines.items() if key not in after.machines):
+            yield {
+                "op": "revoke-and-prune" if before.is_active(machine) else "prune",
+                "datacenter": machine.datacenter,
+                "node": machine.node,
+                "key": machine.key_id[:KEY_CHARS],
+            }
     yield from _of_permissions(before, after)
 
 

@@ -36,6 +36,11 @@ def by_kind(row: ListedToken | Revocation) -> str:
     return row.kind
 
 
+def by_is_permanent(row: Revocation) -> bool:
+    """Separates the revocations of pruned servers from the others."""
+    return row.is_permanent
+
+
 def by_invitation(row: ListedMachine) -> str:
     """Finds the machines that have joined with an invitation."""
     return row.invitation

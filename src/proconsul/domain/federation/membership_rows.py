@@ -60,6 +60,8 @@ class ListedMachine(Struct, frozen=True, order=True):
     signature: str = ""
     branch: Annotated[bool | UnsetType, Capability.BRANCHES] = UNSET
     """True if its datacenter was a branch then. The signature covers it, so the row proves the mark."""
+    retire_after_s: Annotated[int | UnsetType, Capability.PRUNING] = UNSET
+    """The absence after which its datacenter retires this client. The signature covers it."""
 
     @property
     def id(self) -> str:
@@ -77,9 +79,12 @@ class ListedMachine(Struct, frozen=True, order=True):
     def merged(self, other: ListedMachine) -> ListedMachine:
         """Chooses between two enrolments of the same key."""
 
-        def rank(row: ListedMachine) -> tuple[int, int, ListedMachine, bool]:
-            comparable = replace(row, branch=bool(row.branch))
-            return row.incarnation, row.enrolled_s, comparable, row.branch is UNSET
+        def rank(row: ListedMachine) -> tuple[int, int, ListedMachine, bool, bool]:
+            comparable = replace(
+                row, branch=bool(row.branch), retire_after_s=row.retire_after_s or 0
+            )
+            unset = row.branch is UNSET, row.retire_after_s is UNSET
+            return row.incarnation, row.enrolled_s, comparable, *unset
 
         return max(self, other, key=rank)
 
@@ -141,18 +146,29 @@ class Revocation(Struct, frozen=True, order=True):
     def id(self) -> str:
         return f"{self.kind}/{self.subject}"
 
+    @property
+    def is_permanent(self) -> bool:
+        """True for the one row that a pruned server keeps. No tombstone covers it (ADR 68)."""
+        return (self.kind, self.at_s, self.reason) == (Revoked.MACHINE, 0, PRUNED)
+
     def scoped(self, scope: str) -> Revocation:
         """Returns the row that counts only for the things in a `Membership.scope`."""
         return replace(self, subject=scope + self.subject)
 
     def merged(self, other: Revocation) -> Revocation:
-        """Returns the earlier one."""
-        return min(self, other)
+        """Returns the permanent one, or else the earlier one."""
+        return min(self, other, key=lambda row: (not row.is_permanent, row))
 
 
 SCOPE_END = ":"
 REPLACED = "replaced"
 """The reason of a revocation that a successor under the same name has caused."""
+RETIRED = "retired"
+"""The reason of a revocation that the machine's absence has caused."""
+PRUNED = "pruned"
+"""The reason of a revocation whose time and cause are forgotten."""
+SPARED = "spared"
+"""The subject `spared/ENROLMENT` keeps the revocation of a machine from ending open connections."""
 ENDORSEMENTS_SHOWN = 6
 """Each rotation, promotion or revoked server of the primary adds one."""
 UNLISTED_KEYS = Revocation(Revoked.KEY, "unlisted")

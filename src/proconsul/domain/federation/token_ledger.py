@@ -41,19 +41,21 @@ class TokenLedger:
         self._is_branch = record.roles.is_branch(datacenter)
 
     def listed(self, secret: str) -> ListedToken | None:
-        """Returns the row of a secret, revoked or not."""
-        return self.record.tokens.get(token_hash(secret))
+        """Returns the row of a secret, revoked or not. That of a pruned token names no owner."""
+        secret_hash = token_hash(secret)
+        if self.record.pruned.has(Revoked.TOKEN, secret_hash):
+            return ListedToken(secret_hash, "", "", 0, "", "", "")
+        return self.record.tokens.get(secret_hash)
 
     def row_of(self, token: ACLToken) -> ListedToken | None:
         """Returns the row that a token has or should get. It is None unless the token is a machine's."""
-        secret_hash = token_hash(token.secret_id)
-        if (listed := self.record.tokens.get(secret_hash)) or (owner := owner_of(token)) is None:
+        if (listed := self.listed(token.secret_id)) or (owner := owner_of(token)) is None:
             return listed
         # A branch has others' tokens only with derived secrets, and replication deletes those.
         if token.local or (self._is_branch and owner.datacenter != self._datacenter):
             return None
         place = owner.datacenter, self.record.roles.incarnation(owner.datacenter), owner.node
-        return ListedToken(secret_hash, "", *place, owner.kind, token.accessor_id)
+        return ListedToken(token_hash(token.secret_id), "", *place, owner.kind, token.accessor_id)
 
     def is_issued_here(self, token: ACLToken) -> bool:
         """Returns True in a branch for a token of its own machines, even if it is not yet a local one."""
@@ -76,7 +78,8 @@ class TokenLedger:
         elif token.enrolment_id:  # the machine's row may arrive later
             has_owner = not record.revocation(Revoked.MACHINE, token.enrolment_id)
         else:
-            has_owner = not any(machine.incarnation == token.incarnation for machine in named)
+            is_named = any(machine.incarnation == token.incarnation for machine in named)
+            has_owner = not (is_named or record.pruned.has_name(token.place))
         return (
             has_owner
             and record.roles.admits(token.datacenter, token.incarnation)

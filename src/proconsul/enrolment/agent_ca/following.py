@@ -88,6 +88,7 @@ class TrustFollower:
             record.is_active(machine)
             if machine
             else identity.datacenter not in record.roles.removed
+            and not record.revocation(Revoked.KEY, key_id)
         )
 
     async def _follow(self, record: Membership) -> None:

@@ -37,6 +37,7 @@ def new_listing(
     enrolment_id: str,
     invitation: str = "",
     earliest_s: int = 0,
+    retire_after_s: int = 0,
 ) -> ListedMachine:
     """Returns a signed row, which the primary's leader then commits. Raises `DomainError`."""
     state = ca_state(context)
@@ -54,6 +55,7 @@ def new_listing(
         invitation=invitation,
         enrolled_s=max(context.unix_ns() // 10**9, earliest_s),
         branch=context.membership.roles.is_branch(datacenter) or UNSET,
+        retire_after_s=retire_after_s or UNSET,
     )
     return sign_listing(signer, machine)
 
@@ -103,7 +105,7 @@ async def recognise(
             and upgrade.is_earlier(context, held, signer)
         ):
             machine = await upgrade.earlier_listing(context, held)
-        if machine is not None:
+        if machine is not None and not record.pruned.covers_machine(machine):
             await membership.commit(
                 Roles(confined=rows.roles.confined),
                 machine,

@@ -89,6 +89,8 @@ async def readmit(context: ServerContext, request: SignedRequest, _call: Call) -
     log.info("readmitted a server: node=%s datacenter=%s", name.node, name.datacenter)
     if record.roles.is_branch(name.datacenter):
         return Readmission(rows, chain)
+    # Without these, the machines that were pruned during its absence would seem to be planted.
+    rows |= Membership(tombstones=record.tombstones).encode()
     return Readmission(rows, chain, {key: row.enrolled_s for key, row in record.machines.items()})
 
 
@@ -147,8 +149,10 @@ class ReadmissionClient:
             raise DomainError("it is a branch")
         rows = Membership.decode(response.rows or {})
         issuers = record.roles.issuers(context.config.identity.primary_datacenter)
-        # Revocations grant nothing, and `well_formed` checks the signatures of generations.
-        accepted = Membership(revocations=rows.revocations, generations=rows.generations)
+        # Revocations and tombstones grant nothing, and `well_formed` checks the signatures of generations.
+        accepted = Membership(
+            revocations=rows.revocations, generations=rows.generations, tombstones=rows.tombstones
+        )
         accepted = accepted.merged(verify_signatures(record, rows, issuers))
         context.membership.learn_from(sender, accepted)
         if not response.certificate:

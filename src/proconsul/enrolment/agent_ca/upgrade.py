@@ -157,6 +157,8 @@ def proves_earlier_enrolment(
         return False
     if signer is None or signer not in record.valid_signers() or signer.datacenter not in issuers:
         return False
+    if record.pruned.has_name((datacenter, record.roles.incarnation(datacenter), node)):
+        return False
     namesakes = (
         machine
         for machine in record.machines.values()

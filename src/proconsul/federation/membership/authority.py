@@ -66,8 +66,8 @@ def authorized_updates(
 
     The servers of this datacenter and of primaries are trusted. That includes a former one, which may have
     acted during a split. Any other speaks for its own machines and signers, and needs a primary's signature
-    for the rest. Revocations and the hashes of new tokens grant nothing, and always count. So do grants of
-    service names and the mesh's roots, which every server could also change with its replication token.
+    for the rest. Revocations, tombstones and new tokens' hashes grant nothing, and always count. So do grants
+    of service names and the mesh's roots, which every server could also change with its replication token.
     A generation needs the signature of its own datacenter from every sender, which `well_formed` checks.
     None of this applies to a branch, whose rows pass `branch_border` instead.
     """

@@ -12,6 +12,7 @@ from proconsul.domain.federation.branch_rows import reported_by
 from proconsul.domain.federation.membership import Membership, Row
 from proconsul.domain.federation.membership_rows import Revocation, Revoked
 from proconsul.domain.federation.mesh_trust import BranchRoots
+from proconsul.domain.federation.tombstones import TombstoneBatch
 from proconsul.federation.membership.branch_authority import signed_updates
 from proconsul.server.membership import MembershipTracker
 from proconsul.util.throttle import LogDeduplicator, TokenBucket
@@ -84,7 +85,7 @@ class BranchBorder:
 
 
 def _rewrites_anchors(record: Membership, row: Row) -> bool:
-    """Returns True for changes that no quota bounds. The anchors list revoked keys by their time."""
+    """Returns True for changes that no small quota bounds. The anchors list revoked keys by their time."""
     if isinstance(row, Revocation):
         return row.kind is Revoked.KEY and row.id in record.revocations
-    return isinstance(row, BranchRoots)
+    return isinstance(row, BranchRoots | TombstoneBatch)

@@ -52,7 +52,7 @@ async def keep_out(
     context: ServerContext, network: ServerNetwork, federation: Federation | None
 ) -> None:
     """Excludes members from gossip, and closes idle connections to them. Runs on every server."""
-    applied = frozenset[str](), _Names(), _Names(), frozenset[str]()
+    applied = frozenset[str](), _Names(), _Names(), frozenset[str](), 0
     while True:
         record = context.membership.current
         admission = PeerAdmission(record, context.config.identity)
@@ -63,10 +63,11 @@ async def keep_out(
             log.info("datacenters that are removed from the federation: %s", sorted(removed))
         for name in record.roles.branches - applied[3] - {context.datacenter}:
             network.connections.disconnect(name)  # The responses in flight would not be checked.
-        if (removed, revoked, no_servers, record.roles.branches) != applied:
+        wanted = removed, revoked, no_servers, record.roles.branches, len(record.tombstones)
+        if wanted != applied:
             await _exclude(
                 network=network,
-                own=context.datacenter,
+                context=context,
                 roles=record.roles,
                 revoked=revoked,
                 no_servers=no_servers,
@@ -76,20 +77,29 @@ async def keep_out(
             network.connections.disconnect(name)
             if federation is not None and federation.transport is not None:
                 federation.transport.retire(name)
-        applied = removed, revoked, no_servers, record.roles.branches
+        applied = wanted
         await context.membership.next_change(record)
 
 
 async def _exclude(
-    network: ServerNetwork, own: str, roles: Roles, revoked: _Names, no_servers: _Names
+    network: ServerNetwork,
+    context: ServerContext,
+    roles: Roles,
+    revoked: _Names,
+    no_servers: _Names,
 ) -> None:
+    own = context.datacenter
     removed = roles.removed - {own}
+
+    def is_excluded(datacenter: str, node: str, listed: _Names) -> bool:
+        record = context.membership.current
+        return (datacenter, node) in listed or record.is_pruned_name(datacenter, node)
 
     def is_out_of_wan(name: str) -> bool:
         node, _, datacenter = name.rpartition(".")
         is_out = datacenter in removed or roles.separates(own, datacenter)
-        return is_out or (datacenter, node.lower()) in no_servers
+        return is_out or is_excluded(datacenter, node.lower(), no_servers)
 
-    await network.gossip.lan.exclude(lambda name: (own, name.lower()) in revoked)
+    await network.gossip.lan.exclude(lambda name: is_excluded(own, name.lower(), revoked))
     if network.gossip.wan is not None:
         await network.gossip.wan.exclude(is_out_of_wan)

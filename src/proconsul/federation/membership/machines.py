@@ -25,6 +25,8 @@ from proconsul.enrolment.agent_ca.listing import revocations_of
 from proconsul.federation.membership import withdrawal
 from proconsul.federation.membership.contacts import list_contacts
 from proconsul.federation.membership.exchange import MembershipExchange
+from proconsul.federation.membership.pruning import prune_forever
+from proconsul.federation.membership.retirement import retire_forever
 from proconsul.federation.primary.removal.connections import revocation_effect
 from proconsul.federation.primary.removal.exposures import machine_exposures
 from proconsul.federation.states.recorded import recorded_state
@@ -248,6 +250,11 @@ def machines(
 ) -> Subsystem:
     """Returns the subsystem."""
     handlers = _Machines(context, raft=raft, network=network, resolver=resolver, exchange=exchange)
+    routines = {"revoked-nodes": partial(withdrawal.deregister_forever, context)}
+    if context.config.agent_ca.enabled:
+        routines["record-pruning"] = partial(prune_forever, context)
+        routines["pruned-nodes"] = partial(withdrawal.deregister_pruned_forever, context)
+        routines["absent-machines"] = partial(retire_forever, context, network.gossip.lan)
     return Subsystem(
         [
             Endpoint(methods.MACHINES_LIST, Cost.ROWS, handlers.list_all),
@@ -260,5 +267,5 @@ def machines(
             Endpoint(methods.MACHINES_WITHDRAW, Cost.WRITE, handlers.withdraw),
         ],
         partial(withdrawal.deregister_revoked, context),
-        leader_routines={"revoked-nodes": partial(withdrawal.deregister_forever, context)},
+        leader_routines=routines,
     )

@@ -161,7 +161,9 @@ class RecoveryGate:
                 if (machine.datacenter, machine.node) == own
             ]
             self._is_revoked = bool(record.is_strict and rows) and all(
-                record.revocation(Revoked.MACHINE, machine.enrolment_id) for machine in rows
+                record.revocation(Revoked.MACHINE, machine.enrolment_id)
+                or record.revocation(Revoked.KEY, machine.key_id)
+                for machine in rows
             )
             await membership.next_change(record)
 

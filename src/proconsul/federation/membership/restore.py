@@ -76,7 +76,7 @@ def merging_commands(
     is_ours = (
         not roots
         or not roots.isdisjoint(their_ca.trust.roots if their_ca else ())
-        or not record.machines.keys().isdisjoint(their_record.machines)
+        or record.shares_machine_with(their_record)
         or fingerprint.is_same_federation(federation_fingerprint(restored))
     )
     if is_ours:

@@ -110,6 +110,20 @@ def _revoked_instances(context: ServerContext) -> Iterator[tuple[str, str]]:
                     yield node, row.id
 
 
+async def deregister_pruned_forever(context: ServerContext) -> None:
+    """A leader routine. It removes the pruned machines that a snapshot has brought back into the catalog."""
+    datacenter = context.datacenter
+    membership = context.membership
+    while True:
+        pruned = membership.refresh().pruned
+        for node in sorted(context.store.catalog.nodes_with_check(SERF_CHECK_ID)) if pruned else ():
+            if membership.current.is_pruned_name(datacenter, node.lower()):
+                request = DeregisterRequest(datacenter=datacenter, node=node)
+                await context.apply(MessageType.DEREGISTER, request)
+        while len(membership.current.tombstones) == len(pruned):
+            await membership.next_change(membership.current)
+
+
 async def deregister_forever(context: ServerContext) -> None:
     """A leader routine."""
     while True:

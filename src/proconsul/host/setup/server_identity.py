@@ -71,7 +71,7 @@ class ServerIdentity:
 
     def is_related(self, saved: SavedState) -> bool:
         """Returns False for a snapshot of another federation. A chain names earlier roots as issuers."""
-        if not self.record.machines.keys().isdisjoint(saved.record.machines):
+        if self.record.shares_machine_with(saved.record):
             return True
         theirs = saved.ca.trust.bundle + "".join(signer.chain for signer in saved.ca.signers)
         return not _issuers(self.issued.certificate + self.issued.bundle).isdisjoint(

@@ -18,6 +18,7 @@ from msgspec.structs import replace
 from proconsul.domain.base import encode
 from proconsul.domain.federation.branch_rows import reported_by
 from proconsul.domain.federation.membership import Membership
+from proconsul.domain.federation.membership_rows import Revoked
 from proconsul.domain.federation.recovery import GossipKeys
 from proconsul.domain.federation.roles import Roles
 from proconsul.domain.federation.server_names import server_name
@@ -72,7 +73,9 @@ class Survivor:
     def is_excluded_by(self, record: Membership) -> bool:
         """Returns True if a copy says that this server was revoked, or that its datacenter was removed."""
         rows = record.holders_of(self.key_id, self.route.datacenter)
-        return bool(rows) and not any(map(record.is_active, rows))
+        if not rows:
+            return record.pruned.has(Revoked.KEY, self.key_id, self.route.datacenter)
+        return not any(map(record.is_active, rows))
 
 
 def trusted_survivors(survivors: Sequence[Survivor], known: Membership) -> list[Survivor]:

@@ -36,6 +36,7 @@ class InvitationOptions(GoStruct, frozen=True, gc=False, forbid_unknown_fields=T
     full: bool = False
     outbound_only: bool = False
     often_offline: bool = False
+    retire_after: str | None = None
 
 
 async def create(api: HttpApi, req: ApiRequest) -> Response:
@@ -55,6 +56,9 @@ async def create(api: HttpApi, req: ApiRequest) -> Response:
             full=body.full,
             outbound_only=body.outbound_only,
             often_offline=body.often_offline,
+            retire_after_ns=None
+            if body.retire_after is None
+            else parse_duration_ns(body.retire_after),
             ttl_ns=None if body.ttl is None else parse_duration_ns(body.ttl),
             **api.write_options(req),
         )

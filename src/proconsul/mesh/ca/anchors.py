@@ -154,16 +154,24 @@ def anchors_of(sources: AnchorSources) -> MeshAnchors:
         cutoffs=Cutoffs(
             # A former primary can connect again until its roots are replaced, so it counts twice.
             datacenters=len(cut_off) + len(cut_off.intersection(sources.suspects.settled)),
-            services=dict(exclusions.revoked_services(record, revoked)),
-            branches={
-                name: roles.incarnation(name) * _INCARNATION_STEP
-                + len(exclusions.cut_machines(record, by_branch[name]))
-                for name in others
-            },
+            services=dict(
+                exclusions.revoked_services(record, revoked)
+                + exclusions.pruned_services(record, revoked)
+            ),
+            branches={name: _branch_cutoffs(record, name, by_branch[name]) for name in others},
             at_gateways=sources.has_gateways,
         ),
     )
     return _with_copy(found, sources.copied) if sources.copied else found
+
+
+def _branch_cutoffs(record: Membership, name: str, revoked: Sequence[ListedMachine]) -> int:
+    """Pruning leaves this count as it is, so that it neither ends connections nor spares any."""
+    incarnation = record.roles.incarnation(name)
+    present = (machine for machine in revoked if machine.incarnation == incarnation)
+    count = len(exclusions.cut_machines(record, present))
+    count += record.pruned.cut_machines[name, incarnation]
+    return incarnation * _INCARNATION_STEP + min(count, _INCARNATION_STEP - 1)
 
 
 def _with_copy(own: MeshAnchors, copied: MeshAnchors) -> MeshAnchors:

@@ -10,6 +10,7 @@ import asyncio
 import logging
 from collections.abc import Iterable
 
+from proconsul.domain.federation.exclusions import REVOKED_SERVER_S
 from proconsul.domain.federation.membership import Membership
 from proconsul.domain.federation.membership_rows import Revoked
 from proconsul.domain.mesh.ca.types import CARoot
@@ -22,8 +23,6 @@ from proconsul.util.errors import ProconsulError
 
 log = logging.getLogger("proconsul.connect.ca")
 
-RECENT_S = 7 * 86400
-"""A later rotation is routine, and spares proxies that are without their agent."""
 RENEWAL_S = 300.0
 RENEWAL_S_PER_MACHINE = 0.2
 """Agents ask for new leaves within 30 s, but the CA signs only 50 per second by default."""
@@ -59,7 +58,7 @@ def has_revoked_server(record: Membership, datacenter: str, now_s: int) -> bool:
         for machine in record.machines.values()
         if machine.is_server and not record.roles.separates(datacenter, machine.datacenter)
     )
-    return any(row and abs(now_s - row.at_s) < RECENT_S for row in revocations)
+    return any(row and abs(now_s - row.at_s) < REVOKED_SERVER_S for row in revocations)
 
 
 def all_sign_under(root_id: str, datacenters: Iterable[list[CARoot] | None]) -> bool:

@@ -35,9 +35,9 @@ async def before_write(context: ServerContext, token: ACLToken, original: ACLTok
     if row is None and (row := _derived_row(context, token, original)) is None:
         return
     if not ledger.is_valid(row):
+        owner = f"the machine {row.datacenter}/{row.node}" if row.node else "a former machine"
         raise RequestError(
-            f"This is a revoked token of the machine {row.datacenter}/{row.node}: choose another"
-            " SecretID and description"
+            f"This is a revoked token of {owner}: choose another SecretID and description"
         )
     if row.id not in ledger.record.tokens:
         await context.membership.commit(row)
@@ -50,6 +50,8 @@ def _derived_row(
     source = (original and ledger.row_of(original)) or ledger.row_of(token)
     if source is None:
         return None
+    if not source.node:  # It was pruned, and so its clone is refused.
+        return source
     if source.id not in ledger.record.tokens:
         for machine in ledger.record.members(source.datacenter, source.node):
             return token_row(machine, "", token.secret_id, token.accessor_id)

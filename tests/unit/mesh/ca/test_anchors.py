@@ -17,6 +17,7 @@ from proconsul.client.models import TrustAnchorBundle
 from proconsul.domain.errors import PermissionDeniedError
 from proconsul.domain.federation import exclusions
 from proconsul.domain.federation.branch_rows import reported_by
+from proconsul.domain.federation.exclusions import REVOKED_SERVER_S
 from proconsul.domain.federation.membership import Membership, Row
 from proconsul.domain.federation.membership_rows import ListedMachine, Revocation, Revoked
 from proconsul.domain.federation.mesh_trust import BranchRoots
@@ -37,7 +38,7 @@ from proconsul.domain.mesh.ca.spiffe import SpiffeServiceId
 from proconsul.domain.mesh.ca.types import CARoot, IndexedCARoots, IssuedCert, Requester
 from proconsul.mesh.builtin_proxy.inbound import InboundListener
 from proconsul.mesh.ca.anchors import AnchorSources, anchors_of
-from proconsul.mesh.ca.early_pruning import RECENT_S, all_sign_under, has_revoked_server
+from proconsul.mesh.ca.early_pruning import all_sign_under, has_revoked_server
 from proconsul.mesh.ca.provider import read_root
 from proconsul.mesh.ca.requesters import requester_of
 from proconsul.mesh.ca.suspects import with_expulsions, with_signers
@@ -158,8 +159,8 @@ def test_a_revoked_machine_is_refused_but_not_one_that_was_replaced() -> None:
 def test_only_a_recently_revoked_server_under_the_same_roots_shortens_their_life() -> None:
     server = (replace(MACHINE, roles=("server",)), *REVOKED[1:])
     of_branch = Membership.of(*server, Roles().with_branch("dc2"))
-    assert has_revoked_server(Membership.of(*server), "dc1", RECENT_S - 1)
-    assert not has_revoked_server(Membership.of(*server), "dc1", RECENT_S)
+    assert has_revoked_server(Membership.of(*server), "dc1", REVOKED_SERVER_S - 1)
+    assert not has_revoked_server(Membership.of(*server), "dc1", REVOKED_SERVER_S)
     assert not has_revoked_server(Membership.of(*REVOKED), "dc1", 0)
     assert has_revoked_server(of_branch, "dc2", 0)
     assert not has_revoked_server(of_branch, "dc1", 0)

@@ -115,7 +115,7 @@ class Inspector:
         record = context.membership.refresh()
         identity = context.config.identity
         keys = wan.keyring.fingerprints if wan and wan.keyring else ()
-        revoked = sorted({*record.revocations, *record.roles.removed})
+        revoked = sorted({*record.revocations, *record.tombstones, *record.roles.removed})
         return Beliefs(
             datacenter=identity.datacenter,
             node=identity.node_name,

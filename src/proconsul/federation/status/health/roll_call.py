@@ -62,7 +62,7 @@ async def roll_call(context: ServerContext, lan: GossipPool) -> list[Finding]:
     for node, machine in listed.items():
         if check := checks.get(node):
             rows = list(_evaluate(machine, check, leader, now_s))
-        elif node in capable or node not in alive:
+        elif node in capable or not (node in alive or machine.retire_after_s):
             rows = [_silent(machine, node in alive, lan.local().address[0])]
         else:
             rows = []

@@ -34,7 +34,8 @@ OPERATIONS = (
         description=(
             "Creates an invitation. Only `Datacenter` is required; "
             "[Invitations](../how-to/invitations.md) has the defaults. It returns the invitation, "
-            "its secret `Line`, and `Warnings` for the operator."
+            "its secret `Line`, and `Warnings` for the operator. `RetireAfter` is a duration for "
+            "[autoscaling groups](../how-to/machines.md#autoscaling-groups)."
         ),
         needs=["operator:write", "acl:write"],
         body=invitations.InvitationOptions,

@@ -22,7 +22,7 @@ import { invite, revoke } from "./machine-dialogs.js";
 const EVERY_MS = 10_000;
 /** Above this width of the window, the last contact fits on one line. */
 const WIDE_PX = 1100;
-const STATES = ["active", "revoked", "replaced", "removed"];
+const STATES = ["active", "revoked", "replaced", "retired", "removed"];
 /** @type {Record<string, Tone>} */
 const TONES = { connected: "good", unreachable: "bad", "datacenter-unreachable": "warn", "datacenter-offline": "offline" };
 const FAULTS = ["datacenter-unreachable", "unreachable"];

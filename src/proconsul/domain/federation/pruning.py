@@ -1,0 +1,202 @@
+"""Decides which machines a datacenter prunes from the record, and builds their tombstones (ADR 68).
+
+The rules take values and change nothing. `federation.membership.pruning` decides when they are applied.
+"""
+
+from __future__ import annotations
+
+from collections import defaultdict
+from collections.abc import Iterable, Iterator, Sequence
+from typing import TypeAlias
+
+from msgspec.structs import replace
+
+from proconsul.domain.enrolment.machines import REPLICATION
+from proconsul.domain.federation import exclusions
+from proconsul.domain.federation.generations import attested, latest_lineage
+from proconsul.domain.federation.membership import Membership
+from proconsul.domain.federation.membership_rows import (
+    PRUNED,
+    ListedMachine,
+    ListedToken,
+    Revocation,
+    Revoked,
+)
+from proconsul.domain.federation.token_ledger import TokenLedger
+from proconsul.domain.federation.tombstones import (
+    NAME,
+    TombstoneBatch,
+    TombstoneGroup,
+    fingerprint,
+    name_subject,
+)
+from proconsul.domain.federation.trust_policy import TrustPolicy
+from proconsul.util.steps import batched
+
+BATCH_FINGERPRINTS_MAX = 256
+BATCH_BYTES_MAX = 128 << 10
+
+_Entry: TypeAlias = tuple[bytes, TombstoneGroup]
+"""A fingerprint, and the empty group to which it belongs."""
+_PLAIN = TombstoneGroup()
+
+
+def prunable(record: Membership, policy: TrustPolicy) -> list[ListedMachine]:
+    """Returns the machines that can never be active again, and that this datacenter has to prune."""
+    here = policy.datacenter
+    roles = record.roles
+    if not record.is_strict or here in roles.removed:
+        return []
+    # One key may have two names, and one enrolment several keys. Another branch may have copied either.
+    living = {
+        subject
+        for row in record.members()
+        if not roles.is_other_branch(row.datacenter, here=here)
+        for subject in (row.key_id, row.enrolment_id)
+    }
+    return [
+        row
+        for row in record.machines.values()
+        if living.isdisjoint((row.key_id, row.enrolment_id)) and _is_due(record, policy, row)
+    ]
+
+
+def _is_due(record: Membership, policy: TrustPolicy, machine: ListedMachine) -> bool:
+    here = policy.datacenter
+    if record.roles.is_branch(here) and machine.datacenter != here:
+        return record.was_pruned_elsewhere(machine)
+    if _was_removed(record, machine):
+        return here == policy.primary_datacenter
+    if machine.place[:2] != (here, record.roles.incarnation(here)):
+        return False
+    if machine.id in record.generations:
+        latest = latest_lineage(record, here)
+        is_attested = any(row.lineage == latest for row in attested(record, here))
+        if record.generations[machine.id].lineage == latest and not is_attested:
+            return False  # The next recovery has to succeed this generation.
+    # A stolen server's row stays until its datacenter has replaced the signers that it held.
+    is_stolen = machine.is_server and record.revocation(Revoked.KEY, machine.key_id)
+    return not is_stolen or bool(record.revocation(Revoked.SIGNER, machine.key_id))
+
+
+def _was_removed(record: Membership, row: ListedMachine | ListedToken) -> bool:
+    return record.roles.removals.get(row.datacenter, 0) > 2 * row.incarnation
+
+
+def tombstones_for(
+    record: Membership, policy: TrustPolicy, machines: Sequence[ListedMachine], now_s: int
+) -> list[TombstoneBatch]:
+    """Returns the rows that prune some of the `prunable` machines, and tokens that have outlived theirs."""
+    here = policy.datacenter
+    identities = _Identities(record, here, machines)
+    entries = defaultdict[tuple[str, int, bool], list[_Entry]](list)
+    for machine in machines:
+        is_scoped = bool(_scope(record, machine, here))
+        entries[machine.datacenter, machine.incarnation, is_scoped] += identities.of(machine)
+    for token in identities.ownerless_tokens:
+        if (_was_removed(record, token) and here == policy.primary_datacenter) or (
+            token.datacenter == here and record.pruned.has_enrolment(token)
+        ):
+            entry = fingerprint(Revoked.TOKEN, token.id), _PLAIN
+            entries[here, record.roles.incarnation(here), False].append(entry)
+    return [
+        batch
+        for (name, incarnation, is_scoped), found in entries.items()
+        for chunk in batched(list(dict.fromkeys(found)), BATCH_FINGERPRINTS_MAX)
+        for batch in _pack(TombstoneBatch(name, incarnation, (), now_s, is_scoped), chunk)
+    ]
+
+
+def _pack(empty: TombstoneBatch, entries: Sequence[_Entry]) -> list[TombstoneBatch]:
+    """Returns one batch, or several if the names of services make it too large."""
+    packed = defaultdict[TombstoneGroup, bytes](bytes)
+    for value, group in entries:
+        packed[group] += value
+    groups = (replace(group, fingerprints=values) for group, values in packed.items())
+    batch = replace(empty, groups=tuple(groups))
+    if batch.size <= BATCH_BYTES_MAX:
+        return [batch]
+    if len(entries) == 1:  # Only an intruder can have caused that many rows.
+        return _pack(empty, [(entries[0][0], _PLAIN)])
+    half = len(entries) // 2
+    return _pack(empty, entries[:half]) + _pack(empty, entries[half:])
+
+
+class _Identities:
+    """Finds everything that is pruned with a machine. It reads the record once for all `machines`."""
+
+    def __init__(self, record: Membership, here: str, machines: Iterable[ListedMachine]) -> None:
+        self._record = record
+        self._here = here
+        cut = exclusions.cut_machines(record, exclusions.revoked_machines(record))
+        self._cut = {(row.datacenter, row.enrolment_id) for row in cut}
+        self._services = exclusions.services_by_enrolment(record)
+        self._spent = _spent_invitations(record)
+        remaining = record.machines.keys() - {row.id for row in machines}
+        self._shown_invitations = {record.machines[key].invitation for key in remaining}
+        self._tokens = defaultdict[str, list[ListedToken]](list)
+        self.ownerless_tokens: list[ListedToken] = []
+        ledger = TokenLedger(record, here)
+        for token in record.tokens.values():
+            if not (owners := ledger.owners_of(token)):
+                self.ownerless_tokens.append(token)
+            elif remaining.isdisjoint(row.id for row in owners):
+                self._tokens[owners[0].id].append(token)
+
+    def of(self, machine: ListedMachine) -> Iterator[_Entry]:
+        """The key comes last, so a leader that fails between two batches leaves the row to its successor."""
+        record = self._record
+        enrolment_id = machine.enrolment_id
+        scope = _scope(record, machine, self._here)
+        used = {machine.invitation, *self._spent.get(enrolment_id, ())} - {""}
+        closed = {key for key in used if record.revocation(Revoked.INVITATION, key)}
+        is_cut = (machine.datacenter, enrolment_id) in self._cut
+        group = TombstoneGroup(
+            invitations=() if _was_removed(record, machine) else tuple(sorted(used - closed)),
+            is_cut=is_cut,
+            services=tuple(sorted(self._services.get(enrolment_id, ()))) if is_cut else (),
+        )
+        yield fingerprint(Revoked.MACHINE, enrolment_id), group
+        for token in () if scope else self._tokens[machine.id]:
+            yield fingerprint(Revoked.TOKEN, token.id), _PLAIN
+        for invitation in sorted(closed - self._shown_invitations):
+            yield fingerprint(Revoked.INVITATION, invitation), _PLAIN
+        if not record.pruned.has_name(machine.place):
+            yield fingerprint(NAME, name_subject(machine.place)), _PLAIN
+        yield fingerprint(Revoked.KEY, machine.key_id), _PLAIN
+
+
+def server_revocations(before: Membership, after: Membership, here: str) -> Membership:
+    """Returns the permanent revocations of the servers in `before` that `after` has pruned.
+
+    Clients and other branches get these instead of tombstones. Each server derives them itself, so that the
+    sender of a tombstone cannot leave them out. Former servers count, since a copy may have their old rows.
+    """
+    with_new_roles = _spent_invitations(before)
+    served = {row.enrolment_id for row in before.tokens.values() if row.kind == REPLICATION}
+    return Membership.of(
+        *(
+            Revocation(Revoked.MACHINE, row.enrolment_id, 0, PRUNED).scoped(
+                _scope(after, row, here)
+            )
+            for row in before.machines.values()
+            if (row.is_server or row.enrolment_id in with_new_roles or row.enrolment_id in served)
+            and (row.id not in after.machines or after.pruned.has_enrolment(row))
+        )
+    )
+
+
+def _scope(record: Membership, machine: ListedMachine, here: str) -> str:
+    """Returns the scope in which `here` stores what concerns a machine."""
+    is_own = machine.place[:2] == (here, record.roles.incarnation(here))
+    return "" if is_own else record.scope_of(machine)
+
+
+def _spent_invitations(record: Membership) -> dict[str, list[str]]:
+    """Returns the invitations with which each enrolment has changed its roles, including their scopes."""
+    spent: dict[str, list[str]] = {}
+    for row in record.revocations.values():
+        invitation, _, enrolment_id = row.subject.partition("/")
+        if row.kind is Revoked.INVITATION and enrolment_id:
+            spent.setdefault(enrolment_id, []).append(invitation)
+    return spent

@@ -1,0 +1,186 @@
+"""When machines are pruned or retired, and what a forged tombstone can do (ADR 68)."""
+
+from __future__ import annotations
+
+from typing import Any
+from unittest import mock
+
+import pytest
+from msgspec.structs import replace
+
+from proconsul.cluster.client_view import client_view
+from proconsul.compat.capabilities import Capability
+from proconsul.compat.releases import Release
+from proconsul.compat.servers import ServerRelease, ServerSet
+from proconsul.domain.enrolment.grants import Grant
+from proconsul.domain.federation import branch_rows
+from proconsul.domain.federation.branch_views import view_for
+from proconsul.domain.federation.exclusions import marker_of, service_revocations
+from proconsul.domain.federation.membership import KEY_PREFIXES, Membership, Row
+from proconsul.domain.federation.membership_rows import (
+    UNLISTED_KEYS,
+    Generation,
+    ListedMachine,
+    Revocation,
+    Revoked,
+)
+from proconsul.domain.federation.pruning import prunable, tombstones_for
+from proconsul.domain.federation.roles import Roles
+from proconsul.domain.federation.token_ledger import token_row
+from proconsul.domain.federation.tombstones import TombstoneBatch, TombstoneGroup, fingerprint
+from proconsul.domain.federation.trust_policy import TrustPolicy
+from proconsul.domain.mesh.ca.anchors import MeshAnchors
+from proconsul.domain.mesh.ca.types import IndexedCARoots
+from proconsul.domain.operator.lineage import Lineage
+from proconsul.federation.membership.pruning import (
+    PRUNING_ROUND,
+    ROUND_S_MIN,
+    PruningRound,
+    advance,
+)
+from proconsul.federation.membership.retirement import POLL_S, Absences
+from proconsul.mesh.ca.anchors import AnchorSources, anchors_of
+from proconsul.util.refusal import Refusal
+from tests.support.listed_machines import leader_with
+
+CLIENT = ListedMachine("dc1", "c1", "k1", "e1", ("client",))
+SERVER = ListedMachine("dc1", "s2", "k2", "e2", ("server",))
+TILL = ListedMachine("shop", "till", "k3", "e3", ("client",))
+BASE = UNLISTED_KEYS, Roles(confined={"shop": 0})
+HUB = TrustPolicy(datacenter="dc1", primary_datacenter="dc1", domain="consul", has_managed_ca=True)
+SHOP = TrustPolicy(
+    datacenter="shop", primary_datacenter="dc1", domain="consul", has_managed_ca=True
+)
+
+
+def _revoked(machine: ListedMachine) -> list[Row]:
+    key = Revocation(Revoked.KEY, machine.key_id, 1)
+    return [machine, key, Revocation(Revoked.MACHINE, machine.enrolment_id, 1)]
+
+
+def _batch(datacenter: str, *subjects: str) -> TombstoneBatch:
+    values = b"".join(fingerprint(kind, subject) for kind in Revoked for subject in subjects)
+    return TombstoneBatch(datacenter, 0, (TombstoneGroup(values, services=("web",)),))
+
+
+def _anchors(record: Membership) -> MeshAnchors:
+    return anchors_of(AnchorSources("dc1", record, IndexedCARoots()))
+
+
+def _stored(leader: Any) -> Membership:
+    return Membership.decode(leader.store.metadata.with_prefix(KEY_PREFIXES))
+
+
+def _reported(record: Membership, *rows: Row) -> Membership:
+    accepted = branch_rows.reported_by(record, "shop", Membership.of(*rows), is_primary=True)
+    return record.merged(Membership.of(*accepted))
+
+
+@pytest.mark.parametrize("leaves_s", [ROUND_S_MIN, 10 * ROUND_S_MIN])
+async def test_a_marker_lasts_as_long_as_leaves_whatever_the_clock_says(leaves_s: int) -> None:
+    leader = await leader_with(*BASE, *_revoked(CLIENT), SERVER)
+    await leader.put_record(PRUNING_ROUND, PruningRound(leaves_s=leaves_s))
+    await advance(leader, 0)
+    await advance(leader, leaves_s - 1)
+    assert _anchors(_stored(leader)).federation.excluded_markers == (marker_of(CLIENT),)
+
+    late = replace(TILL, datacenter="dc1")
+    await leader.membership.commit(*_revoked(late))
+    await advance(leader, 1)
+    assert _anchors(_stored(leader)).federation.excluded_markers == (marker_of(late),)
+    assert not [key for key in leader.store.metadata.with_prefix(KEY_PREFIXES) if "/k1" in key]
+
+
+async def test_nothing_is_pruned_while_an_older_server_is_known() -> None:
+    leader = await leader_with(*BASE, *_revoked(CLIENT))
+    await advance(leader, 0)
+    leader.replicas.refusal_anywhere.return_value = Refusal("upgrade t1")
+    await advance(leader, ROUND_S_MIN)
+    assert _stored(leader).machines
+
+
+async def test_the_log_keeps_the_revocations_until_all_its_servers_know_tombstones() -> None:
+    leader = await leader_with(*BASE, *_revoked(CLIENT))
+    before = _stored(leader)
+    leader.membership.learn_from("dc2", Membership.of(_batch("dc1", "k1", "e1")))
+    older = ServerSet("dc1", [ServerRelease("s1", Release("old", ~Capability.PRUNING))])
+    with mock.patch.object(leader, "raft_servers", return_value=older):
+        await leader.membership.commit()
+    assert _stored(leader) == before
+    await leader.membership.commit()
+    assert _stored(leader).tombstones
+
+
+@pytest.mark.parametrize(
+    "rows",
+    [
+        pytest.param(_revoked(replace(CLIENT, datacenter="dc2")), id="of another datacenter"),
+        pytest.param(_revoked(SERVER), id="its signers are not replaced yet"),
+        pytest.param(
+            [*_revoked(CLIENT)[:2], replace(CLIENT, key_id="k9")], id="it has another key"
+        ),
+        pytest.param(
+            [*_revoked(SERVER)[::2], Generation("dc1", "s2", "k2", Lineage("", 7))],
+            id="it alone attests the generation",
+        ),
+    ],
+)
+def test_a_row_that_is_still_needed_stays(rows: list[Row]) -> None:
+    assert not prunable(Membership.of(*BASE, *rows), HUB)
+
+
+@pytest.mark.parametrize("subject", ["k2", "e2"])
+async def test_no_tombstone_hides_a_servers_end_from_clients_and_branches(subject: str) -> None:
+    leader = await leader_with(*BASE, SERVER)
+    before = leader.membership.current
+    leader.membership.learn_from("dc2", Membership.of(_batch("dc2", subject)))
+    for view in (
+        client_view(leader.membership.current, "dc1"),
+        view_for(leader.membership.current, "shop"),
+    ):
+        assert not view.tombstones
+        assert not before.merged(view).is_active(SERVER)
+
+
+def test_no_tombstone_admits_unlisted_keys_or_a_revoked_signer() -> None:
+    record = Membership.of(*BASE, Revocation(Revoked.SIGNER, "k9", 1))
+    forged = Membership.of(_batch("dc1", "unlisted", "k9"))
+    assert record.merged(forged).revocations == record.revocations
+
+
+@pytest.mark.parametrize("claimed", ["shop", "dc1"])
+def test_a_branch_prunes_only_its_own_rows(claimed: str) -> None:
+    token = token_row(SERVER, "agent", "secret", "")
+    record = Membership.of(*BASE, *_revoked(CLIENT), SERVER, token, Grant("e2", "web", 1))
+    after = _reported(record, _batch(claimed, "k1", "e1", "k2", "e2", "k3", token.id))
+    assert replace(after, tombstones={}) == record
+    assert after.members() == [SERVER]
+    assert _anchors(after) == _anchors(record)
+    assert after.is_active(TILL) == (claimed != "shop")
+    successor = replace(TILL, incarnation=1)
+    assert after.merged(Membership.of(Roles(removals={"shop": 2}), successor)).members("shop")
+
+
+def test_pruning_frees_a_branchs_quota_and_keeps_its_cutoffs(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    monkeypatch.setattr(branch_rows, "MACHINES_MAX", branch_rows.SERVERS_MAX + 1)
+    full = Membership.of(*BASE, *_revoked(TILL), *service_revocations("e3", ["web"], 1))
+    new = replace(TILL, key_id="k4", enrolment_id="e4")
+    assert not _reported(full, new).members()
+
+    batches = tombstones_for(full, SHOP, prunable(full, SHOP), 0)
+    pruned = _reported(full, *batches)
+    assert list(_reported(pruned, TILL, new).machines.values()) == [new]
+    assert _anchors(pruned).cutoffs == _anchors(full).cutoffs
+
+    monkeypatch.setattr(branch_rows, "TOMBSTONE_BYTES_MAX", batches[0].size)
+    assert _reported(pruned, _batch("shop", "k4")) == pruned
+
+
+def test_only_a_client_that_was_invited_for_it_retires_after_an_unbroken_absence() -> None:
+    ephemeral = replace(CLIENT, retire_after_s=2 * POLL_S)
+    members = ephemeral, TILL, replace(SERVER, retire_after_s=POLL_S)
+    absences = Absences()
+    polls = [absences.poll(members, alive) for alive in ([], [], ["c1"], [], [], [])]
+    assert polls == [[], [], [], [], [], [ephemeral]]
