@@ -71,6 +71,7 @@ class Tap:
         """How many are open."""
         self.delay_s = 0.0
         """The delay in each direction."""
+        self._forgotten: set[asyncio.StreamWriter] = set()
         self._target = target
         self._writers: list[asyncio.StreamWriter] = []
 
@@ -94,12 +95,14 @@ class Tap:
             while data := await reader.read(1 << 20):
                 self.seen += data
                 await asyncio.sleep(self.delay_s)
-                if not writer.is_closing():
+                if not writer.is_closing() and writer not in self._forgotten:
                     writer.write(data)
-        writer.close()
+        if writer not in self._forgotten:
+            writer.close()
 
     def forget(self) -> None:
         """Makes the kernel drop all packets of the open connections, as a NAT does that has lost them."""
+        self._forgotten.update(self._writers)
         drop_all = create_string_buffer(struct.pack("HBBI", 6, 0, 0, 0))  # BPF: return 0
         program = struct.pack("HP", 1, addressof(drop_all))
         for writer in self._writers:
@@ -131,6 +134,12 @@ class Gateway:
     @property
     def id(self) -> str:
         return tunnel_id(self.datacenter, self.name, "mesh-gateway")
+
+    async def has_settled(self, datacenter: str) -> None:
+        """Waits until Envoy has the routes to a new datacenter, and has closed all that the change ends."""
+        await self.envoy.shows("/stats?filter=^tcp.mesh_gateway", f".{datacenter}.internal.")
+        while await self.count("manager.*(warming|draining)"):  # noqa: ASYNC110 - no event
+            await asyncio.sleep(0.1)
 
     async def count(self, pattern: str) -> int:
         """Returns the sum of the statistics whose names contain the pattern."""
@@ -268,7 +277,14 @@ class Sites:
         return client
 
     async def greet(
-        self, hub: Gateway, entrance: str, leaf: IssuedCert | None, node: str, cluster: str
+        self,
+        hub: Gateway,
+        entrance: str,
+        leaf: IssuedCert | None,
+        node: str,
+        cluster: str,
+        *,
+        prefix: bytes = b"",
     ) -> bool:
         """Opens a tunnel as a hostile spoke would. Returns True if the relay accepts it."""
         context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
@@ -285,9 +301,9 @@ class Sites:
 
         def send() -> bool:
             with suppress(OSError):
-                connection = context.wrap_socket(
-                    socket.create_connection(hub.address, 30), server_hostname=entrance
-                )
+                plain = socket.create_connection(hub.address, 30)
+                plain.sendall(prefix)
+                connection = context.wrap_socket(plain, server_hostname=entrance)
                 self._stack.callback(connection.close)
                 connection.sendall(request.encode())
                 return connection.recv(4096).startswith(b"HTTP/1.1 200")

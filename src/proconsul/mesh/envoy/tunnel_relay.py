@@ -118,7 +118,7 @@ def _stand_in(datacenter: str, tunnel_id: str, host: str) -> Part:
         tunneling_config={"hostname": "gateway:443"},
     )
     calls = FilterChain(name="calls", filters=[listeners.network_filter("tcp_proxy", proxy)])
-    chains = map(encode, (_handshake_chain(datacenter, tunnel_id), calls))
+    chains = map(encode, (handshake_chain(datacenter, tunnel_id), calls))
     listener = listeners.inspecting_listener(Bind(cluster.name, host, STAND_IN_PORT), chains)
     listener.stat_prefix = tunnels.STATISTICS
     # Only the worker that has accepted a tunnel can use it. Each worker has its own socket, and Linux gives
@@ -139,8 +139,8 @@ def _stand_in(datacenter: str, tunnel_id: str, host: str) -> Part:
     yield XdsResource.of(listener.name, listener)
 
 
-def _handshake_chain(datacenter: str, tunnel_id: str) -> FilterChain:
-    """Envoy looks a tunnel up by either of the two names that the spoke claims, so both are checked."""
+def handshake_chain(datacenter: str, tunnel_id: str) -> FilterChain:
+    """Returns the chain that accepts tunnels. Envoy finds one by either of two names, so both are checked."""
     handshake = ReverseTunnel(
         ping_interval=duration(SPARE_PING_INTERVAL_S),
         validation={"node_id_format": tunnel_id, "cluster_id_format": datacenter},
