@@ -1,4 +1,4 @@
-"""Every event, under calls of every protocol on every path, on a near and on a far link.
+"""Every event, under calls of every protocol on every path, on a near link, a far one and a tunnel.
 
 `make calls` runs this. It sets `PROCONSUL_CALLS_ON=current-consul` to measure Consul, which made no promise,
 so that only an error of the test itself fails. `PROCONSUL_CALLS_EVERYWHERE` runs each event in all layouts.
@@ -25,7 +25,7 @@ CASES = [
     for event in EVENTS.values()
     if layout in layouts_of(event.name, needs_relay=event.needs_relay)
     or ("PROCONSUL_CALLS_EVERYWHERE" in os.environ and not event.needs_relay)
-    if SOFTWARE is Software.PROCONSUL or not event.ours_only
+    if SOFTWARE is Software.PROCONSUL or not (event.ours_only or layout.has_tunnels)
 ]
 
 

@@ -9,7 +9,7 @@ import pytest
 
 from proconsul.testing.worlds import Software, Worlds
 from tests.e2e.calls.events import EVENTS
-from tests.e2e.calls.plan import LONG_LIVED, NEAR, PATHS, REQUESTS, Layout
+from tests.e2e.calls.plan import LONG_LIVED, NEAR, PATHS, REQUESTS, TUNNELLED, Layout
 from tests.e2e.calls.trial import Event, Trial, Trials, explain
 
 pytestmark = [pytest.mark.netns, pytest.mark.peer, pytest.mark.timeout(900)]
@@ -61,3 +61,12 @@ def test_every_counter_rises_when_calls_are_sabotaged(trials: Trials) -> None:
     assert seen >= {("repeated", "local", "HTTP/1"), ("misdirected", "local", "HTTP/1")}
     assert seen >= {("lost", path, protocol) for path in PATHS for protocol in REQUESTS}
     assert seen >= {("cut", path, protocol) for path in PATHS for protocol in LONG_LIVED}
+
+
+@pytest.mark.extended
+@pytest.mark.parametrize(
+    "event", [*SAMPLE, "rotate_ca", "called_gateway_stopped", "calling_gateway_killed"]
+)
+def test_the_promises_hold_over_a_tunnel(trials: Trials, event: str) -> None:
+    result = trials.run(TUNNELLED, EVENTS[event])
+    assert result["kept"], explain(result)

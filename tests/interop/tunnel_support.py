@@ -69,8 +69,6 @@ class Tap:
         self.seen = bytearray()
         self.tunnels = 0
         """How many are open."""
-        self.delay_s = 0.0
-        """The delay in each direction."""
         self._forgotten: set[asyncio.StreamWriter] = set()
         self._target = target
         self._writers: list[asyncio.StreamWriter] = []
@@ -94,7 +92,6 @@ class Tap:
         with suppress(OSError):
             while data := await reader.read(1 << 20):
                 self.seen += data
-                await asyncio.sleep(self.delay_s)
                 if not writer.is_closing() and writer not in self._forgotten:
                     writer.write(data)
         if writer not in self._forgotten:
@@ -163,6 +160,8 @@ class Sites:
         self.edit_listener: Callable[[Listener], None] = lambda _: None
         self.edit_cluster: Callable[[Cluster], None] = lambda _: None
         """These two take a remedy out of the generated resources."""
+        self.greeted: list[ssl.SSLSocket] = []
+        """The connections of `greet`."""
         self._folder = folder
         self._stack = stack
         self._source = source
@@ -305,6 +304,7 @@ class Sites:
                 plain.sendall(prefix)
                 connection = context.wrap_socket(plain, server_hostname=entrance)
                 self._stack.callback(connection.close)
+                self.greeted.append(connection)
                 connection.sendall(request.encode())
                 return connection.recv(4096).startswith(b"HTTP/1.1 200")
             return False

@@ -144,12 +144,14 @@ class Agent:
     async def _resolve(self, _token: str) -> Any:
         return self.authorizer()
 
-    def serve(self, proxy: c.NodeService, token: str = "") -> list[ResourceSet]:
+    def serve(
+        self, proxy: c.NodeService, token: str = "", *, has_tunnels: bool = False
+    ) -> list[ResourceSet]:
         """Registers a proxy. Returns a list that gets each of its configurations."""
         seen: list[ResourceSet] = []
 
         async def watch() -> None:
-            async for resources in self.source.watch(proxy.id, "Envoy's"):
+            async for resources in self.source.watch(proxy.id, "Envoy's", has_tunnels=has_tunnels):
                 seen.append(resources)  # noqa: PERF401 - one by one
 
         self.state.add_service(proxy, token)

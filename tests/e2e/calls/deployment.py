@@ -8,6 +8,8 @@
     dc3    g1       a spoke's gateway and caller, if the layout has a relay
     peer   g1       another cluster's gateway and caller
 
+With tunnels, dc1 is outbound-only, and dc2 is the primary. Only the peer can still dial dc1.
+
 Each datacenter has one server. Agents use TLS, ACLs deny by default, each proxy has only the permissions of
 its service, and the checks of proxies have their default timing.
 """
@@ -24,7 +26,7 @@ from functools import partial
 from pathlib import Path
 
 from proconsul.client import calls
-from proconsul.dev import proof
+from proconsul.dev import netns, proof
 from proconsul.dev.detour_proof import wait_for_route
 from proconsul.dev.envoy_admin import EnvoyAdmin
 from proconsul.dev.mesh import Json, Mesh, upstream
@@ -137,6 +139,8 @@ class Deployment:
         self._start_peering()
         if self.layout.relay:
             self.make_spoke()
+        if self.layout.has_tunnels:
+            self._make_outbound_only()
         for path in self.layout.paths:
             self._start_caller(path)
         self.settle()
@@ -152,6 +156,14 @@ class Deployment:
             "the relay is named",
         )
         wait_for_route(self.world, "dc3", "dc1", "dc2")
+
+    def _make_outbound_only(self) -> None:
+        self.api.execute(calls.federation.set_relays(body={"AddOutboundOnly": ["dc1"]}))
+        for source in ("dc2", "dc3"):
+            netns.run(
+                [*self.network.cut_link_command(source, "dc1", on=True), "-p", "tcp", "--syn"]
+            )
+        wait_for_route(self.world, "dc2", "dc1", "dc1")
 
     def start_instance(self, host: Host) -> Instance:
         name = f"v{next(self._serials)}"
@@ -320,6 +332,8 @@ def deployed(worlds: Worlds, software: Software, layout: Layout) -> Iterator[Dep
         datacenter("dc1", gateways=2, clients=3),
         datacenter("dc2", gateways=2, clients=1),
     ]
+    if layout.has_tunnels:
+        datacenters.reverse()
     if layout.relay:
         datacenters.append(datacenter("dc3"))
     federation = replace(cluster_spec(software), datacenters=tuple(datacenters))

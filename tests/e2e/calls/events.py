@@ -19,7 +19,7 @@ from tests.e2e.calls.clients import URL_PREFIX
 from tests.e2e.calls.config_changes import CHANGES, HTTP, MODES, PREPARATIONS, Change
 from tests.e2e.calls.deployment import Deployment, Proxy, wait
 from tests.e2e.calls.entries import CALLERS, PEER, Fields, sources
-from tests.e2e.calls.plan import ALL_SERVICES, REQUESTS, SERVICES, TWINS
+from tests.e2e.calls.plan import ALL_SERVICES, REQUESTS, SERVICES, THROUGH_TUNNELS, TWINS
 from tests.e2e.calls.trial import WATCH_S, Event, Trial
 from tests.e2e.calls.verdict import RECOVERY_S, Stop
 
@@ -229,10 +229,11 @@ def _rotate_ca(trial: Trial) -> None:
     proxies = [proxy for path, proxy in deployment.callers.items() if path != "peered"]
     proxies += [proxy for instance in deployment.instances for proxy in instance.sidecars]
     before = [(proxy, serials(proxy)) for proxy in proxies]
-    config = deployment.api.get("/v1/connect/ca/configuration")
+    primary = deployment.world.spec.primary.name
+    config = deployment.api.get("/v1/connect/ca/configuration", dc=primary)
     config["Config"] |= {"PrivateKey": certs.create_ca().key.decode(), "RootCert": ""}
     with trial.calls():
-        deployment.api.put("/v1/connect/ca/configuration", config)
+        deployment.api.put("/v1/connect/ca/configuration", config, dc=primary)
         trial.expect(are_renewed, "proxies get new certificates", 120)
         trial.linger()
 
@@ -248,8 +249,13 @@ def _turn_critical(trial: Trial) -> None:
 
 
 def _wan_outage(trial: Trial) -> None:
-    """No call can cross until the repair, so the time counts from then. No connection may end."""
+    """No call can cross until the repair, so the time counts from then.
+
+    No connection may end, except in a tunnel, which cannot tell this outage from a NAT that has forgotten it.
+    """
     with trial.calls():
+        if trial.deployment.layout.has_tunnels:
+            trial.facts.stops.append(Stop(trial.facts.began, THROUGH_TUNNELS))
         trial.deployment.network.cut_wan(on=True)
         time.sleep(12)
         trial.deployment.network.cut_wan(on=False)

@@ -13,7 +13,7 @@ from proconsul.dev.process import Process, end_all
 from proconsul.dev.waiting import Missing, until
 from proconsul.testing.worlds import Host
 from tests.e2e.calls.deployment import Deployment, Instance, Proxy, wait
-from tests.e2e.calls.plan import ACROSS_THE_WAN, ALL_SERVICES, EXTERNAL, PATHS
+from tests.e2e.calls.plan import ACROSS_THE_WAN, ALL_SERVICES, EXTERNAL, PATHS, THROUGH_TUNNELS
 from tests.e2e.calls.trial import WATCH_S, Event, Trial
 from tests.e2e.calls.verdict import Stop
 
@@ -65,7 +65,8 @@ def _called_gateway(deployment: Deployment) -> Target:
 
 def _calling_gateway(deployment: Deployment) -> Target:
     gateway = deployment.mesh_gateway(deployment.world.host("dc2-g1"))
-    return _envoys(("two gateways", "terminating", "relayed"), gateway)
+    paths = ("two gateways", "terminating", "relayed")
+    return _envoys(THROUGH_TUNNELS if deployment.layout.has_tunnels else paths, gateway)
 
 
 def _terminating_gateway(deployment: Deployment) -> Target:

@@ -30,6 +30,7 @@ KINDS = ("fast", "slow", "failing", "slow", "slow")
 
 PATHS = ("local", "ingress", "one gateway", "two gateways", "terminating", "peered", "relayed")
 ACROSS_THE_WAN = PATHS[2:]
+THROUGH_TUNNELS = tuple(path for path in ACROSS_THE_WAN if path != "peered")
 
 
 @dataclass(frozen=True, slots=True)
@@ -47,6 +48,8 @@ class Link:
 
 NEAR = Link("near", 0.0, 0.0, timeout_s=10, drain_s=15)
 FAR = Link("far", 0.8, 0.02, timeout_s=20, drain_s=25)
+TUNNEL = Link("tunnel", 0.6, 0.02, timeout_s=20, drain_s=25)
+"""The services' datacenter is outbound-only, so all calls of the federation reach it through tunnels."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -58,17 +61,24 @@ class Layout:
         return f"{self.link.name}_{'relay' if self.relay else 'direct'}"
 
     @property
+    def has_tunnels(self) -> bool:
+        return self.link is TUNNEL
+
+    @property
     def paths(self) -> tuple[str, ...]:
         return tuple(path for path in PATHS if self.relay or path != "relayed")
 
 
-LAYOUTS = [Layout(link, relay) for link in (NEAR, FAR) for relay in (False, True)]
+TUNNELLED = Layout(TUNNEL, relay=True)
+LAYOUTS = [*(Layout(link, relay) for link in (NEAR, FAR) for relay in (False, True)), TUNNELLED]
 
 
 def layouts_of(event: str, *, needs_relay: bool = False) -> list[Layout]:
     """Returns one layout for each link. The choice does not change when other events are added."""
     near = zlib.crc32(event.encode()) % 2 == 0
-    return [Layout(NEAR, needs_relay or near), Layout(FAR, needs_relay or not near)]
+    layouts = [Layout(NEAR, needs_relay or near), Layout(FAR, needs_relay or not near)]
+    # An event that needs a relay replaces it, after which no tunnel would use the link that it breaks.
+    return layouts if needs_relay else [*layouts, TUNNELLED]
 
 
 def service_of(path: str, protocol: str) -> str:

@@ -33,6 +33,9 @@ STAND_IN_PORT = 8309
 PING_INTERVAL_S = 2.0
 SPARE_PING_INTERVAL_S = 3
 """For tunnels that have carried no stream yet. Envoy takes whole seconds."""
+WINDOW_BYTES = 8 << 20
+"""The flow-control window of a stream. When the called side closes, the spoke's Envoy drops the data that
+exceeds it (github.com/envoyproxy/envoy/issues/28329), so it is large."""
 _ABANDONED_S = 30.0
 """Pings keep a tunnel busy, so an idle connection is one that only the relay has closed."""
 _FIRST_ADDRESS = IPv4Address("127.128.0.0")
@@ -160,18 +163,22 @@ def tunnel_cluster(datacenter: str, tunnel_id: str) -> XdsResource:
 
     Envoy keeps only the bare socket of a tunnel, so the cluster has a second mutual TLS.
     """
+    limit = {"value": tunnels.STREAMS_MAX}
     config = ReverseConnectionClusterConfig(host_id_format=tunnel_id)
     cluster = Cluster(
         name=f"tunnel~{tunnel_id}",
         cluster_type={"name": "envoy.clusters.reverse_connection", "typed_config": pack(config)},
         lb_policy=Cluster.CLUSTER_PROVIDED,
         connect_timeout=duration(tunnels.HANDSHAKE_TIMEOUT_S),
-        circuit_breakers=clusters.circuit_breakers(),
+        circuit_breakers={"thresholds": [{"max_requests": limit, "max_pending_requests": limit}]},
+        per_connection_buffer_limit_bytes={"value": tunnels.QUEUED_BYTES_MAX},
         transport_socket=tunnels.calling(datacenter),
     )
     options = HttpProtocolOptions(
         common_http_protocol_options={"idle_timeout": duration(0)},
-        explicit_http_config={"http2_protocol_options": tunnels.http2_options(PING_INTERVAL_S)},
+        explicit_http_config={
+            "http2_protocol_options": tunnels.http2_options(PING_INTERVAL_S, WINDOW_BYTES)
+        },
     )
     cluster.typed_extension_protocol_options[options.DESCRIPTOR.full_name].CopyFrom(pack(options))
     return XdsResource.of(cluster.name, cluster)

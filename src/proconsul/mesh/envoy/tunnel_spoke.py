@@ -32,6 +32,10 @@ KEEPALIVE_IDLE_S = 4
 """The relay's pings come more often, so a working tunnel needs no probes."""
 PING_INTERVAL_S = 10.0
 """TCP notices a dead tunnel sooner, unless a middlebox acknowledges the probes."""
+_TCP_NOTSENT_LOWAT = 25
+_UNLIMITED_RESETS = bytes.fromhex("aa0104 08c0843d b20104 08c0843d")
+"""`stream_reset_burst` (21) and `stream_reset_rate` (22), which xds-protos lacks, each with a million.
+By default, Envoy would close the tunnel once callers have aborted 1,000 connections."""
 
 
 def add_relay(
@@ -52,20 +56,21 @@ def _relay_cluster(relay: str, gateways: Sequence[ClusterEndpoint], tunnel_id: s
     cluster = Cluster(
         name=_cluster_name(relay),
         connect_timeout=duration(tunnels.HANDSHAKE_TIMEOUT_S),
-        upstream_bind_config={"socket_options": _keepalive_options()},
+        upstream_bind_config={"socket_options": _socket_options()},
         transport_socket=tunnels.calling(relay, tunnel_id),
     )
     endpoints = tuple(replace(row, healthy=True) for row in gateways)
     return clusters.with_endpoints(cluster, (Priority(endpoints),))
 
 
-def _keepalive_options() -> list[SocketOption]:
-    """Without them, the spoke never notices that a NAT has forgotten an unused tunnel."""
+def _socket_options() -> list[SocketOption]:
+    """Without keepalive, the spoke never notices that a NAT has forgotten an unused tunnel."""
     values = (
         (clusters.SOL_SOCKET, clusters.SO_KEEPALIVE, 1),
         (clusters.IPPROTO_TCP, clusters.TCP_KEEPIDLE, KEEPALIVE_IDLE_S),
         (clusters.IPPROTO_TCP, clusters.TCP_KEEPINTVL, 1),
         (clusters.IPPROTO_TCP, clusters.TCP_USER_TIMEOUT, tunnels.SILENCE_S_MAX * 1000),
+        (clusters.IPPROTO_TCP, _TCP_NOTSENT_LOWAT, tunnels.QUEUED_BYTES_MAX),
     )
     return [SocketOption(level=level, name=name, int_value=value) for level, name, value in values]
 
@@ -76,6 +81,7 @@ def _dialling_listener(relay: TunnelPeer, datacenter: str, tunnel_id: str) -> Pa
     listener = Listener(
         name=name,
         stat_prefix=tunnels.STATISTICS,
+        per_connection_buffer_limit_bytes={"value": tunnels.QUEUED_BYTES_MAX},
         # A drain of the gateway must not send GOAWAY, since the relay may have no second tunnel.
         drain_type=Listener.MODIFY_ONLY,
     )
@@ -97,13 +103,14 @@ def _connect_filter() -> Filter:
     manager = HttpConnectionManager(
         stat_prefix=tunnels.STATISTICS,
         codec_type="HTTP2",
-        http2_protocol_options=tunnels.http2_options(PING_INTERVAL_S),
+        http2_protocol_options=tunnels.http2_options(PING_INTERVAL_S, clusters.BUFFER_BYTES_MAX),
         common_http_protocol_options={"idle_timeout": duration(0)},
         stream_idle_timeout=duration(0),
         generate_request_id={"value": False},
         route_config={"virtual_hosts": [{"name": EXIT, "domains": ["*"], "routes": [route]}]},
         http_filters=[{"name": "envoy.filters.http.router", "typed_config": pack(Router())}],
     )
+    manager.http2_protocol_options.MergeFromString(_UNLIMITED_RESETS)
     return listeners.network_filter("http_connection_manager", manager)
 
 

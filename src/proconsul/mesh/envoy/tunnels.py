@@ -17,7 +17,7 @@ from envoy.extensions.transport_sockets.tls.v3.tls_pb2 import (
 )
 from envoy.type.matcher.v3.string_pb2 import StringMatcher
 
-from proconsul.mesh.envoy import clusters, tls
+from proconsul.mesh.envoy import tls
 from proconsul.mesh.envoy.assembly import Assembly, Part
 from proconsul.mesh.envoy.clusters import duration
 from proconsul.mesh.envoy.leases import Leases, lease_name
@@ -34,6 +34,10 @@ SILENCE_S_MAX = 8
 HANDSHAKE_TIMEOUT_S = 5.0
 SECRET_WAIT_S = 2.0
 """A gateway starts without its certificate after this time, since it may need its routes to get one."""
+STREAMS_MAX = 2048
+"""The limit for one tunnel. It bounds the memory that a spoke can take at a relay by not reading."""
+QUEUED_BYTES_MAX = 64 * 1024
+"""Pings and other calls wait behind the data that a tunnel has queued, so the queues are short."""
 _CONNECTION_WINDOW_BYTES = 1 << 30
 """Stalled readers block the other streams of a tunnel only when they have filled this window."""
 
@@ -129,13 +133,16 @@ def calling(peer: str, server_name: str = "") -> TransportSocket:
     return _socket(UpstreamTlsContext(sni=server_name, max_session_keys={"value": 0}), peer)
 
 
-def http2_options(ping_interval_s: float) -> Http2ProtocolOptions:
+def http2_options(ping_interval_s: float, window_bytes: int) -> Http2ProtocolOptions:
     """Returns the settings for one end. A tunnel takes all streams, as there may be no second one."""
     return Http2ProtocolOptions(
         allow_connect=True,
-        max_concurrent_streams={"value": 2 * clusters.CONNECTIONS_MAX},
-        initial_stream_window_size={"value": clusters.BUFFER_BYTES_MAX},
+        max_concurrent_streams={"value": 2 * STREAMS_MAX},
+        initial_stream_window_size={"value": window_bytes},
         initial_connection_window_size={"value": _CONNECTION_WINDOW_BYTES},
+        # All streams may end together, which must not count as a flood.
+        max_outbound_frames={"value": 16 * STREAMS_MAX},
+        max_outbound_control_frames={"value": 4 * STREAMS_MAX},
         connection_keepalive={
             "interval": duration(ping_interval_s),
             "timeout": duration(SILENCE_S_MAX),

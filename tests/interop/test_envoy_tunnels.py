@@ -1,0 +1,259 @@
+"""Reverse tunnels between real Envoys: several gateways, hostile ends, and the ends of streams (ADR 64)."""
+
+from __future__ import annotations
+
+import asyncio
+import socket
+import ssl
+import struct
+from collections.abc import AsyncIterator, Awaitable, Callable
+from contextlib import asynccontextmanager, suppress
+from pathlib import Path
+
+import pytest
+from envoy.config.cluster.v3.cluster_pb2 import Cluster
+from h2.config import H2Configuration
+from h2.connection import H2Connection
+from h2.events import RequestReceived
+
+from proconsul.domain.federation.gateway_banner import ADMITTED, GatewayAdmission, client_hello
+from proconsul.mesh.envoy import tunnel_relay, tunnels
+from proconsul.mesh.envoy.listeners import Bind
+from proconsul.mesh.envoy_process import tunnel_extensions
+from tests.interop.envoy_support import Client, eventually
+from tests.interop.tunnel_support import (
+    HOST,
+    Gateway,
+    Sites,
+    running_sites,
+    service_in,
+    wait_until_cut,
+    works,
+)
+
+pytestmark = [pytest.mark.peer, pytest.mark.deadline(150)]
+HELLO = client_hello(service_in("shop"))
+
+
+@pytest.fixture
+async def sites(tmp_path: Path) -> AsyncIterator[Sites]:
+    async with running_sites(tmp_path) as running:
+        yield running
+
+
+async def send(address: tuple[str, int], hello: bytes = HELLO) -> Client:
+    client = Client(*await asyncio.open_connection(*address))
+    client.writer.write(hello)
+    return client
+
+
+@pytest.mark.extended
+async def test_sites_join_and_gateways_fail_while_spokes_call_each_other(sites: Sites) -> None:
+    hub1, hub2 = await sites.start("hub1", "hub2", workers=2)
+    (shop1,) = await sites.start("shop1")
+    first = await sites.call(hub1, "shop")
+    second = await sites.call(hub2, "shop")
+    depot, _, ship = await sites.start("depot", "shop2", "ship")
+    await eventually(lambda: {row.tap.tunnels for row in (hub1, hub2, depot)} == {3}, "all dial")
+    assert await works(await sites.call(ship, "shop"))
+    assert await works(first)
+    hub1.envoy.process.kill()
+    assert await works(second)
+    for gateway in (hub2, shop1):
+        gateway.envoy.process.kill()
+        gateway.envoy.process.wait()
+    assert await works(await sites.call(ship, "shop"))
+
+
+@pytest.mark.extended
+async def test_a_gateway_calls_out_without_a_certificate_and_is_called_once_it_has_one(
+    sites: Sites,
+) -> None:
+    shop = await sites.register("shop")
+    leaf = shop.leaf
+    shop.leaf = None
+    (hub,) = await sites.start("hub")
+    await sites.run(shop)
+    assert await works(await sites.call(shop, "hub"))
+    assert await sites.attempt(hub, "shop") is None
+    shop.leaf = leaf
+    sites.configure()
+    await sites.call(hub, "shop")
+    shop.leaf = None  # as when its agent restarts while the CA is down
+    await sites.register("ship")
+    await shop.has_settled("ship")
+    hub.tap.close()
+    assert await works(await sites.call(hub, "shop"))
+
+
+async def test_an_entrance_admits_only_its_sites_gateways_and_only_so_often(
+    sites: Sites, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(tunnel_extensions, "TUNNELS_MAX", 3)
+    monkeypatch.setattr(tunnel_relay, "SPARE_PING_INTERVAL_S", 200)
+    sites.edit_cluster = without_checks
+    shop = await sites.register("shop")
+    ship = await sites.register("ship")
+    (hub,) = await sites.start("hub", workers=4)
+    for forged in (
+        None,
+        ship.leaf,
+        sites.signers["ship"].gateway_leaf("shop"),
+        sites.root.gateway_leaf("shop"),
+        sites.signers["shop"].gateway_leaf("ship"),
+        sites.signers["shop"].leaf("web", datacenter="shop"),
+    ):
+        assert not await sites.greet(hub, shop.id, forged, shop.id, "shop")
+    accepted = [await sites.greet(hub, shop.id, shop.leaf, shop.id, "shop") for _ in range(5)]
+    assert accepted == [True, True, True, False, False]
+    assert await sites.greet(hub, ship.id, ship.leaf, ship.id, "ship")
+
+    del sites.gateways["ship"]
+    sites.configure()
+    sites.greeted[-1].settimeout(20)
+    with suppress(ConnectionResetError):  # the removal closes even an unused tunnel
+        assert await asyncio.to_thread(sites.greeted[-1].recv, 1) == b""
+
+
+def without_checks(cluster: Cluster) -> None:
+    cluster.ClearField("health_checks")
+
+
+async def test_a_spoke_treats_a_relay_as_a_stranger_and_leaves_a_revoked_one(sites: Sites) -> None:
+    hub, shop = await sites.start("hub", "shop")
+    earlier = await sites.call(hub, "shop")
+    hosts = tunnel_relay.stand_in_hosts(
+        Bind("default", *hub.address), {"shop": [tunnels.TunnelledGateway(shop.id)]}
+    )
+
+    async def admissions(address: tuple[str, int]) -> list[str]:
+        admitted = []
+        for name in GatewayAdmission:
+            client = await send(address, client_hello(name))
+            with suppress(ConnectionResetError):
+                admitted += [name] if ADMITTED.encode() in await client.reader.read(999) else []
+            await client.close()
+        return admitted
+
+    assert await admissions(shop.address) == list(GatewayAdmission)
+    assert await admissions((hosts[shop.id], tunnel_relay.STAND_IN_PORT)) == [
+        GatewayAdmission.ANYBODY
+    ]
+
+    hub.leaf = sites.root.gateway_leaf("no-relay")
+    sites.cut_off(services={"/gateway": 1})
+    await wait_until_cut(earlier)
+    await shop.envoy.shows("/stats?usedonly", "ssl.fail_verify_san")
+    assert await sites.attempt(hub, "shop") is None
+
+
+@pytest.mark.extended
+@pytest.mark.parametrize("trick", ["ends early", "goes away", "sends garbage", "floods"])
+async def test_a_relay_survives_a_spoke_that_abuses_http2(
+    sites: Sites, trick: str, tmp_path: Path
+) -> None:
+    sites.edit_cluster = without_checks
+    shop = await sites.register("shop")
+    hub, _ = await sites.start("hub", "ship")
+    bystander = await sites.call(hub, "ship")
+    assert await sites.greet(hub, shop.id, shop.leaf, shop.id, "shop")
+    context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
+    context.load_cert_chain(tmp_path / "hostile.pem")
+    bare = socket.socket(fileno=sites.greeted[-1].detach())
+    bare.settimeout(30)
+    caller = await send(hub.address)
+
+    def abuse() -> ssl.SSLSocket:
+        while bare.recv(5, socket.MSG_PEEK) == b"RPING":
+            bare.recv(5)
+        tunnel = context.wrap_socket(bare, server_side=True)
+        http = H2Connection(H2Configuration(client_side=False, validate_inbound_headers=False))
+        http.initiate_connection()
+        while RequestReceived not in map(type, http.receive_data(tunnel.recv(65536))):
+            pass
+        http.send_headers(1, [(":status", "200")])
+        http.send_data(1, b"x", end_stream=trick == "ends early")
+        for _ in range(20_000 if trick == "floods" else 0):
+            http.ping(bytes(8))
+        if trick == "goes away":
+            http.close_connection(last_stream_id=0)
+        with suppress(OSError):
+            tunnel.sendall(http.data_to_send() + b"RPING" * (trick == "sends garbage") * 99)
+        return tunnel
+
+    async def write_late() -> None:
+        await asyncio.sleep(0.3)
+        if not caller.writer.is_closing():
+            caller.writer.write(b"late")
+
+    with await asyncio.to_thread(abuse):
+        await write_late()
+    await write_late()
+    await caller.close()
+    assert await works(bystander)
+
+
+@asynccontextmanager
+async def plain_service(
+    sites: Sites, respond: Callable[[Client], Awaitable[None]]
+) -> AsyncIterator[Gateway]:
+    """Yields the relay. The service in shop reads `HELLO`, responds without TLS, and closes."""
+
+    async def serve(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+        with suppress(OSError, EOFError):
+            await reader.readexactly(len(HELLO))
+            await respond(Client(reader, writer))
+        writer.close()
+
+    async with await asyncio.start_server(serve, HOST, 0) as server:
+        sites.backend.port = server.sockets[0].getsockname()[1]
+        hub, _ = await sites.start("hub", "shop")
+        await hub.envoy.shows("/stats?usedonly", "health_check.success")
+        yield hub
+
+
+BEYOND_THE_WINDOW = pytest.mark.xfail(
+    reason="github.com/envoyproxy/envoy/issues/28329", strict=False
+)
+
+
+@pytest.mark.extended
+@pytest.mark.parametrize("size", [8_000_000, pytest.param(40_000_000, marks=BEYOND_THE_WINDOW)])
+async def test_a_slow_caller_gets_all_that_a_service_sent_before_it_closed(
+    sites: Sites, size: int
+) -> None:
+    async def respond(caller: Client) -> None:
+        caller.writer.write(bytes(size))
+
+    async with plain_service(sites, respond) as hub:
+        client = await send(hub.address)
+        await asyncio.sleep(3)
+        received = 0
+        while data := await client.reader.read(100_000):
+            received += len(data)
+            await asyncio.sleep(0.01)
+        await client.close()
+    assert received == size
+
+
+@pytest.mark.extended
+async def test_aborted_calls_do_not_close_the_tunnel(sites: Sites) -> None:
+    async def respond(caller: Client) -> None:
+        while await caller.reader.readline():
+            caller.writer.write(b"web:hello\n")
+
+    async def abort(*, is_early: bool) -> None:
+        client = await send(hub.address)
+        assert is_early or await works(client)
+        linger = struct.pack("ii", 1, 0)
+        client.writer.get_extra_info("socket").setsockopt(
+            socket.SOL_SOCKET, socket.SO_LINGER, linger
+        )
+        await client.close()
+
+    async with plain_service(sites, respond) as hub:
+        bystander = await send(hub.address)
+        for batch in range(60):
+            await asyncio.gather(*(abort(is_early=batch < 20) for _ in range(50)))
+        assert await works(bystander)
+        await bystander.close()

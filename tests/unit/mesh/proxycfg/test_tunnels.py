@@ -1,0 +1,153 @@
+"""Which proxies get reverse tunnels, whom they trust, and that none dials an outbound-only site (ADR 64)."""
+
+from __future__ import annotations
+
+import asyncio
+from dataclasses import replace
+from typing import Any
+
+import pytest
+
+from proconsul.domain.catalog import types as c
+from proconsul.domain.errors import PermissionDeniedError
+from proconsul.domain.federation.gateway_banner import Banner
+from proconsul.domain.mesh.ca.anchors import AnchorSet, Cutoffs, MeshAnchors, TrustAnchor
+from proconsul.domain.mesh.config_entries.forms import from_map
+from proconsul.domain.mesh.discovery_chain.types import DiscoveryChainResponse
+from proconsul.mesh.envoy.leases import are_renewed
+from proconsul.mesh.envoy.listeners import Bind
+from proconsul.mesh.envoy.mesh_gateway import RemoteDatacenter
+from proconsul.mesh.envoy.resources import ResourceSet
+from proconsul.mesh.envoy.tls import ProxyTrust
+from proconsul.mesh.envoy.tunnel_relay import stand_in_hosts
+from proconsul.mesh.envoy.tunnels import TunnelledGateway
+from proconsul.mesh.proxycfg.tunnels import tunnel_peer
+from proconsul.rpc import methods
+from tests.support.proxy_support import chain_of, running_agent, sidecar_row
+from tests.unit.mesh.proxycfg.test_proxy_isolation import TO_DB, sidecar
+
+PRIVATE = "192.168.1.7"
+EXPOSING = {c.META_WAN_FEDERATION: "1"}
+GATEWAY = c.NodeService(c.MESH_GATEWAY, id="gateway", service="gateway", port=8443, meta=EXPOSING)
+AT_RELAY = {"is_relay": True, "outbound_only": ("dc2",)}
+AT_SPOKE = {"tunnels_to": ("dc2",), "outbound_only": ("dc1",)}
+MEMBERS = ProxyTrust("t.consul", "federation")
+WITH_BRANCH = replace(MEMBERS, branches={"dc2": "own", "dc3": "another"})
+DC2 = RemoteDatacenter("dc2", (), ())
+
+
+def routes(**fields: Any) -> c.DatacenterIndexedCheckServiceNodes:
+    nodes = [sidecar_row("gateway", PRIVATE, meta=EXPOSING)]
+    return c.DatacenterIndexedCheckServiceNodes(
+        datacenter_nodes={"dc2": nodes}, next_hops={"dc2": ("dc2",)}, **fields
+    )
+
+
+def text_of(resources: ResourceSet) -> str:
+    rows = (row for by_name in resources.by_type.values() for row in by_name.values())
+    return "".join(row.body.decode("latin-1") for row in rows)
+
+
+async def gateway_text(
+    fields: dict[str, Any], *, has_tunnels: bool = True, has_leaf: bool = True
+) -> str:
+    anchors = MeshAnchors(trust_domain="t.consul", federation=AnchorSet((TrustAnchor("root"),)))
+    async with running_agent() as agent:
+        agent.servers.unsigned = {} if has_leaf else {"": PermissionDeniedError()}
+        agent.servers.set(methods.CONNECT_CA_ANCHORS, anchors)
+        agent.servers.set(methods.FEDERATION_STATE_LIST_MESH_GATEWAYS, routes(**fields))
+        seen = agent.serve(GATEWAY, has_tunnels=has_tunnels)
+        await asyncio.sleep(10)
+    return text_of(seen[-1])
+
+
+@pytest.mark.virtual_time
+@pytest.mark.parametrize(
+    ("fields", "has_tunnel", "dials"),
+    [
+        ({"is_relay": True}, False, True),
+        ({"outbound_only": ("dc2",)}, False, False),
+        (AT_RELAY, True, False),
+        (AT_SPOKE, True, True),
+    ],
+)
+async def test_only_relays_and_outbound_only_sites_have_tunnels(
+    fields: dict[str, Any], has_tunnel: bool, dials: bool
+) -> None:
+    text = await gateway_text(fields)
+    assert Banner.READY in text
+    assert ("tunnel" in text) is has_tunnel
+    assert (PRIVATE in text) is dials
+
+
+@pytest.mark.virtual_time
+@pytest.mark.parametrize("fields", [AT_RELAY, AT_SPOKE])
+async def test_a_gateway_that_cannot_have_tunnels_routes_and_says_why(
+    fields: dict[str, Any],
+) -> None:
+    text = await gateway_text(fields, has_tunnels=False)
+    assert Banner.TUNNELS_UNSUPPORTED in text
+    assert "reverse" not in text
+    assert (PRIVATE in text) is (fields is AT_SPOKE)
+    assert Banner.TUNNELS_UNCERTIFIED in await gateway_text(fields, has_leaf=False)
+
+
+@pytest.mark.virtual_time
+@pytest.mark.parametrize("mode", ["remote", "none"])
+async def test_a_sidecar_calls_an_outbound_only_site_through_its_own_gateways(mode: str) -> None:
+    redirect = from_map(
+        {"Kind": "service-resolver", "Name": "db", "Redirect": {"Datacenter": "dc2"}}
+    )
+    chain = chain_of("db", redirect, mode=mode)
+    async with running_agent() as agent:
+        agent.servers.set("DiscoveryChain.Get db", DiscoveryChainResponse(chain=chain))
+        agent.servers.set("db.dc2", c.IndexedCheckServiceNodes(nodes=[sidecar_row("db", PRIVATE)]))
+        agent.servers.set(
+            methods.INTERNAL_SERVICE_DUMP, c.ServiceDump(nodes=[sidecar_row("gateway", "10.0.0.8")])
+        )
+        agent.servers.set(methods.FEDERATION_STATE_LIST_MESH_GATEWAYS, routes())
+        seen = agent.serve(sidecar(TO_DB))
+        await asyncio.sleep(5)
+        assert PRIVATE in text_of(seen[-1])
+        agent.servers.set(methods.FEDERATION_STATE_LIST_MESH_GATEWAYS, routes(**AT_RELAY))
+        await asyncio.sleep(5)
+    assert PRIVATE not in text_of(seen[-1])
+    assert "10.0.0.8" in text_of(seen[-1])
+
+
+def test_a_branch_is_verified_only_by_its_own_anchors() -> None:
+    assert tunnel_peer(DC2, MEMBERS).anchors_pem == "federation"
+    assert tunnel_peer(DC2, WITH_BRANCH).anchors_pem == "own"
+    assert tunnel_peer(DC2, WITH_BRANCH).identities == ("spiffe://t.consul/gateway/mesh/dc/dc2",)
+    assert tunnel_peer(replace(DC2, is_branch=True), MEMBERS) is None
+    assert tunnel_peer(DC2, replace(MEMBERS, branches={"dc2": ""})) is None
+
+
+@pytest.mark.parametrize(
+    ("trust", "change", "ends"),
+    [
+        (MEMBERS, {"roots_pem": "rotated"}, False),
+        (MEMBERS, {"branches": {"dc2": "confined"}}, True),
+        (MEMBERS, {"cutoffs": Cutoffs(datacenters=1, at_gateways=True)}, True),
+        (MEMBERS, {"cutoffs": Cutoffs(services={"/gateway": 1})}, True),
+        (MEMBERS, {"cutoffs": Cutoffs(services={"web": 1}, branches={"dc3": 1})}, False),
+        (WITH_BRANCH, {"cutoffs": Cutoffs(branches={"dc2": 1})}, True),
+        (WITH_BRANCH, {"cutoffs": Cutoffs(branches={"dc3": 1})}, False),
+    ],
+)
+def test_tunnels_end_when_their_certificate_may_be_in_the_wrong_hands(
+    trust: ProxyTrust, change: dict[str, Any], ends: bool
+) -> None:
+    before = tunnel_peer(DC2, trust).leases()
+    after = tunnel_peer(DC2, replace(trust, **change)).leases()
+    assert are_renewed(before.held, after.held) is not ends
+
+
+def test_stand_ins_are_distinct_and_no_site_moves_those_of_another() -> None:
+    own = Bind("default", "10.0.0.1", 8443)
+    sites = {f"dc{number}": [TunnelledGateway(f"g.dc{number}")] for number in range(1000)}
+    before = stand_in_hosts(own, sites)
+    sites["dc0"] = [TunnelledGateway(f"{number}.dc0") for number in range(500)]
+    after = stand_in_hosts(own, sites)
+    assert len(set(after.values())) == 999 + 64
+    assert [name for name in before if before[name] != after.get(name)] == ["g.dc0"]
