@@ -205,6 +205,18 @@ def test_a_differing_state_is_reported(host: str, tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize("host", ["", "host_"])
+def test_failed_dials_to_an_offline_site_are_not_reported(host: str, tmp_path: Path) -> None:
+    series = {}
+    for instance, value in {"away": "1", "there": "0"}.items():
+        labels = f'instance="{instance}",datacenter="ship"'
+        series[f"consul_{host}federation_offline{{{labels}}}"] = [value] * SCRAPES
+        failures = [str(100 * scrape) for scrape in range(SCRAPES)]
+        series[f'consul_federation_gateway_dial_failed{{{labels},gateway="g"}}'] = failures
+    fired = re.findall(r'alertname="(\w+)", instance="(\w+)"', _alerts(series, tmp_path))
+    assert fired == [("ConsulGatewayUnreachable", "there")]
+
+
+@pytest.mark.parametrize("host", ["", "host_"])
 def test_a_detour_is_reported(host: str, tmp_path: Path) -> None:
     series = {
         f'consul_{host}federation_detour{{instance="{instance}",datacenter="dc3"}}': [value]

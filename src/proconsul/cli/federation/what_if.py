@@ -15,6 +15,7 @@ from proconsul.diagnostics.inventory.situation import Place
 from proconsul.diagnostics.inventory.what_if import ChangedRoute, ChangedService, Prediction
 from proconsul.util.command_errors import UsageError, error_prefix
 
+LINKS_MAX = 40
 _VERDICTS = {
     "unaffected": (0, "Nothing would change."),
     "degraded": (0, "All services would still be served."),
@@ -72,10 +73,13 @@ def _sections(report: Prediction) -> Iterator[str]:
         ["Callers", "Datacenter", "Destination", "Outcome", "Now", "Then"],
         map(_route, report.routes),
     )
+    links = sorted(report.links or (), key=lambda row: row.after is not None)
     yield from table(
         ["From", "To", "Route now", "Route then"],
-        ([row.source, row.to, _link(row.before), _link(row.after)] for row in report.links or ()),
+        ([row.source, row.to, _link(row.before), _link(row.after)] for row in links[:LINKS_MAX]),
     )
+    if len(links) > LINKS_MAX:
+        yield f"{len(links) - LINKS_MAX} more routes change. -json lists all."
     yield from findings([*report.consequences, *report.gaps])
     yield _VERDICTS[report.verdict][1]
 

@@ -61,9 +61,8 @@ def consequences(
 
 
 def _of_links(here: DatacenterFacts, links: Sequence[ChangedLink]) -> list[Cause]:
-    return [
-        losses.REROUTED if row.after else losses.CUT_OFF for row in links if row.source == here.name
-    ]
+    own = (row for row in links if row.source == here.name)
+    return list(dict.fromkeys(losses.REROUTED if row.after else losses.CUT_OFF for row in own))
 
 
 def _consequence(here: DatacenterFacts, cause: Cause) -> Finding:

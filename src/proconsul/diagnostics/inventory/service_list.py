@@ -25,6 +25,7 @@ from proconsul.domain.base import GoStruct
 from proconsul.domain.catalog.types import ServiceDump
 from proconsul.domain.diagnosis.causes import requests, routes
 from proconsul.domain.errors import RetryElsewhereError
+from proconsul.domain.federation.history import LastKnown
 from proconsul.domain.options import ServiceDumpRequest
 from proconsul.rpc import methods
 from proconsul.rpc.caller import RpcCaller
@@ -146,14 +147,16 @@ class _List:
         """Keeps one task in `scope` for each datacenter, as they join and leave."""
         tasks: dict[str, asyncio.Task[None]] = {}
         names = set(self._contacts)
+        known = LastKnown()
         while self._waiting or self._clock() - self._used_at < IDLE_S:
             with suppress(*FAILURES):  # the tasks of the known datacenters report the same failure
                 listed = await self._client.datacenters()
                 # After a restart during an outage, only the history knows the missing datacenter.
-                names = {*listed, *(await self._client.last_known()).last_seen} or names
+                known = await self._client.last_known()
+                names = {*listed, *known.last_seen} or names
             for name in names - tasks.keys():
                 self._contacts[name] = Contact(name)
-                tasks[name] = scope.spawn(name, self._follow(name))
+                tasks[name] = scope.spawn(name, self._follow(name, is_away=known.is_away(name)))
             for name in tasks.keys() - names:
                 tasks.pop(name).cancel()
                 del self._contacts[name]
@@ -162,8 +165,10 @@ class _List:
                 self._announce()
             await asyncio.sleep(PING_S)
 
-    async def _follow(self, name: str) -> None:
+    async def _follow(self, name: str, *, is_away: bool) -> None:
         index = size = 0
+        if is_away:  # The first response need not wait for it.
+            await self._note_failure(name, TimeoutError("it is offline"))
         while True:
             try:
                 index, size = await self._refresh(name, index)

@@ -9,7 +9,6 @@ from __future__ import annotations
 import asyncio
 import time
 from collections.abc import Callable
-from contextlib import nullcontext
 from functools import partial
 
 from msgspec.structs import replace
@@ -28,8 +27,8 @@ REFRESH_S = 2.0
 """The pause between the response of a datacenter and the next request."""
 POLLS_PER_S_MAX = 4
 """Each report probes the relays with new connections, so a large federation is polled less often."""
-POLLS_MAX = 16
-"""How many other datacenters make their reports at a time."""
+STARTS_PER_S_MAX = 16
+"""Spreads the requests that are due together, as for the first picture."""
 COMPOSED_PER_S_MAX = 200
 """Limits the datacenters that are evaluated each second, by reusing a large matrix for longer."""
 TICK_S = 0.25
@@ -58,7 +57,7 @@ class LiveMatrix:
         self._polls: dict[str, SingleFlight[None]] = {}
         """Has the same keys as `_observations`, and always the agent's own datacenter."""
         self._listing = SingleFlight.of_task("matrix-datacenters", self._list, spawn, REFRESH_S)
-        self._slots = asyncio.Semaphore(POLLS_MAX)
+        self._starts = asyncio.Semaphore(STARTS_PER_S_MAX)
         self._listed: list[str] = []
         self._last_seen: dict[str, float] = {}
         self._matrix = SingleFlight.of_task("matrix", self._compose, spawn, TICK_S)
@@ -125,7 +124,7 @@ class LiveMatrix:
         self.omitted = len(names) - len(wanted)
         for name in self._polls.keys() - wanted:
             del self._polls[name], self._observations[name]
-        for name in wanted - self._polls.keys():
+        for name in sorted(wanted - self._polls.keys()):
             self._observations[name] = Observation()
             poll = partial(self._poll, name)
             self._polls[name] = SingleFlight.of_task(f"matrix-{name}", poll, self._spawn, REFRESH_S)
@@ -157,13 +156,15 @@ class LiveMatrix:
                     Freshness.LIMITED, Problem.from_finding(finding)
                 )
             return
+        if not is_own:
+            # The slot returns after a fixed time, so that a silent datacenter delays no other.
+            await self._starts.acquire()
+            asyncio.get_running_loop().call_later(1.0, self._starts.release)
         peers = await self._client.peers(name)
-        # A silent datacenter takes no slot, so that it delays no other.
-        async with self._slots if peers.value and not is_own else nullcontext():
-            is_spoke = not is_own and name in self._own_status().spokes
-            timeout_s = report_timeout_s(1 if is_spoke else len(self._polls)) + 2
-            coverage = Coverage(neighbours_only=not is_own)
-            probe_report = await self._client.best_probe_report(name, peers, coverage, timeout_s)
+        is_spoke = not is_own and name in self._own_status().spokes
+        timeout_s = report_timeout_s(1 if is_spoke else len(self._polls)) + 2
+        coverage = Coverage(neighbours_only=not is_own)
+        probe_report = await self._client.best_probe_report(name, peers, coverage, timeout_s)
         if name not in self._observations:
             return
         view = probe_report.problem.view if probe_report.problem else Freshness.LIVE

@@ -226,7 +226,7 @@ class GatewayGroup(Struct, frozen=True):
         """These gateways are outbound-only, and those of `relay` do not reach them."""
         name = self.datacenter
         reason = (
-            f"{name} is outbound-only, and {self.name} has no working tunnel to {relay.datacenter}"
+            f"{self.name} is outbound-only, and has no working tunnel to {relay.datacenter}"
             f" at {relay.wan_addresses}"
         )
         opening = allow_tcp(relay.datacenter, f"the gateways of {name}", relay.wan_addresses)

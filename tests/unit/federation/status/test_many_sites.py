@@ -84,7 +84,10 @@ async def test_a_dead_relay_is_one_finding(total: int, relays: tuple[str, ...], 
     report = await sites.status(here)
     assert [fault for _, fault in roots(report)] == [f"gateway/{HUB}"]
     assert "\n".join(render(report)).count("\n") < 50
-    assert [cause.id for cause in (await matrix_of(sites, here)).causes] == [f"gateway/{HUB}"]
+    started = wall()
+    matrix = await matrix_of(sites, here)
+    assert wall() - started < 25
+    assert [cause.id for cause in matrix.causes] == [f"gateway/{HUB}"]
 
 
 @pytest.mark.parametrize("here", [HUB, "kiosk-001", "shop-004"])

@@ -108,6 +108,28 @@ async def test_an_outage_and_a_promotion_survive_a_restart_and_idle_servers_writ
     )
 
 
+@pytest.mark.extended
+async def test_an_idle_exchange_sends_one_digest_and_still_notices_a_change(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    digests = []
+    respond = service_names.ServiceNames.respond
+
+    async def counted(names: Any, request: h.NameExchange, call: Any) -> h.NameUpdates:
+        response = await respond(names, request, call)
+        digests.append(len(request.digests) + len(response.digests))
+        return response
+
+    monkeypatch.setattr(service_names.ServiceNames, "respond", counted)
+    async with federation(tmp_path, 3) as running:
+        await until(lambda: digests[-10:] == [1] * 10)
+        service = NodeService(id="late", service="late")
+        await running.rpc(
+            "dc3", methods.CATALOG_REGISTER, node="n", address="10.0.0.1", service=service
+        )
+        await is_saved(tmp_path / "dc2/history/services.json", "late")
+
+
 async def test_a_gateway_whose_id_is_not_utf8_does_not_stop_the_history(tmp_path: Path) -> None:
     gateway = NodeService(kind="mesh-gateway", id="odd\udcff", service="web", port=1)
     async with federation(tmp_path, 1) as running:

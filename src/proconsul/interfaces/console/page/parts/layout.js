@@ -56,7 +56,11 @@ export function tally(label, parts) {
     .filter(({ amount }) => amount);
   if (!worst) return [label, "None", false];
   const rest = others.filter(({ state }) => state !== "works").map(({ amount, word }) => `, ${amount} ${word}`);
-  return [label, html`${worst.amount}<small> of ${parts.length} ${worst.word}${rest}</small>`, toneOf(worst.state)];
+  return [
+    label,
+    html`<span class="amount">${worst.amount}</span><small> of ${parts.length} ${worst.word}${rest}</small>`,
+    toneOf(worst.state),
+  ];
 }
 
 /**

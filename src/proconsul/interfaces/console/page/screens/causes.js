@@ -18,6 +18,11 @@ const CAUSES_MAX = 30;
 const DETAILED_MAX = 3;
 const SERVICES_MAX = 10;
 const CALLS_MAX = 4;
+const IMPACT_MS = 15_000;
+const FEW_LINKS_MAX = 12;
+
+/** @type {Map<string, {links: string[], atMs: number}>} By the ID of a cause. */
+const asked = new Map();
 
 /** The ID of the cause that was opened last, which also shows its affected services. */
 let opened = "";
@@ -67,7 +72,7 @@ function cause({ ID, Title, State, Problem, Symptoms, Links }, isDetailed) {
       <p>${prose(Problem.Reason)}</p>
       ${remedy(Problem.Remedy)}
       ${Symptoms.length > 0 && html`<p>${chips(Symptoms, 6)}</p>`}
-      ${Links.length > 0 && (isDetailed || ID === opened) && html`<div class="impact">${impact(Links)}</div>`}
+      ${Links.length > 0 && (isDetailed || ID === opened) && html`<div class="impact">${impact(steady(ID, Links))}</div>`}
       ${!Links.length && State === "degraded" && html`<p class="muted">${Problem.Cause === "detour" ? "Calls arrive, except in the gateway mode remote." : "It cuts no link between datacenters."}</p>`}
       <p>
         ${from && [anchor(link("path-test", { from, to }), "Test the path"), " · "]}
@@ -76,16 +81,30 @@ function cause({ ID, Title, State, Problem, Symptoms, Links }, isDetailed) {
     </details>`;
 }
 
+/**
+ * Keeps a long list of links for a while. It grows with each spoke's report, and each new list reads all catalogs.
+ * @param {string} id
+ * @param {string[]} links
+ */
+function steady(id, links) {
+  const last = asked.get(id);
+  if (last && links.length > FEW_LINKS_MAX && Date.now() - last.atMs < IMPACT_MS) return last.links;
+  asked.set(id, { links, atMs: Date.now() });
+  return links;
+}
+
 /** @param {string[]} links */
 function impact(links) {
   /** @type {Feed<Impact>} */
-  const { value, error } = poll("internal/federation/impact", { links: links.join(",") }, { everyMs: 15_000 });
+  const { value, error } = poll("internal/federation/impact", { links: links.join(",") }, { everyMs: IMPACT_MS });
   if (!value) return error ? ["The affected services are not known.", rawError(error)] : "Finding affected services…";
   const { Services, Calls, Gaps } = value;
   const groups = Map.groupBy(Services, (row) => `${row.RemainsIn.length ? "Also" : "Not"} available elsewhere`);
   const places = [...new Set(Services.map(({ Datacenter }) => Datacenter))].sort();
   const amount = count(new Set(Services.map(({ Name }) => Name)).size, "service");
-  const silent = new Set(Gaps.filter((gap) => !["denied", "offline"].includes(gap.Cause)).map(({ Datacenter }) => Datacenter));
+  const silent = new Set(
+    Gaps.filter((gap) => !["denied", "offline"].includes(gap.Cause)).map(({ Datacenter }) => Datacenter),
+  );
   return html`
     <b>${Services.length ? `Affects ${amount} in ${someNames(places)}` : "No affected service is known"}</b>
     ${[...groups].map(([label, rows]) => html`<div><p class="muted">${label}</p>${serviceLinks(rows)}</div>`)}

@@ -20,7 +20,9 @@ const NAMED_MAX = 24;
 
 /** @param {Matrix} matrix @param {string} chosen */
 export function siteMap(matrix, chosen) {
-  const hubs = matrix.Datacenters.filter(({ Name }) => Name === matrix.PrimaryDatacenter || matrix.Relays?.includes(Name));
+  const hubs = matrix.Datacenters.filter(
+    ({ Name }) => Name === matrix.PrimaryDatacenter || matrix.Relays?.includes(Name),
+  );
   const others = matrix.Datacenters.filter((datacenter) => !hubs.includes(datacenter));
   const peers = peersOf(matrix).map(
     ({ Name, Datacenter, State }) => html`
@@ -75,8 +77,11 @@ export function siteList(matrix, chosen) {
   const hub = matrix.Spokes?.includes(chosen) ? (matrix.Relays?.[0] ?? chosen) : chosen;
   const inward = new Map(matrix.Links.filter(({ To }) => To === hub).map((route) => [route.From, route]));
   const outward = new Map(matrix.Links.filter(({ From }) => From === hub).map((route) => [route.To, route]));
-  const groups = byState(searched(matrix.Datacenters, (site) => `${site.Name} ${kindOf(matrix, site)} ${site.Problem?.Cause ?? ""}`));
-  const hasBadLink = (/** @type {Datacenter} */ { Name }) => Number([inward, outward].some((links) => links.get(Name)?.Problem));
+  const groups = byState(
+    searched(matrix.Datacenters, (site) => `${site.Name} ${kindOf(matrix, site)} ${site.Problem?.Cause ?? ""}`),
+  );
+  const hasBadLink = (/** @type {Datacenter} */ { Name }) =>
+    Number([inward, outward].some((links) => links.get(Name)?.Problem));
   const rows = groups
     .filter(({ state }) => ["", state].includes(parameter("state")))
     .flatMap(({ sites }) => sites.sort((a, b) => hasBadLink(b) - hasBadLink(a)));
@@ -85,8 +90,13 @@ export function siteList(matrix, chosen) {
   /** @type {Column<Datacenter>[]} */
   const columns = [
     { name: "Datacenter", cell: ({ Name, State }) => marked(State, anchor(linkWith({ dc: Name }), Name)) },
-    { name: "State", width: "max(26%, 170px)", cell: stateText },
-    { name: "Kind", kind: "wide", width: "25%", cell: (site) => html`<span class="muted">${kindOf(matrix, site)}</span>` },
+    { name: "State", width: "min(290px, 55vw)", cell: stateText },
+    {
+      name: "Kind",
+      kind: "wide",
+      width: "25%",
+      cell: (site) => html`<span class="muted">${kindOf(matrix, site)}</span>`,
+    },
     { name: `From ${hub}`, kind: "wide", cell: ({ Name }) => linkCell(outward.get(Name)) },
     { name: `To ${hub}`, kind: "wide", cell: ({ Name }) => linkCell(inward.get(Name)) },
   ];

@@ -122,7 +122,10 @@ function grid(matrix) {
   const names = all.length > RING_MAX ? all.filter((name) => !matrix.Spokes?.includes(name)) : all;
   if (names.length < 2 || names.length > GRID_MAX) return "";
   const links = new Map(matrix.Links.map((route) => [`${route.From} ${route.To}`, route]));
-  return card("Round trips", crossTable("From ↓ to →", names, names, (from, to) => linkCell(links.get(`${from} ${to}`))));
+  return card(
+    "Round trips",
+    crossTable("From ↓ to →", names, names, (from, to) => linkCell(links.get(`${from} ${to}`))),
+  );
 }
 
 /** @param {Datacenter[]} all */

@@ -24,7 +24,12 @@ const EVERY_MS = 10_000;
 const WIDE_PX = 1100;
 const STATES = ["active", "revoked", "replaced", "retired", "removed"];
 /** @type {Record<string, Tone>} */
-const TONES = { connected: "good", unreachable: "bad", "datacenter-unreachable": "warn", "datacenter-offline": "offline" };
+const TONES = {
+  connected: "good",
+  unreachable: "bad",
+  "datacenter-unreachable": "warn",
+  "datacenter-offline": "offline",
+};
 const FAULTS = ["datacenter-unreachable", "unreachable"];
 
 export function machines() {

@@ -66,7 +66,9 @@ function select(all, datacenters) {
   const away = new Set(datacenters.filter(({ Status }) => Status === "offline").map(({ Name }) => Name));
   // An offline datacenter does not make a service unknown that runs elsewhere.
   const present = all.map((row) =>
-    place || !away.size || !Object.keys(row.Instances).length ? row : { ...row, Unknown: row.Unknown.filter((name) => !away.has(name)) },
+    place || !away.size || !Object.keys(row.Instances).length
+      ? row
+      : { ...row, Unknown: row.Unknown.filter((name) => !away.has(name)) },
   );
   const matching = searched(present, (row) => `${row.Name} ${row.Tags.join(" ")}`).filter(
     (row) =>

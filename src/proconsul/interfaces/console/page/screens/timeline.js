@@ -120,8 +120,19 @@ function chart({ Datacenters }, spans, period) {
   const isCrowded = new Set(spans.map(laneOf)).size > LANES_MAX;
   const byDatacenter = Map.groupBy(spans, (span) => span.Datacenter);
   const chosen = Datacenters.filter(({ Name }) => byDatacenter.has(Name) || ["", Name].includes(parameter("in")));
-  const failed = chosen.filter(({ Name, View }) => !["live", "offline"].includes(View) || byDatacenter.get(Name)?.some(({ State }) => State === "fails"));
-  const shown = chosen.length > GROUPS_MAX ? [...new Set([...chosen.filter(({ Name }) => Name === (parameter("in") || agentFeed().value?.Datacenter)), ...failed])].slice(0, GROUPS_MAX) : chosen;
+  const failed = chosen.filter(
+    ({ Name, View }) =>
+      !["live", "offline"].includes(View) || byDatacenter.get(Name)?.some(({ State }) => State === "fails"),
+  );
+  const shown =
+    chosen.length > GROUPS_MAX
+      ? [
+          ...new Set([
+            ...chosen.filter(({ Name }) => Name === (parameter("in") || agentFeed().value?.Datacenter)),
+            ...failed,
+          ]),
+        ].slice(0, GROUPS_MAX)
+      : chosen;
   const marks = ticks(period).map(([atMs, text]) => html`<span style="left: ${percent(atMs, period)}%">${text}</span>`);
   return html`
     <section class="card timeline" aria-label="Lanes">

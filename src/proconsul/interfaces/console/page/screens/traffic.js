@@ -112,7 +112,9 @@ function distinctGaps(gaps) {
 function graphOf(list, reported, metrics) {
   const inputs = [list, reported, metrics];
   if (latest?.inputs.every((input, at) => input === inputs[at])) return latest.graph;
-  const silent = new Set(list.Datacenters.filter(({ Status }) => ["unreachable", "offline"].includes(Status)).map(({ Name }) => Name));
+  const silent = new Set(
+    list.Datacenters.filter(({ Status }) => ["unreachable", "offline"].includes(Status)).map(({ Name }) => Name),
+  );
   for (const { Datacenter } of reported ?? []) silent.delete(Datacenter);
   const calls = [...(reported ?? []), ...(latest?.calls.filter(({ Datacenter }) => silent.has(Datacenter)) ?? [])];
   const report = Array.isArray(metrics) ? reportOf(metrics, list) : metrics;

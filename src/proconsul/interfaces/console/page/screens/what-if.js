@@ -56,10 +56,14 @@ export function whatIf() {
 function takeAway(matrix) {
   const all = matrix.Datacenters;
   const isLarge = all.length > MENU_SITES_MAX;
-  const lost = Object.keys(SYMBOLS).flatMap(parameterList).flatMap((value) => value.split("/"));
+  const lost = Object.keys(SYMBOLS)
+    .flatMap(parameterList)
+    .flatMap((value) => value.split("/"));
   const isSpoke = (/** @type {Datacenter} */ { Name }) => Number(matrix.Spokes?.includes(Name) ?? false);
   const found = searched(all, ({ Name }) => Name).toSorted((a, b) => isSpoke(a) - isSpoke(b));
-  const shown = isLarge ? [...new Set([...found.slice(0, FOUND_MAX), ...all.filter(({ Name }) => lost.includes(Name))])] : all;
+  const shown = isLarge
+    ? [...new Set([...found.slice(0, FOUND_MAX), ...all.filter(({ Name }) => lost.includes(Name))])]
+    : all;
   const list = html`<ul class="rows">${shown.map((datacenter) => choices(datacenter, matrix))}</ul>`;
   return card("Take away", list, isLarge && searchBox(`Search ${all.length} datacenters`));
 }
@@ -67,7 +71,8 @@ function takeAway(matrix) {
 /** @param {Datacenter} datacenter @param {Matrix} matrix */
 function choices({ Name, Servers, Gateways }, { Links, Relays, Spokes = [] }) {
   // A link is listed once, and under its spoke if it has one.
-  const isListed = (/** @type {string} */ to) => Spokes.includes(Name) ? Relays?.includes(to) : Name < to && !Spokes.includes(to);
+  const isListed = (/** @type {string} */ to) =>
+    Spokes.includes(Name) ? Relays?.includes(to) : Name < to && !Spokes.includes(to);
   const links = Relays ? Links.filter(({ From, To, Via }) => From === Name && isListed(To) && !Via) : [];
   const gatewayNodes = new Set(Gateways.map(({ Node }) => Node).filter(Boolean));
   return html`
