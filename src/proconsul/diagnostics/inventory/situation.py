@@ -95,24 +95,24 @@ class Situation:
         return not exposing or any(self.is_healthy(name, row) for row in exposing)
 
     def next_hop(self, origin: str, other: str, *, for_servers: bool = True) -> str:
-        """Returns the datacenter that `origin` dials for `other`: that one, a relay, or "" for none."""
+        """Returns how `origin` reaches `other`: that name if directly, the last relay, or "" if not."""
         facts = self._inventory.datacenters.get(origin)
-        loss = self.loss
         hops = facts.next_hops.get(other, (other,)) if facts else (other,)
+        source = origin
         for hop in hops:
-            is_cut = self._is_broken(origin, hop) or self._is_broken(hop, other)
-            if is_cut or hop in loss.datacenters or hop not in self._inventory.datacenters:
+            is_gone = hop in self.loss.datacenters or hop not in self._inventory.datacenters
+            if is_gone or self._is_broken(source, hop):
                 continue
-            relay = self._inventory.datacenters[hop]
             if hop == other:
                 return hop
-            if relay and self.gateways(relay) and (self.is_exposed(hop) or not for_servers):
+            if relay := self._inventory.datacenters[hop]:
+                is_up = bool(self.gateways(relay)) and (self.is_exposed(hop) or not for_servers)
+            else:  # only its servers may be down
+                is_up = self._used_hop(origin, other) in ("", hop)
+            if is_up and not self._is_broken(hop, other):
                 return hop
-            if relay is None and self._used_hop(origin, other) in (
-                "",
-                hop,
-            ):  # only its servers may be down
-                return hop
+            if is_up and other not in hops and source == origin:
+                source = hop  # Without a direct link, the first relay takes the detour (ADR 45).
         return ""
 
     def _used_hop(self, source: str, to: str) -> str:
