@@ -33,25 +33,23 @@ _NAME_PARTS = (
 _TARGET = r"(?:{}~)?(?:{}\.)??{}\.{}\.{}"
 _DOMAIN = r"\.{}\.{}"
 """Together they match the name of a cluster, with one place for each of `_NAME_PARTS`. Envoy matches every
-statistic of a new cluster by backtracking, so the usual form without a subset is tried first."""
-_GRPC = r"^cluster\.(?:[^.]+\.){5,6}consul\.grpc\."
+statistic of a new cluster by backtracking, so the usual form without a subset is tried first. The
+namespace is a literal, which ends the search early for a gateway's many clusters of other datacenters."""
+_SERVICE_CLUSTER = r"^cluster\.(?:[^.]+\.){1,2}default\.(?:[^.]+\.){3}consul\."
+_GRPC = _SERVICE_CLUSTER + r"grpc\."
 _GRPC_TAGS = (
     {"tag_name": "envoy.grpc_bridge_service", "regex": _GRPC + r"(([^.]+)\.)"},
     {"tag_name": "envoy.grpc_bridge_method", "regex": _GRPC + r".+\.(([^.]+)\.)\w+$"},
 )
 """Today's Envoy finds these only in clusters without dots. The Envoys of Consul 1.8 found them in all."""
-_PEERED = r"^(?:tcp|http)\.upstream_peered\.({}\.default\.{}\.)"
-_PEER_TAGS = (
-    {
-        "tag_name": "consul.destination.peer",
-        "regex": r"^cluster\.([^.]+\.default\.([^.]+)\.external\.[^.]+\.consul\.)",
-    },
-    {"tag_name": "consul.upstream.service", "regex": _PEERED.format("([^.]+)", "[^.]+")},
-    {"tag_name": "consul.upstream.peer", "regex": _PEERED.format("[^.]+", "([^.]+)")},
-)
+_PEERED = r"\.upstream_peered\.({}\.default\.{}\.)"
+_PEER_TAG = {
+    "tag_name": "consul.destination.peer",
+    "regex": r"^cluster\.([^.]+\.default\.([^.]+)\.external\.[^.]+\.consul\.)",
+}
 _FAILOVER_TAG = {
     "tag_name": "consul.failover.target",
-    "regex": r"^cluster\.(?:[^.]+\.){5,6}consul\.zone\.([^.]+\.(.+)\.)upstream_rq_",
+    "regex": _SERVICE_CLUSTER + r"zone\.([^.]+\.(.+)\.)upstream_rq_",
 }
 """The agent makes each failover target a zone. The first zone in the name is the proxy's own."""
 
@@ -134,9 +132,9 @@ def _sink_address(url: str, name: str) -> Any:
 
 def _extracted_tags(bootstrap: Bootstrap) -> Iterator[dict[str, str]]:
     """Envoy removes the first group of an expression from the name, and takes the second as value."""
-    plain = ["[^.]+"] * len(_NAME_PARTS)
+    plain = ["default" if part == "namespace" else "[^.]+" for part in _NAME_PARTS]
     patterns = {
-        part: (_TARGET + _DOMAIN).format(*plain[:place], "([^.]+)", *plain[place + 1 :])
+        part: (_TARGET + _DOMAIN).format(*plain[:place], f"({plain[place]})", *plain[place + 1 :])
         for place, part in enumerate(_NAME_PARTS)
     }
     patterns["target"] = f"({_TARGET}){_DOMAIN}".format(*plain)
@@ -146,10 +144,20 @@ def _extracted_tags(bootstrap: Bootstrap) -> Iterator[dict[str, str]]:
         yield {"tag_name": f"consul.destination.{part}", "regex": regex}
         if bootstrap.has_deprecated_tags:
             yield {"tag_name": f"consul.{part}", "regex": rf"^cluster\.({pattern}\.consul\.)"}
-    for place, part in enumerate(_UPSTREAM_PARTS):
-        pattern = _UPSTREAM.format(*plain[:place], "([^.]+)", *plain[place + 1 :])
-        yield {"tag_name": f"consul.upstream.{part}", "regex": f"^(?:tcp|http){pattern}"}
-    yield from _PEER_TAGS
+    for part in _UPSTREAM_PARTS:
+        pattern = _UPSTREAM.format(
+            *("([^.]+)" if each == part else "[^.]+" for each in _UPSTREAM_PARTS)
+        )
+        yield from _upstream_tags(part, pattern)
+    yield _PEER_TAG
+    yield from _upstream_tags("service", _PEERED.format("([^.]+)", "[^.]+"))
+    yield from _upstream_tags("peer", _PEERED.format("[^.]+", "([^.]+)"))
+
+
+def _upstream_tags(part: str, pattern: str) -> Iterator[dict[str, str]]:
+    """Envoy tries an expression on all statistics, unless it begins with a literal prefix."""
+    for prefix in ("tcp", "http"):
+        yield {"tag_name": f"consul.upstream.{part}", "regex": f"^{prefix}{pattern}"}
 
 
 def _fixed_tags(bootstrap: Bootstrap, settings: Settings) -> list[dict[str, str]]:
