@@ -13,15 +13,6 @@ DAY_S = 86400
 ROOTS = "/v1/connect/ca/roots"
 
 
-def _add_ship(federation: Federation, kind: str) -> list[Machine]:
-    federation.set_relays("dc1")
-    add = federation.add_branch if kind == "branch" else federation.add_spoke
-    ship = add("dc3", u1="server,gateway", c3="client")
-    federation.server().run("federation relays -often-offline dc3")
-    federation.until(lambda: "Often offline" in ship[0].run("federation relays"))
-    return ship
-
-
 def _pass_days(federation: Federation, machines: list[Machine], days: int) -> None:
     for machine in machines:
         machine.clock_offset_s += days * DAY_S
@@ -52,7 +43,8 @@ def test_a_ship_returns_after_all_keys_and_the_primary_have_changed(
 ) -> None:
     """A suspend is modelled as a clock that jumps only at the return."""
     s1, t1 = shore = list(federation.machines.values())
-    u1, c3 = ship = _add_ship(federation, kind)
+    options = "-often-offline -branch" if kind == "branch" else "-often-offline"
+    u1, c3 = ship = federation.add_outbound_only("dc3", options, u1="server,gateway", c3="client")
     office = Service(s1, "office", ["bridge.dc3"])
     bridge = Service(c3, "bridge", ["office.dc1"])
     s1.run("intention create dc:dc1/office bridge")
@@ -76,7 +68,7 @@ def test_a_ship_returns_after_all_keys_and_the_primary_have_changed(
 
     for machine in ship:
         machine.clock_offset_s = s1.clock_offset_s
-    u1.move_gateway()
+    federation.move_nat("dc3")
     u1.change_address()
     federation.heal()
     for machine in ship:
