@@ -211,11 +211,23 @@ class ClientCore:
             if namesakes := self.lan.take_namesakes():
                 self._introduce_copies(namesakes)
                 await self._follow_successors(namesakes)
+            caller, self.lan.last_caller = self.lan.last_caller, ""
+            if caller and not self.is_ready():
+                await self._call_back(caller)
             if self.is_ready() or not self._failed_servers:
                 continue
             if self._rng.random() * self.lan.member_count() < REJOINS_MAX:
                 with suppress(ProconsulError):
                     await self.lan.join([self._rng.choice(list(self._failed_servers.values()))])
+
+    async def _call_back(self, host: str) -> None:
+        """Joins an unknown caller, which may be our server with both a new address and new gossip keys.
+
+        Only an enrolled machine does so. It takes the keys only from a listed server, over mutual TLS.
+        """
+        if self.lan.refresh_keys and all(row.address[0] != host for row in self.lan.members()):
+            with suppress(ProconsulError):
+                await self.lan.join([host])
 
     def _introduce_copies(self, namesakes: dict[str, Address]) -> None:
         """Two copies of a sole server have no third server through which they could meet (ADR 56)."""

@@ -353,10 +353,13 @@ class _Process:
         if self._automatic is not None:
             self._automatic.start(agent.connect.leaves, agent.cache, scope)
         if config.agent_ca.enabled and config.acl.enabled:
-            from proconsul.app.agent_ca import create_token_keeper
+            from proconsul.app.agent_ca import create_token_keeper, watch_promotions
 
             self._keeper = create_token_keeper(config, agent)
             _ = scope.supervise("token-keeper", self._keeper.run)
+            if config.server:
+                follow = partial(watch_promotions, agent, self._keeper.restart_watch)
+                _ = scope.supervise("token-primary", follow)
 
     # -- the end ---------------------------------------------------------------------------
 
@@ -457,7 +460,7 @@ class _Process:
         agent.reconfigure(new)
         await agent.redefine(services, checks)
         if self._keeper is not None:
-            self._keeper.tokens_changed()
+            self._keeper.restart_watch()
         if self._http is not None:
             self._http.watch(plans)
         agent.anti_entropy.trigger_full()

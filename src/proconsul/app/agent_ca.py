@@ -124,6 +124,16 @@ async def watch_replacement(
     on_replaced()
 
 
+async def watch_promotions(agent: Agent, on_promotion: Callable[[], None]) -> None:
+    """Calls back whenever a server learns of a new primary, until it is cancelled."""
+    membership = cast("ServerCore", agent.core).server.context.membership
+    while True:
+        record = membership.current
+        await membership.next_change(record)
+        if membership.roles.latest != record.roles.latest:
+            on_promotion()
+
+
 def create_token_keeper(config: AgentConfig, agent: Agent) -> TokenKeeper:
     """Returns the loop with which the machine regains its tokens."""
 

@@ -113,6 +113,8 @@ class GossipPool:
         self._keys = KeySaver(self._scope, self._respond)
         self._newer_key_lock = asyncio.Lock()
         self.left = False
+        self.last_caller = ""
+        """The IP address that last opened a stream, even one that could not be decrypted. It is a hint."""
         self.refresh_keys: Callable[[str, Address], Awaitable[bool]] | None = None
         """Gets a member that has refused our keys. If it returns True, the join is repeated."""
         self.former_members: dict[str, str] = {}
@@ -159,6 +161,7 @@ class GossipPool:
             self._pump.packet(data, source)
 
     async def _accept(self, stream: Stream) -> None:
+        self.last_caller = stream.peer.address[0]
         if self._pump is not None:
             await self._pump.accept(stream)
 

@@ -155,3 +155,19 @@ def test_no_restore_reopens_an_invitation(federation: Federation) -> None:
     assert (
         "was removed" in federation.machine("dc2", "t1", "server").set_up(f"-join {removed}").output
     )
+
+
+@pytest.mark.extended
+@starts_from(two_datacenters)
+def test_a_server_does_not_keep_watching_its_tokens_in_a_deposed_primary(
+    federation: Federation,
+) -> None:
+    s1, t1 = federation.machines.values()
+    federation.until(lambda: s1.try_run("tls ca status"))
+    t1.power_off()
+    u1 = federation.add("dc3", "u1", "server,gateway")
+    federation.sleep(5)
+    federation.cut_link("dc1", "dc2")
+    t1.power_on()
+    federation.until(lambda: federation.promote("dc2", force=True))
+    federation.until(lambda: accepts(t1, *secrets(u1).values()), 30)

@@ -123,11 +123,8 @@ class TokenClaims:
         return request
 
     async def missing(self, request: c.TokenWatch, _call: Call) -> c.MissingTokens:
-        """Blocks until a token is missing in this datacenter."""
+        """Blocks until the set of tokens that are missing in this datacenter changes."""
         held = request.held[: len(TOKEN_KINDS) + SERVICES_MAX]
-        if any(map(self._is_missing, held)):
-            # The index may be that of a former primary, or from before a restore.
-            request = replace(request, min_query_index=0)
 
         def query() -> QueryResult[tuple[str, ...]]:
             kinds = tuple(token.kind for token in held if self._is_missing(token))

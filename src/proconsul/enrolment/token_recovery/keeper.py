@@ -70,8 +70,8 @@ class TokenKeeper:
         self._logged = LogDeduplicator()
         self._watching: asyncio.Timeout | None = None
 
-    def tokens_changed(self) -> None:
-        """Starts the watch again, so that it covers the tokens of a reload."""
+    def restart_watch(self) -> None:
+        """Starts the watch again, so that it covers the tokens of a reload, or asks a new primary."""
         if self._watching and not self._watching.expired():
             self._watching.reschedule(0)
 

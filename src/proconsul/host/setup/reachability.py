@@ -72,6 +72,8 @@ def branch_finding(machine: LocalMachine, witness: str, own: ProbeReport) -> Fin
 
 def is_unreachable(machine: LocalMachine, finding: Finding) -> bool:
     """Returns True if another datacenter failed to reach our gateway. Other findings are inconclusive."""
+    if finding.cause is routes.NO_TUNNEL:
+        return finding.fault.partition("/")[2] == machine.datacenter
     return finding.cause is routes.UNREACHABLE_FROM_OUTSIDE or (
         finding.cause is routes.REMOTE_GATEWAY_UNREACHABLE
         and finding.datacenter == machine.datacenter

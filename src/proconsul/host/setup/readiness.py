@@ -5,7 +5,6 @@ from __future__ import annotations
 import time
 
 from proconsul.client import ApiError, Client
-from proconsul.client.models import RelayTopology
 from proconsul.domain.catalog.types import PASSING, SERF_CHECK_ID
 from proconsul.domain.diagnosis.causes import machine as causes
 from proconsul.domain.diagnosis.findings import Finding
@@ -55,9 +54,7 @@ def wait_until_ready(
         report(f"==> {machine.node} is ready")
         return
     address = host_port(spec.wan_address)
-    topology = _read_topology(client)
-    is_outbound_only = machine.datacenter in topology.outbound_only
-    route = "through its tunnels" if is_outbound_only else f"at {address}"
+    route = "through its tunnels" if _is_outbound_only(machine, client) else f"at {address}"
     report(
         f"==> {machine.node} works in {machine.datacenter}. Checking that others reach it {route}"
     )
@@ -65,32 +62,26 @@ def wait_until_ready(
     if not isinstance(outcome, Finding):
         report(f"==> {machine.node} is ready: {outcome} reaches its gateway {route}")
     elif is_unreachable(machine, outcome):
-        unsuited = config.primary_datacenter, *topology.relays, *topology.outbound_only
-        option = (
-            "\nIf no port can be opened here, first run this with the management token in the primary:"
-            f" `proconsul federation relays -outbound-only {machine.datacenter}`"
-        )
-        raise _not_ready(machine, outcome, wait_s, "" if machine.datacenter in unsuited else option)
+        raise _not_ready(machine, outcome, wait_s)
     else:
         report(
             f"==> Not verified: {outcome.reason}\n    What to do: {remedy_on(machine, outcome.remedy)}"
         )
 
 
-def _read_topology(client: Client) -> RelayTopology:
-    """Returns an empty one if the servers do not respond, since it only chooses the wording."""
+def _is_outbound_only(machine: LocalMachine, client: Client) -> bool:
+    """Returns False if the servers do not respond, since it only chooses the wording."""
     try:
-        return client.federation.relays()
+        report = to_report(client.federation.links(towards=machine.datacenter), ProbeReport)
     except ApiError:
-        return RelayTopology.from_raw({})
+        return False
+    return machine.datacenter in report.status.outbound_only
 
 
-def _not_ready(
-    machine: LocalMachine, finding: Finding, wait_s: float, option: str = ""
-) -> CommandError:
+def _not_ready(machine: LocalMachine, finding: Finding, wait_s: float) -> CommandError:
     return CommandError(
         f"{machine.node} is set up and keeps trying, but is not ready after {wait_s:g} s: {finding.reason}\n"
-        f"What to do: {remedy_on(machine, finding.remedy)}. Repeat this command to check again{option}"
+        f"What to do: {remedy_on(machine, finding.remedy)}. Repeat this command to check again"
     )
 
 
