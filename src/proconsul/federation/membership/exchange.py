@@ -228,10 +228,9 @@ class MembershipExchange:
 
     async def _connect(self, to: Destination, *, stays: bool) -> ExchangeConnection:
         """Dials, and makes the first exchange. The caller closes the stream. Raises `ExchangeError`."""
-        deadline = asyncio.get_running_loop().time() + GREETING_S
         try:
             async with AsyncExitStack() as on_failure:
-                stream = await self.dialer.dial(to, Purpose.MEMBERSHIP, deadline)
+                stream = await self._dial(to)
                 on_failure.push_async_callback(stream.aclose)
                 connection = ExchangeConnection(self._gate, stream, is_caller=True)
                 await connection.greet(stays=stays)
@@ -245,6 +244,10 @@ class MembershipExchange:
             raise ExchangeError(str(error) or "timeout") from error
         self._note_exchange(connection)
         return connection
+
+    async def _dial(self, to: Destination) -> PushStream:
+        deadline = asyncio.get_running_loop().time() + GREETING_S
+        return await self.dialer.dial(to, Purpose.MEMBERSHIP, deadline)
 
     def _note_call(self, connection: ExchangeConnection) -> None:
         name = connection.theirs.datacenter
