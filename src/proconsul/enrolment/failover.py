@@ -12,6 +12,7 @@ from proconsul.compat.capabilities import Capability
 from proconsul.domain.enrolment.grants import service_of
 from proconsul.domain.enrolment.namesakes import LOCAL_NAMESAKES, Choices
 from proconsul.domain.federation.membership_rows import ListedToken
+from proconsul.domain.federation.row_maps import lookup
 from proconsul.domain.log.messages import MessageType
 from proconsul.domain.mesh.config_entries.kinds import DELETE, UPSERT_CAS, WILDCARD, ConfigEntry
 from proconsul.domain.mesh.config_entries.messages import ConfigEntryRequest
@@ -33,7 +34,7 @@ def service_tokens(context: ServerContext) -> dict[str, list[ListedToken]]:
     """Returns the valid tokens of added services by service, except for those of other branches."""
     record = context.membership.refresh()
     found: dict[str, list[ListedToken]] = {}
-    for token in record.tokens.values():
+    for token in lookup(record.tokens, _by_has_service, True):
         if record.roles.is_other_branch(token.datacenter, here=context.datacenter):
             continue
         name = service_of(token.kind)
@@ -41,6 +42,10 @@ def service_tokens(context: ServerContext) -> dict[str, list[ListedToken]]:
         if is_granted and context.membership.ledger.is_valid(token):
             found.setdefault(name, []).append(token)
     return found
+
+
+def _by_has_service(token: ListedToken) -> bool:
+    return bool(service_of(token.kind))
 
 
 def stored_entry(context: ServerContext, name: str) -> ServiceFailoverConfigEntry | None:

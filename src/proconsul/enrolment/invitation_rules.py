@@ -9,8 +9,14 @@ from proconsul.domain.enrolment import invitations as inv
 from proconsul.domain.enrolment.machines import Applicant
 from proconsul.domain.errors import EnrolmentRefusedError
 from proconsul.domain.federation.membership import Membership
+from proconsul.domain.federation.membership_indexes import (
+    by_enrolment,
+    by_invitation,
+    by_kind,
+)
 from proconsul.domain.federation.membership_rows import ListedMachine, Revoked
 from proconsul.domain.federation.roles import Roles
+from proconsul.domain.federation.row_maps import lookup
 from proconsul.domain.federation.tombstones import fingerprint
 from proconsul.wire.gotime import format_time
 
@@ -56,9 +62,14 @@ def format_expiry(invitation: inv.Invitation) -> str:
 def users_of(record: Membership, invitation: inv.Invitation) -> list[tuple[str, str]]:
     """Returns the names and keys of the machines that have used it, including revoked and pruned ones."""
     planned = {row.accessor_id for row in invitation.uses}
+    spent = lookup(record.revocations, by_kind, Revoked.INVITATION)
+    candidates = lookup(record.machines, by_invitation, invitation.id)
+    candidates += lookup(
+        record.machines, by_enrolment, *(row.subject.partition("/")[2] for row in spent)
+    )
     listed = {
         machine.enrolment_id: (machine.node, machine.key_id)
-        for machine in record.machines.values()
+        for machine in candidates
         if machine.enrolment_id not in planned
         and machine.datacenter == invitation.datacenter
         and (

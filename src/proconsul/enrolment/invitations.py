@@ -140,7 +140,8 @@ def _warnings(context: ServerContext, site: Site) -> tuple[str, ...]:
             f"{name} was removed, and its old machines can now connect again. Unless they are erased or"
             " the CA was rotated since, remove it again and run `proconsul tls ca rotate` first.",
         )
-    has_servers = any(machine.is_server for machine in context.membership.current.members(name))
+    record = context.membership.current
+    has_servers = any(row.datacenter == name and record.is_active(row) for row in record.servers())
     if site.problem and (site.has_started or has_servers):
         return (
             f"{name} has servers but does not answer, and new servers will wait for them. If they are"

@@ -27,7 +27,11 @@ from proconsul.domain.enrolment.machines import (
 )
 from proconsul.domain.errors import DomainError, EnrolmentRefusedError
 from proconsul.domain.federation.membership import Membership
+from proconsul.domain.federation.membership_indexes import (
+    by_key,
+)
 from proconsul.domain.federation.membership_rows import REPLACED, ListedMachine, Revocation, Revoked
+from proconsul.domain.federation.row_maps import lookup
 from proconsul.enrolment import roles as role_changes
 from proconsul.enrolment.agent_ca import listing
 from proconsul.enrolment.agent_ca.signing import ca_state, issue
@@ -47,9 +51,20 @@ class Roster(Struct, frozen=True):
     """The enrolled machines of one datacenter."""
 
     members: Sequence[ListedMachine]
-    """The listed machines, whose names are taken."""
+    """At least the active servers, the holders of the applicant's name, and the machines with a plan."""
     plans: Sequence[Machine]
     """The recorded results of `plan`. Those of older machines are lost."""
+
+    @classmethod
+    def for_node(
+        cls, record: Membership, datacenter: str, node: str, plans: Sequence[Machine]
+    ) -> Roster:
+        """Returns the part of the roster that the enrolment of `node` reads."""
+        names = {node, *(row.node for row in plans)}
+        names.update(row.node for row in record.servers() if row.datacenter == datacenter)
+        return cls(
+            [row for name in sorted(names) for row in record.members(datacenter, name)], plans
+        )
 
     def holders(self, node: str) -> list[ListedMachine]:
         return [machine for machine in self.members if machine.node == node]
@@ -86,8 +101,8 @@ def sign(context: ServerContext, datacenter: str, applicant: Applicant) -> tuple
             " directory, and repeat this command"
         )
     if record.roles.is_branch(datacenter) and any(
-        row.key_id == key_id and not record.roles.is_branch(row.datacenter)
-        for row in record.machines.values()
+        not record.roles.is_branch(row.datacenter)
+        for row in lookup(record.machines, by_key, key_id)
     ):  # A signing request can be replayed.
         raise EnrolmentRefusedError(f"the key of {applicant.node} belongs to another datacenter")
     return chain, key_id

@@ -110,8 +110,10 @@ class Redemption:
         invitation_rules.check_uses(
             context.membership.refresh(), invitation, applicant.node, key_hash
         )
-        roster = provisioning.Roster(
-            context.membership.current.members(datacenter),
+        roster = provisioning.Roster.for_node(
+            context.membership.current,
+            datacenter,
+            applicant.node,
             [use for row in invitations.invitations_to(context, datacenter) for use in row.uses],
         )
         machine = provisioning.plan(

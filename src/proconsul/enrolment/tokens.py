@@ -270,7 +270,13 @@ async def reconcile_forever(context: ServerContext) -> None:
         timeout_s = RECHECK_S if records_deletions(context) else UPGRADE_POLL_S
         await reconcile(context)
         await asyncio.sleep(PAUSE_S)
-        await context.membership.next_change(record, timeout_s)
+        # A branch also makes new tokens local.
+        wait = (
+            context.membership.next_change
+            if context.is_branch
+            else context.membership.next_revocation
+        )
+        await wait(record, timeout_s)
 
 
 def records_deletions(context: ServerContext) -> bool:

@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import logging
 from collections.abc import Callable
+from contextlib import suppress
 from pathlib import Path
 from typing import TYPE_CHECKING
 
@@ -13,7 +14,7 @@ from proconsul.cluster.peer_admission import PeerAdmission
 from proconsul.domain.enrolment.grants import Grant
 from proconsul.domain.federation.branch_rows import superseded_signers
 from proconsul.domain.federation.membership import Membership, Row
-from proconsul.domain.federation.membership_changes import MembershipChange, changes
+from proconsul.domain.federation.membership_changes import MembershipChange, changes, may_revoke
 from proconsul.domain.federation.membership_rows import Revocation
 from proconsul.domain.federation.pruning import server_revocations
 from proconsul.domain.federation.roles import Roles
@@ -149,6 +150,14 @@ class MembershipTracker:
         """Returns once the record is not `known` any more, or after the timeout."""
         if self.current is known:
             await self.changed.wait(timeout_s)
+
+    async def next_revocation(self, known: Membership, timeout_s: float = RECHECK_S) -> None:
+        """Returns once a change since `known` may have ended a permission, or after the timeout."""
+        with suppress(TimeoutError):
+            async with asyncio.timeout(timeout_s):
+                while not may_revoke(known, self.current, self._identity.datacenter):
+                    known = self.current
+                    await self.changed.wait(None)
 
     def storable(self, record: Membership) -> Membership:
         """Returns the rows that belong in Raft.

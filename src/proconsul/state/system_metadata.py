@@ -65,6 +65,8 @@ class MetadataQueries:
     def __init__(self, tables: Callable[[], Tables], watches: WatchRegistry) -> None:
         self._tables = tables
         self._watches = watches
+        self._keys: dict[str, tuple[int, list[str]]] = {}
+        """By prefix: a version of the store, and the sorted keys that it had."""
 
     def get(self, record: Record[T], record_id: str = "") -> QueryResult[T | None]:
         """Returns one record, or None."""
@@ -79,7 +81,11 @@ class MetadataQueries:
         """Returns all records of a kind, ordered by ID."""
         rows = METADATA.rows(self._tables())
         prefix = record.key()
-        keys = sorted(key for key in rows if key.startswith(prefix))
+        version, known = self._keys.get(prefix, (-1, []))
+        changed = self._watches.changed_since(version, (METADATA.index,))
+        candidates = rows if changed is None else changed.union(known)
+        keys = sorted(key for key in candidates if key.startswith(prefix) and key in rows)
+        self._keys[prefix] = self._watches.version, keys
         return self._result([record.decode(rows[key].value) for key in keys])
 
     def with_prefix(self, prefixes: tuple[str, ...]) -> dict[str, str]:

@@ -7,6 +7,7 @@ from collections.abc import Iterable
 from urllib.parse import quote, unquote
 
 from proconsul.domain.federation.membership import Membership
+from proconsul.domain.federation.membership_indexes import by_key, by_kind
 from proconsul.domain.federation.membership_rows import (
     SCOPE_END,
     SPARED,
@@ -15,6 +16,7 @@ from proconsul.domain.federation.membership_rows import (
     Revoked,
 )
 from proconsul.domain.federation.roles import Roles, holder_name
+from proconsul.domain.federation.row_maps import lookup
 from proconsul.domain.mesh.ca.anchors import machine_marker
 from proconsul.domain.mesh.intentions.types import folded
 
@@ -51,9 +53,13 @@ def marker_of(machine: ListedMachine) -> str:
 
 def revoked_machines(record: Membership) -> list[ListedMachine]:
     """Returns one row of each revoked enrolment, the latest last. A mere replacement does not count."""
+    revocations = lookup(record.revocations, by_kind, Revoked.KEY)
+    keys = {row.subject for row in revocations} | {
+        row.subject.partition(SCOPE_END)[2] for row in revocations
+    }
     rows = sorted(
         (revocation.at_s, machine)
-        for machine in record.machines.values()
+        for machine in lookup(record.machines, by_key, *keys)
         if (revocation := record.revocation(Revoked.KEY, machine.key_id, machine.datacenter))
         and record.revocation(Revoked.MACHINE, machine.enrolment_id, machine.datacenter)
         and not record.pruned.has_enrolment(machine)

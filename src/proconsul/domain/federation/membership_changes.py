@@ -1,6 +1,6 @@
-"""Describes the difference between two versions of the membership record, for the logs.
+"""Describes the difference between two versions of the membership record, for logs and watchers.
 
-The addresses of gateways and the hashes of tokens are left out, since they admit nobody.
+The logs leave out the addresses of gateways and the hashes of tokens, since they admit nobody.
 """
 
 from __future__ import annotations
@@ -8,16 +8,20 @@ from __future__ import annotations
 from collections.abc import Iterator, Mapping
 from typing import TypeAlias, TypeVar
 
+from msgspec.structs import replace
+
 from proconsul.domain.enrolment.agent_ca import Trust
 from proconsul.domain.federation.machines import KEY_CHARS
 from proconsul.domain.federation.membership import Membership
 from proconsul.domain.federation.membership_indexes import (
     by_enrolment,
     by_key,
+    by_name,
 )
 from proconsul.domain.federation.membership_rows import SCOPE_END, Revoked
 from proconsul.domain.federation.roles import Roles
 from proconsul.domain.federation.row_maps import differing_keys, lookup
+from proconsul.domain.federation.token_ledger import TokenLedger
 
 T = TypeVar("T")
 
@@ -53,6 +57,33 @@ def changes(before: Membership, after: Membership) -> Iterator[MembershipChange]
                 "key": machine.key_id[:KEY_CHARS],
             }
     yield from _of_permissions(before, after)
+
+
+def may_revoke(before: Membership, after: Membership, datacenter: str) -> bool:
+    """Returns False if a change cannot have ended a machine, role, token or grant, as `datacenter` sees it.
+
+    That holds for new gateways, and for an enrolment under a new name. Rows arrive in any order, so a new
+    row may be one that was revoked before.
+    """
+    if not after.is_strict:  # An enrolment may replace a machine that is not listed.
+        return after is not before
+    new = after.since(before)
+    ledger = TokenLedger(after, datacenter)
+    return (
+        replace(new, datacenters={}, generations={}, machines={}, tokens={}, grants={})
+        != Membership()
+        or not all(grant.is_active for grant in new.grants.values())
+        or any(key in before.tokens or not ledger.is_valid(row) for key, row in new.tokens.items())
+        or any(
+            not after.is_active(row)
+            or lookup(before.machines, by_name, by_name(row))
+            or not all(map(ledger.is_valid, lookup(after.tokens, by_name, by_name(row))))
+            or any(
+                grant.is_withdrawn for grant in lookup(after.grants, by_enrolment, row.enrolment_id)
+            )
+            for row in new.machines.values()
+        )
+    )
 
 
 def _of_roles(before: Roles, after: Roles) -> Iterator[MembershipChange]:

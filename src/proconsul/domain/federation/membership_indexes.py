@@ -21,7 +21,7 @@ def by_key(row: ListedMachine) -> str:
     return row.key_id
 
 
-def by_enrolment(row: ListedMachine | Grant) -> str:
+def by_enrolment(row: ListedMachine | ListedToken | Grant) -> str:
     """Finds rows by their enrolment ID. That of a branch's grant may begin with its scope."""
     return row.enrolment_id
 

@@ -14,6 +14,7 @@ from proconsul.domain.enrolment.grants import service_of
 from proconsul.domain.enrolment.token_owners import owner_of
 from proconsul.domain.federation.membership import Membership
 from proconsul.domain.federation.membership_indexes import (
+    by_enrolment,
     by_name,
 )
 from proconsul.domain.federation.membership_rows import ListedMachine, ListedToken, Revoked
@@ -101,4 +102,6 @@ class TokenLedger:
 
     def rows_of(self, machine: ListedMachine) -> list[ListedToken]:
         """Returns the rows of all tokens that a machine has or had."""
-        return [token for token in self.record.tokens.values() if token.is_of(machine)]
+        tokens = self.record.tokens
+        candidates = lookup(tokens, by_enrolment, *dict.fromkeys((machine.enrolment_id, "")))
+        return [token for token in candidates if token.is_of(machine)]

@@ -129,12 +129,8 @@ class TrustFollower:
         The last row names the server's own key as a signer, and marks that this was done.
         """
         name = self._context.datacenter
-        for machine in record.machines.values():
-            cause = (
-                machine.is_server
-                and machine.datacenter == name
-                and record.revocation(Revoked.KEY, machine.key_id)
-            )
+        for machine in record.servers():
+            cause = machine.datacenter == name and record.revocation(Revoked.KEY, machine.key_id)
             if cause and not record.revocation(Revoked.SIGNER, machine.key_id):
                 held = [
                     own.key_id

@@ -19,8 +19,12 @@ from msgspec.structs import replace
 
 from proconsul.domain.enrolment.machines import CLIENT
 from proconsul.domain.errors import NoLeaderError, PermissionDeniedError
+from proconsul.domain.federation.membership_indexes import (
+    by_name,
+)
 from proconsul.domain.federation.membership_rows import Revoked
 from proconsul.domain.federation.recovery import RECOVERY, Recovery
+from proconsul.domain.federation.row_maps import lookup
 from proconsul.federation.membership.exchange import MembershipExchange
 from proconsul.gossip.pool import GossipPool
 from proconsul.net.stream import PeerInfo
@@ -155,11 +159,7 @@ class RecoveryGate:
         own = identity.datacenter, identity.node_name.lower()
         while True:
             record = membership.current
-            rows = [
-                machine
-                for machine in record.machines.values()
-                if (machine.datacenter, machine.node) == own
-            ]
+            rows = lookup(record.machines, by_name, own)
             self._is_revoked = bool(record.is_strict and rows) and all(
                 record.revocation(Revoked.MACHINE, machine.enrolment_id)
                 or record.revocation(Revoked.KEY, machine.key_id)

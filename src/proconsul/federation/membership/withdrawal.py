@@ -129,4 +129,4 @@ async def deregister_forever(context: ServerContext) -> None:
     while True:
         record = context.membership.refresh()
         await deregister_revoked(context)
-        await context.membership.next_change(record)
+        await context.membership.next_revocation(record)

@@ -55,8 +55,8 @@ def has_revoked_server(record: Membership, datacenter: str, now_s: int) -> bool:
     """Returns True if a server that could sign under this datacenter's roots was revoked recently."""
     revocations = (
         record.revocation(Revoked.KEY, machine.key_id)
-        for machine in record.machines.values()
-        if machine.is_server and not record.roles.separates(datacenter, machine.datacenter)
+        for machine in record.servers()
+        if not record.roles.separates(datacenter, machine.datacenter)
     )
     return any(row and abs(now_s - row.at_s) < REVOKED_SERVER_S for row in revocations)
 
