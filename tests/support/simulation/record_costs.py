@@ -16,12 +16,14 @@ from unittest import mock
 import msgspec
 
 from proconsul.domain.enrolment.machines import token_kinds
-from proconsul.domain.federation.membership import Membership
+from proconsul.domain.federation.membership import KEY_PREFIXES, Membership
 from proconsul.domain.federation.token_ledger import token_row
 from proconsul.enrolment.agent_ca.listing import new_listing
 from proconsul.enrolment.tokens import create_tokens
 from proconsul.federation.membership.exchange import MembershipExchange
 from proconsul.federation.membership.protocol import ExchangeSession, Hello, Update
+from proconsul.state.table import TOKENS
+from tests.support.simulation.federation import Federation
 from tests.support.simulation.machine import Machine
 from tests.support.simulation.network import Connection
 
@@ -34,6 +36,8 @@ class Costs:
 
     exchanges: Counter[str] = field(default_factory=Counter)
     """Those that it has begun, including heartbeats."""
+    heartbeats: Counter[str] = field(default_factory=Counter)
+    """The periodic exchanges, which carry no rows."""
     dials: Counter[str] = field(default_factory=Counter)
     """Its attempts to open a connection for the record."""
     record_bytes: Counter[str] = field(default_factory=Counter)
@@ -77,6 +81,31 @@ def list_machines(leader: Machine, count: int) -> None:
         leader.wait(add(numbers[start : start + FILL_BATCH]), unit="agent")
 
 
+def await_stored(federation: Federation) -> None:
+    """Waits until all servers have the same rows and as many tokens in Raft. There must be no branch."""
+    stores = [row.agent.core.server.store for row in federation.machines.values() if row.is_server]
+
+    def agree() -> bool:
+        states = [
+            (store.metadata.with_prefix(KEY_PREFIXES), len(TOKENS.rows(store.tables)))
+            for store in stores
+        ]
+        return all(state == states[0] for state in states)
+
+    federation.until(agree, 300)
+
+
+def enrol(federation: Federation, datacenter: str) -> Costs:
+    """Returns the costs of inviting and starting a client. All servers must list it two seconds later."""
+    name = f"client-{len(federation.machines)}"
+    with measured() as costs:
+        federation.add(datacenter, name, "client")
+        federation.sleep(2)
+    servers = (row for row in federation.machines.values() if row.is_server)
+    assert all(record_of(server).members(datacenter, name) for server in servers)
+    return costs
+
+
 @contextmanager
 def measured() -> Iterator[Costs]:
     """Counts what the agents do within the block."""
@@ -90,6 +119,8 @@ def measured() -> Iterator[Costs]:
     async def counting_send(session: ExchangeSession, message: object) -> None:
         begins = session._is_caller and isinstance(message, Hello | Update)
         costs.exchanges[running_agent()] += begins
+        is_empty = isinstance(message, Update) and not message.rows
+        costs.heartbeats[running_agent()] += begins and is_empty
         costs.record_bytes[running_agent()] += 4 + len(msgspec.json.encode(message))
         await send(session, message)
 
