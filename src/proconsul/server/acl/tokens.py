@@ -33,7 +33,8 @@ from proconsul.server.acl.checks import (
 )
 from proconsul.server.acl.read_only import store_if_linked
 from proconsul.server.acl.system import TOKEN_LIFE_NS_MAX, TOKEN_LIFE_NS_MIN, AclSystem
-from proconsul.server.reads import RequestError, read
+from proconsul.server.acl.token_lists import list_tokens
+from proconsul.server.reads import RequestError, read, scan
 from proconsul.state.errors import StateError
 from proconsul.state.table import POLICIES, ROLES, TOKENS
 from proconsul.util.goduration import format_duration_ns
@@ -125,8 +126,8 @@ class Tokens:
             role=request.role,
             method=request.auth_method,
         )
-        return await self._system.listed(
-            request, rows, lambda stubs: r.ACLTokenListResponse(tokens=stubs), shown
+        return await scan(
+            self._context, request, lambda: run_steps(list_tokens(self._rows, request, rows, shown))
         )
 
     async def batch_read(
