@@ -12,7 +12,11 @@ from urllib.parse import unquote
 
 from proconsul.cluster.identity import Identity
 from proconsul.domain.federation.membership import Membership
+from proconsul.domain.federation.membership_indexes import (
+    by_name,
+)
 from proconsul.domain.federation.membership_rows import ListedMachine, Revoked
+from proconsul.domain.federation.row_maps import lookup
 from proconsul.domain.federation.server_names import URI_PREFIX, server_name
 from proconsul.net.stream import PeerInfo
 from proconsul.util.refusal import Refusal
@@ -105,18 +109,17 @@ class PeerAdmission:
             return Refusal("is revoked")
         return None if machine.is_server == is_server else Refusal("is not listed in this role")
 
-    def revoked_nodes(self, *, as_servers: bool = False) -> set[tuple[str, str]]:
-        """Returns (datacenter, node) for each name whose machines are all revoked or removed.
+    def is_excluded(self, datacenter: str, node: str, *, as_server: bool = False) -> bool:
+        """Returns True for a name in lower case whose machines are all revoked, removed or pruned.
 
-        With `as_servers`, it also returns the names of machines that are not servers.
+        With `as_server`, it also returns True for the name of a machine that is not a server.
         """
-        if not self.record.is_strict:
-            return set()  # an older build may have enrolled a successor without listing it
-        machines = self.record.machines.values()
-        own = self.identity.datacenter
-        held = {
-            (machine.datacenter, machine.node)
+        record = self.record
+        if not (machines := lookup(record.machines, by_name, (datacenter, node))):
+            return record.is_pruned_name(datacenter, node)
+        # Until the record is strict, an older build may have enrolled a successor without listing it.
+        return record.is_strict and not any(
+            record.is_active(machine, self.identity.datacenter)
+            and (machine.is_server or not as_server)
             for machine in machines
-            if self.record.is_active(machine, own) and (machine.is_server or not as_servers)
-        }
-        return {(machine.datacenter, machine.node) for machine in machines} - held
+        )

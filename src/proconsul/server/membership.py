@@ -49,7 +49,7 @@ class MembershipTracker:
         """It is replaced and never changed, so that other threads may read it."""
         self.changed = Signal()
         """Fires when `current` changes."""
-        self.on_change: Callable[[Membership], None] = lambda _record: None
+        self.on_change: Callable[[Membership, Membership], None] = lambda _old, _new: None
         """Is called before anything else can act on a change."""
         self.on_promotion: Callable[[], None] = lambda: None
         self.audit: Callable[[MembershipChange, str], None] = lambda _change, _sender: None
@@ -125,7 +125,7 @@ class MembershipTracker:
         elif is_news:
             self.logged_changes += 1
         previous = self._identity.primary_datacenter
-        self.on_change(merged)
+        self.on_change(before, merged)
         latest = self.roles.latest
         primary = self.roles.primary(self.configured_primary)
         if latest != before.roles.latest or primary != self._identity.primary_datacenter:

@@ -118,9 +118,11 @@ class ServerPort:
                 f"{bind_hint(error)} Change bind_addr or ports.server"
             ) from error
 
-    def refuse(self, refusal: PeerCheck, branch_of: BranchOf) -> None:
-        """Replaces the rules by which peers are refused or confined, also on open connections."""
-        self._own.post(self._listener.admitted.refuse, refusal, branch_of)
+    def refuse(self, refusal: PeerCheck, branch_of: BranchOf, *, is_stricter: bool = True) -> None:
+        """Replaces the rules by which peers are refused or confined. Stricter ones end open connections."""
+        self._own.post(
+            partial(self._listener.admitted.refuse, is_stricter=is_stricter), refusal, branch_of
+        )
 
     async def aclose(self) -> None:
         """Closes the port and all its connections."""

@@ -150,4 +150,5 @@ def measured() -> Iterator[Costs]:
 def running_agent() -> str:
     """Returns the name of the machine whose agent is running; "" in other code."""
     process: Any = asyncio._get_running_loop()
-    return process.host.name if process and process.host.running.get("agent") is process else ""
+    host = process.host if process else None
+    return host.name if isinstance(host, Machine) and host.running.get("agent") is process else ""

@@ -63,7 +63,7 @@ class ACLTokenListRequest(_Read, frozen=True, gc=False):
     service_name: str | UnsetType = UNSET
     delta_base: str | UnsetType = UNSET
     added_since: str | UnsetType = UNSET
-    """For replication (ADR 67). "" asks for a `cursor`, and a cursor for only the global tokens since then."""
+    """For replication (ADR 67). "" asks for a `cursor`, and a cursor for the global tokens since then."""
 
 
 class ACLTokenListResponse(QueryMeta, frozen=True, gc=False):

@@ -65,9 +65,9 @@ def may_revoke(before: Membership, after: Membership, datacenter: str) -> bool:
     That holds for new gateways, and for an enrolment under a new name. Rows arrive in any order, so a new
     row may be one that was revoked before.
     """
-    if not after.is_strict:  # An enrolment may replace a machine that is not listed.
-        return after is not before
     new = after.since(before)
+    if new.machines and not after.is_strict:  # It may replace a machine that is not listed.
+        return True
     ledger = TokenLedger(after, datacenter)
     return (
         replace(new, datacenters={}, generations={}, machines={}, tokens={}, grants={})

@@ -7,11 +7,12 @@ Branches are excluded from the WAN pool, and their own one has only their server
 from __future__ import annotations
 
 import logging
+from functools import partial
 from typing import TYPE_CHECKING
 
 from proconsul.cluster.peer_admission import PeerAdmission
 from proconsul.domain.federation.membership import Membership
-from proconsul.domain.federation.roles import Roles
+from proconsul.domain.federation.membership_changes import may_revoke
 
 if TYPE_CHECKING:
     from proconsul.federation.transport.gateway_federation import Federation
@@ -22,15 +23,21 @@ if TYPE_CHECKING:
 
 log = logging.getLogger("proconsul.federation")
 
-_Names = set[tuple[str, str]]
-
 
 def admit_by(
-    context: ServerContext, port: ServerPort, tls: TlsContexts | None, record: Membership
+    context: ServerContext,
+    port: ServerPort,
+    tls: TlsContexts | None,
+    before: Membership,
+    record: Membership,
 ) -> None:
     """Puts a copy of the record into force for new and open connections, in both directions."""
     admission = PeerAdmission(record, context.config.identity)
-    port.refuse(admission.refusal, admission.branch_of)
+    port.refuse(
+        admission.refusal,
+        admission.branch_of,
+        is_stricter=may_revoke(before, record, context.datacenter),
+    )
     if tls is not None and context.config.agent_ca.enabled:
         tls.servers.refusal = admission.refusal
         tls.trust_also(_roots_for_skipped(record))
@@ -52,54 +59,42 @@ async def keep_out(
     context: ServerContext, network: ServerNetwork, federation: Federation | None
 ) -> None:
     """Excludes members from gossip, and closes idle connections to them. Runs on every server."""
-    applied = frozenset[str](), _Names(), _Names(), frozenset[str](), 0
+    own = {context.datacenter}
+    before = Membership()
     while True:
         record = context.membership.current
-        admission = PeerAdmission(record, context.config.identity)
-        removed = record.roles.removed - {context.datacenter}
-        revoked = admission.revoked_nodes()
-        no_servers = admission.revoked_nodes(as_servers=True)
-        if removed != applied[0]:
+        removed = record.roles.removed - own
+        if removed != before.roles.removed - own:
             log.info("datacenters that are removed from the federation: %s", sorted(removed))
-        for name in record.roles.branches - applied[3] - {context.datacenter}:
+        for name in record.roles.branches - before.roles.branches - own:
             network.connections.disconnect(name)  # The responses in flight would not be checked.
-        wanted = removed, revoked, no_servers, record.roles.branches, len(record.tombstones)
-        if wanted != applied:
-            await _exclude(
-                network=network,
-                context=context,
-                roles=record.roles,
-                revoked=revoked,
-                no_servers=no_servers,
-            )
-        network.connections.refuse(admission.refusal)
-        for name in removed - applied[0]:
+        # The pools keep these functions, which read the latest record. Each call checks the present members.
+        is_stricter = may_revoke(before, record, context.datacenter)
+        if is_stricter:
+            await network.gossip.lan.exclude(partial(_is_out_of_lan, context))
+        if network.gossip.wan is not None and (is_stricter or record.machines != before.machines):
+            await network.gossip.wan.exclude(partial(_is_out_of_wan, context))
+        network.connections.refuse(PeerAdmission(record, context.config.identity).refusal)
+        for name in removed - before.roles.removed:
             network.connections.disconnect(name)
             if federation is not None and federation.transport is not None:
                 federation.transport.retire(name)
-        applied = wanted
+        before = record
         await context.membership.next_change(record)
 
 
-async def _exclude(
-    network: ServerNetwork,
-    context: ServerContext,
-    roles: Roles,
-    revoked: _Names,
-    no_servers: _Names,
-) -> None:
-    own = context.datacenter
-    removed = roles.removed - {own}
+def _is_out_of_lan(context: ServerContext, name: str) -> bool:
+    admission = PeerAdmission(context.membership.current, context.config.identity)
+    return admission.is_excluded(context.datacenter, name.lower())
 
-    def is_excluded(datacenter: str, node: str, listed: _Names) -> bool:
-        record = context.membership.current
-        return (datacenter, node) in listed or record.is_pruned_name(datacenter, node)
 
-    def is_out_of_wan(name: str) -> bool:
-        node, _, datacenter = name.rpartition(".")
-        is_out = datacenter in removed or roles.separates(own, datacenter)
-        return is_out or is_excluded(datacenter, node.lower(), no_servers)
-
-    await network.gossip.lan.exclude(lambda name: is_excluded(own, name.lower(), revoked))
-    if network.gossip.wan is not None:
-        await network.gossip.wan.exclude(is_out_of_wan)
+def _is_out_of_wan(context: ServerContext, name: str) -> bool:
+    record = context.membership.current
+    node, _, datacenter = name.rpartition(".")
+    return (
+        (datacenter != context.datacenter and datacenter in record.roles.removed)
+        or record.roles.separates(context.datacenter, datacenter)
+        or PeerAdmission(record, context.config.identity).is_excluded(
+            datacenter, node.lower(), as_server=True
+        )
+    )

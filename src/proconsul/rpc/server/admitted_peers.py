@@ -32,11 +32,11 @@ class AdmittedPeers:
         """The peer of each connection, and the branch to which it belonged when it connected."""
         self._logged = LogDeduplicator()
 
-    def refuse(self, check: PeerCheck, branch_of: BranchOf) -> None:
-        """Replaces the rules, and closes the connections of peers that are now refused or confined."""
+    def refuse(self, check: PeerCheck, branch_of: BranchOf, *, is_stricter: bool = True) -> None:
+        """Replaces the rules. If they may be stricter, it disconnects the refused and the newly confined."""
         self.branch_of = branch_of
         self._check = check
-        for limit, (peer, branch) in self._open.items():
+        for limit, (peer, branch) in self._open.items() if is_stricter else ():
             if not limit.expired() and (check(peer) or branch_of(peer) != branch):
                 limit.reschedule(0)
 
