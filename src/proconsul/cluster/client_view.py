@@ -9,11 +9,7 @@ from msgspec.structs import replace
 
 from proconsul.domain.enrolment.machines import REPLICATION
 from proconsul.domain.federation.membership import Membership
-from proconsul.domain.federation.membership_indexes import (
-    by_is_permanent,
-    by_kind,
-    by_name,
-)
+from proconsul.domain.federation.membership_indexes import by_is_permanent, by_kind, by_name
 from proconsul.domain.federation.membership_rows import SCOPE_END, UNLISTED_KEYS, Revoked
 from proconsul.domain.federation.row_maps import lookup
 

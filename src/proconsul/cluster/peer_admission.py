@@ -12,9 +12,7 @@ from urllib.parse import unquote
 
 from proconsul.cluster.identity import Identity
 from proconsul.domain.federation.membership import Membership
-from proconsul.domain.federation.membership_indexes import (
-    by_name,
-)
+from proconsul.domain.federation.membership_indexes import by_name
 from proconsul.domain.federation.membership_rows import ListedMachine, Revoked
 from proconsul.domain.federation.row_maps import lookup
 from proconsul.domain.federation.server_names import URI_PREFIX, server_name

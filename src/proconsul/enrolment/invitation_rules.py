@@ -9,11 +9,7 @@ from proconsul.domain.enrolment import invitations as inv
 from proconsul.domain.enrolment.machines import Applicant
 from proconsul.domain.errors import EnrolmentRefusedError
 from proconsul.domain.federation.membership import Membership
-from proconsul.domain.federation.membership_indexes import (
-    by_enrolment,
-    by_invitation,
-    by_kind,
-)
+from proconsul.domain.federation.membership_indexes import by_enrolment, by_invitation, by_kind
 from proconsul.domain.federation.membership_rows import ListedMachine, Revoked
 from proconsul.domain.federation.roles import Roles
 from proconsul.domain.federation.row_maps import lookup

@@ -27,9 +27,7 @@ from proconsul.domain.enrolment.machines import (
 )
 from proconsul.domain.errors import DomainError, EnrolmentRefusedError
 from proconsul.domain.federation.membership import Membership
-from proconsul.domain.federation.membership_indexes import (
-    by_key,
-)
+from proconsul.domain.federation.membership_indexes import by_key
 from proconsul.domain.federation.membership_rows import REPLACED, ListedMachine, Revocation, Revoked
 from proconsul.domain.federation.row_maps import lookup
 from proconsul.enrolment import roles as role_changes

@@ -13,11 +13,7 @@ from msgspec.structs import replace
 from proconsul.domain.enrolment.agent_ca import Trust
 from proconsul.domain.federation.machines import KEY_CHARS
 from proconsul.domain.federation.membership import Membership
-from proconsul.domain.federation.membership_indexes import (
-    by_enrolment,
-    by_key,
-    by_name,
-)
+from proconsul.domain.federation.membership_indexes import by_enrolment, by_key, by_name
 from proconsul.domain.federation.membership_rows import SCOPE_END, Revoked
 from proconsul.domain.federation.roles import Roles
 from proconsul.domain.federation.row_maps import differing_keys, lookup
@@ -76,7 +72,8 @@ def may_revoke(before: Membership, after: Membership, datacenter: str) -> bool:
         or any(key in before.tokens or not ledger.is_valid(row) for key, row in new.tokens.items())
         or any(
             not after.is_active(row)
-            or lookup(before.machines, by_name, by_name(row))
+            or row.id in before.machines
+            or len(lookup(after.machines, by_name, by_name(row))) > 1
             or not all(map(ledger.is_valid, lookup(after.tokens, by_name, by_name(row))))
             or any(
                 grant.is_withdrawn for grant in lookup(after.grants, by_enrolment, row.enrolment_id)

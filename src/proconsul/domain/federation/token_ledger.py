@@ -13,10 +13,7 @@ from proconsul.domain.catalog.kubernetes import cluster_of
 from proconsul.domain.enrolment.grants import service_of
 from proconsul.domain.enrolment.token_owners import owner_of
 from proconsul.domain.federation.membership import Membership
-from proconsul.domain.federation.membership_indexes import (
-    by_enrolment,
-    by_name,
-)
+from proconsul.domain.federation.membership_indexes import by_enrolment, by_name
 from proconsul.domain.federation.membership_rows import ListedMachine, ListedToken, Revoked
 from proconsul.domain.federation.row_maps import lookup
 

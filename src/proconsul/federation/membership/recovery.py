@@ -19,9 +19,7 @@ from msgspec.structs import replace
 
 from proconsul.domain.enrolment.machines import CLIENT
 from proconsul.domain.errors import NoLeaderError, PermissionDeniedError
-from proconsul.domain.federation.membership_indexes import (
-    by_name,
-)
+from proconsul.domain.federation.membership_indexes import by_name
 from proconsul.domain.federation.membership_rows import Revoked
 from proconsul.domain.federation.recovery import RECOVERY, Recovery
 from proconsul.domain.federation.row_maps import lookup
