@@ -165,7 +165,8 @@ HISTORIES ?= 300
 histories: setup
 	PYTHONHASHSEED=1 $(BIN)/python -m tests.support.histories $(SEED)+$(HISTORIES) \
 	  $$((100000000 + $(SEED)))+$$(($(HISTORIES) / 3)) \
-	  $$((200000 + $(SEED) % 90000))+$$(($(HISTORIES) / 3)) $(ARGS)
+	  $$((200000 + $(SEED) % 90000))+$$(($(HISTORIES) / 3)) \
+	  $$((300000 + $(SEED) % 90000))+$$(($(HISTORIES) / 3)) $(ARGS)
 
 lint: lint-python lint-types lint-async lint-console
 

@@ -10,15 +10,16 @@ from tests.support.simulation.services import Service
 
 HARMLESS = (
     "invite", "rotate", "rotate_mesh", "rotate_gossip", "promote", "snapshot", "restore", "remove",
-    "withdraw", "elect", "recover_token", "power_on", "repair", "wait", "plant", "squat",
+    "withdraw", "elect", "recover_token", "power_on", "repair", "wait", "plant", "squat", "churn",
 )  # fmt: skip
 OUTAGES_S: dict[str, float] = {
     **dict.fromkeys(HARMLESS, 0),
     **dict.fromkeys(("relays", "spoke", "no_spoke"), 10),
+    **dict.fromkeys(("forget", "move_nat", "kill_gateway"), 15),
     **dict.fromkeys(("move", "move_gateway", "swap", "meet", "confine"), 60),
     **dict.fromkeys(("revoke", "replace", "change_roles", "force", "recover", "clone"), inf),
     **dict.fromkeys(("power_off", "lose_state", "lose_disk", "empty", "return_disk"), inf),
-    **dict.fromkeys(("fill_disk", "cut", "cut_link", "isolate", "jump", "lie"), inf),
+    **dict.fromkeys(("fill_disk", "cut", "cut_link", "isolate", "jump", "lie", "voyage"), inf),
 }
 """The budget of the calls whose gateways or sidecars a step hits. That of all other calls is zero.
 
@@ -52,7 +53,7 @@ class Budgets:
         outage_s = OUTAGES_S[kind]
         if kind == "lie" and is_calm:
             self.suspend(arguments[0])
-        elif kind == "lie":
+        elif kind == "lie" or (kind == "voyage" and int(arguments[2])):  # All clocks jump.
             self.suspend()
         elif kind == "remove":
             self.suspend(*hit)

@@ -1,7 +1,7 @@
 """Turns a seed into a history. A history is plain text, so that it can be edited, shrunk and kept as a test.
 
-Each step names a method of `Branches`, `Steps` or `DiskSteps`, and its arguments. Two operators act at once
-if " & " joins their steps. The machines of dc1 are a1, a2, ..., those of
+Each step names a method of `Sites`, `Branches`, `Steps` or `DiskSteps`, and its arguments.
+Two operators act at once if " & " joins their steps. The machines of dc1 are a1, a2, ..., those of
 dc2 are b1, b2, ... A target is a machine, a datacenter or "all". The generator does not know whether a step
 will succeed, so later ones may be refused or have no effect.
 """
@@ -19,6 +19,10 @@ SHAPES = {
     "large": ("server", "server", "server", "gateway"),
 }
 """The roles of the machines with which a datacenter begins."""
+SITE_SHAPES = {
+    "replica": ("server,gateway", "replica"),
+    "readers": ("server,gateway", "replica", "client"),
+}
 WEIGHTS = {
     "invite": 3, "revoke": 3, "rotate": 3, "rotate_mesh": 1, "promote": 3, "force": 2, "remove": 2,
     "snapshot": 2, "restore": 4, "power_off": 2, "lose_state": 2, "lose_disk": 2, "fill_disk": 2,
@@ -54,6 +58,26 @@ BRANCH_LAYOUTS = {
 }
 BRANCH_STEPS = 8
 BRANCH_PAUSES_S = (0, 1, 1, 5, 5, 5, 5, 15)
+SITE_WEIGHTS = {
+    "forget": 4, "move_nat": 4, "kill_gateway": 3, "voyage": 6, "churn": 5, "remove": 3, "invite": 2,
+    "revoke": 1, "promote": 4, "force": 2, "restore": 3, "rotate": 1, "rotate_mesh": 2, "rotate_gossip": 1,
+    "power_off": 2, "cut": 2, "fill_disk": 1, "lose_state": 1, "lose_disk": 1, "move": 1,
+}  # fmt: skip
+SITE_SEEDS = range(300_000, 400_000)
+"""These histories have only those steps, read replicas, and sites that are outbound-only or often offline."""
+SITE_LAYOUTS = {
+    "replica:relay single:outbound-only single:branch:outbound-only:often-offline": 4,
+    "replica:relay single:branch:outbound-only single:outbound-only:often-offline": 3,
+    "single:relay replica:outbound-only single:branch:often-offline": 1,
+    "single:relay replica:branch:outbound-only single:often-offline": 1,
+    "single:relay replica:relay single:branch:outbound-only:often-offline": 3,
+    "replica:relay single:relay single:outbound-only:often-offline": 2,
+    "readers:relay single:branch:outbound-only:often-offline": 3,
+    "readers:relay gateway:outbound-only:often-offline": 1,
+}
+SITE_OPTIONS = ("branch", "outbound-only", "often-offline")
+SITE_STEPS = 6
+ROTATIONS = ("rotate", "rotate_mesh", "rotate_gossip")
 HOSTILE = "dc4"
 """An attacker has had its keys from the start, and uses them once it is a branch."""
 CONCURRENT = ("promote", "rotate", "rotate_mesh", "rotate_gossip", "invite", "revoke", "restore")
@@ -72,7 +96,7 @@ JUMPS_H = (-4800, -48, -1, 1, 100, 4800, 4800)
 class History:
     seed: int
     shapes: tuple[str, ...]
-    """Each may end with ":relay", ":spoke" or ":branch"."""
+    """Each may end with ":relay", ":spoke", or several of `SITE_OPTIONS`."""
     steps: tuple[str, ...]
     """Each ends with the seconds that pass after it, as in "cut dc1 b2 +5"."""
 
@@ -89,14 +113,19 @@ class History:
         """Returns the roles by datacenter and machine."""
         return {
             f"dc{number}": {
-                f"{letter}{n}": roles for n, roles in enumerate(SHAPES[shape.partition(":")[0]], 1)
+                f"{letter}{n}": roles
+                for n, roles in enumerate((SHAPES | SITE_SHAPES)[shape.partition(":")[0]], 1)
             }
             for number, (letter, shape) in enumerate(zip("abcd", self.shapes, strict=False), 1)
         }
 
     def declared(self, kind: str) -> list[str]:
         """Returns the datacenters that begin as a "relay", a "spoke" or a "branch"."""
-        return [f"dc{n}" for n, shape in enumerate(self.shapes, 1) if shape.endswith(f":{kind}")]
+        return [f"dc{n}" for n, shape in enumerate(self.shapes, 1) if kind in shape.split(":")[1:]]
+
+    def options(self, datacenter: str) -> str:
+        """Returns those of `SITE_OPTIONS` with which a datacenter is invited, as flags."""
+        return " ".join(f"-{kind}" for kind in SITE_OPTIONS if datacenter in self.declared(kind))
 
 
 def datacenter_of(machine: str) -> str:
@@ -119,8 +148,13 @@ def generate(seed: int, length: int = 12) -> History:
         shapes = tuple(layout.split())
         weights = BRANCH_WEIGHTS
         length = min(length, BRANCH_STEPS)
+    if seed in SITE_SEEDS:
+        (layout,) = rng.choices(list(SITE_LAYOUTS), list(SITE_LAYOUTS.values()))
+        shapes = tuple(layout.split())
+        weights = SITE_WEIGHTS
+        length = min(length, SITE_STEPS)
     generator = _Generator(rng, History(seed, shapes, ()))
-    pauses_s = BRANCH_PAUSES_S if seed in BRANCH_SEEDS else PAUSES_S
+    pauses_s = BRANCH_PAUSES_S if seed in BRANCH_SEEDS or seed in SITE_SEEDS else PAUSES_S
     steps: list[str] = []
     while len(steps) < length:
         if step := generator.step(weights):
@@ -150,6 +184,7 @@ class _Generator:
 
     def __init__(self, rng: random.Random, start: History) -> None:
         self._rng = rng
+        self._start = start
         self._primary = "dc1"
         self._faults = 0
         self._machines = {name: list(machines) for name, machines in start.layout().items()}
@@ -174,13 +209,19 @@ class _Generator:
         (kind,) = self._rng.choices(list(weights), list(weights.values()))
         if self._branches and not all(self._machines.values()) and self._rng.random() < 0.4:
             kind = "invite"
+        if kind in ("voyage", "churn") and self._faults:
+            self._faults = 0
+            return "repair"
         if kind == "together":
             kinds = self._rng.sample((*CONCURRENT, "promote", "rotate", "invite"), 2)
             return " & ".join(filter(None, map(self._step_of, sorted(kinds))))
         return self._step_of(kind)
 
     def _step_of(self, kind: str) -> str:
-        arguments = self._branch_arguments(kind) if self._branches else self._arguments(kind)
+        if self._start.seed in SITE_SEEDS:
+            arguments = self._site_arguments(kind)
+        else:
+            arguments = self._branch_arguments(kind) if self._branches else self._arguments(kind)
         if arguments is None:
             return ""
         self._faults += kind in FAULTS
@@ -251,6 +292,32 @@ class _Generator:
             case "confine" | "remove" | "revoke" | "squat" | "lie":
                 return None
         return self._arguments(kind)
+
+    def _site_arguments(self, kind: str) -> tuple[object, ...] | None:
+        rng = self._rng
+        present = [name for name, own in self._machines.items() if own]
+        behind_nat = [name for name in self._start.declared("outbound-only") if name in present]
+        ships = [name for name in self._start.declared("often-offline") if name in present]
+        match kind:
+            case "forget" | "move_nat":
+                return (rng.choice(behind_nat),) if behind_nat else None
+            case "kill_gateway" | "churn":
+                return (rng.choice(present),)
+            case "voyage" if ships:
+                rotations = rng.choices(ROTATIONS, (2, 1, 1), k=rng.choice((1, 2, 3)))
+                return (
+                    rng.choice(ships),
+                    rng.choice(("off", "cut")),
+                    rng.choice((0, 4, 35)),
+                    *rotations,
+                )
+            case "voyage":
+                return None
+            case "invite":
+                return self._new_machine(), rng.choice(("replica", "gateway", "client"))
+            case "promote" | "force" if len(self._relays) < 2:
+                return None
+        return self._branch_arguments(kind)
 
     def _disk_arguments(self, kind: str) -> tuple[object, ...] | None:
         choice = self._rng.choice

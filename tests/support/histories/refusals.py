@@ -21,7 +21,18 @@ RECONCILE_S = 60
 """How long a new leader believes its catalog about a machine that gossip has not shown it."""
 REWINDING = {"return_disk", "recover", "lose_state", "lose_disk", "empty", "restore", "force"}
 """After these, a server may lack keys and tokens that the others have."""
-DISRUPTIVE = {"repair", "move", "move_gateway", "swap", "return_disk", "revoke", "change_roles"}
+DISRUPTIVE = {
+    "repair",
+    "move",
+    "move_gateway",
+    "swap",
+    "return_disk",
+    "revoke",
+    "change_roles",
+    "forget",
+    "move_nat",
+    "kill_gateway",
+}
 """For `RECENT_S` after these, a request may meet a dead connection although the status is green."""
 
 

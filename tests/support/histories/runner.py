@@ -13,12 +13,13 @@ from tests.support.histories.branches import Branches
 from tests.support.histories.budgets import OUTAGES_S, Budgets
 from tests.support.histories.clients import Clients
 from tests.support.histories.disk_steps import DiskSteps
-from tests.support.histories.generator import FAULTS, LATER_SEEDS, RELAY_SEEDS, History
+from tests.support.histories.generator import FAULTS, LATER_SEEDS, RELAY_SEEDS, SITE_SEEDS, History
 from tests.support.histories.ledger import Ledger
 from tests.support.histories.operator import Operator
 from tests.support.histories.outcome import Outcome
 from tests.support.histories.refusals import Circumstances, Impossible, is_expected
 from tests.support.histories.routes import RETURN_S, SWITCH_S
+from tests.support.histories.sites import Sites
 from tests.support.histories.steps import Steps
 from tests.support.simulation.federation import Federation, simulate
 from tests.support.simulation.pruning import try_to_prune
@@ -82,7 +83,13 @@ class _Run:
         self._clients = Clients(self._ledger, self._budgets, outcome.history.seed)
         self._circumstances = Circumstances(self._ledger)
         self._returning = set(re.findall(r"return_disk (\w+)", str(outcome.history)))
-        has_branches = outcome.history.declared("branch")
+        has_sites = outcome.history.seed in SITE_SEEDS
+        self._sites = (
+            Sites(outcome.history, self._ledger, self._operator, self._is_calm)
+            if has_sites
+            else None
+        )
+        has_branches = outcome.history.declared("branch") and not has_sites
         self._branches = (
             Branches(outcome.history, self._ledger, self._operator) if has_branches else None
         )
@@ -101,6 +108,7 @@ class _Run:
         completed = sum(row.returned is not None for row in operations)
         outcome.counts = {"operations": completed, "pruned": self._pruned, **self._budgets.counts}
         outcome.counts |= self._branches.attacker.counts if self._branches else {}
+        outcome.counts |= self._sites.counts if self._sites else {}
         outcome.excuses = sorted({e.name for site in ledger.copies.values() for e in site.excuses})
 
     def verify(self) -> None:
@@ -108,6 +116,8 @@ class _Run:
         crashes = self._federation.journal.crashes
         require(not crashes, "".join(crashes[:1]))
         self._clients.verify()
+        if self._sites:
+            self._sites.verify()
         with without_retry():
             self._routes.streams_keep_to_routes()
 
@@ -123,9 +133,9 @@ class _Run:
         for datacenter, roles in history.layout().items():
             self._note(f"{datacenter}: {roles}")
             is_spoke = relays and datacenter in history.declared("spoke")
-            if datacenter in history.declared("branch"):
+            if options := history.options(datacenter):
                 with self._routes.changing():
-                    federation.add_branch(datacenter, **roles)
+                    federation.add_site(datacenter, options, **roles)
             else:
                 (federation.add_spoke if is_spoke else federation.add_datacenter)(
                     datacenter, **roles
@@ -188,7 +198,7 @@ class _Run:
         if OUTAGES_S[kind] or (kind == "restore" and not self._ledger.has_present_mesh(*arguments)):
             self._circumstances.unsettled.add(kind)
             self._ledger.mesh_changes += 1
-        owners = self._branches, self._steps, self._disk_steps
+        owners = self._sites, self._branches, self._steps, self._disk_steps
         step = next(getattr(owner, kind) for owner in owners if hasattr(owner, kind))
         try:
             refusal = " ".join(_problem(step, *arguments).split())
@@ -208,6 +218,9 @@ class _Run:
         history = self._outcome.history
         if history.seed % 2 and not (self._branches and "revoke" in str(history)):
             self._pruned += sum(map(try_to_prune, self._ledger.machines))
+
+    def _is_calm(self) -> bool:
+        return not (self._has_faults or self._ledger.lost)
 
     def _is_working(self) -> bool:
         routes = self._routes
@@ -287,6 +300,8 @@ class _Run:
             if self._branches:
                 self._branches.attack(is_working=True)
                 self._branches.no_secret_has_leaked()  # before thieves present their tokens
+            if self._sites:
+                self._sites.verify_finally()
             invariants.expelled_stay_out(self._ledger)
             self._clients.read_all()
             self.verify()

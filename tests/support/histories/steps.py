@@ -30,10 +30,11 @@ class Steps:
         if not federation.of(datacenter):
             self._operator.finish_expulsions(datacenter)
             roles = "server,gateway"
-            spoke = "-branch" if datacenter in federation.branches else spoke
+            spoke = spoke or "-branch" * (datacenter in federation.branches)
         with self._operator.routes.changing() if spoke else nullcontext():
             invitation = federation.invite(
-                datacenter, f"{spoke} -role " + roles.replace(",", " -role ")
+                datacenter,
+                f"{spoke} -role " + roles.replace("replica", "server").replace(",", " -role "),
             )
         if spoke:
             federation.spokes.add(datacenter)
