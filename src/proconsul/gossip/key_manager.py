@@ -9,6 +9,7 @@ from __future__ import annotations
 import asyncio
 import logging
 from collections import Counter
+from collections.abc import Set
 from typing import TYPE_CHECKING
 
 from msgspec import Struct, field
@@ -54,19 +55,24 @@ class KeyManager:
         self._pool = pool
         self._lock = asyncio.Lock()
 
-    async def operate(self, operation: str, key: str, relay_factor: int) -> KeyOutcome:
-        """Runs one of `OPERATIONS` on all members. `key` is base64, and empty for `list`."""
-        async with self._lock:
-            return await self._query(PREFIX + OPERATIONS[operation], key, relay_factor)
+    async def operate(
+        self, operation: str, key: str, relay_factor: int, absent: Set[str] = frozenset()
+    ) -> KeyOutcome:
+        """Runs one of `OPERATIONS` on all members. `key` is base64, and empty for `list`.
 
-    async def _query(self, query: str, key: str, relay_factor: int) -> KeyOutcome:
+        The members in `absent` are not counted, although gossip still takes them for alive.
+        """
+        async with self._lock:
+            return await self._query(PREFIX + OPERATIONS[operation], key, relay_factor, absent)
+
+    async def _query(self, query: str, key: str, relay_factor: int, absent: Set[str]) -> KeyOutcome:
         outcome = KeyOutcome()
         try:
             raw = gobase64.decode(key)
         except ValueError as error:
             outcome.error = str(error)
             return outcome
-        nodes = self._pool.alive_count()
+        nodes = self._pool.alive_count() - len(absent)
         try:
             result = await self._pool.query(
                 query,
@@ -78,11 +84,12 @@ class KeyManager:
             outcome.error = str(error)
             return outcome
         outcome.nodes = nodes
-        failed = sum(_count(outcome, name, data) for name, data in result.responses.items())
+        responses = {name: data for name, data in result.responses.items() if name not in absent}
+        failed = sum(_count(outcome, name, data) for name, data in responses.items())
         if failed:
             outcome.error = f"{failed}/{nodes} nodes reported failure"
-        elif len(result.responses) != nodes:
-            outcome.error = f"{len(result.responses)}/{nodes} nodes reported success"
+        elif len(responses) != nodes:
+            outcome.error = f"{len(responses)}/{nodes} nodes reported success"
         return outcome
 
 

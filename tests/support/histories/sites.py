@@ -93,7 +93,6 @@ class Sites:
         if absence == "off":
             self._steps.power_off(datacenter)
         with without_retry():
-            federation.sleep(SETTLE_S)
             for kind in rotations:
                 self._await_rotation()
                 getattr(self._steps, kind)()
@@ -132,7 +131,7 @@ class Sites:
         machine.power_off()
         owner = datacenter if datacenter in federation.branches else federation.primary
         for pruning in dict.fromkeys((owner, federation.primary)):
-            self.counts.update(pruned=prune(federation.leader(pruning)))
+            self.counts.update(churned=prune(federation.leader(pruning)))
         self._pruned.add(name)
 
     def _calls_pass(self) -> None:

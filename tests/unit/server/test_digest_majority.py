@@ -17,7 +17,7 @@ def report(server: int, state: str) -> StateDigest:
 @pytest.mark.parametrize(
     ("voters", "states", "winner"),
     [
-        (3, "baa", "a"), (5, "aabca", "a"), (2, "aab", "a"),
+        (3, "baa", "a"), (5, "aabca", "a"), (2, "aab", "a"), (1, "aa", "a"), (1, "abb", ""),
         (2, "ab", ""), (3, "ab", ""), (3, "abc", ""), (3, "b--", ""), (4, "aabb", ""), (5, "aab", ""),
         (3, "aAb", ""), (1, "ab", ""), (3, "ab-aa", ""),
     ],

@@ -51,8 +51,10 @@ def majority(reports: Sequence[StateDigest], voters: Collection[str]) -> Digests
     """Returns the digests that a working quorum shares, if any. A single server never outvotes another."""
     votes = {r.server_id: r.tables for r in reports if r.can_vote and r.server_id in voters}
     states = [tables for tables in votes.values() if tables]
-    needed = max(2, len(voters) // 2 + 1)
-    return next((tables for tables in states if states.count(tables) >= needed), None)
+    agreed = next((tables for tables in states if 2 * states.count(tables) > len(voters)), None)
+    # A read replica can confirm an only voter.
+    sharing = {report.server_id for report in reports if report.tables == agreed}
+    return agreed if len(sharing) > 1 else None
 
 
 def _differing_tables(ours: Digests, theirs: Digests) -> str:

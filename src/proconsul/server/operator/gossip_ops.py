@@ -2,8 +2,10 @@
 
 from __future__ import annotations
 
+import asyncio
 import logging
-from collections.abc import Callable
+from collections.abc import Callable, Set
+from contextlib import suppress
 from functools import partial
 
 from msgspec.structs import replace
@@ -11,17 +13,20 @@ from msgspec.structs import replace
 from proconsul.domain.base import bytes_of
 from proconsul.domain.errors import MissingPermissionError
 from proconsul.domain.operator import types as ops
+from proconsul.domain.options import DCSpecificRequest
 from proconsul.gossip.core.serf import MemberStatus, SerfError
 from proconsul.gossip.key_manager import KeyManager
 from proconsul.gossip.pool import GossipPool
 from proconsul.rpc import methods
 from proconsul.rpc.table import Call, Cost, Endpoint
-from proconsul.runtime.scope import gather_in_order
+from proconsul.runtime.scope import gather_in_order, run_concurrently
 from proconsul.server.context import ServerContext
 from proconsul.server.reads import RequestError, with_meta
 from proconsul.util.errors import ProconsulError
 
 log = logging.getLogger("proconsul.internal")
+
+PRESENCE_S = 5.0
 
 
 class GossipOps:
@@ -57,17 +62,47 @@ class GossipOps:
             return ops.KeyringResponses(responses=[await self._operate(self._lan_keys, request)])
         request = replace(request, forwarded=True)
         responses: list[ops.KeyringResponse] = []
+        away = await self._away()
         if self._wan_keys is not None:
-            responses.append(replace(await self._operate(self._wan_keys, request), wan=True))
+            absent = {name for name, datacenter in self._alive().items() if datacenter in away}
+            responses.append(
+                replace(await self._operate(self._wan_keys, request, absent), wan=True)
+            )
         responses.append(await self._operate(self._lan_keys, request))
         if self._wan_keys is not None:
-            responses += await self._remote(request)
+            responses += await self._remote(request, away)
         return ops.KeyringResponses(responses=responses)
 
+    def _alive(self) -> dict[str, str]:
+        """Returns the datacenter of each living member of the WAN pool."""
+        members = self._wan.members() if self._wan else ()
+        return {
+            row.name: row.tags.get("dc", "") for row in members if row.status is MemberStatus.ALIVE
+        }
+
+    async def _away(self) -> Set[str]:
+        """Returns the often offline datacenters that are silent. They fetch the keys when they return.
+
+        Those that seem alive are asked, because gossip needs minutes to notice an absence.
+        """
+        context = self._context
+        away = {*context.membership.roles.often_offline} - {context.datacenter}
+
+        async def ask(name: str) -> None:
+            with suppress(ProconsulError, TimeoutError):
+                async with asyncio.timeout(PRESENCE_S):
+                    await context.call(methods.STATUS_LEADER, DCSpecificRequest(datacenter=name))
+                away.remove(name)
+
+        await run_concurrently("presence", map(ask, sorted(away & {*self._alive().values()})))
+        return away
+
     async def _operate(
-        self, manager: KeyManager, request: ops.KeyringRequest
+        self, manager: KeyManager, request: ops.KeyringRequest, absent: Set[str] = frozenset()
     ) -> ops.KeyringResponse:
-        outcome = await manager.operate(request.operation, request.key, request.relay_factor)
+        outcome = await manager.operate(
+            request.operation, request.key, request.relay_factor, absent
+        )
         return ops.KeyringResponse(
             datacenter=self._context.datacenter,
             messages=outcome.messages,
@@ -77,13 +112,12 @@ class GossipOps:
             error=outcome.error,
         )
 
-    async def _remote(self, request: ops.KeyringRequest) -> list[ops.KeyringResponse]:
+    async def _remote(
+        self, request: ops.KeyringRequest, away: Set[str]
+    ) -> list[ops.KeyringResponse]:
         """Asks the datacenters that share our keys. Raises `RequestError` if one cannot be asked."""
         own = self._context.datacenter
         roles = self._context.membership.roles
-        members = self._wan.members() if self._wan else ()
-        alive = {row.tags.get("dc") for row in members if row.status is MemberStatus.ALIVE}
-        away = roles.often_offline - alive  # They fetch the keys when they return.
         others = sorted(
             name for name in {*self._datacenters()} - {own, *away} if not roles.separates(own, name)
         )
