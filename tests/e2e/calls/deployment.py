@@ -121,10 +121,10 @@ class Deployment:
     def start(self) -> None:
         for mesh, entries in ((self._mesh, BASELINE), (self._peer, SHARED)):
             proof.ready(mesh.world, 240)
+            # Exports apply only in the datacenter in which they are written.
+            api = self.api if mesh is self._mesh else mesh.primary
             for kind, name in entries:
-                wait(
-                    partial(mesh.primary.put, "/v1/config", entry(kind, name)), f"{kind} is written"
-                )
+                wait(partial(api.put, "/v1/config", entry(kind, name)), f"{kind} is written")
         self._tokens = {
             name: self._mesh.token(name) for name in (*SERVICES, "web", "shop", "ingress")
         }

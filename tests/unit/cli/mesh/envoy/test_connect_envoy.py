@@ -452,6 +452,23 @@ def test_an_old_envoy_gets_a_warning_and_a_bootstrap_for_its_version(
     assert (b"overload.global_downstream_max_connections" in started[0]) != has_monitor
 
 
+@pytest.mark.parametrize(
+    ("kind", "version", "has_tunnels"),
+    [
+        ("mesh", "1.40.0", True),
+        ("mesh", "1.39.2", False),
+        ("mesh", "", False),
+        ("terminating", "1.40.0", False),
+    ],
+)
+def test_only_a_mesh_gateway_with_a_recent_envoy_gets_reverse_tunnels(
+    kind: str, version: str, has_tunnels: bool, capsys: pytest.CaptureFixture[str]
+) -> None:
+    flags = ["-proxy-id=p", "-no-central-config", "-grpc-addr=:1", "-bootstrap"]
+    assert run([*flags, f"-gateway={kind}", f"-envoy-version={version}"]) == 0
+    assert ("reverse_tunnel" in capsys.readouterr().out) is has_tunnels
+
+
 def test_an_agent_without_grpc_is_an_error(
     agent: Agent, capsys: pytest.CaptureFixture[str]
 ) -> None:
