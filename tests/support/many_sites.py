@@ -22,7 +22,7 @@ from proconsul.domain.federation.roles import Roles
 from proconsul.domain.federation.topology import Topology
 from proconsul.domain.operator.types import RaftConfigurationResponse, RaftServer
 from proconsul.federation.status import collector, reports
-from proconsul.federation.status.coverage import EVERYWHERE, Coverage
+from proconsul.federation.status.coverage import EVERYWHERE, Coverage, neighbours
 from proconsul.federation.status.documents import encoded
 from proconsul.federation.status.failures import Failure
 from proconsul.federation.status.probe import PROBE_S, FederationProber, ProbeOutcome
@@ -82,6 +82,7 @@ class ManySites:
         states = [state(name, self._gateways[name]) for name in names]
         locator = GatewayLocator(here, HUB, random.Random(1))
         locator.update(states, [self._gateways[here]])
+        pinged = neighbours(self.topology, here, HUB, names)
         vantage = Vantage(
             node="s1",
             datacenter=here,
@@ -110,7 +111,7 @@ class ManySites:
             runs_consul=lambda _: False,
             outbound_only=self.roles.outbound_only,
             often_offline=frozenset(self.ships),
-            unresponsive=self.off,
+            unresponsive={name for name in pinged if not self.next_hop(here, name)},
             last_seen=self._last_seen(),
         )
         servers = [WanServer("s1", name, ("10.0.0.1", 8300), "alive", True) for name in names]

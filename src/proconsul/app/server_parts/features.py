@@ -68,7 +68,8 @@ class FederationParts:
             with_other_gossip_key=self.membership_exchange.with_other_gossip_key,
             replicators=lambda: replicators_of(cycles.subsystems.get()),
             standing=cluster.standing,
-            recorder=self.recorder,
+            unresponsive=self.recorder.silent,
+            last_seen=self.recorder.last_seen,
         )
         self.recovery_gate = RecoveryGate(context, gossip.lan, self.membership_exchange)
         self.startup_gate = StartupGate(

@@ -27,7 +27,6 @@ from proconsul.federation.primary.following import RETRY_S, by_reason, problems
 from proconsul.federation.primary.promotion.endpoints import primary_status
 from proconsul.federation.states.anti_entropy import FederationStateAntiEntropy
 from proconsul.federation.status.coverage import EVERYWHERE, Coverage
-from proconsul.federation.status.history.recorder import Recorder
 from proconsul.federation.status.status_report import FederationStatus, ReplicationProblem
 from proconsul.federation.status.vantage import Vantage, WanServer
 from proconsul.federation.transport.gateway_connect import GatewayConnect, GatewayTraffic
@@ -68,9 +67,11 @@ class StatusReporter:
         with_other_gossip_key: Callable[[], set[str]],
         replicators: Callable[[], Mapping[str, Replicator]],
         standing: Standing,
-        recorder: Recorder,
+        unresponsive: Callable[[], set[str]],
+        last_seen: Mapping[str, float],
     ) -> None:
-        self._recorder = recorder
+        self._unresponsive = unresponsive
+        self._last_seen = last_seen
         self.standing = standing
         self._context = context
         self._network = network
@@ -200,8 +201,8 @@ class StatusReporter:
             ),
             outbound_only=context.membership.roles.outbound_only,
             often_offline=context.membership.roles.often_offline,
-            unresponsive=self._recorder.silent(),
-            last_seen=self._recorder.last_seen,
+            unresponsive=self._unresponsive(),
+            last_seen=self._last_seen,
         )
 
     def _servers(self) -> Iterator[WanServer]:

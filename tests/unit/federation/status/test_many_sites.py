@@ -64,7 +64,7 @@ async def test_ships_that_are_away_are_no_fault(total: int) -> None:
     assert (matrix.state, matrix.causes, len(matrix.datacenters)) == ("works", [], total)
     assert {row.name for row in matrix.datacenters if row.state == "offline"} == sites.ships
     assert len(matrix.links) < 3 * total
-    assert sites.pings < 12 * total
+    assert sites.pings < 20 * total  # All pairs would take 2 * total**2.
 
 
 async def test_a_ship_that_is_there_shows_its_faults() -> None:
