@@ -37,6 +37,7 @@ from proconsul.cluster.peer_admission import datacenters_of
 from proconsul.config import sockaddr
 from proconsul.mesh.xds.server import XdsServer
 from proconsul.net import tls
+from proconsul.pki import der
 from proconsul.raft.store import DiskFull, LmdbStore
 from proconsul.rpc.forward import Forwarder
 from proconsul.runtime.loops import EventLoop, LoopThread
@@ -155,6 +156,7 @@ def _certificate_clock(patch: pytest.MonkeyPatch) -> None:
     _replace(patch, ssl.SSLContext, "wrap_bio", wrap)
     if hasattr(tls, "_key_id"):  # It is pure, and takes 5 % of a history's time.
         patch.setattr(tls, "_key_id", cache(tls._key_id))
+    patch.setattr(der, "has_more_parts", cache(der.has_more_parts))  # It is pure, too.
 
 
 def _randomness(patch: pytest.MonkeyPatch, rng: random.Random) -> None:

@@ -7,6 +7,7 @@ in whatever order they meet (a state-based CRDT; Shapiro et al., 2011).
 from __future__ import annotations
 
 from bisect import bisect_left
+from functools import cached_property
 from itertools import dropwhile, filterfalse
 from typing import Annotated
 
@@ -44,7 +45,7 @@ class Promotion(Struct, frozen=True, order=True):
     """The new primary's count in `Roles.removals` at that time."""
 
 
-class Roles(Struct, frozen=True):
+class Roles(Struct, frozen=True, dict=True):
     """The default is a federation that is as its configuration files describe it."""
 
     history: tuple[Promotion, ...] = ()
@@ -82,19 +83,19 @@ class Roles(Struct, frozen=True):
         new = replace(new, version=max(old.version + 1, now_s))
         return self.merged(Roles(reachabilities={datacenter: new}))
 
-    @property
+    @cached_property
     def outbound_only(self) -> frozenset[str]:
         """The datacenters that are reached only through their tunnels."""
         names = self.reachabilities or ()
         return frozenset(name for name in names if self.reachability(name).outbound_only)
 
-    @property
+    @cached_property
     def often_offline(self) -> frozenset[str]:
         """The datacenters whose absence is no fault."""
         names = self.reachabilities or ()
         return frozenset(name for name in names if self.reachability(name).often_offline)
 
-    @property
+    @cached_property
     def branches(self) -> frozenset[str]:
         """The branches that were not removed."""
         return frozenset(filter(self.is_branch, self.confined or ())) - self.removed
@@ -157,7 +158,7 @@ class Roles(Struct, frozen=True):
         )
         return self.merged(Roles(branch_names=(row,)))
 
-    @property
+    @cached_property
     def topology(self) -> Topology:
         """The relays and spokes in force.
 
@@ -185,7 +186,7 @@ class Roles(Struct, frozen=True):
         """The promotion in force. Its epoch is 0 if there never was one."""
         return self.history[0] if self.history else Promotion()
 
-    @property
+    @cached_property
     def removed(self) -> frozenset[str]:
         return frozenset(name for name, count in self.removals.items() if count % 2)
 

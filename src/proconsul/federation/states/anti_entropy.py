@@ -39,7 +39,7 @@ from proconsul.rpc import methods
 from proconsul.rpc.blocking import next_change
 from proconsul.rpc.table import LARGE_REQUEST_BYTES_MAX
 from proconsul.runtime.backoff import remote_backoff
-from proconsul.runtime.scope import TaskScope
+from proconsul.runtime.scope import TaskScope, gather_in_order
 from proconsul.server.context import ServerContext
 from proconsul.server.replication.replicator import token_hint
 from proconsul.server.routes import ServerRoutes
@@ -50,6 +50,9 @@ log = logging.getLogger("proconsul.federation_state_anti_entropy")
 
 RESEND_S = 60.0
 """If a state that we wrote has not come back by replication after this time, it is written again."""
+
+COMMITS_MAX = 32
+"""This many states are committed concurrently, since each group commit makes gateways compute all routes."""
 
 WAIT_S = 300.0
 RECORD_PAUSE_S = 0.5
@@ -254,8 +257,10 @@ async def route_by_record(context: ServerContext) -> None:
     while True:
         record = context.membership.refresh()
         states = newer_states(record, store, with_missing=is_managed)
-        if state := next((row for row in states if row.datacenter != context.datacenter), None):
-            await commit_state(context, FEDERATION_UPSERT, state)
+        if others := [row for row in states if row.datacenter != context.datacenter]:
+            await gather_in_order(
+                *(commit_state(context, FEDERATION_UPSERT, row) for row in others[:COMMITS_MAX])
+            )
         elif is_managed and (state := removed_state(record, store, context.datacenter)):
             # Replication skips a deletion that arrives before the news of the removal.
             await commit_state(context, FEDERATION_DELETE, state)

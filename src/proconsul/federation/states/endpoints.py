@@ -115,7 +115,7 @@ class FederationStateEndpoints:
             if roles.value and (branches := roles.value.branches):
                 response = replace(response, branches=tuple(sorted(branches)))
             index = max(index, metadata.row(ROLES.key()).modify_index)
-            return acl.result(index, response, watch.merged(roles.watch))
+            return acl.result(index, response, watch.merged(metadata.watch(ROLES)))
 
         return await self._scanner.scan("ListMeshGateways", request, call, query)
 

@@ -20,10 +20,15 @@ from proconsul.domain.federation.states import (
     FederationState,
 )
 from proconsul.domain.options import DCSpecificRequest
-from proconsul.federation.states.anti_entropy import FederationStateAntiEntropy, commit_state
+from proconsul.federation.states.anti_entropy import (
+    COMMITS_MAX,
+    FederationStateAntiEntropy,
+    commit_state,
+)
 from proconsul.federation.states.recorded import is_outdated, is_permanent
 from proconsul.federation.transport.locator import GatewayLocator
 from proconsul.rpc import methods
+from proconsul.runtime.scope import gather_in_order
 from proconsul.server.context import ServerContext
 from proconsul.server.replication.replicator import (
     RateLimits,
@@ -32,6 +37,7 @@ from proconsul.server.replication.replicator import (
     RoundProgress,
 )
 from proconsul.util.errors import ProconsulError
+from proconsul.util.steps import batched
 
 
 class Diff(Struct, frozen=True):
@@ -109,9 +115,10 @@ class FederationStates:
             diff(self._context.store.federation.all().value, rows, last_index)
         )
         progress.begin(len(todo.deletions) + len(todo.updates))
-        for state in todo.updates:
-            replica = replace(state, primary_modify_index=state.modify_index)
-            await progress.apply(partial(commit_state, self._context, FEDERATION_UPSERT, replica))
+        upsert = partial(commit_state, self._context, FEDERATION_UPSERT)
+        replicas = [replace(row, primary_modify_index=row.modify_index) for row in todo.updates]
+        for batch in batched(replicas, COMMITS_MAX):
+            await gather_in_order(*(progress.apply(partial(upsert, row)) for row in batch))
         if todo.deletions:
             await self._delete(todo.deletions, progress)
 

@@ -12,6 +12,7 @@ from functools import partial
 from typing import TYPE_CHECKING
 
 from proconsul.cluster.retry_join import Resolver
+from proconsul.domain.federation.roles import ROLES
 from proconsul.domain.federation.server_names import is_server_name
 from proconsul.federation.transport.dialer import FederationDialer
 from proconsul.federation.transport.evacuation import Evacuation
@@ -258,7 +259,7 @@ class Federation:
             limiter.gateways = frozenset(
                 gateway.best_address(wan=False)[0] for gateway in local.value
             )
-            await next_change((states.watch, local.watch, store.metadata.version().watch), 60.0)
+            await next_change((states.watch, local.watch, store.metadata.watch(ROLES)), 60.0)
 
     async def _publish_sources(self) -> None:
         host_ip = os.environ.get("HOST_IP", "")  # the Helm chart sets it

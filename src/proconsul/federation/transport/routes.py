@@ -144,7 +144,14 @@ class RouteMonitor:
             for gateway in self._locator.known(name)
             if gateway.source is GatewaySource.CATALOG
         ]
-        pairs = [(name, at) for name, at in routes if name in due]
+        # Without a choice, the route is known. It is probed only if it has replaced another.
+        only = {name: hops[0] for name in due if len(hops := topology.next_hops(here, name)) == 1}
+        self._hops = {(name, at): only[name] for name, at in routes if name in only} | self._hops
+        pairs = [
+            (name, at)
+            for name, at in routes
+            if name in due and not (name in only and self._hops[name, at] == only[name])
+        ]
         domain = context.config.identity.domain
         deadline = asyncio.get_running_loop().time() + TIMEOUT_S
         probes = (

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import logging
 from collections.abc import Iterator
-from functools import partial
+from functools import lru_cache, partial
 
 from msgspec.structs import replace
 
@@ -133,11 +133,17 @@ class BranchCa:
 
     def _publishable(self) -> Iterator[str]:
         for chain in own_certificates(self._context.store):
-            pem = pem_of(load_certificate(chain))
-            if len(pem) <= BRANCH_ROOT_CHARS_MAX and is_safe_anchor(pem):
+            if pem := _as_anchor(chain):
                 yield pem
             else:
                 log.error(
                     "other datacenters refuse a root of this branch because of its size, key or"
                     " subject: replace it with `proconsul connect ca set-config`"
                 )
+
+
+@lru_cache(maxsize=256)  # It is needed again after each row of the record.
+def _as_anchor(chain: str) -> str | None:
+    """Returns the first certificate, or None if other datacenters would refuse it."""
+    pem = pem_of(load_certificate(chain))
+    return pem if len(pem) <= BRANCH_ROOT_CHARS_MAX and is_safe_anchor(pem) else None
