@@ -12,14 +12,13 @@ import sys
 import time
 from collections.abc import Iterator
 
+from tests.support.simulation.record_costs import measured, record_of
+
 from bench.sites.figure import Figure
-from proconsul.util.steps import batched
 from tests.support.simulation.federation import Federation, simulate
 from tests.support.simulation.many_sites import HUB, add_hub, add_sites, mean_usage
-from tests.support.simulation.record_costs import enrol
 from tests.support.simulation.wan_meter import WanMeter
 
-JOINING_MAX = 25
 SETTLE_S = 140
 """Within this time, unused connections close, and gossip declares absent servers failed."""
 IDLE_S = 300
@@ -38,9 +37,8 @@ class _Run:
 
     def build(self) -> None:
         add_hub(self._federation, self._servers)
-        for names in batched(self._spokes, JOINING_MAX):
-            add_sites(self._federation, names, self._spokes[1::2], self._servers)
-            _report(f"{names[-1]} has joined")
+        add_sites(self._federation, self._spokes, self._spokes[1::2], self._servers)
+        _report("all sites have joined")
 
     def idle(self, situation: str, seconds: float) -> Iterator[Figure]:
         self._federation.sleep(SETTLE_S)
@@ -62,9 +60,16 @@ class _Run:
 
     def changes(self) -> Iterator[Figure]:
         federation = self._federation
-        each = enrol(federation, HUB).exchanges.total() / self._sites
+        with measured() as costs:
+            federation.add(HUB, "client", "client")
+            federation.sleep(5)
+        each = costs.exchanges.total() / self._sites
+        members = (record_of(federation.server(name)) for name in self._spokes[::2])
+        has_spread = all(record.members(HUB, "client") for record in members)
         work = f"One machine enrols, with {self._sites} simulated datacenters"
-        yield Figure(work, f"{each:.1f} exchanges for each datacenter", "At most 3", each <= 3)
+        yield Figure(
+            work, f"{each:.1f} exchanges for each datacenter", "At most 3", has_spread and each <= 3
+        )
         yield self._aftermath("that enrolment")
         federation.server(self._spokes[0]).move_gateway()
         yield self._aftermath("a gateway moves")

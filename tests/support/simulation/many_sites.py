@@ -6,11 +6,13 @@ from collections import Counter
 from collections.abc import Collection, Iterable, Mapping
 from functools import partial
 
+from proconsul.util.steps import batched
 from tests.support.simulation.federation import Federation
-from tests.support.simulation.machine import Machine
 from tests.support.simulation.wan_meter import LinkUsage
 
 HUB = "dc1"
+JOINING_MAX = 25
+"""A server accepts 32 concurrent enrolments through gateways."""
 
 
 def add_hub(federation: Federation, servers: int = 1) -> None:
@@ -26,17 +28,19 @@ def add_sites(
     federation.spokes.update(names)
     federation.branches.update(set(names).intersection(branches))
 
-    def enrol(machine: Machine) -> None:
-        kind = "-branch" if machine.datacenter in branches else "-spoke"
-        options = f"{kind} -uses 1 -role {','.join(machine.roles)}"
-        federation.join(machine, federation.invite(machine.datacenter, options))
+    def invite(name: str, roles: str) -> str:
+        kind = "-branch" if name in branches else "-spoke"
+        return federation.invite(name, f"{kind} -uses 1 -role {roles}")
 
     def add(name: str) -> None:
         for node, roles in _machines(name, servers).items():
-            enrol(federation.machine(name, node, roles))
+            invitation = first_invitations.pop(name, "") or invite(name, roles)
+            federation.join(federation.machine(name, node, roles), invitation)
             federation.until(lambda: federation.server().put(f"/v1/kv/probe?dc={name}"))
 
-    federation.network.kernel.run_concurrently(*(partial(add, name) for name in names))
+    first_invitations = {name: invite(name, "server,gateway") for name in names}
+    for batch in batched(list(names), JOINING_MAX):
+        federation.network.kernel.run_concurrently(*(partial(add, name) for name in batch))
 
 
 def mean_usage(
