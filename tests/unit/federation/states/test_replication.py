@@ -89,6 +89,7 @@ class FakeServer:
         found = partial(SimpleNamespace, watch=watch)
         self.store = SimpleNamespace(
             metadata=Store().metadata,
+            version=0,
             catalog=SimpleNamespace(mesh_gateways=lambda: found(value=self.gateways)),
             federation=SimpleNamespace(
                 all=lambda: found(value=[self.own[name] for name in sorted(self.own)]),
