@@ -66,6 +66,9 @@ PROVIDERS_WAIT_NS = 10_000_000_000
 UNKNOWN_KIND_S = 60.0
 """How often servers of Consul 1.8 are asked for a later kind of entry, since they may be replaced."""
 
+BATCH_S_PER_DATACENTER = 0.005
+"""After a change of gateways, further ones are collected this long, since each recomputes all routes."""
+
 
 class Instances(Struct, frozen=True):
     """The instances of a service in one datacenter."""
@@ -379,6 +382,8 @@ async def mesh_gateways(query: ProxyQuery, datacenter: str) -> tuple[ClusterEndp
 
 async def remote_datacenters(query: ProxyQuery) -> dict[str, RemoteDatacenter]:
     """Returns the mesh gateways of other datacenters from our own servers, which also know dead ones."""
+    if query.value:
+        await asyncio.sleep(len(query.value) * BATCH_S_PER_DATACENTER)
     response = await query.next(methods.FEDERATION_STATE_LIST_MESH_GATEWAYS, DCSpecificRequest())
     found = {}
     for name, nodes in sorted((response.datacenter_nodes or {}).items()):

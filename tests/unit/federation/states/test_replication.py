@@ -90,6 +90,7 @@ class FakeServer:
         self.store = SimpleNamespace(
             metadata=Store().metadata,
             version=0,
+            changed_since=lambda *_: None,
             catalog=SimpleNamespace(mesh_gateways=lambda: found(value=self.gateways)),
             federation=SimpleNamespace(
                 all=lambda: found(value=[self.own[name] for name in sorted(self.own)]),
