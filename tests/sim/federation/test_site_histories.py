@@ -15,7 +15,15 @@ from tests.support.simulation.federation import Federation
 from tests.support.simulation.safety import SafetyViolation
 from tests.support.simulation.services import Service
 
-HISTORIES = {"a generated one": str(generate(300008))}
+HISTORIES = {
+    "a generated one": str(generate(300008)),
+    "a rebuilt relay dials no outbound-only site": (
+        "300013 single:relay single:branch:outbound-only; lose_disk dc1 0 +1; repair +5"
+    ),
+    "the gossip key rotates right after a site has left": (
+        "300003 replica:relay single:often-offline; voyage dc2 cut 0 rotate_gossip +1"
+    ),
+}
 
 
 @pytest.mark.extended

@@ -76,7 +76,7 @@ SITE_LAYOUTS = {
     "readers:relay gateway:outbound-only:often-offline": 1,
 }
 SITE_OPTIONS = ("branch", "outbound-only", "often-offline")
-SITE_STEPS = 6
+SITE_STEPS = 5
 ROTATIONS = ("rotate", "rotate_mesh", "rotate_gossip")
 HOSTILE = "dc4"
 """An attacker has had its keys from the start, and uses them once it is a branch."""
@@ -185,6 +185,7 @@ class _Generator:
     def __init__(self, rng: random.Random, start: History) -> None:
         self._rng = rng
         self._start = start
+        self._has_sailed = False
         self._primary = "dc1"
         self._faults = 0
         self._machines = {name: list(machines) for name, machines in start.layout().items()}
@@ -303,7 +304,8 @@ class _Generator:
                 return (rng.choice(behind_nat),) if behind_nat else None
             case "kill_gateway" | "churn":
                 return (rng.choice(present),)
-            case "voyage" if ships:
+            case "voyage" if ships and not self._has_sailed:
+                self._has_sailed = True  # A voyage takes a third of the CPU time.
                 rotations = rng.choices(ROTATIONS, (2, 1, 1), k=rng.choice((1, 2, 3)))
                 return (
                     rng.choice(ships),

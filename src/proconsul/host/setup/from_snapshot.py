@@ -233,7 +233,11 @@ class Rebuild:
     def _gateways_to(self, datacenter: str, record: Membership) -> list[Address]:
         """Returns its gateways and those of relays. A spoke of the snapshot's time may have links now."""
         hops = record.roles.topology.next_hops(self._spec.datacenter, datacenter)
-        names = dict.fromkeys((datacenter, *hops))
+        names = [
+            name
+            for name in dict.fromkeys((datacenter, *hops))
+            if name not in record.roles.outbound_only
+        ]
         found = (at for name in names for at in self._saved.gateways(record, name, wan=True))
         return list(filter(syntax.is_address, found))
 
