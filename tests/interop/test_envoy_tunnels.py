@@ -212,16 +212,9 @@ async def plain_service(
         yield hub
 
 
-BEYOND_THE_WINDOW = pytest.mark.xfail(
-    reason="github.com/envoyproxy/envoy/issues/28329", strict=False
-)
+async def download_slowly(sites: Sites, size: int) -> int:
+    """Returns how many bytes arrive from a service that sends `size` and closes. Raises OSError."""
 
-
-@pytest.mark.extended
-@pytest.mark.parametrize("size", [8_000_000, pytest.param(40_000_000, marks=BEYOND_THE_WINDOW)])
-async def test_a_slow_caller_gets_all_that_a_service_sent_before_it_closed(
-    sites: Sites, size: int
-) -> None:
     async def respond(caller: Client) -> None:
         caller.writer.write(bytes(size))
 
@@ -233,7 +226,22 @@ async def test_a_slow_caller_gets_all_that_a_service_sent_before_it_closed(
             received += len(data)
             await asyncio.sleep(0.01)
         await client.close()
-    assert received == size
+    return received
+
+
+@pytest.mark.extended
+async def test_a_slow_caller_gets_all_of_a_response_that_fits_the_window(sites: Sites) -> None:
+    assert await download_slowly(sites, 8_000_000) == 8_000_000
+
+
+@pytest.mark.extended
+async def test_a_response_that_loses_its_end_is_reset(
+    sites: Sites, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """If all of it arrives, Envoy has fixed its issue 28329, and the window can be small."""
+    monkeypatch.setattr(tunnel_relay, "WINDOW_BYTES", 65536)
+    with pytest.raises(ConnectionResetError):
+        await download_slowly(sites, 12_000_000)
 
 
 @pytest.mark.extended

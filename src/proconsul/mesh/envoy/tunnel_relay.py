@@ -19,6 +19,7 @@ from envoy.extensions.clusters.reverse_connection.v3.reverse_connection_pb2 impo
 from envoy.extensions.filters.network.reverse_tunnel.v3.reverse_tunnel_pb2 import ReverseTunnel
 from envoy.extensions.filters.network.tcp_proxy.v3.tcp_proxy_pb2 import TcpProxy
 from envoy.extensions.upstreams.http.v3.http_protocol_options_pb2 import HttpProtocolOptions
+from google.protobuf.wrappers_pb2 import UInt32Value
 
 from proconsul.mesh.envoy import clusters, listeners, tunnels
 from proconsul.mesh.envoy.assembly import Assembly, Part
@@ -73,7 +74,7 @@ def stand_in_hosts(own: Bind, gateways: Mapping[str, Sequence[TunnelledGateway]]
     block, so that a branch cannot displace another site by the names of its gateways. `own` separates the
     relay's gateways on one machine.
     """
-    hosts = {}
+    hosts: dict[str, str] = {}
     for datacenter, block in _slots(gateways, _BLOCKS, own.listener).items():
         first = _FIRST_ADDRESS + block * _BLOCK_ADDRESSES
         slots = _slots((row.id for row in gateways[datacenter]), _BLOCK_ADDRESSES, own.listener)
@@ -163,7 +164,7 @@ def tunnel_cluster(datacenter: str, tunnel_id: str) -> XdsResource:
 
     Envoy keeps only the bare socket of a tunnel, so the cluster has a second mutual TLS.
     """
-    limit = {"value": tunnels.STREAMS_MAX}
+    limit = UInt32Value(value=tunnels.STREAMS_MAX)
     config = ReverseConnectionClusterConfig(host_id_format=tunnel_id)
     cluster = Cluster(
         name=f"tunnel~{tunnel_id}",
