@@ -301,7 +301,7 @@ class DatacenterStatus:
                 stated = home.route.tunnel_obstacle or self.route.tunnel_obstacle
                 return stated or ours.no_tunnel(self._group)
             is_hub = server.datacenter in (server.primary_datacenter, *server.topology.relays)
-            return ours.no_return_route(name, is_hub=is_hub)
+            return ours.no_return_route(name, is_hub=is_hub, is_branch=server.is_branch)
         if cause is routes.GOSSIP_KEY:
             return faults.gossip_keys_differ(server.datacenter, name, server.primary_datacenter)
         if cause is None:

@@ -27,6 +27,7 @@ from proconsul.domain.federation.remedies import (
     Remedy,
     Step,
     allow_tcp,
+    at_centre,
     enrol_again,
     look_there,
     provided,
@@ -241,13 +242,15 @@ class GatewayGroup(Struct, frozen=True):
             DialStage.SNI, routes.NO_TUNNEL, reason, remedy, suspects=suspects, gateway_of=name
         )
 
-    def no_return_route(self, caller: str, *, is_hub: bool = False) -> Failure:
+    def no_return_route(
+        self, caller: str, *, is_hub: bool = False, is_branch: bool = False
+    ) -> Failure:
         """These are our own gateways. They work from inside, but `caller` does not get through."""
         suspects = (SuspectedFault.WAN_ADDRESS, SuspectedFault.FIREWALL)
         remedy = self.remedies(suspects, caller)
         if self.is_managed and not is_hub:
             declare = run("", "federation", "relays", "-outbound-only", self.datacenter)
-            remedy += provided(NO_PORT, declare)
+            remedy += provided(NO_PORT, at_centre(declare) if is_branch else declare)
         return Failure.at(
             DialStage.SNI,
             routes.UNREACHABLE_FROM_OUTSIDE,

@@ -143,15 +143,16 @@ class OperatorEndpoints:
         return replace(local, usage=found)
 
     async def _usage_in(self, datacenter: str, request: op.UsageRequest) -> op.Usage:
-        """Returns another datacenter's usage, which is empty for a branch that fails or stalls."""
+        """Returns another datacenter's usage, or none for a branch or often-offline one that fails."""
         remote = replace(request, datacenter=datacenter, min_query_index=0, is_global=False)
-        if not self._context.membership.roles.is_branch(datacenter):
+        roles = self._context.membership.roles
+        if not (roles.is_branch(datacenter) or roles.reachability(datacenter).often_offline):
             return await self._context.call(methods.OPERATOR_USAGE, remote)
         try:
             async with asyncio.timeout(BRANCH_USAGE_S):
                 return await self._context.call(methods.OPERATOR_USAGE, remote)
         except (ProconsulError, TimeoutError) as error:
-            log.warning("the usage lacks a branch: datacenter=%s error=%s", datacenter, error)
+            log.warning("the usage lacks a site: datacenter=%s error=%s", datacenter, error)
             return op.Usage()
 
 

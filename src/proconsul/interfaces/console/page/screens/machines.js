@@ -69,16 +69,16 @@ function overview({ Machines, Managed, Complete }) {
       </header>
       ${table("Machines", rows, [
         { name: "Machine", cell: nameCell },
-        { name: "Roles", kind: "wide", width: "11%", cell: (row) => row.Roles.join(", ") },
+        { name: "Roles", kind: "wide", width: "10%", cell: (row) => row.Roles.join(", ") },
         {
           name: "May run",
           kind: "wide",
-          width: "12%",
+          width: "10%",
           cell: (row) => row.State === "active" && chips(row.Services, 2),
         },
-        { name: "Address", kind: "wide", width: "13%", cell: (row) => code(row.Contact?.Address) },
+        { name: "Address", kind: "wide", width: "12%", cell: (row) => code(row.Contact?.Address) },
         { name: "Version", kind: "wide", width: "7%", cell: (row) => row.Contact?.Version },
-        { name: "Last contact", width: innerWidth > WIDE_PX ? "26%" : "auto", cell: lastContact },
+        { name: "Last contact", width: innerWidth > WIDE_PX ? "31%" : "auto", cell: lastContact },
         { name: "Actions", kind: "actions", width: mayManage() ? "154px" : "90px", cell: actions },
       ])}
       ${note("Address, version and last contact come from the gossip of each datacenter, every 10 seconds.")}
