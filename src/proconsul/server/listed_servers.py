@@ -139,7 +139,8 @@ class ListedServers:
         to = server.destination
         backoff = Backoff(RETRY_S_MIN, PING_INTERVAL_S)
         while True:
-            if not await self._connections.is_responsive(to, clock() + PING_TIMEOUT_S):
+            started = clock()
+            if not await self._connections.is_responsive(to, started + PING_TIMEOUT_S):
                 if backoff.failures:  # One failure may be only the end of an old connection.
                     liveness.status = MemberStatus.FAILED
                 self._router.failed(server)
@@ -150,7 +151,6 @@ class ListedServers:
                 self._context.primary_appeared.fire()
             liveness.status = MemberStatus.ALIVE
             backoff.reset()
-            started = clock()  # The first ping may have included a handshake.
-            if await self._connections.ping(to, started + PING_TIMEOUT_S):
-                liveness.round_trips_s.append(clock() - started)
-            await asyncio.sleep(PING_INTERVAL_S)
+            liveness.round_trips_s.append(clock() - started)
+            if len(liveness.round_trips_s) > 1:  # The first ping may have included a handshake.
+                await asyncio.sleep(PING_INTERVAL_S)
