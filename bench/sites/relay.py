@@ -110,10 +110,12 @@ def _start_relays(relays: list[Node]) -> None:
 
 
 def _wait_for_routes(node: Node, names: Sequence[str]) -> None:
-    """Waits until the machine's Envoy has a cluster for the last of these datacenters."""
+    """Waits until the machine's Envoy serves, and has clusters for all these datacenters."""
     (path,) = re.findall(r"-admin-bind unix://(\S+)", node.commands["connect"])
-    clusters = f"curl -sS -m 20 --unix-socket {path} localhost/clusters"
-    until_seen(node.shell, f"sleep 2; {clusters} | grep -c ^server.{names[-1]}", "^[1-9]", START_S)
+    admin = f"sleep 2; curl -sS -m 20 --unix-socket {path} localhost"
+    until_seen(node.shell, f"{admin}/ready", "LIVE", START_S)
+    count = f"{admin}/clusters | grep -cE '^server.({'|'.join(names)}).consul::added_via_api'"
+    until_seen(node.shell, count, f"^{len(names)}$", START_S)
 
 
 def _add_datacenters(primary: Node, names: Sequence[str], address: str) -> None:

@@ -56,6 +56,10 @@ SHRUNK = {
     ),
 }
 SHRUNK_FOR_SOAK = {
+    "the first relay loses its link to one spoke, and another spoke its link to that relay": (
+        "100000000 single:relay single:relay single:spoke single:spoke;"
+        " cut_link dc1 dc4 one-way lasting +15; cut_link dc3 dc1 one-way lasting +15"
+    ),
     "the primary has neither a signer nor a gateway": str(generate(100262)),
     "the rotation that replaces a lost signer waits for dead machines": str(generate(100202)),
     "a forced revocation costs the quorum": str(generate(100197)),

@@ -321,6 +321,7 @@ class DatacenterStatus:
         server = self._server
         nodes = [m.node for m in self._members]
         has_banners = bool(nodes) and all(m.serves_reports for m in self._members)
+        to_primary = server.next_hops(server.primary_datacenter)
         diagnosis = Diagnosis(
             server.node,
             server.datacenter,
@@ -333,6 +334,8 @@ class DatacenterStatus:
             relayed,
             self.route.next_hops,
             server.has_retired_root and not server.is_branch,  # A branch can readmit nobody.
+            leads_to_primary=self._name in to_primary
+            and server.primary_datacenter not in to_primary,
         )
         for gateway, outcome in () if self._is_own else self._through.items():
             at_home = home._through.get(gateway, ProbeOutcome()).failure

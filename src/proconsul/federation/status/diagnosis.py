@@ -134,6 +134,8 @@ class Diagnosis:
     """If there is no direct link: the explanation in case nothing comes back through the relays."""
     next_hops: tuple[str, ...] = ()
     has_retired_root: bool = False
+    leads_to_primary: bool = False
+    """True if it is a relay, and we have no direct link to the primary."""
 
     def gateway(self, gateway: Gateway, outcome: ProbeOutcome) -> Failure | None:
         """Diagnoses the route through one of their gateways, or through one of ours that works locally."""
@@ -223,8 +225,8 @@ class Diagnosis:
     def _new_address(self, old: str) -> Step:
         """If the gateways of both sides have moved, only an operator can bring the news."""
         condition = f"the primary's gateway is not at {old} any more"
-        if self.relayed:
-            relays = " or ".join(self.next_hops)
+        if self.relayed or self.leads_to_primary:
+            relays = " or ".join(self.next_hops) if self.relayed else self.theirs.datacenter
             condition = f"the gateway of the relay {relays}, which leads to the primary, has moved from {old}"
         return Step(
             Action.SET_PRIMARY_GATEWAYS,
@@ -284,7 +286,7 @@ class Diagnosis:
             )
             remedy = provided("you cannot tell which", look_there(theirs.datacenter))
             remedy += theirs.remedies(suspects, self.here)
-        if self.is_primary:
+        if self.is_primary or self.leads_to_primary:
             remedy += (self._new_address(addresses),)
         elif (
             self.is_promoted
