@@ -150,6 +150,9 @@ async def test_a_spoke_leaves_a_frozen_relay(square: Square) -> None:
     await square.takes("p")
     square.envoys["p"].process.send_signal(signal.SIGSTOP)
     await square.takes("q")
+    while await square.count("a", "checked.*membership_healthy") != len(NAMES):  # noqa: ASYNC110
+        await asyncio.sleep(0.2)
+    await finish(await square.calls())
 
 
 @pytest.mark.extended

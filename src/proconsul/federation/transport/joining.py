@@ -66,9 +66,10 @@ class WanJoiner:
             for joined in self._complaints.keys() - wanted:
                 del self._complaints[joined]
             distant = set(wanted).intersection(self._distant())
-            for datacenter in sorted(distant - self._next.keys()):
+            # Equal delays would make all attempts come together.
+            for place, datacenter in enumerate(sorted(distant - self._next.keys()), len(distant)):
                 backoff = Backoff(DISTANT_S_MIN, DISTANT_S_MAX)
-                self._next[datacenter] = (clock() + backoff.fail() * len(distant), backoff)
+                self._next[datacenter] = (clock() + backoff.fail() * place, backoff)
             for datacenter in wanted:
                 due, backoff = self._next.get(datacenter, (0.0, Backoff(RETRY_S_MIN, RETRY_S_MAX)))
                 if clock() < due or datacenter not in self._wanted():  # One join may bring all.
