@@ -24,7 +24,7 @@ from tests.support.endpoint_support import ServerInMemory, only_ok
 class Keys:
     """Stands for a `KeyManager` that has one key."""
 
-    async def operate(self, operation: str, _key: str, _relay_factor: int) -> Any:
+    async def operate(self, operation: str, _key: str, _relay_factor: int, _absent: object) -> Any:
         return SimpleNamespace(messages={}, keys={operation: 1}, primary_keys={}, nodes=1, error="")
 
 
