@@ -75,11 +75,14 @@ class Writer:
 
 
 def _read_journal(data_dir: Path) -> Membership:
-    """Returns the rows before the first damaged line, which a crash may have left."""
+    """Skips damaged lines, such as a crash may leave. The others do not depend on them."""
     rows: dict[str, str] = {}
-    with suppress(FileNotFoundError, ValueError, msgspec.DecodeError):
+    with suppress(FileNotFoundError):
         for line in regular_file.read(data_dir / JOURNAL).splitlines():
-            rows |= _decode(line)
+            try:
+                rows |= Membership.decode(_decode(line)).encode()
+            except (ValueError, msgspec.DecodeError, DomainError) as error:
+                log.warning("skipping a damaged line of %s: %s", data_dir / JOURNAL, error)
     return Membership.decode(rows)
 
 

@@ -39,6 +39,12 @@ def datacenters_of(peer: PeerInfo, domain: str) -> set[str]:
     return set()
 
 
+def node_of(peer: PeerInfo) -> str:
+    """Returns the node name in a certificate of the managed CA; "" for any other."""
+    uri = _AGENT_URI.fullmatch(peer.uris[0]) if peer.uris else None
+    return unquote(uri[3]) if uri else ""
+
+
 def machine_of(record: Membership, peer: PeerInfo) -> ListedMachine | None:
     """Returns the row of a verified certificate's key, if the record lists it."""
     uri = _AGENT_URI.fullmatch(peer.uris[0]) if peer.uris else None

@@ -303,9 +303,13 @@ class Membership(Struct, frozen=True):
     def replacement(self, datacenter: str, node: str, key_id: str) -> Revocation | None:
         """Returns the revocation of a machine if a successor has taken its name."""
         machine = self.machine(datacenter, node, key_id)
-        revocation = (
-            self.revocation(Revoked.MACHINE, machine.enrolment_id, datacenter) if machine else None
-        )
+        if not (machine or self.pruned.has(Revoked.KEY, key_id, datacenter)):
+            return None
+        # The notice to a pruned machine names only its key.
+        revocation = self.revocation(Revoked.KEY, key_id, datacenter)
+        if machine:
+            ended = self.revocation(Revoked.MACHINE, machine.enrolment_id, datacenter)
+            revocation = ended or revocation
         return (
             revocation
             if revocation
@@ -313,8 +317,11 @@ class Membership(Struct, frozen=True):
             else None
         )
 
-    def notice_for(self, key_id: str, datacenter: str = "") -> Revocation | None:
-        """Returns the revocation to show to the holder of a key. It lacks the operator's private text."""
+    def notice_for(self, key_id: str, datacenter: str = "", node: str = "") -> Revocation | None:
+        """Returns the revocation to show to the holder of a key. It lacks the operator's private text.
+
+        `node` is the name in its certificate, which the record no longer has for a pruned key.
+        """
         for machine in self.holders_of(key_id, datacenter):
             if revocation := self.revocation(Revoked.MACHINE, machine.enrolment_id, datacenter):
                 is_replaced = self.replacement(machine.datacenter, machine.node, key_id)
@@ -322,7 +329,8 @@ class Membership(Struct, frozen=True):
         # A removed datacenter may go on by itself, so its servers get no notice.
         batches = self.pruned.containing(Revoked.KEY, key_id, datacenter)
         if any(self.roles.admits(row.datacenter, row.incarnation) for row in batches):
-            return Revocation(Revoked.KEY, key_id, 0, "revoked")
+            has_successor = node and self.replacement(datacenter, node, key_id)
+            return Revocation(Revoked.KEY, key_id, 0, REPLACED if has_successor else "revoked")
         return None
 
     def grant(self, enrolment_id: str, service: str, datacenter: str = "") -> Grant:

@@ -186,6 +186,20 @@ def server_revocations(before: Membership, after: Membership, here: str) -> Memb
     )
 
 
+def missed_revocations(record: Membership, offered: Membership) -> Membership:
+    """Returns plain revocations for the pruned machines that an older build offers without any.
+
+    Such a build ignores tombstones. These cover each returned row, so it does not reenter `record`.
+    """
+    rows = (
+        Revocation(Revoked.MACHINE, scope + machine.enrolment_id, 0, "revoked")
+        for machine in offered.machines.values()
+        for scope in ("", record.scope_of(machine))
+    )
+    covered = filter(record.pruned.covers_revocation, rows)
+    return Membership.of(*(row for row in covered if row.id not in offered.revocations))
+
+
 def _scope(record: Membership, machine: ListedMachine, here: str) -> str:
     """Returns the scope in which `here` stores what concerns a machine."""
     is_own = machine.place[:2] == (here, record.roles.incarnation(here))

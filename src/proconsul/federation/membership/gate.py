@@ -12,7 +12,7 @@ from functools import partial
 
 from msgspec.structs import replace
 
-from proconsul.cluster.peer_admission import PeerAdmission, datacenters_of
+from proconsul.cluster.peer_admission import PeerAdmission, datacenters_of, node_of
 from proconsul.domain.errors import DomainError
 from proconsul.domain.federation.membership import Membership
 from proconsul.domain.federation.roles import Roles
@@ -98,7 +98,7 @@ class ExchangeGate:
     async def greet(self, session: ExchangeSession, own: Hello, peer: PeerInfo) -> Hello:
         """Notifies a server that it was replaced or revoked. It may reach none of its own datacenter."""
         claimed = min(datacenters_of(peer, self._membership.policy.domain), default="")
-        if revocation := self._membership.current.notice_for(peer.key_id, claimed):
+        if revocation := self._membership.current.notice_for(peer.key_id, claimed, node_of(peer)):
             await session.greet(replace(own, gossip_keys=(), revocation=revocation), lambda _: None)
             raise DomainError(f"that server was {revocation.reason}")
         hello = await session.greet(own, partial(self.authenticate, peer))

@@ -17,6 +17,7 @@ from proconsul.domain.base import prepared
 from proconsul.domain.federation.membership import Membership
 from proconsul.domain.federation.membership_rows import Endorsement, ListedMachine, Revocation
 from proconsul.domain.federation.promotion import RolesResponse
+from proconsul.domain.federation.pruning import missed_revocations
 from proconsul.federation.membership.summary import BUCKETS, Summary
 from proconsul.net.stream import Stream
 from proconsul.util.errors import WireError
@@ -97,7 +98,10 @@ class ExchangeSession:
     async def reconcile(
         self, own: Summary, learn: Callable[[Membership], None], *, by_tree: bool = False
     ) -> None:
-        """Passes the missing rows to `learn`. When the caller's side returns, both sides have them."""
+        """Passes the missing rows to `learn`. When the caller's side returns, both sides have them.
+
+        An older build that calls also gets the revocations for which `own` has only tombstones.
+        """
         if by_tree:
             buckets = await self._swap(
                 own.bucket_digests, list[str], lambda _: None, UPDATE_BYTES_MAX
@@ -109,7 +113,15 @@ class ExchangeSession:
             offered = own.rows
         theirs = await self._swap(frozenset(offered), frozenset[str], lambda _: None)
         missing = dict(row for digest, row in offered.items() if digest not in theirs)
-        await self._swap(missing, dict[str, str], lambda rows: learn(Membership.decode(rows)))
+
+        def handle(encoded: dict[str, str]) -> None:
+            rows = Membership.decode(encoded)
+            learn(rows)
+            if not (by_tree or self._is_caller):
+                for key, row in missed_revocations(own.record, rows).encode().items():
+                    missing.setdefault(key, row)
+
+        await self._swap(missing, dict[str, str], handle)
 
     async def _swap(
         self, own: T, kind: type[T], handle: Callable[[T], None], bytes_max: int = MESSAGE_BYTES_MAX

@@ -158,7 +158,8 @@ class RecoveryGate:
         while True:
             record = membership.current
             rows = lookup(record.machines, by_name, own)
-            self._is_revoked = bool(record.is_strict and rows) and all(
+            was_listed = rows or record.is_pruned_name(*own)
+            self._is_revoked = bool(record.is_strict and was_listed) and all(
                 record.revocation(Revoked.MACHINE, machine.enrolment_id)
                 or record.revocation(Revoked.KEY, machine.key_id)
                 for machine in rows

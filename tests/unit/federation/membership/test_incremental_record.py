@@ -200,3 +200,16 @@ async def test_an_enrolment_runs_as_many_lines_with_a_large_record() -> None:
         return lines.count
 
     assert await count_lines(300) < await count_lines(3) + 100
+
+
+@pytest.mark.parametrize("damage", [b'"kind"', b"{"])
+def test_a_damaged_line_of_the_journal_loses_no_other_row(damage: bytes, tmp_path: Path) -> None:
+    first = Revocation(Revoked.KEY, "first", reason="long" * 200)
+    lost = Revocation(Revoked.KEY, "lost")
+    last = Revocation(Revoked.KEY, "last")
+    writer = membership_file.Writer(tmp_path)
+    for rows in [first], [first, lost], [first, lost, last]:
+        writer.save(Membership.of(*rows))
+    journal = tmp_path / membership_file.JOURNAL
+    journal.write_bytes(journal.read_bytes().replace(damage, b'"?"', 1))
+    assert membership_file.read(tmp_path) == Membership.of(first, last)

@@ -24,7 +24,7 @@ from proconsul.domain.federation.membership_rows import (
     Revocation,
     Revoked,
 )
-from proconsul.domain.federation.pruning import prunable, tombstones_for
+from proconsul.domain.federation.pruning import missed_revocations, prunable, tombstones_for
 from proconsul.domain.federation.roles import Roles
 from proconsul.domain.federation.token_ledger import token_row
 from proconsul.domain.federation.tombstones import TombstoneBatch, TombstoneGroup, fingerprint
@@ -184,3 +184,24 @@ def test_only_a_client_that_was_invited_for_it_retires_after_an_unbroken_absence
     absences = Absences()
     polls = [absences.poll(members, alive) for alive in ([], [], ["c1"], [], [], [])]
     assert polls == [[], [], [], [], [], [ephemeral]]
+
+
+def test_an_older_build_is_told_no_more_than_the_tombstones_say() -> None:
+    older = Membership.of(*BASE, CLIENT, SERVER, replace(TILL, enrolment_id=SERVER.enrolment_id))
+    pruned = older.merged(Membership.of(_batch("dc1", "k1", "e1")))
+    pruned = _reported(pruned, _batch("shop", "k3", SERVER.enrolment_id))
+    told = older.merged(missed_revocations(pruned, older))
+    assert told.members() == [SERVER]
+    assert pruned.merged(told) == pruned
+    assert missed_revocations(pruned, told) == Membership()
+
+
+@pytest.mark.parametrize("name", ["s2", "another"])
+def test_a_pruned_machine_still_learns_that_its_name_has_a_successor(name: str) -> None:
+    later = replace(SERVER, node=name, key_id="k9", enrolment_id="e9")
+    record = Membership.of(*BASE, later, _batch("dc1", "k2", "e2"))
+    notice = record.notice_for("k2", "dc1", "s2")
+    assert notice
+    for copy in record, Membership.of(*BASE, SERVER, notice):
+        assert bool(copy.replacement("dc1", "s2", "k2")) == (name == "s2")
+    assert not record.replacement("dc1", name, "k9")

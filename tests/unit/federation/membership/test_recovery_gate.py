@@ -13,6 +13,7 @@ import pytest
 from proconsul.domain.errors import NoLeaderError, PermissionDeniedError
 from proconsul.domain.federation.membership import Row
 from proconsul.domain.federation.membership_rows import UNLISTED_KEYS
+from proconsul.domain.federation.pruning import tombstones_for
 from proconsul.domain.federation.recovery import RECOVERY, Recovery
 from proconsul.federation.membership.recovery import CONFIRM_S, RecoveryGate
 from proconsul.net.stream import PeerInfo
@@ -100,3 +101,11 @@ async def test_only_a_datacenter_from_before_a_recovery_confirms_it(
     await server.put_record(RECOVERY, Recovery((), {}, 100 * 10**9))
     async with running_gate(server, *heard):
         assert (server.store.metadata.get(RECOVERY).value is None) is is_confirmed
+
+
+async def test_a_revoked_leader_that_prunes_itself_still_accepts_no_write() -> None:
+    server = await leader_with(UNLISTED_KEYS, OWN, revocation(OWN))
+    membership = server.membership
+    await membership.commit(*tombstones_for(membership.current, membership.policy, [OWN], 0))
+    async with running_gate(server) as gate:
+        assert not serves(gate, methods.KVS_APPLY)
