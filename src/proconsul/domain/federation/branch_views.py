@@ -68,7 +68,8 @@ def with_own_rows(common: Membership, record: Membership, branch: str) -> Member
     revocations = lookup(record.revocations, subject_of, *sorted(subjects_of(machines, ())))
     enrolments = (prefix + row.enrolment_id for row in machines for prefix in ("", scope))
     own = Membership.of(
-        *filter(None, (record.datacenters.get(branch), record.branch_roots.get(branch))),
+        *([record.datacenters[branch]] if branch in record.datacenters else []),
+        *([record.branch_roots[branch]] if branch in record.branch_roots else []),
         *machines,
         *_generations(record, machines),
         *(

@@ -17,7 +17,7 @@ from proconsul.cluster.router import Router
 from proconsul.domain.federation.membership import Membership
 from proconsul.federation.membership.connection import GREETING_S, ExchangeConnection
 from proconsul.federation.membership.gate import ExchangeGate
-from proconsul.federation.membership.link import RETRY_S_MAX, Link
+from proconsul.federation.membership.link import RETRY_S_MAX, PartnerLink
 from proconsul.federation.membership.partners import PartnerSelection, is_urgent
 from proconsul.federation.primary.exchange import RoleExchange
 from proconsul.net.stream import PushStream
@@ -71,8 +71,8 @@ class MembershipExchange:
         self._interval_s = INTERVAL_S if self._is_managed else UNMANAGED_INTERVAL_S
         self._gate = ExchangeGate(context, roles, keyring)
         self._selection = PartnerSelection(context, router, routes)
-        self._links: dict[Destination, Link] = {}
-        self._remote_links: dict[str, Link] = {}
+        self._links: dict[Destination, PartnerLink] = {}
+        self._remote_links: dict[str, PartnerLink] = {}
         self._callers: dict[ExchangeConnection, None] = {}
         """An ordered set of the open connections that others have dialled."""
         self.exchanged_at: dict[str, float] = {}
@@ -180,7 +180,7 @@ class MembershipExchange:
             tasks.pop(gone).cancel()
             del self._links[gone]
         for to in partners - tasks.keys():
-            link = Link(
+            link = PartnerLink(
                 partial(self._connect, to, stays=True), self._note_exchange, self._interval_s
             )
             self._links[to] = link

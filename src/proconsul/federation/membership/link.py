@@ -18,7 +18,7 @@ RETRY_S_MIN = 0.25
 RETRY_S_MAX = 8.0
 
 
-class Link:
+class PartnerLink:
     """Keeps a connection to a partner. With an older build, it opens one for each exchange."""
 
     def __init__(

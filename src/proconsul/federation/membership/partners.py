@@ -17,7 +17,7 @@ from proconsul.compat.capabilities import Capability
 from proconsul.domain.federation.membership import Membership
 from proconsul.domain.federation.recovery import RECOVERY
 from proconsul.domain.federation.roles import Roles
-from proconsul.federation.membership.link import Link
+from proconsul.federation.membership.link import PartnerLink
 from proconsul.federation.transport.names import ANY_NODE, PLACEHOLDER_ADDRESS
 from proconsul.rpc.dialer import Destination
 from proconsul.server.context import ServerContext
@@ -94,7 +94,7 @@ class PartnerSelection:
         """
         self._own_change_at = asyncio.get_running_loop().time()
 
-    def partners(self, links: Mapping[str, Link]) -> set[Destination]:
+    def partners(self, links: Mapping[str, PartnerLink]) -> set[Destination]:
         """Returns the servers to call now. `links` are the present ones to other datacenters."""
         if self._context.is_leader:
             return self._remote_partners(links)
@@ -115,7 +115,7 @@ class PartnerSelection:
         """Returns a server of each datacenter with which we may exchange the record, sorted."""
         return list(filter(None, map(self._destination, sorted(self._other_datacenters()))))
 
-    def _remote_partners(self, links: Mapping[str, Link]) -> set[Destination]:
+    def _remote_partners(self, links: Mapping[str, PartnerLink]) -> set[Destination]:
         context = self._context
         recovery = context.store.metadata.get(RECOVERY).value
         if (
@@ -136,7 +136,7 @@ class PartnerSelection:
         return set(filter(None, map(self._destination, names | others.intersection(self._visits))))
 
     def _plan_visits(
-        self, others: Set[str], links: Mapping[str, Link], unreachable: Set[str]
+        self, others: Set[str], links: Mapping[str, PartnerLink], unreachable: Set[str]
     ) -> None:
         now = asyncio.get_running_loop().time()
         primary = self._context.config.identity.primary_datacenter
