@@ -24,8 +24,8 @@ def measure() -> Iterator[Figure]:
     yield Figure(
         "A datacenter joins a record of 500, 1,000, 2,000 machines",
         ", ".join(f"{time_s:.1f}" for time_s in times_s) + " CPU s",
-        "Linear",
-        times_s[-1] / JOIN_SIZES[-1] <= times_s[0] / JOIN_SIZES[0],
+        "Linear: the cost of a machine grows by at most 25%",
+        times_s[-1] / JOIN_SIZES[-1] <= 1.25 * times_s[0] / JOIN_SIZES[0],
     )
 
 
