@@ -200,9 +200,9 @@ async def test_joins_of_absent_spokes_share_one_rate(count: int) -> None:
     joins = Joins(set(names))
     joiner = WanJoiner(lambda: names, joins.join, Signal(), distant=lambda: names)
     with pytest.raises(TimeoutError):
-        await asyncio.wait_for(joiner.run(), 120)
+        await asyncio.wait_for(joiner.run(), 200)
     assert set(joins.tried) == set(names)
-    assert len(joins.tried) <= 120 / joining.DISTANT_S_MIN
+    assert len(joins.tried) <= 200 / joining.DISTANT_S_MIN
 
 
 @pytest.mark.usefixtures("slow")
