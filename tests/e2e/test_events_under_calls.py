@@ -65,7 +65,14 @@ def test_every_counter_rises_when_calls_are_sabotaged(trials: Trials) -> None:
 
 @pytest.mark.extended
 @pytest.mark.parametrize(
-    "event", [*SAMPLE, "rotate_ca", "called_gateway_stopped", "calling_gateway_killed"]
+    "event",
+    [
+        *SAMPLE,
+        "rotate_ca",
+        "called_gateway_stopped",
+        "calling_gateway_killed",
+        "calling_gateway_stopped",
+    ],
 )
 def test_the_promises_hold_over_a_tunnel(trials: Trials, event: str) -> None:
     result = trials.run(TUNNELLED, EVENTS[event])
