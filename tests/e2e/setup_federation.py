@@ -60,7 +60,8 @@ class Node:
     def start(self, *units: str) -> None:
         """The units are `agent` and `connect`. Like systemd, the shell restarts them."""
         for unit in units or self.commands:
-            command = f"until proconsul {unit} {self.commands[unit]}; do sleep 2; done"
+            notify = "NOTIFY_SOCKET=/dev/null" if unit == "agent" else ""
+            command = f"until {notify} proconsul {unit} {self.commands[unit]}; do sleep 2; done"
             self.run(f"(unset CONSUL_HTTP_TOKEN; {command}) >> {unit}.log 2>&1 & {unit}=$!; disown")
 
     def stop(self, *units: str, signal: str = "KILL") -> None:

@@ -7,6 +7,7 @@ manager restarts it. The gateway's Envoy keeps running, and gets its new listene
 from __future__ import annotations
 
 import asyncio
+import logging
 from collections.abc import Collection
 from contextlib import suppress
 from pathlib import Path
@@ -14,26 +15,54 @@ from pathlib import Path
 from msgspec.structs import asdict, replace
 
 from proconsul.agent.services.persisted import Persisted, Registration
+from proconsul.config import sockaddr
 from proconsul.config.load import load_config
 from proconsul.domain.catalog.types import HealthCheck, NodeService
 from proconsul.domain.enrolment.machines import GATEWAY_SERVICE
 from proconsul.mesh.envoy_process.gateway_addresses import can_bind
+from proconsul.runtime import systemd
 from proconsul.settings.agent import AgentConfig
 from proconsul.util.errors import ConfigError
 
+log = logging.getLogger("proconsul.agent")
+
 CHECK_S = 5.0
+CHECKS_PER_LISTING = 6
+"""Listing all addresses takes milliseconds on a machine with many containers, so it is done less often."""
 
 
 async def wait_for_new_address(config: AgentConfig) -> str:
-    """Returns the address that `bind_addr` yields once the machine has lost the present one."""
+    """Returns the address that has replaced the agent's, if systemd is there to restart it.
+
+    An address that the machine had beside its own, such as a virtual IP or that of a bridge, is no successor:
+    `bind_addr` yields it whenever the link or the lease is briefly gone. Raises `OSError`.
+    """
+    own = config.addresses.bind
+    others: set[str] = set()
+    reported = ""
+    checks = 0
     while True:
-        await asyncio.sleep(CHECK_S)
-        if can_bind(config.addresses.bind):
-            continue
-        with suppress(ConfigError):  # Without a network, the template yields nothing.
-            address = (await asyncio.to_thread(load_config, config.argv)).config.addresses.bind
-            if address != config.addresses.bind and can_bind(address):
+        if can_bind(own):
+            if checks % CHECKS_PER_LISTING == 0:
+                present = {str(row.address) for row in sockaddr.interfaces()}
+                others = present if own in present else others
+            checks += 1
+            reported = ""
+        elif (address := await _configured_address(config)) not in (own, reported):
+            if address not in others and systemd.is_supervised():
                 return address
+            log.error("this machine has lost %s. To use %s, restart the agent", own, address)
+            reported = address
+        await asyncio.sleep(CHECK_S)
+
+
+async def _configured_address(config: AgentConfig) -> str:
+    """Returns the address that a new start would use, or the present one if that start would fail."""
+    with suppress(ConfigError):  # Without a network, the template yields nothing.
+        address = (await asyncio.to_thread(load_config, config.argv)).config.addresses.bind
+        if can_bind(address):
+            return address
+    return config.addresses.bind
 
 
 async def move_gateway(data_dir: Path, former: Collection[str], address: str) -> None:

@@ -9,6 +9,11 @@ from typing import TextIO
 READY = b"READY=1"
 
 
+def is_supervised() -> bool:
+    """Returns True in a unit with `Type=notify`. Terminals can inherit systemd's other variables."""
+    return bool(os.environ.get("NOTIFY_SOCKET"))
+
+
 def notify(state: bytes) -> None:
     """Sends the state if a service manager expects it. Never raises and never waits."""
     path = os.environ.get("NOTIFY_SOCKET", "")

@@ -323,6 +323,7 @@ def _programs(patch: pytest.MonkeyPatch) -> None:
     patch.setattr(XdsServer, "__init__", serve_xds)
     patch.setattr("proconsul.telemetry.logs.set_level", _nothing)
     _replace(patch, resumption, "boot_id", lambda process: str(process.host.reboots))
+    patch.setattr("proconsul.runtime.systemd.is_supervised", lambda: True)
     patch.setattr("syslog.syslog", _nothing)
     _replace(patch, asyncio, "run", lambda _, work: block_on(work))
     command = "proconsul.mesh.envoy_process.launcher"
