@@ -181,6 +181,7 @@ class ServerCalls:
                         self._router.read_failed(server, error, is_local=is_local)
                         # The voters get their chance, even if the query has blocked for long.
                         began = self._clock()
+                        deadline = max(deadline, began + self._timeout_s)
                         is_stale = False
             if self._clock() >= began + self._hold_s:
                 if failure is None:  # the pool counts the other failures

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 from collections import Counter
 from collections.abc import Iterator
 from contextlib import contextmanager
@@ -10,6 +11,7 @@ from unittest import mock
 
 import pytest
 
+from proconsul.cluster.router import AREA_LAN
 from proconsul.raft.core.machine import Raft
 from tests.sim.federation.layouts import starts_from
 from tests.support.simulation.federation import Federation
@@ -119,6 +121,37 @@ def test_clients_leave_a_faulty_replica_and_return(federation: Federation, fault
     r1.power_on()
     federation.until(lambda: reader(c1) == "r1")
     assert voters(s1) == {"s1"}
+
+
+@starts_from(with_replica)
+def test_a_read_that_times_out_at_a_replica_succeeds_at_a_voter(federation: Federation) -> None:
+    c1 = federation["c1"]
+    pool = c1.agent.core.pool
+    send = pool.rpc
+
+    async def hang(to: Any, method: str, body: bytes, deadline: float) -> Any:
+        if (to.node, method) == ("r1", "Catalog.ListNodes"):
+            await asyncio.sleep(deadline - asyncio.get_running_loop().time())
+        return await send(to, method, body, deadline)
+
+    with (
+        mock.patch.object(pool, "rpc", hang),
+        mock.patch.object(c1.agent.core._calls, "_timeout_s", 10),
+    ):
+        assert reader(c1) == "s1"
+
+
+@pytest.mark.slow
+@starts_from(with_replica)
+def test_a_revoked_replica_that_keeps_its_offer_gets_no_reads(federation: Federation) -> None:
+    s1, _, c1 = federation.of("dc1")
+    router = c1.agent.core.router
+    offer = router.read_replica()
+    s1.run("machines revoke dc1/r1")
+    federation.sleep(5)
+    router.add_server(AREA_LAN, offer)  # Its thief still has the gossip key.
+    assert reader(c1) == "s1"
+    assert router.read_replica() is None
 
 
 @pytest.mark.extended
