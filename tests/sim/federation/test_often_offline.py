@@ -104,6 +104,28 @@ def test_procedures_wait_for_an_absent_member_until_it_is_declared(federation: F
     federation.until(t1.status)
 
 
+@pytest.mark.extended
+@pytest.mark.parametrize(
+    "command", ["federation remove dc2", "machines revoke -force -timeout 5s dc2/t1"]
+)
+@starts_from(two_datacenters)
+def test_a_ship_that_was_shut_out_while_skipped_cannot_return(
+    federation: Federation, command: str
+) -> None:
+    s1, t1 = federation.machines.values()
+    s1.run("federation relays -often-offline dc2")
+    assert t1.put("/v1/kv/before?dc=dc1")
+    t1.power_off()
+    s1.run("tls ca rotate -timeout 90s")
+    s1.try_run(command)  # The ship cannot confirm it.
+    s1.run("keyring -rotate")
+    t1.power_on()
+    federation.sleep(90)
+    assert not t1.try_run("kv put -datacenter dc1 after 1")
+    (key,) = s1.get("/v1/operator/keyring?local-only=true")[0]["Keys"]
+    assert key not in t1.run("keyring -list -local-only")
+
+
 @pytest.mark.slow
 @starts_from(two_datacenters)
 def test_a_running_machine_and_its_gateway_follow_a_new_address(federation: Federation) -> None:

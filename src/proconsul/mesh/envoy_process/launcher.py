@@ -36,7 +36,7 @@ from proconsul.mesh.envoy_process.gateway_registration import GatewayOptions
 from proconsul.mesh.envoy_process.prometheus import PrometheusListener
 from proconsul.mesh.envoy_process.settings import configured
 from proconsul.mesh.envoy_process.template import TEMPLATE_SETTING, from_template
-from proconsul.mesh.envoy_process.tunnel_extensions import TUNNELS_SINCE
+from proconsul.mesh.envoy_process.tunnel_extensions import TUNNELS_SINCE, with_quiet_tunnels
 from proconsul.mesh.proxy_lookup import (
     SIDECAR_KIND,
     catalog_registration,
@@ -116,6 +116,8 @@ class EnvoyLauncher:
         bootstrap = _with_statistics(bootstrap, service, secrets.token_hex())
         drain_s = INGRESS_DRAIN_S if service.kind == _INGRESS else DRAIN_S
         document = self._render(bootstrap, service)
+        if bootstrap.has_tunnels:
+            arguments = with_quiet_tunnels(arguments)
         exec_envoy(binary, document.encode(), with_quick_drain(arguments, drain_s))
 
     def _find_or_register(self) -> AgentService:

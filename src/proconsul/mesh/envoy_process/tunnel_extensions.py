@@ -6,14 +6,23 @@ read no input until a listener or a cluster refers to them.
 
 from __future__ import annotations
 
+from collections.abc import Sequence
 from typing import Any
 
 TUNNELS_SINCE = (1, 40)
 """The first release of Envoy with all settings that we use."""
 TUNNELS_MAX = 128
 """The most tunnels that a relay's gateway accepts from one gateway, which opens one per worker thread."""
+_LOG_OPTIONS = "-l", "--log-level", "--component-log-level", "--enable-fine-grain-logging"
 _NAME = "envoy.bootstrap.reverse_tunnel"
 _TYPE = "type.googleapis.com/envoy.extensions.bootstrap.reverse_tunnel"
+
+
+def with_quiet_tunnels(arguments: Sequence[str]) -> Sequence[str]:
+    """Keeps each worker from logging a working tunnel every second, unless the arguments choose a level."""
+    if any(argument.startswith(_LOG_OPTIONS) for argument in arguments):
+        return arguments
+    return [*arguments, "--component-log-level", "io:warn"]
 
 
 def tunnel_extensions() -> list[dict[str, Any]]:

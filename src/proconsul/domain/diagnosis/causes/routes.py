@@ -206,7 +206,8 @@ NO_TUNNEL = RouteCause(
     Severity.CRITICAL,
     "An outbound-only datacenter has no working tunnel to a relay, so it cannot be called.",
     investigate(
-        "upgrade and restart the gateways at both ends, and read the logs of their Envoys and agents"
+        "let firewalls pass TLS server names that end in `.proconsul-tunnel`,"
+        " upgrade and restart the gateways at both ends, and read the logs of their Envoys and agents"
     ),
     part="tunnel",
 )

@@ -370,6 +370,14 @@ def test_grpc_is_where_http_is_unless_it_is_given(capsys: pytest.CaptureFixture[
         ("", "--drain-time-s 1 --drain-strategy immediate"),
         ("-gateway=terminating", "--drain-time-s 1 --drain-strategy immediate"),
         ("-gateway=mesh", "--drain-time-s 1 --drain-strategy immediate"),
+        (
+            "-gateway=mesh -envoy-version=1.40.0",
+            "--component-log-level io:warn --drain-time-s 1 --drain-strategy immediate",
+        ),
+        (
+            "-gateway=mesh -envoy-version=1.40.0 -- -l debug",
+            "-l debug --drain-time-s 1 --drain-strategy immediate",
+        ),
         ("-- --drain-time-s 9", "--drain-time-s 9 --drain-strategy immediate"),
         ("-gateway=ingress", "--drain-time-s 15 --drain-strategy immediate"),
     ],
