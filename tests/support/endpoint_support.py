@@ -118,6 +118,7 @@ class ServerInMemory:
         self.consistent = 0
         self.is_empty = False
         self.is_branch = False
+        self.is_leader = True
         self.refuses = 0
         self.raft: Any = RaftInMemory()
         context: Any = self

@@ -16,7 +16,7 @@ from proconsul.domain.federation.branch_rows import superseded_signers
 from proconsul.domain.federation.membership import Membership, Row
 from proconsul.domain.federation.membership_changes import MembershipChange, changes, may_revoke
 from proconsul.domain.federation.membership_rows import Revocation
-from proconsul.domain.federation.pruning import server_revocations
+from proconsul.domain.federation.pruning import exposed_signers, server_revocations
 from proconsul.domain.federation.roles import Roles
 from proconsul.domain.federation.token_ledger import TokenLedger
 from proconsul.domain.federation.trust_policy import TrustPolicy
@@ -118,7 +118,7 @@ class MembershipTracker:
         if merged.roles.removals != before.roles.removals:
             merged = merged.merged(superseded_signers(before, merged.roles))
         if len(merged.tombstones) > len(before.tombstones):
-            merged = merged.merged(server_revocations(before, merged, self._identity.datacenter))
+            merged = merged.merged(self._implied_by_pruning(before, merged, sender))
         self.current = merged
         if sender:
             self.received_changes += 1
@@ -145,6 +145,15 @@ class MembershipTracker:
             details = " ".join(f"{key}={value[:255]!r}" for key, value in change.items() if value)
             log.info("the membership changed: %s sender=%s", details, sender or "(our log)")
             self.audit(change, sender)
+
+    def _implied_by_pruning(self, before: Membership, after: Membership, sender: str) -> Membership:
+        """Returns the revocations that the sender of new tombstones must not be able to withhold."""
+        here = self._identity.datacenter
+        implied = server_revocations(before, after, here)
+        if not (sender and self._context.is_leader):
+            return implied
+        now_s = self._context.unix_ns() // 10**9
+        return implied.merged(exposed_signers(before, after, here, now_s))
 
     async def next_change(self, known: Membership, timeout_s: float = RECHECK_S) -> None:
         """Returns once the record is not `known` any more, or after the timeout."""

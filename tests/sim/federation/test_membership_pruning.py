@@ -11,7 +11,7 @@ from msgspec.structs import replace
 from proconsul.domain.federation.branch_views import view_for
 from proconsul.domain.federation.membership import Membership
 from proconsul.domain.federation.membership_rows import Revoked
-from proconsul.domain.federation.tombstones import TombstoneBatch
+from proconsul.domain.federation.tombstones import TombstoneBatch, TombstoneGroup, fingerprint
 from proconsul.federation.membership.protocol import ExchangeSession
 from proconsul.federation.membership.summary import Summary
 from proconsul.pki.agent_listings import signer_of
@@ -26,6 +26,7 @@ from tests.sim.federation.layouts import (
 from tests.support.simulation.federation import Federation
 from tests.support.simulation.machine import Machine
 from tests.support.simulation.pruning import prune, record_of
+from tests.support.simulation.replicas import server_of
 from tests.support.simulation.thief import Thief
 
 
@@ -226,3 +227,21 @@ def test_an_older_build_that_was_away_gets_a_pruned_revocation(federation: Feder
         t1.wait(call_as_before(), unit="agent")
     after = older.record.merged(replace(received[0], tombstones={}))
     assert {row.node for row in after.members()} == set(federation.machines)
+
+
+@pytest.mark.slow
+@starts_from(three_servers_and_client)
+def test_a_server_that_prunes_itself_loses_the_signer(federation: Federation) -> None:
+    *servers, _ = federation.of("dc1")
+    leader = federation.leader("dc1")
+    victim, honest = (server for server in servers if server is not leader)
+    (row,) = record_of(leader).members("dc1", victim.name)
+    (held,) = record_of(leader).valid_signers()
+    batch = TombstoneBatch("dc1", 0, (TombstoneGroup(fingerprint(Revoked.KEY, row.key_id)),))
+
+    async def receive() -> None:
+        server_of(honest).context.membership.learn_from("dc1", Membership.of(batch))
+
+    honest.wait(receive(), unit="agent")
+    federation.until(lambda: record_of(honest).valid_signers() not in ([], [held]))
+    assert held not in record_of(leader).valid_signers()

@@ -74,9 +74,13 @@ def _is_due(record: Membership, policy: TrustPolicy, machine: ListedMachine) -> 
         is_attested = any(row.lineage == latest for row in attested(record, here))
         if record.generations[machine.id].lineage == latest and not is_attested:
             return False  # The next recovery has to succeed this generation.
-    # A stolen server's row stays until its datacenter has replaced the signers that it held.
+    return not _awaits_new_signers(record, machine)
+
+
+def _awaits_new_signers(record: Membership, machine: ListedMachine) -> bool:
+    """Returns True for a stolen server until its datacenter has replaced the signers that it held."""
     is_stolen = machine.is_server and record.revocation(Revoked.KEY, machine.key_id)
-    return not is_stolen or bool(record.revocation(Revoked.SIGNER, machine.key_id))
+    return bool(is_stolen) and not record.revocation(Revoked.SIGNER, machine.key_id)
 
 
 def _was_removed(record: Membership, row: ListedMachine | ListedToken) -> bool:
@@ -184,6 +188,23 @@ def server_revocations(before: Membership, after: Membership, here: str) -> Memb
             and (row.id not in after.machines or after.pruned.has_enrolment(row))
         )
     )
+
+
+def exposed_signers(before: Membership, after: Membership, here: str, now_s: int) -> Membership:
+    """Returns the revocations of our signers if `after` has pruned one of our servers too early.
+
+    A stolen server could otherwise leave no row to revoke, and keep the signers. Only a leader can tell,
+    since a follower may apply the end of a server and its tombstone together.
+    """
+    is_early = any(
+        before.is_active(row) or _awaits_new_signers(before, row)
+        for row in before.servers()
+        if row.datacenter == here and row.id not in after.machines and not _was_removed(after, row)
+    )
+    if not is_early:
+        return Membership()
+    held = (signer for signer in before.valid_signers() if signer.datacenter == here)
+    return Membership.of(*(Revocation(Revoked.SIGNER, row.key_id, now_s, PRUNED) for row in held))
 
 
 def missed_revocations(record: Membership, offered: Membership) -> Membership:

@@ -12,6 +12,7 @@ from proconsul.cluster.client_view import client_view
 from proconsul.compat.capabilities import Capability
 from proconsul.compat.releases import Release
 from proconsul.compat.servers import ServerRelease, ServerSet
+from proconsul.domain.enrolment.agent_ca import KnownSigner, Root, Trust
 from proconsul.domain.enrolment.grants import Grant
 from proconsul.domain.federation import branch_rows
 from proconsul.domain.federation.branch_views import view_for
@@ -24,7 +25,12 @@ from proconsul.domain.federation.membership_rows import (
     Revocation,
     Revoked,
 )
-from proconsul.domain.federation.pruning import missed_revocations, prunable, tombstones_for
+from proconsul.domain.federation.pruning import (
+    exposed_signers,
+    missed_revocations,
+    prunable,
+    tombstones_for,
+)
 from proconsul.domain.federation.roles import Roles
 from proconsul.domain.federation.token_ledger import token_row
 from proconsul.domain.federation.tombstones import TombstoneBatch, TombstoneGroup, fingerprint
@@ -205,3 +211,25 @@ def test_a_pruned_machine_still_learns_that_its_name_has_a_successor(name: str) 
     for copy in record, Membership.of(*BASE, SERVER, notice):
         assert bool(copy.replacement("dc1", "s2", "k2")) == (name == "s2")
     assert not record.replacement("dc1", name, "k9")
+
+
+@pytest.mark.parametrize(
+    ("rows", "is_early"),
+    [
+        ([SERVER], True),
+        ([SERVER, Revocation(Revoked.SIGNER, "k2")], True),
+        (_revoked(SERVER), True),
+        ([*_revoked(SERVER), Revocation(Revoked.SIGNER, "k2")], False),
+        ([SERVER, Revocation(Revoked.MACHINE, "e2")], False),
+        ([replace(SERVER, roles=("client",))], False),
+        ([replace(SERVER, datacenter="shop")], False),
+    ],
+)
+def test_only_the_early_tombstone_of_our_server_ends_our_signers(
+    rows: list[Row], is_early: bool
+) -> None:
+    ours, theirs = (KnownSigner(name, f"of-{name}", "root") for name in ("dc1", "shop"))
+    before = Membership.of(*BASE, Trust((Root("root", 1),), (ours, theirs)), *rows)
+    after = before.merged(Membership.of(_batch("dc1", "k2")))
+    after = after.merged(exposed_signers(before, after, "dc1", 1))
+    assert after.valid_signers() == ([theirs] if is_early else [ours, theirs])
