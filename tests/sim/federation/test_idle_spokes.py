@@ -41,6 +41,8 @@ def test_idle_spokes_send_each_other_no_rpc_but_know_their_distance(federation: 
     assert distant.round_trips_s({"dc1": [0.6]}).keys() == {"dc2", "dc3"}
     assert federation.server("dc2").put("/v1/kv/a?dc=dc4")
     assert called_by("dc2") == {"dc1", "dc4"}
+    rows = federation.server("dc2").get("/v1/internal/federation-status")["Datacenters"]
+    assert [(row["AliveServers"], row["FailedServers"]) for row in rows] == [(1, 0)] * 4
 
 
 @pytest.mark.extended

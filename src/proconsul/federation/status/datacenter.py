@@ -141,6 +141,11 @@ class DatacenterStatus:
         obstacle = self._group.tunnel_obstacle({o.banner for o in self._through.values()})
         self.route = replace(self.route, tunnel_obstacle=obstacle)
         self._servers = rest[len(self._gateways) :]
+        # A spoke does not ping the servers of branches (ADR 66), so the probe gives their status.
+        self._members = [
+            replace(member, status="alive") if member.status == "none" and outcome.is_ok else member
+            for member, outcome in zip(self._members, self._servers, strict=True)
+        ]
         if self._is_own:
             for gateway, outcome in self._through.items():
                 failure = own_gateway(gateway, outcome, self._group)
