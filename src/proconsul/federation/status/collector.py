@@ -48,7 +48,7 @@ async def gather(
     names |= set(server.applicants) - {member.datacenter for member in servers}
     members = _by_datacenter(servers, names)
     covered = {name: members[name] for name in server.covered(members)}
-    rows = await _Survey(server, covered, timeout_s).run()
+    rows = await _ProbeRound(server, covered, timeout_s).run()
     spokes = server.topology.spokes
     shown = server.covered({*spokes, *server.often_offline, *members})
     return FederationStatus(
@@ -68,7 +68,7 @@ async def gather(
     )
 
 
-class _Survey:
+class _ProbeRound:
     """The probes of one report. Our datacenter and the relays never queue, as all diagnoses need them."""
 
     def __init__(

@@ -95,14 +95,10 @@ class DatacenterStatus:
     async def is_away(self) -> bool:
         """Returns True if it is often offline, and nothing of it responds. It then needs no `probe`."""
         server = self._server
-        is_needed = self._name in (
-            server.datacenter,
-            server.primary_datacenter,
-            *server.topology.relays,
-        )
-        if is_needed or self._name not in server.often_offline:
+        always_probed = server.datacenter, server.primary_datacenter, *server.topology.relays
+        if self._name in always_probed or self._name not in server.often_offline:
             return False
-        return not await self._prober.finds_life(server, self._leading_gateways, self._name)
+        return not await self._prober.gets_any_response(server, self._leading_gateways, self._name)
 
     def offline_row(self) -> DatacenterRow:
         """Returns the row of a datacenter that is away."""

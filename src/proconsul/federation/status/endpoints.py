@@ -46,9 +46,9 @@ CHOICES_FRESH_S = 5.0
 """Finding the open choices reads all tokens."""
 PROBES_PER_S_MAX = 25
 """Each probe is a TLS handshake, so a large federation is probed less often."""
-SURVEYS_PER_S_MAX = 8
+REPORTS_PER_S_MAX = 8
 """The limit for all datacenters together, because each of their reports probes the relays."""
-ROUTE_SURVEYS_MAX = 4
+ROUTE_REPORTS_MAX = 4
 """How many reports on single routes a server makes at a time."""
 
 
@@ -138,7 +138,7 @@ class _ProbeReports:
         spawn = context.spawn
         self._reports: dict[Coverage, SingleFlight[ServerReport]] = {}
         self._links: dict[Coverage, SingleFlight[ServerReport]] = {}
-        self._route_slots = asyncio.Semaphore(ROUTE_SURVEYS_MAX)
+        self._route_slots = asyncio.Semaphore(ROUTE_REPORTS_MAX)
         self._choices = SingleFlight.of_task(
             "open-choices", self._find_choices, spawn, CHOICES_FRESH_S
         )
@@ -185,9 +185,9 @@ class _ProbeReports:
         async with self._route_slots if coverage.towards else nullcontext():
             found = await documents.probe_report(self._context, probe, running)
         probes = sum(len(row.servers) + len(row.gateways) for row in found.status.datacenters)
-        surveys = 1 if coverage.towards else len(self._context.membership.roles.topology.spokes)
+        reporters = 1 if coverage.towards else len(self._context.membership.roles.topology.spokes)
         is_spoke = self._context.datacenter in found.status.spokes
-        pause_s = surveys / SURVEYS_PER_S_MAX if is_spoke else 0.0
+        pause_s = reporters / REPORTS_PER_S_MAX if is_spoke else 0.0
         self._reports[coverage].fresh_s = max(FRESH_S, probes / PROBES_PER_S_MAX, pause_s)
         return documents.encoded(found)
 

@@ -141,7 +141,7 @@ class FederationProber:
         timeout_s = min(self._timeout_s(datacenter), PROBE_S / 2 if is_brief else PROBE_S)
         return await self._ping(partial(self._dial, gateway, datacenter, node), timeout_s)
 
-    async def finds_life(
+    async def gets_any_response(
         self, server: Vantage, gateways: Sequence[Gateway], datacenter: str
     ) -> bool:
         """Returns True if a gateway or a server of the datacenter responds, even with an error."""
@@ -152,13 +152,13 @@ class FederationProber:
             return not failure or failure.cause.reach in (ProbeReach.SERVER, ProbeReach.RESPONSE)
 
         until = self._until(2 * SILENT_S if server.seems_off(datacenter) else PROBE_S)
-        async with TaskScope("signs of life") as scope:
-            signs = [scope.spawn("server", has_server())]
-            signs += (scope.spawn("banner", self._banner(each, datacenter)) for each in gateways)
+        async with TaskScope("liveness") as scope:
+            probes = [scope.spawn("server", has_server())]
+            probes += (scope.spawn("banner", self._banner(each, datacenter)) for each in gateways)
             with suppress(TimeoutError):
                 async with asyncio.timeout_at(until):
-                    for sign in asyncio.as_completed(signs):
-                        if await sign:
+                    for probe in asyncio.as_completed(probes):
+                        if await probe:
                             return True
         return False
 
