@@ -8,6 +8,7 @@ from proconsul.cli.command import connect
 from proconsul.client import ApiError, models
 from proconsul.config.goflags import Parsed
 from proconsul.util.command_errors import CommandError
+from proconsul.util.listing import some_names
 from proconsul.util.printable import printable
 
 NAMES_MAX = 10
@@ -45,8 +46,7 @@ def _lines(report: models.Impact) -> Iterator[str]:
         )
         groups.setdefault(label, []).append(f"{call.source} -> {call.destination}")
     for label, names in list(groups.items())[:GROUPS_MAX]:
-        more = f" and {len(names) - NAMES_MAX} more" if len(names) > NAMES_MAX else ""
-        yield f"{label}: {', '.join(names[:NAMES_MAX])}{more}"
+        yield f"{label}: {some_names(names, NAMES_MAX)}"
     if len(groups) > GROUPS_MAX:
         yield f"and {len(groups) - GROUPS_MAX} more groups of services and calls"
     if not groups:
