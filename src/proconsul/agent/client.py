@@ -309,11 +309,8 @@ class ClientCore:
     def _leave_replica(self, server: ServerMeta, kind: MemberEventKind) -> None:
         """Moves the blocking queries off a replica that has failed or fallen behind."""
         known = self.router.server_at(server.datacenter, server.address)
-        if (
-            known
-            and known.offers_reads
-            and (kind is MemberEventKind.FAILED or not server.offers_reads)
-        ):
+        is_unusable = kind is MemberEventKind.FAILED or not server.offers_reads
+        if known and known.offers_reads and is_unusable:
             self.pool.abort(known.destination)
 
     async def _follow_cluster(self) -> None:

@@ -4,7 +4,7 @@ Follows Consul's `agent/router`. There is a `ServerList` (Consul's Manager) for 
 and its first server gets the calls. A server that fails moves to the end. From time to time the order is
 shuffled, so that clients are spread over all servers. The interval grows with the cluster.
 
-Read replicas stand behind the voters in that order, and have one of their own for stale reads (ADR 69).
+Read replicas come after the voters in that order. Stale reads use a separate ranking of them (ADR 69).
 """
 
 from __future__ import annotations
@@ -113,7 +113,7 @@ class ServerList:
             self._replica_ranks[name] = math.inf
 
     async def _retry_replicas(self, ping: PingServer) -> None:
-        """Makes the replicas usable again that have failed, if they respond."""
+        """Pings the failed replicas, and uses those again that respond."""
         failed = [
             self._servers[name] for name, rank in self._replica_ranks.items() if rank == math.inf
         ]

@@ -41,9 +41,8 @@ def check_reachability(
 
 def check_roles(before: Roles, after: Roles, primary: str, clusters: Set[str]) -> Refusal | None:
     """Returns why the change would cut a datacenter off, or None. `clusters` run on Kubernetes."""
-    if name := min(
-        _unreliable_hubs(after, primary) - _unreliable_hubs(before, primary), default=""
-    ):
+    unreliable = _unreliable_hubs(after, primary) - _unreliable_hubs(before, primary)
+    if name := min(unreliable, default=""):
         remedy = "promote another datacenter" if name == primary else "name other relays"
         return Refusal(
             f"others have to reach the primary and the relays at all times, so {name} cannot be one of"

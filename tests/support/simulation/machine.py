@@ -194,11 +194,11 @@ class Machine(Host):
         self.stop("agent", "gateway")
         is_dialled = self.is_gateway and self.datacenter not in self.network.nats
         wan = f"-wan-address {self.public_address}" if is_dialled else ""
+        replica = "-read-replica" if self.is_read_replica else ""
         result = self.try_run(
             f"setup -dir {self.directory} -datacenter {self.datacenter} -node {self.name}"
             f" -role {','.join(self.roles)} -address {self.address} {wan} -snapshots=false {options}"
-            + " -read-replica"
-            * self.is_read_replica
+            f" {replica}"
         )
         self._start_printed(result)
         return result

@@ -54,7 +54,7 @@ def notable_rows(report: FederationStatus) -> list[DatacenterRow]:
 
 
 def _faults(row: DatacenterRow) -> set[str]:
-    """A health check has the same fault everywhere, but concerns only its own datacenter."""
+    """Returns the IDs of a row's faults. Those of health checks are made unique by the datacenter."""
     gateways = row.local_gateways() if row.local or not row.is_direct else ()
     members = () if row.is_cut else (*row.servers, *gateways)
     return {

@@ -14,7 +14,7 @@ from proconsul.domain.enrolment.agent_ca import Trust
 from proconsul.domain.federation.machines import KEY_CHARS
 from proconsul.domain.federation.membership import Membership
 from proconsul.domain.federation.membership_indexes import by_enrolment, by_key, by_name
-from proconsul.domain.federation.membership_rows import SCOPE_END, Revoked
+from proconsul.domain.federation.membership_rows import SCOPE_END, ListedMachine, Revoked
 from proconsul.domain.federation.roles import Roles
 from proconsul.domain.federation.row_maps import differing_keys, lookup
 from proconsul.domain.federation.token_ledger import TokenLedger
@@ -70,16 +70,21 @@ def may_revoke(before: Membership, after: Membership, datacenter: str) -> bool:
         != Membership()
         or not all(grant.is_active for grant in new.grants.values())
         or any(key in before.tokens or not ledger.is_valid(row) for key, row in new.tokens.items())
-        or any(
-            not after.is_active(row)
-            or row.id in before.machines
-            or len(lookup(after.machines, by_name, by_name(row))) > 1
-            or not all(map(ledger.is_valid, lookup(after.tokens, by_name, by_name(row))))
-            or any(
-                grant.is_withdrawn for grant in lookup(after.grants, by_enrolment, row.enrolment_id)
-            )
-            for row in new.machines.values()
-        )
+        or any(row.id in before.machines for row in new.machines.values())
+        or not all(_only_adds_access(ledger, row) for row in new.machines.values())
+    )
+
+
+def _only_adds_access(ledger: TokenLedger, machine: ListedMachine) -> bool:
+    """Returns True if a new machine replaces no other, and it, its tokens and its grants are valid."""
+    record = ledger.record
+    name = by_name(machine)
+    grants = lookup(record.grants, by_enrolment, machine.enrolment_id)
+    return (
+        record.is_active(machine)
+        and len(lookup(record.machines, by_name, name)) <= 1
+        and all(map(ledger.is_valid, lookup(record.tokens, by_name, name)))
+        and not any(grant.is_withdrawn for grant in grants)
     )
 
 

@@ -31,9 +31,9 @@ ROOT_CHANGES_BURST = 12
 BYTES_PER_S = 64 << 10
 BYTES_BURST = 8 << 20
 TRANSFER_BYTES = 64 << 10
-"""Is added for each transfer that a branch begins, since its rows have to be compared and verified."""
+"""The charge for each transfer that a branch begins, since its rows have to be compared and verified."""
 EXCHANGE_BYTES = 4 << 10
-"""Is added for each exchange without rows, which needs no handshake on an open connection."""
+"""The charge for each exchange without rows, which needs no handshake on an open connection."""
 
 
 class BranchBorder:

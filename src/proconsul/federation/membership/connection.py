@@ -28,7 +28,10 @@ DELTA_CHARS_MAX = 64 << 10
 
 
 class ExchangeConnection:
-    """`greet` comes first. Its methods raise `ProconsulError` or `TimeoutError`; close the stream then."""
+    """One end of the connection. Call `greet` first.
+
+    The methods raise `ProconsulError` or `TimeoutError`, after which the owner must close the stream.
+    """
 
     theirs: Hello
     """The peer's hello, with its later updates."""

@@ -88,7 +88,7 @@ class MembershipExchange:
         return self.exchanged_at.get(datacenter, since) > since
 
     async def run(self) -> None:
-        """Keeps one link for each partner, and tells the links of changes, until it is cancelled."""
+        """Keeps one link for each partner, and notifies the links of changes, until it is cancelled."""
         membership = self._membership
         tasks: dict[Destination, asyncio.Task[None]] = {}
         self._links = {}
@@ -203,14 +203,14 @@ class MembershipExchange:
         context = self._context
         record = self._membership.current
         is_flooded = is_urgent(before, record)
-        goes_abroad = is_flooded or is_logged or context.config.identity.is_primary
+        crosses_wan = is_flooded or is_logged or context.config.identity.is_primary
         has_new_routes = record.roles != before.roles
         if is_logged and context.is_leader:
             self._selection.note_own_change()
         for to, link in self._links.items():
             name = to.datacenter
             is_local = name == context.datacenter
-            if is_received if is_local else goes_abroad:
+            if (is_local and is_received) or (not is_local and crosses_wan):
                 link.push(0 if is_flooded else BATCH_S)
             if has_new_routes or record.datacenters.get(name) != before.datacenters.get(name):
                 link.retry()

@@ -49,7 +49,7 @@ class ExchangeGate:
         self._refusals = LogDeduplicator()
 
     def summary(self, viewer: str) -> Summary:
-        """Returns the current tree for a result of `viewer`."""
+        """Returns the hash tree of the view of the branch `viewer`, or of the whole record for ""."""
         return self._summaries.of(self._membership.current, viewer)
 
     def hello(self, peer: PeerInfo, summary: Summary, *, stays: bool) -> Hello:
@@ -96,7 +96,10 @@ class ExchangeGate:
         return "" if is_local else context.datacenter
 
     async def greet(self, session: ExchangeSession, own: Hello, peer: PeerInfo) -> Hello:
-        """Notifies a server that it was replaced or revoked. It may reach none of its own datacenter."""
+        """Swaps hellos, and returns that of the authenticated peer.
+
+        A replaced or revoked server is notified first, since it may reach no server of its own datacenter.
+        """
         claimed = min(datacenters_of(peer, self._membership.policy.domain), default="")
         if revocation := self._membership.current.notice_for(peer.key_id, claimed, node_of(peer)):
             await session.greet(replace(own, gossip_keys=(), revocation=revocation), lambda _: None)

@@ -118,9 +118,8 @@ class PartnerSelection:
     def _remote_partners(self, links: Mapping[str, PartnerLink]) -> set[Destination]:
         context = self._context
         recovery = context.store.metadata.get(RECOVERY).value
-        if (
-            recovery and not recovery.is_confirmed
-        ):  # It needs the copy of every datacenter (ADR 40).
+        if recovery and not recovery.is_confirmed:
+            # A recovery needs the copy of every datacenter (ADR 40).
             return set(self.all_remote())
         since = asyncio.get_running_loop().time() - UNREACHABLE_S
         unreachable = {name for name, link in links.items() if link.failing_since <= since}
@@ -153,8 +152,8 @@ class PartnerSelection:
                 self._own_change_at = -math.inf
         if now >= self._random_visit_at:
             self._random_visit_at = math.inf
-            if strangers := sorted(others - links.keys()):
-                self._visits[self._context.rng.choice(strangers)] = now
+            if unlinked := sorted(others - links.keys()):
+                self._visits[self._context.rng.choice(unlinked)] = now
         self._random_visit_at = min(self._random_visit_at, now + RANDOM_VISIT_INTERVAL_S)
 
     def _other_datacenters(self) -> set[str]:

@@ -48,7 +48,7 @@ PRUNING_ROUND = Record("pruning-round", PruningRound)
 
 
 async def prune_forever(context: ServerContext) -> None:
-    """A leader routine."""
+    """A leader routine. It advances the round every `STEP_S`."""
     while True:
         await asyncio.sleep(STEP_S)
         await advance(context, STEP_S)

@@ -95,10 +95,8 @@ class RoleExchange:
         )
         if roles is None:
             return False
-        if roles not in (
-            record.roles,
-            Roles(),
-        ):  # Each message of the membership exchange gets here.
+        # Each message of the membership exchange gets here, so known roles skip the merge.
+        if roles not in (record.roles, Roles()):
             self._membership.learn_from(datacenter, Membership(roles))
         return True
 

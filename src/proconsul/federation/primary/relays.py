@@ -62,10 +62,10 @@ def _topology(roles: Roles, request: RelaysRequest, primary: str, now_s: int) ->
 
 
 def _declared(roles: Roles, request: RelaysRequest, now_s: int) -> Roles:
-    outbound = roles.outbound_only.union(request.add_outbound_only) - {
-        *request.remove_outbound_only
-    }
-    offline = roles.often_offline.union(request.add_often_offline) - {*request.remove_often_offline}
+    outbound = roles.outbound_only.union(request.add_outbound_only)
+    outbound -= set(request.remove_outbound_only)
+    offline = roles.often_offline.union(request.add_often_offline)
+    offline -= set(request.remove_often_offline)
     for name in request.declared:
         roles = roles.with_reachability(
             name, now_s, outbound_only=name in outbound, often_offline=name in offline

@@ -234,7 +234,7 @@ class GatewayLocator:
         return [Gateway(at, GatewaySource.CONFIGURED) for at in self._fallback if is_deposed]
 
     def last_resorts(self, datacenter: str, now: float) -> list[Gateway]:
-        """Returns the gateways at which an outbound-only site asks for news once all usual ones have failed.
+        """Returns the gateways at which an outbound-only site fetches the record if all usual ones fail.
 
         They are the destination's own, although it may not have been a relay, and the configured ones.
         """

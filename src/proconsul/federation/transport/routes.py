@@ -145,12 +145,15 @@ class RouteMonitor:
             if gateway.source is GatewaySource.CATALOG
         ]
         # Without a choice, the route is known. It is probed only if it has replaced another.
-        only = {name: hops[0] for name in due if len(hops := topology.next_hops(here, name)) == 1}
-        self._hops = {(name, at): only[name] for name, at in routes if name in only} | self._hops
+        only_hop = {
+            name: hops[0] for name in due if len(hops := topology.next_hops(here, name)) == 1
+        }
+        assumed = {(name, at): only_hop[name] for name, at in routes if name in only_hop}
+        self._hops = assumed | self._hops
         pairs = [
             (name, at)
             for name, at in routes
-            if name in due and not (name in only and self._hops[name, at] == only[name])
+            if name in due and not (name in only_hop and self._hops[name, at] == only_hop[name])
         ]
         domain = context.config.identity.domain
         deadline = asyncio.get_running_loop().time() + TIMEOUT_S

@@ -39,6 +39,10 @@ class InvitationOptions(GoStruct, frozen=True, gc=False, forbid_unknown_fields=T
     retire_after: str | None = None
 
 
+def _optional_ns(duration: str | None) -> int | None:
+    return None if duration is None else parse_duration_ns(duration)
+
+
 async def create(api: HttpApi, req: ApiRequest) -> Response:
     """Creates an invitation. No other response contains its line."""
     if len(req.request.body) > BODY_BYTES_MAX:
@@ -56,10 +60,8 @@ async def create(api: HttpApi, req: ApiRequest) -> Response:
             full=body.full,
             outbound_only=body.outbound_only,
             often_offline=body.often_offline,
-            retire_after_ns=None
-            if body.retire_after is None
-            else parse_duration_ns(body.retire_after),
-            ttl_ns=None if body.ttl is None else parse_duration_ns(body.ttl),
+            retire_after_ns=_optional_ns(body.retire_after),
+            ttl_ns=_optional_ns(body.ttl),
             **api.write_options(req),
         )
         request.validate()

@@ -52,7 +52,7 @@ class GatewayRoute:
     has_banners: bool = False
     """True if the endpoints are gateways that can be asked for their banners one by one."""
     detours: tuple[Priority, ...] = ()
-    """If there are any, they replace `endpoints`, which may be their first. Only that may be empty."""
+    """The routes by priority, which replace `endpoints`. Only the direct one may have no endpoints."""
     check_name: str = ""
     """With relays: the server name by which Envoy checks the route."""
     has_transit: bool = False

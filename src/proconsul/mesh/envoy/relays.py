@@ -81,7 +81,7 @@ def mark_detours(cluster: Cluster, marks: int = 1) -> None:
 
 
 def transit_limit(cluster: str, own_limit: int | None = None) -> Filter:
-    """Returns a filter that leaves room in a cluster for checks, and for the relay's own calls.
+    """Returns a filter that reserves capacity in a cluster for checks, and for the relay's own calls.
 
     Relayed calls get half of `own_limit`, which is the cluster's circuit breaker if an operator has set one.
     """

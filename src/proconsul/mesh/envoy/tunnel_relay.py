@@ -114,7 +114,7 @@ def _entrance_chain(spoke: TunnelPeer, tunnel_id: str) -> bytes:
 
 
 def _stand_in(datacenter: str, tunnel_id: str, host: str) -> Part:
-    """The listener must be one of TCP, because Envoy aborts if it accepts a tunnel on a Unix socket."""
+    """The listener must use TCP, because Envoy aborts if it accepts a tunnel on a Unix socket."""
     cluster = tunnel_cluster(datacenter, tunnel_id)
     proxy = TcpProxy(
         stat_prefix=tunnels.STATISTICS,

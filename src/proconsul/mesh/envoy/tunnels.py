@@ -44,7 +44,7 @@ _CONNECTION_WINDOW_BYTES = 1 << 30
 
 @dataclass(frozen=True, slots=True, order=True)
 class TunnelledGateway:
-    """A gateway of an outbound-only datacenter. Its address means nothing outside of that."""
+    """A gateway of an outbound-only datacenter. Other datacenters cannot use its address."""
 
     id: str
     """The result of `tunnel_id`."""

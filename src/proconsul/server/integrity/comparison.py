@@ -52,7 +52,7 @@ def majority(reports: Sequence[StateDigest], voters: Collection[str]) -> Digests
     votes = {r.server_id: r.tables for r in reports if r.can_vote and r.server_id in voters}
     states = [tables for tables in votes.values() if tables]
     agreed = next((tables for tables in states if 2 * states.count(tables) > len(voters)), None)
-    # A read replica can confirm an only voter.
+    # A read replica can confirm the state of a sole voter.
     sharing = {report.server_id for report in reports if report.tables == agreed}
     return agreed if len(sharing) > 1 else None
 

@@ -301,9 +301,8 @@ class Autopilot:
         """Returns the failed members in two lists: voters, and servers without a vote."""
         nonvoters = {peer.id for peer in peers if peer.suffrage is not Suffrage.VOTER}
         servers = self._members().values()
-        nonvoters |= {meta.id for _, meta in servers if meta.non_voter} - {
-            peer.id for peer in peers
-        }
+        replicas = {meta.id for _, meta in servers if meta.non_voter}
+        nonvoters |= replicas - {peer.id for peer in peers}
         failed = [row for row in servers if row[0].status is MemberStatus.FAILED]
         return (
             [member for member, meta in failed if meta.id not in nonvoters],
