@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import datetime
+import json
 import os
 import signal
 import ssl
@@ -30,6 +31,7 @@ from proconsul.mesh.envoy_process.bootstrap import (
     find_envoy,
     with_quick_drain,
 )
+from proconsul.mesh.envoy_process.link_statistics import statistics_matcher
 from proconsul.util.errors import ProconsulError
 from tests.support.control_plane import ControlPlane
 
@@ -148,7 +150,10 @@ async def running_envoy(
         has_tunnels=has_tunnels,
     )
     config = folder / f"{proxy_id}.json"
-    config.write_bytes(bootstrap.as_json())
+    document = json.loads(bootstrap.as_json())
+    if has_tunnels:
+        document.setdefault("stats_config", {})["stats_matcher"] = statistics_matcher()
+    config.write_text(json.dumps(document))
     log = folder / f"{proxy_id}.log"
     options = ["--concurrency", str(workers), "-l", "warning"]
     argv = envoy_argv(

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import re
 import socket
 import ssl
 import struct
@@ -242,6 +243,34 @@ async def test_a_response_that_loses_its_end_is_reset(
     monkeypatch.setattr(tunnel_relay, "WINDOW_BYTES", 65536)
     with pytest.raises(ConnectionResetError):
         await download_slowly(sites, 12_000_000)
+
+
+@pytest.mark.extended
+async def test_a_relay_buffers_at_most_two_windows_for_a_slow_caller(sites: Sites) -> None:
+    """Envoy renews the window of a caller that reads a little, although most data is still buffered."""
+
+    async def respond(caller: Client) -> None:
+        caller.writer.write(bytes(100 << 20))
+        await caller.reader.read()
+
+    async def allocated_mib() -> int:
+        """Waits until no more than pings and checks pass the tunnel."""
+        while True:
+            hub.tap.seen.clear()
+            await asyncio.sleep(1)
+            if len(hub.tap.seen) < 50_000:
+                memory = await hub.envoy.admin_get("/memory")
+                return int(re.findall(r'"allocated": "(\d+)', memory)[0]) >> 20
+
+    async with plain_service(sites, respond) as hub:
+        before_mib = await allocated_mib()
+        client = await send(hub.address)
+        buffered_mib = []
+        for _ in range(6):
+            await client.reader.readexactly(2 << 20)
+            buffered_mib.append(await allocated_mib() - before_mib)
+        await client.close()
+    assert 4 <= max(buffered_mib) <= 16 + 2  # the listeners have buffers, too
 
 
 @pytest.mark.extended

@@ -35,11 +35,12 @@ HANDSHAKE_TIMEOUT_S = 5.0
 SECRET_WAIT_S = 2.0
 """A gateway starts without its certificate after this time, since it may need its routes to get one."""
 STREAMS_MAX = 2048
-"""The limit for one tunnel. It bounds the memory that a spoke can take at a relay by not reading."""
+"""The limit for one tunnel. The receiver buffers up to two windows for each stream."""
 QUEUED_BYTES_MAX = 64 * 1024
 """Pings and other calls wait behind the data that a tunnel has queued, so the queues are short."""
 _CONNECTION_WINDOW_BYTES = 1 << 30
-"""Stalled readers block the other streams of a tunnel only when they have filled this window."""
+"""Stalled readers block the other streams of a tunnel only when they have filled this window.
+It does not bound memory, since Envoy renews it for buffered data whenever a reader takes a little."""
 
 
 @dataclass(frozen=True, slots=True, order=True)

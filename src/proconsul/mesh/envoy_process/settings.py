@@ -16,6 +16,7 @@ from urllib.parse import urlsplit
 from proconsul.mesh.envoy.api_v2 import translated, translated_cluster
 from proconsul.mesh.envoy.settings import Settings
 from proconsul.mesh.envoy_process.bootstrap import Bootstrap, resolved, socket_address
+from proconsul.mesh.envoy_process.link_statistics import statistics_matcher
 from proconsul.mesh.envoy_process.prometheus import PrometheusListener
 from proconsul.mesh.statistics_socket import SECRET_HEADER, socket_name
 from proconsul.util.address import reachable_host
@@ -33,25 +34,19 @@ _NAME_PARTS = (
 _TARGET = r"(?:{}~)?(?:{}\.)??{}\.{}\.{}"
 _DOMAIN = r"\.{}\.{}"
 """Together they match the name of a cluster, with one place for each of `_NAME_PARTS`. Envoy matches every
-statistic of a new cluster by backtracking, so the usual form without a subset is tried first. The
-namespace is a literal, which ends the search early for a gateway's many clusters of other datacenters."""
-_SERVICE_CLUSTER = r"^cluster\.(?:[^.]+\.){1,2}default\.(?:[^.]+\.){3}consul\."
-_GRPC = _SERVICE_CLUSTER + r"grpc\."
-_GRPC_TAGS = (
-    {"tag_name": "envoy.grpc_bridge_service", "regex": _GRPC + r"(([^.]+)\.)"},
-    {"tag_name": "envoy.grpc_bridge_method", "regex": _GRPC + r".+\.(([^.]+)\.)\w+$"},
+statistic of a new cluster by backtracking, so the usual form without a subset is tried first."""
+_AFTER_CLUSTER = (
+    # Today's Envoy finds these only in clusters without dots. Those of Consul 1.8 found them in all.
+    ("envoy.grpc_bridge_service", r"grpc\.(([^.]+)\.)"),
+    ("envoy.grpc_bridge_method", r"grpc\..+\.(([^.]+)\.)\w+$"),
+    # The agent makes each failover target a zone. The first zone in the name is the proxy's own.
+    ("consul.failover.target", r"zone\.([^.]+\.(.+)\.)upstream_rq_"),
 )
-"""Today's Envoy finds these only in clusters without dots. The Envoys of Consul 1.8 found them in all."""
 _PEERED = r"\.upstream_peered\.({}\.default\.{}\.)"
 _PEER_TAG = {
     "tag_name": "consul.destination.peer",
     "regex": r"^cluster\.([^.]+\.default\.([^.]+)\.external\.[^.]+\.consul\.)",
 }
-_FAILOVER_TAG = {
-    "tag_name": "consul.failover.target",
-    "regex": _SERVICE_CLUSTER + r"zone\.([^.]+\.(.+)\.)upstream_rq_",
-}
-"""The agent makes each failover target a zone. The first zone in the name is the proxy's own."""
 
 
 def configured(
@@ -82,13 +77,10 @@ def configured(
             static["clusters"].append(translated_cluster(cluster))
     if listeners := _objects(settings, "envoy_extra_static_listeners_json") + to_admin:
         static["listeners"] = listeners
-    rules = [
-        *_extracted_tags(bootstrap),
-        *_GRPC_TAGS,
-        _FAILOVER_TAG,
-        *_fixed_tags(bootstrap, settings),
-    ]
-    tags = {"stats_tags": rules, "use_all_default_tags": True}
+    rules = [*_extracted_tags(bootstrap), *_fixed_tags(bootstrap, settings)]
+    tags: dict[str, Any] = {"stats_tags": rules, "use_all_default_tags": True}
+    if bootstrap.has_tunnels:
+        tags["stats_matcher"] = statistics_matcher()
     optional = {
         "stats_config": next(iter(_objects(settings, "envoy_stats_config_json")), tags),
         "stats_sinks": [*_sinks(settings), *_objects(settings, "envoy_extra_stats_sinks_json")],
@@ -132,7 +124,10 @@ def _sink_address(url: str, name: str) -> Any:
 
 def _extracted_tags(bootstrap: Bootstrap) -> Iterator[dict[str, str]]:
     """Envoy removes the first group of an expression from the name, and takes the second as value."""
-    plain = ["default" if part == "namespace" else "[^.]+" for part in _NAME_PARTS]
+    # A literal ends the search early for a mesh gateway's many clusters of other datacenters. Only the
+    # clusters of other proxies can have the namespace that a config entry names.
+    namespace = "default" if bootstrap.has_tunnels else "[^.]+"
+    plain = [namespace if part == "namespace" else "[^.]+" for part in _NAME_PARTS]
     patterns = {
         part: (_TARGET + _DOMAIN).format(*plain[:place], f"({plain[place]})", *plain[place + 1 :])
         for place, part in enumerate(_NAME_PARTS)
@@ -152,6 +147,9 @@ def _extracted_tags(bootstrap: Bootstrap) -> Iterator[dict[str, str]]:
     yield _PEER_TAG
     yield from _upstream_tags("service", _PEERED.format("([^.]+)", "[^.]+"))
     yield from _upstream_tags("peer", _PEERED.format("[^.]+", "([^.]+)"))
+    cluster = rf"^cluster\.(?:[^.]+\.){{1,2}}{namespace}\.(?:[^.]+\.){{3}}consul\."
+    for name, pattern in _AFTER_CLUSTER:
+        yield {"tag_name": name, "regex": cluster + pattern}
 
 
 def _upstream_tags(part: str, pattern: str) -> Iterator[dict[str, str]]:

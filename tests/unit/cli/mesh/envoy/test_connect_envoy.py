@@ -244,6 +244,29 @@ def test_direct_calls_have_the_tags_of_their_service(capsys: pytest.CaptureFixtu
         assert re.findall(tags[f"consul.destination.{part}"], name)[0][1] == value
 
 
+def test_a_target_in_another_namespace_has_its_tags(capsys: pytest.CaptureFixture[str]) -> None:
+    bootstrap = bootstrap_of(capsys, "-proxy-id=p", "-no-central-config", "-grpc-addr=:1")
+    tags = {tag["tag_name"]: tag.get("regex") for tag in bootstrap["stats_config"]["stats_tags"]}
+    name = "cluster.v1.db.other.dc1.internal.t.consul.grpc.Shop.Buy.total"
+    assert re.findall(tags["consul.destination.namespace"], name)[0][1] == "other"
+    assert re.findall(tags["envoy.grpc_bridge_method"], name)[0][1] == "Buy"
+
+
+def test_a_mesh_gateway_omits_only_statistics_of_links_that_nobody_reads(
+    capsys: pytest.CaptureFixture[str],
+) -> None:
+    flags = ("-proxy-id=p", "-no-central-config", "-grpc-addr=:1", "-envoy-version=1.40.0")
+    matcher = bootstrap_of(capsys, *flags, "-gateway=mesh")["stats_config"]["stats_matcher"]
+    omitted = "|".join(row["safe_regex"]["regex"] for row in matcher["exclusion_list"]["patterns"])
+    for link in ("dc2.internal.t.consul", "server.dc2.consul"):
+        assert re.fullmatch(omitted, f"cluster.{link}.upstream_cx_http2_total")
+        assert not re.fullmatch(omitted, f"cluster.transit~{link}.upstream_cx_total")
+        for read in ("cx_total", "cx_active", "rq_total", "rq_active", "rq_pending_active"):
+            assert not re.fullmatch(omitted, f"cluster.{link}.upstream_{read}")
+    for service in ("web.default.dc1", "server.default.dc1", "server.web.default.version1"):
+        assert not re.fullmatch(omitted, f"cluster.{service}.internal.t.consul.version")
+
+
 def test_agent_that_refuses(agent: Agent, capsys: pytest.CaptureFixture[str]) -> None:
     agent.status = 403
     argv = ["-http-addr", agent.address, "-gateway=mesh", "-register", "-bootstrap"]
