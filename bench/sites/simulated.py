@@ -12,11 +12,10 @@ import sys
 import time
 from collections.abc import Iterator
 
-from tests.support.simulation.record_costs import measured, record_of
-
 from bench.sites.figure import Figure
 from tests.support.simulation.federation import Federation, simulate
 from tests.support.simulation.many_sites import HUB, add_hub, add_sites, mean_usage
+from tests.support.simulation.record_costs import measured, record_of
 from tests.support.simulation.wan_meter import WanMeter
 
 SETTLE_S = 140

@@ -18,7 +18,7 @@ from h2.connection import H2Connection
 from h2.events import RequestReceived
 
 from proconsul.domain.federation.gateway_banner import ADMITTED, GatewayAdmission, client_hello
-from proconsul.mesh.envoy import tunnel_relay, tunnels
+from proconsul.mesh.envoy import relays, tunnel_relay, tunnels
 from proconsul.mesh.envoy.listeners import Bind
 from proconsul.mesh.envoy_process import tunnel_extensions
 from tests.interop.envoy_support import Client, eventually
@@ -271,6 +271,21 @@ async def test_a_relay_buffers_at_most_two_windows_for_a_slow_caller(sites: Site
             buffered_mib.append(await allocated_mib() - before_mib)
         await client.close()
     assert 4 <= max(buffered_mib) <= 16 + 2  # the listeners have buffers, too
+
+
+@pytest.mark.extended
+@pytest.mark.parametrize("is_limited", [True, False])
+async def test_relayed_calls_leave_a_tunnel_capacity_for_the_relay(
+    sites: Sites, monkeypatch: pytest.MonkeyPatch, is_limited: bool
+) -> None:
+    assert 4 * relays.TUNNELLED_CALLS_MAX < tunnels.STREAMS_MAX
+    monkeypatch.setattr(tunnels, "STREAMS_MAX", 16)
+    monkeypatch.setattr(relays, "TUNNELLED_CALLS_MAX", 3 if is_limited else 100)
+    hub, _, ship = await sites.start("hub", "shop", "ship")
+    await sites.call(ship, "shop")
+    for _ in range(24):
+        await sites.attempt(ship, "shop")
+    assert (await sites.attempt(hub, "shop") is not None) == is_limited
 
 
 @pytest.mark.extended

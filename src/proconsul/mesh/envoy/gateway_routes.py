@@ -56,6 +56,8 @@ class GatewayRoute:
     check_name: str = ""
     """With relays: the server name by which Envoy checks the route."""
     has_transit: bool = False
+    is_tunnelled: bool = False
+    """True if the destination is outbound-only."""
     round_trip_ms: int = 0
     """The step for the slowest of the routes there."""
     direct_check_name: str = ""

@@ -302,7 +302,9 @@ def _with_relays(
     )
     node = f"{'servers' if route.for_servers else 'services'}.{BANNER_NODE}"
     check_name = server_sni(to.name, snapshot.domain, node)
-    route = replace(route, has_transit=to.has_transit, check_name=check_name)
+    route = replace(
+        route, has_transit=to.has_transit, is_tunnelled=bool(to.tunnelled), check_name=check_name
+    )
     if to.next_hops == (to.name,) and not route.is_public:
         return route
     route = replace(route, detours=detours)

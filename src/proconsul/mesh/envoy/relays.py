@@ -41,6 +41,8 @@ UNLOGGED = frozenset(
     {CHECKS, tunnels.STATISTICS, f"mesh_gateway.{TRANSIT}", f"mesh_gateway.{ONWARD}"}
 )
 """The statistics prefixes of filters without access logs. The last listener logs each relayed stream."""
+TUNNELLED_CALLS_MAX = 448
+"""Four chains lead from other gateways into a tunnel. Together they leave an eighth of its streams free."""
 CHECKS_RESERVED = 1024
 """The number of connections that a relay's circuit breaker for a destination reserves for checks."""
 
@@ -80,7 +82,7 @@ def mark_detours(cluster: Cluster, marks: int = 1) -> None:
     )
 
 
-def transit_limit(cluster: str, own_limit: int | None = None) -> Filter:
+def transit_limit(cluster: str, own_limit: int | None = None, *, is_tunnelled: bool) -> Filter:
     """Returns a filter that reserves capacity in a cluster for checks, and for the relay's own calls.
 
     Relayed calls get half of `own_limit`, which is the cluster's circuit breaker if an operator has set one.
@@ -88,6 +90,8 @@ def transit_limit(cluster: str, own_limit: int | None = None) -> Filter:
     calls_max = clusters.CONNECTIONS_MAX - CHECKS_RESERVED
     if own_limit is not None:
         calls_max = max(own_limit // 2, 1)
+    if is_tunnelled:
+        calls_max = min(calls_max, TUNNELLED_CALLS_MAX)
     limit = ConnectionLimit(stat_prefix=cluster, max_connections={"value": calls_max})
     return listeners.network_filter("connection_limit", limit)
 

@@ -75,8 +75,9 @@ def _direct_chains(route: GatewayRoute) -> list[bytes]:
     checks = [route.check_name]
     if route.for_servers:
         checks.append(f"{BANNER_NODE}.{route.cluster}")
+    limit = relays.transit_limit(name, is_tunnelled=route.is_tunnelled)
     return [
-        sni_chain(name, route.server_names, relays.transit_limit(name), forward(route, name)),
+        sni_chain(name, route.server_names, limit, forward(route, name)),
         sni_chain(route.check_name, checks, forward_check(name)),
     ]
 
@@ -86,7 +87,9 @@ def _onward_chains(route: GatewayRoute, own_limit: int | None) -> list[bytes]:
     has_detour = len(route.detours) > 1
     cluster = route.cluster if has_detour else _direct_name(route)
     limit = relays.transit_limit(
-        cluster, own_limit if has_detour and not route.for_servers else None
+        cluster,
+        own_limit if has_detour and not route.for_servers else None,
+        is_tunnelled=route.is_tunnelled,
     )
     chains = [sni_chain(route.cluster, route.server_names, limit, forward(route, cluster))]
     if route.for_servers:
