@@ -25,6 +25,8 @@ ONE_WAY = [("dc1", "dc2")]
 BOTH_WAYS = [("dc1", "dc2"), ("dc2", "dc1")]
 CALLS = ("tcp", "http")
 ALL = (*CALLS, "rpc", "replication")
+_SETTLED_S = 12.0
+"""Longer than the interval at which agents ask for round trips, which can change all clusters."""
 _POOLED = 16
 _PAYLOAD_BYTES = 50_000
 """Much more than gossip and health checks send during a call, so a relay's counters show its route."""
@@ -63,6 +65,27 @@ class Link:
         until(check, "the gateways follow the setting")
         for here, there in BOTH_WAYS:
             wait_for_route(self.world, here, there, there)
+
+    def settles_on(self, relay: str) -> None:
+        """Waits until all traffic passes the relay, and the gateways' clusters have stopped changing.
+
+        Envoy runs no checks while it builds clusters, which takes seconds when gateways share a core.
+        """
+        gateways = [
+            host for row in self.world.spec.datacenters for host in self.world.gateways(row.name)
+        ]
+        first_seen: dict[int, float] = {}
+
+        def check() -> None:
+            pattern = r"^cluster_manager\.cluster_(added|modified)"
+            changes = sum(cluster_stat(self.world, host, pattern) for host in gateways)
+            now = time.monotonic()
+            if now - first_seen.setdefault(changes, now) < _SETTLED_S:
+                raise Missing("clusters have just changed")
+            if others := [kind for kind in ALL if not self._is_relayed(relay, kind)]:
+                raise Missing(f"{others} take another route")
+
+        until(check, f"all settle on {relay}", 180, interval_s=1.0)
 
     @contextmanager
     def cut(self, directions: list[tuple[str, str]]) -> Iterator[None]:

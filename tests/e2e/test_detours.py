@@ -119,7 +119,7 @@ def test_a_spoke_gets_around_each_fault_on_either_side_of_its_first_relay(worlds
         link = Link(world)
         link.name_relays("dc3", "dc4")
         link.mesh.primary.execute(calls.federation.set_relays(add_spokes=["dc2"]))
-        wait_for_route(world, "dc2", "dc1", "dc3")
+        link.settles_on("dc3")
         for name, match in faults.items():
             for direction in (("dc3", "dc1"), ("dc2", "dc3")):
                 print(f"[measured] {' to '.join(direction)} drops {name}")

@@ -123,7 +123,8 @@ async def test_no_call_fails_while_relays_and_spokes_come_and_go(square: Square)
     for envoy in square.envoys.values():
         await envoy.ready()
     clients = await square.calls()
-    for topology, joined in ((TWO, {}), (TWO, {"new": free_port()}), (ONE, {})):
+    swapped = Topology(3, ("q", "p"), ONE.spokes)
+    for topology, joined in ((TWO, {}), (TWO, {"new": free_port()}), (swapped, {}), (ONE, {})):
         square.configure("apqz", topology, **joined)
         await square.keeps_serving()
         clients += await square.calls()
@@ -150,7 +151,7 @@ async def test_a_spoke_leaves_a_frozen_relay(square: Square) -> None:
     await square.takes("p")
     square.envoys["p"].process.send_signal(signal.SIGSTOP)
     await square.takes("q")
-    while await square.count("a", "checked.*membership_healthy") != len(NAMES):  # noqa: ASYNC110
+    while await square.count("a", "checked.*membership_healthy"):  # noqa: ASYNC110
         await asyncio.sleep(0.2)
     await finish(await square.calls())
 
@@ -163,4 +164,19 @@ async def test_failed_checks_close_no_connection_that_has_no_other_route(square:
     while await square.count("p", "transit.*z.*membership_healthy"):  # noqa: ASYNC110
         await asyncio.sleep(0.2)
     square.envoys["z"].process.send_signal(signal.SIGCONT)
+    await finish(clients)
+
+
+@pytest.mark.extended
+async def test_failed_checks_close_no_connection_through_the_last_relay(square: Square) -> None:
+    square.configure("aqz", TWO)
+    await square.takes("q")
+    healthy = "relays.(checked|last).*membership_healthy"
+    while await square.count("a", healthy) != len(NAMES):  # noqa: ASYNC110
+        await asyncio.sleep(0.2)
+    clients = await square.calls()
+    square.envoys["q"].process.send_signal(signal.SIGSTOP)
+    while await square.count("a", healthy):  # noqa: ASYNC110
+        await asyncio.sleep(0.2)
+    square.envoys["q"].process.send_signal(signal.SIGCONT)
     await finish(clients)

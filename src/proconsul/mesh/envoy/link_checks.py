@@ -41,7 +41,7 @@ def check_gateways(cluster: Cluster, server_name: str, round_trip_ms: int) -> No
 def check_addresses(
     cluster: Cluster, server_name: str, round_trip_ms: int, *, has_several: bool
 ) -> None:
-    """Makes a relay dial only addresses at which the destination responds. Open connections stay."""
+    """Makes a gateway dial only addresses at which the destination responds. Open connections stay."""
     timeout_s = check_timeout_s(round_trip_ms, is_binding=True)
     check = _add_check(cluster, client_hello(server_name), timeout_s)
     check.no_traffic_healthy_interval.CopyFrom(duration(SLOW_INTERVAL_S))

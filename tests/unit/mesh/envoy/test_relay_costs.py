@@ -31,7 +31,9 @@ def resources(here: str, relays: str, spokes: int) -> ResourceSet:
     return found
 
 
-def checks_per_s(found: ResourceSet) -> float:
+def checks_per_s(here: str, there: str, relays: str, spokes: int) -> float:
+    found = resources(here, relays, spokes)
+    port = snapshot(there, relays, spokes).binds[0].port
     assignments = decoded(found, ClusterLoadAssignment)
     return sum(
         1000 / check.interval.ToMilliseconds()
@@ -39,20 +41,25 @@ def checks_per_s(found: ResourceSet) -> float:
         for check in cluster.health_checks
         for group in assignments[name].endpoints
         for row in group.lb_endpoints
-        if not row.endpoint.health_check_config.disable_active_health_check
+        if row.endpoint.address.socket_address.port_value == port
+        and not row.endpoint.health_check_config.disable_active_health_check
     )
 
 
 @pytest.mark.parametrize("spokes", [2, 30])
-@pytest.mark.parametrize(("relays", "per_link"), [("p", 0.2), ("pq", 4.13)])
+@pytest.mark.parametrize(
+    ("relays", "relay", "per_link"), [("p", "p", 0.2), ("pq", "p", 4.13), ("pq", "q", 2.93)]
+)
 def test_the_checks_on_a_link_do_not_depend_on_the_number_of_sites(
-    relays: str, per_link: float, spokes: int
+    relays: str, relay: str, per_link: float, spokes: int
 ) -> None:
-    by_spoke = checks_per_s(resources("s0", relays, spokes)) / len(relays)
-    by_relay = checks_per_s(resources("p", relays, spokes + 1)) - checks_per_s(
-        resources("p", relays, spokes)
-    )
+    by_spoke = checks_per_s("s0", relay, relays, spokes)
+    by_relay = checks_per_s(relay, "s0", relays, spokes)
     assert by_spoke + by_relay == pytest.approx(per_link, abs=0.01)
+
+
+def test_the_checks_between_two_relays_do_not_depend_on_the_number_of_sites() -> None:
+    assert checks_per_s("p", "q", "pq", 2) == checks_per_s("p", "q", "pq", 30)
 
 
 @pytest.mark.parametrize(("here", "bytes_per_site"), [("s0", 2500), ("p", 16_000)])
