@@ -117,8 +117,8 @@ class RouteMonitor:
         self._retire = retire
         self._hops: dict[tuple[str, Address], str] = {}
         """The last result of `next_hop`, by destination and local gateway."""
-        self._dropped: set[str] = set()
-        """The destinations that have just lost their relays. Envoy gets one interval to follow."""
+        self._settling: set[str] = set()
+        """Destinations that have lost their relays or respond again. Envoy gets one interval to follow."""
         self._detours: dict[str, bool] = {}
         self._probed_at: dict[str, float] = {}
 
@@ -173,11 +173,16 @@ class RouteMonitor:
         moved = {
             name for (name, at), hop in self._hops.items() if hop and hop != before.get((name, at))
         }
-        for name in moved | self._dropped:
+        for name in moved | self._settling:
             self._retire(name)
-        self._dropped = {
+        dropped = {
             name for name, at in before.keys() - self._hops.keys() if before[name, at] != name
         }
+        # Envoy's checks lag, so a short detour can begin after a repair, and end before the next probe.
+        repaired = {
+            name for (name, at), hop in found.items() if hop and before.get((name, at)) == ""
+        }
+        self._settling = dropped | repaired
         self._detours = {name: self._detours[name] for name in names & self._detours.keys()}
         context.metrics.forget_gauges(("consul.federation.detour",), with_labels=True)
         self._report(topology)
