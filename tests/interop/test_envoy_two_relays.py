@@ -123,8 +123,7 @@ async def test_no_call_fails_while_relays_and_spokes_come_and_go(square: Square)
     for envoy in square.envoys.values():
         await envoy.ready()
     clients = await square.calls()
-    swapped = Topology(3, ("q", "p"), ONE.spokes)
-    for topology, joined in ((TWO, {}), (TWO, {"new": free_port()}), (swapped, {}), (ONE, {})):
+    for topology, joined in ((TWO, {}), (TWO, {"new": free_port()}), (ONE, {})):
         square.configure("apqz", topology, **joined)
         await square.keeps_serving()
         clients += await square.calls()
@@ -179,4 +178,20 @@ async def test_failed_checks_close_no_connection_through_the_last_relay(square: 
     while await square.count("a", healthy):  # noqa: ASYNC110
         await asyncio.sleep(0.2)
     square.envoys["q"].process.send_signal(signal.SIGCONT)
+    await finish(clients)
+
+
+@pytest.mark.extended
+async def test_no_call_fails_when_the_relays_change_places(square: Square) -> None:
+    square.configure("apqz", TWO)
+    for envoy in square.envoys.values():
+        await envoy.ready()
+    while await square.count("a", "checked.*membership_healthy") < len(NAMES):  # noqa: ASYNC110
+        await asyncio.sleep(0.2)
+    clients = await square.calls()
+    for topology in (Topology(3, ("q", "p"), TWO.spokes), TWO):
+        square.configure("apqz", topology)
+        await square.keeps_serving()
+        await square.takes(topology.relays[0])
+        clients += await square.calls()
     await finish(clients)
