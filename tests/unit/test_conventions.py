@@ -16,6 +16,7 @@ TESTS = Path(__file__).parents[1]
 OWN_LOOPS = {
     "application.py": "it is a program",
     "blocking.py": "synchronous helpers share it",
+    "console_many_sites.py": "browser tests are synchronous, and the matrix needs virtual time",
     "hostile_peer.py": "each history has its own virtual clock, also beside real Consul",
     "migration_load.py": "the load runs in a thread",
     "rpc_capture.py": "it is a program",

@@ -19,7 +19,7 @@ from proconsul.config import sockaddr
 from proconsul.config.load import load_config
 from proconsul.domain.catalog.types import HealthCheck, NodeService
 from proconsul.domain.enrolment.machines import GATEWAY_SERVICE
-from proconsul.mesh.envoy_process.gateway_addresses import can_bind
+from proconsul.net.local_addresses import can_bind
 from proconsul.runtime import systemd
 from proconsul.settings.agent import AgentConfig
 from proconsul.util.errors import ConfigError

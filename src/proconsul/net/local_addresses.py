@@ -45,3 +45,18 @@ def is_own(ip: IpAddress) -> bool:
         probe.connect((str(ip), 9))  # with `ip_nonlocal_bind`, binding alone proves nothing
         return parse_ip(probe.getsockname()[0]) == ip
     return False
+
+
+def can_bind(host: str) -> bool:
+    """Returns True if `host` is an IP address of this machine."""
+    try:
+        address = ip_address(host)
+    except ValueError:
+        return False
+    family = socket.AF_INET if address.version == 4 else socket.AF_INET6
+    with socket.socket(family, socket.SOCK_DGRAM) as probe:
+        try:
+            probe.bind((host, 0))
+        except OSError:
+            return False
+    return True

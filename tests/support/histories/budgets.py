@@ -25,6 +25,8 @@ OUTAGES_S: dict[str, float] = {
 
 `inf` lasts until the faults have ended and the status is green.
 """
+REDIAL_S = 5
+"""A revocation in a branch closes its tunnels, because the machine may have opened one (ADR 64)."""
 
 
 class Budgets:
@@ -74,6 +76,9 @@ class Budgets:
                 is_only_server = ledger.federation.servers(machine.datacenter) == [machine]
                 if machine.is_gateway or machine in hosts or is_only_server:
                     self._allow(machine.datacenter, outage_s)
+            if kind == "revoke":
+                for name in hit & ledger.federation.branches & {*ledger.federation.network.nats}:
+                    self._allow(name, REDIAL_S)
 
     def suspend(self, *datacenters: str) -> None:
         """Lets the calls of these datacenters, or of all, fail until `resume`."""

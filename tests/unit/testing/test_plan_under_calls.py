@@ -16,12 +16,13 @@ from tests.e2e.calls import page
 from tests.e2e.calls.config_changes import CHANGES, LEFT_OUT, MODES
 from tests.e2e.calls.entries import BASELINE
 from tests.e2e.calls.events import EVENTS
-from tests.e2e.calls.plan import FAR, NEAR, PATHS, PROTOCOLS, layouts_of
+from tests.e2e.calls.plan import FAR, NEAR, PATHS, PROTOCOLS, TUNNEL, layouts_of
 from tests.e2e.calls.verdict import Call, Facts, Stop, find_faults
 
 
 def test_the_plan_covers_all_pairs() -> None:
-    dimensions = (EVENTS, PROTOCOLS, PATHS, (NEAR, FAR))
+    dimensions = (EVENTS, PROTOCOLS, PATHS, (NEAR, FAR, TUNNEL))
+    left_out = {(event.name, TUNNEL) for event in EVENTS.values() if event.needs_relay}
     rows = [
         (event.name, protocol, path, layout.link)
         for event in EVENTS.values()
@@ -30,7 +31,7 @@ def test_the_plan_covers_all_pairs() -> None:
     ]
     for first, second in itertools.combinations(range(len(dimensions)), 2):
         pairs = set(itertools.product(dimensions[first], dimensions[second]))
-        assert {(row[first], row[second]) for row in rows} == pairs
+        assert {(row[first], row[second]) for row in rows} == pairs - left_out
 
 
 def leaves(kind: inspect.Type, value: Any, path: str) -> Iterator[tuple[str, str]]:

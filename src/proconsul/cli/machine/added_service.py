@@ -9,7 +9,7 @@ from proconsul.domain.mesh.source_names import with_datacenter
 from proconsul.host.installed import Installed
 from proconsul.host.services import definition, hosts_file, names, ports
 from proconsul.host.services.definition import LOOPBACK, Definition
-from proconsul.mesh.envoy_process.gateway_addresses import can_bind
+from proconsul.net.local_addresses import can_bind
 from proconsul.util.address import host_port
 
 

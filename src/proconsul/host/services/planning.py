@@ -14,7 +14,7 @@ from proconsul.host.progress import Progress
 from proconsul.host.services import definition, edits, external, names, ports, sidecar
 from proconsul.host.services.definition import LOOPBACK, DeclaredUpstream, Definition
 from proconsul.mesh.envoy.external_target import ExternalTarget
-from proconsul.mesh.envoy_process.gateway_addresses import can_bind
+from proconsul.net.local_addresses import can_bind
 from proconsul.util.command_errors import CommandError, UsageError
 
 

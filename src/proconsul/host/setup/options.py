@@ -24,7 +24,8 @@ from proconsul.host.setup.spec import (
     MachineSpec,
 )
 from proconsul.host.stamp import Stamp
-from proconsul.mesh.envoy_process.gateway_addresses import can_bind, parse_address
+from proconsul.mesh.envoy_process.gateway_addresses import parse_address
+from proconsul.net.local_addresses import can_bind
 from proconsul.util.address import Address, host_port
 from proconsul.util.command_errors import CommandError, error_prefix
 from proconsul.util.defaults import DATACENTER, DOMAIN

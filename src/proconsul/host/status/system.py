@@ -24,7 +24,7 @@ from proconsul.host.status.observations import (
     ObservedUnit,
     Unobserved,
 )
-from proconsul.mesh.envoy_process.gateway_addresses import can_bind
+from proconsul.net.local_addresses import can_bind
 from proconsul.pki.certificates import facts_of
 from proconsul.runtime import regular_file
 from proconsul.runtime.listeners import users_at

@@ -6,12 +6,12 @@ Consul reads the list of interfaces. This tries to bind the addresses, so that a
 from __future__ import annotations
 
 import ipaddress
-import socket
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from typing import Any
 
 from proconsul.config import sockaddr_functions
+from proconsul.net.local_addresses import can_bind
 from proconsul.util.command_errors import CommandError
 
 GATEWAY_PORT = 8443
@@ -73,18 +73,3 @@ def bind_config(
             " or override the bind addresses with -bind-address"
         )
     return None
-
-
-def can_bind(host: str) -> bool:
-    """Returns True if `host` is an IP address of this machine."""
-    try:
-        address = ipaddress.ip_address(host)
-    except ValueError:
-        return False
-    family = socket.AF_INET if address.version == 4 else socket.AF_INET6
-    with socket.socket(family, socket.SOCK_DGRAM) as probe:
-        try:
-            probe.bind((host, 0))
-        except OSError:
-            return False
-    return True
