@@ -6,6 +6,7 @@ from collections import Counter, defaultdict
 from math import inf
 
 from tests.support.histories.ledger import Ledger
+from tests.support.simulation.machine import Machine
 from tests.support.simulation.services import Service
 
 HARMLESS = (
@@ -26,7 +27,7 @@ OUTAGES_S: dict[str, float] = {
 `inf` lasts until the faults have ended and the status is green.
 """
 REDIAL_S = 5
-"""A revocation in a branch closes its tunnels, because the machine may have opened one (ADR 64)."""
+"""Revoking a branch's present or former server or gateway closes its tunnels (ADR 64)."""
 
 
 class Budgets:
@@ -37,6 +38,7 @@ class Budgets:
         """By datacenter."""
         self._working: set[tuple[Service, Service]] = set()
         """The pairs that have made a call since their last outage without a limit."""
+        self._may_have_tunnel: set[Machine] = set()
         self.counts = Counter[str]()
         self.overruns: list[str] = []
 
@@ -46,6 +48,7 @@ class Budgets:
         self._step = " ".join((kind, *arguments))
         targets = [m for m in ledger.machines if {m.name, m.datacenter, "all"} & {*arguments}]
         hit = {machine.datacenter for machine in targets}
+        self._may_have_tunnel.update(m for m in targets if m.is_server or m.is_gateway)
         if kind == "recover":  # The step powers the other servers off.
             targets = [server for name in hit for server in ledger.federation.servers(name)]
             _, method, age, *_ = *arguments, "0"
@@ -76,7 +79,7 @@ class Budgets:
                 is_only_server = ledger.federation.servers(machine.datacenter) == [machine]
                 if machine.is_gateway or machine in hosts or is_only_server:
                     self._allow(machine.datacenter, outage_s)
-            if kind == "revoke":
+            if kind == "revoke" and self._may_have_tunnel.intersection(targets):
                 for name in hit & ledger.federation.branches & {*ledger.federation.network.nats}:
                     self._allow(name, REDIAL_S)
 

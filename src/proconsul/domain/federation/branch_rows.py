@@ -17,7 +17,6 @@ from proconsul.domain.enrolment.agent_ca import KnownSigner, Trust
 from proconsul.domain.enrolment.grants import Grant
 from proconsul.domain.enrolment.machines import NODE_NAME, ROLES
 from proconsul.domain.federation.branch_views import (
-    changed_enrolment,
     subject_of,
     subjects_of,
     without_reason,
@@ -29,6 +28,7 @@ from proconsul.domain.federation.membership_indexes import (
     by_invitation,
     by_is_permanent,
     by_key,
+    changed_enrolment,
 )
 from proconsul.domain.federation.membership_rows import (
     ListedMachine,

@@ -12,12 +12,13 @@ from msgspec.structs import replace
 
 from proconsul.domain.enrolment.agent_ca import KnownSigner
 from proconsul.domain.federation.branch_gateways import row_for_branch
-from proconsul.domain.federation.exclusions import sparing
+from proconsul.domain.federation.exclusions import gateway_leaf_note, sparing
 from proconsul.domain.federation.membership import Membership
 from proconsul.domain.federation.membership_indexes import (
     by_datacenter,
     by_enrolment,
     by_is_permanent,
+    changed_enrolment,
 )
 from proconsul.domain.federation.membership_rows import (
     REPLACED,
@@ -47,6 +48,8 @@ def common_view(record: Membership) -> Membership:
     machines = record.servers() + lookup(record.machines, by_enrolment, *with_new_roles)
     machines = [row for row in machines if not record.was_pruned_elsewhere(row)]
     subjects = subjects_of(machines, record.trust.signers) | {subject_of(UNLISTED_KEYS)}
+    # Other branches may run older builds, whose views lack these rows.
+    subjects -= {subject_of(gateway_leaf_note(row)) for row in machines}
     return Membership.of(
         record.roles,
         record.trust,
@@ -124,6 +127,7 @@ def subjects_of(
     for machine in machines:
         found.add((Revoked.MACHINE, machine.enrolment_id))
         found.add((Revoked.MACHINE, sparing(machine).subject))
+        found.add(subject_of(gateway_leaf_note(machine)))
         found.add((Revoked.KEY, machine.key_id))
         found.add((Revoked.SIGNER, machine.key_id))
         if machine.invitation:
@@ -136,11 +140,6 @@ def subject_of(row: Revocation) -> tuple[Revoked, str]:
     if enrolment_id := changed_enrolment(row):
         return Revoked.MACHINE, enrolment_id
     return row.kind, row.subject.rpartition(SCOPE_END)[2]
-
-
-def changed_enrolment(row: Revocation) -> str:
-    """Returns the enrolment whose change of roles has spent a use of an invitation; "" for other rows."""
-    return row.subject.partition("/")[2] if row.kind is Revoked.INVITATION else ""
 
 
 def without_reason(row: Revocation) -> Revocation:

@@ -6,9 +6,12 @@ from collections import Counter
 from collections.abc import Iterable
 from urllib.parse import quote, unquote
 
+from proconsul.domain.enrolment.machines import GATEWAY
 from proconsul.domain.federation.membership import Membership
 from proconsul.domain.federation.membership_indexes import by_key, by_kind
 from proconsul.domain.federation.membership_rows import (
+    GATEWAY_LEAF,
+    NOTES,
     SCOPE_END,
     SPARED,
     ListedMachine,
@@ -81,6 +84,25 @@ def cut_machines(record: Membership, machines: Iterable[ListedMachine]) -> list[
     ]
 
 
+def gateway_leaf_note(machine: ListedMachine) -> Revocation:
+    """Returns the row by which a branch reports that one of its clients has had a gateway's leaf."""
+    return Revocation(Revoked.MACHINE, f"{GATEWAY_LEAF}/{machine.enrolment_id}")
+
+
+def may_have_tunnel(record: Membership, machine: ListedMachine) -> bool:
+    """Returns True if a machine may have had the leaf that opens its branch's tunnels (ADR 64).
+
+    A server can sign one. A client that has changed its roles has been a server or a gateway.
+    """
+    note = gateway_leaf_note(machine)
+    return bool(
+        machine.is_server
+        or GATEWAY in machine.roles
+        or record.revocation(note.kind, note.subject, machine.datacenter)
+        or record.role_changes_of(machine)
+    )
+
+
 def service_revocations(enrolment_id: str, services: Iterable[str], at_s: int) -> list[Revocation]:
     """Returns the rows that end the open connections of a revoked machine's services."""
     names = (quote(folded(name), safe="", errors="replace").lower() for name in services)
@@ -119,7 +141,7 @@ def services_by_enrolment(record: Membership) -> dict[str, list[str]]:
     services: dict[str, list[str]] = {}
     for row in record.revocations.values():
         enrolment_id, _, name = row.subject.rpartition("/")
-        is_plain = enrolment_id not in ("", SPARED) and SCOPE_END not in enrolment_id
+        is_plain = enrolment_id not in ("", *NOTES) and SCOPE_END not in enrolment_id
         if row.kind is Revoked.MACHINE and is_plain:
             services.setdefault(enrolment_id, []).append(unquote(name))
     return services

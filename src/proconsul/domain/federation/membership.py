@@ -18,8 +18,8 @@ from proconsul.domain.federation.membership_indexes import (
     by_datacenter,
     by_is_server,
     by_key,
-    by_kind,
     by_name,
+    changed_enrolment,
 )
 from proconsul.domain.federation.membership_rows import (
     ENDORSEMENTS_SHOWN,
@@ -286,19 +286,14 @@ class Membership(Struct, frozen=True):
 
     def invitations_of(self, machine: ListedMachine) -> set[str]:
         """Returns the IDs of the invitations with which a machine has joined or changed its roles."""
+        return {machine.invitation, *self.role_changes_of(machine)} - {""}
+
+    def role_changes_of(self, machine: ListedMachine) -> set[str]:
+        """Returns the IDs of the invitations with which a machine has changed its roles."""
         scope = self.scope(machine.datacenter)
-        spent = (
-            row.subject.removeprefix(scope).partition("/")
-            for row in lookup(self.revocations, by_kind, Revoked.INVITATION)
-        )
-        return {
-            machine.invitation,
-            *(
-                used
-                for used, _, by in spent
-                if by == machine.enrolment_id and SCOPE_END not in used
-            ),
-        } - {""}
+        rows = lookup(self.revocations, changed_enrolment, machine.enrolment_id)
+        spent = (row.subject.removeprefix(scope).partition("/")[0] for row in rows)
+        return {used for used in spent if SCOPE_END not in used}
 
     def replacement(self, datacenter: str, node: str, key_id: str) -> Revocation | None:
         """Returns the revocation of a machine if a successor has taken its name."""

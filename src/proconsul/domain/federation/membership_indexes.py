@@ -3,7 +3,12 @@
 from __future__ import annotations
 
 from proconsul.domain.enrolment.grants import Grant
-from proconsul.domain.federation.membership_rows import ListedMachine, ListedToken, Revocation
+from proconsul.domain.federation.membership_rows import (
+    ListedMachine,
+    ListedToken,
+    Revocation,
+    Revoked,
+)
 
 
 def by_datacenter(row: ListedMachine) -> str:
@@ -44,3 +49,8 @@ def by_is_permanent(row: Revocation) -> bool:
 def by_invitation(row: ListedMachine) -> str:
     """Finds the machines that have joined with an invitation."""
     return row.invitation
+
+
+def changed_enrolment(row: Revocation) -> str:
+    """Returns the enrolment whose change of roles has spent a use of an invitation; "" for other rows."""
+    return row.subject.partition("/")[2] if row.kind is Revoked.INVITATION else ""

@@ -169,6 +169,9 @@ PRUNED = "pruned"
 """The reason of a revocation whose time and cause are forgotten."""
 SPARED = "spared"
 """The subject `spared/ENROLMENT` keeps the revocation of a machine from ending open connections."""
+GATEWAY_LEAF = "gateway-leaf"
+"""The subject `gateway-leaf/ENROLMENT` revokes nothing. It notes that a client has had a gateway's leaf."""
+NOTES = (SPARED, GATEWAY_LEAF)
 ENDORSEMENTS_SHOWN = 6
 """Each rotation, promotion or revoked server of the primary adds one."""
 UNLISTED_KEYS = Revocation(Revoked.KEY, "unlisted")

@@ -159,6 +159,7 @@ class _Identities:
             invitations=() if _was_removed(record, machine) else tuple(sorted(used - closed)),
             is_cut=is_cut,
             services=tuple(sorted(self._services.get(enrolment_id, ()))) if is_cut else (),
+            ends_tunnels=is_cut and exclusions.may_have_tunnel(record, machine),
         )
         yield fingerprint(Revoked.MACHINE, enrolment_id), group
         for token in () if scope else self._tokens[machine.id]:

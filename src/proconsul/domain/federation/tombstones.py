@@ -9,7 +9,7 @@ from __future__ import annotations
 import hashlib
 import re
 from collections import Counter
-from collections.abc import Iterator, Mapping
+from collections.abc import Callable, Iterator, Mapping
 from functools import cached_property
 
 from msgspec import Struct, json
@@ -17,8 +17,8 @@ from msgspec.structs import replace
 
 from proconsul.domain.enrolment.grants import Grant
 from proconsul.domain.federation.membership_rows import (
+    NOTES,
     SCOPE_END,
-    SPARED,
     UNLISTED_KEYS,
     Generation,
     ListedMachine,
@@ -62,6 +62,8 @@ class TombstoneGroup(Struct, frozen=True, order=True, omit_defaults=True):
     """True if the revocation of each one has ended open connections."""
     services: tuple[str, ...] = ()
     """The services whose connections were ended."""
+    ends_tunnels: bool = False
+    """True if each one `is_cut`, and may have opened a tunnel."""
 
 
 class TombstoneBatch(Struct, frozen=True, omit_defaults=True, dict=True):
@@ -183,11 +185,19 @@ class TombstoneTable(dict[str, TombstoneBatch]):
     @cached_property
     def cut_machines(self) -> Counter[tuple[str, int]]:
         """How many pruned machines have ended connections, by datacenter and incarnation."""
+        return self._count(lambda group: group.is_cut)
+
+    @cached_property
+    def cut_tunnels(self) -> Counter[tuple[str, int]]:
+        """How many pruned machines have ended tunnels, by datacenter and incarnation."""
+        return self._count(lambda group: group.ends_tunnels)
+
+    def _count(self, counts: Callable[[TombstoneGroup], bool]) -> Counter[tuple[str, int]]:
         cuts = {
             (batch.datacenter, batch.incarnation, value)
             for batch in self.values()
             for group in batch.groups
-            for value in (unpack(group.fingerprints) if group.is_cut else ())
+            for value in (unpack(group.fingerprints) if counts(group) else ())
         }
         return Counter(cut[:2] for cut in cuts)
 
@@ -218,7 +228,7 @@ class TombstoneTable(dict[str, TombstoneBatch]):
         first, slash, second = subject.partition("/")
         if not slash or row.kind in (Revoked.KEY, Revoked.TOKEN):
             return self.has(row.kind, subject, branch, incarnation)
-        enrolment_id = second if row.kind is Revoked.INVITATION or first == SPARED else first
+        enrolment_id = second if row.kind is Revoked.INVITATION or first in NOTES else first
         return self.has(Revoked.MACHINE, enrolment_id, branch, incarnation)
 
 

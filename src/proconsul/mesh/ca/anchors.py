@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 from collections import Counter, defaultdict
-from collections.abc import Collection, Iterator, Sequence
+from collections.abc import Collection, Iterable, Iterator, Sequence
 
 from msgspec import Struct
 from msgspec.structs import replace
@@ -142,6 +142,7 @@ def anchors_of(sources: AnchorSources) -> MeshAnchors:
         for holder, cuts in (roles.cutoffs or {}).items()
         if cuts and holder.rpartition(".")[0] != here
     }
+    with_tunnels = (row for row in revoked if exclusions.may_have_tunnel(record, row))
     found = replace(
         MeshAnchors.of_roots(sources.roots),
         federation=AnchorSet(
@@ -158,20 +159,27 @@ def anchors_of(sources: AnchorSources) -> MeshAnchors:
                 exclusions.revoked_services(record, revoked)
                 + exclusions.pruned_services(record, revoked)
             ),
-            branches={name: _branch_cutoffs(record, name, by_branch[name]) for name in others},
+            branches=_branch_cutoffs(record, others, revoked, record.pruned.cut_machines),
+            tunnels=_branch_cutoffs(record, others, with_tunnels, record.pruned.cut_tunnels),
             at_gateways=sources.has_gateways,
         ),
     )
     return _with_copy(found, sources.copied) if sources.copied else found
 
 
-def _branch_cutoffs(record: Membership, name: str, revoked: Sequence[ListedMachine]) -> int:
-    """Pruning leaves this count as it is, so that it neither ends connections nor spares any."""
-    incarnation = record.roles.incarnation(name)
-    present = (machine for machine in revoked if machine.incarnation == incarnation)
-    count = len(exclusions.cut_machines(record, present))
-    count += record.pruned.cut_machines[name, incarnation]
-    return incarnation * _INCARNATION_STEP + min(count, _INCARNATION_STEP - 1)
+def _branch_cutoffs(
+    record: Membership,
+    branches: Sequence[str],
+    revoked: Iterable[ListedMachine],
+    pruned: Counter[tuple[str, int]],
+) -> dict[str, int]:
+    """Pruning leaves these counts as they are, so that it neither ends connections nor spares any."""
+    counts = pruned + Counter(row.place[:2] for row in exclusions.cut_machines(record, revoked))
+    incarnations = {name: record.roles.incarnation(name) for name in branches}
+    return {
+        name: number * _INCARNATION_STEP + min(counts[name, number], _INCARNATION_STEP - 1)
+        for name, number in incarnations.items()
+    }
 
 
 def _with_copy(own: MeshAnchors, copied: MeshAnchors) -> MeshAnchors:

@@ -10,6 +10,7 @@ import logging
 from collections.abc import Iterator
 from functools import lru_cache, partial
 
+from msgspec import UNSET
 from msgspec.structs import replace
 
 from proconsul.domain.federation.mesh_trust import (
@@ -81,7 +82,9 @@ class BranchCa:
         response = await primary.read(methods.CONNECT_CA_ANCHORS, request)
         if not (response.trust_domain and response.federation.anchors):
             raise CaError(f"primary datacenter {primary.datacenter} has no CA roots yet")
-        return max(response.index, 1), replace(response, index=0)
+        # Only relays need these counts, and a branch may have older servers, which cannot store them.
+        cutoffs = replace(response.cutoffs, tunnels=UNSET)
+        return max(response.index, 1), replace(response, index=0, cutoffs=cutoffs)
 
     async def commit(self, rows: MeshAnchors, _last_index: int, _progress: RoundProgress) -> None:
         """Stores anchors that come from the known primary."""

@@ -7,11 +7,16 @@ from msgspec.structs import replace
 
 from proconsul.cluster.peer_admission import datacenters_of, machine_of
 from proconsul.domain.errors import PermissionDeniedError
-from proconsul.domain.federation.exclusions import revoked_machines, service_revocations
+from proconsul.domain.federation.exclusions import (
+    gateway_leaf_note,
+    may_have_tunnel,
+    revoked_machines,
+    service_revocations,
+)
 from proconsul.domain.federation.membership import Membership
 from proconsul.domain.federation.server_names import is_server_name
 from proconsul.domain.federation.trust_policy import TrustPolicy
-from proconsul.domain.mesh.ca.anchors import CERTIFIED_NAMES, machine_marker
+from proconsul.domain.mesh.ca.anchors import CERTIFIED_NAMES, GATEWAY_NAMES, machine_marker
 from proconsul.domain.mesh.ca.types import CASignRequest, Requester
 from proconsul.domain.mesh.intentions.types import WILDCARD, folded
 from proconsul.net.stream import PeerInfo
@@ -93,11 +98,28 @@ async def record_leaf(
     return tuple(machine_marker(holder(row.datacenter), row.enrolment_id) for row in requesters)
 
 
+async def publish_gateway_leaves(context: ServerContext) -> None:
+    """Notes in the record which clients of an outbound-only branch have had a gateway's leaf.
+
+    Relays can then end the tunnels of such a client even if it is revoked while the branch is away.
+    """
+    record = context.membership.refresh()
+    here = context.datacenter
+    if not (record.roles.is_branch(here) and here in record.roles.outbound_only):
+        return
+    for machine in record.machines.values():
+        if machine.datacenter == here and not may_have_tunnel(record, machine):
+            names = context.store.metadata.get(CERTIFIED_NAMES, machine.enrolment_id).value
+            if GATEWAY_NAMES.intersection(names or ()):
+                await context.membership.commit(gateway_leaf_note(machine))
+
+
 async def publish_revoked_forever(context: ServerContext) -> None:
     """Moves the certified names of revoked machines into the record, which ends their connections."""
     metadata = context.store.metadata
     while True:
         watch = metadata.version().watch
+        await publish_gateway_leaves(context)
         for machine in revoked_machines(context.membership.refresh()):
             # A branch chooses the IDs of its machines, and could name another site's.
             if context.membership.roles.separates(context.datacenter, machine.datacenter):

@@ -62,14 +62,14 @@ class TunnelPeer:
     """The SPIFFE ID of its gateways in each of our trust domains."""
     anchors_pem: str
     """It is never empty."""
-    is_branch: bool = False
+    counter: str = "member"
+    """Names what `cutoffs` counts, because the values of different counters are not comparable."""
     cutoffs: int = 0
-    """A rise ends its tunnels, and so does a change of `is_branch`."""
+    """A rise ends its tunnels, and so does a change of `counter`."""
 
     def leases(self, *parts: str) -> Leases:
         """Returns the lease of a filter chain that carries its tunnels."""
-        kind = "branch" if self.is_branch else "member"
-        return Leases({lease_name("tunnel", kind, self.name, *parts): self.cutoffs})
+        return Leases({lease_name("tunnel", self.counter, self.name, *parts): self.cutoffs})
 
 
 @dataclass(frozen=True, slots=True)

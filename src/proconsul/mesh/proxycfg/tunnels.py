@@ -62,12 +62,13 @@ def tunnel_peer(datacenter: RemoteDatacenter, trust: ProxyTrust) -> TunnelPeer |
     """Returns how to verify a datacenter's gateways, or None for a branch that has published no root."""
     name = datacenter.name
     # The two come from different queries, either of which may be the first to know of a confinement.
-    is_branch = datacenter.is_branch or name in trust.branches
-    if is_branch:
+    if datacenter.is_branch or name in trust.branches:
         anchors_pem = trust.branches.get(name, "")
-        cutoffs = trust.cutoffs.branches.get(name, 0)
+        counter = "branch-tunnels" if trust.cutoffs.tunnels else "branch"
+        cutoffs = (trust.cutoffs.tunnels or trust.cutoffs.branches).get(name, 0)
     else:
         anchors_pem = trust.roots_pem
+        counter = "member"
         cutoffs = trust.cutoffs.datacenters + trust.cutoffs.of_source(GATEWAY_NAME)
     identities = tuple(GatewayId(domain, name).uri for domain in trust.domains)
-    return TunnelPeer(name, identities, anchors_pem, is_branch, cutoffs) if anchors_pem else None
+    return TunnelPeer(name, identities, anchors_pem, counter, cutoffs) if anchors_pem else None

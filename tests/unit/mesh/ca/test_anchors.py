@@ -187,7 +187,7 @@ def test_a_branchs_roots_and_revocations_concern_only_itself() -> None:
     assert passes(OTHER.leaf("web"), found, "dc2")
     assert not passes(OTHER.leaf("web", exclusions.marker_of(MACHINE)), found, "dc2")
     assert found.federation == anchors(roles).federation
-    assert found.cutoffs == Cutoffs(branches={"dc2": 1, "dc3": 0})
+    assert found.cutoffs == Cutoffs(branches={"dc2": 1, "dc3": 0}, tunnels={"dc2": 0, "dc3": 0})
     assert not any(reported_by(Membership(roles), "dc3", Membership.of(published), is_primary=True))
     successor = replace(roles, removals={"dc2": 2}).with_branch("dc2")
     assert not anchors(successor, published).branches["dc2"].anchors

@@ -33,6 +33,8 @@ AT_RELAY = {"is_relay": True, "outbound_only": ("dc2",)}
 AT_SPOKE = {"tunnels_to": ("dc2",), "outbound_only": ("dc1",)}
 MEMBERS = ProxyTrust("t.consul", "federation")
 WITH_BRANCH = replace(MEMBERS, branches={"dc2": "own", "dc3": "another"})
+FROM_OLDER_SERVER = replace(WITH_BRANCH, cutoffs=Cutoffs(branches={"dc2": 5}))
+COUNTED = replace(WITH_BRANCH, cutoffs=Cutoffs(tunnels={"dc2": 0}))
 DC2 = RemoteDatacenter("dc2", (), ())
 
 
@@ -133,6 +135,9 @@ def test_a_branch_is_verified_only_by_its_own_anchors() -> None:
         (MEMBERS, {"cutoffs": Cutoffs(services={"web": 1}, branches={"dc3": 1})}, False),
         (WITH_BRANCH, {"cutoffs": Cutoffs(branches={"dc2": 1})}, True),
         (WITH_BRANCH, {"cutoffs": Cutoffs(branches={"dc3": 1})}, False),
+        (COUNTED, {"cutoffs": Cutoffs(branches={"dc2": 1}, tunnels={"dc2": 0})}, False),
+        (COUNTED, {"cutoffs": Cutoffs(branches={"dc2": 1}, tunnels={"dc2": 1})}, True),
+        (FROM_OLDER_SERVER, {"cutoffs": Cutoffs(branches={"dc2": 6}, tunnels={"dc2": 1})}, True),
     ],
 )
 def test_tunnels_end_when_their_certificate_may_be_in_the_wrong_hands(

@@ -3,9 +3,11 @@
 from __future__ import annotations
 
 import hashlib
+from typing import Annotated
 
-from msgspec import Struct, field
+from msgspec import UNSET, Struct, UnsetType, field
 
+from proconsul.compat.capabilities import Capability
 from proconsul.domain.base import GoStruct
 from proconsul.domain.mesh.ca.types import IndexedCARoots
 from proconsul.domain.mesh.intentions.types import WILDCARD, folded
@@ -14,6 +16,8 @@ from proconsul.domain.system_metadata import Record
 
 GATEWAY_NAME = "/gateway"
 """Stands for the leaf of a mesh gateway among the names of services."""
+GATEWAY_NAMES = frozenset({GATEWAY_NAME, WILDCARD})
+"""A machine with one of these certified names may have had that leaf."""
 _TAG_DIGITS = 16
 _COUNTER_BITS = 64
 
@@ -73,6 +77,8 @@ class Cutoffs(GoStruct, frozen=True):
     """The revoked machines that had a leaf of each service, by its folded name or `*`."""
     branches: dict[str, int] = field(default_factory=dict)
     """The removals and the revoked machines of each other branch."""
+    tunnels: Annotated[dict[str, int] | UnsetType, Capability.REACHABILITY] = UNSET
+    """Like `branches`, without machines that cannot have opened a tunnel. Older servers send none."""
 
     @property
     def _of_everybody(self) -> int:

@@ -2,13 +2,14 @@
 
 from __future__ import annotations
 
-from proconsul.domain.federation.exclusions import cut_machines, revoked_services
+from proconsul.domain.federation.exclusions import cut_machines, may_have_tunnel, revoked_services
 from proconsul.domain.federation.membership_rows import ListedMachine
-from proconsul.domain.mesh.ca.anchors import CERTIFIED_NAMES, GATEWAY_NAME
+from proconsul.domain.mesh.ca.anchors import CERTIFIED_NAMES, GATEWAY_NAME, GATEWAY_NAMES
 from proconsul.server.context import ServerContext
 
 _REFUSED = "Our proxies then refuse its mesh certificates."
 _AVOIDANCE = "If it is not stolen, -keep-connections avoids that."
+_REDIAL = "are closed with the calls in them, and gateways dial again within 3 s."
 _KEPT = (
     f"{_REFUSED} OPEN CONNECTIONS STAY, unless you run `proconsul intention disconnect '*' '*'`."
 )
@@ -37,8 +38,12 @@ def revocation_effect(context: ServerContext, machine: ListedMachine, *, cuts: b
     if not (cuts and cut_machines(record, [machine])):
         return _KEPT
     callers = "the services that it has run"
+    outbound_only = record.roles.outbound_only
+    tunnels = ""
     if record.roles.is_branch(machine.datacenter):
         callers += f", or from {machine.datacenter} to other datacenters,"
+        if machine.datacenter in outbound_only and may_have_tunnel(record, machine):
+            tunnels = f" THE TUNNELS of {machine.datacenter} {_REDIAL}"
     elif machine.datacenter == context.datacenter:
         names = {
             *(context.store.metadata.get(CERTIFIED_NAMES, machine.enrolment_id).value or ()),
@@ -48,7 +53,11 @@ def revocation_effect(context: ServerContext, machine: ListedMachine, *, cuts: b
         if not names:
             return ""
         callers = ", ".join(sorted(names)).replace(GATEWAY_NAME, "mesh gateways")
+        if outbound_only and names & GATEWAY_NAMES:
+            tunnels = f" ALL TUNNELS {_REDIAL}"
+    elif outbound_only:
+        tunnels = f" If it has had a mesh gateway's certificate, ALL TUNNELS {_REDIAL}"
     return (
         f"{_REFUSED} OPEN CONNECTIONS from {callers} are closed, also those of other machines and"
-        f" those that a wildcard allows. Their callers have to connect again. {_AVOIDANCE}"
+        f" those that a wildcard allows. Their callers have to connect again.{tunnels} {_AVOIDANCE}"
     )
