@@ -98,6 +98,8 @@ class Ledger:
         """How many steps may have changed the gateways or sidecars, or their health."""
         self.lose_intention: Callable[[], None] = lambda: None
         """It is called before the primary returns to a state that denies all calls."""
+        self.lacks_intention = False
+        """True from the restore of a snapshot without the intention until the operator sets it again."""
         self._serials = count(1)
 
     @property
@@ -147,6 +149,7 @@ class Ledger:
         """Allows or denies the calls from every "web" to "api"."""
         for source in ("web", "branches:web") if self.federation.branches else ("web",):
             self.federation.server().run(f"intention create -replace -{action} {source} api")
+        self.lacks_intention = False
 
     def start_writes(self) -> None:
         """Starts a write to each datacenter and a global one, which run alongside the next step."""
@@ -187,6 +190,7 @@ class Ledger:
         if datacenter in self.primaries:
             self.policies = self.policies & snapshot.policies
             if not snapshot.has_intention:
+                self.lacks_intention = True
                 self.lose_intention()
         return snapshot
 

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Callable
+from contextlib import suppress
 from itertools import count, permutations
 
 from proconsul.raft.core.membership import has_vote
@@ -148,12 +149,17 @@ class Sites:
         return True
 
     def _is_working(self, timeout_s: float = 0) -> bool:
+        if self._ledger.lacks_intention:  # Calls pass only until the sidecars learn of its loss.
+            return False
         try:
             return self._is_calm() and self._federation.until(self._works, timeout_s)
         except AssertionError:
             return False
 
     def _await_working(self) -> None:
+        if self._is_calm() and self._ledger.lacks_intention:
+            with suppress(AssertionError):
+                self._ledger.set_intention()
         if not self._is_working(SETTLE_S):
             raise Impossible("the federation has not recovered from an earlier step")
 
