@@ -24,4 +24,9 @@ def beside_consul(work: str, rounds_ms: Mapping[str, Sequence[float]]) -> Figure
     """Compares the medians. The keys are the titles of `programs`, in that order."""
     _, consul = rounds_ms
     ours_ms, consul_ms = map(statistics.median, rounds_ms.values())
-    return Figure(work, f"{ours_ms:.1f} ms", f"{consul}: {consul_ms:.1f} ms", ours_ms <= consul_ms)
+    measured, goal = map(_summary, rounds_ms.values())
+    return Figure(work, measured, f"{consul}: {goal}", ours_ms <= consul_ms)
+
+
+def _summary(rounds_ms: Sequence[float]) -> str:
+    return f"{statistics.median(rounds_ms):.1f} ms ({min(rounds_ms):.1f} to {max(rounds_ms):.1f})"

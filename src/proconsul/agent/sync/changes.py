@@ -6,7 +6,7 @@ import asyncio
 import logging
 from collections.abc import Awaitable, Callable, Iterator
 from functools import partial
-from itertools import chain, islice
+from itertools import chain
 from typing import TypeAlias
 
 from proconsul.agent.local_state import LocalState
@@ -31,8 +31,8 @@ async def send_changes(state: LocalState, writer: CatalogWriter) -> None:
     refusals: list[ProconsulError] = []
     # A service is sent together with its checks, so the remaining checks come afterwards.
     for changes in (_services(state, writer), _checks(state, writer)):
-        # The first change is sent alone, since it may bring the node's own row.
-        for send in islice(changes, 1):
+        # A change that brings the node's own row is sent alone.
+        if not state.node_in_sync and (send := next(changes, None)):
             await _attempt(send, refusals)
         await _send_together(changes, refusals)
     if not state.node_in_sync:
