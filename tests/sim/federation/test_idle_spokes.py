@@ -21,7 +21,7 @@ def idle_cost(federation: Federation, meter: WanMeter, names: list[str]) -> tupl
     return sum(connections.values()), sum(sizes.values())
 
 
-@pytest.mark.slow
+@pytest.mark.extended
 def test_idle_spokes_send_each_other_no_rpc_but_know_their_distance(federation: Federation) -> None:
     def called_by(name: str) -> set[str]:
         pool = federation.server(name).agent.core.server.network.connections

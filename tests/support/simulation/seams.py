@@ -147,7 +147,8 @@ def _certificate_clock(patch: pytest.MonkeyPatch) -> None:
         process: Process, context: ssl.SSLContext, *args: Any, **options: Any
     ) -> ssl.SSLObject:
         # With a fixed group, the size and the cost of a handshake do not depend on the host's OpenSSL.
-        context.set_ecdh_curve("prime256v1")
+        if not options.get("server_side"):
+            context.set_ecdh_curve("prime256v1")
         wrapped = wrap_bio(context, *args, **options)
         native = ctypes.c_void_p.from_address(id(wrapped._sslobj) + offset)
         openssl.X509_VERIFY_PARAM_set_time(openssl.SSL_get0_param(native), int(process.host.wall()))
