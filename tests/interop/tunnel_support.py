@@ -241,8 +241,8 @@ class Sites:
             tunnels=GatewayTunnels(
                 gateway.id,
                 Leaf("mesh-gateway", issued.cert_pem, issued.private_key_pem) if issued else None,
-                spokes=tuple(row for row in peers if here in RELAYS and row.is_branch),
-                relays=tuple(row for row in peers if here in BRANCHES and not row.is_branch),
+                spokes=tuple(row for row in peers if here in RELAYS and row.name in BRANCHES),
+                relays=tuple(row for row in peers if here in BRANCHES and row.name in RELAYS),
             ),
         )
 
