@@ -2,6 +2,7 @@
 
 Probes take about 200 B/s, and the keepalives of TCP and yamux 90 B/s. To notice a lost connection within
 seconds, pings during blocking queries and acknowledgements of gossip packets add about 285 B/s.
+The two persistent connections for the membership record take about 70 B/s (ADR 67).
 
 Once a minute, beginning at a random time, each server also opens a connection for a push/pull.
 These are counted apart from the rest.
@@ -29,8 +30,8 @@ PUSH_PULLS_MAX = 4
 """A little more than a minute can contain two of each server."""
 PUSH_PULL_BYTES = 6000
 """The size of one, with its TLS handshake."""
-BYTES_PER_S_MAX = 373 + 285
-"""Real Consul 1.8.7 in the same world: 208 to 373 B/s, without these two."""
+BYTES_PER_S_MAX = 373 + 285 + 70
+"""Real Consul 1.8.7 in the same world: 208 to 373 B/s, without pings, acknowledgements and the record."""
 
 
 @pytest.fixture(scope="module")
