@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import time
+from contextlib import suppress
 
 from proconsul.client import ApiError, Client
 from proconsul.domain.catalog.types import PASSING, SERF_CHECK_ID
@@ -54,12 +55,13 @@ def wait_until_ready(
         report(f"==> {machine.node} is ready")
         return
     address = host_port(spec.wan_address)
-    route = "through its tunnels" if _is_outbound_only(machine, client) else f"at {address}"
+    route = _describe_route(machine, client, address)
     report(
         f"==> {machine.node} works in {machine.datacenter}. Checking that others reach it {route}"
     )
     outcome = _wait_for_witness(machine, client, address, deadline)
     if not isinstance(outcome, Finding):
+        route = _describe_route(machine, client, address)  # A declaration may have arrived since.
         report(f"==> {machine.node} is ready: {outcome} reaches its gateway {route}")
     elif is_unreachable(machine, outcome):
         raise _not_ready(machine, outcome, wait_s)
@@ -69,13 +71,13 @@ def wait_until_ready(
         )
 
 
-def _is_outbound_only(machine: LocalMachine, client: Client) -> bool:
-    """Returns False if the servers do not respond, since it only chooses the wording."""
-    try:
+def _describe_route(machine: LocalMachine, client: Client, address: str) -> str:
+    """Says how others reach the gateway. It names the address if the servers do not respond."""
+    with suppress(ApiError):
         report = to_report(client.federation.links(towards=machine.datacenter), ProbeReport)
-    except ApiError:
-        return False
-    return machine.datacenter in report.status.outbound_only
+        if machine.datacenter in report.status.outbound_only:
+            return "through its tunnels"
+    return f"at {address}"
 
 
 def _not_ready(machine: LocalMachine, finding: Finding, wait_s: float) -> CommandError:
