@@ -92,6 +92,10 @@ class Capability(Flag):
     """Serves datacenters that are outbound-only or often offline (ADR 64 and 65)."""
     PRUNING = 1 << 34
     """Enforces the tombstones of the membership record, and retires absent machines (ADR 68)."""
+    EDGE = 1 << 35
+    """Binds the routes of API gateways, and stores their later fields and our policies (ADR 70)."""
+    ENVOY_EXTENSIONS = 1 << 36
+    """Passes Envoy extensions on to the proxies (ADR 74)."""
 
     @property
     def names(self) -> list[str]:
