@@ -1,0 +1,1 @@
+"""Which routes an API gateway serves, as pure functions of config entries."""

@@ -1,0 +1,240 @@
+"""Decides which routes and certificates each listener of an API gateway serves (ADR 70).
+
+The rules are those of the Kubernetes Gateway API for attaching routes. The result depends on no
+stored status, so proxies, the leader and diagnoses reach it independently. `conditions` reports it
+in Consul's terms, and `precedence` orders the routes of one listener.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Container, Iterable, Iterator, Mapping
+from dataclasses import dataclass
+
+from proconsul.domain.mesh.config_entries.api_gateway import (
+    API_GATEWAY,
+    APIGatewayConfigEntry,
+    APIGatewayListener,
+)
+from proconsul.domain.mesh.config_entries.certificates import INLINE_CERTIFICATE
+from proconsul.domain.mesh.config_entries.http_route import HTTP_ROUTE, HTTPRouteConfigEntry
+from proconsul.domain.mesh.config_entries.intention_permissions import IntentionJWTRequirement
+from proconsul.domain.mesh.config_entries.status import ResourceReference
+from proconsul.domain.mesh.config_entries.tcp_route import TCP_ROUTE, TCPRouteConfigEntry
+
+RouteEntry = HTTPRouteConfigEntry | TCPRouteConfigEntry
+
+ANY_HOST = "*"
+LISTENER_PROTOCOLS = {HTTP_ROUTE: "http", TCP_ROUTE: "tcp"}
+BACKEND_PROTOCOLS = {HTTP_ROUTE: ("http", "http2", "grpc"), TCP_ROUTE: ("tcp",)}
+
+
+@dataclass(frozen=True, slots=True)
+class Referents:
+    """What is known about the things that gateways and routes refer to."""
+
+    protocols: Mapping[str, str]
+    """The protocol of each backend's discovery chain. A backend that is absent is invalid."""
+    certificates: Container[tuple[str, str]] = ()
+    """The (kind, name) of the certificates that exist."""
+    jwt_providers: Container[str] = ()
+
+
+@dataclass(frozen=True, slots=True)
+class CheckedRoute:
+    """A route, and what is wrong with it on any gateway."""
+
+    entry: RouteEntry
+    problem: str | None
+    """Why a write of the entry would be refused. Only Consul can have stored such an entry."""
+    invalid_backends: frozenset[str]
+    """Their share of the requests gets status 500."""
+    missing_jwt_providers: frozenset[str]
+    """They verify no token. The route stays attached, or a wider one would get its requests."""
+
+    @property
+    def valid_backends(self) -> list[str]:
+        """The sorted names of the services that the route can reach."""
+        return sorted(backends_of(self.entry) - self.invalid_backends)
+
+    @property
+    def can_attach(self) -> bool:
+        """An HTTP route can respond with an error, whereas a TCP route needs its backend."""
+        return self.problem is None and (self.entry.KIND == HTTP_ROUTE or bool(self.valid_backends))
+
+
+@dataclass(frozen=True, slots=True)
+class Attachment:
+    """A route on one listener."""
+
+    route: CheckedRoute
+    hostnames: tuple[str, ...]
+    """The hosts that both accept, in lower case: names, "*.suffix" or "*". It is never empty."""
+
+
+@dataclass(frozen=True, slots=True)
+class ListenerBinding:
+    """What one listener serves."""
+
+    listener: APIGatewayListener
+    attachments: tuple[Attachment, ...]
+    """Sorted by the route's name."""
+    certificates: tuple[ResourceReference, ...]
+    """Those that exist, in the listener's order."""
+    missing_certificates: tuple[ResourceReference, ...]
+    missing_jwt_providers: frozenset[str]
+
+    @property
+    def is_conflicted(self) -> bool:
+        """True if several routes claim a TCP listener, which cannot tell their connections apart."""
+        return self.listener.protocol == "tcp" and len(self.attachments) > 1
+
+    @property
+    def is_usable(self) -> bool:
+        """False if the listener must stay closed: it is conflicted, or has TLS and no certificate."""
+        lacks_certificate = bool(self.missing_certificates) and not self.certificates
+        return not self.is_conflicted and not lacks_certificate
+
+
+@dataclass(frozen=True, slots=True)
+class GatewayBinding:
+    """What one gateway serves. `listeners` has all of the entry's listeners, in its order."""
+
+    gateway: APIGatewayConfigEntry
+    listeners: tuple[ListenerBinding, ...]
+
+    @property
+    def backends(self) -> set[str]:
+        """The services that the gateway can send calls to."""
+        return {
+            backend
+            for binding in self.listeners
+            if binding.is_usable
+            for attachment in binding.attachments
+            for backend in attachment.route.valid_backends
+        }
+
+
+def bind_gateway(
+    gateway: APIGatewayConfigEntry, routes: Iterable[RouteEntry], referents: Referents
+) -> GatewayBinding:
+    """Binds a gateway. `routes` may be in any order, and may include those of other gateways."""
+    own = (route for route in routes if gateway.name in gateways_of(route))
+    return bind_checked(gateway, [check_route(route, referents) for route in own], referents)
+
+
+def bind_checked(
+    gateway: APIGatewayConfigEntry, routes: Iterable[CheckedRoute], referents: Referents
+) -> GatewayBinding:
+    """Binds a gateway to routes that the caller has already checked."""
+    attachable = [route for route in routes if route.can_attach]
+    attachable.sort(key=lambda route: route.entry.name)
+    listeners = (
+        _bind_listener(gateway.name, listener, attachable, referents)
+        for listener in gateway.listeners or ()
+    )
+    return GatewayBinding(gateway, tuple(listeners))
+
+
+def check_route(route: RouteEntry, referents: Referents) -> CheckedRoute:
+    """Validates a route and resolves its references to backends and JWT providers."""
+    protocols = BACKEND_PROTOCOLS[route.KIND]
+    return CheckedRoute(
+        entry=route,
+        problem=next(route.problems(), None),
+        invalid_backends=frozenset(
+            name for name in backends_of(route) if referents.protocols.get(name) not in protocols
+        ),
+        missing_jwt_providers=_missing_providers(_jwt_requirements(route), referents),
+    )
+
+
+def backends_of(route: RouteEntry) -> set[str]:
+    """Returns the names of all services that a route mentions."""
+    if isinstance(route, TCPRouteConfigEntry):
+        return {service.name for service in route.services or ()}
+    return {service.name for rule in route.rules or () for service in rule.services or ()}
+
+
+def gateways_of(route: RouteEntry) -> set[str]:
+    """Returns the names of the gateways that a route has as parents."""
+    return {parent.name for parent in route.parents or () if parent.kind in ("", API_GATEWAY)}
+
+
+def selects(parent: ResourceReference, gateway: str, listener: APIGatewayListener) -> bool:
+    """Returns True if a route's parent names this listener, or the whole of its gateway."""
+    return (
+        parent.kind in ("", API_GATEWAY)
+        and parent.name == gateway
+        and parent.section_name in ("", listener.name)
+    )
+
+
+def shared_hostnames(listener: APIGatewayListener, route: RouteEntry) -> tuple[str, ...]:
+    """Returns the sorted intersection of their hostnames. It is empty if their protocols differ."""
+    if listener.protocol != LISTENER_PROTOCOLS[route.KIND]:
+        return ()
+    accepted = listener.hostname.lower() or ANY_HOST
+    if isinstance(route, TCPRouteConfigEntry) or not route.hostnames:
+        return (accepted,)
+    shared = set()
+    for hostname in map(str.lower, route.hostnames):
+        if hostname_covers(accepted, hostname):
+            shared.add(hostname)
+        elif hostname_covers(hostname, accepted):
+            shared.add(accepted)
+    return tuple(sorted(shared))
+
+
+def hostname_covers(pattern: str, hostname: str) -> bool:
+    """Returns True if `pattern` accepts every host that `hostname` does. Both are in lower case.
+
+    A wildcard stands for one or more labels: "*.a.test" covers "x.y.a.test", but not "a.test".
+    """
+    if pattern.startswith("*."):
+        return hostname.endswith(pattern[1:])
+    return pattern in (ANY_HOST, hostname)
+
+
+def _bind_listener(
+    gateway: str, listener: APIGatewayListener, routes: list[CheckedRoute], referents: Referents
+) -> ListenerBinding:
+    attachments = tuple(
+        Attachment(route, hostnames)
+        for route in routes
+        if any(selects(parent, gateway, listener) for parent in route.entry.parents or ())
+        and (hostnames := shared_hostnames(listener, route.entry))
+    )
+    named = dict.fromkeys(
+        ResourceReference(certificate.kind or INLINE_CERTIFICATE, certificate.name)
+        for certificate in listener.tls.certificates or ()
+    )
+    existing = tuple(each for each in named if (each.kind, each.name) in referents.certificates)
+    policies = (listener.override, listener.default)
+    requirements = (policy.jwt for policy in policies if policy and policy.jwt)
+    return ListenerBinding(
+        listener=listener,
+        attachments=attachments,
+        certificates=existing,
+        missing_certificates=tuple(each for each in named if each not in existing),
+        missing_jwt_providers=_missing_providers(requirements, referents),
+    )
+
+
+def _jwt_requirements(route: RouteEntry) -> Iterator[IntentionJWTRequirement]:
+    if isinstance(route, TCPRouteConfigEntry):
+        return
+    for rule in route.rules or ():
+        for filters in (rule.filters, *(service.filters for service in rule.services or ())):
+            if filters.jwt:
+                yield filters.jwt
+
+
+def _missing_providers(
+    requirements: Iterable[IntentionJWTRequirement], referents: Referents
+) -> frozenset[str]:
+    return frozenset(
+        provider.name
+        for requirement in requirements
+        for provider in requirement.providers or ()
+        if provider.name not in referents.jwt_providers
+    )
