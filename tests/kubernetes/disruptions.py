@@ -24,14 +24,15 @@ def no_call_fails(release: Release, machine: Machine, *names_of_api: str) -> Ite
     (web,) = release.cluster.ready_pods("app=web")
     in_pod = [*pods.entering(release.cluster.files_of(web) / "application"), "python3"]
     with (
-        _calling("pod", in_pod, dict.fromkeys(names_of_api, "api") | {UPSTREAM: "billing"}),
-        _calling("machine", netns.command(machine.namespace, [sys.executable]), {UPSTREAM: "api"}),
+        calling("pod", in_pod, dict.fromkeys(names_of_api, "api") | {UPSTREAM: "billing"}),
+        calling("machine", netns.command(machine.namespace, [sys.executable]), {UPSTREAM: "api"}),
     ):
         yield
 
 
 @contextmanager
-def _calling(source: str, python: list[str], services: dict[str, str]) -> Iterator[None]:
+def calling(source: str, python: list[str], services: dict[str, str]) -> Iterator[None]:
+    """Calls each address until the block ends, and asserts that only its service has responded."""
     argv = [*python, "-c", Path(caller.__file__).read_text(), *services]
     with subprocess.Popen(argv, stdin=subprocess.PIPE, stdout=subprocess.PIPE) as process:
         assert process.stdout.readline() == b"calling\n"

@@ -108,29 +108,11 @@ def test_a_deleted_pod_leaves_no_token_or_instance_and_its_calls_fail_over(
     release.wait_for_call("web", "stock.virtual.consul", "billing")
 
 
-LUA = {
-    "name": "builtin/lua",
-    "arguments": {"ProxyType": "connect-proxy", "Listener": "inbound", "Script": "-- nothing"},
-}
-GATEWAY = {
-    "gatewayClassName": "consul",
-    "listeners": [{"name": "http", "protocol": "HTTP", "port": 8081}],
-}
+def test_an_unsupported_object_is_refused_by_name(release: Release) -> None:
+    name = "builtin/aws/lambda"
+    extension = {"name": name, "arguments": {"ARN": "arn:aws:lambda:us-east-1:1:function:pay"}}
+    item = resource("ServiceDefaults", "pay", envoyExtensions=[extension])
 
-
-@pytest.mark.parametrize(
-    ("item", "name"),
-    [
-        (resource("ServiceDefaults", "scripted", envoyExtensions=[LUA]), "EnvoyExtensions"),
-        (
-            resource("Gateway", "edge", "gateway.networking.k8s.io/v1beta1", **GATEWAY),
-            "api-gateway",
-        ),
-    ],
-)
-def test_an_unsupported_object_is_refused_by_name(
-    release: Release, item: Object, name: str
-) -> None:
     def status_has_the_reason() -> Object:
         stored = release.stored(item)
         assert name in str(stored["status"]), stored["status"]
