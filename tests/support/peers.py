@@ -156,6 +156,11 @@ def serf() -> str:
     return _daemon("bin/serf")
 
 
+def pebble() -> str:
+    """Returns the path of Pebble, a CA for tests of ACME."""
+    return _daemon("bin/pebble")
+
+
 def promtool() -> str:
     """Returns the path of the program that evaluates rules for Prometheus."""
     return _daemon("bin/promtool")

@@ -35,6 +35,11 @@ class Rng(Protocol):
     def randbytes(self, n: int) -> bytes: ...
 
 
+def parse_rfc3339(time: str) -> float:
+    """Returns Unix seconds, or 0 for "". Raises `ValueError`."""
+    return datetime.fromisoformat(time).timestamp() if time else 0.0
+
+
 def rfc3339(seconds: float) -> str | None:
     """Formats Unix seconds. Returns None for 0, which means never."""
     if not seconds:

@@ -21,6 +21,7 @@ from proconsul.domain.log.messages import MessageType
 from proconsul.domain.mesh import requests as m
 from proconsul.domain.mesh.config_entries import kinds as c
 from proconsul.domain.mesh.config_entries import messages as ce
+from proconsul.domain.mesh.config_entries.acme_certificate import ACME_CERTIFICATE
 from proconsul.domain.mesh.config_entries.entry import ConfigEntryError
 from proconsul.domain.mesh.config_entries.forms import make
 from proconsul.domain.mesh.config_entries.opaque import OpaqueEntry, to_delete
@@ -74,7 +75,7 @@ class ConfigEntries:
         refuse(excess_in_entry(request.entry))
         entry = request.entry.normalize()
         op = request.op if request.op == c.UPSERT_CAS else c.UPSERT
-        request = replace(request, op=op, entry=entry)
+        request = self._replacing(replace(request, op=op, entry=entry))
         if entry.kind in (c.SERVICE_INTENTIONS, c.SERVICE_RESOLVER):
             self._require_write(entry, call)  # before the work of parsing patterns and filters
         await validate_entry(entry)
@@ -89,12 +90,17 @@ class ConfigEntries:
                 return True
         async with self._alone(entry):
             await run_steps(check_chain_sizes(context.store, entry))
-            if entry.kind == c.SERVICE_INTENTIONS:
+            if entry.kind in (c.SERVICE_INTENTIONS, ACME_CERTIFICATE):
                 await context.settled(MessageType.SERVICE_INTENTIONS, request)
+                request = self._replacing(request)
             self._require_write(entry, call)  # the stored entry may have changed meanwhile
             check_permissive(context.store, entry)
             result = await commit_entry(context, self.refuse_unreadable(request))
         return result if isinstance(result, bool) else False
+
+    def _replacing(self, request: ce.ConfigEntryRequest) -> ce.ConfigEntryRequest:
+        stored = self._context.store.config_entries.find(request.entry.kind, request.entry.name)
+        return replace(request, entry=request.entry.replacing(stored))
 
     def _is_stored(self, request: ce.ConfigEntryRequest) -> bool:
         """Returns True if the write would succeed, and change nothing but the entry's index."""

@@ -103,6 +103,10 @@ class ConfigEntry(_LastFields, frozen=True, gc=False):
         others = self.related_services() - {self.name}
         return authorizer.service_write(self.name) and all(map(authorizer.service_read, others))
 
+    def replacing(self, _stored: ConfigEntry | None, /) -> Self:
+        """Returns what the leader proposes when a user writes this entry over the stored one, if any."""
+        return self
+
     def raw_envoy_settings(self) -> Iterator[RawSetting]:
         """Yields the settings that only a token with `mesh:write` may add or change."""
         return iter(())

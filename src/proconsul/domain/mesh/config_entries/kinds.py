@@ -5,6 +5,7 @@ Code that deals with several kinds can import their names and structs from here.
 
 from __future__ import annotations
 
+from proconsul.domain.mesh.config_entries.acme_certificate import AcmeCertificateConfigEntry
 from proconsul.domain.mesh.config_entries.entry import (
     DEFAULT_NAMESPACE,
     DELETE,
@@ -138,6 +139,7 @@ ENTRY_TYPES: dict[str, type[ConfigEntry]] = {
         ServiceRouterConfigEntry,
         TerminatingGatewayConfigEntry,
         JWTProviderConfigEntry,
+        AcmeCertificateConfigEntry,
         ServiceIntentionsConfigEntry,
         ServiceFailoverConfigEntry,
         ExportedServicesConfigEntry,
