@@ -30,7 +30,7 @@ _CHECK_OF_SERVICE = _SPECIAL | {"id": "CheckID"}
 """Consul's API has two types of checks, with different names for the ID."""
 
 SERVICE_KINDS = frozenset(
-    {"", "connect-proxy", "mesh-gateway", "terminating-gateway", "ingress-gateway"}
+    {"", "connect-proxy", "mesh-gateway", "terminating-gateway", "ingress-gateway", "api-gateway"}
 )
 
 
@@ -42,7 +42,7 @@ def service_body(tree: Mapping[str, Any], source: str) -> dict[str, Any]:
             "service has no name", key="services.name", source=source, remedy='Set name = "..."'
         )
     kind = tree.get("kind", "")
-    if kind not in {*SERVICE_KINDS, "api-gateway"}:  # that one is refused below, with the reason
+    if kind not in SERVICE_KINDS:
         raise SettingError(
             f'service "{name}": unknown kind "{kind}"',
             key="services.kind",

@@ -30,7 +30,7 @@ from proconsul.domain.system_metadata import (
 )
 from proconsul.util.errors import WireError
 from proconsul.util.refusal import Refusal
-from proconsul.util.unsupported import KINDS, NAMESPACES, asks_nothing, explain_field, explain_path
+from proconsul.util.unsupported import NAMESPACES, asks_nothing, explain_field, explain_path
 
 _SIDECAR = "sidecar_service"
 """This field is declared as a map, but the state machine reads it as a `ServiceBody`."""
@@ -99,7 +99,7 @@ def unsupported_fields_in(value: Any) -> Iterator[str]:
 
 def unsupported_in_service(service: NodeService) -> Refusal | None:
     """Returns the error for a service of Consul that needs a feature that we lack, or None."""
-    reason = KINDS.get(service.kind) or explain_path(next(unsupported_fields_in(service), ""))
+    reason = explain_path(next(unsupported_fields_in(service), ""))
     return Refusal(reason) if reason else None
 
 

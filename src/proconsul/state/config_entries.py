@@ -69,7 +69,13 @@ def apply(tx: Transaction, body: bytes) -> bool | None:
     checks = (
         (*_CHECKS, export_graph.check) if export_graph.applies(tx.t, body, unknown) else _CHECKS
     )
-    match c.UPSERT_CAS if op == "upsert-with-status-cas" else op:  # our kinds have no status
+    if isinstance(entry, c.EdgeEntry):
+        checks = ()  # it changes no chain, and builds that only store it check nothing either
+    if op == c.UPSERT_WITH_STATUS_CAS:
+        op = c.UPSERT_CAS
+    else:
+        entry = entry.with_status_of(existing)
+    match op:
         case c.DELETE:
             if existing is not None:
                 _delete(tx, checks, kind, entry.name)

@@ -31,7 +31,7 @@ from proconsul.util.steps import Steps
 Digests: TypeAlias = dict[str, str]
 """Hexadecimal digests by the name of the table."""
 
-DIGEST_VERSION = 1
+DIGEST_VERSION = 2
 """Raise it if the same log can give other digests than before. Different versions are not compared."""
 PLAIN_TABLES = (
     "sessions", "federation_states", "ca_roots", "ca_config", "ca_provider_states", "portable_records",

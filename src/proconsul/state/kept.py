@@ -23,8 +23,6 @@ from proconsul.wire import msgpack
 if TYPE_CHECKING:
     from google.protobuf.message import Message
 
-_UPSERT_WITH_STATUS = "upsert-with-status-cas"
-
 
 def _resource_key(identity: proto.resource_pb2.ResourceId) -> Hashable:
     return identity.type.group, identity.type.kind, identity.name, identity.tenancy
@@ -92,7 +90,7 @@ def apply_entry(tx: Transaction, op: str, kind: str, struct: bytes) -> bool:
     """Writes or deletes a config entry of a kind that we lack. Returns True if that changed the state."""
     type_ = MessageType.CONFIG_ENTRY
     key = _entry_key(kind, struct)
-    if op not in {c.UPSERT, c.UPSERT_CAS, _UPSERT_WITH_STATUS, c.DELETE, c.DELETE_CAS}:
+    if op not in {c.UPSERT, c.UPSERT_CAS, c.UPSERT_WITH_STATUS_CAS, c.DELETE, c.DELETE_CAS}:
         raise StateError(f"invalid config entry operation type: {op}")
     record = tx.t.kept.get(type_, {}).get(key)
     entry = msgpack.unpack_large(struct)
@@ -104,7 +102,7 @@ def apply_entry(tx: Transaction, op: str, kind: str, struct: bytes) -> bool:
             return False
         tx.ungroup(tx.t.kept, type_, key)
     else:
-        if b"Status" in entry and op != _UPSERT_WITH_STATUS:  # only Consul's controllers set it
+        if b"Status" in entry and op != c.UPSERT_WITH_STATUS_CAS:
             entry[b"Status"] = stored.get(b"Status", {b"Conditions": None})
         entry |= {b"CreateIndex": stored.get(b"CreateIndex", tx.index), b"ModifyIndex": tx.index}
         restore(tx, type_, snapshot_record(kind, msgpack.pack(entry)))

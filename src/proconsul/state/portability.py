@@ -108,8 +108,6 @@ def without_effect(t: Tables, more: Iterable[tuple[str, str]] = ()) -> Steps[lis
 def _unsupported_values(t: Tables, row: Any) -> Iterator[tuple[str, str]]:
     """Yields (feature, detail) for the values that we lack in the fields that we have."""
     match row:
-        case NodeService(kind="api-gateway"):
-            yield unsupported.API_GATEWAY, "Kind"
         case NodeService(proxy=proxy) if proxy.mutual_tls_mode == "permissive":
             # Consul's agents copy the mode of the defaults to the catalog.
             keys = (("service-defaults", proxy.destination_service_name), _PROXY_DEFAULTS)

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from proconsul.domain.catalog.types import (
+    API_GATEWAY,
     CONNECT_PROXY,
     CONSUL_SERVICE,
     INGRESS_GATEWAY,
@@ -12,7 +13,7 @@ from proconsul.domain.catalog.types import (
 from proconsul.domain.operator.types import ServiceUsage
 from proconsul.state.tables import Tables
 
-_MESH_KINDS = (CONNECT_PROXY, INGRESS_GATEWAY, MESH_GATEWAY, TERMINATING_GATEWAY)
+_MESH_KINDS = (API_GATEWAY, CONNECT_PROXY, INGRESS_GATEWAY, MESH_GATEWAY, TERMINATING_GATEWAY)
 
 
 def usage(t: Tables) -> ServiceUsage:
@@ -20,7 +21,7 @@ def usage(t: Tables) -> ServiceUsage:
     kinds = {kind: len(rows) for kind, rows in t.service_kinds.items()}
     instances = sum(map(len, t.service_names.values()))
     in_mesh = sum(map(len, t.connect_names.values()))  # proxies, and services without one
-    mesh = {kind: kinds.get(kind, 0) for kind in ("api-gateway", *_MESH_KINDS)}
+    mesh = {kind: kinds.get(kind, 0) for kind in _MESH_KINDS}
     mesh["connect-native"] = max(in_mesh - mesh[CONNECT_PROXY], 0)
     servers = len(t.service_names.get(CONSUL_SERVICE, ()))
     return ServiceUsage(

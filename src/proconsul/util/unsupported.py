@@ -32,12 +32,6 @@ COLLECTOR = "The telemetry collector of HCP is not supported: use envoy_extra_st
 COLLECTOR_SETTING = "envoy_telemetry_collector_bind_socket_dir"
 
 KINDS = {
-    "api-gateway": API_GATEWAY,
-    "bound-api-gateway": API_GATEWAY,
-    "http-route": API_GATEWAY,
-    "tcp-route": API_GATEWAY,
-    "inline-certificate": API_GATEWAY,
-    "file-system-certificate": API_GATEWAY,
     "sameness-group": SAMENESS_GROUPS,
     "control-plane-request-limit": enterprise("Request limits by IP address"),
 }

@@ -32,7 +32,7 @@ UNICODE_CHARS_MAX = 512 * 1024
 """The limit for the IDs in a registration's checks that are not ASCII, since `go_lower` is slow for them."""
 
 _KINDS = frozenset({
-    c.TYPICAL, c.CONNECT_PROXY, *c.GATEWAY_KINDS, "typical", "api-gateway", "destination", "connect-enabled",
+    c.TYPICAL, c.CONNECT_PROXY, *c.GATEWAY_KINDS, "typical", "destination", "connect-enabled",
 })  # fmt: skip
 """The kinds of all versions of Consul. Others are refused, since each kind leaves an index row for ever."""
 

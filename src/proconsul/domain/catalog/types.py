@@ -53,7 +53,8 @@ CONNECT_PROXY = "connect-proxy"
 MESH_GATEWAY = "mesh-gateway"
 TERMINATING_GATEWAY = "terminating-gateway"
 INGRESS_GATEWAY = "ingress-gateway"
-GATEWAY_KINDS = frozenset({MESH_GATEWAY, TERMINATING_GATEWAY, INGRESS_GATEWAY})
+API_GATEWAY = "api-gateway"
+GATEWAY_KINDS = frozenset({MESH_GATEWAY, TERMINATING_GATEWAY, INGRESS_GATEWAY, API_GATEWAY})
 SIDECAR_SUFFIX = "-sidecar-proxy"
 """A sidecar has the name and the ID of its service with this suffix, unless it sets others."""
 

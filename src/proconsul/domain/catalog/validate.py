@@ -8,6 +8,7 @@ from itertools import islice
 from typing import Any
 
 from proconsul.domain.catalog.types import (
+    API_GATEWAY,
     CONNECT_PROXY,
     DIRECT,
     INGRESS_GATEWAY,
@@ -26,7 +27,6 @@ from proconsul.domain.golang.parse import NESTING_MAX
 from proconsul.util.address import host_port
 from proconsul.util.goquote import go_quote
 from proconsul.util.refusal import Refusal
-from proconsul.util.unsupported import API_GATEWAY
 
 _RESERVED_PREFIX = "consul-"
 _PAIRS_MAX = 64
@@ -172,8 +172,6 @@ def check_service(service: NodeService) -> list[str]:
     proxy = service.proxy
     kind = service.kind
     wrong = list(islice(_wrong_ports(service), _PROBLEMS_MAX))
-    if kind == "api-gateway":
-        wrong.append(API_GATEWAY)
     if proxy.config and (problem := free_form_problem(proxy.config, "Proxy.Config")):
         wrong.append(problem.reason)
     for at, upstream in enumerate(proxy.upstreams or ()):
@@ -203,7 +201,7 @@ def check_service(service: NodeService) -> list[str]:
     elif service.connect.native and not (service.port or service.socket_path):
         wrong.append("Port or SocketPath must be set for a Connect native service.")
     if service.is_gateway:
-        if service.port == 0 and kind != INGRESS_GATEWAY:
+        if service.port == 0 and kind not in (INGRESS_GATEWAY, API_GATEWAY):
             wrong.append(f"Port must be non-zero for a {kind}")
         if service.connect.sidecar_service is not None:
             wrong.append(f"A {kind} cannot have a sidecar service defined")

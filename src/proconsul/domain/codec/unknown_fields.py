@@ -133,7 +133,7 @@ def _strict(type_: Any) -> Any:
         names = dict(zip(type_.__struct_fields__, type_.__struct_encode_fields__, strict=True))
         fields = [(field.name, _strict(field.type), None) for field in declared_fields(type_)]
         return msgspec.defstruct(
-            type_.__name__, fields, rename=names, forbid_unknown_fields=True, gc=False
+            type_.__name__, fields, rename=names, forbid_unknown_fields=True, frozen=True, gc=False
         )
     origin = get_origin(type_)
     arguments = get_args(type_)

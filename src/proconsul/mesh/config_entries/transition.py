@@ -32,10 +32,10 @@ def key_of(entry: c.ConfigEntry) -> EntryKey:
 
 
 def content(entry: c.ConfigEntry) -> c.ConfigEntry:
-    """Returns the entry without the indexes, which differ between datacenters."""
+    """Returns the entry without its indexes and its status, which differ between datacenters."""
     if isinstance(entry, OpaqueEntry):
         return entry.canonical()
-    return replace(entry, create_index=0, modify_index=0)
+    return replace(entry.with_status_of(None), create_index=0, modify_index=0)
 
 
 def plan(local: Iterable[c.ConfigEntry], remote: Iterable[c.ConfigEntry]) -> list[EntryOperation]:

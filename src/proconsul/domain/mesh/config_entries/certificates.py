@@ -4,15 +4,18 @@ from __future__ import annotations
 
 from typing import Annotated
 
+from typing_extensions import override
+
 from proconsul.compat.capabilities import Capability
+from proconsul.domain.acl.authorizer import Authorizer
 from proconsul.domain.fields import Tag
-from proconsul.domain.mesh.config_entries.entry import ConfigEntry
+from proconsul.domain.mesh.config_entries.status import EdgeEntry
 
 INLINE_CERTIFICATE = "inline-certificate"
 FILE_SYSTEM_CERTIFICATE = "file-system-certificate"
 
 
-class InlineCertificateConfigEntry(ConfigEntry, frozen=True, gc=False):
+class InlineCertificateConfigEntry(EdgeEntry, frozen=True, gc=False):
     """`inline-certificate`: a chain and its key, in PEM."""
 
     KIND = INLINE_CERTIFICATE
@@ -21,8 +24,13 @@ class InlineCertificateConfigEntry(ConfigEntry, frozen=True, gc=False):
     certificate: Annotated[str, Tag.KEEP_EMPTY] = ""
     private_key: Annotated[str, Tag.KEEP_EMPTY] = ""
 
+    @override
+    def can_read(self, authorizer: Authorizer) -> bool:
+        """Returns True if the token may read all private keys. Replication has `acl:write`."""
+        return authorizer.mesh_write() or (authorizer.mesh_read() and authorizer.acl_write())
 
-class FileSystemCertificateConfigEntry(ConfigEntry, frozen=True, gc=False):
+
+class FileSystemCertificateConfigEntry(EdgeEntry, frozen=True, gc=False):
     """`file-system-certificate`: the paths of a chain and its key on the gateway's machine."""
 
     KIND = FILE_SYSTEM_CERTIFICATE

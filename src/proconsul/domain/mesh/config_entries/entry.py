@@ -29,6 +29,7 @@ WILDCARD = "*"
 DEFAULT_NAMESPACE = "default"
 UPSERT = "upsert"
 UPSERT_CAS = "upsert-cas"
+UPSERT_WITH_STATUS_CAS = "upsert-with-status-cas"
 DELETE = "delete"
 DELETE_CAS = "delete-cas"
 
@@ -105,6 +106,10 @@ class ConfigEntry(_LastFields, frozen=True, gc=False):
 
     def replacing(self, _stored: ConfigEntry | None, /) -> Self:
         """Returns what the leader proposes when a user writes this entry over the stored one, if any."""
+        return self
+
+    def with_status_of(self, _other: ConfigEntry | None, /) -> Self:
+        """Returns the entry with the status of another version of it, or with none. Most kinds have none."""
         return self
 
     def raw_envoy_settings(self) -> Iterator[RawSetting]:

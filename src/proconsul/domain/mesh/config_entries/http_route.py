@@ -2,17 +2,23 @@
 
 from __future__ import annotations
 
-from typing import Annotated
+from typing import Annotated, Self
 
 from msgspec import UNSET, field
+from msgspec.structs import replace
+from typing_extensions import override
 
 from proconsul.compat.capabilities import Capability
 from proconsul.domain.base import GoStruct, Int64, Uint64
 from proconsul.domain.fields import Later, Tag
-from proconsul.domain.mesh.config_entries.entry import ConfigEntry
+from proconsul.domain.mesh.config_entries.api_gateway import API_GATEWAY
 from proconsul.domain.mesh.config_entries.headers import HTTPHeaderModifiers
 from proconsul.domain.mesh.config_entries.intention_permissions import IntentionJWTRequirement
-from proconsul.domain.mesh.config_entries.status import EntryStatus, ResourceReference
+from proconsul.domain.mesh.config_entries.status import (
+    ControlledEntry,
+    ResourceReference,
+    with_default_kind,
+)
 
 HTTP_ROUTE = "http-route"
 
@@ -39,6 +45,12 @@ class HTTPMatch(GoStruct, frozen=True, gc=False):
     method: str = ""
     path: HTTPPathMatch = HTTPPathMatch()
     query: list[HTTPValueMatch] | None = None
+
+    def normalize(self) -> Self:
+        """Returns the match with its method in upper case, and with the prefix `/` if it has no path."""
+        is_default = not self.path.match and self.path.value in ("", "/")
+        path = HTTPPathMatch("prefix", "/") if is_default else self.path
+        return replace(self, method=self.method.upper(), path=path)
 
 
 class URLRewrite(GoStruct, frozen=True, gc=False):
@@ -68,9 +80,9 @@ class HTTPFilters(GoStruct, frozen=True, gc=False):
 
     headers: list[HTTPHeaderModifiers] | None = None
     url_rewrite: URLRewrite | None = field(default=None, name="URLRewrite")
-    retry_filter: Annotated[Later[RetryFilter], Capability.EDGE] = UNSET
-    timeout_filter: Annotated[Later[TimeoutFilter], Capability.EDGE] = UNSET
-    jwt: Annotated[Later[IntentionJWTRequirement], Capability.EDGE] = field(
+    retry_filter: Annotated[Later[RetryFilter], Capability.SCHEMA_1_22] = UNSET
+    timeout_filter: Annotated[Later[TimeoutFilter], Capability.SCHEMA_1_22] = UNSET
+    jwt: Annotated[Later[IntentionJWTRequirement], Capability.SCHEMA_1_22] = field(
         default=UNSET, name="JWT"
     )
 
@@ -85,21 +97,29 @@ class HTTPService(GoStruct, frozen=True, gc=False):
     """A backend of a rule. It gets its weight's share of the requests."""
 
     name: str = ""
-    weight: Int64 = 0
+    weight: Int64 = 1
     filters: HTTPFilters = HTTPFilters()
-    response_filters: Annotated[Later[HTTPResponseFilters], Capability.EDGE] = UNSET
+    response_filters: Annotated[Later[HTTPResponseFilters], Capability.SCHEMA_1_22] = UNSET
 
 
 class HTTPRouteRule(GoStruct, frozen=True, gc=False):
     """Sends the requests that meet any of `matches` to `services`. Without matches, it takes all."""
 
     filters: HTTPFilters = HTTPFilters()
-    response_filters: Annotated[Later[HTTPResponseFilters], Capability.EDGE] = UNSET
+    response_filters: Annotated[Later[HTTPResponseFilters], Capability.SCHEMA_1_22] = UNSET
     matches: list[HTTPMatch] | None = None
     services: list[HTTPService] | None = None
 
+    def normalize(self) -> Self:
+        """Gives the services equal weights if all have 0, which Go sends for an omitted weight."""
+        services = self.services
+        if services and not any(service.weight for service in services):
+            services = [replace(service, weight=1) for service in services]
+        matches = self.matches and [match.normalize() for match in self.matches]
+        return replace(self, matches=matches, services=services)
 
-class HTTPRouteConfigEntry(ConfigEntry, frozen=True, gc=False):
+
+class HTTPRouteConfigEntry(ControlledEntry, frozen=True, gc=False):
     """`http-route`: rules for the HTTP listeners that `parents` name."""
 
     KIND = HTTP_ROUTE
@@ -108,4 +128,11 @@ class HTTPRouteConfigEntry(ConfigEntry, frozen=True, gc=False):
     parents: Annotated[list[ResourceReference] | None, Tag.KEEP_EMPTY] = None
     rules: Annotated[list[HTTPRouteRule] | None, Tag.KEEP_EMPTY] = None
     hostnames: Annotated[list[str] | None, Tag.KEEP_EMPTY] = None
-    status: Annotated[EntryStatus, Tag.KEEP_EMPTY] = EntryStatus()
+
+    @override
+    def normalize(self) -> Self:
+        return replace(
+            super().normalize(),
+            parents=with_default_kind(self.parents, API_GATEWAY),
+            rules=self.rules and [rule.normalize() for rule in self.rules],
+        )

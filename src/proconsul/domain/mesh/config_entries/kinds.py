@@ -6,12 +6,25 @@ Code that deals with several kinds can import their names and structs from here.
 from __future__ import annotations
 
 from proconsul.domain.mesh.config_entries.acme_certificate import AcmeCertificateConfigEntry
+from proconsul.domain.mesh.config_entries.api_gateway import (
+    API_GATEWAY,
+    BOUND_API_GATEWAY,
+    APIGatewayConfigEntry,
+    BoundAPIGatewayConfigEntry,
+)
+from proconsul.domain.mesh.config_entries.certificates import (
+    FILE_SYSTEM_CERTIFICATE,
+    INLINE_CERTIFICATE,
+    FileSystemCertificateConfigEntry,
+    InlineCertificateConfigEntry,
+)
 from proconsul.domain.mesh.config_entries.entry import (
     DEFAULT_NAMESPACE,
     DELETE,
     DELETE_CAS,
     UPSERT,
     UPSERT_CAS,
+    UPSERT_WITH_STATUS_CAS,
     WILDCARD,
     AnyConfigEntry,
     ConfigEntry,
@@ -20,6 +33,7 @@ from proconsul.domain.mesh.config_entries.exported_services import (
     EXPORTED_SERVICES,
     ExportedServicesConfigEntry,
 )
+from proconsul.domain.mesh.config_entries.http_route import HTTP_ROUTE, HTTPRouteConfigEntry
 from proconsul.domain.mesh.config_entries.ingress_gateway import (
     INGRESS_GATEWAY,
     IngressGatewayConfigEntry,
@@ -68,6 +82,8 @@ from proconsul.domain.mesh.config_entries.service_splitter import (
     ServiceSplit,
     ServiceSplitterConfigEntry,
 )
+from proconsul.domain.mesh.config_entries.status import EdgeEntry
+from proconsul.domain.mesh.config_entries.tcp_route import TCP_ROUTE, TCPRouteConfigEntry
 from proconsul.domain.mesh.config_entries.terminating_gateway import (
     TERMINATING_GATEWAY,
     LinkedService,
@@ -75,12 +91,17 @@ from proconsul.domain.mesh.config_entries.terminating_gateway import (
 )
 
 __all__ = [
+    "API_GATEWAY",
+    "BOUND_API_GATEWAY",
     "DEFAULT_NAMESPACE",
     "DELETE",
     "DELETE_CAS",
     "ENTRY_TYPES",
     "EXPORTED_SERVICES",
+    "FILE_SYSTEM_CERTIFICATE",
+    "HTTP_ROUTE",
     "INGRESS_GATEWAY",
+    "INLINE_CERTIFICATE",
     "JWT_PROVIDER",
     "LATER_KINDS",
     "LOCAL_KINDS",
@@ -93,16 +114,24 @@ __all__ = [
     "SERVICE_RESOLVER",
     "SERVICE_ROUTER",
     "SERVICE_SPLITTER",
+    "TCP_ROUTE",
     "TERMINATING_GATEWAY",
     "UPSERT",
     "UPSERT_CAS",
+    "UPSERT_WITH_STATUS_CAS",
     "WILDCARD",
+    "APIGatewayConfigEntry",
     "AnyConfigEntry",
+    "BoundAPIGatewayConfigEntry",
     "ConfigEntry",
+    "EdgeEntry",
     "ExportedServicesConfigEntry",
+    "FileSystemCertificateConfigEntry",
+    "HTTPRouteConfigEntry",
     "IngressGatewayConfigEntry",
     "IngressListener",
     "IngressService",
+    "InlineCertificateConfigEntry",
     "JWTProviderConfigEntry",
     "LinkedService",
     "MeshConfigEntry",
@@ -124,6 +153,7 @@ __all__ = [
     "ServiceSplit",
     "ServiceSplitterConfigEntry",
     "SourceIntention",
+    "TCPRouteConfigEntry",
     "TerminatingGatewayConfigEntry",
 ]  # fmt: skip
 
@@ -143,6 +173,12 @@ ENTRY_TYPES: dict[str, type[ConfigEntry]] = {
         ServiceIntentionsConfigEntry,
         ServiceFailoverConfigEntry,
         ExportedServicesConfigEntry,
+        InlineCertificateConfigEntry,
+        FileSystemCertificateConfigEntry,
+        APIGatewayConfigEntry,
+        BoundAPIGatewayConfigEntry,
+        HTTPRouteConfigEntry,
+        TCPRouteConfigEntry,
     )
 }
 """The struct of each kind. A kind follows those that it depends on, and replication writes in this order."""

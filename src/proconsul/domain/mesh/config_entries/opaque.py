@@ -14,18 +14,12 @@ from proconsul.domain.codec.decoding import decode_large
 from proconsul.domain.codec.unknown_fields import Unknown, decode_whole, encode_whole, used_paths
 from proconsul.domain.fields import Tag
 from proconsul.domain.mesh.config_entries.forms import make
-from proconsul.domain.mesh.config_entries.kinds import ENTRY_TYPES, ConfigEntry
+from proconsul.domain.mesh.config_entries.kinds import ENTRY_TYPES, JWT_PROVIDER, ConfigEntry
 from proconsul.util import unsupported
 from proconsul.wire import msgpack
 
-OPAQUE_KINDS = (
-    "api-gateway", "bound-api-gateway", "file-system-certificate", "http-route", "inline-certificate",
-    "sameness-group", "tcp-route",
-)  # fmt: skip
-"""The kinds that Consul replicates and we only store."""
-_KINDS_OF_1_16 = set(OPAQUE_KINDS) - {"file-system-certificate"}
-"""Any other of the kinds that we lack stops its state machine."""
-_KINDS_WITH_KEYS = {"inline-certificate", "jwt-provider"}
+OPAQUE_KINDS = ("sameness-group",)
+"""The kinds that Consul 1.16 replicates and we only store. Any other that we lack stops its state machine."""
 _DERIVED = {"Hash", "Protocol"}
 """Consul computes these from the other fields."""
 _PER_DATACENTER = (b"CreateIndex", b"ModifyIndex", b"Hash", b"Status")
@@ -47,16 +41,15 @@ class OpaqueEntry(ConfigEntry, frozen=True, gc=False):
     def NEEDS(self) -> Capability:  # type: ignore[override]  # it depends on the kind
         if self.kind in ENTRY_TYPES:
             return Capability.SCHEMA_1_16 | ENTRY_TYPES[self.kind].NEEDS
-        return Capability.SCHEMA_1_16 if self.kind in _KINDS_OF_1_16 else Capability.SCHEMA_1_22
+        return Capability.SCHEMA_1_16 if self.kind in OPAQUE_KINDS else Capability.SCHEMA_1_22
 
     @override
     def can_read(self, authorizer: Authorizer) -> bool:
-        if self.kind in _KINDS_WITH_KEYS and not authorizer.secret_keys_read():
+        if self.kind == JWT_PROVIDER and not authorizer.secret_keys_read():
             return False
         if self.kind in ENTRY_TYPES:
             return ENTRY_TYPES[self.kind](name=self.name).can_read(authorizer)
-        is_gateway = self.kind.endswith("api-gateway")
-        return authorizer.service_read(self.name) if is_gateway else authorizer.mesh_read()
+        return authorizer.mesh_read()
 
     def canonical(self) -> OpaqueEntry:
         """Returns a form that is equal in all datacenters. It is only for comparisons."""

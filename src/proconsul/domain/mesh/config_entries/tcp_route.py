@@ -2,13 +2,20 @@
 
 from __future__ import annotations
 
-from typing import Annotated
+from typing import Annotated, Self
+
+from msgspec.structs import replace
+from typing_extensions import override
 
 from proconsul.compat.capabilities import Capability
 from proconsul.domain.base import GoStruct
 from proconsul.domain.fields import Tag
-from proconsul.domain.mesh.config_entries.entry import ConfigEntry
-from proconsul.domain.mesh.config_entries.status import EntryStatus, ResourceReference
+from proconsul.domain.mesh.config_entries.api_gateway import API_GATEWAY
+from proconsul.domain.mesh.config_entries.status import (
+    ControlledEntry,
+    ResourceReference,
+    with_default_kind,
+)
 
 TCP_ROUTE = "tcp-route"
 
@@ -19,7 +26,7 @@ class TCPService(GoStruct, frozen=True, gc=False):
     name: str = ""
 
 
-class TCPRouteConfigEntry(ConfigEntry, frozen=True, gc=False):
+class TCPRouteConfigEntry(ControlledEntry, frozen=True, gc=False):
     """`tcp-route`: the one service behind the TCP listeners that `parents` name."""
 
     KIND = TCP_ROUTE
@@ -27,4 +34,7 @@ class TCPRouteConfigEntry(ConfigEntry, frozen=True, gc=False):
 
     parents: Annotated[list[ResourceReference] | None, Tag.KEEP_EMPTY] = None
     services: Annotated[list[TCPService] | None, Tag.KEEP_EMPTY] = None
-    status: Annotated[EntryStatus, Tag.KEEP_EMPTY] = EntryStatus()
+
+    @override
+    def normalize(self) -> Self:
+        return replace(super().normalize(), parents=with_default_kind(self.parents, API_GATEWAY))
