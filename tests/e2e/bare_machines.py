@@ -29,7 +29,7 @@ SLOW_S = 240.0
 OLD = VERSION
 NEW = "99.0.0"
 _LOG_TO_FILES = r"""
-for directory in /run/systemd/system/proconsul{,-gateway}.service.d; do
+for directory in /run/systemd/system/proconsul{,-gateway,-edge}.service.d; do
   mkdir -p $directory && printf '[Service]\nStandardOutput=append:/run/%%N.log\n' > $directory/log.conf
 done"""
 

@@ -13,7 +13,12 @@ from proconsul.agent.certificates import Use
 from proconsul.agent.tokens import AgentTokenKind
 from proconsul.domain.diagnosis.held_certificates import AGENT_CA
 from proconsul.domain.enrolment.grants import MANAGED_BY
-from proconsul.domain.enrolment.machines import AGENT, DNS, GATEWAY, GATEWAY_SERVICE, REPLICATION
+from proconsul.domain.enrolment.machines import (
+    AGENT,
+    DNS,
+    REPLICATION,
+    SERVICE_OF_ROLE,
+)
 from proconsul.domain.federation.recovery import GossipKeys
 from proconsul.enrolment.agent_ca.client import CertificateRenewer
 from proconsul.enrolment.rejoining import GossipKeyFetcher
@@ -139,7 +144,12 @@ def create_token_keeper(config: AgentConfig, agent: Agent) -> TokenKeeper:
 
     def in_use() -> dict[str, str]:
         own = {kind: agent.tokens.of(AgentTokenKind(kind)) for kind in (AGENT, DNS, REPLICATION)}
-        return {**own, GATEWAY: agent.local.service_token(GATEWAY_SERVICE)}
+        registered = agent.local.services()
+        return own | {
+            kind: agent.local.service_token(service)
+            for kind, service in SERVICE_OF_ROLE.items()
+            if service in registered and registered[service].kind
+        }
 
     def services() -> dict[str, str]:
         return {

@@ -194,7 +194,7 @@ COMMANDS: dict[str, tuple[str, str]] = {
     "services register": (".catalog.services:register", "Register services with the local agent"),
     "services remove": (".machine.services:remove", "Undoes services add"),
     "services undrain": (".machine.drain:undrain", "Undoes services drain"),
-    "setup": (".setup.command:run", "Sets this machine up as a server, gateway or client"),
+    "setup": (".setup.command:run", "Sets this machine up as a server, gateway, edge or client"),
     "snapshot decode": (
         ".snapshot.contents:decode_records",
         "Prints the records of a snapshot file",

@@ -12,6 +12,7 @@ from proconsul.domain.enrolment.agent_ca import UnmanagedError
 from proconsul.domain.enrolment.grants import (
     Grant,
     GrantRequest,
+    check_grantable,
     check_names,
     service_of,
 )
@@ -113,6 +114,7 @@ def grant_updates(
     record = ledger.record
     owner = machine.enrolment_id
     if is_active:
+        check_grantable(services)
         try:
             check_names({*services, *record.granted(machine.datacenter).get(owner, ())})
         except DomainError as error:

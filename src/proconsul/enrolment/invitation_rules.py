@@ -6,7 +6,10 @@ from collections.abc import Collection, Iterable
 from typing import NamedTuple
 
 from proconsul.domain.enrolment import invitations as inv
-from proconsul.domain.enrolment.machines import Applicant
+from proconsul.domain.enrolment.machines import (
+    Applicant,
+    describe_roles,
+)
 from proconsul.domain.errors import EnrolmentRefusedError
 from proconsul.domain.federation.membership import Membership
 from proconsul.domain.federation.membership_indexes import by_enrolment, by_invitation, by_kind
@@ -89,8 +92,8 @@ def check_roles(invitation: inv.Invitation, roles: Collection[str], held: Collec
     for role in roles:
         if role not in (*invitation.roles, *held):
             raise EnrolmentRefusedError(
-                f"the invitation {invitation.id} is for a {' or '.join(invitation.roles)}, not for"
-                f" a {role}: change -role, or {REMEDY}"
+                f"the invitation {invitation.id} is for {describe_roles(invitation.roles, 'or')}, not for"
+                f" {describe_roles([role])}: change -role, or {REMEDY}"
             )
 
 

@@ -14,6 +14,7 @@ from proconsul.compat.capabilities import Capability
 from proconsul.domain.branch_config.withheld import new_branch_warnings
 from proconsul.domain.enrolment import invitations as inv
 from proconsul.domain.enrolment.machines import (
+    EDGE,
     GATEWAY,
     ROLES,
     SERVER,
@@ -27,6 +28,7 @@ from proconsul.domain.federation.roles import Roles
 from proconsul.domain.federation.topology import Topology
 from proconsul.domain.system_metadata import Record
 from proconsul.enrolment import invitation_rules as rules
+from proconsul.enrolment.edge_role import check_edge
 from proconsul.enrolment.provisioning import trusted_roots
 from proconsul.enrolment.sites import primary_gateways
 from proconsul.pki.pins import pin_of
@@ -57,6 +59,9 @@ async def create(
     """Stores an invitation and the `admitting` roles. Raises `DomainError` if no machine could use it."""
     roles = tuple(role for role in ROLES if role in request.roles) or (SERVER, GATEWAY)
     pins = tuple(map(pin_of, trusted_roots(context)))
+    is_branch = admitting.is_branch(site.datacenter)
+    if EDGE in roles and (refusal := check_edge(context, site.datacenter, is_branch=is_branch)):
+        raise DomainError(refusal.reason)
     _check_usable(context, request, roles, site)
     servers = (request.servers or 1) if SERVER in roles and not site.has_started else 0
     usual_uses = max(servers, USUAL_SERVERS) + USUAL_GATEWAYS if SERVER in roles else 1

@@ -15,7 +15,7 @@ from msgspec.structs import replace
 from proconsul.domain.enrolment.agent_ca import AgentName
 from proconsul.domain.enrolment.invitations import Invitation
 from proconsul.domain.enrolment.machines import (
-    CLIENT,
+    EDGE,
     GATEWAY,
     NEEDS_STATE,
     SERVER,
@@ -24,6 +24,8 @@ from proconsul.domain.enrolment.machines import (
     Enrolment,
     Machine,
     Site,
+    describe_roles,
+    serves_federation,
 )
 from proconsul.domain.errors import DomainError, EnrolmentRefusedError
 from proconsul.domain.federation.membership import Membership
@@ -139,7 +141,7 @@ def plan(
         _check_name_is_free(applicant, site, roster, now_ns)
     elif own.roles != roles and applicant.proof is None:
         raise EnrolmentRefusedError(
-            f"{node} was enrolled as a {' and '.join(own.roles)}: repeat that role, or release the name"
+            f"{node} was enrolled as {describe_roles(own.roles)}: repeat that role, or release the name"
             f" with `{_release(own)}`"
         )
     elif (
@@ -193,11 +195,13 @@ def _release(machine: ListedMachine) -> str:
 def _check_former_roles(node: str, site: Site, roster: Roster, permitted: Collection[str]) -> None:
     """Replacing a machine revokes its tokens, so a client must not replace even a dead server."""
     roles = {role for machine in roster.holders(node) for role in machine.roles}
-    was_server = SERVER in roles or any(row.is_server for row in site.holders)
-    for role, had_role in ((SERVER, was_server), (GATEWAY, GATEWAY in roles)):
-        if had_role and role not in permitted:
+    if any(row.is_server for row in site.holders):
+        roles.add(SERVER)
+    for role in (SERVER, GATEWAY, EDGE):
+        if role in roles and role not in permitted:
             raise EnrolmentRefusedError(
-                f"the name {node} belongs to a {role} of {site.datacenter}: choose another with -node"
+                f"the name {node} belongs to {describe_roles([role])} of {site.datacenter}: choose"
+                " another with -node"
             )
 
 
@@ -212,7 +216,7 @@ def _check_name_is_free(applicant: Applicant, site: Site, roster: Roster, now_ns
             " listed there, a new leader frees the name within a minute"
         )
     # Servers and gateways are admitted anyway, because the datacenter may need them to recover.
-    if site.has_started and site.problem and applicant.roles == (CLIENT,):
+    if site.has_started and site.problem and not serves_federation(applicant.roles):
         raise DomainError(
             f"cannot check whether the name {node} is free, because {datacenter} does not answer"
             f" ({site.problem}): start its servers and a gateway first"
@@ -223,7 +227,7 @@ def _check_name_is_free(applicant: Applicant, site: Site, roster: Roster, now_ns
     for holder in roster.holders(node):
         is_old = now_ns - holder.enrolled_s * 10**9 > RESERVED_NS
         if site.problem:
-            is_dead = site.has_started and holder.roles != (CLIENT,)
+            is_dead = site.has_started and serves_federation(holder.roles)
         else:
             is_dead = has_died or is_old or holder.key_id in site.seen_keys
         if is_alive or not is_dead:

@@ -13,7 +13,12 @@ from typing import NamedTuple
 
 from proconsul.domain.catalog.kubernetes import CLUSTER
 from proconsul.domain.enrolment import invitations as inv
-from proconsul.domain.enrolment.machines import Enrolment, Machine, Site
+from proconsul.domain.enrolment.machines import (
+    EDGE,
+    Enrolment,
+    Machine,
+    Site,
+)
 from proconsul.domain.errors import DomainError, EnrolmentRefusedError
 from proconsul.domain.federation.membership_rows import ListedMachine
 from proconsul.enrolment import (
@@ -25,6 +30,7 @@ from proconsul.enrolment import (
     roles,
     tokens,
 )
+from proconsul.enrolment.edge_role import check_edge
 from proconsul.enrolment.sites import Sites
 from proconsul.rpc.table import Call
 from proconsul.server.context import ServerContext
@@ -102,6 +108,10 @@ class Redemption:
         invitation = invitations.authorize(context, request)
         listed = await roles.proven_machine(context, request)
         invitation_rules.check_roles(invitation, applicant.roles, roles.held_roles(listed))
+        if EDGE in applicant.roles and EDGE not in roles.held_roles(listed):
+            is_branch = context.membership.roles.is_branch(datacenter)
+            if refusal := check_edge(context, datacenter, is_branch=is_branch):
+                raise EnrolmentRefusedError(refusal.reason)
         certificate, key_hash = provisioning.sign(context, datacenter, applicant)
         if listed and listed != context.membership.current.machine(
             datacenter, applicant.node, key_hash

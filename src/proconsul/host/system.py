@@ -117,15 +117,16 @@ def check_system(*, needs_systemd: bool) -> None:
         raise CommandError(f"{program()} {IN_HOME_DIRECTORY}, or use -dir")
 
 
-def check_port(address: Address) -> None:
+def check_port(
+    address: Address, remedy: str = "If an agent or a gateway runs here, stop it first"
+) -> None:
     """Raises `CommandError` if another program listens at the TCP address."""
     family = socket.AF_INET6 if ":" in address[0] else socket.AF_INET
     try:
         socket.create_server(address, family=family).close()
     except OSError as error:
         raise CommandError(
-            f"Cannot listen at {host_port(address)}: {os_reason(error)}. If an agent or a gateway runs"
-            " here, stop it first"
+            f"Cannot listen at {host_port(address)}: {os_reason(error)}. {remedy}"
         ) from None
 
 

@@ -21,11 +21,13 @@ AGENT_FILE = "agent.hcl"
 SECRETS_FILE = "secrets.hcl"
 FIRST_START_FILE = "first-start.hcl"
 GATEWAY_TOKEN_FILE = "tokens/gateway"
+EDGE_TOKEN_FILE = "tokens/edge"
 RECOVERY_TOKEN_FILE = "tokens/recovery"
 PENDING_KEY_FILE = "join-key.pem"
 """It exists while a join is unfinished. The same key costs no second use of the invitation."""
 AGENT_UNIT = "proconsul"
 GATEWAY_UNIT = "proconsul-gateway"
+EDGE_UNIT = "proconsul-edge"
 SIDECAR_UNIT = "proconsul-sidecar@"
 DNS_UNIT = "proconsul-dns"
 SERVICE_TOKEN_PREFIX = "tokens/service-"
@@ -46,6 +48,11 @@ GATEWAY_RUNTIME = f"RuntimeDirectory={GATEWAY_UNIT}\nRuntimeDirectoryMode=0700\n
 GATEWAY_BY_HAND = (
     f"Run the gateway as the user {GATEWAY_USER} with its groups, and with the content of"
     f" {CONFIG_DIRECTORY}/{GATEWAY_TOKEN_FILE} in CONSUL_HTTP_TOKEN"
+)
+EDGE_BY_HAND = (
+    f"Run the edge as a user of its own in the group {ENVOY_GROUP}, with CAP_NET_BIND_SERVICE, with the"
+    f" content of {CONFIG_DIRECTORY}/{EDGE_TOKEN_FILE} in CONSUL_HTTP_TOKEN, and with -admin-bind in a"
+    " directory of that user"
 )
 GATEWAY_ISOLATION = f"""\
 # Envoy may face the internet. Its user is not in the agent's group, and so cannot enter the agent's
@@ -296,9 +303,18 @@ Group={USER}
 
 def gateway_drop_in(command: Sequence[str]) -> str:
     """Returns the settings that replace the gateway's command, and give it its sockets."""
-    words = (*command, "-admin-bind", f"unix://{admin_socket(GATEWAY_UNIT)}")
+    return f"[Service]\n{GATEWAY_RUNTIME}{_envoy_settings(GATEWAY_UNIT, command)}"
+
+
+def edge_drop_in(command: Sequence[str]) -> str:
+    """Returns the settings that replace the edge's command, and give it its sockets."""
+    return f"[Service]\n{_envoy_settings(EDGE_UNIT, command)}"
+
+
+def _envoy_settings(unit: str, command: Sequence[str]) -> str:
+    words = (*command, "-admin-bind", f"unix://{admin_socket(unit)}")
     line = " ".join(map(_unit_word, words)).replace("$", "$$")
-    return f"[Service]\n{GATEWAY_RUNTIME}{ENVOY_SOCKETS}ExecStart=\nExecStart={line}\n"
+    return f"{ENVOY_SOCKETS}ExecStart=\nExecStart={line}\n"
 
 
 def sidecar_drop_in(service: str) -> str:
@@ -320,6 +336,7 @@ def units(program: str) -> dict[str, str]:
     return {
         AGENT_UNIT: agent_unit(program),
         GATEWAY_UNIT: _gateway_unit(program),
+        EDGE_UNIT: _edge_unit(program),
         SIDECAR_UNIT: _sidecar_unit(program),
         DNS_UNIT: _DNS_UNIT,
     }
@@ -357,6 +374,34 @@ SystemCallFilter=mincore
 
 User={GATEWAY_USER}
 {GATEWAY_ISOLATION}
+{_SANDBOX}"""
+
+
+def _edge_unit(program: str) -> str:
+    return f"""\
+[Unit]
+Description=proconsul edge
+{_ENVOY_ORDER}
+[Service]
+# `proconsul setup` replaces this in a drop-in, with the addresses of the machine.
+ExecStart={_unit_word(program)} connect envoy -gateway=api -service edge \\
+  -token-file - -admin-bind unix://{admin_socket(EDGE_UNIT)}
+{_drain_hooks(program, "-token-file - edge")}
+Restart=always
+RestartSec=2
+
+# Envoy faces the internet, and holds private keys. It shares its user with no other program.
+DynamicUser=yes
+User={EDGE_UNIT}
+# Only root can open this file.
+StandardInput=file:{CONFIG_DIRECTORY}/{EDGE_TOKEN_FILE}
+RuntimeDirectory={EDGE_UNIT}
+RuntimeDirectoryMode=0700
+LimitCORE=0
+# It listens at the ports 80 and 443.
+CapabilityBoundingSet=CAP_NET_BIND_SERVICE
+AmbientCapabilities=CAP_NET_BIND_SERVICE
+SystemCallFilter=mincore
 {_SANDBOX}"""
 
 

@@ -60,13 +60,15 @@ class InitialTokens(SettingGroup, frozen=True):
 
     agent: str = ""
     """A UUID from which the first server of a federation creates its agent token, once. `proconsul setup`
-    writes [these four](../how-to/invitations.md#what-a-machine-gets). Consul lacks them."""
+    writes [these secrets](../how-to/invitations.md#what-a-machine-gets). Consul lacks them."""
     dns: str = ""
     """The secret of that server's DNS token."""
     replication: str = ""
     """The secret of that server's replication token."""
     gateway: str = ""
     """The secret of the first mesh gateway's token."""
+    edge: str = ""
+    """The secret of the first edge's token."""
 
 
 class AclSettings(SettingGroup, frozen=True):

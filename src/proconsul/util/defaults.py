@@ -22,6 +22,8 @@ BOOTSTRAP_ONCE_FILE = "bootstrap-once"
 """A server that finds this file in its data directory starts a cluster unless it has one, and deletes it."""
 
 HTTP_PORT = 8500
+EDGE_HTTP_PORT = 80
+EDGE_HTTPS_PORT = 443
 GRPC_PORT = 8502
 """Agents open it by default only with `-dev`."""
 

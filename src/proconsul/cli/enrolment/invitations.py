@@ -34,7 +34,7 @@ _MADE_BY = string_flag(
 
 @command(
     strings_flag(
-        "role", "server, gateway or client. May be repeated. Default: server and gateway."
+        "role", "server, gateway, edge or client. May be repeated. Default: server and gateway."
     ),
     strings_flag("service", "A service name that its machines may use. May be repeated."),
     bool_flag("spoke", "Declares the datacenter a spoke, which dials only the relays."),

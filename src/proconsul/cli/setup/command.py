@@ -22,7 +22,7 @@ _FOR_OTHER_MACHINES = {"server", "client", "output"}
     ),
     strings_flag(
         "role",
-        "server, gateway or client. Repeat it for a server that is also a gateway. Default: the"
+        "server, gateway, edge or client. Repeat it for a machine with several roles. Default: the"
         " machine's present roles and the invitation's only role, or server on a first machine.",
     ),
     bool_flag(
@@ -108,6 +108,11 @@ def run(parsed: Parsed) -> None:
 
     $ proconsul setup -wan-address 192.0.2.6
     $ proconsul setup -role server -role gateway
+
+    An edge serves web sites at the ports 80 and 443. Named alone, this role is added
+    to the present ones. To remove it, name those that remain:
+
+    $ proconsul setup -role edge
 
     To see the steps of any of these commands without taking them, add -dry-run.
 

@@ -11,6 +11,7 @@ from proconsul.cli.command import out
 from proconsul.cli.machine.support import directory_of
 from proconsul.config.goflags import Parsed
 from proconsul.domain.enrolment.invitations import LINE_PREFIX, InvitationLine
+from proconsul.domain.enrolment.machines import EDGE
 from proconsul.host import texts
 from proconsul.host.changes.executor import Executor
 from proconsul.host.setup.options import SetupOptions
@@ -71,9 +72,14 @@ def _print_commands(result: SetupResult) -> None:
     user = "" if result.spec.directory else f" as the user {texts.USER}"
     out(f"==> Nothing was started. Run this{user}, and keep it running:\n")
     out(f"    {shlex.join(result.agent_command())}")
-    if command := result.gateway_command():
+    for command, advice in (
+        (result.gateway_command(), texts.GATEWAY_BY_HAND),
+        (result.edge_command(), texts.EDGE_BY_HAND),
+    ):
+        if command is None:
+            continue
         if result.spec.directory is None:
-            out(f"\n{texts.GATEWAY_BY_HAND}:\n")
+            out(f"\n{advice}:\n")
         out(f"    {shlex.join(command)}")
 
 
@@ -82,6 +88,12 @@ def _print_next_steps(result: SetupResult) -> None:
     token = spec.config / MANAGEMENT_TOKEN_FILE
     if spec.invitation and spec.invitation.domain != defaults.DOMAIN and HOST_DNS in spec.declined:
         out(f"==> To let the agent resolve all of {spec.invitation.domain} here, add -host-dns")
+    if EDGE in spec.roles:
+        out(
+            "\nLet the internet reach this machine at the TCP ports 80 and 443, and point a host name"
+            " at it.\nThen, with the management token:\n\n"
+            "    proconsul services publish SERVICE -host NAME"
+        )
     if spec.snapshot:
         out(
             f"\n{spec.machine.name} has the state of the snapshot. Start the other machines of"

@@ -8,7 +8,8 @@ from collections.abc import Collection
 from msgspec import Struct
 
 from proconsul.domain.catalog.types import SIDECAR_SUFFIX
-from proconsul.domain.errors import DomainError
+from proconsul.domain.enrolment.machines import EDGE_SERVICE
+from proconsul.domain.errors import DomainError, GrantRefusedError
 from proconsul.domain.options import WriteRequest
 from proconsul.util.refusal import Refusal
 
@@ -87,6 +88,14 @@ def name_problem(service: str) -> Refusal | None:
     if service in ("consul", "mesh-gateway") or service.endswith(SIDECAR_SUFFIX):
         return Refusal("is reserved for servers, gateways or sidecars: choose another")
     return None
+
+
+def check_grantable(services: Collection[str]) -> None:
+    """Raises `GrantRefusedError` for the edge's name. Grants of earlier releases stay valid (ADR 73)."""
+    if EDGE_SERVICE in services:
+        raise GrantRefusedError(
+            f"the service name {EDGE_SERVICE} is reserved for `proconsul setup -role edge`: choose another"
+        )
 
 
 def check_names(services: Collection[str]) -> None:

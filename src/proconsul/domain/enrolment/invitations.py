@@ -17,7 +17,7 @@ from typing_extensions import override
 from proconsul.compat.capabilities import Capability
 from proconsul.domain.base import GoStruct, prepared
 from proconsul.domain.enrolment import syntax
-from proconsul.domain.enrolment.grants import check_names
+from proconsul.domain.enrolment.grants import check_grantable, check_names
 from proconsul.domain.enrolment.machines import CLIENT, ROLES, Applicant, Machine
 from proconsul.domain.errors import DomainError
 from proconsul.domain.options import WriteRequest
@@ -183,6 +183,7 @@ class InviteRequest(WriteRequest, frozen=True, gc=False):
         if self.ttl_ns is not None and not 0 < self.ttl_ns <= TTL_HOURS_MAX * HOUR_NS:
             raise DomainError(f"the lifetime must be positive, and at most {TTL_HOURS_MAX}h")
         check_names(self.services)
+        check_grantable(self.services)
         if self.retire_after_ns is None:
             return
         if set(self.roles) != {CLIENT}:

@@ -19,20 +19,23 @@ from proconsul.domain.errors import EnrolmentRefusedError
 from proconsul.domain.options import QueryOptions
 from proconsul.util.address import Address
 
-SERVER, GATEWAY, CLIENT = ROLES = ("server", "gateway", "client")
+SERVER, GATEWAY, EDGE, CLIENT = ROLES = ("server", "gateway", "edge", "client")
 AGENT = "agent"
 DNS = "dns"
 REPLICATION = "replication"
 MANAGEMENT = "management"
 """The local administrator's token, which only a server of a branch may have (ADR 61)."""
-TOKEN_KINDS = (AGENT, DNS, REPLICATION, GATEWAY, MANAGEMENT)
+TOKEN_KINDS = (AGENT, DNS, REPLICATION, GATEWAY, EDGE, MANAGEMENT)
 GATEWAY_SERVICE = "mesh-gateway"
-"""The service that a gateway's token may register."""
+EDGE_SERVICE = "edge"
+SERVICE_OF_ROLE = {GATEWAY: GATEWAY_SERVICE, EDGE: EDGE_SERVICE}
+"""The roles that run an Envoy, with the service that their token may register."""
 
 _READ_CATALOG = 'node_prefix "" { policy = "read" }\nservice_prefix "" { policy = "read" }\n'
 POLICY_RULES = {
     DNS: _READ_CATALOG + 'query_prefix "" { policy = "read" }\n',
     GATEWAY: _READ_CATALOG + f'service "{GATEWAY_SERVICE}" {{ policy = "write" }}\n',
+    EDGE: _READ_CATALOG + f'mesh = "read"\nservice "{EDGE_SERVICE}" {{ policy = "write" }}\n',
     REPLICATION: (
         'acl = "write"\noperator = "write"\n'
         'service_prefix "" { policy = "read", intentions = "read" }\n'
@@ -53,7 +56,7 @@ class Applicant(GoStruct, frozen=True, gc=False):
 
     node: str = ""
     roles: tuple[str, ...] = ()
-    """Usually one. A server may also be a gateway."""
+    """Usually one. A server may also be a gateway and an edge."""
     address: Address = ("", 0)
     """The IP address and the port of its LAN gossip."""
     csr: str = ""
@@ -128,9 +131,20 @@ class Enrolment(GoStruct, frozen=True, gc=False):
         return f"Enrolment(datacenter={self.datacenter!r})"
 
 
+def describe_roles(roles: Collection[str], conjunction: str = "and") -> str:
+    """Returns the roles with their article, as in "a server and gateway"."""
+    names = f" {conjunction} ".join(roles)
+    return f"an {names}" if names.startswith(EDGE) else f"a {names}"
+
+
+def serves_federation(roles: Collection[str]) -> bool:
+    """Returns True for a server or a mesh gateway, without which a datacenter cannot reach the others."""
+    return SERVER in roles or GATEWAY in roles
+
+
 def token_kinds(roles: Collection[str]) -> list[str]:
     """Returns the kinds of tokens that a machine with these roles gets."""
-    by_role = {SERVER: REPLICATION, GATEWAY: GATEWAY}
+    by_role = {SERVER: REPLICATION, GATEWAY: GATEWAY, EDGE: EDGE}
     return [AGENT, DNS, *(kind for role, kind in by_role.items() if role in roles)]
 
 
@@ -142,7 +156,7 @@ def permitted_kinds(roles: Collection[str], *, is_branch: bool) -> list[str]:
 
 def is_replaceable(kind: str) -> bool:
     """Returns True if an agent replaces a deleted token of this kind. The others are in root's files."""
-    return kind in (AGENT, DNS, REPLICATION, GATEWAY)
+    return kind in (AGENT, DNS, REPLICATION, GATEWAY, EDGE)
 
 
 class Machine(GoStruct, frozen=True, gc=False):

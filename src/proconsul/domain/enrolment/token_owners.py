@@ -17,7 +17,12 @@ from proconsul.domain.acl.authorizer import Authorizer, Permission
 from proconsul.domain.acl.types import ACLToken
 from proconsul.domain.catalog.types import SIDECAR_SUFFIX
 from proconsul.domain.enrolment.grants import service_kind, service_of
-from proconsul.domain.enrolment.machines import GATEWAY, GATEWAY_SERVICE, TOKEN_KINDS
+from proconsul.domain.enrolment.machines import (
+    GATEWAY,
+    GATEWAY_SERVICE,
+    SERVICE_OF_ROLE,
+    TOKEN_KINDS,
+)
 from proconsul.domain.errors import PermissionDeniedError
 from proconsul.util.gocase import go_lower
 
@@ -44,7 +49,7 @@ class TokenOwner(NamedTuple):
         """The services that the token may write only on this machine."""
         if name := service_of(self.kind):
             return name, name + SIDECAR_SUFFIX
-        return (GATEWAY_SERVICE,) if self.kind == GATEWAY else ()
+        return (SERVICE_OF_ROLE[self.kind],) if self.kind in SERVICE_OF_ROLE else ()
 
 
 def owner_of(token: ACLToken) -> TokenOwner | None:
@@ -61,7 +66,7 @@ def as_local(token: ACLToken) -> ACLToken:
 
 
 def confined_to(token: ACLToken) -> TokenOwner | None:
-    """Returns None unless it is the token of an enrolled machine's gateway or service."""
+    """Returns None unless it is the token of an enrolled machine's gateway, edge or service."""
     owner = owner_of(token)
     return owner if owner and owner.services else None
 

@@ -18,7 +18,11 @@ from dataclasses import dataclass
 from pathlib import Path
 
 from proconsul.domain.enrolment.grants import service_kind
-from proconsul.domain.enrolment.machines import GATEWAY, TOKEN_KINDS, is_replaceable
+from proconsul.domain.enrolment.machines import (
+    SERVICE_OF_ROLE,
+    TOKEN_KINDS,
+    is_replaceable,
+)
 from proconsul.domain.enrolment.token_claims import HeldToken, TokenClaim, TokenWatch
 from proconsul.domain.errors import UnknownMethodError
 from proconsul.domain.federation.token_ledger import token_hash
@@ -47,7 +51,7 @@ class TokenUser:
     """What the keeper needs of its agent."""
 
     in_use: Callable[[], Mapping[str, str]]
-    """Returns the secrets by kind. The gateway's is that of its registration."""
+    """Returns the secrets by kind. An Envoy's is that of its registration."""
     replace: Callable[[str, str], Awaitable[object]]
     """Takes a kind and its new secret."""
     resume: Callable[[], None]
@@ -156,11 +160,11 @@ class TokenKeeper:
         if (own := OwnTokens(secrets, tuple(retired))) != self._own:
             await asyncio.to_thread(token_file.write, self._data_dir, own)
             self._own = own
-        if GATEWAY in result.accessors and GATEWAY in self._outdated():
+        for kind in sorted(self._outdated().intersection(result.accessors, SERVICE_OF_ROLE)):
             log.error(
-                "the gateway still has its deleted token: write the SecretID from `proconsul acl token"
-                " read -id %s` to /etc/proconsul/tokens/gateway, and run `systemctl restart"
-                " proconsul-gateway`", result.accessors[GATEWAY],
+                "the %s still has its deleted token: write the SecretID from `proconsul acl token"
+                " read -id %s` to /etc/proconsul/tokens/%s, and run `systemctl restart"
+                " proconsul-%s`", kind, result.accessors[kind], kind, kind,
             )  # fmt: skip
 
     def _outdated(self) -> set[str]:
@@ -168,6 +172,6 @@ class TokenKeeper:
         return {kind for kind, secret in in_use if token_hash(secret) in self._own.retired}
 
     async def _replace_retired(self) -> None:
-        """Switches to the new secrets, except for the gateway's, whose file the agent cannot write."""
-        for kind in sorted(self._outdated().intersection(self._own.secrets) - {GATEWAY}):
+        """Switches to the new secrets, except for those of Envoys, whose files the agent cannot write."""
+        for kind in sorted(self._outdated().intersection(self._own.secrets) - set(SERVICE_OF_ROLE)):
             await self._agent.replace(kind, self._own.secrets[kind])

@@ -17,7 +17,7 @@ from contextlib import suppress
 
 from msgspec.structs import replace
 
-from proconsul.domain.enrolment.machines import CLIENT
+from proconsul.domain.enrolment.machines import serves_federation
 from proconsul.domain.errors import NoLeaderError, PermissionDeniedError
 from proconsul.domain.federation.membership_indexes import by_name
 from proconsul.domain.federation.membership_rows import Revoked
@@ -141,7 +141,7 @@ class RecoveryGate:
         """True for our servers and gateways, and for callers without a certificate, which may enrol one."""
         own = self._context.membership.current.members(self._context.datacenter)
         return not peer.key_id or any(
-            machine.key_id == peer.key_id and machine.roles != (CLIENT,) for machine in own
+            machine.key_id == peer.key_id and serves_federation(machine.roles) for machine in own
         )
 
     async def _follow_record(self) -> None:

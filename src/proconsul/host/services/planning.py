@@ -9,6 +9,7 @@ from dataclasses import dataclass, field, replace
 from proconsul.agent.tokens import AgentTokenKind
 from proconsul.client import ApiError, Client
 from proconsul.domain.catalog.types import SIDECAR_SUFFIX
+from proconsul.domain.enrolment.machines import EDGE, EDGE_SERVICE
 from proconsul.host.installed import Installed
 from proconsul.host.progress import Progress
 from proconsul.host.services import definition, edits, external, names, ports, sidecar
@@ -60,6 +61,10 @@ def plan(machine: Installed, request: InstanceRequest, report: Progress) -> Defi
         target = external.with_copies(machine.folder, service_id, request.external).target
         wanted = replace(wanted, external=target, address=target.host, port=target.port)
         external.check_tls(request.external)
+    if wanted.id == EDGE_SERVICE and machine.stamp and EDGE in machine.stamp.roles:
+        raise CommandError(
+            f"{EDGE_SERVICE} is reserved for this machine's edge: choose another name"
+        )
     _check_port(machine, wanted)
     client = machine.agent(AgentTokenKind.DNS)
     for upstream in wanted.upstreams:

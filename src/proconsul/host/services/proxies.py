@@ -9,13 +9,13 @@ from proconsul.agent.services.persisted import stored_token
 from proconsul.agent.tokens import AgentTokenKind
 from proconsul.client import Client
 from proconsul.domain.api.json_decode import decode_service_definition
-from proconsul.domain.enrolment.machines import GATEWAY_SERVICE
 from proconsul.host import sockets, texts
 from proconsul.host import system as host
 from proconsul.host.drain import hooks, waiting
 from proconsul.host.drain.instance import ProxiedInstance, UnknownInstanceError
 from proconsul.host.installed import Installed
 from proconsul.host.progress import Progress
+from proconsul.host.proxy_roles import PROXY_ROLES
 from proconsul.host.services import sidecar
 from proconsul.util.command_errors import CommandError
 
@@ -36,7 +36,8 @@ def _with_token(
         path.name.partition("-")[2]: path
         for path in machine.folder.glob(f"{texts.SERVICE_TOKEN_PREFIX}*")
     }
-    files[GATEWAY_SERVICE] = machine.folder / texts.GATEWAY_TOKEN_FILE
+    for proxy in PROXY_ROLES:
+        files.setdefault(proxy.service, machine.folder / proxy.token_file)
     # Other users can choose IDs, so an ID only selects among root's files.
     if instance.id in files and (token := host.read(files[instance.id]).strip()):
         address = _admin_address(machine, instance.id)
@@ -78,10 +79,13 @@ def drain_for_removal(machine: Installed, service_id: str, report: Progress) -> 
 
 
 def _admin_address(machine: Installed, service_id: str) -> str:
-    """Returns the admin interface of the machine's gateway, or of an added service's sidecar."""
+    """Returns the admin interface of the machine's gateway or edge, or of an added service's sidecar."""
     if not machine.has_units:
         return sockets.envoy_flags(machine.config, machine.directory, service_id)[-1]
-    unit = texts.GATEWAY_UNIT if service_id == GATEWAY_SERVICE else sidecar.unit_of(service_id)
+    unit = sidecar.unit_of(service_id)
+    for proxy in PROXY_ROLES:
+        if proxy.service == service_id and (machine.folder / proxy.token_file).exists():
+            unit = proxy.unit
     return f"unix://{texts.admin_socket(unit)}"
 
 

@@ -9,7 +9,10 @@ from typing_extensions import override
 
 from proconsul.client import ApiError
 from proconsul.domain.enrolment.invitations import InvitationLine
-from proconsul.domain.enrolment.machines import CLIENT
+from proconsul.domain.enrolment.machines import (
+    CLIENT,
+    describe_roles,
+)
 from proconsul.domain.enrolment.syntax import require_valid
 from proconsul.host.changes.executor import Executor, HostAction
 from proconsul.host.installed import Installed
@@ -105,7 +108,7 @@ class InviteSelf(HostAction):
     def _advice(self) -> str:
         options = "".join(f"-role {role} " for role in self.roles)
         return (
-            f"{self.spec.machine.name} is a {' and '.join(self.former_roles)}, and needs an operator's"
+            f"{self.spec.machine.name} is {describe_roles(self.former_roles)}, and needs an operator's"
             f" consent to change that. Run `proconsul federation invite {options}-uses 1"
             f" {self.spec.datacenter}` where you have the management token, and repeat this command"
             " with -join -"
@@ -168,4 +171,4 @@ class RebuildFromSnapshot(HostAction):
 
 
 def _name_and_roles(spec: MachineSpec) -> str:
-    return f"{spec.datacenter}/{spec.machine.name} as a {' and '.join(spec.roles)}"
+    return f"{spec.datacenter}/{spec.machine.name} as {describe_roles(spec.roles)}"

@@ -15,14 +15,20 @@ from typing_extensions import override
 
 from proconsul.agent.services.persisted import delete_service
 from proconsul.cluster import membership_file
-from proconsul.domain.enrolment.machines import GATEWAY, GATEWAY_SERVICE, MANAGEMENT
+from proconsul.domain.enrolment.machines import (
+    EDGE,
+    GATEWAY,
+    MANAGEMENT,
+    SERVICE_OF_ROLE,
+)
 from proconsul.domain.federation.generations import latest_lineage
 from proconsul.domain.federation.token_ledger import token_hash
 from proconsul.enrolment.token_recovery import token_file
 from proconsul.host import system as host
-from proconsul.host import texts
+from proconsul.host import texts, units
 from proconsul.host.changes.executor import Executor, HostAction
 from proconsul.host.credentials import Credentials, new_token
+from proconsul.host.proxy_roles import ProxyRole
 from proconsul.host.setup.observation import RAFT_DIRECTORY
 from proconsul.host.setup.spec import MachineSpec
 from proconsul.runtime import atomic_file
@@ -48,17 +54,36 @@ class DeleteData(HostAction):
 
 
 @dataclass(frozen=True)
-class DeleteGatewayRegistration(HostAction):
+class StopIfTokenChanges(HostAction):
+    """Stops a proxy whose token an enrolment has replaced. Otherwise it keeps its calls."""
+
     spec: MachineSpec
+    proxy: ProxyRole
 
     @override
     def describe(self) -> str:
-        return f"Delete the service {GATEWAY_SERVICE} and its check from {self.spec.data}"
+        return f"Stop the unit {self.proxy.unit} if it gets another token"
+
+    @override
+    def apply(self, executor: Executor) -> None:
+        present = host.read(self.spec.config / self.proxy.token_file).strip()
+        if present != executor.credentials.tokens[self.proxy.name]:
+            units.stop(self.proxy.unit)
+
+
+@dataclass(frozen=True)
+class DeleteGatewayRegistration(HostAction):
+    spec: MachineSpec
+    service: str
+
+    @override
+    def describe(self) -> str:
+        return f"Delete the service {self.service} and its check from {self.spec.data}"
 
     @override
     def apply(self, executor: Executor) -> None:
         with host.as_owner(self.spec.directory):
-            delete_service(self.spec.data, GATEWAY_SERVICE)
+            delete_service(self.spec.data, self.service)
 
 
 @dataclass(frozen=True)
@@ -145,6 +170,7 @@ class SecretFile(Enum):
     MANAGEMENT_TOKEN = defaults.MANAGEMENT_TOKEN_FILE
     RECOVERY_TOKEN = texts.RECOVERY_TOKEN_FILE
     GATEWAY_TOKEN = texts.GATEWAY_TOKEN_FILE
+    EDGE_TOKEN = texts.EDGE_TOKEN_FILE
     FIRST_START = texts.FIRST_START_FILE
     AGENT_SECRETS = texts.SECRETS_FILE
 
@@ -158,7 +184,11 @@ class WriteSecret(HostAction):
 
     @property
     def mode(self) -> int:
-        is_for_root = self.file in (SecretFile.MANAGEMENT_TOKEN, SecretFile.RECOVERY_TOKEN)
+        is_for_root = self.file in (
+            SecretFile.MANAGEMENT_TOKEN,
+            SecretFile.RECOVERY_TOKEN,
+            SecretFile.EDGE_TOKEN,
+        )
         return 0o600 if is_for_root else self.spec.config_mode
 
     @override
@@ -185,13 +215,15 @@ class WriteSecret(HostAction):
                 return new_token() + "\n"
             case SecretFile.GATEWAY_TOKEN:
                 return obtained.tokens[GATEWAY] + "\n"
+            case SecretFile.EDGE_TOKEN:
+                return obtained.tokens[EDGE] + "\n"
             case SecretFile.FIRST_START:
                 return texts.first_start_config(obtained.management_token, obtained.tokens)
             case SecretFile.AGENT_SECRETS:
                 tokens = {
                     kind: token
                     for kind, token in obtained.tokens.items()
-                    if kind not in (GATEWAY, MANAGEMENT)
+                    if kind not in (*SERVICE_OF_ROLE, MANAGEMENT)
                 }
                 recovery = host.read(self.spec.config / texts.RECOVERY_TOKEN_FILE)
                 tokens["agent_recovery"] = recovery.strip()

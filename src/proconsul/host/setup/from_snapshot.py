@@ -20,7 +20,11 @@ from proconsul.config.node_id import resolve_node_id
 from proconsul.config.sources import read_paths
 from proconsul.domain.enrolment import syntax
 from proconsul.domain.enrolment.agent_ca import AgentCaState
-from proconsul.domain.enrolment.machines import GATEWAY, MANAGEMENT, token_kinds
+from proconsul.domain.enrolment.machines import (
+    MANAGEMENT,
+    SERVICE_OF_ROLE,
+    token_kinds,
+)
 from proconsul.domain.federation.generations import latest_lineage
 from proconsul.domain.federation.membership import Membership
 from proconsul.domain.federation.promotion import RolesResponse
@@ -33,6 +37,7 @@ from proconsul.gossip import keyring_file
 from proconsul.host import system as host
 from proconsul.host.credentials import Credentials, new_token
 from proconsul.host.progress import Progress
+from proconsul.host.proxy_roles import proxies_of
 from proconsul.host.setup import enrolment, server_identity
 from proconsul.host.setup.rebuild_rules import RebuildFacts, check_rebuild, invitation_advice
 from proconsul.host.setup.saved_state import SavedState
@@ -45,7 +50,7 @@ from proconsul.host.setup.survivors import (
     distrust_branches,
     trusted_survivors,
 )
-from proconsul.host.texts import GATEWAY_TOKEN_FILE, SECRETS_FILE, DatacenterSettings
+from proconsul.host.texts import SECRETS_FILE, DatacenterSettings
 from proconsul.mesh.ca.restore import recorded_commands
 from proconsul.pki.gossip_keys import new_gossip_key
 from proconsul.server.replication.fingerprint import federation_fingerprint
@@ -281,9 +286,14 @@ class Rebuild:
         kept: dict[str, str] = {}
         if self._has_key and (config / SECRETS_FILE).exists():
             secrets = merge(read_paths([str(config / SECRETS_FILE)], "", []))
-            kept = {kind: secrets.get(f"acl.tokens.{kind}") for kind in kinds if kind != GATEWAY}
-        if self._has_key and (file := Path(config, GATEWAY_TOKEN_FILE)).exists():
-            kept[GATEWAY] = file.read_text(encoding="utf-8").strip()
+            kept = {
+                kind: secrets.get(f"acl.tokens.{kind}")
+                for kind in kinds
+                if kind not in SERVICE_OF_ROLE
+            }
+        for proxy in proxies_of(self._spec.roles):
+            if self._has_key and (file := Path(config, proxy.token_file)).exists():
+                kept[proxy.name] = file.read_text(encoding="utf-8").strip()
         kept |= self._own_secrets()
         return {kind: kept.get(kind) or new_token() for kind in kinds}
 

@@ -19,6 +19,7 @@ from proconsul.config.sources import read_paths
 from proconsul.host import sockets, texts, units
 from proconsul.host import system as host
 from proconsul.host.changes.unit_files import UnitFiles
+from proconsul.host.proxy_roles import PROXY_ROLES
 from proconsul.host.setup.agent_file import AgentFile
 from proconsul.host.setup.spec import MachineSpec
 from proconsul.host.texts import AGENT_FILE, AGENT_UNIT, DNS_UNIT, FIRST_START_FILE, GATEWAY_UNIT
@@ -30,7 +31,12 @@ from proconsul.util.refusal import Refusal
 
 RAFT_DIRECTORY = "raft"
 NODE_ID_FILE = "node-id"
-_CONFIG_FILES = (AGENT_FILE, FIRST_START_FILE, texts.PENDING_KEY_FILE, texts.GATEWAY_TOKEN_FILE)
+_CONFIG_FILES = (
+    AGENT_FILE,
+    FIRST_START_FILE,
+    texts.PENDING_KEY_FILE,
+    *(proxy.token_file for proxy in PROXY_ROLES),
+)
 _DATA_FILES = (
     RAFT_DIRECTORY,
     NODE_ID_FILE,
@@ -119,7 +125,9 @@ def observe_system() -> SystemState:
     sidecars = (texts.SIDECAR_UNIT + name for name in services)
     group = _primary_group(texts.GATEWAY_USER)
     return SystemState(
-        unit_files=UnitFiles.observe((AGENT_UNIT, GATEWAY_UNIT, DNS_UNIT, *sidecars)),
+        unit_files=UnitFiles.observe(
+            (AGENT_UNIT, GATEWAY_UNIT, texts.EDGE_UNIT, DNS_UNIT, *sidecars)
+        ),
         services=services,
         agent_is_active=units.state(AGENT_UNIT) == "active",
         resolved_is_active=units.state("systemd-resolved") == "active",

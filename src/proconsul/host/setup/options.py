@@ -12,7 +12,14 @@ from pathlib import Path
 
 from proconsul.config import sockaddr, sockaddr_functions
 from proconsul.domain.enrolment.invitations import ID_CHARS, InvitationLine, hash_secret
-from proconsul.domain.enrolment.machines import CLIENT, GATEWAY, NODE_NAME, ROLES, SERVER
+from proconsul.domain.enrolment.machines import (
+    CLIENT,
+    EDGE,
+    GATEWAY,
+    NODE_NAME,
+    ROLES,
+    SERVER,
+)
 from proconsul.host import system as host
 from proconsul.host import texts, units
 from proconsul.host.setup.agent_file import AgentFile
@@ -76,6 +83,7 @@ def resolve_spec(options: SetupOptions, earlier: AgentFile | None) -> MachineSpe
         address_template=host.following_template(address, sockaddr.interfaces()),
         origin=_origin(invitation, options.snapshot, saved),
         wan_address=wan_address if GATEWAY in roles else None,
+        edge_hosts=tuple(filter(can_bind, ("0.0.0.0", "::"))) if EDGE in roles else (),
         invitation=invitation,
         via=tuple(_remote_address("-via", text.rpartition("=")[2]) for text in options.via),
         via_datacenters=tuple(text.partition("=")[0] for text in options.via if "=" in text),
@@ -181,11 +189,15 @@ def _roles(
     if saved and not given:  # An invitation for one role adds it. Only -role removes one.
         added = offered if invitation and len(offered) == 1 else ()
         given = [*{*saved.roles, *added} - {CLIENT}] or [CLIENT]
+    elif saved and list(given) == [EDGE]:  # This must not cost a server its state.
+        given = [*saved.roles, EDGE]
     if not given and len(offered) > 1:
         raise CommandError(f"Say what this machine is with -role: {' or '.join(offered)}")
     roles = set(given or offered)
     if unknown := roles.difference(ROLES):
         raise CommandError(f'-role "{min(unknown)}" must be one of {", ".join(ROLES)}')
+    if roles == {CLIENT, EDGE}:
+        roles = {EDGE}
     if CLIENT in roles and len(roles) > 1:
         raise CommandError("Leave -role client out: servers and gateways can run services, too")
     if not (invitation or saved or SERVER in roles):

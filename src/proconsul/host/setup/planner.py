@@ -12,7 +12,12 @@ from dataclasses import replace
 
 from proconsul.agent import tokens as agent_tokens
 from proconsul.cluster.tls_files import FIRST_CA_FILE
-from proconsul.domain.enrolment.machines import GATEWAY, SERVER
+from proconsul.domain.enrolment.machines import (
+    EDGE,
+    GATEWAY,
+    SERVER,
+    describe_roles,
+)
 from proconsul.host import texts
 from proconsul.host.changes.actions import (
     Announce,
@@ -23,6 +28,7 @@ from proconsul.host.changes.actions import (
 )
 from proconsul.host.changes.executor import HostAction
 from proconsul.host.changes.unit_files import StopUnit
+from proconsul.host.proxy_roles import PROXY_ROLES, proxies_of
 from proconsul.host.setup import preconditions, startup
 from proconsul.host.setup.agent_file import AgentFile
 from proconsul.host.setup.enrolment_actions import (
@@ -38,6 +44,7 @@ from proconsul.host.setup.file_actions import (
     DeleteGatewayRegistration,
     SecretFile,
     SetRaftStateAside,
+    StopIfTokenChanges,
     WriteIdentity,
     WriteRaftState,
     WriteSecret,
@@ -57,6 +64,7 @@ def plan_changes(installed: MachineState, desired: MachineSpec) -> list[HostActi
 
     Raises `CommandError` if it would lose data or edits, and `ConfigError` for an invalid `agent.hcl`.
     """
+    preconditions.check_edge_conflicts(installed, desired)
     plan = list(plan_separate_users(installed.system)) if installed.system else []
     earlier = installed.agent_file
     config = installed.preview
@@ -91,6 +99,8 @@ def _install(installed: MachineState, desired: MachineSpec) -> Iterator[HostActi
         yield CreateDirectory(desired.data)
     if installed.system:
         yield CreateUsers(has_gateway=GATEWAY in desired.roles)
+        if installed.agent_file and EDGE in installed.agent_file.stamp.roles:
+            yield StopUnit(texts.EDGE_UNIT)  # It reads its token only at its start.
     yield from _write_identity(installed, desired, keeps_key=keeps_key)
     yield CreateTokenDirectory(desired.config)
     is_founder = not (desired.invitation or desired.snapshot)
@@ -103,7 +113,7 @@ def _install(installed: MachineState, desired: MachineSpec) -> Iterator[HostActi
             yield SetRaftStateAside(desired)
         yield WriteRaftState(desired)
     yield Announce(
-        f"Set up {desired.machine.name} ({desired.machine.address}) as a {' and '.join(desired.roles)} of"
+        f"Set up {desired.machine.name} ({desired.machine.address}) as {describe_roles(desired.roles)} of"
         f" {desired.datacenter}, in {desired.config} and {desired.data}"
     )
     for name in installed.system.services if installed.system and not keeps_key else ():
@@ -158,7 +168,7 @@ def _converge(
             yield StopUnit(texts.AGENT_UNIT)
         yield WriteSettings(desired, datacenter)
     yield Announce(
-        f"{saved.node} is now a {' and '.join(desired.roles)} at {desired.machine.address}"
+        f"{saved.node} is now {describe_roles(desired.roles)} at {desired.machine.address}"
     )
     if not (installed.system and installed.system.unit_files.runs_systemd):
         yield Announce("Stop its agent and its gateway, if they still run with the old settings")
@@ -184,7 +194,7 @@ def _change_roles(
         yield InviteSelf(desired, former_roles, domains)
     yield ChangeRoles(desired, installed.preview.ports.serf_lan)
     if installed.system:
-        yield StopUnit(texts.GATEWAY_UNIT)
+        yield from _stop_proxies(desired, former_roles)
         yield StopUnit(texts.AGENT_UNIT)
     yield from _write_identity(installed, desired, keeps_key=True)
     raft = desired.data / RAFT_DIRECTORY
@@ -192,8 +202,8 @@ def _change_roles(
         if raft in installed.paths:
             yield SetRaftStateAside(desired)
         yield DeleteData(desired, "serf/remote.*")
-    if GATEWAY in dropped:
-        yield DeleteGatewayRegistration(desired)
+    for proxy in proxies_of(dropped):
+        yield DeleteGatewayRegistration(desired, proxy.service)
     yield CreateTokenDirectory(desired.config)
     yield from _write_secrets(installed, desired, keeps_key=True, is_founder=False)
     if SERVER in dropped:
@@ -202,6 +212,18 @@ def _change_roles(
             " secrets, as do its snapshots and any tokens/management: delete them, or move them away"
         )
     yield WriteSettings(desired)
+
+
+def _stop_proxies(desired: MachineSpec, former_roles: tuple[str, ...]) -> Iterator[HostAction]:
+    """Plans to stop the proxies that a change of roles concerns. The gateway also exposes the servers."""
+    changed = set(former_roles).symmetric_difference(desired.roles)
+    if SERVER in changed:
+        changed.add(GATEWAY)
+    for proxy in PROXY_ROLES:
+        if proxy.name in changed:
+            yield StopUnit(proxy.unit)
+        elif proxy.name in former_roles:
+            yield StopIfTokenChanges(desired, proxy)
 
 
 def _write_identity(
@@ -229,10 +251,11 @@ def _write_secrets(
         yield DeleteFile(path)
     if not (keeps_key and installed.has_recovery_token):
         yield WriteSecret(desired, SecretFile.RECOVERY_TOKEN)
-    if GATEWAY in desired.roles:
-        yield WriteSecret(desired, SecretFile.GATEWAY_TOKEN)
-        if installed.system:
-            yield ShareGatewayToken()
-    elif (path := desired.config / texts.GATEWAY_TOKEN_FILE) in installed.paths:
-        yield DeleteFile(path)
+    for proxy in PROXY_ROLES:
+        if proxy.name in desired.roles:
+            yield WriteSecret(desired, SecretFile(proxy.token_file))
+        elif (path := desired.config / proxy.token_file) in installed.paths:
+            yield DeleteFile(path)
+    if GATEWAY in desired.roles and installed.system:
+        yield ShareGatewayToken()
     yield WriteSecret(desired, SecretFile.AGENT_SECRETS)

@@ -4,14 +4,21 @@ from __future__ import annotations
 
 from collections.abc import Collection
 from dataclasses import dataclass
+from itertools import product
 
 from typing_extensions import override
 
-from proconsul.domain.enrolment.machines import GATEWAY, SERVER
+from proconsul.domain.enrolment.machines import (
+    EDGE,
+    EDGE_SERVICE,
+    GATEWAY,
+    SERVER,
+    describe_roles,
+)
 from proconsul.host import system as host
 from proconsul.host.changes.executor import Executor, HostAction
 from proconsul.host.setup.observation import NODE_ID_FILE, RAFT_DIRECTORY, MachineState
-from proconsul.host.setup.spec import GATEWAY_PORT, MachineSpec
+from proconsul.host.setup.spec import EDGE_READY_PORT, GATEWAY_PORT, MachineSpec
 from proconsul.host.stamp import Stamp
 from proconsul.host.texts import AGENT_FILE
 from proconsul.mesh.envoy_process.bootstrap import find_envoy
@@ -19,6 +26,8 @@ from proconsul.settings.agent import AgentConfig
 from proconsul.util import defaults
 from proconsul.util.address import Address, host_port
 from proconsul.util.command_errors import CommandError
+
+_WEB_PORTS = (defaults.EDGE_HTTP_PORT, defaults.EDGE_HTTPS_PORT)
 
 
 def is_enrolled(installed: MachineState, desired: MachineSpec, saved: Stamp) -> bool:
@@ -65,7 +74,7 @@ def check_former_agent(installed: MachineState, desired: MachineSpec) -> None:
         )
     if desired.invitation and installed.system and installed.system.agent_is_active:
         raise CommandError(
-            f"{saved.node} already runs as a {' and '.join(saved.roles)}. To change that, name all its new"
+            f"{saved.node} already runs as {describe_roles(saved.roles)}. To change that, name all its new"
             " roles with -role. To replace its key, first run `systemctl stop proconsul proconsul-gateway`"
         )
     if raft in installed.paths and not (
@@ -105,11 +114,57 @@ def plan_checks(
         ports += [preview.ports.server, preview.ports.serf_wan]
     if adds_gateway := GATEWAY in desired.roles and GATEWAY not in running:
         ports.append(GATEWAY_PORT)
+    if adds_edge := EDGE in desired.roles and EDGE not in running:
+        ports.append(EDGE_READY_PORT)
     addresses = [(desired.machine.address, port) for port in ports]
     if not running:
         local = (*listeners.http, *listeners.grpc, *listeners.dns)
         addresses += [address for address in local if not isinstance(address, str)]
-    return [CheckCanStart(tuple(addresses), needs_envoy=adds_gateway)] if addresses else []
+    plan: list[HostAction] = []
+    if addresses:
+        plan.append(CheckCanStart(tuple(addresses), needs_envoy=adds_gateway or adds_edge))
+    if adds_edge:
+        plan.append(CheckWebPorts(desired.edge_hosts))
+    return plan
+
+
+def check_edge_conflicts(installed: MachineState, desired: MachineSpec) -> None:
+    """Raises `CommandError` if the machine's gateway or one of its services is in the way of its edge."""
+    if EDGE not in desired.roles:
+        return
+    if desired.wan_address and desired.wan_address[1] in _WEB_PORTS:
+        raise CommandError(
+            f"The edge needs the port of -wan-address {host_port(desired.wan_address)}: give the gateway"
+            " another port, or set the edge up on another machine"
+        )
+    if installed.system and EDGE_SERVICE in installed.system.services:
+        raise CommandError(
+            f"A service of this machine has the ID {EDGE_SERVICE}: add it under another one, and run"
+            f" `proconsul services remove {EDGE_SERVICE}`"
+        )
+
+
+@dataclass(frozen=True)
+class CheckWebPorts(HostAction):
+    hosts: tuple[str, ...]
+
+    @override
+    def describe(self) -> str:
+        return "Check that nothing listens at the ports 80 and 443"
+
+    @override
+    def apply(self, executor: Executor) -> None:
+        self.check(executor)
+
+    @override
+    def check(self, executor: Executor) -> None:
+        for address in product(self.hosts, _WEB_PORTS):
+            host.check_port(
+                address,
+                "The edge needs this port on all addresses, and root's permission to bind it."
+                f" `ss -ltnp sport {address[1]}` names a program that has it, such as a web server or the"
+                " sidecar of a named upstream: move that to another port, or use another machine",
+            )
 
 
 @dataclass(frozen=True)

@@ -10,11 +10,14 @@ from proconsul.domain.catalog.types import PASSING, SERF_CHECK_ID
 from proconsul.domain.diagnosis.causes import machine as causes
 from proconsul.domain.diagnosis.findings import Finding
 from proconsul.domain.diagnosis.maintenance import maintenance_cause, maintenance_finding
-from proconsul.domain.enrolment.machines import GATEWAY_SERVICE
+from proconsul.domain.enrolment.machines import (
+    GATEWAY_SERVICE,
+)
 from proconsul.federation.status.reports import ProbeReport
 from proconsul.host import texts, units
 from proconsul.host.installed import Installed
 from proconsul.host.progress import Progress
+from proconsul.host.proxy_roles import ProxyRole, proxies_of
 from proconsul.host.setup.reachability import (
     branch_finding,
     choose_witness,
@@ -47,7 +50,7 @@ def wait_until_ready(
     machine = describe_machine(installed)
     client = installed.client(config.acl.tokens.dns)
     deadline = time.monotonic() + wait_s
-    while finding := _check_start(machine, client, has_gateway=bool(spec.wan_address)):
+    while finding := _check_start(machine, client, proxies_of(spec.roles)):
         if time.monotonic() >= deadline:
             raise _not_ready(machine, finding, wait_s)
         time.sleep(POLL_S)
@@ -87,8 +90,8 @@ def _not_ready(machine: LocalMachine, finding: Finding, wait_s: float) -> Comman
     )
 
 
-def _check_start(machine: LocalMachine, client: Client, *, has_gateway: bool) -> Finding | None:
-    """Returns None if the leader accepts the machine's token, and lists it and its gateway as healthy."""
+def _check_start(machine: LocalMachine, client: Client, proxies: list[ProxyRole]) -> Finding | None:
+    """Returns None if the leader accepts the machine's token, and lists it and its proxies as healthy."""
     try:
         checks = client.health.node(machine.node)
     except ApiError as error:
@@ -97,11 +100,14 @@ def _check_start(machine: LocalMachine, client: Client, *, has_gateway: bool) ->
     if SERF_CHECK_ID not in passing:
         reason = "the servers do not list it as alive, or do not know its tokens yet"
         return machine.found(causes.NOT_JOINED, reason, unit=texts.AGENT_UNIT)
-    unit = texts.GATEWAY_UNIT
-    if has_gateway and f"service:{GATEWAY_SERVICE}" not in passing:
-        return machine.found(causes.PROXY_FAILS, "its gateway does not listen", unit=unit)
-    if has_gateway and machine.has_units and units.state(unit) == "activating":
-        return machine.found(causes.UNIT_STOPPED, "its gateway is still starting", unit=unit)
+    for proxy in proxies:
+        unit = proxy.unit
+        if f"service:{proxy.service}" not in passing:
+            return machine.found(causes.PROXY_FAILS, f"its {proxy.name} does not listen", unit=unit)
+        if machine.has_units and units.state(unit) == "activating":
+            return machine.found(
+                causes.UNIT_STOPPED, f"its {proxy.name} is still starting", unit=unit
+            )
     return None
 
 

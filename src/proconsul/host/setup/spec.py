@@ -12,6 +12,8 @@ from proconsul.util.address import Address, host_port
 from proconsul.util.defaults import BACKUP_DIRECTORY
 
 GATEWAY_PORT = 8443
+EDGE_READY_PORT = 8444
+"""The edge answers `GET /ready` here, for its own check and for a load balancer."""
 HOST_DNS = "host-dns"
 SNAPSHOTS = "snapshots"
 FIRST_SERVER = "first server"
@@ -30,6 +32,8 @@ class MachineSpec:
     """Names the invitation and the snapshot, by which a repeated command is recognised."""
     wan_address: Address | None = None
     """None unless it is a gateway."""
+    edge_hosts: tuple[str, ...] = ()
+    """The wildcard addresses of the machine's IP versions, if it is an edge."""
     invitation: InvitationLine | None = field(default=None, repr=False)
     """None on the first server of a federation, and when a machine only changes."""
     via: tuple[Address, ...] = ()

@@ -9,15 +9,20 @@ from pathlib import Path
 from typing_extensions import override
 
 from proconsul.config.load import load_config
-from proconsul.domain.enrolment.machines import GATEWAY
+from proconsul.domain.enrolment.machines import (
+    EDGE,
+    EDGE_SERVICE,
+    GATEWAY,
+)
 from proconsul.host import sockets, texts
 from proconsul.host import system as host
 from proconsul.host.changes.actions import Announce, CreateSocketDirectories, WriteFile
 from proconsul.host.changes.executor import Executor, HostAction
 from proconsul.host.changes.unit_files import StartUnits, StopUnit
+from proconsul.host.proxy_roles import PROXY_ROLES, proxies_of
 from proconsul.host.setup.observation import MachineState, SystemState
 from proconsul.host.setup.readiness import wait_until_ready
-from proconsul.host.setup.spec import GATEWAY_PORT, HOST_DNS, MachineSpec
+from proconsul.host.setup.spec import EDGE_READY_PORT, GATEWAY_PORT, HOST_DNS, MachineSpec
 from proconsul.host.texts import AGENT_UNIT, DNS_UNIT, GATEWAY_UNIT
 from proconsul.settings.agent import AgentConfig
 from proconsul.util.address import host_port, reachable_host
@@ -42,7 +47,7 @@ def plan_startup(
         yield from system.unit_files.plan_install({DNS_UNIT: drop_in})
     if not desired.starts_units:
         return
-    own = (AGENT_UNIT, GATEWAY_UNIT) if GATEWAY in desired.roles else (AGENT_UNIT,)
+    own = (AGENT_UNIT, *(proxy.unit for proxy in proxies_of(desired.roles)))
     names = (*own, *(texts.SIDECAR_UNIT + name for name in system.services))
     yield from (StopUnit(unit) for unit in names if unit in installed.unprotected_units)
     yield StartUnits(names)
@@ -74,10 +79,31 @@ def _plan_units(system: SystemState, desired: MachineSpec) -> list[HostAction]:
     files = system.unit_files
     drop_ins = {AGENT_UNIT: texts.AGENT_DROP_IN}
     drop_ins |= {texts.SIDECAR_UNIT + name: texts.sidecar_drop_in(name) for name in system.services}
-    if (command := gateway_command(desired, files.program)) is None:
-        return files.plan_install(drop_ins) + files.plan_removal(GATEWAY_UNIT)
-    command += ["-token-file", str(desired.config / texts.GATEWAY_TOKEN_FILE)]
-    return files.plan_install(drop_ins | {GATEWAY_UNIT: texts.gateway_drop_in(command)})
+    if command := gateway_command(desired, files.program):
+        command += ["-token-file", str(desired.config / texts.GATEWAY_TOKEN_FILE)]
+        drop_ins[GATEWAY_UNIT] = texts.gateway_drop_in(command)
+    if command := edge_command(desired, files.program):
+        drop_ins[texts.EDGE_UNIT] = texts.edge_drop_in([*command, "-token-file", "-"])
+    plan = files.plan_install(drop_ins)
+    for proxy in PROXY_ROLES:
+        if proxy.unit not in drop_ins:
+            plan += files.plan_removal(proxy.unit)
+    return plan
+
+
+def edge_command(spec: MachineSpec, program: str) -> list[str] | None:
+    """Returns the edge's command without its token and its sockets, or None for other machines."""
+    if EDGE not in spec.roles:
+        return None
+    command = [
+        program, "connect", "envoy", "-gateway=api", "-register", "-service", EDGE_SERVICE,
+        "-address", host_port((spec.address_template, EDGE_READY_PORT)),
+        # Visitors do not follow the check, so its failure must not end the sites.
+        "-deregister-after-critical", "0s",
+    ]  # fmt: skip
+    for address in spec.edge_hosts:
+        command += ["-bind-address", f"{'ipv6' if ':' in address else 'ipv4'}={address}"]
+    return command
 
 
 def gateway_command(spec: MachineSpec, program: str) -> list[str] | None:

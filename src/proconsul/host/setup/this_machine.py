@@ -5,7 +5,10 @@ from __future__ import annotations
 from contextlib import nullcontext
 from typing import NamedTuple
 
-from proconsul.domain.enrolment.machines import GATEWAY_SERVICE
+from proconsul.domain.enrolment.machines import (
+    EDGE_SERVICE,
+    GATEWAY_SERVICE,
+)
 from proconsul.host import sockets, texts
 from proconsul.host import system as host
 from proconsul.host.changes.executor import Executor
@@ -14,7 +17,7 @@ from proconsul.host.setup.observation import observe_machine
 from proconsul.host.setup.options import SetupOptions, resolve_spec
 from proconsul.host.setup.planner import plan_changes
 from proconsul.host.setup.spec import MachineSpec
-from proconsul.host.setup.startup import gateway_command
+from proconsul.host.setup.startup import edge_command, gateway_command
 from proconsul.settings.agent import AgentConfig
 from proconsul.util.command_errors import CommandError
 
@@ -30,12 +33,19 @@ class SetupResult(NamedTuple):
 
     def gateway_command(self) -> list[str] | None:
         """Returns the gateway's command for another service manager, or None for other machines."""
+        command = gateway_command(self.spec, host.program())
+        return command and command + self._envoy_flags(GATEWAY_SERVICE, texts.GATEWAY_TOKEN_FILE)
+
+    def edge_command(self) -> list[str] | None:
+        """Returns the edge's command for another service manager, or None for other machines."""
+        command = edge_command(self.spec, host.program())
+        return command and command + self._envoy_flags(EDGE_SERVICE, texts.EDGE_TOKEN_FILE)
+
+    def _envoy_flags(self, service: str, token_file: str) -> list[str]:
         spec = self.spec
-        if (command := gateway_command(spec, host.program())) is None:
-            return None
-        if spec.directory:  # The system's gateway has a user that cannot enter that directory.
-            command += ["-token-file", str(spec.config / texts.GATEWAY_TOKEN_FILE)]
-        return command + sockets.envoy_flags(self.config, spec.directory, GATEWAY_SERVICE)
+        # The system's Envoys have users that cannot enter that directory.
+        token = ["-token-file", str(spec.config / token_file)] if spec.directory else []
+        return token + sockets.envoy_flags(self.config, spec.directory, service)
 
 
 def set_up(options: SetupOptions, executor: Executor) -> SetupResult | None:

@@ -10,8 +10,7 @@ from proconsul.domain.diagnosis.causes import machine as causes
 from proconsul.domain.diagnosis.causes import maintenance
 from proconsul.domain.diagnosis.findings import Finding
 from proconsul.domain.diagnosis.maintenance import STATES, maintenance_cause
-from proconsul.domain.enrolment.machines import GATEWAY, GATEWAY_SERVICE
-from proconsul.host import texts
+from proconsul.host.proxy_roles import PROXY_ROLES, proxies_of
 from proconsul.host.services import sidecar
 from proconsul.host.services.ports import exposure
 from proconsul.host.status.observations import (
@@ -45,9 +44,10 @@ def instance_rows(observed: MachineObservations) -> Iterator[StatusRow]:
         if warning := service.namesake_warning:
             finding = machine.found(causes.NAME_UNDECIDED, warning, added.name, instance=added.id)
             yield StatusRow.of(f"Name {added.name}", finding)
-    if GATEWAY in machine.roles and GATEWAY_SERVICE not in others:
-        finding = machine.found(causes.PROXY_FAILS, "not registered", unit=texts.GATEWAY_UNIT)
-        yield StatusRow.of("Gateway", finding)
+    for proxy in proxies_of(machine.roles):
+        if proxy.service not in others:
+            finding = machine.found(causes.PROXY_FAILS, "not registered", unit=proxy.unit)
+            yield StatusRow.of(proxy.name.capitalize(), finding)
     yield from (_other_row(machine, registered, instance) for instance in sorted(others))
 
 
@@ -111,10 +111,9 @@ def _other_row(
         return StatusRow.of(subject, planned)
     if not (checks := _failing(registered, instance)):
         return StatusRow(subject, "healthy")
-    cause = causes.PROXY_FAILS if instance == GATEWAY_SERVICE else causes.CHECK_FAILS
-    return StatusRow.of(
-        subject, machine.found(cause, _describe(checks[0]), unit=texts.GATEWAY_UNIT)
-    )
+    unit = next((proxy.unit for proxy in PROXY_ROLES if proxy.service == instance), "")
+    cause = causes.PROXY_FAILS if unit else causes.CHECK_FAILS
+    return StatusRow.of(subject, machine.found(cause, _describe(checks[0]), unit=unit))
 
 
 def _maintenance(

@@ -11,11 +11,16 @@ from pathlib import Path
 from proconsul.client import ApiError
 from proconsul.cluster.copies import files as copies
 from proconsul.config.tls import tls_config
-from proconsul.domain.enrolment.machines import CLIENT, GATEWAY, SERVER
+from proconsul.domain.enrolment.machines import (
+    CLIENT,
+    GATEWAY,
+    SERVER,
+)
 from proconsul.domain.operator import incidents
 from proconsul.host import sockets, texts, units
 from proconsul.host import system as host
 from proconsul.host.installed import Installed
+from proconsul.host.proxy_roles import proxies_of
 from proconsul.host.services import sidecar
 from proconsul.host.services.definition import Definition
 from proconsul.host.status.observations import (
@@ -109,8 +114,8 @@ def _fence(machine: Installed) -> str | None:
 def _units(roles: Sequence[str], services: Sequence[Definition]) -> Iterator[ObservedUnit]:
     if units.drop_in(texts.DNS_UNIT).exists():
         yield ObservedUnit("Host DNS", texts.DNS_UNIT, units.state(texts.DNS_UNIT))
-    if GATEWAY in roles:
-        yield _envoy_unit("Gateway", texts.GATEWAY_UNIT)
+    for proxy in proxies_of(roles):
+        yield _envoy_unit(proxy.name.capitalize(), proxy.unit)
     for service in services:
         yield _envoy_unit(f"Sidecar {service.id}", sidecar.unit_of(service.id))
 

@@ -4,7 +4,10 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 
-from proconsul.domain.enrolment.machines import GATEWAY
+from proconsul.domain.enrolment.machines import (
+    EDGE,
+    GATEWAY,
+)
 from proconsul.domain.federation.membership import Membership
 from proconsul.domain.federation.membership_rows import ListedMachine
 from proconsul.domain.federation.removal import Exposure
@@ -158,6 +161,12 @@ def machine_exposures(context: ServerContext, machine: ListedMachine) -> Iterato
     )
     if GATEWAY in machine.roles:
         yield Exposure("Its address in your firewalls and in primary_gateways. Remove it there.")
+    if EDGE in machine.roles:
+        yield Exposure(
+            "The private keys of all published sites. Remove its address from their DNS records, replace"
+            " each certificate, and have its CA revoke the old one (docs/how-to/publish.md).",
+            ("proconsul config list -kind inline-certificate",),
+        )
 
 
 def _shared_secrets(context: ServerContext, *, of_server: bool) -> Iterator[Exposure]:

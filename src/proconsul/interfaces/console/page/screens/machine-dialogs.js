@@ -21,6 +21,7 @@ const ROLES = [
   ["server,gateway", "Server and gateway"],
   ["server", "Server"],
   ["gateway", "Gateway"],
+  ["edge", "Edge, which serves web sites"],
 ];
 
 export function invite() {
