@@ -122,6 +122,11 @@ def compile_regexp(source: str, size_max: int = SIZE_MAX, *, captures: bool = Fa
     return Regexp(source, size_max, captures=captures)
 
 
+def matches_whole(source: str, text: str) -> bool:
+    """Returns True if the expression matches all of `text`, as in Envoy. Raises `RegexpError`."""
+    return bool(compile_regexp(f"^(?:{source})$").select([text]))
+
+
 def check_for_envoy(source: str) -> None:
     r"""Raises `RegexpError` unless Envoy can compile the expression, which we never run ourselves.
 

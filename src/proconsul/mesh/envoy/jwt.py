@@ -40,7 +40,7 @@ def authentication(providers: Sequence[p.JWTProviderConfigEntry]) -> config_pb2.
         attempt.requires_any.requirements.add(provider_name=entry.name)
         attempt.requires_any.requirements.add().allow_missing_or_failed.SetInParent()
     return config_pb2.JwtAuthentication(
-        providers={entry.name: _provider(entry) for entry in providers},
+        providers={entry.name: provider_settings(entry) for entry in providers},
         rules=[{"match": {"prefix": ""}, "requires": every}],
     )
 
@@ -54,18 +54,23 @@ def with_keyless_fallback(resource: XdsResource) -> XdsResource:
     if JWT_FILTER.encode() not in resource.body:
         return resource
     listener = Listener.FromString(resource.body)
-    unreachable = config_pb2.RemoteJwks(
-        http_uri={"uri": "http://keys.invalid/", "cluster": "no~keys", "timeout": duration(1)}
-    )
     filters = (filter_ for chain in listener.filter_chains for filter_ in chain.filters)
     for manager in edit_configs(filters, HttpConnectionManager):
         for settings in edit_configs(manager.http_filters, config_pb2.JwtAuthentication):
-            for provider in settings.providers.values():
-                if provider.HasField("local_jwks"):
-                    # The provider must stay, because it removes forged payload headers.
-                    provider.remote_jwks.CopyFrom(unreachable)
+            drop_local_keys(settings)
     fallback = XdsResource.of(resource.name, listener)
     return resource if fallback == resource else replace(resource, fallback=fallback)
+
+
+def drop_local_keys(settings: config_pb2.JwtAuthentication) -> None:
+    """Makes the providers with local keys accept no token."""
+    unreachable = config_pb2.RemoteJwks(
+        http_uri={"uri": "http://keys.invalid/", "cluster": "no~keys", "timeout": duration(1)}
+    )
+    for provider in settings.providers.values():
+        if provider.HasField("local_jwks"):
+            # The provider must stay, because it removes forged payload headers.
+            provider.remote_jwks.CopyFrom(unreachable)
 
 
 def token_condition(required: IntentionJWTRequirement) -> Permission:
@@ -94,7 +99,8 @@ def _claim(provider: str, path: list[str], value: ValueMatcher) -> Permission:
     return claim
 
 
-def _provider(entry: p.JWTProviderConfigEntry) -> config_pb2.JwtProvider:
+def provider_settings(entry: p.JWTProviderConfigEntry) -> config_pb2.JwtProvider:
+    """Returns how Envoy finds and verifies a provider's tokens. Raises `InvalidEntryError`."""
     entry.validate()  # a primary that runs Consul accepts more
     provider = config_pb2.JwtProvider(
         issuer=entry.issuer,

@@ -56,7 +56,7 @@ class XdsResource:
     version: str
     body: bytes
     fallback: XdsResource | None = None
-    """A listener without its optional parts. It is sent instead if Envoy refuses this one."""
+    """A listener or filter without its optional parts. It is sent instead if Envoy refuses this one."""
 
     @classmethod
     def of(cls, name: str, message: Message) -> XdsResource:

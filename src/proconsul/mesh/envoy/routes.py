@@ -49,18 +49,20 @@ def virtual_host(chain: CompiledDiscoveryChain, domains: Sequence[str]) -> Virtu
     host = VirtualHost(name=chain.service_name, domains=domains)
     # An application that passes the header on would make its own callers repeat an executed request.
     host.response_headers_to_remove.append(UNREACHED_HEADER)
-    host.routes.extend(within_limit(_routes(chain)))
+    host.routes.extend(within_limit(chain_routes(chain)))
+    for route in host.routes:
+        _exempt_handshakes(route.route)
     return host
 
 
-def _routes(chain: CompiledDiscoveryChain) -> Iterator[Route]:
+def chain_routes(chain: CompiledDiscoveryChain) -> Iterator[Route]:
+    """Yields the routes of a service, without a default timeout. Raises ValueError."""
     nodes = chain.nodes or {}
     attempts = attempts_of(chain)
     for route in nodes[chain.start_node].routes or [DiscoveryRoute(next_node=chain.start_node)]:
         message = _route(chain, route, attempts)
         if chain.protocol in HTTP2_PROTOCOLS and not message.route.HasField("timeout"):
             yield _for_grpc(message)
-        _exempt_handshakes(message.route)
         yield message
 
 

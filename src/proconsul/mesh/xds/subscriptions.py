@@ -28,6 +28,7 @@ from proconsul.mesh.envoy.resources import (
     DESTINATIONS,
     ENDPOINT,
     ENTRANCES,
+    FILTER,
     LISTENER,
     ROOTS,
     SENDING_ORDER,
@@ -89,8 +90,8 @@ class Subscriptions:
         self._target: ResourceSet | None = None
         self._unsent: set[str] = set()
         """The types that may have something left to send. A change mostly concerns one type."""
-        self._refused_listeners: set[str] = set()
-        """The versions of the listeners that are replaced by their fallbacks."""
+        self._refused_versions: dict[str, set[str]] = {LISTENER: set(), FILTER: set()}
+        """By type, the versions of the resources that are replaced by their fallbacks."""
         self._last_nonce = 0
         self._entrance_deadline: float | None = None
         self._entrances_wait_since = 0.0
@@ -107,23 +108,25 @@ class Subscriptions:
         self._target = target
         for url, state in self._types.items():
             resources = target.of_type(url)
-            if url == LISTENER and self._refused_listeners:
-                resources = self._with_fallbacks(resources)
+            if self._refused_versions.get(url):
+                resources = self._with_fallbacks(url, resources)
             if state.target != resources:
                 state.retarget(resources)
                 self._unsent.add(url)
 
-    def _with_fallbacks(self, listeners: Mapping[str, XdsResource]) -> dict[str, XdsResource]:
-        """Also forgets the refusals of listeners that have changed since."""
-        chosen = dict(listeners)
+    def _with_fallbacks(
+        self, url: str, resources: Mapping[str, XdsResource]
+    ) -> dict[str, XdsResource]:
+        """Also forgets the refusals of resources that have changed since."""
+        chosen = dict(resources)
         refused: set[str] = set()
-        for name in listeners:
+        for name in resources:
             while (
-                listener := chosen[name]
-            ).fallback and listener.version in self._refused_listeners:
-                refused.add(listener.version)
-                chosen[name] = listener.fallback
-        self._refused_listeners = refused
+                resource := chosen[name]
+            ).fallback and resource.version in self._refused_versions[url]:
+                refused.add(resource.version)
+                chosen[name] = resource.fallback
+        self._refused_versions[url] = refused
         return chosen
 
     @property
@@ -186,8 +189,12 @@ class Subscriptions:
             state.halves.append(request.repeated)
         if (middle := len(names) // 2) and len(state.halves) < HALVES_MAX:
             state.halves += (names[middle:], names[:middle])
-        if request.type_url == LISTENER and len(names) == 1 and self._target is not None:
-            self._refused_listeners.add(state.sent.get(names[0], ""))
+        if (
+            request.type_url in self._refused_versions
+            and len(names) == 1
+            and self._target is not None
+        ):
+            self._refused_versions[request.type_url].add(state.sent.get(names[0], ""))
             self.update(self._target)
         return XdsNack(request.type_url, request.error, names + removed)
 

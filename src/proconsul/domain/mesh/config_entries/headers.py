@@ -18,7 +18,7 @@ HEADER_NAME = re.compile(r"[-!#$%&'*+.^_`|~0-9A-Za-z]{1,256}")
 """A token of RFC 9110."""
 
 # Envoy's limits.
-_HEADERS_MAX = 1000
+HEADERS_MAX = 1000
 _VALUE_BYTES_MAX = 16384
 
 _VARIABLE = re.compile(
@@ -51,8 +51,8 @@ class HTTPHeaderModifiers(GoStruct, frozen=True, gc=False):
     def problems(self) -> Iterator[str]:
         """Yields the reasons why these changes must not reach Envoy."""
         values = [*(self.add or {}).items(), *(self.set or {}).items()]
-        if len(values) > _HEADERS_MAX:
-            yield f"at most {_HEADERS_MAX} headers can be added or set"
+        if len(values) > HEADERS_MAX:
+            yield f"at most {HEADERS_MAX} headers can be added or set"
         for name in (*dict(values), *(self.remove or ())):
             if not HEADER_NAME.fullmatch(name) or name.lower() == "host":
                 yield f"{quote(name[:64])} is not the name of a header that Envoy can change"

@@ -1,0 +1,211 @@
+"""Orders the HTTP routes of an API gateway, and finds the one that takes a request.
+
+The order is that of the Kubernetes Gateway API (`HTTPRouteSpec.hostnames`, `HTTPRouteRule.matches`).
+The specification leaves the rank of regular expressions open. Here they follow exact paths and
+precede prefixes, because the prefix `/` would otherwise hide them all.
+"""
+
+from __future__ import annotations
+
+from collections import defaultdict
+from collections.abc import Iterable, Iterator, Mapping
+from dataclasses import dataclass, field
+from typing import TypeAlias
+
+from msgspec.structs import replace
+
+from proconsul.domain.golang.regexp import RegexpError, check_for_envoy, matches_whole
+from proconsul.domain.mesh.config_entries.api_gateway import APIGatewayListener
+from proconsul.domain.mesh.config_entries.headers import HEADER_NAME
+from proconsul.domain.mesh.config_entries.http_route import (
+    HTTPMatch,
+    HTTPPathMatch,
+    HTTPRouteConfigEntry,
+    HTTPRouteRule,
+    HTTPValueMatch,
+)
+from proconsul.domain.mesh.edge.binding import ANY_HOST, CheckedRoute, ListenerBinding
+
+_PATH_RANKS = {"exact": 0, "regex": 1, "prefix": 2}
+
+
+@dataclass(frozen=True, slots=True)
+class Candidate:
+    """One match of one rule, on one listener."""
+
+    listener: APIGatewayListener
+    route: CheckedRoute
+    rule_index: int
+    rule: HTTPRouteRule
+    match_index: int
+    match: HTTPMatch
+    """It always has a path, and a prefix has no trailing slash. No name occurs twice in a list."""
+
+
+@dataclass(frozen=True, slots=True)
+class EdgeRequest:
+    """The parts of a request that select its route."""
+
+    host: str
+    """Without a port."""
+    path: str = "/"
+    """Normalised, and without the query."""
+    method: str = "GET"
+    headers: Mapping[str, str] = field(default_factory=dict)
+    """By their names in lower case."""
+    query: Mapping[str, str] = field(default_factory=dict)
+    """The first value of each parameter, as it is written in the URL."""
+
+
+RouteTable: TypeAlias = dict[str, list[Candidate]]
+"""By a name, "*.suffix" or "*". A request uses only the most specific key, and its first match."""
+
+
+def route_table(listeners: Iterable[ListenerBinding]) -> RouteTable:
+    """Returns the table for the HTTP listeners of one port.
+
+    A host belongs to the most specific listener alone. Within that listener, the routes of its most
+    specific hostname come first, and those of wider hostnames follow.
+    """
+    by_hostname = {binding.listener.hostname.lower() or ANY_HOST: binding for binding in listeners}
+    table: RouteTable = {}
+    for accepted, binding in by_hostname.items():
+        declared = _by_declared_hostname(binding, accepted)
+        for domain in sorted({accepted, *declared}):
+            patterns = list(_patterns_for(domain))
+            if next(filter(by_hostname.__contains__, patterns), None) == accepted:
+                table[domain] = [each for key in patterns for each in declared.get(key, ())]
+    return table
+
+
+def find_candidate(table: RouteTable, request: EdgeRequest) -> Candidate | None:
+    """Returns the match that takes a request, or None if the response is 404.
+
+    Raises `RegexpError` for an expression that is too large for us, though not for Envoy.
+    """
+    patterns = _patterns_for(request.host.lower().removesuffix("."))
+    candidates = next((table[pattern] for pattern in patterns if pattern in table), [])
+    return next((each for each in candidates if _accepts(each.match, request)), None)
+
+
+def candidates_of(listener: APIGatewayListener, route: CheckedRoute) -> Iterator[Candidate]:
+    """Yields the matches of a route in the order in which they are written."""
+    if not isinstance(route.entry, HTTPRouteConfigEntry):
+        return
+    for rule_index, rule in enumerate(route.entry.rules or ()):
+        for match_index, match in enumerate(rule.matches or [HTTPMatch()]):
+            usable = _widen(match) if route.problem else match
+            yield Candidate(listener, route, rule_index, rule, match_index, _normalize(usable))
+
+
+def value_matches(kind: str, wanted: str, value: str | None) -> bool:
+    """Evaluates a condition for a header or a parameter. None is absent. Raises `RegexpError`."""
+    if value is None:
+        return False
+    match kind:
+        case "present":
+            return True
+        case "prefix":
+            return value.startswith(wanted)
+        case "suffix":
+            return value.endswith(wanted)
+        case "regex":
+            return matches_whole(wanted, value)
+        case _:
+            return value == wanted
+
+
+def _by_declared_hostname(binding: ListenerBinding, accepted: str) -> RouteTable:
+    """Returns the sorted matches for each hostname. A route without any has that of the listener."""
+    declared: RouteTable = defaultdict(list)
+    for attachment in binding.attachments:
+        if isinstance(entry := attachment.route.entry, HTTPRouteConfigEntry):
+            candidates = list(candidates_of(binding.listener, attachment.route))
+            for hostname in set(map(str.lower, entry.hostnames or [accepted])):
+                declared[hostname] += candidates
+    return {hostname: sorted(candidates, key=_rank) for hostname, candidates in declared.items()}
+
+
+def _patterns_for(hostname: str) -> Iterator[str]:
+    """Yields the patterns that cover a name or a wildcard, the most specific one first."""
+    if hostname != ANY_HOST:
+        yield hostname
+    labels = hostname.removeprefix("*.").split(".")
+    for start in range(1, len(labels) + 1):
+        yield ".".join(("*", *labels[start:]))
+
+
+def _rank(candidate: Candidate) -> tuple[int | str, ...]:
+    """Returns the sort key. A route's age is its `CreateIndex`, which each datacenter assigns itself."""
+    match = candidate.match
+    return (
+        _PATH_RANKS[match.path.match],
+        -len(match.path.value),
+        not match.method,
+        -len(match.headers or ()),
+        -len(match.query or ()),
+        candidate.route.entry.create_index,
+        candidate.route.entry.name,
+        candidate.rule_index,
+    )
+
+
+def _normalize(match: HTTPMatch) -> HTTPMatch:
+    path = match.path
+    if path.match not in ("exact", "regex") or not path.value:
+        path = HTTPPathMatch("prefix", path.value.rstrip("/"))
+    headers = (replace(header, name=header.name.lower()) for header in match.headers or ())
+    return HTTPMatch(
+        _first_by_name(headers), match.method.upper(), path, _first_by_name(match.query or ())
+    )
+
+
+def _first_by_name(conditions: Iterable[HTTPValueMatch]) -> list[HTTPValueMatch]:
+    """The specification demands that later conditions for the same name are ignored."""
+    first: dict[str, HTTPValueMatch] = {}
+    for condition in conditions:
+        first.setdefault(condition.name, condition)
+    return list(first.values())
+
+
+def _widen(match: HTTPMatch) -> HTTPMatch:
+    """Returns a match of an invalid route without the conditions that Envoy might reject.
+
+    The route thus keeps at least its own requests, which must not reach a route without its JWT.
+    """
+    path = match.path if _can_compile(match.path) else HTTPPathMatch("regex", ".*")
+    return HTTPMatch(_widen_values(match.headers), match.method, path, _widen_values(match.query))
+
+
+def _widen_values(conditions: list[HTTPValueMatch] | None) -> list[HTTPValueMatch]:
+    return [
+        condition if _can_compile(condition) else HTTPValueMatch("present", condition.name)
+        for condition in conditions or ()
+        if HEADER_NAME.fullmatch(condition.name)
+    ]
+
+
+def _can_compile(condition: HTTPPathMatch | HTTPValueMatch) -> bool:
+    if condition.match == "regex":
+        try:
+            check_for_envoy(condition.value)
+        except RegexpError:
+            return False
+    return condition.value.isprintable()
+
+
+def _accepts(match: HTTPMatch, request: EdgeRequest) -> bool:
+    if match.path.match == "prefix":
+        has_path = f"{request.path}/".startswith(f"{match.path.value}/")
+    else:
+        has_path = value_matches(match.path.match, match.path.value, request.path)
+    headers = {"host": request.host, **request.headers}
+    return (
+        has_path
+        and match.method in ("", request.method)
+        and all(
+            value_matches(condition.match, condition.value, values.get(condition.name))
+            for conditions, values in ((match.headers, headers), (match.query, request.query))
+            for condition in conditions or ()
+        )
+    )

@@ -1,0 +1,223 @@
+"""Turns the match of an `http-route` into Envoy's matches, and combines it with a `service-router`.
+
+A router must see the request as the gateway has changed it, but Envoy selects a route only once, before
+any change. Each condition of the router is therefore translated into one for the original request.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Iterator, Mapping
+from dataclasses import dataclass
+from os.path import commonprefix
+
+from envoy.config.route.v3.route_components_pb2 import HeaderMatcher, Route, RouteMatch
+from envoy.type.matcher.v3.string_pb2 import StringMatcher
+
+from proconsul.domain.golang.regexp import check_for_envoy
+from proconsul.domain.mesh.config_entries.http_route import HTTPMatch, HTTPPathMatch, HTTPValueMatch
+from proconsul.domain.mesh.edge.precedence import value_matches
+from proconsul.mesh.envoy.routes import header_matcher, string_matcher
+
+_LITERAL_START = re.compile(r"(\(\?i\))?\^?((?:(?:[-\w/~%]|\\[^\w\s])(?![?*+{]))*)(.*)", re.DOTALL)
+"""Splits an expression into the flag for ignoring case, its literal beginning, and the rest."""
+_QUOTED = re.compile(r"\\Q.*?(?:\\E|\Z)|\\[^A]|\[\^?\]?(?:\[:\^?\w+:\]|\\.|[^\]])*+\]", re.DOTALL)
+
+
+@dataclass(frozen=True, slots=True)
+class PathSet:
+    """Paths as Envoy matches them: `kind` is "exact", "regex", or "prefix" for a prefix of characters."""
+
+    kind: str
+    value: str
+    rewrite: str = ""
+    """Unless it is empty, it replaces the part that has matched."""
+    ignores_case: bool = False
+
+    def contains(self, path: str) -> bool:
+        """Returns True if the path belongs to the set. Raises `RegexpError`."""
+        if self.ignores_case:
+            return value_matches(self.kind, self.value.lower(), path.lower())
+        return value_matches(self.kind, self.value, path)
+
+    def apply(self, path: str) -> str:
+        """Returns a path of the set after the rewrite."""
+        return self.rewrite + path[len(self.value) :] if self.rewrite else path
+
+
+def path_sets(path: HTTPPathMatch, rewrite: str = "") -> Iterator[PathSet]:
+    """Yields disjoint sets that make up the path of a `Candidate`.
+
+    The rewrite of a prefix follows the table of Gateway API's `ReplacePrefixMatch`.
+    """
+    if path.match != "prefix":
+        yield PathSet(path.match, path.value, rewrite)
+        return
+    stem = rewrite.rstrip("/")
+    if path.value:
+        yield PathSet("exact", path.value, rewrite and (stem or "/"))
+    yield PathSet("prefix", f"{path.value}/", rewrite and f"{stem}/")
+
+
+def route_match(paths: PathSet, wanted: HTTPMatch) -> RouteMatch:
+    """Returns the match for these paths, with the other conditions of `wanted`."""
+    match = RouteMatch()
+    _set_paths(match, paths)
+    add_conditions(match, wanted)
+    return match
+
+
+def add_conditions(match: RouteMatch, wanted: HTTPMatch) -> None:
+    """Adds the conditions for the method, the headers and the query."""
+    if wanted.method:
+        match.headers.append(header_matcher(":method", StringMatcher(exact=wanted.method)))
+    for header in wanted.headers or ():
+        name = ":authority" if header.name == "host" else header.name
+        match.headers.append(header_matcher(name, _value_matcher(header)))
+    for parameter in wanted.query or ():
+        text = _value_matcher(parameter)
+        present = None if text else True
+        match.query_parameters.add(name=parameter.name, string_match=text, present_match=present)
+
+
+def _value_matcher(condition: HTTPValueMatch) -> StringMatcher | None:
+    if condition.match == "present":
+        return None
+    if condition.match in ("prefix", "suffix") or (condition.match == "regex" and condition.value):
+        return string_matcher(**{condition.match: condition.value})
+    return StringMatcher(exact=condition.value)
+
+
+def settle_headers(match: RouteMatch, changed: Mapping[str, str | None]) -> bool:
+    """Evaluates and removes a router's conditions for changed headers. Returns False if one fails.
+
+    `changed` has the new values, and None for a removed header. Raises ValueError or `RegexpError`.
+    """
+    for header in list(match.headers):
+        if (name := header.name.lower()) in changed:
+            if not _header_matches(header, changed[name]):
+                return False
+            match.headers.remove(header)
+    return True
+
+
+def _header_matches(header: HeaderMatcher, value: str | None) -> bool:
+    kind = header.string_match.WhichOneof("match_pattern")
+    if kind is None:
+        return (value is not None) != header.invert_match
+    if value is None:
+        return False  # as in Envoy, also for an inverted condition
+    if "%" in value.replace("%%", ""):
+        raise ValueError(f"its service-router compares {header.name}, so set it without variables")
+    text = header.string_match
+    wanted = text.exact or text.prefix or text.suffix or text.safe_regex.regex
+    is_match = value_matches(kind.removeprefix("safe_"), wanted, value.replace("%%", "%"))
+    return is_match != header.invert_match
+
+
+def restrict_paths(route: Route, outer: PathSet) -> bool:
+    """Limits a route of a discovery chain to the gateway's paths, and gives it the rewrites of both.
+
+    Returns False if they have no path in common. Raises ValueError or `RegexpError` if Envoy cannot
+    express the combination.
+    """
+    inner = _paths_of(route)
+    seen = outer.rewrite or outer.value
+    if outer.kind == "regex" and not outer.rewrite:
+        if inner.kind == "regex":
+            raise ValueError("its service-router has a PathRegex, so match a prefix in the route")
+        _require_both(route, outer, inner)
+        _replace_start(route, inner)
+        return True
+    if (outer.kind != "prefix" or inner.kind == "prefix") and inner.contains(seen):
+        _set_paths(route.match, outer)
+        route.route.prefix_rewrite = inner.apply(seen) if inner.rewrite else outer.rewrite
+        return True
+    if outer.kind != "prefix" or (original := _before_rewrite(inner, outer)) is None:
+        return False
+    _require_both(route, original, outer)
+    _replace_start(route, original if inner.rewrite else outer)
+    return True
+
+
+def _before_rewrite(inner: PathSet, outer: PathSet) -> PathSet | None:
+    """Returns the paths that the rewrite of the prefix `outer` turns into `inner`, if there are any."""
+    seen = outer.rewrite or outer.value
+    if inner.kind != "regex":
+        if not PathSet("prefix", seen, ignores_case=inner.ignores_case).contains(inner.value):
+            return None
+        value = outer.value + inner.value[len(seen) :]
+        return PathSet(inner.kind, value, inner.rewrite, inner.ignores_case)
+    if seen == outer.value:
+        return inner
+    flag, literal, rest = _LITERAL_START.findall(inner.value)[0]
+    literal = re.sub(r"\\(.)", r"\1", literal)
+    stem = seen.removesuffix("/")
+    operators = _QUOTED.sub("", rest)
+    is_anchored = "^" in operators or "\\" in operators
+    if not is_anchored and not (stem and _has_outer_alternative(operators)):
+        shared = len(commonprefix([literal.lower(), stem.lower()] if flag else [literal, stem]))
+        if shared == len(stem):
+            start = re.escape(outer.value.removesuffix("/"))
+            expression = f"{start}(?:{flag}{re.escape(literal[shared:])}{rest})"
+            check_for_envoy(expression)
+            return PathSet("regex", expression)
+        if shared < len(literal) or not rest:
+            return None
+    raise ValueError(f"the route rewrites paths, so begin its router's PathRegex with {seen}")
+
+
+def _has_outer_alternative(operators: str) -> bool:
+    depth = 0
+    for character in operators:
+        depth += (character == "(") - (character == ")")
+        if character == "|" and not depth:
+            return True
+    return False
+
+
+def _paths_of(route: Route) -> PathSet:
+    match = route.match
+    if match.HasField("safe_regex"):
+        return PathSet("regex", match.safe_regex.regex)
+    return PathSet(
+        "exact" if match.path else "prefix",
+        match.path or match.prefix,
+        route.route.prefix_rewrite,
+        ignores_case=match.HasField("case_sensitive"),
+    )
+
+
+def _set_paths(match: RouteMatch, paths: PathSet) -> None:
+    match.ClearField("case_sensitive")
+    if paths.ignores_case:
+        match.case_sensitive.value = False
+    if paths.kind == "regex":
+        match.safe_regex.regex = paths.value
+    elif paths.kind == "exact":
+        match.path = paths.value
+    else:
+        match.prefix = paths.value
+
+
+def _require_both(route: Route, paths: PathSet, literal: PathSet) -> None:
+    """A match has one path, so `literal` is compared with the header `:path`, which has the query."""
+    _set_paths(route.match, paths)
+    if literal.kind == "prefix":
+        text = StringMatcher(prefix=literal.value, ignore_case=literal.ignores_case)
+    else:
+        text = StringMatcher(safe_regex={"regex": _start_expression(literal, r"(\?.*)?")})
+    route.match.headers.append(header_matcher(":path", text))
+
+
+def _replace_start(route: Route, literal: PathSet) -> None:
+    route.route.prefix_rewrite = ""
+    if literal.rewrite:
+        route.route.regex_rewrite.pattern.regex = _start_expression(literal)
+        route.route.regex_rewrite.substitution = literal.rewrite.replace("\\", r"\\")
+
+
+def _start_expression(literal: PathSet, rest: str = "") -> str:
+    expression = ("(?i)^" if literal.ignores_case else "^") + re.escape(literal.value) + rest
+    check_for_envoy(expression)
+    return expression

@@ -1,0 +1,227 @@
+"""CORS, rate limits and JWTs at an API gateway.
+
+Every HTTP listener always has the same filters. Their settings arrive by RDS and ECDS, so a change
+drains no connection and applies to those that are open. A route names its JWT requirement and carries
+its claims, so it denies requests while the filter lacks that requirement.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Iterable, Iterator, Mapping, Sequence
+from dataclasses import dataclass, field, replace
+from urllib.parse import quote
+
+from envoy.config.core.v3.extension_pb2 import TypedExtensionConfig
+from envoy.config.route.v3.route_components_pb2 import Route
+from envoy.extensions.filters.http.cors.v3.cors_pb2 import Cors, CorsPolicy
+from envoy.extensions.filters.http.jwt_authn.v3 import config_pb2 as jwt_pb2
+from envoy.extensions.filters.http.local_ratelimit.v3.local_rate_limit_pb2 import LocalRateLimit
+from envoy.extensions.filters.http.rbac.v3.rbac_pb2 import RBAC, RBACPerRoute
+from envoy.extensions.filters.network.http_connection_manager.v3.http_connection_manager_pb2 import (
+    HttpFilter,
+)
+from envoy.type.matcher.v3.string_pb2 import StringMatcher
+from envoy.type.v3.token_bucket_pb2 import TokenBucket
+from google.protobuf.message import Message
+
+from proconsul.domain.mesh.config_entries.headers import HEADER_NAME
+from proconsul.domain.mesh.config_entries.http_route import HTTPMatch
+from proconsul.domain.mesh.config_entries.intention_permissions import (
+    IntentionJWTRequirement,
+    provider_names,
+)
+from proconsul.domain.mesh.config_entries.kinds import WILDCARD, JWTProviderConfigEntry
+from proconsul.domain.mesh.config_entries.route_policy import (
+    RouteCORS,
+    RoutePolicyConfigEntry,
+    RouteRateLimit,
+)
+from proconsul.domain.mesh.discovery_chain.types import CompiledDiscoveryChain
+from proconsul.domain.mesh.edge.binding import ListenerBinding
+from proconsul.domain.mesh.edge.precedence import candidates_of
+from proconsul.domain.mesh.edge.tokens import required_token
+from proconsul.mesh.envoy import jwt
+from proconsul.mesh.envoy.assembly import Assembly, Part
+from proconsul.mesh.envoy.clusters import duration
+from proconsul.mesh.envoy.edge.matches import path_sets, route_match
+from proconsul.mesh.envoy.http import RBAC_FILTER
+from proconsul.mesh.envoy.resources import FROM_AGENT, XdsResource, pack
+
+CORS_FILTER = "envoy.filters.http.cors"
+RATE_LIMIT_FILTER = "envoy.filters.http.local_ratelimit"
+CLIENTS_MAX = 10_000
+"""For each route, Envoy keeps the buckets of this many recent client addresses."""
+
+
+@dataclass(frozen=True, slots=True)
+class RouteInputs:
+    """What the routes of a gateway refer to, by name."""
+
+    chains: Mapping[str, CompiledDiscoveryChain]
+    policies: Mapping[str, RoutePolicyConfigEntry] = field(default_factory=dict)
+    providers: Mapping[str, JWTProviderConfigEntry] = field(default_factory=dict)
+
+
+def policy_filters() -> list[HttpFilter]:
+    """Returns the filters that precede the router.
+
+    CORS is first, because a preflight has no token, and scripts must be able to read a 401 or 429.
+    The rate limit precedes the costly verification of signatures.
+    """
+    return [
+        HttpFilter(name=CORS_FILTER, typed_config=pack(Cors())),
+        _discovered_filter(RATE_LIMIT_FILTER, LocalRateLimit()),
+        _discovered_filter(jwt.JWT_FILTER, jwt_pb2.JwtAuthentication()),
+        HttpFilter(name=RBAC_FILTER, typed_config=pack(RBAC())),
+    ]
+
+
+def _discovered_filter(name: str, example: Message) -> HttpFilter:
+    discovery = {"config_source": FROM_AGENT, "type_urls": [pack(example).type_url]}
+    return HttpFilter(name=name, config_discovery=discovery)
+
+
+def _filter_resource(name: str, settings: Message) -> XdsResource:
+    return XdsResource.of(name, TypedExtensionConfig(name=name, typed_config=pack(settings)))
+
+
+def add_policies(
+    assembly: Assembly, listeners: Sequence[ListenerBinding], inputs: RouteInputs
+) -> None:
+    """Adds the settings of `policy_filters` for a whole gateway, and the clusters of remote keys."""
+    # Unattached policies are included, so that a limit is in place before its route arrives.
+    limits = {name: each.rate_limit for name, each in inputs.policies.items() if each.rate_limit}
+    assembly.add("the rate limits", _rate_limits, limits)
+    choices = {
+        frozenset(provider_names(required))
+        for binding in listeners
+        for attachment in binding.attachments
+        for candidate in candidates_of(binding.listener, attachment.route)
+        for backend in candidate.rule.services or ()
+        if (required := required_token(binding.listener, candidate.rule, backend))
+    }
+    providers = {}
+    for name in sorted(inputs.providers.keys() & frozenset().union(*choices)):
+        label = f"the jwt-provider {name}"
+        if settings := assembly.share(label, None, jwt.provider_settings, inputs.providers[name]):
+            providers[name] = settings
+            assembly.add(label, jwt.keys_cluster, inputs.providers[name])
+    assembly.add("the JWT requirements", _authentication, choices, providers)
+
+
+def _rate_limits(limits: Mapping[str, RouteRateLimit]) -> Part:
+    """Yields the buckets. In the routes, each match would have its own, and any change would refill it."""
+    always = {"default_value": {"numerator": 100}}
+    settings = LocalRateLimit(
+        stat_prefix="edge",
+        filter_enabled=always,
+        filter_enforced=always,
+        max_dynamic_descriptors={"value": CLIENTS_MAX},
+        rate_limited_as_resource_exhausted=True,
+    )
+    for name, limit in sorted(limits.items()):
+        route = {"key": "generic_key", "value": _escape(name)}
+        for requests, entries in (
+            (limit.requests, [route]),
+            (limit.requests_per_client, [route, {"key": "remote_address"}]),
+        ):
+            if requests:
+                bucket = TokenBucket(max_tokens=requests, fill_interval=duration(limit.interval_s))
+                bucket.tokens_per_fill.value = requests
+                settings.descriptors.add(entries=entries, token_bucket=bucket)
+    yield _filter_resource(RATE_LIMIT_FILTER, settings)
+
+
+def _authentication(
+    choices: Iterable[frozenset[str]], providers: Mapping[str, jwt_pb2.JwtProvider]
+) -> Part:
+    """Yields a requirement for each choice of providers, unless all of them are missing."""
+    settings = jwt_pb2.JwtAuthentication(providers=providers)
+    for names in choices:
+        usable = sorted(names & providers.keys())
+        for name in usable:
+            choice = settings.requirement_map[_requirement_name(names)]
+            attempt = choice if len(usable) == 1 else choice.requires_any.requirements.add()
+            attempt.provider_name = name
+    resource = _filter_resource(jwt.JWT_FILTER, settings)
+    # If Envoy cannot load some keys and has no earlier settings, it fails the requests of all routes.
+    jwt.drop_local_keys(settings)
+    fallback = _filter_resource(jwt.JWT_FILTER, settings)
+    yield resource if fallback == resource else replace(resource, fallback=fallback)
+
+
+def _requirement_name(providers: Iterable[str]) -> str:
+    return "any:" + ",".join(sorted(map(_escape, providers)))
+
+
+def _escape(name: str) -> str:
+    """Escapes a name without percent signs, which Envoy would take for variables."""
+    return quote(name, safe="", errors="replace").replace("%", "=")
+
+
+def token_settings(
+    required: IntentionJWTRequirement | None,
+    providers: Mapping[str, JWTProviderConfigEntry],
+) -> Route:
+    """Returns the part of a route that demands a token, and removes other providers' payload headers."""
+    route = Route()
+    names = provider_names(required)
+    headers = {
+        name: entry.forwarding.header_name.lower()
+        for name, entry in providers.items()
+        if entry.forwarding and not any(entry.problems())
+    }
+    unverified = set(headers.values()) - {headers.get(name) for name in names} - {"host"}
+    route.request_headers_to_remove.extend(sorted(filter(HEADER_NAME.fullmatch, unverified)))
+    if required:
+        selection = jwt_pb2.PerRouteConfig(requirement_name=_requirement_name(names))
+        route.typed_per_filter_config[jwt.JWT_FILTER].CopyFrom(pack(selection))
+        claims = RBACPerRoute()
+        policy = claims.rbac.rules.policies["jwt"]
+        policy.permissions.append(jwt.token_condition(required))
+        policy.principals.add(any=True)
+        route.typed_per_filter_config[RBAC_FILTER].CopyFrom(pack(claims))
+    return route
+
+
+def apply_policy(route: Route, policy: RoutePolicyConfigEntry) -> None:
+    """Gives a route the settings for CORS, and makes its requests count towards the rate limit."""
+    if cors := policy.cors:
+        settings = CorsPolicy(
+            allow_origin_string_match=[_origin_matcher(cors)],
+            allow_methods=",".join(cors.allow_methods or ()),
+            allow_headers=",".join(cors.allow_headers or ()),
+            expose_headers=",".join(cors.expose_headers or ()),
+            max_age=str(cors.max_age_ns // 10**9 or ""),
+            allow_credentials={"value": cors.allow_credentials},
+            forward_not_matching_preflights={"value": False},
+        )
+        route.typed_per_filter_config[CORS_FILTER].CopyFrom(pack(settings))
+    if policy.rate_limit and route.HasField("route"):
+        own = {"generic_key": {"descriptor_value": _escape(policy.name)}}
+        route.route.rate_limits.add(actions=[own, {"remote_address": {}}])
+        route.route.rate_limits.add(actions=[own])
+
+
+def preflight_routes(match: HTTPMatch, cors: RouteCORS) -> Iterator[Route]:
+    """Yields routes for the preflights of a match, which lack its method and its headers.
+
+    They lead nowhere, because the CORS filter responds.
+    """
+    if not (match.method or match.headers):
+        return
+    method = StringMatcher(safe_regex={"regex": re.escape(match.method) or ".+"})
+    for paths in path_sets(match.path):
+        preflight = route_match(paths, HTTPMatch(method="OPTIONS", query=match.query))
+        preflight.headers.add(name="origin", string_match=_origin_matcher(cors))
+        preflight.headers.add(name="access-control-request-method", string_match=method)
+        yield Route(match=preflight, route={"cluster": "no~backend"})
+
+
+def _origin_matcher(cors: RouteCORS) -> StringMatcher:
+    expressions = (
+        ".+" if origin == WILDCARD else re.escape(origin).replace(r"\*", "[-_.a-z0-9]+")
+        for origin in cors.allow_origins or ()
+    )
+    return StringMatcher(safe_regex={"regex": "|".join(expressions)})
