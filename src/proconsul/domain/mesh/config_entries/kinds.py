@@ -47,6 +47,7 @@ from proconsul.domain.mesh.config_entries.proxy_defaults import (
     PROXY_DEFAULTS,
     ProxyConfigEntry,
 )
+from proconsul.domain.mesh.config_entries.route_policy import ROUTE_POLICY, RoutePolicyConfigEntry
 from proconsul.domain.mesh.config_entries.service_defaults import (
     SERVICE_DEFAULTS,
     ServiceConfigEntry,
@@ -108,6 +109,7 @@ __all__ = [
     "MESH",
     "PROXY_CONFIG_GLOBAL",
     "PROXY_DEFAULTS",
+    "ROUTE_POLICY",
     "SERVICE_DEFAULTS",
     "SERVICE_FAILOVER",
     "SERVICE_INTENTIONS",
@@ -136,6 +138,7 @@ __all__ = [
     "LinkedService",
     "MeshConfigEntry",
     "ProxyConfigEntry",
+    "RoutePolicyConfigEntry",
     "ServiceConfigEntry",
     "ServiceFailoverConfigEntry",
     "ServiceIntentionsConfigEntry",
@@ -177,6 +180,7 @@ ENTRY_TYPES: dict[str, type[ConfigEntry]] = {
         FileSystemCertificateConfigEntry,
         APIGatewayConfigEntry,
         BoundAPIGatewayConfigEntry,
+        RoutePolicyConfigEntry,
         HTTPRouteConfigEntry,
         TCPRouteConfigEntry,
     )

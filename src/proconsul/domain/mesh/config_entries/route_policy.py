@@ -9,13 +9,13 @@ from msgspec import field
 from typing_extensions import override
 
 from proconsul.compat.capabilities import Capability
-from proconsul.domain.acl.authorizer import Authorizer
 from proconsul.domain.base import GoStruct
 from proconsul.domain.codec.json_view import DurationString
 from proconsul.domain.fields import Tag
-from proconsul.domain.mesh.config_entries.entry import WILDCARD, ConfigEntry
+from proconsul.domain.mesh.config_entries.entry import WILDCARD
 from proconsul.domain.mesh.config_entries.headers import HEADER_NAME
 from proconsul.domain.mesh.config_entries.service_router import Uint32
+from proconsul.domain.mesh.config_entries.status import EdgeEntry
 from proconsul.util.goquote import go_quote as quote
 
 ROUTE_POLICY = "route-policy"
@@ -85,7 +85,7 @@ class RouteRateLimit(GoStruct, frozen=True, gc=False):
             yield 'Interval must be whole seconds, from "1s" to "24h"'
 
 
-class RoutePolicyConfigEntry(ConfigEntry, frozen=True, gc=False):
+class RoutePolicyConfigEntry(EdgeEntry, frozen=True, gc=False):
     """Adds CORS and a rate limit to all rules of the `http-route` with the same name."""
 
     KIND = ROUTE_POLICY
@@ -102,11 +102,3 @@ class RoutePolicyConfigEntry(ConfigEntry, frozen=True, gc=False):
         for key, settings in (("CORS", self.cors), ("RateLimit", self.rate_limit)):
             for problem in settings.problems() if settings else ():
                 yield f"{key}.{problem}"
-
-    @override
-    def can_read(self, authorizer: Authorizer) -> bool:
-        return authorizer.mesh_read()
-
-    @override
-    def can_write(self, authorizer: Authorizer) -> bool:
-        return authorizer.mesh_write()

@@ -1,11 +1,9 @@
-"""Decides which JWT a request needs, from the settings of its listener, rule and backend."""
+"""Decides which JWT a request needs, from the settings of its listener and its rule."""
 
 from __future__ import annotations
 
-from functools import reduce
-
 from proconsul.domain.mesh.config_entries.api_gateway import APIGatewayListener
-from proconsul.domain.mesh.config_entries.http_route import HTTPRouteRule, HTTPService
+from proconsul.domain.mesh.config_entries.http_route import HTTPRouteRule
 from proconsul.domain.mesh.config_entries.intention_permissions import (
     IntentionJWTProvider,
     IntentionJWTRequirement,
@@ -13,18 +11,18 @@ from proconsul.domain.mesh.config_entries.intention_permissions import (
 
 
 def required_token(
-    listener: APIGatewayListener, rule: HTTPRouteRule, backend: HTTPService
+    listener: APIGatewayListener, rule: HTTPRouteRule
 ) -> IntentionJWTRequirement | None:
     """Returns the requirement, which has at least one provider, or None if no token is needed.
 
-    The listener's `Default` applies if neither the rule nor the backend names a provider. The rule
-    overrides the backend, and the listener's `Override` overrides everything.
+    The listener's `Default` applies unless the rule names a provider. `Override` applies on top.
     """
-    own = [jwt for jwt in (backend.filters.jwt, rule.filters.jwt) if jwt and jwt.providers]
-    default = listener.default.jwt if listener.default and not own else None
+    default = listener.default.jwt if listener.default else None
     override = listener.override.jwt if listener.override else None
-    layers = [jwt for jwt in (default, *own, override) if jwt and jwt.providers]
-    return reduce(_override, layers) if layers else None
+    own = next((jwt for jwt in (rule.filters.jwt, default) if jwt and jwt.providers), None)
+    if override and override.providers:
+        return _override(own, override) if own else override
+    return own
 
 
 def _override(

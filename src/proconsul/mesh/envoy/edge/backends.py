@@ -53,7 +53,7 @@ def backend_routes(
     rewrite = backend.filters.url_rewrite or rule.filters.url_rewrite
     changes = list(_header_changes(rule, backend))
     changed = _changed_request_headers(changes)
-    chain = _with_filters(_with_filters(chain, rule.filters), backend.filters)
+    chain = _with_filters(chain, rule.filters)
     for inner in chain_routes(chain):
         if not matches.settle_headers(inner.match, changed):
             continue

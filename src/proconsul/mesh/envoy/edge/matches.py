@@ -9,7 +9,6 @@ from __future__ import annotations
 import re
 from collections.abc import Iterator, Mapping
 from dataclasses import dataclass
-from os.path import commonprefix
 
 from envoy.config.route.v3.route_components_pb2 import HeaderMatcher, Route, RouteMatch
 from envoy.type.matcher.v3.string_pb2 import StringMatcher
@@ -156,13 +155,12 @@ def _before_rewrite(inner: PathSet, outer: PathSet) -> PathSet | None:
     operators = _QUOTED.sub("", rest)
     is_anchored = "^" in operators or "\\" in operators
     if not is_anchored and not (stem and _has_outer_alternative(operators)):
-        shared = len(commonprefix([literal.lower(), stem.lower()] if flag else [literal, stem]))
-        if shared == len(stem):
+        if PathSet("prefix", stem, ignores_case=bool(flag)).contains(literal):
             start = re.escape(outer.value.removesuffix("/"))
-            expression = f"{start}(?:{flag}{re.escape(literal[shared:])}{rest})"
+            expression = f"{start}(?:{flag}{re.escape(literal[len(stem) :])}{rest})"
             check_for_envoy(expression)
             return PathSet("regex", expression)
-        if shared < len(literal) or not rest:
+        if not (rest and PathSet("prefix", literal, ignores_case=bool(flag)).contains(stem)):
             return None
     raise ValueError(f"the route rewrites paths, so begin its router's PathRegex with {seen}")
 

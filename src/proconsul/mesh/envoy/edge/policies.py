@@ -98,8 +98,7 @@ def add_policies(
         for binding in listeners
         for attachment in binding.attachments
         for candidate in candidates_of(binding.listener, attachment.route)
-        for backend in candidate.rule.services or ()
-        if (required := required_token(binding.listener, candidate.rule, backend))
+        if (required := required_token(binding.listener, candidate.rule))
     }
     providers = {}
     for name in sorted(inputs.providers.keys() & frozenset().union(*choices)):

@@ -172,7 +172,7 @@ def _share_routes(
 ) -> Iterator[Route]:
     if backend.name not in inputs.chains:
         raise ValueError("set its protocol to http, http2 or grpc")
-    required = required_token(candidate.listener, candidate.rule, backend)
+    required = required_token(candidate.listener, candidate.rule)
     protection = token_settings(required, inputs.providers)
     for route in backend_routes(candidate, backend, inputs.chains[backend.name], share):
         route.MergeFrom(protection)

@@ -1,0 +1,1 @@
+"""The Envoy resources of an API gateway."""
