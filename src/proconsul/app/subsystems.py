@@ -35,6 +35,7 @@ from proconsul.federation.status.history.service_names import ServiceNames
 from proconsul.mesh.ca.endpoints import certificate_authority
 from proconsul.mesh.config_entries.endpoints import config_entries
 from proconsul.mesh.config_entries.ranking import datacenter_ranking
+from proconsul.mesh.edge.statuses import gateway_statuses
 from proconsul.mesh.intentions.endpoints import intentions
 from proconsul.mesh.intentions.migration import intention_migration
 from proconsul.mesh.traffic.endpoints import live_traffic
@@ -129,6 +130,7 @@ def _core_subsystems(
         virtual_ips(context),
         intention_migration(context, network.router),
         config_entries(context),
+        gateway_statuses(context),
         datacenter_ranking(context, network.router, network.connections.ping),
         intentions(context),
         live_traffic(context, network.gossip.lan),

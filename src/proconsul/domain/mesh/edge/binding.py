@@ -7,7 +7,7 @@ in Consul's terms, and `precedence` orders the routes of one listener.
 
 from __future__ import annotations
 
-from collections.abc import Container, Iterable, Iterator, Mapping
+from collections.abc import Container, Iterable, Mapping
 from dataclasses import dataclass
 
 from proconsul.domain.mesh.config_entries.api_gateway import (
@@ -49,17 +49,20 @@ class CheckedRoute:
     invalid_backends: frozenset[str]
     """Their share of the requests gets status 500."""
     missing_jwt_providers: frozenset[str]
-    """They verify no token. The route stays attached, or a wider one would get its requests."""
+    """They verify no token."""
 
     @property
     def valid_backends(self) -> list[str]:
-        """The sorted names of the services that the route can reach."""
-        return sorted(backends_of(self.entry) - self.invalid_backends)
+        """The sorted names of the services that the route can reach. An invalid route reaches none."""
+        return [] if self.problem else sorted(backends_of(self.entry) - self.invalid_backends)
 
     @property
     def can_attach(self) -> bool:
-        """An HTTP route can respond with an error, whereas a TCP route needs its backend."""
-        return self.problem is None and (self.entry.KIND == HTTP_ROUTE or bool(self.valid_backends))
+        """True if listeners take the route. Without a backend, only HTTP can respond with an error."""
+        if self.problem:
+            # Requests that need a JWT must fail, and not reach a wider route without one.
+            return bool(route_providers(self.entry))
+        return self.entry.KIND == HTTP_ROUTE or bool(self.valid_backends)
 
 
 @dataclass(frozen=True, slots=True)
@@ -89,10 +92,14 @@ class ListenerBinding:
         return self.listener.protocol == "tcp" and len(self.attachments) > 1
 
     @property
+    def lacks_certificate(self) -> bool:
+        """True if the listener has TLS, and none of its certificates exists."""
+        return bool(self.missing_certificates) and not self.certificates
+
+    @property
     def is_usable(self) -> bool:
         """False if the listener must stay closed: it is conflicted, or has TLS and no certificate."""
-        lacks_certificate = bool(self.missing_certificates) and not self.certificates
-        return not self.is_conflicted and not lacks_certificate
+        return not self.is_conflicted and not self.lacks_certificate
 
 
 @dataclass(frozen=True, slots=True)
@@ -144,7 +151,7 @@ def check_route(route: RouteEntry, referents: Referents) -> CheckedRoute:
         invalid_backends=frozenset(
             name for name in backends_of(route) if referents.protocols.get(name) not in protocols
         ),
-        missing_jwt_providers=_missing_providers(_jwt_requirements(route), referents),
+        missing_jwt_providers=_missing_providers(route_providers(route), referents),
     )
 
 
@@ -158,6 +165,21 @@ def backends_of(route: RouteEntry) -> set[str]:
 def gateways_of(route: RouteEntry) -> set[str]:
     """Returns the names of the gateways that a route has as parents."""
     return {parent.name for parent in route.parents or () if parent.kind in ("", API_GATEWAY)}
+
+
+def route_providers(route: RouteEntry) -> set[str]:
+    """Returns the names of the JWT providers that a route mentions."""
+    if isinstance(route, TCPRouteConfigEntry):
+        return set()
+    filters = [rule.filters for rule in route.rules or ()]
+    filters += (service.filters for rule in route.rules or () for service in rule.services or ())
+    return _provider_names(each.jwt for each in filters if each.jwt)
+
+
+def listener_providers(listener: APIGatewayListener) -> set[str]:
+    """Returns the names of the JWT providers in a listener's policies."""
+    policies = (listener.override, listener.default)
+    return _provider_names(policy.jwt for policy in policies if policy and policy.jwt)
 
 
 def selects(parent: ResourceReference, gateway: str, listener: APIGatewayListener) -> bool:
@@ -209,32 +231,18 @@ def _bind_listener(
         for certificate in listener.tls.certificates or ()
     )
     existing = tuple(each for each in named if (each.kind, each.name) in referents.certificates)
-    policies = (listener.override, listener.default)
-    requirements = (policy.jwt for policy in policies if policy and policy.jwt)
     return ListenerBinding(
         listener=listener,
         attachments=attachments,
         certificates=existing,
         missing_certificates=tuple(each for each in named if each not in existing),
-        missing_jwt_providers=_missing_providers(requirements, referents),
+        missing_jwt_providers=_missing_providers(listener_providers(listener), referents),
     )
 
 
-def _jwt_requirements(route: RouteEntry) -> Iterator[IntentionJWTRequirement]:
-    if isinstance(route, TCPRouteConfigEntry):
-        return
-    for rule in route.rules or ():
-        for filters in (rule.filters, *(service.filters for service in rule.services or ())):
-            if filters.jwt:
-                yield filters.jwt
+def _provider_names(requirements: Iterable[IntentionJWTRequirement]) -> set[str]:
+    return {provider.name for each in requirements for provider in each.providers or ()}
 
 
-def _missing_providers(
-    requirements: Iterable[IntentionJWTRequirement], referents: Referents
-) -> frozenset[str]:
-    return frozenset(
-        provider.name
-        for requirement in requirements
-        for provider in requirement.providers or ()
-        if provider.name not in referents.jwt_providers
-    )
+def _missing_providers(names: Iterable[str], referents: Referents) -> frozenset[str]:
+    return frozenset(name for name in names if name not in referents.jwt_providers)

@@ -70,14 +70,10 @@ def _condition(
 def _gateway_acceptance(binding: GatewayBinding) -> _Statement:
     """As in the specification, a gateway is accepted while any of its listeners is valid."""
     listeners = binding.listeners
-    lack_certificates = [
-        bound for bound in listeners if bound.missing_certificates and not bound.certificates
-    ]
-    if not listeners or any(
-        bound not in lack_certificates and not bound.missing_jwt_providers for bound in listeners
-    ):
+    are_invalid = [bound.lacks_certificate or bound.missing_jwt_providers for bound in listeners]
+    if not listeners or not all(are_invalid):
         return True, ACCEPTED, "gateway is valid"
-    if lack_certificates:
+    if any(bound.lacks_certificate for bound in listeners):
         return False, "InvalidCertificates", "gateway references invalid certificates"
     return False, "InvalidJWTProviders", "gateway references invalid JWT providers"
 
@@ -131,7 +127,7 @@ def _find_obstacle(
     route: CheckedRoute, parent: ResourceReference, gateway: APIGatewayConfigEntry
 ) -> str | None:
     """Returns why no call can take the route through this parent, or None."""
-    if not route.can_attach or not route.valid_backends:
+    if not route.valid_backends:
         return "route has not been accepted"
     protocol = LISTENER_PROTOCOLS[route.entry.KIND]
     listeners = [

@@ -1,0 +1,149 @@
+"""Builds what a leader stores about API gateways: statuses and `bound-api-gateway` (ADR 70).
+
+Each builder returns the stored entry itself if that says the same in any order. A leader of ours
+therefore rewrites nothing that is already true, even if Consul wrote it.
+"""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Iterable, Sequence
+from contextlib import suppress
+
+from msgspec.structs import replace
+
+from proconsul.domain.base import NIL, raw_time
+from proconsul.domain.catalog.types import ServiceName
+from proconsul.domain.mesh.config_entries.api_gateway import (
+    BOUND_API_GATEWAY,
+    APIGatewayConfigEntry,
+    BoundAPIGatewayConfigEntry,
+    BoundAPIGatewayListener,
+    RoutesByService,
+)
+from proconsul.domain.mesh.config_entries.jwt_provider import JWT_PROVIDER
+from proconsul.domain.mesh.config_entries.resolve import Find
+from proconsul.domain.mesh.config_entries.status import (
+    ControlledEntry,
+    EntryStatus,
+    ResourceReference,
+    StatusCondition,
+)
+from proconsul.domain.mesh.discovery_chain.graph import ChainError, Graph
+from proconsul.domain.mesh.discovery_chain.types import ChainEntries
+from proconsul.domain.mesh.edge.binding import (
+    CheckedRoute,
+    GatewayBinding,
+    ListenerBinding,
+    Referents,
+    RouteEntry,
+    backends_of,
+    listener_providers,
+    route_providers,
+)
+
+
+def route_referents(route: RouteEntry, find: Find, datacenter: str) -> Referents:
+    """Looks up the protocols of a route's backends, and its JWT providers."""
+    protocols = {}
+    entries = ChainEntries.of(find)
+    for backend in backends_of(route):
+        graph = Graph(backend, datacenter, entries)
+        with suppress(ChainError):
+            graph.assemble()
+            protocols[backend] = graph.protocol
+    return Referents(protocols, jwt_providers=_existing_providers(route_providers(route), find))
+
+
+def gateway_referents(gateway: APIGatewayConfigEntry, find: Find) -> Referents:
+    """Looks up the certificates and the JWT providers of a gateway's listeners."""
+    listeners = gateway.listeners or ()
+    certificates = {
+        (reference.kind, reference.name)
+        for listener in listeners
+        for reference in listener.tls.certificates or ()
+        if find(reference.kind, reference.name)
+    }
+    providers = (name for listener in listeners for name in listener_providers(listener))
+    return Referents({}, certificates, _existing_providers(providers, find))
+
+
+def _existing_providers(names: Iterable[str], find: Find) -> set[str]:
+    return {provider.name for name in names if (provider := find(JWT_PROVIDER, name))}
+
+
+def with_conditions(
+    entry: ControlledEntry, conditions: Sequence[StatusCondition], now_ns: int
+) -> ControlledEntry:
+    """Returns the entry with these conditions. Each keeps its time unless its status has changed."""
+    stored = entry.status.conditions or ()
+    if Counter(map(_statement, stored)) == Counter(map(_statement, conditions)):
+        return entry
+    times = {
+        (old.type, old.resource, old.status): old.raw_last_transition_time
+        for old in stored
+        if old.raw_last_transition_time != NIL
+    }
+    now = raw_time(now_ns)
+    timed = [
+        replace(new, raw_last_transition_time=times.get((new.type, new.resource, new.status), now))
+        for new in conditions
+    ]
+    return replace(entry, status=EntryStatus(timed))
+
+
+def _statement(condition: StatusCondition) -> tuple[object, ...]:
+    return condition.type, condition.resource, condition.status, condition.reason, condition.message
+
+
+def bound_entry(
+    binding: GatewayBinding, stored: BoundAPIGatewayConfigEntry | None
+) -> BoundAPIGatewayConfigEntry:
+    """Returns the entry from which Consul's agents configure a gateway, with the stored index."""
+    listeners = []
+    routes: dict[ResourceReference, CheckedRoute] = {}
+    for bound in binding.listeners:
+        working = _working_routes(bound)
+        routes |= working
+        shown = list(working) if is_safe_for_consul(bound) else []
+        listeners.append(
+            BoundAPIGatewayListener(
+                bound.listener.name, shown or None, list(bound.certificates) or None
+            )
+        )
+    services: RoutesByService = {}
+    for reference, route in routes.items():
+        for backend in route.valid_backends:
+            services.setdefault(ServiceName(backend), []).append(reference)
+    wanted = BoundAPIGatewayConfigEntry(
+        kind=BOUND_API_GATEWAY,
+        name=binding.gateway.name,
+        listeners=listeners,
+        services=services,
+        modify_index=stored.modify_index if stored else 0,
+    )
+    return stored if stored and _unordered(stored) == _unordered(wanted) else wanted
+
+
+def is_safe_for_consul(bound: ListenerBinding) -> bool:
+    """Returns False if an agent of Consul would serve the listener without its TLS or its JWTs."""
+    needs_jwt = listener_providers(bound.listener) or any(
+        route_providers(attachment.route.entry) for attachment in bound.attachments
+    )
+    return not needs_jwt and not bound.lacks_certificate
+
+
+def _working_routes(bound: ListenerBinding) -> dict[ResourceReference, CheckedRoute]:
+    """The oldest route is first, because Consul's agents prefer the first of equal matches."""
+    routes = [each.route for each in bound.attachments if each.route.valid_backends]
+    routes.sort(key=lambda route: route.entry.create_index)
+    return {ResourceReference(route.entry.KIND, route.entry.name): route for route in routes}
+
+
+def _unordered(entry: BoundAPIGatewayConfigEntry) -> tuple[object, ...]:
+    listeners = [
+        (listener.name, set(listener.routes or ()), listener.certificates or [])
+        for listener in entry.listeners or ()
+    ]
+    services = {service.name: set(routes) for service, routes in (entry.services or {}).items()}
+    return entry.name, listeners, services

@@ -1,0 +1,1 @@
+"""The leader routines of API gateways."""
