@@ -15,6 +15,10 @@ from msgspec.structs import replace
 from proconsul.domain.catalog import types as c
 from proconsul.domain.mesh import requests as mesh
 from proconsul.domain.mesh.caller_sites import CallerSite
+from proconsul.domain.mesh.config_entries.api_gateway import (
+    APIGatewayConfigEntry,
+    BoundAPIGatewayConfigEntry,
+)
 from proconsul.domain.mesh.intentions.types import WILDCARD, IndexedIntentions, Intention
 from proconsul.domain.options import DCSpecificRequest, ServiceDumpRequest, ServiceSpecificRequest
 from proconsul.rpc import methods
@@ -88,9 +92,11 @@ async def topology(
     )
     if name in instances and instances[name][0].service.kind == c.INGRESS_GATEWAY:
         called |= await _behind(call, name, where)
-    chain = (
-        await call(methods.DISCOVERY_CHAIN_GET, mesh.DiscoveryChainRequest(name=name, **where))
-    ).chain
+    gateways = {key for key, rows in instances.items() if rows[0].service.kind == c.API_GATEWAY}
+    if gateways:  # Only then are the servers certain to know the kind.
+        backends = await _backends_by_gateway(call, where)
+        called |= backends.get(name, set())
+        callers |= {gateway for gateway, services in backends.items() if name in services}
     edges = {}
     for title, side, declared in (
         ("Upstream", "source", called),
@@ -119,7 +125,30 @@ async def topology(
             )
             for other in sorted(sources.keys() & instances.keys())
         ]
-    return out, chain.protocol if chain else "tcp", edges
+    read_protocol = _gateway_protocol if name in gateways else _service_protocol
+    return out, await read_protocol(call, name, where), edges
+
+
+async def _backends_by_gateway(call: RpcCaller, where: dict[str, Any]) -> dict[str, set[str]]:
+    query = mesh.ConfigEntryQuery(kind=BoundAPIGatewayConfigEntry.KIND, **where)
+    return {
+        entry.name: {service.name for service in entry.services or ()}
+        for entry in (await call(methods.CONFIG_ENTRY_LIST, query)).entries
+        if isinstance(entry, BoundAPIGatewayConfigEntry)
+    }
+
+
+async def _gateway_protocol(call: RpcCaller, name: str, where: dict[str, Any]) -> str:
+    """An API gateway has the metrics of HTTP only if all its listeners do."""
+    query = mesh.ConfigEntryQuery(kind=APIGatewayConfigEntry.KIND, name=name, **where)
+    entry = (await call(methods.CONFIG_ENTRY_GET, query)).entry
+    listeners = entry.listeners if isinstance(entry, APIGatewayConfigEntry) else None
+    return "http" if {listener.protocol for listener in listeners or ()} == {"http"} else "tcp"
+
+
+async def _service_protocol(call: RpcCaller, name: str, where: dict[str, Any]) -> str:
+    out = await call(methods.DISCOVERY_CHAIN_GET, mesh.DiscoveryChainRequest(name=name, **where))
+    return out.chain.protocol if out.chain else "tcp"
 
 
 def _registered(

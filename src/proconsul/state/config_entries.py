@@ -144,7 +144,7 @@ def _note_change(tx: Transaction, kind: str) -> None:
         {_index_of(kind), INTENTION_ENTRIES if kind in c.LATER_KINDS else CONFIG_ENTRIES}
     ):
         tx.bump(index)
-        tx.touch(index)
+    tx.touch(_index_of(kind))
     if tx.t.intentions_migrated:
         tx.bump(CONFIG_ENTRIES)  # as in Consul, but without waking the discovery chains
 

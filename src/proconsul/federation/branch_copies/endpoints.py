@@ -128,7 +128,7 @@ class BranchCopies:
             return QueryResult(index, IndexedGenericConfigEntries(entries=copies), watch)
 
         kinds = set(request.kinds or ())
-        return await scan(self._context, request, lambda: run_steps(query()))
+        return await scan(self._context, request, lambda: run_steps(query()), until_changed=True)
 
     async def intentions(self, request: DCSpecificRequest, call: Call) -> ixn.IndexedIntentions:
         copy = partial(entry_for, branch=self._branch(call))
