@@ -69,7 +69,7 @@ async def test_a_restore_corrects_the_statuses_of_its_snapshot() -> None:
         )
 
 
-@pytest.mark.slow
+@pytest.mark.extended
 async def test_many_statuses_cost_a_secondary_few_rounds_and_no_copies(cluster: Cluster) -> None:
     routes = 100
     primary = cluster.first
