@@ -6,7 +6,7 @@ import re
 import time
 from contextlib import suppress
 
-from proconsul.domain.catalog.types import CRITICAL, INGRESS_GATEWAY
+from proconsul.domain.catalog.types import API_GATEWAY, CRITICAL, INGRESS_GATEWAY
 from proconsul.domain.mesh.local_listeners import is_outbound_only
 from proconsul.host.drain import waiting
 from proconsul.host.drain.envoy import Envoy, EnvoyError
@@ -118,7 +118,7 @@ def _empty(instance: ProxiedInstance, envoy: Envoy, deadline: float, report: Pro
             f"==> Idle connections are still open ({load.pooled}). Each closes after one more"
             " request, or without a loss when the proxy stops"
         )
-    elif instance.proxy.kind != INGRESS_GATEWAY:  # its load balancer follows `/ready`
+    elif instance.proxy.kind not in (API_GATEWAY, INGRESS_GATEWAY):  # balancers follow `/ready`
         envoy.set_draining(False)
     if load.of_servers:
         report(

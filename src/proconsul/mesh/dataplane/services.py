@@ -46,6 +46,7 @@ _KINDS = {
     c.MESH_GATEWAY: 3,
     c.TERMINATING_GATEWAY: 4,
     c.INGRESS_GATEWAY: 5,
+    c.API_GATEWAY: 6,
 }
 
 ResolveDns = Callable[[bytes, str, bool, str], Awaitable[bytes | None]]

@@ -21,7 +21,7 @@ from envoy.extensions.filters.network.http_connection_manager.v3 import (
 from proconsul.domain.mesh.config_entries.kinds import JWTProviderConfigEntry
 from proconsul.domain.mesh.discovery_chain.graph import HTTP_PROTOCOLS
 from proconsul.domain.mesh.discovery_chain.types import CompiledDiscoveryChain
-from proconsul.mesh.envoy.clusters import duration
+from proconsul.mesh.envoy.clusters import HTTP2_PROTOCOLS, duration
 from proconsul.mesh.envoy.jwt import JWT_FILTER, authentication
 from proconsul.mesh.envoy.listeners import network_filter, upstream_tcp_filter
 from proconsul.mesh.envoy.names import UNREACHED_HEADER, upstream_statistics
@@ -58,10 +58,9 @@ def http_filter(
         add(name=JWT_FILTER, typed_config=pack(authentication(providers)))
     if is_guarded:
         add(name=RBAC_FILTER, typed_config=pack(rbac_pb2.RBAC(rules={})))
-        options = manager.common_http_protocol_options
-        options.max_connection_duration.CopyFrom(duration(CALLER_CONNECTION_S_MAX))
-        manager.http1_safe_max_connection_duration = True
-        manager.drain_timeout.CopyFrom(duration(GOAWAY_S))
+        limit_connection_age(manager, CALLER_CONNECTION_S_MAX)
+        if protocol in HTTP2_PROTOCOLS:
+            manager.http2_protocol_options.allow_connect = True  # for WebSockets (RFC 8441)
         manager.normalize_path.value = True  # else `/a/../admin` passes a rule (CVE-2024-10005)
         manager.forward_client_cert_details = manager.SANITIZE_SET  # callers cannot forge any
         details = manager.set_current_client_cert_details
@@ -79,6 +78,13 @@ def http_filter(
         )
     add(name="envoy.filters.http.router", typed_config=pack(router_pb2.Router()))
     return network_filter("http_connection_manager", manager)
+
+
+def limit_connection_age(manager: manager_pb2.HttpConnectionManager, age_s: float) -> None:
+    """Asks clients to reconnect after this time. Requests in flight are not cut."""
+    manager.common_http_protocol_options.max_connection_duration.CopyFrom(duration(age_s))
+    manager.http1_safe_max_connection_duration = True
+    manager.drain_timeout.CopyFrom(duration(GOAWAY_S))
 
 
 def upstream_filter(

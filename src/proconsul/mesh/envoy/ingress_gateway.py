@@ -7,7 +7,7 @@ The gateway accepts calls from outside of the mesh, and calls services under its
 from __future__ import annotations
 
 from collections.abc import Iterator, Mapping, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from functools import reduce
 from operator import or_
 from typing import NamedTuple
@@ -17,6 +17,7 @@ from envoy.config.route.v3.route_components_pb2 import VirtualHost
 from envoy.extensions.filters.listener.tls_inspector.v3.tls_inspector_pb2 import TlsInspector
 from msgspec.structs import replace
 
+from proconsul.domain.mesh.config_entries.gateway_policy import GatewayPolicyConfigEntry
 from proconsul.domain.mesh.config_entries.ingress_tls import GatewayTLSConfig
 from proconsul.domain.mesh.config_entries.kinds import (
     WILDCARD,
@@ -29,6 +30,7 @@ from proconsul.domain.mesh.gateways import GatewayService
 from proconsul.mesh.envoy import tls
 from proconsul.mesh.envoy.assembly import Assembly, Part
 from proconsul.mesh.envoy.clusters import alpn_of
+from proconsul.mesh.envoy.edge.clients import client_chains
 from proconsul.mesh.envoy.http import http_filter, routes_resource
 from proconsul.mesh.envoy.leases import Leases, holding, set_leases
 from proconsul.mesh.envoy.listeners import (
@@ -55,6 +57,7 @@ class IngressGatewaySnapshot:
     """The services of each port."""
     upstreams: Mapping[str, ResolvedUpstream]
     """By name, for every service of `links`."""
+    policy: GatewayPolicyConfigEntry = field(default_factory=GatewayPolicyConfigEntry)
 
 
 class _Service(NamedTuple):
@@ -87,7 +90,10 @@ def ingress_gateway_resources(snapshot: IngressGatewaySnapshot, assembly: Assemb
                 services,
                 hosts,
                 secured,
+                snapshot.policy,
             )
+    if snapshot.policy.redirect_to_https or snapshot.policy.redirect_port:
+        assembly.leave_out("the redirect to HTTPS", "it needs an API gateway")
     return assembly.finish()
 
 
@@ -132,6 +138,7 @@ def _listeners(
     services: Sequence[_Service],
     hosts: Mapping[str, list[bytes]],
     secured: GatewayTLSConfig,
+    policy: GatewayPolicyConfigEntry,
 ) -> Part:
     """Yields the listeners and the routes of one port."""
     link = services[0].link
@@ -151,6 +158,8 @@ def _listeners(
     for chain in chains:
         transport = "tls" if chain.HasField("transport_socket") else "plaintext"
         set_leases(chain, peerings | holding(chain.name, transport))
+    if link.protocol in HTTP_PROTOCOLS:
+        chains = [copy for chain in chains for copy in client_chains(chain, policy)]
     for address in addresses:
         listener = new_listener(Bind(name, address, link.port), "OUTBOUND")
         listener.filter_chains.extend(chains)

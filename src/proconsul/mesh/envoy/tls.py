@@ -173,6 +173,18 @@ def accepting_external(
     return TransportSocket(name=_SOCKET, typed_config=pack(context))
 
 
+def accepting_clients(
+    gateway: str, shown: Sequence[str], options: TlsOptions, alpn: Sequence[str]
+) -> TransportSocket:
+    """Returns the socket of an API gateway, which shows one of these secrets, or else its own leaf."""
+    context = tls_pb2.DownstreamTlsContext()
+    common = context.common_tls_context
+    common.alpn_protocols.extend(alpn)
+    common.tls_certificate_sds_secret_configs.extend(map(_sds, shown or [_leaf_secret(gateway)]))
+    restrict(context, options)
+    return TransportSocket(name=_SOCKET, typed_config=pack(context))
+
+
 def calling(
     service: str,
     sni: str,

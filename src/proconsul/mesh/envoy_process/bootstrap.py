@@ -19,6 +19,7 @@ from dataclasses import dataclass, field, replace
 from pathlib import Path
 from typing import Any, NoReturn
 
+from proconsul.mesh.envoy_process.overload import limit_heap
 from proconsul.mesh.envoy_process.tunnel_extensions import tunnel_extensions
 from proconsul.mesh.statistics_socket import SECRET_HEADER
 from proconsul.runtime.memory_file import memory_file
@@ -90,6 +91,8 @@ class Bootstrap:
     """The secret with which the agent reads the statistics. If it is empty, the agent cannot."""
     has_tunnels: bool = False
     """True for a mesh gateway whose Envoy is known to have reverse tunnels."""
+    heap_bytes_max: int = 0
+    """Envoy sheds load as its heap approaches this size. 0 is no limit."""
 
     def render(self) -> Mapping[str, Any]:
         """Returns the bootstrap in Envoy's JSON form."""
@@ -129,6 +132,8 @@ class Bootstrap:
         if is_older(self.envoy_version, _CONNECTION_MONITOR_SINCE):
             del document["overload_manager"]
             runtime["overload.global_downstream_max_connections"] = CONNECTIONS_MAX
+        if self.heap_bytes_max:
+            limit_heap(document.setdefault("overload_manager", {}), self.heap_bytes_max)
         if self.has_tunnels:
             document["bootstrap_extensions"] = tunnel_extensions()
             document["node"]["metadata"][TUNNELS_KEY] = "1"

@@ -49,13 +49,14 @@ class GatewayOptions:
                 if address.host
             },
             proxy=ConnectProxyConfig.from_raw({"Config": config}),
-            check=ServiceCheckDefinition(
+        )
+        if self.kind != "api-gateway":  # As in Consul, nothing listens at its registered port.
+            service.check = ServiceCheckDefinition(
                 name=f"{self.kind} listening",
                 tcp=self.checked_address,
                 interval="10s",
                 deregister_critical_service_after=self.deregister_after,
-            ),
-        )
+            )
         if self.exposes_servers:
             service.meta = {"consul-wan-federation": "1"}
         return service

@@ -33,6 +33,7 @@ from proconsul.mesh.envoy_process.bootstrap import (
     with_quick_drain,
 )
 from proconsul.mesh.envoy_process.gateway_registration import GatewayOptions
+from proconsul.mesh.envoy_process.overload import heap_limit_bytes
 from proconsul.mesh.envoy_process.prometheus import PrometheusListener
 from proconsul.mesh.envoy_process.settings import configured
 from proconsul.mesh.envoy_process.template import TEMPLATE_SETTING, from_template
@@ -49,6 +50,7 @@ from proconsul.util import socket_paths
 from proconsul.util.address import Address, host_port
 from proconsul.util.command_errors import CommandError, error_prefix
 
+_API = "api-gateway"
 _INGRESS = "ingress-gateway"
 _MESH = "mesh-gateway"
 
@@ -114,7 +116,7 @@ class EnvoyLauncher:
         if not Settings(service.proxy.config).text(TEMPLATE_SETTING):
             bootstrap = hide_token(bootstrap)
         bootstrap = _with_statistics(bootstrap, service, secrets.token_hex())
-        drain_s = INGRESS_DRAIN_S if service.kind == _INGRESS else DRAIN_S
+        drain_s = INGRESS_DRAIN_S if service.kind in (_API, _INGRESS) else DRAIN_S
         document = self._render(bootstrap, service)
         if bootstrap.has_tunnels:
             arguments = with_quiet_tunnels(arguments)
@@ -197,6 +199,7 @@ class EnvoyLauncher:
             client_certificate=certificate,
             envoy_version=version,
             has_tunnels=service.kind == _MESH and knows_tunnels,
+            heap_bytes_max=heap_limit_bytes() if service.kind == _API else 0,
         )
 
     def _read_authorities(self) -> str:

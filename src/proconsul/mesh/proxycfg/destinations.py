@@ -14,7 +14,7 @@ from functools import cached_property, partial
 
 from msgspec.structs import replace
 
-from proconsul.domain.catalog.types import INGRESS_GATEWAY, NodeService, connect_target
+from proconsul.domain.catalog.types import API_GATEWAY, INGRESS_GATEWAY, NodeService, connect_target
 from proconsul.mesh.admin_ports import REFUSAL, AdminPorts
 from proconsul.mesh.envoy.endpoints import ClusterEndpoint
 from proconsul.mesh.envoy.registrations import binds_of, is_dns_logical
@@ -95,8 +95,8 @@ class _Destinations:
         self._machine = machine
         self._inputs = inputs
         self._addresses_max = 1 if is_dns_logical(gateway) else None
-        # A call to the gateway's own listener would loop. The ports of an ingress are in its config entry.
-        binds = () if gateway.kind == INGRESS_GATEWAY else binds_of(gateway)
+        # A call to the gateway's own listener would loop. These kinds have their ports in config entries.
+        binds = () if gateway.kind in (API_GATEWAY, INGRESS_GATEWAY) else binds_of(gateway)
         listeners = (*machine.listeners, *((bind.host, bind.port) for bind in binds))
         self._listeners = [(ip, port) for host, port in listeners if (ip := parse_ip(host))]
         admin = machine.admin_ports

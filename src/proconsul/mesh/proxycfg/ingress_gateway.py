@@ -6,11 +6,12 @@ from collections.abc import Iterable
 
 from proconsul.domain.catalog.types import INGRESS_GATEWAY, NodeService, Upstream
 from proconsul.domain.mesh.ca.spiffe import NAMES_MAX, LeafNameError, leaf_dns_name
+from proconsul.domain.mesh.config_entries.gateway_policy import GatewayPolicyConfigEntry
 from proconsul.domain.mesh.gateways import GatewayService
 from proconsul.mesh.envoy.ingress_gateway import IngressGatewaySnapshot
 from proconsul.mesh.envoy.registrations import binds_of
 from proconsul.mesh.envoy.tls import Leaf
-from proconsul.mesh.proxycfg import fetch
+from proconsul.mesh.proxycfg import entry_queries, fetch
 from proconsul.mesh.proxycfg.destinations import destination_filter
 from proconsul.mesh.proxycfg.environment import ProxyEnvironment
 from proconsul.mesh.proxycfg.inputs import ProxyInputs
@@ -25,6 +26,7 @@ def ingress_gateway_snapshot(
     trust = inputs.get(fetch.trust)
     entry = inputs.get(fetch.ingress_entry, gateway.service)
     links = inputs.get(fetch.linked_services, gateway.service, INGRESS_GATEWAY)
+    policy = inputs.get(entry_queries.gateway_policy, gateway.service)
     if trust is None or entry is None or links is None:
         return None
     ports = entry.certified_ports()
@@ -53,6 +55,7 @@ def ingress_gateway_snapshot(
         entry=entry,
         links=tuple(served),
         upstreams=upstreams,
+        policy=policy or GatewayPolicyConfigEntry(),
     )
 
 

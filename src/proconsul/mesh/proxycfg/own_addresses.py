@@ -108,7 +108,8 @@ def _bridges(
 
 def _proxies(inputs: ProxyInputs) -> Steps[ProxyAddresses]:
     """Returns the addresses of all our proxies. Only changed shards of instances are computed again."""
-    parts = [inputs.get(_ingress_gateways) or ProxyAddresses()]
+    kinds = catalog.API_GATEWAY, catalog.INGRESS_GATEWAY
+    parts = [inputs.get(_calling_gateways, kind) or ProxyAddresses() for kind in kinds]
     for number, shard in (inputs.get(mesh_instances) or MeshInstances()).shards.items():
         parts.append((yield from inputs.derive(number, _of_shard, shard)))
     hosts = yield from inputs.derive(_UnionSlot.PROXY_HOSTS, _union, [part.hosts for part in parts])
@@ -134,9 +135,9 @@ async def _machines(query: ProxyQuery) -> frozenset[str]:
     return rules.of_machines(response.nodes or ())
 
 
-async def _ingress_gateways(query: ProxyQuery) -> ProxyAddresses:
+async def _calling_gateways(query: ProxyQuery, kind: str) -> ProxyAddresses:
     """Returns the addresses of the only callers that `mesh_instances` lacks."""
-    return rules.of_proxies(await _of_kind(query, catalog.INGRESS_GATEWAY))
+    return rules.of_proxies(await _of_kind(query, kind))
 
 
 async def _mesh_gateways(query: ProxyQuery) -> OwnAddresses:

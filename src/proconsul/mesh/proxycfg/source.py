@@ -17,6 +17,7 @@ from msgspec import msgpack
 
 from proconsul.domain.acl.authorizer import Authorizer
 from proconsul.domain.catalog.types import (
+    API_GATEWAY,
     CONNECT_PROXY,
     INGRESS_GATEWAY,
     MESH_GATEWAY,
@@ -27,6 +28,7 @@ from proconsul.domain.errors import DomainError
 from proconsul.domain.federation.gateway_banner import Banner
 from proconsul.domain.mesh.config_entries.mesh import MeshConfigEntry
 from proconsul.mesh.envoy.assembly import Assembly, SharedParts
+from proconsul.mesh.envoy.edge.gateway import api_gateway_resources
 from proconsul.mesh.envoy.errors import ProxyDeniedError, UnknownProxyError
 from proconsul.mesh.envoy.escape_hatches import has_resources
 from proconsul.mesh.envoy.exported import CLUSTER_PREFIX
@@ -38,6 +40,7 @@ from proconsul.mesh.envoy.resources import ResourceSet
 from proconsul.mesh.envoy.sidecar import sidecar_resources
 from proconsul.mesh.envoy.terminating_gateway import terminating_gateway_resources
 from proconsul.mesh.proxycfg import fetch
+from proconsul.mesh.proxycfg.api_gateway import api_gateway_snapshot
 from proconsul.mesh.proxycfg.environment import ProxyEnvironment
 from proconsul.mesh.proxycfg.ingress_gateway import ingress_gateway_snapshot
 from proconsul.mesh.proxycfg.inputs import ProxyInputs
@@ -80,6 +83,7 @@ class ProxyKind:
 
 KINDS: Mapping[str, ProxyKind] = {
     CONNECT_PROXY: ProxyKind(sidecar_snapshot, sidecar_resources),
+    API_GATEWAY: ProxyKind(api_gateway_snapshot, api_gateway_resources),
     INGRESS_GATEWAY: ProxyKind(ingress_gateway_snapshot, ingress_gateway_resources),
     TERMINATING_GATEWAY: ProxyKind(terminating_gateway_snapshot, terminating_gateway_resources),
     MESH_GATEWAY: ProxyKind(mesh_gateway_snapshot, mesh_gateway_resources),

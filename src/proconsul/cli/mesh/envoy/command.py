@@ -25,11 +25,11 @@ from proconsul.mesh.envoy_process.gateway_addresses import (
 )
 from proconsul.mesh.envoy_process.gateway_registration import GatewayOptions
 from proconsul.mesh.envoy_process.launcher import EnvoyLauncher, EnvoyOptions
-from proconsul.util import unsupported
 from proconsul.util.command_errors import CommandError
 from proconsul.util.errors import ProconsulError
 
 GATEWAY_KINDS = {
+    "api": "api-gateway",
     "terminating": "terminating-gateway",
     "mesh": "mesh-gateway",
     "ingress": "ingress-gateway",
@@ -51,6 +51,11 @@ HELP = """
     $ proconsul connect envoy -gateway=mesh -register -expose-servers \\
         -address 10.0.0.5:8443 -wan-address 192.0.2.5:8443
 
+  Registers an API gateway, and runs it. Its ports are in the api-gateway entry
+  of the same name:
+
+    $ proconsul connect envoy -gateway=api -register -service edge
+
   Prints the bootstrap of a gateway that is registered already:
 
     $ proconsul connect envoy -gateway=mesh -bootstrap
@@ -61,7 +66,7 @@ def command() -> Command:
     """Returns the command. Some defaults of its flags are in the environment."""
     address = AddressFlag()
     flags = (
-        string_flag("gateway", "The type of gateway to run: mesh, ingress or terminating."),
+        string_flag("gateway", "The type of gateway to run: api, mesh, ingress or terminating."),
         bool_flag("mesh-gateway", "Deprecated name of -gateway=mesh."),
         *proxy_flags(),
         bool_flag("register", "Register a new gateway service before starting Envoy."),
@@ -90,7 +95,7 @@ def command() -> Command:
         bool_flag(
             "bootstrap",
             "Print the bootstrap configuration and do not run Envoy. Start it with --drain-time-s 1"
-            " (15 for an ingress gateway) and --drain-strategy immediate, as this command does."
+            " (15 for an API or ingress gateway) and --drain-strategy immediate, as this command does."
             " Otherwise connections that are no longer allowed stay open for ten minutes.",
         ),
         string_flag("envoy-ready-bind-address", "Address of the ready listener.", "127.0.0.1"),
@@ -191,8 +196,6 @@ def _options(flags: Parsed) -> EnvoyOptions:
 
 def _gateway(flags: Parsed) -> GatewayOptions | None:
     name = flags["gateway"]
-    if name == "api":
-        raise CommandError(unsupported.API_GATEWAY)
     if flags["mesh-gateway"]:
         if name:
             raise CommandError(
@@ -209,7 +212,7 @@ def _gateway(flags: Parsed) -> GatewayOptions | None:
             raise CommandError("Auto-Registration can only be used for gateways")
         return None
     if name not in GATEWAY_KINDS:
-        raise CommandError("Gateway must be one of: terminating, mesh, or ingress")
+        raise CommandError("Gateway must be one of: api, terminating, mesh, or ingress")
     return GatewayOptions(
         kind=GATEWAY_KINDS[name],
         should_register=flags["register"],

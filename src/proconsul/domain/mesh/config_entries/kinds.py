@@ -33,6 +33,7 @@ from proconsul.domain.mesh.config_entries.exported_services import (
     EXPORTED_SERVICES,
     ExportedServicesConfigEntry,
 )
+from proconsul.domain.mesh.config_entries.gateway_policy import GatewayPolicyConfigEntry
 from proconsul.domain.mesh.config_entries.http_route import HTTP_ROUTE, HTTPRouteConfigEntry
 from proconsul.domain.mesh.config_entries.ingress_gateway import (
     INGRESS_GATEWAY,
@@ -164,6 +165,7 @@ ENTRY_TYPES: dict[str, type[ConfigEntry]] = {
     struct.KIND: struct
     for struct in (
         MeshConfigEntry,
+        GatewayPolicyConfigEntry,
         ProxyConfigEntry,
         ServiceConfigEntry,
         ServiceResolverConfigEntry,

@@ -1,0 +1,135 @@
+"""The certificates that an API gateway shows, and which of them a server name (SNI) selects.
+
+Each is a resource of its own (SDS), so a renewal changes no listener. Only Envoy can read the files of
+a `file-system-certificate`, so it chooses among those itself.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Sequence
+from typing import NamedTuple
+
+from cryptography import x509
+from cryptography.x509.oid import NameOID
+from envoy.extensions.transport_sockets.tls.v3.secret_pb2 import Secret
+from msgspec import Struct
+
+from proconsul.domain.mesh.config_entries.api_gateway import APIGatewayListener
+from proconsul.domain.mesh.config_entries.certificates import (
+    FileSystemCertificateConfigEntry,
+    InlineCertificateConfigEntry,
+)
+from proconsul.domain.mesh.edge.binding import ANY_HOST
+from proconsul.mesh.envoy.assembly import Part
+from proconsul.mesh.envoy.names import is_valid_sni
+from proconsul.mesh.envoy.resources import XdsResource
+from proconsul.pki.certificates import load_certificate
+
+CertificateEntry = InlineCertificateConfigEntry | FileSystemCertificateConfigEntry
+
+
+class ServedCertificate(Struct, frozen=True):
+    """What decides when a certificate is shown. `names` is None for one in files."""
+
+    secret: str
+    names: tuple[str, ...] | None = None
+    expires_at_s: float = 0.0
+    has_only_common_name: bool = False
+
+
+class ServedListener(NamedTuple):
+    """A listener with its certificates. It has at least one if it uses TLS."""
+
+    listener: APIGatewayListener
+    certificates: tuple[ServedCertificate, ...]
+
+
+class NameGroup(NamedTuple):
+    """Server names that share a filter chain. Without `secrets`, they get the mesh's certificate."""
+
+    listener: APIGatewayListener
+    secrets: tuple[str, ...]
+    names: list[str]
+    """It is empty for the group of all other names, and of clients without SNI."""
+
+
+def certificate_secret(entry: CertificateEntry) -> Part:
+    """Yields the secret. Envoy watches the directories of files, and so notices a replaced symlink."""
+    secret = Secret(name=_secret_name(entry))
+    pair = secret.tls_certificate
+    if isinstance(entry, FileSystemCertificateConfigEntry):
+        pair.certificate_chain.filename = entry.certificate
+        pair.private_key.filename = entry.private_key
+    else:
+        pair.certificate_chain.inline_string = entry.certificate
+        pair.private_key.inline_string = entry.private_key
+    yield XdsResource.of(secret.name, secret)
+
+
+def inspect_certificate(entry: CertificateEntry) -> ServedCertificate:
+    """Reads the names of a certificate. Raises an error if it is malformed."""
+    if isinstance(entry, FileSystemCertificateConfigEntry):
+        return ServedCertificate(_secret_name(entry))
+    leaf = load_certificate(entry.certificate)
+    alternative = [
+        name
+        for extension in leaf.extensions
+        if isinstance(extension.value, x509.SubjectAlternativeName)
+        for name in extension.value.get_values_for_type(x509.DNSName)
+    ]
+    common = [str(row.value) for row in leaf.subject.get_attributes_for_oid(NameOID.COMMON_NAME)]
+    return ServedCertificate(
+        secret=_secret_name(entry),
+        names=tuple(sorted({name.lower() for name in alternative or common})),
+        expires_at_s=leaf.not_valid_after_utc.timestamp(),
+        has_only_common_name=not alternative,
+    )
+
+
+def group_server_names(listeners: Sequence[ServedListener]) -> list[NameGroup]:
+    """Assigns every server name to one of the TLS listeners of a port, and to certificates of that one.
+
+    The most specific hostname wins. A name that no listener accepts goes to the first.
+    """
+    by_hostname: dict[str, int] = {}
+    for number, served in enumerate(listeners):
+        by_hostname.setdefault(served.listener.hostname.lower() or ANY_HOST, number)
+    secrets = [_secrets_by_name(served.certificates) for served in listeners]
+    groups: dict[tuple[int, tuple[str, ...], bool], list[str]] = {}
+    for name in sorted(set(by_hostname).union(*secrets)):
+        if name == ANY_HOST or is_valid_sni(name.removeprefix("*.")):
+            patterns = list(covering_patterns(name))
+            owner = next((by_hostname[key] for key in patterns if key in by_hostname), 0)
+            shown = next(secrets[owner][key] for key in patterns if key in secrets[owner])
+            groups.setdefault((owner, shown, name == ANY_HOST), []).append(name)
+    return [
+        NameGroup(listeners[owner].listener, shown, [] if is_default else names)
+        for (owner, shown, is_default), names in groups.items()
+    ]
+
+
+def covering_patterns(hostname: str) -> Iterator[str]:
+    """Yields the hostname, and then ever wider wildcards that cover it."""
+    yield hostname
+    labels = hostname.split(".")
+    for count in range(1, len(labels) + 1):
+        yield ".".join((ANY_HOST, *labels[count:]))
+
+
+def _secrets_by_name(certificates: Sequence[ServedCertificate]) -> dict[str, tuple[str, ...]]:
+    """Of a name's secrets, Envoy shows the first with a type of key that the client accepts."""
+    claims: dict[str, list[ServedCertificate]] = {}
+    for row in sorted(certificates, key=lambda row: (row.has_only_common_name, -row.expires_at_s)):
+        for name in row.names or ():
+            claims.setdefault(name, []).append(row)
+    secrets = {}
+    for name, rows in claims.items():
+        # Consul shows the mesh's certificate for any contested name. We do if browsers accept none.
+        is_ambiguous = len(rows) > 1 and rows[0].has_only_common_name
+        secrets[name] = () if is_ambiguous else tuple(row.secret for row in rows)
+    in_files = tuple(row.secret for row in certificates if row.names is None)
+    return secrets | {ANY_HOST: in_files or (certificates[0].secret,)}
+
+
+def _secret_name(entry: CertificateEntry) -> str:
+    return f"{entry.KIND}:{entry.name}"

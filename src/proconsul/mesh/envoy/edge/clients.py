@@ -1,0 +1,133 @@
+"""How API and ingress gateways treat HTTP clients outside of the mesh (ADR 71).
+
+The defaults follow "Configuring Envoy as an edge proxy" in Envoy's documentation. Envoy believes the
+forwarding headers of all connections of a filter chain or of none, so trusted proxies get their own.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Sequence
+from ipaddress import ip_network
+
+from envoy.config.core.v3.address_pb2 import CidrRange
+from envoy.config.listener.v3.listener_components_pb2 import FilterChain
+from envoy.extensions.filters.http.header_mutation.v3 import header_mutation_pb2 as mutation_pb2
+from envoy.extensions.filters.network.http_connection_manager.v3.http_connection_manager_pb2 import (
+    HttpConnectionManager,
+    HttpFilter,
+)
+from envoy.extensions.http.early_header_mutation.header_mutation.v3 import (
+    header_mutation_pb2 as early_mutation_pb2,
+)
+from envoy.extensions.http.original_ip_detection.xff.v3.xff_pb2 import XffConfig
+
+from proconsul.domain.mesh.config_entries.gateway_policy import GatewayPolicyConfigEntry
+from proconsul.mesh.envoy.clusters import BUFFER_BYTES_MAX, duration
+from proconsul.mesh.envoy.http import limit_connection_age
+from proconsul.mesh.envoy.resources import edit_configs, pack
+
+CONNECTION_S_MAX = 300.0
+"""After this time, a client has to send new requests on a new connection, which has the current policy."""
+HEADERS_TIMEOUT_S = 30.0
+STREAMS_MAX = 100
+CONNECTION_WINDOW_BYTES = 1 << 20
+# Envoys of older dataplanes cannot remove headers by a prefix.
+_FORWARDING_HEADERS = (
+    "forwarded", "x-forwarded-for", "x-forwarded-host", "x-forwarded-port", "x-forwarded-prefix",
+    "x-forwarded-proto", "x-forwarded-protocol", "x-forwarded-scheme", "x-forwarded-server",
+    "x-forwarded-ssl", "x-forwarded-uri", "x-real-ip",
+)  # fmt: skip
+_ENVOY_HEADERS = (
+    "x-envoy-attempt-count", "x-envoy-decorator-operation", "x-envoy-downstream-service-cluster",
+    "x-envoy-downstream-service-node", "x-envoy-external-address", "x-envoy-original-dst-host",
+    "x-envoy-original-host", "x-envoy-original-path",
+)  # fmt: skip
+"""Envoy itself removes the others, which control retries, timeouts and tracing."""
+
+
+def set_edge_defaults(manager: HttpConnectionManager) -> None:
+    """Normalises requests and bounds their cost. Nothing limits the duration of a stream with traffic."""
+    manager.normalize_path.value = True
+    manager.merge_slashes = True
+    manager.strip_trailing_host_dot = True
+    manager.path_with_escaped_slashes_action = manager.UNESCAPE_AND_REDIRECT
+    manager.request_headers_timeout.CopyFrom(duration(HEADERS_TIMEOUT_S))
+    common = manager.common_http_protocol_options
+    common.headers_with_underscores_action = common.REJECT_REQUEST
+    http2 = manager.http2_protocol_options
+    http2.max_concurrent_streams.value = STREAMS_MAX
+    # The guide's 64 KiB would limit an upload to 5 Mbit/s at a round trip of 100 ms.
+    http2.initial_stream_window_size.value = BUFFER_BYTES_MAX
+    http2.initial_connection_window_size.value = CONNECTION_WINDOW_BYTES
+
+
+def client_chains(template: FilterChain, policy: GatewayPolicyConfigEntry) -> Iterator[FilterChain]:
+    """Yields a copy of an HTTP filter chain for all clients, and one for trusted proxies if there are any."""
+    networks = sorted({ip_network(text) for text in policy.trusted_proxies or ()}, key=str)
+    proxies = [
+        CidrRange(address_prefix=str(row.network_address), prefix_len={"value": row.prefixlen})
+        for row in networks
+    ]
+    yield _chain_for(template, policy, ())
+    if proxies:
+        yield _chain_for(template, policy, proxies)
+
+
+def _chain_for(
+    template: FilterChain, policy: GatewayPolicyConfigEntry, proxies: Sequence[CidrRange]
+) -> FilterChain:
+    chain = FilterChain()
+    chain.CopyFrom(template)
+    for manager in edit_configs(chain.filters, HttpConnectionManager):
+        _set_limits(manager, policy)
+        # An older Envoy would obey the `x-envoy-*` headers of all private addresses.
+        internal = manager.internal_address_config.cidr_ranges
+        internal.add(address_prefix="0.0.0.0", prefix_len={"value": 32})
+        if proxies:
+            chain.name += "~proxies"
+            chain.filter_chain_match.source_prefix_ranges.extend(proxies)
+            _remove_headers(manager, _ENVOY_HEADERS)
+            _find_client_behind(manager, proxies)
+        else:
+            _remove_headers(manager, _FORWARDING_HEADERS + _ENVOY_HEADERS)
+            manager.use_remote_address.value = True
+            manager.preserve_external_request_id = True  # as in Consul
+    return chain
+
+
+def _set_limits(manager: HttpConnectionManager, policy: GatewayPolicyConfigEntry) -> None:
+    common = manager.common_http_protocol_options
+    limit_connection_age(manager, CONNECTION_S_MAX)
+    for timeout, wanted_ns in (
+        (manager.request_headers_timeout, policy.request_headers_timeout_ns),
+        (manager.stream_idle_timeout, policy.stream_idle_timeout_ns),
+        (common.idle_timeout, policy.idle_timeout_ns),
+    ):
+        if wanted_ns:
+            timeout.CopyFrom(duration(wanted_ns / 1e9))
+    if policy.max_concurrent_streams:
+        manager.http2_protocol_options.max_concurrent_streams.value = policy.max_concurrent_streams
+    if action := policy.headers_with_underscores_action:
+        common.headers_with_underscores_action = common.HeadersWithUnderscoresAction.Value(action)
+    if action := policy.path_with_escaped_slashes_action:
+        actions = manager.PathWithEscapedSlashesAction
+        manager.path_with_escaped_slashes_action = actions.Value(action)
+
+
+def _remove_headers(manager: HttpConnectionManager, names: Sequence[str]) -> None:
+    """Removes headers before Envoy evaluates or sets any."""
+    removal = early_mutation_pb2.HeaderMutation(mutations=[{"remove": name} for name in names])
+    manager.early_header_mutation_extensions.add(name="forged", typed_config=pack(removal))
+
+
+def _find_client_behind(manager: HttpConnectionManager, proxies: Sequence[CidrRange]) -> None:
+    """The client is the last address in `X-Forwarded-For` that is no proxy. It chose the earlier ones."""
+    detection = XffConfig(xff_trusted_cidrs={"cidrs": proxies})
+    manager.original_ip_detection_extensions.add(name="xff", typed_config=pack(detection))
+    mutation = mutation_pb2.HeaderMutation()
+    for name in ("x-forwarded-for", "x-envoy-external-address"):
+        header = {"key": name, "value": "%DOWNSTREAM_REMOTE_ADDRESS_WITHOUT_PORT%"}
+        mutation.mutations.request_mutations.add(
+            append={"header": header, "append_action": "OVERWRITE_IF_EXISTS_OR_ADD"}
+        )
+    manager.http_filters.insert(0, HttpFilter(name="client_address", typed_config=pack(mutation)))

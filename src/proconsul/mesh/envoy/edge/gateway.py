@@ -1,0 +1,164 @@
+"""The snapshot of an API gateway, and the Envoy resources that follow from it (ADR 71).
+
+The gateway accepts calls from outside of the mesh, and calls services under its own name. It binds
+routes to listeners itself, and so never waits for the statuses that the leader stores.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping, Sequence
+from dataclasses import dataclass, field
+
+from envoy.config.route.v3.route_pb2 import RouteConfiguration
+
+from proconsul.domain.mesh.config_entries.api_gateway import (
+    APIGatewayConfigEntry,
+    APIGatewayListener,
+)
+from proconsul.domain.mesh.config_entries.gateway_policy import GatewayPolicyConfigEntry
+from proconsul.domain.mesh.config_entries.http_route import HTTPRouteConfigEntry
+from proconsul.domain.mesh.edge.binding import (
+    GatewayBinding,
+    ListenerBinding,
+    Referents,
+    RouteEntry,
+    backends_of,
+    bind_checked,
+    check_route,
+)
+from proconsul.mesh.envoy import tls
+from proconsul.mesh.envoy.assembly import Assembly
+from proconsul.mesh.envoy.edge.certificates import (
+    CertificateEntry,
+    ServedCertificate,
+    ServedListener,
+    certificate_secret,
+    inspect_certificate,
+)
+from proconsul.mesh.envoy.edge.listeners import GatewayPort, http_listeners, tcp_listeners
+from proconsul.mesh.envoy.edge.policies import add_policies
+from proconsul.mesh.envoy.edge.redirects import add_redirects, secure_ports
+from proconsul.mesh.envoy.edge.routes import RouteInputs, virtual_hosts
+from proconsul.mesh.envoy.resources import ResourceSet, XdsResource
+from proconsul.mesh.envoy.upstreams import ResolvedUpstream, add_clusters
+
+_Certificates = Mapping[tuple[str, str], ServedCertificate]
+"""By the kind and the name of their entries."""
+
+
+@dataclass(frozen=True, slots=True)
+class APIGatewaySnapshot:
+    """Everything that one API gateway serves."""
+
+    trust: tls.ProxyTrust
+    leaf: tls.Leaf
+    addresses: tuple[str, ...]
+    """Each port is opened on all of them."""
+    entry: APIGatewayConfigEntry
+    policy: GatewayPolicyConfigEntry
+    routes: Sequence[RouteEntry]
+    """The routes that name this gateway as a parent."""
+    route_inputs: RouteInputs
+    upstreams: Mapping[str, ResolvedUpstream]
+    """By name, for every backend of `routes` that has a discovery chain."""
+    certificates: Sequence[CertificateEntry] = field(repr=False)
+
+
+def api_gateway_resources(snapshot: APIGatewaySnapshot, assembly: Assembly) -> ResourceSet:
+    """Returns all Envoy resources of an API gateway. Equal snapshots give equal bytes."""
+    gateway = snapshot.leaf.service
+    assembly.add(gateway, tls.secrets, snapshot.trust, snapshot.leaf)
+    certificates = _add_certificates(assembly, snapshot.certificates)
+    binding = _bind(assembly, snapshot, certificates)
+    for name in sorted(binding.backends):
+        assembly.share_group(name, (gateway, name), add_clusters, gateway, snapshot.upstreams[name])
+    ports: dict[int, list[ListenerBinding]] = {}
+    for bound in binding.listeners:
+        ports.setdefault(bound.listener.port, []).append(bound)
+    for listeners in ports.values():
+        if usable := [bound for bound in listeners if bound.is_usable]:
+            _add_listeners(assembly, snapshot, usable, certificates)
+    http = {port: rows for port, rows in ports.items() if rows[0].listener.protocol == "http"}
+    assembly.share_group(
+        "the routes", gateway, _add_routes, http, snapshot.route_inputs, snapshot.policy
+    )
+    return assembly.finish()
+
+
+def _add_certificates(assembly: Assembly, entries: Sequence[CertificateEntry]) -> _Certificates:
+    served = {}
+    for entry in entries:
+        name = f"the {entry.KIND} {entry.name}"
+        certificate = assembly.share(name, name, inspect_certificate, entry)
+        if certificate and assembly.add(name, certificate_secret, entry):
+            served[entry.KIND, entry.name] = certificate
+    return served
+
+
+def _bind(
+    assembly: Assembly, snapshot: APIGatewaySnapshot, certificates: _Certificates
+) -> GatewayBinding:
+    """Validates only the routes that have changed."""
+    protocols = {name: upstream.chain.protocol for name, upstream in snapshot.upstreams.items()}
+    providers = frozenset(snapshot.route_inputs.providers)
+    routes = []
+    for route in snapshot.routes:
+        own = {backend: protocols.get(backend, "") for backend in backends_of(route)}
+        name = f"the {route.KIND} {route.name}"
+        if checked := assembly.share(name, name, check_route, route, Referents(own, (), providers)):
+            routes.append(checked)
+    return bind_checked(snapshot.entry, routes, Referents(protocols, certificates, providers))
+
+
+def _add_listeners(
+    assembly: Assembly,
+    snapshot: APIGatewaySnapshot,
+    listeners: Sequence[ListenerBinding],
+    certificates: _Certificates,
+) -> None:
+    """Adds the usable listeners of one port. A TCP port is open only if it has a route."""
+    first = listeners[0]
+    served = tuple(
+        ServedListener(
+            bound.listener, tuple(certificates[row.kind, row.name] for row in bound.certificates)
+        )
+        for bound in listeners
+    )
+    port = GatewayPort(snapshot.leaf.service, snapshot.addresses, first.listener.port, served)
+    name = f"port {port.number}"
+    if first.listener.protocol == "http":
+        assembly.add(name, http_listeners, port, snapshot.policy)
+    elif first.attachments:
+        upstream = snapshot.upstreams[first.attachments[0].route.valid_backends[0]]
+        assembly.add(name, tcp_listeners, port, upstream.chain, upstream.leases)
+
+
+def _add_routes(
+    assembly: Assembly,
+    ports: Mapping[int, Sequence[ListenerBinding]],
+    inputs: RouteInputs,
+    policy: GatewayPolicyConfigEntry,
+) -> None:
+    """Adds the routes of all HTTP ports, each named after its port."""
+    routed = {port: [_with_routes(bound) for bound in rows] for port, rows in ports.items()}
+    add_policies(assembly, [row for rows in routed.values() for row in rows], inputs)
+    tables = {
+        port: RouteConfiguration(
+            name=str(port),
+            virtual_hosts=virtual_hosts(assembly, str(port), listeners, inputs),
+            ignore_port_in_host_matching=True,
+        )
+        for port, listeners in routed.items()
+    }
+    with_tls = {port: tables[port] for port in ports if ports[port][0].listener.tls.certificates}
+    secure = secure_ports(with_tls)
+    for port, table in tables.items():
+        if port not in with_tls:
+            add_redirects(table, secure, policy)
+        assembly.resources.append(XdsResource.of(table.name, table))
+
+
+def _with_routes(bound: ListenerBinding) -> tuple[APIGatewayListener, list[HTTPRouteConfigEntry]]:
+    """A closed listener keeps its hostname, so that another one on the port does not get its requests."""
+    entries = (attachment.route.entry for attachment in bound.attachments if bound.is_usable)
+    return bound.listener, [entry for entry in entries if isinstance(entry, HTTPRouteConfigEntry)]

@@ -1,0 +1,104 @@
+"""Collects the snapshot of an API gateway from its registration and from the servers.
+
+The snapshot has no sections. A route that leads to a new backend, or a listener that names a new
+certificate, therefore keeps its previous version until everything for the next one is known.
+"""
+
+from __future__ import annotations
+
+from msgspec.structs import replace
+
+from proconsul.domain.catalog.types import NodeService, Upstream
+from proconsul.domain.mesh.config_entries.api_gateway import API_GATEWAY, APIGatewayConfigEntry
+from proconsul.domain.mesh.config_entries.certificates import INLINE_CERTIFICATE
+from proconsul.domain.mesh.config_entries.http_route import HTTP_ROUTE
+from proconsul.domain.mesh.config_entries.jwt_provider import JWT_PROVIDER
+from proconsul.domain.mesh.config_entries.route_policy import ROUTE_POLICY
+from proconsul.domain.mesh.config_entries.status import EntryStatus
+from proconsul.domain.mesh.config_entries.tcp_route import TCP_ROUTE
+from proconsul.domain.mesh.edge.binding import RouteEntry, backends_of, gateways_of
+from proconsul.mesh.envoy.edge.certificates import CertificateEntry
+from proconsul.mesh.envoy.edge.gateway import APIGatewaySnapshot
+from proconsul.mesh.envoy.edge.routes import RouteInputs
+from proconsul.mesh.envoy.registrations import binds_of
+from proconsul.mesh.proxycfg import entry_queries, fetch
+from proconsul.mesh.proxycfg.destinations import destination_filter
+from proconsul.mesh.proxycfg.environment import ProxyEnvironment
+from proconsul.mesh.proxycfg.inputs import ProxyInputs
+from proconsul.mesh.proxycfg.queries import ProxyQuery
+from proconsul.mesh.proxycfg.upstreams import Upstreams
+from proconsul.util.steps import Steps
+
+
+def api_gateway_snapshot(
+    gateway: NodeService, agent: ProxyEnvironment, inputs: ProxyInputs
+) -> Steps[APIGatewaySnapshot | None]:
+    """Returns None while the mesh's certificates, the gateway's entry, a route or a policy is not known."""
+    name = gateway.service
+    trust = inputs.get(fetch.trust)
+    leaf = inputs.get(fetch.leaf, name, ())
+    entry = inputs.get(_gateway_entry, name)
+    policy = inputs.get(entry_queries.gateway_policy, name)
+    http_routes = inputs.get(_routes, HTTP_ROUTE, name)
+    tcp_routes = inputs.get(_routes, TCP_ROUTE, name)
+    route_policies = inputs.get(entry_queries.entries_by_name, ROUTE_POLICY)
+    providers = inputs.get(entry_queries.entries_by_name, JWT_PROVIDER)
+    if trust is None or leaf is None or entry is None or policy is None:
+        return None
+    if http_routes is None or tcp_routes is None or route_policies is None or providers is None:
+        return None
+    routes = [*http_routes.values(), *tcp_routes.values()]
+    permitted = destination_filter(gateway, agent, inputs)
+    collector = Upstreams(inputs, agent, trust, shares_routes=True, permitted=permitted)
+    mode = gateway.proxy.mesh_gateway.mode
+    upstreams = {}
+    for backend in sorted({backend for route in routes for backend in backends_of(route)}):
+        if upstream := collector.collect(Upstream(destination_name=backend), mode):
+            upstreams[backend] = upstream
+        yield
+    chains = {backend: upstream.chain for backend, upstream in upstreams.items()}
+    return APIGatewaySnapshot(
+        trust=trust,
+        leaf=leaf,
+        addresses=tuple(sorted({bind.host for bind in binds_of(gateway)})),
+        entry=entry,
+        policy=policy,
+        routes=routes,
+        route_inputs=RouteInputs(chains=chains, policies=route_policies, providers=providers),
+        upstreams=upstreams,
+        certificates=_certificates(entry, inputs),
+    )
+
+
+def _certificates(entry: APIGatewayConfigEntry, inputs: ProxyInputs) -> list[CertificateEntry]:
+    """Reads each by its name, because the gateway's token may read only the keys of its listeners."""
+    named = {
+        (reference.kind or INLINE_CERTIFICATE, reference.name)
+        for listener in entry.listeners or ()
+        for reference in listener.tls.certificates or ()
+    }
+    found = (inputs.get(entry_queries.entry, kind, name) for kind, name in sorted(named))
+    return [certificate for certificate in found if isinstance(certificate, CertificateEntry)]
+
+
+async def _gateway_entry(query: ProxyQuery, gateway: str) -> APIGatewayConfigEntry:
+    """Returns the gateway's listeners. Without an entry, it has none."""
+    stored = await entry_queries.entry(query, API_GATEWAY, gateway)
+    # The store ignores the case of a name, but ACLs do not.
+    if isinstance(stored, APIGatewayConfigEntry) and stored.name == gateway:
+        return APIGatewayConfigEntry(name=gateway, listeners=stored.listeners)
+    return APIGatewayConfigEntry(name=gateway)
+
+
+async def _routes(query: ProxyQuery, kind: str, gateway: str) -> dict[str, RouteEntry]:
+    """Returns the gateway's routes by name, without their statuses.
+
+    An unchanged route stays the same object, which makes later comparisons cheap.
+    """
+    before = query.value or {}
+    routes = {}
+    for name, stored in (await entry_queries.entries_by_name(query, kind)).items():
+        if gateway in gateways_of(stored):
+            route = replace(stored, status=EntryStatus(), modify_index=0)
+            routes[name] = before[name] if before.get(name) == route else route
+    return routes
