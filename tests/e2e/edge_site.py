@@ -19,7 +19,8 @@ from pathlib import Path
 from typing import Any, NamedTuple
 from urllib.parse import urlsplit
 
-from proconsul.dev.mesh import Instance, Json, Mesh
+from proconsul.dev import proof
+from proconsul.dev.mesh import WAIT_TIMEOUT_S, Instance, Json, Mesh
 from proconsul.dev.spec import AclSpec, DatacenterSpec, Host, WorldSpec
 from proconsul.dev.waiting import Missing
 from proconsul.testing.worlds import LoopbackNetwork, Worlds
@@ -142,4 +143,5 @@ def running_edge(worlds: Worlds, folder: Path, **agent_config: object) -> Iterat
     datacenter = DatacenterSpec("dc1", gateways=0)
     spec = WorldSpec((datacenter,), acl=AclSpec(), agent_config=CENTRAL | agent_config)
     with worlds(spec, LoopbackNetwork()) as world:
+        proof.ready(world, WAIT_TIMEOUT_S)
         yield EdgeSite(Mesh(world), world.servers()[0], folder)

@@ -34,7 +34,7 @@ class GatewayOptions:
         """The host and port to which its health check connects."""
         return host_port((self.lan.host or "127.0.0.1", self.lan.port))
 
-    def definition(self, name: str, proxy_id: str) -> ServiceDefinition:
+    def definition(self, name: str, proxy_id: str, ready_address: str = "") -> ServiceDefinition:
         """Returns the gateway's registration. Raises `CommandError` if it could not bind its address."""
         config = bind_config(self.lan, self.wan, self.binds)
         service = ServiceDefinition(
@@ -50,10 +50,11 @@ class GatewayOptions:
             },
             proxy=ConnectProxyConfig.from_raw({"Config": config}),
         )
-        if self.kind != "api-gateway":  # As in Consul, nothing listens at its registered port.
+        # As in Consul, the registered port of an API gateway stays free for the listeners of its entry.
+        if checked := ready_address if self.kind == "api-gateway" else self.checked_address:
             service.check = ServiceCheckDefinition(
                 name=f"{self.kind} listening",
-                tcp=self.checked_address,
+                tcp=checked,
                 interval="10s",
                 deregister_critical_service_after=self.deregister_after,
             )

@@ -159,7 +159,7 @@ class EnvoyLauncher:
 
     def _register(self, gateway: GatewayOptions) -> None:
         name = self._service
-        definition = gateway.definition(name, self._proxy_id)
+        definition = gateway.definition(name, self._proxy_id, self._ready_address())
         with error_prefix(f'Error registering service "{name}"', ApiError):
             self._retry.call(lambda: self._client.agent.register_service(name, body=definition))
         self._report(f"==> Registered service: {name}")

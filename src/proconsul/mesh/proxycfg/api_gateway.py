@@ -9,8 +9,10 @@ from __future__ import annotations
 from msgspec.structs import replace
 
 from proconsul.domain.catalog.types import NodeService, Upstream
+from proconsul.domain.errors import PermissionDeniedError
 from proconsul.domain.mesh.config_entries.api_gateway import API_GATEWAY, APIGatewayConfigEntry
 from proconsul.domain.mesh.config_entries.certificates import INLINE_CERTIFICATE
+from proconsul.domain.mesh.config_entries.entry import ConfigEntry
 from proconsul.domain.mesh.config_entries.http_route import HTTP_ROUTE
 from proconsul.domain.mesh.config_entries.jwt_provider import JWT_PROVIDER
 from proconsul.domain.mesh.config_entries.route_policy import ROUTE_POLICY
@@ -50,10 +52,9 @@ def api_gateway_snapshot(
     routes = [*http_routes.values(), *tcp_routes.values()]
     permitted = destination_filter(gateway, agent, inputs)
     collector = Upstreams(inputs, agent, trust, shares_routes=True, permitted=permitted)
-    mode = gateway.proxy.mesh_gateway.mode
     upstreams = {}
     for backend in sorted({backend for route in routes for backend in backends_of(route)}):
-        if upstream := collector.collect(Upstream(destination_name=backend), mode):
+        if upstream := collector.collect(Upstream(destination_name=backend)):
             upstreams[backend] = upstream
         yield
     chains = {backend: upstream.chain for backend, upstream in upstreams.items()}
@@ -77,8 +78,16 @@ def _certificates(entry: APIGatewayConfigEntry, inputs: ProxyInputs) -> list[Cer
         for listener in entry.listeners or ()
         for reference in listener.tls.certificates or ()
     }
-    found = (inputs.get(entry_queries.entry, kind, name) for kind, name in sorted(named))
+    found = (inputs.get(_certificate, kind, name) for kind, name in sorted(named))
     return [certificate for certificate in found if isinstance(certificate, CertificateEntry)]
+
+
+async def _certificate(query: ProxyQuery, kind: str, name: str) -> ConfigEntry:
+    """The key is withheld as soon as no listener names it, which the gateway may not have heard yet."""
+    stored = await entry_queries.entry(query, kind, name)
+    if isinstance(stored, CertificateEntry) and not stored.private_key:
+        raise PermissionDeniedError  # The previous result stays in use.
+    return stored
 
 
 async def _gateway_entry(query: ProxyQuery, gateway: str) -> APIGatewayConfigEntry:

@@ -12,7 +12,8 @@ from proconsul.compat.capabilities import Capability
 from proconsul.domain.acl.authorizer import Authorizer
 from proconsul.domain.base import Int64
 from proconsul.domain.codec.json_view import DurationString
-from proconsul.domain.mesh.config_entries.entry import WILDCARD, ConfigEntry
+from proconsul.domain.mesh.config_entries.entry import WILDCARD
+from proconsul.domain.mesh.config_entries.status import EdgeEntry
 from proconsul.util.goquote import go_quote as quote
 
 GATEWAY_POLICY = "gateway-policy"
@@ -26,7 +27,7 @@ _UNDERSCORES = ("REJECT_REQUEST", "DROP_HEADER", "ALLOW")
 _SLASHES = ("UNESCAPE_AND_REDIRECT", "UNESCAPE_AND_FORWARD", "REJECT_REQUEST", "KEEP_UNCHANGED")
 
 
-class GatewayPolicyConfigEntry(ConfigEntry, frozen=True, gc=False):
+class GatewayPolicyConfigEntry(EdgeEntry, frozen=True, gc=False):
     """`gateway-policy`: how the API or ingress gateways with this service name treat their clients."""
 
     KIND = GATEWAY_POLICY
@@ -73,11 +74,8 @@ class GatewayPolicyConfigEntry(ConfigEntry, frozen=True, gc=False):
 
     @override
     def can_read(self, authorizer: Authorizer) -> bool:
-        return authorizer.mesh_read() or super().can_read(authorizer)
-
-    @override
-    def can_write(self, authorizer: Authorizer) -> bool:
-        return authorizer.mesh_write()
+        """The token of an ingress gateway may have no rule for `mesh`."""
+        return authorizer.service_read(self.name)
 
 
 def _is_network(text: str) -> bool:

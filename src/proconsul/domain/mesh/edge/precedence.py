@@ -72,7 +72,7 @@ def route_table(listeners: Iterable[ListenerBinding]) -> RouteTable:
     for accepted, binding in by_hostname.items():
         declared = _by_declared_hostname(binding, accepted)
         for domain in sorted({accepted, *declared}):
-            patterns = list(_patterns_for(domain))
+            patterns = list(patterns_for(domain))
             if next(filter(by_hostname.__contains__, patterns), None) == accepted:
                 table[domain] = [each for key in patterns for each in declared.get(key, ())]
     return table
@@ -83,7 +83,7 @@ def find_candidate(table: RouteTable, request: EdgeRequest) -> Candidate | None:
 
     Raises `RegexpError` for an expression that is too large for us, though not for Envoy.
     """
-    patterns = _patterns_for(request.host.lower().removesuffix("."))
+    patterns = patterns_for(request.host.lower().removesuffix("."))
     candidates = next((table[pattern] for pattern in patterns if pattern in table), [])
     return next((each for each in candidates if _accepts(each.match, request)), None)
 
@@ -126,7 +126,7 @@ def _by_declared_hostname(binding: ListenerBinding, accepted: str) -> RouteTable
     return {hostname: sorted(candidates, key=_rank) for hostname, candidates in declared.items()}
 
 
-def _patterns_for(hostname: str) -> Iterator[str]:
+def patterns_for(hostname: str) -> Iterator[str]:
     """Yields the patterns that cover a name or a wildcard, the most specific one first."""
     if hostname != ANY_HOST:
         yield hostname

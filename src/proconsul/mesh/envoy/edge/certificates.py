@@ -6,7 +6,7 @@ a `file-system-certificate`, so it chooses among those itself.
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Sequence
+from collections.abc import Sequence
 from typing import NamedTuple
 
 from cryptography import x509
@@ -20,6 +20,7 @@ from proconsul.domain.mesh.config_entries.certificates import (
     InlineCertificateConfigEntry,
 )
 from proconsul.domain.mesh.edge.binding import ANY_HOST
+from proconsul.domain.mesh.edge.precedence import patterns_for
 from proconsul.mesh.envoy.assembly import Part
 from proconsul.mesh.envoy.names import is_valid_sni
 from proconsul.mesh.envoy.resources import XdsResource
@@ -98,7 +99,7 @@ def group_server_names(listeners: Sequence[ServedListener]) -> list[NameGroup]:
     groups: dict[tuple[int, tuple[str, ...], bool], list[str]] = {}
     for name in sorted(set(by_hostname).union(*secrets)):
         if name == ANY_HOST or is_valid_sni(name.removeprefix("*.")):
-            patterns = list(covering_patterns(name))
+            patterns = list(patterns_for(name))
             owner = next((by_hostname[key] for key in patterns if key in by_hostname), 0)
             shown = next(secrets[owner][key] for key in patterns if key in secrets[owner])
             groups.setdefault((owner, shown, name == ANY_HOST), []).append(name)
@@ -106,14 +107,6 @@ def group_server_names(listeners: Sequence[ServedListener]) -> list[NameGroup]:
         NameGroup(listeners[owner].listener, shown, [] if is_default else names)
         for (owner, shown, is_default), names in groups.items()
     ]
-
-
-def covering_patterns(hostname: str) -> Iterator[str]:
-    """Yields the hostname, and then ever wider wildcards that cover it."""
-    yield hostname
-    labels = hostname.split(".")
-    for count in range(1, len(labels) + 1):
-        yield ".".join((ANY_HOST, *labels[count:]))
 
 
 def _secrets_by_name(certificates: Sequence[ServedCertificate]) -> dict[str, tuple[str, ...]]:

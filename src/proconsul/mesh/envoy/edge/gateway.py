@@ -13,10 +13,8 @@ from envoy.config.route.v3.route_pb2 import RouteConfiguration
 
 from proconsul.domain.mesh.config_entries.api_gateway import (
     APIGatewayConfigEntry,
-    APIGatewayListener,
 )
 from proconsul.domain.mesh.config_entries.gateway_policy import GatewayPolicyConfigEntry
-from proconsul.domain.mesh.config_entries.http_route import HTTPRouteConfigEntry
 from proconsul.domain.mesh.edge.binding import (
     GatewayBinding,
     ListenerBinding,
@@ -26,6 +24,7 @@ from proconsul.domain.mesh.edge.binding import (
     bind_checked,
     check_route,
 )
+from proconsul.domain.mesh.edge.ports import Ports, listeners_by_port, redirect_table
 from proconsul.mesh.envoy import tls
 from proconsul.mesh.envoy.assembly import Assembly
 from proconsul.mesh.envoy.edge.certificates import (
@@ -37,7 +36,7 @@ from proconsul.mesh.envoy.edge.certificates import (
 )
 from proconsul.mesh.envoy.edge.listeners import GatewayPort, http_listeners, tcp_listeners
 from proconsul.mesh.envoy.edge.policies import add_policies
-from proconsul.mesh.envoy.edge.redirects import add_redirects, secure_ports
+from proconsul.mesh.envoy.edge.redirects import add_redirects
 from proconsul.mesh.envoy.edge.routes import RouteInputs, virtual_hosts
 from proconsul.mesh.envoy.resources import ResourceSet, XdsResource
 from proconsul.mesh.envoy.upstreams import ResolvedUpstream, add_clusters
@@ -72,9 +71,7 @@ def api_gateway_resources(snapshot: APIGatewaySnapshot, assembly: Assembly) -> R
     binding = _bind(assembly, snapshot, certificates)
     for name in sorted(binding.backends):
         assembly.share_group(name, (gateway, name), add_clusters, gateway, snapshot.upstreams[name])
-    ports: dict[int, list[ListenerBinding]] = {}
-    for bound in binding.listeners:
-        ports.setdefault(bound.listener.port, []).append(bound)
+    ports = listeners_by_port(binding)
     for listeners in ports.values():
         if usable := [bound for bound in listeners if bound.is_usable]:
             _add_listeners(assembly, snapshot, usable, certificates)
@@ -135,30 +132,14 @@ def _add_listeners(
 
 def _add_routes(
     assembly: Assembly,
-    ports: Mapping[int, Sequence[ListenerBinding]],
+    ports: Ports,
     inputs: RouteInputs,
     policy: GatewayPolicyConfigEntry,
 ) -> None:
     """Adds the routes of all HTTP ports, each named after its port."""
-    routed = {port: [_with_routes(bound) for bound in rows] for port, rows in ports.items()}
-    add_policies(assembly, [row for rows in routed.values() for row in rows], inputs)
-    tables = {
-        port: RouteConfiguration(
-            name=str(port),
-            virtual_hosts=virtual_hosts(assembly, str(port), listeners, inputs),
-            ignore_port_in_host_matching=True,
-        )
-        for port, listeners in routed.items()
-    }
-    with_tls = {port: tables[port] for port in ports if ports[port][0].listener.tls.certificates}
-    secure = secure_ports(with_tls)
-    for port, table in tables.items():
-        if port not in with_tls:
-            add_redirects(table, secure, policy)
-        assembly.resources.append(XdsResource.of(table.name, table))
-
-
-def _with_routes(bound: ListenerBinding) -> tuple[APIGatewayListener, list[HTTPRouteConfigEntry]]:
-    """A closed listener keeps its hostname, so that another one on the port does not get its requests."""
-    entries = (attachment.route.entry for attachment in bound.attachments if bound.is_usable)
-    return bound.listener, [entry for entry in entries if isinstance(entry, HTTPRouteConfigEntry)]
+    add_policies(assembly, [bound for rows in ports.values() for bound in rows], inputs)
+    for port, listeners in ports.items():
+        routes = RouteConfiguration(name=str(port), ignore_port_in_host_matching=True)
+        routes.virtual_hosts.extend(virtual_hosts(assembly, routes.name, listeners, inputs))
+        add_redirects(routes, redirect_table(ports, port, policy))
+        assembly.resources.append(XdsResource.of(routes.name, routes))

@@ -189,7 +189,7 @@ def test_grpc_address_forms(capsys: pytest.CaptureFixture[str], tmp_path: Path) 
         (["-register"], "Auto-Registration can only be used for gateways"),
         (["-mesh-gateway", "-gateway=mesh"], "deprecated"),
         (["-no-central-config"], "No proxy ID specified"),
-        (["-gateway=api"], "The API gateway is not supported"),
+        (["-gateway=egress"], "Gateway must be one of: api, "),
         (["-sidecar-for=p", "-node-name=n"], "requires '-proxy-id'"),
         (["-prometheus-cert-file=c"], "Must provide a CA"),
         (["-prometheus-backend-port=x"], "is not a port"),
