@@ -67,7 +67,7 @@ class EdgeSite:
         self.authority = TestAuthority(folder)
         mesh.primary.put("/v1/acl/policy", {"Name": GATEWAY, "Rules": GATEWAY_RULES})
         token = mesh.primary.put("/v1/acl/token", {"Policies": [{"Name": GATEWAY}]})
-        self.token = token["SecretID"]
+        self.token = json.loads(token)["SecretID"]
         flags = "-gateway=api", "-register", f"-service={GATEWAY}", f"-address={host.lan}"
         self.envoy, self.admin = mesh.envoy(host, GATEWAY, *flags, token=self.token)
 
