@@ -22,9 +22,9 @@ from urllib.parse import urlsplit
 from proconsul.dev import proof
 from proconsul.dev.mesh import WAIT_TIMEOUT_S, Instance, Json, Mesh
 from proconsul.dev.spec import AclSpec, DatacenterSpec, Host, WorldSpec
-from proconsul.dev.waiting import Missing
+from proconsul.dev.waiting import Missing, until
 from proconsul.testing.worlds import LoopbackNetwork, Worlds
-from tests.e2e.mesh_cases import CENTRAL, eventually
+from tests.e2e.mesh_cases import CENTRAL
 from tests.support.certs import TestAuthority
 
 GATEWAY = "edge"
@@ -134,7 +134,7 @@ class EdgeSite:
                 raise Missing(f"{url} gives {reply.status} {reply.body!r}")
             return reply
 
-        return eventually(attempt)
+        return until(attempt, f"status {status}", 40)
 
 
 @contextmanager
