@@ -166,6 +166,25 @@ groups:
           summary: "{{ $labels.instance }} has lost events of its audit log {{ $labels.sink }}"
           action: "The disk is full, hangs or is too slow. The logs of other servers may have the missing events."
 
+      - alert: ConsulPublicCertificateNotRenewed
+        # A certificate of 90 days is due when 30 are left. Without `instance`, the alert survives a change of leader.
+        expr: max by (name) ({__name__=~"consul_(.+_)?acme_certificate_due"}) == 1
+        for: 1h
+        labels: {severity: warning}
+        annotations:
+          summary: "The CA has not issued or renewed the certificate {{ $labels.name }}"
+          action: "Run `proconsul config read -kind acme-certificate -name {{ $labels.name }}`. Its LastError has the remedy."
+
+      - alert: ConsulPublicCertificateEndsSoon
+        expr: >-
+          min by (name) ({__name__=~"consul_(.+_)?acme_certificate_expiry"}) < 7 * 86400
+          and on (name) {__name__=~"consul_(.+_)?acme_certificate_due"} == 1
+        for: 15m
+        labels: {severity: critical}
+        annotations:
+          summary: "The certificate {{ $labels.name }} was not renewed, and ends in {{ $value | humanizeDuration }}"
+          action: "Run `proconsul config read -kind acme-certificate -name {{ $labels.name }}`. Its LastError has the remedy."
+
       - alert: ConsulCertificateEndsSoon
         # Of servers only: clients with `auto_encrypt` have certificates for three days, and renew them by themselves.
         expr: >-

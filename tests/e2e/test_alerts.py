@@ -266,3 +266,17 @@ def test_the_alerts_about_disks_fire_only_on_the_server_that_reports_them(tmp_pa
     }
     fired = re.findall(r'alertname="(\w+)", instance="(\w+)"', _alerts(series, tmp_path))
     assert sorted(fired) == sorted(alerts.items())
+
+
+@pytest.mark.parametrize(
+    ("days_left", "due", "alerts"),
+    [(5, 0, set()), (29, 1, {"NotRenewed"}), (5, 1, {"NotRenewed", "EndsSoon"})],
+)
+def test_a_public_certificate_is_reported_once_it_is_due(
+    days_left: int, due: int, alerts: set[str], tmp_path: Path
+) -> None:
+    series = {
+        f'consul_host_acme_certificate_{gauge}{{name="shop",instance="s1"}}': [str(value)] * SCRAPES
+        for gauge, value in {"expiry": days_left * 86400, "due": due}.items()
+    }
+    assert set(re.findall(r"ConsulPublicCertificate(\w+)", _alerts(series, tmp_path))) == alerts

@@ -53,6 +53,7 @@ def test_data_survives_an_upgrade_a_removal_and_a_purge(tmp_path: Path, packages
         assert not machine.types("dpkg --verify proconsul")
         s3 = "import botocore.session as s; s.Session().create_client('s3', 'us-east-1')"
         machine.types(f'AWS_EC2_METADATA_DISABLED=true /usr/lib/proconsul/bin/python -c "{s3}"')
+        machine.types("/usr/lib/proconsul/bin/python -c 'import proconsul.mesh.edge.acme.client'")
         _check_the_name_consul(machine)
 
         envoy = machine.types(ENVOY_PID)

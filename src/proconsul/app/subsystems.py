@@ -35,6 +35,7 @@ from proconsul.federation.status.history.service_names import ServiceNames
 from proconsul.mesh.ca.endpoints import certificate_authority
 from proconsul.mesh.config_entries.endpoints import config_entries
 from proconsul.mesh.config_entries.ranking import datacenter_ranking
+from proconsul.mesh.edge.acme.routine import acme_certificates
 from proconsul.mesh.edge.statuses import gateway_statuses
 from proconsul.mesh.intentions.endpoints import intentions
 from proconsul.mesh.intentions.migration import intention_migration
@@ -133,6 +134,7 @@ def _core_subsystems(
         gateway_statuses(context),
         datacenter_ranking(context, network.router, network.connections.ping),
         intentions(context),
+        acme_certificates(context),
         live_traffic(context, network.gossip.lan),
         catalog(context, network.gossip, datacenters),
         peering(context, peers.streams, consensus.raft),

@@ -28,6 +28,7 @@ from proconsul.domain.mesh.config_entries.opaque import OpaqueEntry, to_delete
 from proconsul.domain.mesh.config_entries.resolve import Find, resolve
 from proconsul.domain.mesh.intentions.entries import for_consul
 from proconsul.domain.requirements import unsupported_fields_in
+from proconsul.mesh.config_entries.acme import delete_issued, require_one_account
 from proconsul.mesh.config_entries.admission import (
     OF_CHAINS,
     OF_SERVICES,
@@ -95,6 +96,7 @@ class ConfigEntries:
                 request = self._replacing(request)
             self._require_write(entry, call)  # the stored entry may have changed meanwhile
             check_permissive(context.store, entry)
+            require_one_account(context.store, entry)
             result = await commit_entry(context, self.refuse_unreadable(request))
         return result if isinstance(result, bool) else False
 
@@ -178,6 +180,8 @@ class ConfigEntries:
                 if stored is None or stored.modify_index != entry.modify_index:
                     return ce.ConfigEntryDeleteResponse(deleted=False)
             await commit_entry(context, replace(request, op=c.DELETE))
+        if entry.kind == ACME_CERTIFICATE:
+            await delete_issued(context, entry.name)
         return ce.ConfigEntryDeleteResponse()
 
     async def _delete_kept(

@@ -53,6 +53,8 @@ class ClientResponse(NamedTuple):
     content_type: str = ""
     is_complete: bool = True
     """False if the response broke off, or reached the limit of what is read."""
+    headers: Sequence[tuple[bytes, str]] = ()
+    """The first value of each header, by its name in lower case. `link` has all values in HTTP/1."""
 
 
 async def send_request(
@@ -105,6 +107,7 @@ async def send_request(
         body=tail,
         content_type=content_type,
         is_complete=is_complete,
+        headers=tuple(head.items()),
     )
 
 
@@ -165,6 +168,9 @@ async def _exchange(
         ) as response:
             stream.is_in_head = False
             headers = {name.lower(): value for name, value in reversed(response.headers)}
+            if b"link" in headers:
+                links = (value for name, value in response.headers if name.lower() == b"link")
+                headers[b"link"] = b", ".join(links)
             yield headers | {  # noqa: ASYNC119 - the caller uses aclosing
                 b":status": b"%d" % response.status,
                 b":reason": response.extensions["reason_phrase"],

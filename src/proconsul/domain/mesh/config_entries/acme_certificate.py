@@ -15,10 +15,10 @@ from msgspec.structs import replace
 from typing_extensions import override
 
 from proconsul.compat.capabilities import Capability
-from proconsul.domain.acl.authorizer import Authorizer
 from proconsul.domain.base import GoStruct, Int64
 from proconsul.domain.fields import Tag
 from proconsul.domain.mesh.config_entries.entry import WILDCARD, ConfigEntry
+from proconsul.domain.mesh.config_entries.status import EdgeEntry
 from proconsul.util.goquote import go_quote
 
 ACME_CERTIFICATE = "acme-certificate"
@@ -54,7 +54,7 @@ class AcmeIssuance(GoStruct, frozen=True, gc=False):
     """The time before which the CA wants no further order. `retry_after <= next_attempt`."""
 
 
-class AcmeCertificateConfigEntry(ConfigEntry, frozen=True, gc=False):
+class AcmeCertificateConfigEntry(EdgeEntry, frozen=True, gc=False):
     """`acme-certificate`. Unlike the status of a route, `issuance` is replicated from the primary."""
 
     KIND = ACME_CERTIFICATE
@@ -66,6 +66,11 @@ class AcmeCertificateConfigEntry(ConfigEntry, frozen=True, gc=False):
     agree_to_terms: bool = False
     ca_bundle: str = field(default="", name="CABundle")
     issuance: AcmeIssuance | None = None
+
+    @property
+    def account(self) -> str:
+        """Entries share an account at the CA if this is equal."""
+        return f"{self.directory} {self.email}"
 
     @override
     def normalize(self) -> Self:
@@ -93,15 +98,6 @@ class AcmeCertificateConfigEntry(ConfigEntry, frozen=True, gc=False):
                 f"AgreeToTerms must be true: read the CA's terms first, which {self.directory} "
                 "names as termsOfService"
             )
-
-    @override
-    def can_read(self, authorizer: Authorizer) -> bool:
-        """Gateways need the entry for the challenges, and have only the permissions of their service."""
-        return authorizer.mesh_read() or authorizer.service_write_any()
-
-    @override
-    def can_write(self, authorizer: Authorizer) -> bool:
-        return authorizer.mesh_write()
 
     @override
     def replacing(self, stored: ConfigEntry | None) -> Self:

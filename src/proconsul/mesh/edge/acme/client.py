@@ -1,0 +1,157 @@
+"""Talks to a CA with the `acme` library, which takes long to import: use `runtime.workers.load`.
+
+Each conversation has its own thread and deadline, and keeps no state. The gateways respond to all challenges
+of the account, so nothing is published during an order.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable
+from datetime import datetime, timedelta
+from functools import partial
+from typing import Any, TypeVar
+
+import josepy
+from acme import challenges, crypto_util, errors, messages
+from acme.client import ClientNetwork, ClientV2
+from requests import Response
+from typing_extensions import override
+
+from proconsul import VERSION
+from proconsul.domain.mesh.config_entries.acme_certificate import AcmeCertificateConfigEntry
+from proconsul.mesh.edge.acme.schedule import OrderError
+from proconsul.mesh.edge.acme.transport import LoopAdapter
+from proconsul.net.http.json_client import trusting
+from proconsul.pki.certificates import load_key
+from proconsul.runtime.scope import TaskScope
+from proconsul.runtime.workers import WorkerPool
+from proconsul.util.printable import plain_name, plain_text
+
+T = TypeVar("T")
+
+ORDER_S = 300.0
+"""An order of 100 names takes over 300 requests."""
+_VALIDATION_REMEDIES = {
+    "dns": "Point the name's A or AAAA records at the gateways",
+    "connection": "Point the name's A and AAAA records at the gateways, and let the CA reach a plain "
+    "HTTP listener at their port 80",
+    "unauthorized": "Check that port 80 of each address of the name leads to an API gateway of this "
+    "federation, and that its datacenter replicates from the primary",
+    "caa": "Allow this CA in the name's CAA records",
+}
+_ORDER_REMEDIES = {
+    "rejectedIdentifier": "Remove the name from Hostnames, or use another CA",
+    "invalidContact": "Correct Email",
+    "externalAccountRequired": "proconsul has no external account binding, so use another CA",
+}
+
+
+class _Network(ClientNetwork):
+    @override
+    def post(self, *args: Any, **kwargs: Any) -> Response:
+        """Tries four nonces, where the library tries two. A CA may reject any (RFC 8555, section 6.5)."""
+        try:
+            return super().post(*args, **kwargs)
+        except messages.Error as error:
+            if error.code != "badNonce":
+                raise
+        return super().post(*args, **kwargs)
+
+
+class AcmeClient:
+    """The CA of one entry. Its coroutines raise only `OrderError`, and can be cancelled."""
+
+    def __init__(self, entry: AcmeCertificateConfigEntry, account_key_pem: str) -> None:
+        self._entry = entry
+        self._key = josepy.JWKEC(key=load_key(account_key_pem))
+        self.thumbprint = josepy.b64encode(self._key.thumbprint()).decode()
+
+    async def order(self, key_pem: str) -> str:
+        """Orders a certificate for the key. Returns the CA's response, unchecked."""
+        return await self._converse(partial(self._order, key_pem))
+
+    async def suggested_renewal(self, chain_pem: str) -> float | None:
+        """Returns a Unix time in the CA's window for the renewal (RFC 9773), or None if it has none."""
+        time, _ = await self._converse(lambda client: client.renewal_time(chain_pem.encode()))
+        return time.timestamp() if time else None
+
+    async def _converse(self, conversation: Callable[[ClientV2], T]) -> T:
+        try:
+            tls = trusting(self._entry.ca_bundle)
+        except ValueError as error:
+            raise OrderError(f"CABundle cannot be used, because {error}") from error
+        async with TaskScope("acme") as scope:
+            adapter = LoopAdapter(scope, tls)
+            thread = WorkerPool("acme", idle_s=0)
+            try:
+                async with asyncio.timeout(ORDER_S):
+                    return await thread.run(lambda: conversation(self._connect(adapter)))
+            except Exception as error:  # A malformed response can raise anything in the library.
+                raise OrderError(_explain(error), adapter.retry_after_s) from error
+
+    def _connect(self, adapter: LoopAdapter) -> ClientV2:
+        network = _Network(self._key, alg=josepy.ES256, user_agent=f"proconsul/{VERSION}")
+        network.session.trust_env = False  # Otherwise it would send the passwords in `.netrc`.
+        network.session.adapters.clear()  # No response may lead to plain HTTP.
+        network.session.mount("https://", adapter)
+        return ClientV2(ClientV2.get_directory(self._entry.directory, network), network)
+
+    def _order(self, key_pem: str, client: ClientV2) -> str:
+        deadline = datetime.now() + timedelta(seconds=ORDER_S)  # noqa: DTZ005 - as in the library
+        self._register(client)
+        order = client.new_order(crypto_util.make_csr(key_pem.encode(), self._entry.hostnames))
+        for authorization in order.authorizations:
+            if authorization.body.status != messages.STATUS_PENDING:
+                continue
+            challenge = _http_challenge(authorization.body)
+            if challenge.status == messages.STATUS_PENDING:  # A former leader may have started it.
+                client.answer_challenge(challenge, challenge.response(self._key))
+        return client.poll_and_finalize(order, deadline).fullchain_pem or ""
+
+    def _register(self, client: ClientV2) -> None:
+        registration = messages.NewRegistration.from_data(
+            email=self._entry.email or None, terms_of_service_agreed=self._entry.agree_to_terms
+        )
+        try:
+            client.new_account(registration)
+        except errors.ConflictError as existing:
+            client.net.account = messages.RegistrationResource(
+                uri=existing.location, body=messages.Registration()
+            )
+
+
+def _http_challenge(authorization: messages.Authorization) -> messages.ChallengeBody:
+    for challenge in authorization.challenges or ():
+        if isinstance(challenge.chall, challenges.HTTP01):
+            return challenge
+    raise OrderError("the CA does not offer the challenge HTTP-01: enable it, or use another CA")
+
+
+def _explain(error: Exception) -> str:
+    """Returns what has happened, and what to do."""
+    match error:
+        case OrderError():
+            return str(error)
+        case errors.ValidationError(failed_authzrs=[first, *others]):
+            problem = next(row.error for row in first.body.challenges if row.error is not None)
+            name = first.body.identifier.value if first.body.identifier else "a name"
+            more = f" and {len(others)} more" if others else ""
+            reason = _explain_problem(problem, _VALIDATION_REMEDIES)
+            return f"the CA could not validate {plain_name(name)}{more}: {reason}"
+        case errors.IssuanceError(error=problem) | (messages.Error() as problem):
+            return f"the CA has refused the order: {_explain_problem(problem, _ORDER_REMEDIES)}"
+        case errors.ClientError(args=[Response() as response]):
+            return f"{response.url} has responded with status {response.status_code}"
+        case TimeoutError() | errors.TimeoutError():
+            return f"the CA has not completed the order within {ORDER_S:g} s"
+        case _:
+            return f"the CA's response is not valid ACME ({type(error).__name__}): check Directory"
+
+
+def _explain_problem(problem: messages.Error, remedies: dict[str, str]) -> str:
+    detail = (
+        f"{plain_text(str(problem.detail or problem.title))} ({problem.code or 'unknown error'})"
+    )
+    remedy = remedies.get(problem.code or "")
+    return f"{detail}. {remedy}. Then write the entry again to retry" if remedy else detail

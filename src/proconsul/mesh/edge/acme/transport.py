@@ -1,0 +1,103 @@
+"""Lets the blocking `acme` library send its requests through the agent's own HTTP client.
+
+`requests` would trust other roots than the agent, read responses of any size, and continue after the server
+has lost its leadership.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import ssl
+import time
+from email.utils import parsedate_to_datetime
+from io import BytesIO
+from typing import Any
+
+from requests import PreparedRequest, Response
+from requests.adapters import BaseAdapter
+from typing_extensions import override
+
+from proconsul.mesh.edge.acme.schedule import OrderError
+from proconsul.net.http.fetch import fetch, without
+from proconsul.runtime.scope import TaskScope
+from proconsul.util.gourl import parse_url
+
+REQUEST_S = 30.0
+RESPONSE_BYTES_MAX = 256 * 1024
+
+
+class LoopAdapter(BaseAdapter):
+    """Create it on the event loop, and call `send` on a thread. All requests fail once `scope` closes."""
+
+    def __init__(self, scope: TaskScope, tls: ssl.SSLContext | None) -> None:
+        super().__init__()
+        self._loop = asyncio.get_running_loop()
+        self._scope = scope
+        self._tls = tls
+        self.retry_after_s = 0.0
+        """The `Retry-After` of the last response, if that was an error. The library discards it."""
+
+    @override
+    def send(self, request: PreparedRequest, *_args: Any, **_kwargs: Any) -> Response:
+        if self._scope.closed:
+            raise OrderError("the order was cancelled")
+        result = asyncio.run_coroutine_threadsafe(self._in_scope(request), self._loop)
+        return result.result(2 * REQUEST_S)  # The loop may stop before it runs the request.
+
+    @override
+    def close(self) -> None:
+        """Does nothing, because each request has its own connection."""
+
+    async def _in_scope(self, request: PreparedRequest) -> Response:
+        outcome: Response | OrderError = await self._scope.spawn("request", self._exchange(request))
+        if isinstance(outcome, OrderError):
+            raise outcome
+        self.retry_after_s = 0.0 if outcome.ok else _seconds(outcome.headers.get("Retry-After", ""))
+        return outcome
+
+    async def _exchange(self, request: PreparedRequest) -> Response | OrderError:
+        """Returns a failure instead of raising it, which the scope would log as a bug."""
+        try:
+            async with asyncio.timeout(REQUEST_S):
+                return await self._fetch(request)
+        except ssl.SSLCertVerificationError as error:
+            return OrderError(
+                f"the certificate of {request.url} is not trusted: {error.verify_message}. Put the "
+                "root of a private CA into CABundle, or install ca-certificates on the servers"
+            )
+        except (OSError, ValueError) as error:
+            reason = str(error) or f"no response within {REQUEST_S:g} s"
+            return OrderError(
+                f"the request to {request.url} has failed: {reason}. The servers of the primary "
+                "datacenter must reach the CA, directly or through HTTPS_PROXY"
+            )
+
+    async def _fetch(self, request: PreparedRequest) -> Response:
+        headers = {name: [str(value)] for name, value in request.headers.items()}
+        received = await fetch(
+            request.method or "GET",
+            parse_url(request.url or ""),
+            without(headers, "Accept-Encoding", "Connection", "Content-Length"),
+            [request.body.encode()] if isinstance(request.body, str) else [],
+            tls=self._tls,
+            response_bytes_max=RESPONSE_BYTES_MAX,
+        )
+        if not received.is_complete:
+            raise ValueError(f"the response broke off, or has over {RESPONSE_BYTES_MAX} bytes")
+        response = Response()
+        response.request = request
+        response.url = request.url or ""
+        response.status_code = received.status
+        response.raw = BytesIO(received.body)
+        response.headers.update({name.decode(): value for name, value in received.headers})
+        return response
+
+
+def _seconds(retry_after: str) -> float:
+    """Parses seconds or a date (RFC 9110, section 10.2.3). Returns 0 for anything else."""
+    if retry_after.isdecimal():
+        return float(retry_after)
+    try:
+        return max(0.0, parsedate_to_datetime(retry_after).timestamp() - time.time())
+    except (ValueError, OverflowError):
+        return 0.0
